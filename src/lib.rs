@@ -9,9 +9,11 @@
 //! cluster     request routing, forwarding, proposing and the acknowledgement policy
 //! store       the replicated state machine: topics, groups, queues, offsets, checkpoints
 //! client      the remoting client that nodes and the CLI use
+//! tls         TLS for clients, and links that prove the cluster secret
 //! config      configuration keys and their validation
 //! limits      bounds and fair shares of the resources that clients can grow
 //! api         transport-independent requests, responses and errors
+//! access      users, policies and signatures, without I/O
 //! protocol    RocketMQ's wire formats, without I/O
 //! ```
 //!
@@ -19,6 +21,7 @@
 
 #![warn(missing_docs, clippy::missing_errors_doc)]
 
+pub mod access;
 pub mod api;
 pub mod broker;
 pub mod client;
@@ -29,3 +32,4 @@ pub mod node;
 pub mod protocol;
 pub mod server;
 pub mod store;
+pub mod tls;

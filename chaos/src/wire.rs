@@ -5,8 +5,11 @@
 //! responsible for retries and for choosing a node.
 
 mod calls;
+#[cfg(feature = "harness")]
+mod catalog;
 mod connection;
 mod frame;
+mod identity;
 mod kinds;
 mod outcome;
 mod raw;
@@ -17,10 +20,13 @@ pub(crate) mod sample;
 mod send;
 
 pub use calls::{Consumer, GroupOffset, Pull, Pulled, Topic};
+#[cfg(feature = "harness")]
+pub use catalog::Subject;
 pub use connection::{Connection, WireError};
 #[cfg(test)]
 pub(crate) use frame::{FLAG_ONE_WAY, FLAG_RESPONSE};
 pub use frame::{FRAME_BYTES_MAX, Frame, FrameError, HeaderKind, split};
+pub use identity::{Identity, Signer};
 pub use kinds::Popped;
 pub use outcome::{SendOutcome, Stored, classify};
 pub(crate) use raw::frame_bytes;

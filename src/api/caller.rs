@@ -5,13 +5,19 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
 
 use serde::{Deserialize, Serialize};
 
+use crate::access::LoginId;
 use crate::protocol::header::{LANGUAGE_CPP, LANGUAGE_GO, LANGUAGE_JAVA, LANGUAGE_OTHER};
 
 /// The sender of a request. A forwarded request keeps the caller of the original request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Caller {
-    /// The caller's identity, which decides which endpoints the caller may use.
+    /// The identity of the caller's connection.
     pub principal: Principal,
+    /// Whether the connection may act as a broker of the cluster: it has proved the cluster secret,
+    /// or no secret is enforced and its address is trusted.
+    pub is_peer: bool,
+    /// The user that signed the request.
+    pub login: Login,
     /// The client's address, taken from the PROXY header if a trusted load balancer sent one.
     pub address: SocketAddr,
     /// The port on which the request arrived.
@@ -24,6 +30,8 @@ impl Caller {
     /// The caller of requests that a node sends to its peers on its own behalf.
     pub const NODE: Caller = Caller {
         principal: Principal::Node,
+        is_peer: true,
+        login: Login::Exempt,
         address: SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0)),
         listener: Listener::Broker,
         sdk: Sdk {
@@ -34,8 +42,9 @@ impl Caller {
 
     /// Returns the owner of the resources that the caller's requests use.
     pub fn owner(&self) -> Owner {
-        match self.principal {
-            Principal::Node => Owner::Node,
+        match (self.principal, self.login.id()) {
+            (Principal::Node, _) => Owner::Node,
+            (_, Some(id)) => Owner::User(id),
             _ => Owner::of_address(self.address.ip()),
         }
     }
@@ -58,6 +67,8 @@ pub enum Owner {
     Node,
     /// All clients with one IPv4 address, or in one IPv6 /64 network.
     Address(IpAddr),
+    /// All clients of one user.
+    User(LoginId),
 }
 
 impl Owner {
@@ -76,6 +87,7 @@ impl fmt::Display for Owner {
         match self {
             Owner::Node => out.write_str("a node"),
             Owner::Address(ip) => ip.fmt(out),
+            Owner::User(_) => out.write_str("a user"),
         }
     }
 }
@@ -88,8 +100,30 @@ pub enum Principal {
     Anonymous(IpAddr),
     /// A client on the node's own machine or in `adminWhitelist`.
     Admin,
-    /// Another node of the group, acting on its own behalf.
+    /// Another node of the group on its own behalf, or a client that has proved the cluster secret.
     Node,
+}
+
+/// The result of authentication. The node that receives a request from a client decides it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Login {
+    /// The request needs no user: authentication is off, its code is on the whitelist, or it comes
+    /// from a node.
+    Exempt,
+    /// The user is verified, and its policies do not apply.
+    Authenticated(LoginId),
+    /// The user is verified, and its policies decide.
+    Restricted(LoginId),
+}
+
+impl Login {
+    /// Returns the id of the verified user.
+    pub fn id(self) -> Option<LoginId> {
+        match self {
+            Login::Exempt => None,
+            Login::Authenticated(id) | Login::Restricted(id) => Some(id),
+        }
+    }
 }
 
 /// The port on which a request arrived.

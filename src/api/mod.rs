@@ -16,7 +16,7 @@ mod refusal;
 mod request;
 mod response;
 
-pub use caller::{Caller, Language, Listener, Owner, Principal, Sdk};
+pub use caller::{Caller, Language, Listener, Login, Owner, Principal, Sdk};
 pub use channel::{ClientChannel, Responder, ServerCommand};
 pub use consume::{
     AssignmentResponse, CommitOffsetRequest, ConsumerListRequest, DeliveryRateRequest,

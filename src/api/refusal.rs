@@ -4,6 +4,7 @@ use quorumlog_raft::{NodeId, ProposeError, Refusal as LogRefusal};
 use serde::{Deserialize, Serialize};
 
 use super::response::ClientResponse;
+use crate::access::Denied;
 use crate::protocol::body::BodyError;
 use crate::protocol::frame::truncate_remark;
 use crate::protocol::header::FieldError;
@@ -95,7 +96,9 @@ pub enum Cause {
     Unsupported,
     /// The configuration disables the requested feature.
     Disabled,
-    /// The caller or the topic lacks the permission for the operation.
+    /// Access control has rejected the caller.
+    Denied,
+    /// The topic or the broker does not permit the operation.
     Forbidden,
     /// Consumption is disabled for the consumer group.
     GroupForbidden,
@@ -182,6 +185,12 @@ impl Refusal {
 impl From<(i32, String)> for Refusal {
     fn from((code, remark): (i32, String)) -> Refusal {
         Cause::Admin(code).refusal(remark)
+    }
+}
+
+impl From<Denied> for Refusal {
+    fn from(denied: Denied) -> Refusal {
+        Cause::Denied.refusal(denied.to_string())
     }
 }
 

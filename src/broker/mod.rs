@@ -53,6 +53,7 @@ pub(crate) fn endpoints() -> Endpoints<Node> {
         admin::consume_stats::ENDPOINTS,
         admin::rates::ENDPOINTS,
         admin::settings::ENDPOINTS,
+        admin::users::ENDPOINTS,
         admin::ha::ENDPOINTS,
         admin::controller::ENDPOINTS,
         status::runtime_info::ENDPOINTS,
@@ -90,5 +91,7 @@ pub(crate) fn start(
     tokio::spawn(scheduled::timers::run(node.clone()));
     tokio::spawn(scheduled::transaction_checks::run(node.clone()));
     tokio::spawn(consume::heartbeat::expire_clients(node.clone()));
+    tokio::spawn(consume::heartbeat::remove_revoked_clients(node.clone()));
+    tokio::spawn(admin::users::initialize(node.clone()));
     Router::new(node, cluster, endpoints(), write_hold)
 }

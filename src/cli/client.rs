@@ -1,16 +1,94 @@
-//! Server selection (`--namesrv`, `--broker`) and blocking requests for the commands.
+//! Server selection (`--namesrv`, `--broker`), credentials, TLS and blocking requests for the
+//! commands.
 
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use quorumlog_raft::env::{Env, Net};
+use tokio_rustls::TlsConnector;
+
 use super::CliError;
+use quorumlog::access::{Credentials, Secret};
 use quorumlog::broker::status::health::GroupReport;
 use quorumlog::broker::status::report;
 use quorumlog::client::{ClientError, Connection, Connector, Request, split_addresses};
-use quorumlog::protocol::codes::request as code;
+use quorumlog::config::{ClientConfig, Config};
+use quorumlog::protocol::codes::{request as code, response};
 use quorumlog::protocol::names::FRONT;
+use quorumlog::tls::{self, SecureNet, TlsError};
 
 /// The name server addresses of `quorumlog cluster` with its default ports.
 const NAMESRV: &str = "127.0.0.1:9876;127.0.0.1:9877;127.0.0.1:9878";
+
+pub(super) const CREDENTIALS_HINT: &str =
+    "Pass credentials with --client-config, or with QUORUMLOG_ACCESS_KEY and QUORUMLOG_SECRET_KEY";
+
+static IDENTITY: OnceLock<Identity> = OnceLock::new();
+
+/// The credentials and the TLS settings with which this process connects to servers.
+#[derive(Default)]
+pub(super) struct Identity {
+    pub credentials: Option<Credentials>,
+    pub tls: Option<TlsConnector>,
+}
+
+impl Identity {
+    /// Reads the identity from `file` and from the environment, and keeps it for this process.
+    pub fn load(file: Option<PathBuf>) -> Result<(), CliError> {
+        let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let file = file.or_else(|| variable("QUORUMLOG_CLIENT_CONFIG").map(PathBuf::from));
+        let config = file.as_deref().map(ClientConfig::load).transpose();
+        let config = config.map_err(CliError::of)?.unwrap_or_default();
+        for warning in &config.warnings {
+            eprintln!("warning: {warning}");
+        }
+        let credentials = match ["QUORUMLOG_ACCESS_KEY", "QUORUMLOG_SECRET_KEY"].map(variable) {
+            [None, None] => config.credentials,
+            [Some(username), Some(password)] => Some(Credentials {
+                username,
+                password: Secret::new(password),
+            }),
+            _ => {
+                return Err(CliError::new(
+                    "the credentials are incomplete. Set both QUORUMLOG_ACCESS_KEY and QUORUMLOG_SECRET_KEY",
+                ));
+            }
+        };
+        let tls = config.tls.as_ref().map(tls::connector).transpose();
+        let tls = tls.map_err(CliError::of)?;
+        IDENTITY.get_or_init(|| Identity { credentials, tls });
+        Ok(())
+    }
+
+    /// Returns the loaded identity. It is anonymous if none was loaded.
+    pub fn get() -> &'static Identity {
+        IDENTITY.get_or_init(Identity::default)
+    }
+
+    /// Returns the network on which connections have this identity's TLS.
+    pub fn net(&self) -> Arc<dyn Net> {
+        match &self.tls {
+            Some(tls) => SecureNet::of_tool(Env::real().net, tls.clone()),
+            None => Env::real().net,
+        }
+    }
+
+    /// Returns the network of a command that runs on a node's machine. The cluster secret replaces
+    /// the credentials, if the node has one.
+    pub fn net_beside(&self, node: &Config) -> Result<Arc<dyn Net>, TlsError> {
+        match node.security.secret {
+            Some(_) => SecureNet::of_node(Env::real().net, &node.security, &[]),
+            None => Ok(self.net()),
+        }
+    }
+}
+
+/// Returns a connector with the identity of this process.
+pub(super) fn connector(timeout: Duration) -> Connector {
+    let identity = Identity::get();
+    Connector::new(identity.net(), timeout).with_credentials(identity.credentials.clone())
+}
 
 /// Returns `NAMESRV_ADDR`, as RocketMQ's tools do, or [`NAMESRV`] if that is unset or empty.
 pub(super) fn default_name_servers() -> String {
@@ -75,11 +153,14 @@ impl ServerArgs {
                     }
                     why = format!("no broker is registered with {server}");
                 }
+                Err(error) if error.code() == Some(response::NO_PERMISSION) => {
+                    return Err(CliError::new(format!("{error}. {CREDENTIALS_HINT}")));
+                }
                 Err(error) => why = error.source.to_string(),
             }
         }
         Err(CliError::new(format!(
-            "cannot find a broker through the name servers {} ({why}). Start `quorumlog cluster`, or select your cluster with --namesrv or --broker",
+            "cannot find a broker through the name servers {} ({why}). Start `quorumlog cluster`, or select your cluster with --namesrv or --broker. If it needs TLS, pass --client-config",
             self.namesrv
         )))
     }
@@ -108,6 +189,14 @@ pub(super) fn call_first<T>(
     timeout: Duration,
     call: impl AsyncFn(&Connection) -> Result<T, ClientError>,
 ) -> Result<T, RequestError> {
+    call_with(&connector(timeout), servers, call)
+}
+
+fn call_with<T>(
+    connector: &Connector,
+    servers: &str,
+    call: impl AsyncFn(&Connection) -> Result<T, ClientError>,
+) -> Result<T, RequestError> {
     let failed = |source| RequestError {
         servers: servers.to_owned(),
         source,
@@ -116,7 +205,7 @@ pub(super) fn call_first<T>(
         .enable_all()
         .build()
         .map_err(|error| failed(ClientError::Closed(error.to_string())))?;
-    let connector = Connector::tcp(timeout);
+
     let result = runtime.block_on(connector.first_response(split_addresses(servers), call));
     // Do not wait for a DNS lookup that has timed out.
     runtime.shutdown_background();
@@ -124,8 +213,11 @@ pub(super) fn call_first<T>(
 }
 
 /// Fetches the health report of a whole group from the node at `address`. Blocks.
-pub(super) fn group_report(address: &str, timeout: Duration) -> Result<GroupReport, RequestError> {
-    call_first(address, timeout, async |node| {
+pub(super) fn group_report(
+    connector: &Connector,
+    address: &str,
+) -> Result<GroupReport, RequestError> {
+    call_with(connector, address, async |node| {
         let request = Request::new(code::GET_BROKER_RUNTIME_INFO).with(report::FIELD, "group");
         node.call(&request).await?.json()
     })

@@ -18,9 +18,12 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use quorumlog_chaos::drill::report::{Target, Verdict};
 use quorumlog_chaos::drill::{Kind, PROBE_TIMEOUT, Procedure, Settings};
+use quorumlog_chaos::wire;
 
 use self::report::{Clock, create_output_dir, finish, places};
+use super::client::Identity;
 use super::{CliError, CliResult};
+use quorumlog::access::Credentials;
 
 #[derive(Subcommand, Debug)]
 pub(super) enum DrillCommand {
@@ -110,6 +113,17 @@ pub(super) fn run(command: DrillCommand) -> CliResult {
     })
 }
 
+/// Makes the drills connect with the operator's credentials and TLS settings. A temporary cluster
+/// needs neither.
+fn use_identity() {
+    let Identity { credentials, tls } = Identity::get();
+    let signer = |it: &Credentials| wire::Signer::new(&it.username, it.password.expose());
+    wire::Identity::set_default(wire::Identity {
+        signer: credentials.as_ref().map(signer),
+        tls: tls.clone(),
+    });
+}
+
 fn perform(command: DrillCommand) -> CliResult {
     let (kinds, procedures, args): (&[Kind], &[Procedure], _) = match command {
         DrillCommand::LeaderKill(args) => (&[Kind::LeaderKill], &[], args),
@@ -127,7 +141,10 @@ fn perform(command: DrillCommand) -> CliResult {
         DrillCommand::LastSurvivor(args) => (&[], &[Procedure::LastSurvivor], args),
         DrillCommand::All(args) => (Kind::all(), Procedure::all(), args),
         DrillCommand::Modes => return modes::run(),
-        DrillCommand::Watch(args) => return watching::run(&args),
+        DrillCommand::Watch(args) => {
+            use_identity();
+            return watching::run(&args);
+        }
     };
     if args.on.is_some() && kinds.is_empty() {
         return Err(CliError::new(
@@ -140,6 +157,7 @@ fn perform(command: DrillCommand) -> CliResult {
     let (mut drills, what, nodes) = match &args.on {
         Some(file) => match plan::confirm(file, kinds, args.yes_damage_this_group)? {
             Some(given) => {
+                use_identity();
                 let nodes = places(given.nodes.iter().map(|n| (&n.name, n.address)));
                 let drills = stage::on_external_cluster(given, kinds, &settings)?;
                 (drills, format!("the cluster in {}", file.display()), nodes)

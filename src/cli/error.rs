@@ -13,6 +13,11 @@ impl CliError {
     pub(super) fn new(text: impl Into<String>) -> CliError {
         CliError(text.into())
     }
+
+    /// Wraps an error whose text already states the cause and the action.
+    pub(super) fn of(error: impl std::error::Error) -> CliError {
+        CliError(error.to_string())
+    }
 }
 
 pub(super) type CliResult = Result<ExitCode, CliError>;

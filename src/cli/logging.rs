@@ -12,6 +12,7 @@ use tracing_subscriber::field::{RecordFields, VisitOutput};
 use tracing_subscriber::fmt::FormatFields;
 use tracing_subscriber::fmt::format::{DefaultVisitor, Writer};
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
+use tracing_subscriber::fmt::writer::MakeWriterExt;
 
 use super::CliError;
 use quorumlog::config::LoggingConfig;
@@ -24,26 +25,19 @@ use quorumlog::config::LoggingConfig;
 ///
 /// With `master_slave`, text lines omit the field `node`, whose values are internal in that mode.
 pub(super) fn start(keys: &LoggingConfig, master_slave: bool) -> Result<(), CliError> {
-    let writer = match &keys.file {
-        None => BoxMakeWriter::new(io::stderr),
-        Some(path) => match Rotating::open(path, keys) {
-            Ok(file) => BoxMakeWriter::new(Mutex::new(file)),
-            // A node with a full disk must still start, because it can serve reads and vote.
-            Err(error) if quorumlog_raft::env::is_full(&error) => BoxMakeWriter::new(io::stderr),
-            Err(error) => {
-                let path = path.display();
-                return Err(CliError::new(format!(
-                    "cannot write {path}: {error}. Grant this user write access, or change logFile"
-                )));
-            }
-        },
-    };
+    let mut writer = writer(keys.file.as_deref(), keys)?;
+    if let Some(path) = &keys.audit_file {
+        let audit = self::writer(Some(path), keys)?.with_filter(|line| line.target() == "audit");
+        writer = BoxMakeWriter::new(writer.and(audit));
+    }
     let filter =
         EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info,openraft=off"));
+    // `RUST_LOG` must not switch the audit lines off.
+    let filter = filter.add_directive("audit=info".parse().expect("a valid directive"));
     let lines = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_target(false)
-        .with_ansi(keys.file.is_none() && io::stderr().is_terminal())
+        .with_ansi(keys.file.is_none() && keys.audit_file.is_none() && io::stderr().is_terminal())
         .with_writer(writer)
         // The subscriber would print its own errors to standard error, and panic if that fails.
         .log_internal_errors(false);
@@ -56,6 +50,21 @@ pub(super) fn start(keys: &LoggingConfig, master_slave: bool) -> Result<(), CliE
         lines.try_init()
     });
     Ok(())
+}
+
+/// Opens a log file, or standard error if there is no `path`.
+fn writer(path: Option<&Path>, keys: &LoggingConfig) -> Result<BoxMakeWriter, CliError> {
+    match path.map(|path| (path.display(), Rotating::open(path, keys))) {
+        None => Ok(BoxMakeWriter::new(io::stderr)),
+        Some((_, Ok(file))) => Ok(BoxMakeWriter::new(Mutex::new(file))),
+        // A node with a full disk must still start, because it can serve reads and vote.
+        Some((_, Err(error))) if quorumlog_raft::env::is_full(&error) => {
+            Ok(BoxMakeWriter::new(io::stderr))
+        }
+        Some((path, Err(error))) => Err(CliError::new(format!(
+            "cannot write {path}: {error}. Grant this user write access, or change logFile or auditLogFile"
+        ))),
+    }
 }
 
 /// A field formatter, and its visitor, that skip the field `node`.

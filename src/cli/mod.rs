@@ -15,6 +15,7 @@ mod manual;
 mod namesrv;
 mod promote;
 mod recover;
+mod secret;
 mod serve;
 mod table;
 
@@ -51,6 +52,9 @@ const VERSION: &str = concat!(
 pub struct Cli {
     #[command(subcommand)]
     command: Command,
+    /// A file with accessKey, secretKey and tls.* keys; QUORUMLOG_CLIENT_CONFIG sets the default
+    #[arg(long, global = true, value_name = "FILE")]
+    client_config: Option<PathBuf>,
 }
 
 #[derive(Subcommand, Debug)]
@@ -67,6 +71,8 @@ enum Command {
     Recover(recover::RecoverArgs),
     /// Add a voter to a running Raft group, or remove a voter
     Voter(admin::voter::VoterArgs),
+    /// Create the cluster secret, or rotate it
+    Secret(secret::SecretArgs),
     /// Not required: brokers with enableControllerMode=true elect a leader without a controller
     #[command(hide = true, disable_help_flag = true)]
     Controller {
@@ -93,6 +99,12 @@ enum Command {
     /// List open transactions, and commit, roll back or abandon them
     #[command(subcommand)]
     Transaction(admin::transaction::TransactionCommand),
+    /// List, create, change and delete users
+    #[command(subcommand)]
+    User(admin::user::UserCommand),
+    /// List and change the policies of users, and import a plain_acl.yml
+    #[command(subcommand)]
+    Acl(admin::acl::AclCommand),
     /// Find a message by key or id, and show whether and where it is stored
     Query(admin::query::QueryArgs),
     /// Benchmark a broker or a disk
@@ -151,6 +163,13 @@ impl Cli {
     ///
     /// Returns a message for the operator if the command cannot complete.
     pub fn run(self) -> CliResult {
+        let starts_servers = matches!(
+            self.command,
+            Command::Serve(_) | Command::Namesrv(_) | Command::Cluster(_)
+        );
+        if !starts_servers {
+            client::Identity::load(self.client_config)?;
+        }
         match self.command {
             Command::Serve(args) => serve::run(&args),
             Command::Namesrv(args) => namesrv::run(&args),
@@ -174,6 +193,9 @@ impl Cli {
             Command::Transaction(command) => {
                 admin::transaction::run(command).map(|()| ExitCode::SUCCESS)
             }
+            Command::User(command) => admin::user::run(command).map(|()| ExitCode::SUCCESS),
+            Command::Acl(command) => admin::acl::run(command).map(|()| ExitCode::SUCCESS),
+            Command::Secret(args) => secret::run(&args),
             Command::Query(args) => Ok(admin::query::run(&args)),
             Command::Bench(command) => bench::run(command),
             Command::Drill(command) => drill::run(command),

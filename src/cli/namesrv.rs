@@ -2,17 +2,18 @@
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use tokio::runtime::Builder;
 
 use super::{CliError, CliResult, runtime, serve};
 use quorumlog::config::NameServerConfig;
-use quorumlog::server::{listener, name_server};
+use quorumlog::server::{listener, name_server::Service};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct NamesrvArgs {
     /// A RocketMQ namesrv.conf. The supported keys include listenPort (default 9876), bindAddress,
-    /// adminWhitelist and proxyProtocolFrom
+    /// adminWhitelist, peerWhitelist, clusterSecretFile and the tls.* keys
     #[arg(short = 'c', long = "configFile", value_name = "FILE")]
     config: Option<PathBuf>,
 }
@@ -20,10 +21,12 @@ pub(super) struct NamesrvArgs {
 pub(super) fn run(args: &NamesrvArgs) -> CliResult {
     super::logging::start(&Default::default(), false)?;
     let config = NameServerConfig::load(args.config.as_deref());
-    let config = config.map_err(|error| CliError::new(error.to_string()))?;
+    let config = config.map_err(CliError::of)?;
     for warning in &config.warnings {
         tracing::warn!("{warning}");
     }
+    let service = Service::new(&config).map_err(CliError::of)?;
+    let service = Arc::new(service);
     let runtime = runtime(&mut Builder::new_current_thread())?;
     runtime.block_on(async {
         let mut stop = serve::StopSignals::new(false)?;
@@ -32,7 +35,7 @@ pub(super) fn run(args: &NamesrvArgs) -> CliResult {
         let socket = bound.listen().map_err(CliError::new)?;
         serve::print_line(std::io::stdout(), &format!("name server listening on port {port}"));
         tokio::select! {
-            () = name_server::serve(socket, &config) => Err(CliError::new("the name server can no longer accept connections. Restart it")),
+            () = service.serve(socket) => Err(CliError::new("the name server can no longer accept connections. Restart it")),
             reason = stop.recv() => {
                 tracing::info!("the name server was asked to stop, and is exiting: {reason}");
                 Ok(ExitCode::SUCCESS)

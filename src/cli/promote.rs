@@ -22,6 +22,7 @@ use tempfile::NamedTempFile;
 use tokio::runtime::Builder;
 use tokio::time::{sleep, timeout};
 
+use super::client::Identity;
 use super::error::{CliError, CliResult, runtime};
 use super::serve::RESTART_SIGNAL;
 use quorumlog::broker::status::health::NodeReport;
@@ -53,8 +54,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) fn run(args: &PromoteArgs) -> CliResult {
     let owner_of = |dir: &Path| identity_of(dir).map(|identity| identity.node);
-    let config =
-        Config::load(&args.file, "", &owner_of).map_err(|e| CliError::new(e.to_string()))?;
+    let config = Config::load(&args.file, "", &owner_of).map_err(CliError::of)?;
     if !matches!(
         config.role,
         Some(BrokerRole::Slave { .. } | BrokerRole::Master)
@@ -86,8 +86,10 @@ pub(super) fn run(args: &PromoteArgs) -> CliResult {
 async fn promote(args: &PromoteArgs, config: &Config) -> Result<NodeReport, CliError> {
     let (path, file) = (&args.file, args.file.display());
     let address = SocketAddr::from((config.broker_ip, config.listen_port)).to_string();
-    let broker = find_broker(&address, path).await?;
-    let before = node_report(&address).await.unwrap_or_default();
+    let net = Identity::get().net_beside(config).map_err(CliError::of)?;
+    let connector = Connector::new(net, REQUEST_TIMEOUT);
+    let broker = find_broker(&connector, &address, path).await?;
+    let before = node_report(&connector, &address).await.unwrap_or_default();
     if before.role == "leader" {
         return Err(CliError::new(format!(
             "{address} is the master already. Nothing was changed"
@@ -129,7 +131,7 @@ async fn promote(args: &PromoteArgs, config: &Config) -> Result<NodeReport, CliE
     println!("updated {file}; waiting for the broker to become the master");
     let mut blocker = None;
     let wait = Duration::from_secs(args.wait);
-    if let Ok(report) = timeout(wait, wait_until_master(&address, &mut blocker)).await {
+    if let Ok(report) = timeout(wait, wait_until_master(&connector, &address, &mut blocker)).await {
         return Ok(report);
     }
     let reason = blocker.unwrap_or_else(|| "see its log for the reason".to_string());
@@ -179,8 +181,8 @@ fn has_begun_a_term(dir: &Path, old_vote: Option<Vote>) -> bool {
 }
 
 /// Returns the process id of the broker at `address`, if it runs on this machine with `file`.
-async fn find_broker(address: &str, file: &Path) -> Result<Pid, CliError> {
-    let info = runtime_info(address).await.map_err(|error| {
+async fn find_broker(connector: &Connector, address: &str, file: &Path) -> Result<Pid, CliError> {
+    let info = runtime_info(connector, address).await.map_err(|error| {
         CliError::new(format!(
             "the broker at {address} is unreachable ({error}). Start it and try again, or set \
              brokerId=0 and brokerRole=SYNC_MASTER in its configuration file and then start it"
@@ -205,22 +207,29 @@ fn is_broker(process: Pid) -> bool {
     arguments.is_ok_and(|all| all.split(|byte| *byte == 0).nth(1) == Some(b"serve"))
 }
 
-async fn runtime_info(address: &str) -> Result<BTreeMap<String, String>, ClientError> {
-    let broker = Connector::tcp(REQUEST_TIMEOUT).connect(address).await?;
+async fn runtime_info(
+    connector: &Connector,
+    address: &str,
+) -> Result<BTreeMap<String, String>, ClientError> {
+    let broker = connector.connect(address).await?;
     broker.runtime_info().await
 }
 
-async fn node_report(address: &str) -> Result<NodeReport, ClientError> {
-    let broker = Connector::tcp(REQUEST_TIMEOUT).connect(address).await?;
+async fn node_report(connector: &Connector, address: &str) -> Result<NodeReport, ClientError> {
+    let broker = connector.connect(address).await?;
     let request = Request::new(code::GET_BROKER_RUNTIME_INFO).with(report::FIELD, "node");
     broker.call(&request).await?.json()
 }
 
 /// Waits until the broker serves as the master, and returns its report. Meanwhile prints each new
 /// reason why the promotion is blocked, and keeps the last one in `blocker`.
-async fn wait_until_master(address: &str, blocker: &mut Option<String>) -> NodeReport {
+async fn wait_until_master(
+    connector: &Connector,
+    address: &str,
+    blocker: &mut Option<String>,
+) -> NodeReport {
     loop {
-        let report = node_report(address).await.unwrap_or_default();
+        let report = node_report(connector, address).await.unwrap_or_default();
         if report.role == "leader" && report.ready {
             return report;
         }

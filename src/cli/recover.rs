@@ -10,6 +10,7 @@ use quorumlog_raft::env::Env;
 use tokio::runtime::Builder;
 
 use super::error::{CliError, CliResult, runtime};
+use super::serve;
 use quorumlog::config::Config;
 use quorumlog::node::recover::{self, RecoverError, Recovery, Summary};
 
@@ -54,6 +55,7 @@ fn failed(error: RecoverError) -> CliError {
 }
 
 pub(super) fn backup(args: &BackupArgs) -> CliResult {
+    serve::keep_new_files_private();
     let summary = recover::backup(&Env::real(), &args.from, &args.to).map_err(failed)?;
     println!(
         "{to} is a verified backup of {}: {} bytes up to {}.\n\
@@ -70,7 +72,10 @@ pub(super) fn recover(args: &RecoverArgs) -> CliResult {
     let config = load(&args.config)?;
     check_user(&config.dir)?;
     let others = other_nodes(&config);
-    let (runtime, env) = (runtime(&mut Builder::new_current_thread())?, Env::real());
+    serve::keep_new_files_private();
+    let env = quorumlog::node::secured(Env::real(), &config);
+    let env = env.map_err(CliError::of)?;
+    let runtime = runtime(&mut Builder::new_current_thread())?;
     let planned = runtime.block_on(Recovery::plan(config, &env, args.from.as_deref()));
     let recovery = planned.map_err(failed)?;
     print_loss(recovery.summary());
@@ -97,7 +102,7 @@ pub(super) fn recover(args: &RecoverArgs) -> CliResult {
 /// Loads the configuration. In controller mode it defines new voters, so the node's id follows from
 /// its address and not from its directory.
 fn load(file: &Path) -> Result<Config, CliError> {
-    Config::load(file, "", &|_| None).map_err(|error| CliError::new(error.to_string()))
+    Config::load(file, "", &|_| None).map_err(CliError::of)
 }
 
 /// Fails if this process would create files that the owner of the data directory cannot write.

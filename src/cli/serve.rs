@@ -3,8 +3,10 @@
 //! [`quorumlog::node`] starts and stops the node. This module handles the process around it: flags,
 //! signals, resource limits, and re-executing the program when the node must restart.
 
+use std::fs::Permissions;
 use std::io::{Read, Write};
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -13,6 +15,7 @@ use std::time::Duration;
 
 use quorumlog_raft::env::Env;
 use quorumlog_raft::log::identity_of;
+use rustix::fs::Mode;
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
@@ -66,11 +69,13 @@ pub(super) fn run(args: &ServeArgs) -> CliResult {
     let overrides: String = name_servers
         .map(|list| format!("namesrvAddr={list}"))
         .collect();
-    let config = Config::load(&args.config, &overrides, &owner_of)
-        .map_err(|e| CliError::new(e.to_string()))?;
+    let config = Config::load(&args.config, &overrides, &owner_of).map_err(CliError::of)?;
     logging::start(&config.log, config.is_master_slave())?;
+    if config.security.secret.is_some() {
+        make_private(&config.dir);
+    }
     raise_descriptor_limit();
-    for warning in &config.warnings {
+    for warning in config.warnings.iter().chain(&config.exposures()) {
         tracing::warn!("{warning}");
     }
     let runtime = runtime(
@@ -84,6 +89,20 @@ pub(super) fn run(args: &ServeArgs) -> CliResult {
     match outcome? {
         Exit::Stop => Ok(ExitCode::SUCCESS),
         Exit::Restart => Err(reexec()),
+    }
+}
+
+/// Makes the files that this process creates unreadable for other users. The log contains passwords.
+pub(super) fn keep_new_files_private() {
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
+}
+
+/// Closes the data directory to other users, because the log contains passwords.
+fn make_private(dir: &Path) {
+    let made = std::fs::create_dir_all(dir)
+        .and_then(|()| std::fs::set_permissions(dir, Permissions::from_mode(0o700)));
+    if let Err(error) = made {
+        tracing::warn!(%error, "cannot close {} to other users; set its mode to 700", dir.display());
     }
 }
 
@@ -119,7 +138,7 @@ async fn serve(config: Config, args: &ServeArgs) -> Result<Exit, CliError> {
     // Startup can take long: it recovers the log and may wait for other brokers.
     let node = tokio::select! {
         started = node::start(config, Env::real(), options) => {
-            started.map_err(|error| CliError::new(error.to_string()))?
+            started.map_err(CliError::of)?
         }
         reason = stop.recv() => {
             tracing::info!("the broker was asked to stop before startup finished, and is exiting: {reason}");

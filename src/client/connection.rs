@@ -9,13 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use quorumlog_raft::env::{Env, Net, PeerStream};
+use quorumlog_raft::env::{Net, PeerStream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::error::ClientError;
 use super::exchange::{Request, Response};
+use crate::access::{Credentials, signature};
 use crate::protocol::frame::{Frame, encode_request};
 use crate::protocol::header::FLAG_ONEWAY;
 
@@ -27,18 +28,24 @@ const READ_BYTES: usize = 16 * 1024;
 pub struct Connector {
     net: Arc<dyn Net>,
     timeout: Duration,
+    credentials: Option<Credentials>,
 }
 
 impl Connector {
     /// Creates a connector on a real or simulated network. `timeout` limits each connect,
     /// including name resolution, and each request.
     pub fn new(net: Arc<dyn Net>, timeout: Duration) -> Connector {
-        Connector { net, timeout }
+        Connector {
+            net,
+            timeout,
+            credentials: None,
+        }
     }
 
-    /// Creates a connector on the operating system's network. See [`Connector::new`].
-    pub fn tcp(timeout: Duration) -> Connector {
-        Connector::new(Env::real().net, timeout)
+    /// Sets the user that signs every request.
+    pub fn with_credentials(mut self, credentials: Option<Credentials>) -> Connector {
+        self.credentials = credentials;
+        self
     }
 
     /// Connects to `host:port`. If the host has several addresses, they are tried in order.
@@ -63,6 +70,7 @@ impl Connector {
                 input: BytesMut::new(),
                 output: BytesMut::new(),
                 last_opaque: 0,
+                credentials: self.credentials.clone(),
             }),
         })
     }
@@ -182,6 +190,7 @@ struct Transport {
     /// Encoded bytes that have not been written yet.
     output: BytesMut,
     last_opaque: i32,
+    credentials: Option<Credentials>,
 }
 
 impl Transport {
@@ -189,9 +198,18 @@ impl Transport {
     async fn write(&mut self, request: &Request, flag: i32) -> Result<i32, ClientError> {
         self.last_opaque = self.last_opaque.wrapping_add(1);
         let Request { code, ext, body } = request;
-        encode_request(*code, self.last_opaque, flag, ext, body, &mut self.output);
-        let written = self.stream.write_all_buf(&mut self.output).await;
-        written.map_err(|error| ClientError::Closed(error.to_string()))?;
+        let mut ext = ext.clone();
+        if let Some(credentials) = &self.credentials {
+            signature::sign(&mut ext, body, credentials);
+        }
+        encode_request(*code, self.last_opaque, flag, &ext, body, &mut self.output);
+        let written = async {
+            self.stream.write_all_buf(&mut self.output).await?;
+            self.stream.flush().await
+        };
+        written
+            .await
+            .map_err(|error| ClientError::Closed(error.to_string()))?;
         Ok(self.last_opaque)
     }
 

@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use quorumlog_raft::env::Env;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
@@ -13,7 +14,7 @@ use crate::protocol::frame::{Frame, Reply};
 const DEAD: &str = "127.0.0.1:1";
 
 fn connector() -> Connector {
-    Connector::tcp(Duration::from_secs(5))
+    Connector::new(Env::real().net, Duration::from_secs(5))
 }
 
 /// Serves one connection. After each request, the server writes the replies that `respond` returns.

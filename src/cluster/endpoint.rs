@@ -3,6 +3,9 @@
 //!
 //! Handlers are generic over the node type `N`, so this module does not depend on the broker.
 
+pub(crate) mod authorizer;
+pub(crate) mod needs;
+
 use std::time::Duration;
 
 use futures_util::TryFutureExt;
@@ -10,39 +13,65 @@ use futures_util::future::BoxFuture;
 use hashbrown::HashMap;
 use quorumlog_raft::WriteKind;
 
+use self::authorizer::Authorizer;
+use self::needs::Rule;
 use super::request::{REPLY_WITHIN, Request};
 use super::write::Write;
-use crate::api::{Cause, ClientResponse, Listener, Outcome, Principal, Refusal, RequestKind};
+use crate::api::{
+    Cause, ClientResponse, Listener, Login, Outcome, Principal, Refusal, RequestKind,
+};
 use crate::protocol::frame::Reply;
 use crate::store::{Command, WriteOutcome};
 
-/// The callers that an endpoint is meant for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The callers that an endpoint is meant for. There is no default.
+///
+/// With `authorizationEnabled`, the [`Rule`] decides about a user's request. Otherwise the variant
+/// and the caller's address decide.
+#[derive(Clone, Copy, Debug)]
 pub(crate) enum Audience {
-    /// Requests of producers and consumers. They are open to every caller.
-    Client,
-    /// Requests of tools that only read. They are open to every caller.
-    Observer,
-    /// Requests of tools that delete, reconfigure or reset. They require [`Principal::Admin`].
-    Admin,
+    /// Requests of producers and consumers. They are open to every address.
+    Client(Rule),
+    /// Requests of tools that only read. They are open to every address.
+    Observer(Rule),
+    /// Requests of tools that delete, reconfigure or reset. They require [`Principal::Admin`] or a
+    /// Super user, and are written to the audit log.
+    Admin(Rule),
+    /// Requests with which a broker joins a master or a name server. They require
+    /// [`Caller::is_peer`](crate::api::Caller::is_peer).
+    Peer,
     /// Requests of the other nodes of the group. They require [`Principal::Node`].
     Node,
 }
 
 impl Audience {
-    fn admit(self, principal: Principal) -> Result<(), Refusal> {
-        let message = match (self, principal) {
-            (Audience::Client | Audience::Observer, _)
-            | (Audience::Admin, Principal::Admin)
+    /// Checks that the caller may send `request` now.
+    pub fn admit(self, request: &Request, authorizer: &Authorizer) -> Result<(), Refusal> {
+        let caller = &request.caller;
+        if let Audience::Client(rule) | Audience::Observer(rule) | Audience::Admin(rule) = self {
+            authorizer.check(caller, |grant| rule(request, grant))?;
+        }
+        let is_trusted_user = || {
+            matches!(caller.login, Login::Restricted(_))
+                || authorizer.user(caller.login, |user| user.is_super) == Some(true)
+        };
+        let message = match (self, caller.principal) {
+            (Audience::Client(_) | Audience::Observer(_), _)
+            | (Audience::Admin(_), Principal::Admin)
             | (Audience::Node, Principal::Node) => return Ok(()),
-            (Audience::Admin, Principal::Anonymous(address)) => format!(
+            (Audience::Admin(_), _) if is_trusted_user() => return Ok(()),
+            (Audience::Peer, _) if caller.is_peer => return Ok(()),
+            (Audience::Admin(_), Principal::Anonymous(address)) => format!(
                 "{address} may not administer this server: send the request from the server's own machine, or add the address to adminWhitelist in its configuration"
             ),
-            (Audience::Admin | Audience::Node, _) => {
+            (Audience::Peer, _) => format!(
+                "{} is not a trusted broker: give both ends the same clusterSecretFile or, without a secret, add the address to peerWhitelist in this server's configuration",
+                caller.address.ip()
+            ),
+            (Audience::Admin(_) | Audience::Node, _) => {
                 "the caller is not permitted to send this request".into()
             }
         };
-        Err(Cause::Forbidden.refusal(message))
+        Err(Cause::Denied.refusal(message))
     }
 }
 
@@ -279,12 +308,16 @@ impl<N> Endpoints<N> {
     /// # Errors
     ///
     /// Returns [`Cause::Unsupported`] if the listener has no such endpoint, and
-    /// [`Cause::Forbidden`] if the caller's principal is not in the endpoint's audience.
-    pub fn admit(&self, request: &Request) -> Result<&'static Endpoint<N>, Refusal> {
+    /// [`Cause::Denied`] if the caller is not in the endpoint's audience.
+    pub fn admit(
+        &self,
+        request: &Request,
+        authorizer: &Authorizer,
+    ) -> Result<&'static Endpoint<N>, Refusal> {
         let endpoint = self.find(request.caller.listener, request.body.kind());
         let unsupported = || Cause::Unsupported.refusal("this port does not serve the request");
         let endpoint = endpoint.ok_or_else(unsupported)?;
-        endpoint.audience.admit(request.caller.principal)?;
+        endpoint.audience.admit(request, authorizer)?;
         Ok(endpoint)
     }
 
@@ -292,26 +325,5 @@ impl<N> Endpoints<N> {
     #[cfg(test)]
     pub fn all(&self) -> impl Iterator<Item = &'static Endpoint<N>> {
         self.broker.values().copied()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_matching_principal_may_use_an_admin_or_node_endpoint() {
-        let anonymous = Principal::Anonymous([203, 0, 113, 9].into());
-        // Audience, then whether an anonymous client, an admin and a node are admitted.
-        for (audience, expected) in [
-            (Audience::Client, [true, true, true]),
-            (Audience::Observer, [true, true, true]),
-            (Audience::Admin, [false, true, false]),
-            (Audience::Node, [false, false, true]),
-        ] {
-            let principals = [anonymous, Principal::Admin, Principal::Node];
-            let admitted = principals.map(|principal| audience.admit(principal).is_ok());
-            assert_eq!(admitted, expected, "{audience:?}");
-        }
     }
 }

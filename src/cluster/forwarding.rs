@@ -214,6 +214,15 @@ impl Forwarding {
         Ok(None)
     }
 
+    /// Waits until the reachable peers have applied the log up to `index`, for at most `within`.
+    pub async fn wait_applied(&self, index: u64, within: Duration) {
+        let unreachable = self.group.unreachable_peers(UNREACHABLE_AFTER);
+        let peers = self.group.others().into_iter();
+        let peers = peers.filter(|node| !unreachable.contains(node));
+        let call = PeerRequest::WaitApplied(index).encode();
+        join_all(peers.map(|node| self.group.call(node, call.clone(), within))).await;
+    }
+
     /// Queries the clocks of a peer. Returns `None` if there is no valid response within `within`.
     pub async fn ask_time(&self, node: NodeId, within: Duration) -> Option<PeerTime> {
         let call = PeerRequest::Time.encode();

@@ -35,6 +35,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use self::acks::Acks;
 use self::barrier::Barrier;
 use self::clock::Clock;
+use self::endpoint::authorizer::Authorizer;
 use self::forwarding::Forwarding;
 use self::names::NodeNames;
 use self::proposer::Proposer;
@@ -77,6 +78,8 @@ pub struct Cluster {
     /// The names under which operators know the nodes.
     pub(crate) names: NodeNames,
     forwarding: Arc<Forwarding>,
+    /// Access control.
+    pub(crate) authorizer: Arc<Authorizer>,
     /// The limits on the resources that clients can grow.
     pub(crate) limits: Arc<Limits>,
     /// The responses to forwarded reads that have not been sent yet.
@@ -137,6 +140,11 @@ impl Cluster {
             forwarding: Arc::new(Forwarding::new(group.clone(), limits.clone())),
             limits,
             peer_backlog: Arc::default(),
+            authorizer: Arc::new(Authorizer::new(
+                config.security.auth.clone(),
+                &config.cluster,
+                store.users(),
+            )),
             slave_read: config.slave_read,
             master_timeout: config
                 .is_master_slave()
@@ -266,6 +274,15 @@ impl Cluster {
     pub(crate) async fn ask_others(&self, request: &Request) -> Vec<ClientResponse> {
         let outcomes = (self.forwarding).ask_others(request, Instant::now() + PEER_QUERY_TIMEOUT);
         outcomes.await.into_iter().flatten().collect()
+    }
+
+    /// Waits until the reachable peers have applied everything that this node has applied, for at
+    /// most 500 ms.
+    pub(crate) async fn wait_applied_by_peers(&self) {
+        let index = self.store.applied_index();
+        self.forwarding
+            .wait_applied(index, PEER_QUERY_TIMEOUT)
+            .await;
     }
 
     /// Like [`Cluster::ask_others`], for a request that this node sends on its own behalf.

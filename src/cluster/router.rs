@@ -17,15 +17,18 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{CallError, NodeId, WriteKind, poll_once};
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 use self::decision::{Access, Decision, decide};
 use super::Cluster;
 use super::endpoint::{Endpoint, Endpoints, Handler, Placement};
 
+use super::endpoint::authorizer::Authorizer;
 use super::request::{PeerReply, ReplyTo, Request};
 use super::session::OpenSequenceNumber;
 use super::stats::Stats;
+use crate::access::Users;
 use crate::api::{Cause, ClientResponse, Outcome, Refusal, RequestKind};
 use crate::limits::{Exceeded, Permit};
 
@@ -67,6 +70,8 @@ struct Pending<N: 'static> {
     permit: Option<Permit>,
     /// For a long poll, its share of `maxLongPollBytes`, or the reason why it may not wait.
     poll_permit: Option<Result<Permit, Exceeded>>,
+    /// For a user's read, the changes of the users since the read was authorized.
+    user_changes: Option<watch::Receiver<Arc<Users>>>,
     /// Keeps the sequence number of a local client's send open until the request ends.
     _sequence_number: Option<OpenSequenceNumber>,
 }
@@ -116,6 +121,11 @@ impl<N: Send + Sync> Router<N> {
         &self.cluster.stats
     }
 
+    /// Returns the access control of this node.
+    pub(crate) fn authorizer(&self) -> &Authorizer {
+        &self.cluster.authorizer
+    }
+
     /// Returns the endpoint table.
     pub(crate) fn endpoints(&self) -> &Endpoints<N> {
         &self.endpoints
@@ -124,7 +134,9 @@ impl<N: Send + Sync> Router<N> {
     /// Starts processing a request, without blocking. Requests start in call order, which preserves
     /// the order of a connection's writes. The outcome goes to `reply_to`.
     pub(crate) fn handle(self: &Arc<Self>, mut request: Request, reply_to: ReplyTo) {
-        let endpoint = match self.endpoints.admit(&request) {
+        let may_be_revoked = request.caller.login.id().is_some() && !request.body.kind().is_write();
+        let user_changes = may_be_revoked.then(|| self.authorizer().changes());
+        let endpoint = match self.endpoints.admit(&request, self.authorizer()) {
             Ok(endpoint) => endpoint,
             Err(refusal) => return reply_to.send(Err(refusal)),
         };
@@ -134,6 +146,7 @@ impl<N: Send + Sync> Router<N> {
         let poll_permit = self.admit_poll(&mut request);
         let mut pending = Box::new(Pending {
             poll_permit,
+            user_changes,
             _sequence_number: None,
             router: self.clone(),
             endpoint,

@@ -2,11 +2,11 @@
 //!
 //! The parser takes defaults and ranges from [`SECTIONS`], and a test generates
 //! `docs/configuration.md` from the same table, so the two cannot differ. Every key that a file
-//! can contain is either in that table, in [`IGNORED`], or unknown. No supported key holds a
-//! secret, so logs and support bundles may show their values.
+//! can contain is either in that table, in [`IGNORED`], or unknown. Logs and support bundles
+//! show only the values of supported keys that are not secrets.
 
 use DefaultValue::{Derived, Fixed, Unset};
-use Kind::{Flag, Text};
+use Kind::{Flag, Secret, Text};
 
 /// A supported configuration key.
 #[cfg_attr(
@@ -37,6 +37,8 @@ pub(super) enum Kind {
         min: u64,
         max: u64,
     },
+    /// A secret with its own parser. The text describes the format.
+    Secret(&'static str),
     /// A value with its own parser. The text describes the format.
     Text(&'static str),
 }
@@ -90,6 +92,7 @@ const REPLICAS: Kind = number("replicas", 1, 255);
 const NAME: Kind = Text("name");
 const PATH: Kind = Text("path");
 const ADDRESSES: Kind = Text("`host:port;...`");
+const CODES: Kind = Text("request codes, separated by `,`");
 const NETWORKS: Kind = Text("addresses or networks, separated by `;`");
 
 /// All supported keys, by the section of the reference page.
@@ -124,7 +127,8 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
             "Other machines that may send [restricted requests](deployment.md#access-control) and \
              connect to the peer port."),
         key("peerWhitelist", NETWORKS, Unset,
-            "Further addresses that may connect to the peer port."),
+            "Further addresses of brokers. Without a cluster secret, they may connect to the peer \
+             port, join as slaves, and register with `quorumlog namesrv`."),
         key("proxyProtocolFrom", NETWORKS, Unset,
             "[Load balancers](deployment.md#load-balancers) whose PROXY protocol header is \
              trusted."),
@@ -294,6 +298,60 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
         key("drillReportDir", PATH, Fixed("drill-report"),
             "The directory of the drill report that the web page shows, if it is at most 8 MiB."),
     ]),
+    ("Security", &[
+        key("clusterSecretFile", PATH, Unset,
+            "The file with the [cluster secret](security.md#the-cluster-secret), which protects \
+             all links between nodes and name servers."),
+        key("clusterSecretMode", Text("`enforcing` or `permissive`"), Fixed("enforcing"),
+            "`permissive` also accepts and opens plain links, while the secret is introduced."),
+        key("clusterSecretForNamesrv", Flag, Fixed("true"),
+            "Whether the links to `namesrvAddr` use the secret. RocketMQ's name server needs \
+             `false`."),
+        key("authenticationEnabled", Flag, Fixed("false"),
+            "Requires every request to be signed by a [user](security.md#users-and-policies)."),
+        key("authorizationEnabled", Flag, Fixed("false"),
+            "Restricts each user to what its policies allow. Needs `authenticationEnabled`."),
+        key("initAuthenticationUser", Secret("`{\"username\":\"..\",\"password\":\"..\"}`"), Unset,
+            "A Super user that is created at startup if it is missing. It is never updated."),
+        key("innerClientAuthenticationCredentials",
+            Secret("`{\"accessKey\":\"..\",\"secretKey\":\"..\"}`"), Unset,
+            "A second such user. Nodes identify themselves with the cluster secret instead."),
+        key("authenticationWhitelist", CODES, Unset,
+            "Requests that need neither a signature nor a policy."),
+        key("authorizationWhitelist", CODES, Unset, "Requests that need no policy."),
+    ]),
+    ("TLS", &[
+        key("tls.config.file", PATH, Unset,
+            "A file with the other keys of this section, such as RocketMQ's `tls.properties`."),
+        key("tls.server.mode", Text("`disabled`, `permissive` or `enforcing`"), Fixed("permissive"),
+            "Whether clients must not, may or must use [TLS](security.md#tls-for-clients)."),
+        key("tls.test.mode.enable", Flag, Derived("`true` without `tls.server.certPath`"),
+            "Uses a self-signed certificate that is generated at startup."),
+        key("tls.server.certPath", PATH, Unset,
+            "The PEM certificate chain. A changed file takes effect within a second."),
+        key("tls.server.keyPath", PATH, Unset, "The PEM private key."),
+        key("tls.server.keyPassword", Secret("text"), Unset,
+            "The password of a key that is encrypted with PKCS#8 and AES."),
+        key("tls.server.need.client.auth", Text("`none`, `optional` or `require`"), Fixed("none"),
+            "Whether clients present certificates."),
+        key("tls.server.trustCertPath", PATH, Unset,
+            "The PEM certificates that sign the certificates of clients."),
+        key("tls.server.authClient", Flag, Unset,
+            "Has no effect: the certificate of a client is always verified."),
+        key("tls.protocols", Text("`TLSv1.2`, `TLSv1.3`, or both with `,`"), Unset,
+            "The protocol versions that clients may use."),
+        key("tls.ciphers", Text("standard names, separated by `,`"), Unset,
+            "The cipher suites that clients may use."),
+        key("tls.enable", Flag, Fixed("false"),
+            "Uses TLS for the links to `namesrvAddr` that do not use the cluster secret."),
+        key("tls.client.trustCertPath", PATH, Unset,
+            "The PEM certificates that sign the certificate of the server."),
+        key("tls.client.authServer", Flag, Fixed("true"),
+            "Whether the server's certificate and host name are verified."),
+        key("tls.client.certPath", PATH, Unset, "The PEM certificate chain to present to the server."),
+        key("tls.client.keyPath", PATH, Unset, "Its PEM private key."),
+        key("tls.client.keyPassword", Secret("text"), Unset, "The password of that key."),
+    ]),
     ("Limits", &[
         key("maxClientConnections", number("connections", 10, INT), Fixed("10000"),
             "The client connections of a node. A TLS connection counts as four. \
@@ -337,6 +395,8 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
     ("Logging", &[
         key("logFile", PATH, Unset,
             "The log file, instead of standard error. Rotated files end in `.1`, `.2` and so on."),
+        key("auditLogFile", PATH, Unset,
+            "A file that also receives the [audit lines](security.md#the-audit-log), and no others."),
         key("logFileMaxBytes", number("bytes", 1024, 1 << 40), Fixed("67108864"),
             "The size at which the log file is rotated."),
         key("logFileCount", number("files", 2, 100), Fixed("5"),
@@ -356,11 +416,21 @@ pub(super) const UNSUPPORTED: &[(&[&str], &str, &str)] = &[
     (&["duplicationEnable"], "external duplication of a broker is not supported", "Remove the key"),
     (&["asyncLearner"], "asynchronous learners are not supported",
         "Remove the key, or make the node a slave with brokerRole=SLAVE"),
-    (&["aclEnable", "authenticationEnabled", "authorizationEnabled"],
-        "access control is not implemented, so the broker would accept every client",
-        "Remove the key, and restrict the ports to trusted clients with a firewall"),
+    (&["aclEnable", "migrateAuthFromV1Enabled"], "`plain_acl.yml` is not read at startup",
+        "Replace the key with authenticationEnabled and authorizationEnabled, and convert the file \
+         with `quorumlog acl import` (docs/security.md)"),
     (&["enableStoreEncryption"], "encryption at rest is not implemented",
         "Remove the key, and put storePathRootDir on an encrypted file system"),
+];
+
+/// The keys that name the Java classes of RocketMQ's access control.
+pub(super) const ACCESS_CLASSES: &[&str] = &[
+    "authenticationProvider",
+    "authenticationMetadataProvider",
+    "authenticationStrategy",
+    "authorizationProvider",
+    "authorizationMetadataProvider",
+    "authorizationStrategy",
 ];
 
 /// RocketMQ keys that have no effect, grouped by the reason that the startup warning gives.
@@ -373,6 +443,12 @@ pub(super) const IGNORED: &[(&str, &[&str])] = &[
     ("Raft replicates the log, and there is no separate HA service",
         &["haMasterAddress", "haSendHeartbeatInterval", "haHousekeepingInterval",
           "haTransferBatchSize", "maxHaTransferByteInSecond", "syncFromLastFile"]),
+    ("users and policies are stored in the log, and checked for each request", ACCESS_CLASSES),
+    ("decisions about access are not cached",
+        &["userCacheMaxNum", "userCacheExpiredSecond", "userCacheRefreshSecond", "aclCacheMaxNum",
+          "aclCacheExpiredSecond", "aclCacheRefreshSecond", "statefulAuthenticationCacheMaxNum",
+          "statefulAuthenticationCacheExpiredSecond", "statefulAuthorizationCacheMaxNum",
+          "statefulAuthorizationCacheExpiredSecond"]),
     ("leader preference is not implemented", &["preferredLeaderId", "preferredLeaderIds"]),
     ("entries are always replicated in batches", &["isEnableBatchPush", "enableBatchPush"]),
     ("there is no controller, because the brokers elect their leader with Raft",
@@ -476,7 +552,12 @@ pub(super) fn no_effect(name: &str) -> Option<&'static str> {
     group.map(|(reason, _)| *reason)
 }
 
-/// Returns whether the parser reads the key. Only the values of such keys may be logged.
+/// Returns whether the value of a key may be logged: the parser reads it, and it is not a secret.
+pub(super) fn is_public(name: &str) -> bool {
+    is_read(name) && !find(name).is_some_and(|key| matches!(key.kind, Secret(_)))
+}
+
+/// Returns whether the parser reads the key.
 pub(super) fn is_read(name: &str) -> bool {
     find(name).is_some() || UNSUPPORTED.iter().any(|(names, ..)| names.contains(&name))
 }

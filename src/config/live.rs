@@ -167,7 +167,9 @@ impl Config {
             // `mqadmin exportConfigs` 4.9 fails without these keys.
             ("filterServerNums", &0),
             ("traceOn", &true),
-            ("useTLS", &false),
+            ("useTLS", &self.security.client_tls.is_some()),
+            ("authenticationEnabled", &self.security.auth.authenticates),
+            ("authorizationEnabled", &self.security.auth.authorizes),
         ])
     }
 

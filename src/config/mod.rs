@@ -26,6 +26,8 @@ pub use controller::{CONTROLLERS_FILE, OwnerOf, assign_voters, voters as control
 pub use group::{MembershipConfig, check_address, node_id};
 pub use kinds::{TimerConfig, TransactionConfig};
 pub use network::Access;
+pub use network::security::{AuthConfig, ClientConfig, SecretConfig, SecurityConfig};
+pub use network::tls::{ClientTlsConfig, IdentityFiles, ServerTlsConfig, TlsMode};
 pub use node::{Config, NameServerConfig};
 pub use operations::{LoggingConfig, WebConfig, without_secrets};
 pub use pair::BrokerRole;

@@ -1,5 +1,8 @@
 //! Network settings: the node's addresses, the trusted source addresses, and the limits on clients.
 
+pub(super) mod security;
+pub(super) mod tls;
+
 use std::net::{IpAddr, Ipv4Addr, ToSocketAddrs};
 
 use ipnet::IpNet;
@@ -28,6 +31,11 @@ impl Access {
         ip.is_loopback()
             || self.admins.iter().any(|net| net.contains(&ip))
             || source_towards(ip) == Some(ip)
+    }
+
+    /// Returns whether `ip` may act as a broker without the cluster secret.
+    pub fn is_peer(&self, ip: IpAddr) -> bool {
+        self.peers.iter().any(|net| net.contains(&ip)) || self.is_admin(ip)
     }
 
     /// Returns whether a PROXY protocol header from `ip` is trusted.

@@ -10,10 +10,11 @@ use super::durability_settings::{self, Shape};
 use super::group::{self, MembershipConfig};
 use super::keys;
 use super::kinds::{self, TimerConfig, TransactionConfig};
+use super::network::security::{self, SecurityConfig};
 use super::network::{self, Access};
 use super::operations::{self, LoggingConfig, WebConfig};
 use super::pair::{self, BrokerRole};
-use super::read::{ConfigError, ConfigErrors, Source};
+use super::read::{ConfigError, ConfigErrors, Source, read_file};
 use super::retention::{self, RetentionConfig};
 use crate::limits::LimitValues;
 use crate::protocol::pop::RequestMode;
@@ -121,6 +122,8 @@ pub struct Config {
     /// The default pull or POP mode of consumers (`defaultMessageRequestMode`,
     /// `defaultPopShareQueueNum`).
     pub request_mode: RequestMode,
+    /// The cluster secret, TLS and access control.
+    pub security: SecurityConfig,
     /// The limits on the resources that clients can grow.
     pub limits: LimitValues,
     /// The audited keys that affect durability, with their values in the file, or `-` if not set.
@@ -275,6 +278,7 @@ impl Config {
             timers: kinds::timers(&source)?,
             retention: retention::read(&source)?,
             request_mode: kinds::request_mode(&source)?,
+            security: security::read(&source, &mut warnings)?,
             limits: network::limits(&source)?,
             durability_settings: durability_settings::values(&source),
             file_and_owner: "the configuration".to_string(),
@@ -349,6 +353,21 @@ impl Config {
         }
     }
 
+    /// Returns a warning for each port that other machines can use without authentication.
+    pub fn exposures(&self) -> Vec<String> {
+        let is_exposed = |address: &str| {
+            let host = address.trim_matches(['[', ']']);
+            host != "localhost" && !host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+        };
+        let peer = self.peer_listen();
+        let peer_host = peer.rsplit_once(':').map_or("", |(host, _)| host);
+        self.security.exposures(
+            !self.bind_address.is_loopback(),
+            is_exposed(peer_host) && !peer.ends_with(":0"),
+            self.web.as_ref().is_some_and(|web| is_exposed(&web.host)),
+        )
+    }
+
     /// Returns this node's name in the group, such as `n0`.
     pub fn node_name(&self) -> &str {
         &self.group.names[&self.group.node]
@@ -406,6 +425,8 @@ pub struct NameServerConfig {
     pub address: SocketAddr,
     /// The source addresses that have admin, peer or proxy rights.
     pub access: Access,
+    /// The cluster secret and TLS. A standalone name server has no users.
+    pub security: SecurityConfig,
     /// The limits on connections and their buffers.
     pub limits: LimitValues,
     /// Startup warnings for the operator.
@@ -438,15 +459,24 @@ impl NameServerConfig {
             "adminWhitelist",
             "peerWhitelist",
             "proxyProtocolFrom",
+            "clusterSecretFile",
+            "clusterSecretMode",
             "maxClientConnections",
             "maxClientBufferBytes",
         ];
         let mut warnings = Vec::new();
         let source = Source::parse(text, file, &mut warnings)?;
         for key in source.properties().map(|property| property.key.as_str()) {
-            if !READ.contains(&key) {
+            if !READ.contains(&key) && !key.starts_with("tls.") {
                 warnings.push(source.warn(key, "has no effect on a standalone name server"));
             }
+        }
+        if source.flag("authenticationEnabled")? {
+            return Err(source.error(
+                "authenticationEnabled",
+                "a standalone name server has no users, so it would serve routes to every client",
+                "Remove the key. Require client certificates, or use the brokers' built-in name servers",
+            ));
         }
         let port = match source.value("listenPort") {
             Some(_) => source.number("listenPort")?,
@@ -455,21 +485,11 @@ impl NameServerConfig {
         Ok(NameServerConfig {
             address: SocketAddr::new(network::bind_address(&source)?, port),
             access: network::access(&source)?,
+            security: security::read(&source, &mut warnings)?,
             limits: network::limits(&source)?,
             warnings,
         })
     }
-}
-
-fn read_file(path: &Path) -> Result<String, ConfigError> {
-    // Comments may be in any encoding.
-    let text = std::fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-    text.map_err(|error| ConfigError {
-        file: path.display().to_string(),
-        line: None,
-        problem: format!("the configuration cannot be read: {error}"),
-        fix: "Check the path".to_string(),
-    })
 }
 
 /// Adds a warning for each ignored or unknown key, with the reason or a spelling suggestion.

@@ -19,6 +19,8 @@ pub struct WebConfig {
     pub topics_max: usize,
     /// The lowercase DNS names that are accepted in the `Host` header (`webHostNames`).
     pub host_names: Vec<String>,
+    /// Whether visitors must log in (`authenticationEnabled`).
+    pub needs_login: bool,
     /// The directory of the drill report that the web page shows (`drillReportDir`).
     pub drill_dir: PathBuf,
 }
@@ -28,6 +30,8 @@ pub struct WebConfig {
 pub struct LoggingConfig {
     /// The log file (`logFile`), or `None` for standard error.
     pub file: Option<PathBuf>,
+    /// The file for audit lines (`auditLogFile`).
+    pub audit_file: Option<PathBuf>,
     /// The size in bytes at which the log file is rotated (`logFileMaxBytes`).
     pub file_bytes_max: u64,
     /// The number of log files to keep, including the current file (`logFileCount`).
@@ -50,13 +54,14 @@ pub(super) fn web(
     warnings: &mut Vec<String>,
 ) -> Result<Option<WebConfig>, ConfigError> {
     const TYPE: &str = "metricsExporterType";
-    let names = list(source, "webHostNames").map(str::to_ascii_lowercase);
+    let names = source.list("webHostNames").map(str::to_ascii_lowercase);
     let keys = WebConfig {
         host: source.text("metricsPromExporterHost").to_string(),
         port: source.optional_number("metricsPromExporterPort")?,
         labels: labels(source)?,
         topics_max: source.number("metricsTopicsMax")?,
         host_names: names.collect(),
+        needs_login: source.flag("authenticationEnabled")?,
         drill_dir: source.text("drillReportDir").into(),
     };
     match source.text(TYPE) {
@@ -76,11 +81,6 @@ pub(super) fn web(
     Ok(Some(keys))
 }
 
-fn list<'a>(source: &'a Source<'_>, key: &str) -> impl Iterator<Item = &'a str> {
-    let items = source.text(key).split(',');
-    items.map(str::trim).filter(|item| !item.is_empty())
-}
-
 fn labels(source: &Source<'_>) -> Result<BTreeMap<String, String>, ConfigError> {
     let is_name = |name: &str| {
         name.starts_with(|c: char| c.is_ascii_alphabetic())
@@ -97,12 +97,13 @@ fn labels(source: &Source<'_>) -> Result<BTreeMap<String, String>, ConfigError> 
         )),
     }
     };
-    list(source, "metricsLabel").map(label).collect()
+    source.list("metricsLabel").map(label).collect()
 }
 
 pub(super) fn log(source: &Source<'_>) -> Result<LoggingConfig, ConfigError> {
     Ok(LoggingConfig {
         file: source.value("logFile").map(PathBuf::from),
+        audit_file: source.value("auditLogFile").map(PathBuf::from),
         file_bytes_max: source.number("logFileMaxBytes")?,
         files: source.number("logFileCount")?,
         json: match source.text("logFormat") {
@@ -117,14 +118,14 @@ pub(super) fn log(source: &Source<'_>) -> Result<LoggingConfig, ConfigError> {
 }
 
 /// Redacts a configuration file for a support bundle. Removes comments, unknown keys, and the
-/// values of ignored keys. Returns the redacted text and the names of the unknown keys.
+/// values of secrets and ignored keys. Returns the redacted text and the names of the unknown keys.
 pub fn without_secrets(text: &str) -> (String, Vec<String>) {
     let (mut shown, mut hidden) = (String::new(), Vec::new());
     for property in properties::parse(text).unwrap_or_default() {
         let key = property.key.as_str();
-        if keys::is_read(key) {
+        if keys::is_public(key) {
             shown.push_str(&format!("{key}={}\n", property.value));
-        } else if keys::no_effect(key).is_some() {
+        } else if keys::is_read(key) || keys::no_effect(key).is_some() {
             shown.push_str(&format!("{key}=(hidden)\n"));
         } else {
             // Hide the key as well: a secret on its own line is parsed as a key.

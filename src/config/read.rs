@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::keys::{self, DefaultValue, Key, Kind, is_read};
+use super::keys::{self, DefaultValue, Key, Kind, is_public};
 use super::properties::{self, Property};
 use crate::protocol::names::FRONT;
 
@@ -61,7 +61,7 @@ impl<'a> Source<'a> {
                 return Err(ConfigError {
                     file: file.to_string(),
                     line: Some(line),
-                    problem: if is_read(&key) {
+                    problem: if is_public(&key) {
                         format!("{key}={} is not UTF-8", property.value)
                     } else {
                         format!("{key} is not UTF-8")
@@ -106,11 +106,11 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Formats a warning about a key. The value is included only for keys that the parser reads,
+    /// Formats a warning about a key. The value is included only for public keys,
     /// because other values may be secrets.
     pub fn warn(&self, key: &str, text: &str) -> String {
         match self.values.get(key) {
-            Some(p) if !is_read(key) => format!("{}:{}: {key} {text}", self.file, p.line),
+            Some(p) if !is_public(key) => format!("{}:{}: {key} {text}", self.file, p.line),
             Some(p) => format!("{}:{}: {key}={} {text}", self.file, p.line, p.value),
             None => format!("{}: {key} {text}", self.file),
         }
@@ -179,6 +179,28 @@ impl<'a> Source<'a> {
         Ok(self.boolean(key)?.unwrap_or(self.text(key) == "true"))
     }
 
+    /// Returns the meaning of a key's value or default, which must be one of the given words.
+    pub fn choice<T: Copy>(&self, key: &str, words: &[(&str, T)]) -> Result<T, ConfigError> {
+        let value = self.text(key);
+        let found = words
+            .iter()
+            .find(|(word, _)| word.eq_ignore_ascii_case(value));
+        found.map(|(_, meaning)| *meaning).ok_or_else(|| {
+            let words = Vec::from_iter(words.iter().map(|(word, _)| *word)).join(", ");
+            self.error(
+                key,
+                &format!("{key}={value} is not valid"),
+                &format!("Use one of {words}"),
+            )
+        })
+    }
+
+    /// Iterates over the comma-separated items of a value.
+    pub fn list(&self, key: &str) -> impl Iterator<Item = &str> {
+        let items = self.text(key).split(',');
+        items.map(str::trim).filter(|item| !item.is_empty())
+    }
+
     /// Returns the data directory. The default is `~/store`, as in RocketMQ.
     pub fn data_dir(&self) -> PathBuf {
         if let Some(dir) = self.value("storePathRootDir") {
@@ -229,6 +251,17 @@ impl<'a> Source<'a> {
             "Use at most 127 letters, digits, '-', '_' and '.'",
         ))
     }
+}
+
+pub(super) fn read_file(path: &Path) -> Result<String, ConfigError> {
+    // Comments may be in any encoding.
+    let text = std::fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    text.map_err(|error| ConfigError {
+        file: path.display().to_string(),
+        line: None,
+        problem: format!("the configuration cannot be read: {error}"),
+        fix: "Check the path".to_string(),
+    })
 }
 
 fn definition(name: &str) -> &'static Key {

@@ -78,6 +78,9 @@ pub enum StartError {
         /// The peer address of the other broker.
         other: String,
     },
+    /// A certificate or the cluster secret cannot be read.
+    #[error(transparent)]
+    Tls(#[from] crate::tls::TlsError),
     /// The log, the store or Raft failed to start.
     #[error(transparent)]
     Raft(#[from] quorumlog_raft::StartError),

@@ -16,6 +16,7 @@ use crate::config::Config;
 use crate::server::gateway::Gateway;
 use crate::server::listener::{self, BoundPort};
 use crate::server::web::{self, Site};
+use crate::tls::Acceptor;
 
 /// Returns the client ports that a node needs, each with its configuration key.
 pub fn client_ports(config: &Config) -> Vec<(&'static str, u16, Listener)> {
@@ -39,20 +40,22 @@ pub(super) struct BoundPorts {
     clients: Vec<(BoundPort, Listener)>,
     /// The HTTP port, which already reports that the node is starting.
     site: Option<Arc<Site>>,
+    pub tls: Arc<Acceptor>,
 }
 
 impl BoundPorts {
     /// Binds the client ports and opens the HTTP port.
     pub(super) async fn bind(config: &Config) -> Result<BoundPorts, StartError> {
+        let tls = Arc::new(Acceptor::new(&config.security)?);
         let mut clients = Vec::new();
         for (key, port, kind) in client_ports(config) {
             clients.push((bind(config, port, key).map_err(StartError::Listen)?, kind));
         }
         let site = match &config.web {
-            Some(keys) => web::open(keys).await.map_err(StartError::Listen)?,
+            Some(keys) => web::open(keys, &tls).await.map_err(StartError::Listen)?,
             None => None,
         };
-        Ok(BoundPorts { clients, site })
+        Ok(BoundPorts { clients, site, tls })
     }
 
     /// Starts to listen, and adds the accept loops to `loops`.
@@ -67,7 +70,7 @@ impl BoundPorts {
             site.attach(&router.node);
         }
         let (node, limits) = (&router.node, router.node.cluster.limits.clone());
-        let gateway = Arc::new(Gateway::new(node.config.access.clone(), limits));
+        let gateway = Arc::new(Gateway::new(node.config.access.clone(), limits, self.tls));
         let serve = |socket, kind| listener::serve(socket, kind, router.clone(), gateway.clone());
         for (port, kind) in self.clients {
             let socket = port.listen().map_err(StartError::Listen)?;

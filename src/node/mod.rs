@@ -45,6 +45,7 @@ use crate::cluster::router::Router;
 use crate::cluster::router::peer_slot::PeerSlot;
 use crate::config::{BrokerRole, Config};
 use crate::store::{Machine, Store, StoreOptions};
+use crate::tls::{SecureNet, TlsError};
 
 /// Time limit of [`RunningNode::shutdown`].
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -113,6 +114,7 @@ pub async fn start(
     env: Env,
     options: StartOptions,
 ) -> Result<RunningNode, StartError> {
+    let env = secured(env, &config)?;
     data_dir::prepare(&*env.files, &config)?;
     let ports = if options.open_ports {
         Some(BoundPorts::bind(&config).await?)
@@ -157,6 +159,9 @@ pub async fn start(
     let store = store.try_recv().expect("Group::start has opened the store");
 
     let mut tasks = JoinSet::new();
+    if let Some(tls) = ports.as_ref().map(|ports| ports.tls.clone()) {
+        tasks.spawn(async { match tls.reload().await {} });
+    }
     let alone = history.alone.then(|| role_files.clone());
     if config.role == Some(BrokerRole::Master) {
         tasks.spawn(role_files.track_master(group.clone()));
@@ -198,6 +203,16 @@ pub async fn start(
         }
     }
     Ok(node)
+}
+
+/// Returns `env` with the network of a node, which uses the cluster secret. Blocks.
+///
+/// # Errors
+///
+/// Fails if the cluster secret or a certificate cannot be read.
+pub fn secured(env: Env, config: &Config) -> Result<Env, TlsError> {
+    let net = SecureNet::of_node(env.net.clone(), &config.security, &config.name_servers)?;
+    Ok(Env { net, ..env })
 }
 
 impl RunningNode {

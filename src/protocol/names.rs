@@ -176,8 +176,16 @@ pub fn pop_retry_topic(group: &str, topic: &str) -> String {
 
 /// Returns the topic whose retries `topic` holds, if `topic` is a POP retry topic.
 pub fn pop_retry_origin(topic: &str) -> Option<&str> {
+    retry_owner(topic)?.1
+}
+
+/// Returns the group of a retry topic and, for a POP retry topic, the topic whose retries it holds.
+pub fn retry_owner(topic: &str) -> Option<(&str, Option<&str>)> {
     let names = topic.strip_prefix(RETRY_PREFIX)?;
-    Some(names.split_once(POP_RETRY_SEPARATOR)?.1)
+    Some(match names.split_once(POP_RETRY_SEPARATOR) {
+        Some((group, origin)) => (group, Some(origin)),
+        None => (names, None),
+    })
 }
 
 /// Returns the name under which remoting clients see a POP retry topic: `%RETRY%group_topic`, the
@@ -216,6 +224,12 @@ pub fn is_dlq_topic(topic: &str) -> bool {
 /// Returns whether `topic` holds pending messages: delayed, timer or half messages.
 pub fn is_pending_topic(topic: &str) -> bool {
     matches!(topic, SCHEDULE_TOPIC | TIMER_TOPIC | TRANSACTION_HALF_TOPIC)
+}
+
+/// Returns whether `topic` is a system topic that stores messages which were sent to other topics.
+pub fn holds_other_topics(topic: &str) -> bool {
+    is_pending_topic(topic)
+        || [TRANSACTION_GIVEN_UP_TOPIC, DELETED_BEFORE_DELIVERY].contains(&topic)
 }
 
 /// Returns the group that a retry or dead-letter topic belongs to.

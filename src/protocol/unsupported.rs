@@ -14,8 +14,8 @@ pub(crate) fn reply(code: i32) -> Reply {
 
 fn reason(code: i32) -> Option<&'static str> {
     Some(match code {
-        50..=54 | 3001..=3010 => {
-            "there are no accounts and no ACLs; adminWhitelist controls access to admin requests"
+        50..=54 => {
+            "ACL 1.0 is replaced by ACL 2.0; use createUser and createAcl, or `quorumlog acl import`"
         }
         100..=102 | 219 => "only the nodes' built-in name servers store key-value configuration",
         225 => "update one group at a time with updateSubGroup",

@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use crate::config::Access;
 use crate::limits::Limits;
+use crate::tls::Acceptor;
 
 /// The rules under which the client ports accept and keep connections.
 pub struct Gateway {
     pub(super) access: Access,
     pub(super) limits: Arc<Limits>,
+    pub(super) tls: Arc<Acceptor>,
     /// The idle timeout of a connection. It also limits the time to receive one frame, so a trickle
     /// of bytes cannot keep a connection open.
     pub(super) idle_max: Duration,
@@ -17,11 +19,25 @@ pub struct Gateway {
 
 impl Gateway {
     /// Creates a gateway with RocketMQ's idle timeout (`serverChannelMaxIdleTimeSeconds`).
-    pub fn new(access: Access, limits: Arc<Limits>) -> Gateway {
+    pub fn new(access: Access, limits: Arc<Limits>, tls: Arc<Acceptor>) -> Gateway {
         Gateway {
             access,
             limits,
+            tls,
+
             idle_max: Duration::from_secs(120),
         }
+    }
+}
+
+#[cfg(test)]
+impl Gateway {
+    /// Creates a gateway with the default TLS settings.
+    pub(crate) fn for_test(access: Access, limits: Arc<Limits>) -> Gateway {
+        Gateway::new(
+            access,
+            limits,
+            Arc::new(Acceptor::new(&Default::default()).unwrap()),
+        )
     }
 }

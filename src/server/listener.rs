@@ -42,11 +42,21 @@ struct Routed {
 }
 
 impl Handler for Routed {
-    fn request(&self, client: &Arc<Client>, frame: Frame, arrived: Instant, slot: ReplySlot) {
+    fn request(
+        &self,
+        client: &Arc<Client>,
+        frame: Frame,
+        arrived: Instant,
+        slot: ReplySlot,
+    ) -> bool {
         let origin = client.origin(self.listener);
         dispatch(&self.router, origin, frame, arrived, |reply| {
             slot.send(reply)
-        });
+        })
+    }
+
+    fn ready(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.router.authorizer().loaded())
     }
 
     fn closed(&self, client: &Arc<Client>) {

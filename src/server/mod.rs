@@ -5,6 +5,7 @@
 //! time. It is also closed, with a log message, if it sends an invalid frame, holds too much
 //! memory, or would use a reserved file descriptor.
 
+mod audit;
 pub mod gateway;
 pub mod listener;
 

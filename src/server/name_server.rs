@@ -12,19 +12,22 @@ use futures_util::FutureExt;
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
+use super::audit::{self, AdminRequest};
 use super::gateway::Gateway;
 use super::listener::serve_with;
 use super::remoting::client::{Client, ReplySlot};
 use super::remoting::connection::identified;
 use super::remoting::read;
 use super::remoting::{Encoder, Origin};
-use crate::api::{Listener, Outcome};
+use crate::api::{Listener, Login, Outcome};
 use crate::broker::naming::{NameServer, Standalone, common_endpoints, registration_endpoints};
-use crate::cluster::endpoint::{Endpoints, Handler, Prepared};
+use crate::cluster::endpoint::authorizer::Authorizer;
+use crate::cluster::endpoint::{Audience, Endpoints, Handler, Prepared};
 use crate::cluster::request::Request;
 use crate::config::NameServerConfig;
 use crate::limits::Limits;
 use crate::protocol::frame::{Frame, Reply};
+use crate::tls::{Acceptor, TlsError};
 
 /// Interval between checks for brokers that have stopped registering or sending heartbeats.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -35,26 +38,33 @@ pub struct Service {
     server: Standalone,
     endpoints: Endpoints<Standalone>,
     gateway: Arc<Gateway>,
-}
-
-/// Serves name-server requests on `socket`. Returns only if the socket fails permanently.
-pub async fn serve(socket: TcpListener, config: &NameServerConfig) {
-    let service = Arc::new(Service::new(config));
-    tokio::select! {
-        () = serve_with(socket, service.clone(), service.gateway.clone()) => {}
-        never = service.expire_brokers() => match never {},
-    }
+    authorizer: Authorizer,
 }
 
 impl Service {
-    /// Creates a name server that has no registered brokers.
-    pub fn new(config: &NameServerConfig) -> Service {
+    /// Creates a name server that has no registered brokers. Blocks.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a certificate or the cluster secret cannot be read.
+    pub fn new(config: &NameServerConfig) -> Result<Service, TlsError> {
         let (port, registry) = (config.address.port(), Default::default());
         let limits = Arc::new(Limits::new(&config.limits));
-        Service {
+        let tls = Arc::new(Acceptor::new(&config.security)?);
+        Ok(Service {
             server: Standalone { port, registry },
             endpoints: Endpoints::new(&[], &[common_endpoints(), registration_endpoints()]),
-            gateway: Arc::new(Gateway::new(config.access.clone(), limits)),
+            gateway: Arc::new(Gateway::new(config.access.clone(), limits, tls)),
+            authorizer: Authorizer::disabled(),
+        })
+    }
+
+    /// Serves requests on `socket`. Returns only if the socket fails permanently.
+    pub async fn serve(self: Arc<Self>, socket: TcpListener) {
+        tokio::select! {
+            () = serve_with(socket, self.clone(), self.gateway.clone()) => {}
+            never = self.expire_brokers() => match never {},
+            never = self.gateway.tls.clone().reload() => match never {},
         }
     }
 
@@ -81,16 +91,24 @@ impl Service {
     }
 
     fn answer(&self, origin: Origin, frame: Frame, arrived: Instant) -> Reply {
-        if let Some(reply) = origin.unsupported(&self.endpoints, &frame) {
-            return reply;
-        }
-        let encoder = Encoder::of(&frame.header);
-        let request = origin.request(frame, arrived);
-        encoder.encode(request.and_then(|request| self.serve(&request)))
+        let audited = match origin.audience(&self.endpoints, &frame) {
+            Ok(Audience::Admin(_)) => Some(AdminRequest::of(&frame, None)),
+            Ok(_) => None,
+            Err(reply) => return *reply,
+        };
+        let (encoder, code, client) = (
+            Encoder::of(&frame.header),
+            frame.header.code,
+            origin.address,
+        );
+        let request = origin.request(frame, Login::Exempt, arrived);
+        let outcome = request.and_then(|request| self.handle(&request));
+        audit::finished(client, code, audited.as_deref(), &outcome);
+        encoder.encode(outcome)
     }
 
-    fn serve(&self, request: &Request) -> Outcome {
-        let outcome = match self.endpoints.admit(request)?.handler {
+    fn handle(&self, request: &Request) -> Outcome {
+        let outcome = match self.endpoints.admit(request, &self.authorizer)?.handler {
             Handler::Read(read) => read(&self.server, request).now_or_never(),
             Handler::Write(prepare, _) => match prepare(&self.server, request)? {
                 Prepared::Response(response) => Some(Ok(*response)),
@@ -103,8 +121,15 @@ impl Service {
 }
 
 impl read::Handler for Service {
-    fn request(&self, client: &Arc<Client>, frame: Frame, arrived: Instant, slot: ReplySlot) {
+    fn request(
+        &self,
+        client: &Arc<Client>,
+        frame: Frame,
+        arrived: Instant,
+        slot: ReplySlot,
+    ) -> bool {
         slot.send(self.answer(client.origin(Listener::NameServer), frame, arrived));
+        true
     }
 
     fn closed(&self, client: &Arc<Client>) {
@@ -117,8 +142,7 @@ mod tests {
     use bytes::BytesMut;
 
     use super::*;
-    use crate::cluster::endpoint::Audience;
-    use crate::config::Config;
+
     use crate::protocol::codes::{request as code, response};
     use crate::protocol::frame::encode_request;
     use crate::protocol::header::SentExt;
@@ -129,7 +153,8 @@ mod tests {
         "u":{"topicName":"u","readQueueNums":4,"writeQueueNums":4,"perm":6}}}}"#;
 
     fn service() -> Service {
-        Service::new(9876, Config::parse("", "test").unwrap().access)
+        Service::new(&NameServerConfig::parse("peerWhitelist=203.0.113.1", "test").unwrap())
+            .unwrap()
     }
 
     /// Sends a request that has the fields and the body for any code.
@@ -146,23 +171,27 @@ mod tests {
     }
 
     #[test]
-    fn every_endpoint_is_answered_and_only_admin_requests_need_the_whitelist() {
-        let mut admin_codes = Vec::new();
+    fn a_stranger_can_only_read_routes() {
+        let mut closed_codes = Vec::new();
         for &(code, name) in code::ALL {
             let service = service();
             let Some(endpoint) = service.endpoints.find(Listener::NameServer, kind_of(code)) else {
                 continue;
             };
             let remote = |code| call(&service, "203.0.113.9:1", code).code;
-            assert_eq!(remote(code::REGISTER_BROKER), response::SUCCESS);
-            if endpoint.audience == Audience::Admin {
-                assert_eq!(remote(code), response::NO_PERMISSION);
-                admin_codes.push(code);
+            let peer = |code| call(&service, "203.0.113.1:1", code).code;
+            assert_eq!(peer(code::REGISTER_BROKER), response::SUCCESS);
+            if remote(code) == response::NO_PERMISSION {
+                closed_codes.push(code);
+            }
+            if matches!(endpoint.audience, Audience::Admin(_)) {
+                assert_eq!(peer(code), response::NO_PERMISSION);
             }
             let reply = call(&service, "127.0.0.1:1", code);
             assert_eq!(reply.code, response::SUCCESS, "{name}");
         }
-        assert_eq!(admin_codes, [205, 216, 327]);
+        closed_codes.sort_unstable();
+        assert_eq!(closed_codes, [103, 104, 205, 216, 322, 327, 904]);
     }
 
     #[test]

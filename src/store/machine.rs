@@ -67,6 +67,10 @@ impl StateMachine for Machine {
         };
         finish(&mut state, entry);
         *self.shared.clock.lock() = state.metadata.clock;
+        if std::mem::take(&mut state.users_changed) {
+            let users = Arc::new(state.metadata.users.clone());
+            self.shared.users.send_replace(users);
+        }
         let trimmed = (state.metadata.trimmed > trimmed).then_some(Job::Trimmed);
         drop(state);
         if let Some(job) = sealed.or(trimmed) {

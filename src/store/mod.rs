@@ -34,11 +34,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorumlog_raft::env::{Env, WriterMode};
 use quorumlog_raft::{LogReader, Position};
+use tokio::sync::watch;
 
 use self::persist::checkpointer::Checkpointer;
 use self::persist::log_bytes::LogBytes;
 use self::persist::route_cache::{CachedRoutes, RouteCache};
 use self::persist::shared::Shared;
+use crate::access::Users;
 use crate::protocol::filter::Filter;
 use crate::protocol::message::Record;
 
@@ -249,6 +251,11 @@ impl Store {
     /// Returns the id of a node's open send session, if any.
     pub fn session_of(&self, node: u64) -> Option<u64> {
         self.shared.read().metadata.sessions.open_of(node)
+    }
+
+    /// Returns the users at the last applied entry. The receiver is notified of each change.
+    pub fn users(&self) -> watch::Receiver<Arc<Users>> {
+        self.shared.users.subscribe()
     }
 
     /// Returns the clocks at the last applied entry.

@@ -39,9 +39,10 @@ pub use leftover::remove_leftovers;
 pub use network::netns::{Handle, Namespace, Network};
 #[cfg(feature = "harness")]
 pub(crate) use network::nfq::{Queued, Treatment};
+pub use network::peer_handshake;
+pub(crate) use network::proxy;
 pub use network::site::{Placement, Site};
 pub use network::switch;
-pub(crate) use network::{peer_handshake, proxy};
 pub use node_process::NodeProcess;
 pub use observe::Observed;
 pub(crate) use observe::observe_all;

@@ -16,6 +16,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
 use super::frame::{FLAG_ONE_WAY, Frame, HeaderKind, split};
+use super::identity::{Identity, Signer};
 
 /// Capacity of the queues for outgoing frames and for requests from the server.
 const QUEUED_FRAMES_MAX: usize = 1024;
@@ -60,6 +61,7 @@ pub struct Connection {
     tasks: [JoinHandle<()>; 2],
     timeout: Duration,
     kind: HeaderKind,
+    signer: Option<Signer>,
 }
 
 struct Shared {
@@ -84,16 +86,49 @@ impl Connection {
     ///
     /// Returns [`WireError::Connect`] if connecting fails or times out.
     pub async fn open(to: SocketAddr, timeout: Duration) -> Result<Connection, WireError> {
+        Connection::open_as(&Identity::current(), to, timeout).await
+    }
+
+    /// Like [`Connection::open`], with an explicit identity.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`WireError::Connect`] if connecting or the TLS handshake fails or times out.
+    pub async fn open_as(
+        identity: &Identity,
+        to: SocketAddr,
+        timeout: Duration,
+    ) -> Result<Connection, WireError> {
         let failed = |why: String| WireError::Connect { to, why };
-        let stream = tokio::time::timeout(timeout, TcpStream::connect(to))
+        let opening =
+            async { Connection::start(identity, TcpStream::connect(to).await?, timeout).await };
+        tokio::time::timeout(timeout, opening)
             .await
             .map_err(|_| failed(format!("timed out after {timeout:?}")))?
-            .map_err(|error| failed(error.to_string()))?;
-        stream
-            .set_nodelay(true)
-            .map_err(|error| failed(error.to_string()))?;
-        let (read, write) = stream.into_split();
-        Ok(Connection::over(read, write, to, timeout))
+            .map_err(|error| failed(error.to_string()))
+    }
+
+    /// Creates a connection with an identity over a connected socket.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the TLS handshake fails.
+    pub async fn start(
+        identity: &Identity,
+        stream: TcpStream,
+        timeout: Duration,
+    ) -> std::io::Result<Connection> {
+        let to = stream.peer_addr()?;
+        stream.set_nodelay(true)?;
+        let mut connection = if let Some(tls) = &identity.tls {
+            let (read, write) = tokio::io::split(tls.connect(to.ip().into(), stream).await?);
+            Connection::over(read, write, to, timeout)
+        } else {
+            let (read, write) = stream.into_split();
+            Connection::over(read, write, to, timeout)
+        };
+        connection.signer.clone_from(&identity.signer);
+        Ok(connection)
     }
 
     /// Creates a connection over an established stream. `timeout` is the default request timeout.
@@ -123,6 +158,7 @@ impl Connection {
             tasks,
             timeout,
             kind: HeaderKind::Json,
+            signer: None,
         }
     }
 
@@ -189,7 +225,7 @@ impl Connection {
             None => return Err(self.closed_error()),
         };
         let exchange = async {
-            self.send_bytes(frame.encode(self.kind)).await?;
+            self.send_bytes(self.encode(frame)).await?;
             answered.await.map_err(|_| self.closed_error())
         };
         let result = tokio::time::timeout(timeout, exchange).await;
@@ -216,7 +252,7 @@ impl Connection {
     pub async fn one_way(&self, mut frame: Frame) -> Result<(), WireError> {
         frame.flag |= FLAG_ONE_WAY;
         frame.opaque = self.shared.next_opaque.fetch_add(1, Ordering::Relaxed);
-        self.send_bytes(frame.encode(self.kind)).await
+        self.send_bytes(self.encode(frame)).await
     }
 
     /// Queues raw bytes, which need not be a valid frame.
@@ -239,6 +275,13 @@ impl Connection {
             .await
             .ok()
             .flatten()
+    }
+
+    fn encode(&self, frame: Frame) -> Bytes {
+        match &self.signer {
+            Some(signer) => signer.sign(frame).encode(self.kind),
+            None => frame.encode(self.kind),
+        }
     }
 
     fn closed_error(&self) -> WireError {
@@ -306,7 +349,7 @@ async fn read_all(
 
 async fn write_all(mut to: impl AsyncWrite + Unpin, mut frames: mpsc::Receiver<Bytes>) {
     while let Some(frame) = frames.recv().await {
-        if to.write_all(&frame).await.is_err() {
+        if to.write_all(&frame).await.is_err() || to.flush().await.is_err() {
             return;
         }
     }

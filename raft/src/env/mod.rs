@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// A file opened for positioned reads and writes. Shared between the log writer and readers.
@@ -192,26 +193,27 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> PeerStream for T {}
 /// A listening socket of the peer network.
 pub trait PeerListener: Send + Sync + 'static {
     /// Waits for a connection, and returns it with the caller's IP address.
-    fn accept(
-        &self,
-    ) -> futures_util::future::BoxFuture<'_, io::Result<(Box<dyn PeerStream>, IpAddr)>>;
+    fn accept(&self) -> BoxFuture<'_, io::Result<(Box<dyn PeerStream>, IpAddr)>>;
 }
 
 /// Time without any sign of life after which a peer connection is considered dead.
 pub(crate) const DEAD_AFTER: Duration = Duration::from_millis(2500);
 
+/// The basis on which a node trusts the other end of an accepted peer connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Trust {
+    /// The caller has proved nothing, so its address decides.
+    ByAddress,
+    /// The caller has proved that it belongs to the cluster.
+    Proved,
+}
+
 /// The network over which nodes connect to each other.
 pub trait Net: Send + Sync + 'static {
     /// Starts listening on `address` (`host:port`).
-    fn listen<'a>(
-        &'a self,
-        address: &'a str,
-    ) -> futures_util::future::BoxFuture<'a, io::Result<Box<dyn PeerListener>>>;
+    fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn PeerListener>>>;
     /// Connects to `address` (`host:port`).
-    fn connect<'a>(
-        &'a self,
-        address: &'a str,
-    ) -> futures_util::future::BoxFuture<'a, io::Result<Box<dyn PeerStream>>>;
+    fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn PeerStream>>>;
 
     /// Like [`Net::connect`], but uses the host of `own` (`host:port`) as the source address if it
     /// is an address of this machine. Peers accept a member only from its configured address,
@@ -220,17 +222,23 @@ pub trait Net: Send + Sync + 'static {
         &'a self,
         _own: &'a str,
         address: &'a str,
-    ) -> futures_util::future::BoxFuture<'a, io::Result<Box<dyn PeerStream>>> {
+    ) -> BoxFuture<'a, io::Result<Box<dyn PeerStream>>> {
         self.connect(address)
     }
 
     /// Resolves the host name in `host:port` without blocking. The default is a network without
     /// host names, in which every lookup fails.
-    fn resolve<'a>(
-        &'a self,
-        _address: &'a str,
-    ) -> futures_util::future::BoxFuture<'a, io::Result<Vec<IpAddr>>> {
+    fn resolve<'a>(&'a self, _address: &'a str) -> BoxFuture<'a, io::Result<Vec<IpAddr>>> {
         Box::pin(async { Err(io::ErrorKind::NotFound.into()) })
+    }
+
+    /// Authenticates an accepted connection, and returns the stream that carries the peer protocol.
+    /// The caller applies a timeout. The default is a network without authentication.
+    fn authenticate(
+        &self,
+        stream: Box<dyn PeerStream>,
+    ) -> BoxFuture<'_, io::Result<(Box<dyn PeerStream>, Trust)>> {
+        Box::pin(async { Ok((stream, Trust::ByAddress)) })
     }
 
     /// Returns whether `ip` is an address of this machine.

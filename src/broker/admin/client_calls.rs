@@ -11,28 +11,35 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::query_message::message_at;
+use crate::access::Actions;
 use crate::api::{Cause, ClientChannel, ClientResponse, Refusal, RequestKind, ServerCommand};
 use crate::broker::context::clients;
 use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, Read, admin_read};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, Read, admin_read, needs};
 use crate::cluster::request::Request;
 use crate::protocol::body::{json, offsets};
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
 use crate::protocol::header::SentExt;
-use crate::protocol::message::parse_offset_message_id;
+use crate::protocol::message::{Record, parse_offset_message_id};
 
 /// Timeout for a consumer's response to an admin request, as in RocketMQ.
 const CONSUMER_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[
-    to_consumer(code::GET_CONSUMER_RUNNING_INFO, Audience::Observer),
-    to_consumer(code::CONSUME_MESSAGE_DIRECTLY, Audience::Admin),
+    to_consumer(
+        code::GET_CONSUMER_RUNNING_INFO,
+        Audience::Observer(needs::get_consumers),
+    ),
+    to_consumer(
+        code::CONSUME_MESSAGE_DIRECTLY,
+        Audience::Admin(needs::consume_directly),
+    ),
     Endpoint::read(
         RequestKind::Admin(code::INVOKE_BROKER_TO_GET_CONSUMER_STATUS),
         Placement::EachNode(merge_status),
-        Audience::Observer,
+        Audience::Observer(needs::get_progress),
         |node, request| admin_read(status(node, request)),
     ),
 ];
@@ -99,6 +106,11 @@ async fn ask_consumer(node: &Node, request: &Request) -> Result<Reply, Refusal> 
             return Err((response::SYSTEM_ERROR, remark.to_string()).into());
         };
         body = message_at(node, request, position as i64).await?;
+        node.check_message(
+            &request.caller,
+            Record::stored(&body).real_topic(),
+            Actions::SUB,
+        )?;
         ext.push("brokerName", &node.config.broker_name);
         if let Some(topic) = asked.text("topic").and_then(|name| node.store.topic(name)) {
             ext.push("topicSysFlag", topic.sys_flag);

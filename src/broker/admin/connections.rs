@@ -11,7 +11,7 @@ use crate::api::{ClientResponse, Refusal, RequestKind};
 use crate::broker::context::clients::Connected;
 use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, Read, admin_read};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, Read, admin_read, needs};
 use crate::cluster::request::Request;
 use crate::protocol::body::connections::{self, Connection};
 use crate::protocol::codes::{request as code, response};
@@ -19,25 +19,33 @@ use crate::protocol::frame::Reply;
 use crate::protocol::header::language_name;
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[
-    route(code::GET_CONSUMER_CONNECTION_LIST, |node, request| {
-        admin_read(async { consumers(node, request) })
-    }),
-    route(code::GET_PRODUCER_CONNECTION_LIST, |node, request| {
-        admin_read(async { producers(node, request) })
-    }),
-    route(code::GET_ALL_PRODUCER_INFO, |node, _| {
-        admin_read(async { Ok(all_producers(node)) })
-    }),
-    route(code::QUERY_TOPIC_CONSUME_BY_WHO, |node, request| {
-        admin_read(async { groups_of_topic(node, request) })
-    }),
+    route(
+        code::GET_CONSUMER_CONNECTION_LIST,
+        needs::get_consumers,
+        |node, request| admin_read(async { consumers(node, request) }),
+    ),
+    route(
+        code::GET_PRODUCER_CONNECTION_LIST,
+        needs::get_cluster,
+        |node, request| admin_read(async { producers(node, request) }),
+    ),
+    route(
+        code::GET_ALL_PRODUCER_INFO,
+        needs::get_cluster,
+        |node, _| admin_read(async { Ok(all_producers(node)) }),
+    ),
+    route(
+        code::QUERY_TOPIC_CONSUME_BY_WHO,
+        needs::get_topic,
+        |node, request| admin_read(async { groups_of_topic(node, request) }),
+    ),
 ];
 
-const fn route(code: i32, read: Read<Node>) -> Endpoint<Node> {
+const fn route(code: i32, rule: needs::Rule, read: Read<Node>) -> Endpoint<Node> {
     Endpoint::read(
         RequestKind::Admin(code),
         Placement::EachNode(merge),
-        Audience::Observer,
+        Audience::Observer(rule),
         read,
     )
     .expensive()
@@ -51,8 +59,8 @@ fn connection(member: &Connected) -> Connection {
     Connection {
         client_addr: member.channel.address().to_string(),
         client_id: member.id.clone(),
-        language: language_name(member.version.language.0).to_string(),
-        version: member.version.version,
+        language: language_name(member.caller.sdk.language.0).to_string(),
+        version: member.caller.sdk.version,
     }
 }
 

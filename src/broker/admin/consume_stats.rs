@@ -13,7 +13,7 @@ use crate::api::{Listener, Refusal, RequestKind};
 use crate::broker::context::errors::{truncate_for_remark, unreadable};
 use crate::broker::context::node::{Node, read_queue};
 use crate::broker::context::traffic::RateKey;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, Read, admin_read};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, Read, admin_read, needs};
 use crate::cluster::request::Request;
 use crate::protocol::body::stats::{self, ConsumeStats, Progress, QueueEnds, TimeSpan};
 use crate::protocol::body::{MessageQueue, connections};
@@ -40,28 +40,36 @@ const INDEX_LIMITS: ReadLimits = ReadLimits {
 };
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[
-    route(code::GET_TOPIC_STATS_INFO, |node, request| {
-        admin_read(topic_stats(node, request))
-    }),
-    route(code::GET_CONSUME_STATS, |node, request| {
+    route(
+        code::GET_TOPIC_STATS_INFO,
+        needs::get_topic,
+        |node, request| admin_read(topic_stats(node, request)),
+    ),
+    route(code::GET_CONSUME_STATS, needs::get_lag, |node, request| {
         admin_read(one_group(node, request))
     }),
-    route(code::GET_BROKER_CONSUME_STATS, |node, request| {
-        admin_read(all_groups(node, request))
-    }),
-    route(code::QUERY_CONSUME_TIME_SPAN, |node, request| {
-        admin_read(time_spans(node, request))
-    }),
-    route(code::QUERY_CONSUME_QUEUE, |node, request| {
-        admin_read(queue_index(node, request))
-    }),
+    route(
+        code::GET_BROKER_CONSUME_STATS,
+        needs::get_cluster,
+        |node, request| admin_read(all_groups(node, request)),
+    ),
+    route(
+        code::QUERY_CONSUME_TIME_SPAN,
+        needs::get_progress,
+        |node, request| admin_read(time_spans(node, request)),
+    ),
+    route(
+        code::QUERY_CONSUME_QUEUE,
+        needs::get_queue_index,
+        |node, request| admin_read(queue_index(node, request)),
+    ),
 ];
 
-const fn route(code: i32, read: Read<Node>) -> Endpoint<Node> {
+const fn route(code: i32, rule: needs::Rule, read: Read<Node>) -> Endpoint<Node> {
     Endpoint::read(
         RequestKind::Admin(code),
         Placement::FreshOrLastKnown,
-        Audience::Observer,
+        Audience::Observer(rule),
         read,
     )
     .within(TIME_LIMIT)

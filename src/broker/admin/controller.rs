@@ -12,7 +12,7 @@ use quorumlog_raft::{NodeId, NodeName, epoch_of};
 use super::ha::addresses;
 use crate::api::{Refusal, RequestKind};
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, admin_read};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, admin_read, needs};
 use crate::cluster::request::Request;
 use crate::config::node_id;
 use crate::protocol::body::json;
@@ -26,37 +26,37 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
     Endpoint::read(
         RequestKind::Admin(code::SET_VOTER),
         Placement::FreshRead,
-        Audience::Admin,
+        Audience::Admin(needs::update_cluster),
         |node, request| admin_read(set_voter(node, request)),
     ),
     Endpoint::read(
         RequestKind::Admin(code::CONTROLLER_ELECT_MASTER),
         Placement::FreshRead,
-        Audience::Admin,
+        Audience::Admin(needs::update_cluster),
         |node, request| admin_read(elect(node, request)),
     ),
     Endpoint::read(
         RequestKind::Admin(code::CONTROLLER_GET_BROKER_EPOCH_CACHE),
         Placement::ThisNode,
-        Audience::Observer,
+        Audience::Observer(needs::get_cluster),
         |node, _| admin_read(epochs(node)),
     ),
     Endpoint::read(
         RequestKind::Admin(code::CONTROLLER_CLEAN_BROKER_DATA),
         Placement::FreshRead,
-        Audience::Admin,
+        Audience::Admin(needs::update_cluster),
         |node, request| admin_read(remove_slaves(node, request)),
     ),
     Endpoint::read(
         RequestKind::Admin(code::CONTROLLER_GET_METADATA_INFO),
         Placement::ThisNode,
-        Audience::Observer,
+        Audience::Observer(needs::get_cluster),
         |node, _| admin_read(async { Ok(metadata(node)) }),
     ),
     Endpoint::read(
         RequestKind::Admin(code::CONTROLLER_GET_SYNC_STATE_DATA),
         Placement::FreshRead,
-        Audience::Observer,
+        Audience::Observer(needs::get_cluster),
         |node, request| admin_read(async { sync_states(node, request) }),
     ),
 ];

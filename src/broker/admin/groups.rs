@@ -12,7 +12,7 @@ use crate::api::{Refusal, RequestKind};
 use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::node::Node;
 
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin_read, done};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin_read, done, needs};
 use crate::cluster::request::Request;
 use crate::cluster::write::Write;
 use crate::protocol::body::from_json;
@@ -33,42 +33,42 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
     Endpoint::write(
         RequestKind::Admin(code::SET_MESSAGE_REQUEST_MODE),
         WriteKind::State,
-        Audience::Admin,
+        Audience::Admin(needs::set_request_mode),
         set_request_mode,
         done,
     ),
     Endpoint::write(
         RequestKind::Admin(code::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP),
         WriteKind::State,
-        Audience::Admin,
+        Audience::Admin(needs::put_group),
         update,
         done,
     ),
     Endpoint::write(
         RequestKind::Admin(code::DELETE_SUBSCRIPTIONGROUP),
         WriteKind::State,
-        Audience::Admin,
+        Audience::Admin(needs::delete_group),
         delete,
         done,
     ),
     Endpoint::read(
         RequestKind::Admin(code::GET_ALL_SUBSCRIPTIONGROUP_CONFIG),
         Placement::StaleRead,
-        Audience::Observer,
+        Audience::Observer(needs::list_groups),
         |node, request| admin_read(async { all_groups(node, request) }),
     )
     .expensive(),
     Endpoint::read(
         RequestKind::Admin(code::GET_ALL_MESSAGE_REQUEST_MODE),
         Placement::FreshOrLastKnown,
-        Audience::Observer,
+        Audience::Observer(needs::list_topics_and_groups),
         |node, _| admin_read(async { Ok(all_request_modes(node)) }),
     )
     .expensive(),
     Endpoint::read(
         RequestKind::Admin(code::GET_SUBSCRIPTIONGROUP_CONFIG),
         Placement::FreshRead,
-        Audience::Client,
+        Audience::Client(needs::read_group),
         |node, request| admin_read(async { one_group(node, request) }),
     ),
 ];

@@ -10,7 +10,7 @@ use quorumlog_raft::{NodeId, Role, candidate_of};
 
 use crate::api::{Refusal, RequestKind};
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, admin_read};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, admin_read, needs};
 use crate::cluster::request::Request;
 use crate::config::{BrokerRole, check_address};
 use crate::protocol::body::json;
@@ -23,13 +23,13 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
     Endpoint::read(
         RequestKind::Admin(code::EXCHANGE_BROKER_HA_INFO),
         Placement::FreshRead,
-        Audience::Admin,
+        Audience::Peer,
         |node, request| admin_read(add_slave(node, request)),
     ),
     Endpoint::read(
         RequestKind::Admin(code::GET_BROKER_HA_STATUS),
         Placement::ThisNode,
-        Audience::Observer,
+        Audience::Observer(needs::get_cluster),
         |node, request| admin_read(ha_status(node, request)),
     ),
 ];

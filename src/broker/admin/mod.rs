@@ -12,3 +12,4 @@ pub(super) mod reset;
 pub(super) mod settings;
 pub(super) mod topics;
 pub(super) mod transactions;
+pub(super) mod users;

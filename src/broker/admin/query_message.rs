@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use crate::api::{Listener, Outcome, Refusal, RequestKind};
 use crate::broker::context::errors::unreadable;
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, admin_read};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, admin_read, needs};
 use crate::cluster::request::Request;
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
@@ -38,7 +38,7 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
     Endpoint::read(
         RequestKind::Admin(code::QUERY_MESSAGE),
         Placement::ThisNode,
-        Audience::Client,
+        Audience::Client(needs::read_topic),
         |node, request| admin_read(query(node, request)),
     )
     .refusing(|_, _, refusal| Some(undecided(refusal)))
@@ -46,7 +46,7 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
     Endpoint::read(
         RequestKind::Admin(code::VIEW_MESSAGE_BY_ID),
         Placement::ThisNode,
-        Audience::Client,
+        Audience::Client(needs::read_message),
         |node, request| admin_read(view(node, request)),
     )
     .refusing(|_, _, refusal| Some(undecided(refusal)))
@@ -105,7 +105,13 @@ async fn query(node: &Node, request: &Request) -> Result<Reply, Refusal> {
 /// Replies with the message at a log position.
 async fn view(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let offset = request.frame().header.ext.required_i64("offset")?;
-    Ok(Reply::new(response::SUCCESS).with_body(message_at(node, request, offset).await?))
+    let message = message_at(node, request, offset).await?;
+    node.check_message(
+        &request.caller,
+        Record::stored(&message).real_topic(),
+        needs::READ,
+    )?;
+    Ok(Reply::new(response::SUCCESS).with_body(message))
 }
 
 /// Reads the message at log position `offset`. Fails if no message starts there, or if no majority

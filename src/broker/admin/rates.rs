@@ -9,7 +9,7 @@ use crate::api::{
 use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::node::Node;
 use crate::broker::context::traffic::RateKey;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, admin_read};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, admin_read, needs};
 use crate::cluster::request::Request;
 use crate::protocol::body::json;
 use crate::protocol::body::stats::{Rate, Rates};
@@ -26,7 +26,7 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
     Endpoint::read(
         RequestKind::Admin(code::VIEW_BROKER_STATS_DATA),
         Placement::EachNode(merge),
-        Audience::Observer,
+        Audience::Observer(needs::get_cluster),
         |node, request| admin_read(async { rates(node, request) }),
     ),
 ];

@@ -8,7 +8,7 @@ use quorumlog_raft::WriteKind;
 use crate::api::{Language, Listener, Outcome, Refusal, RequestKind, ServerCommand};
 use crate::broker::context::errors::{truncate_for_remark, unreadable};
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Prepared};
+use crate::cluster::endpoint::{Audience, Endpoint, Prepared, needs};
 use crate::cluster::request::Request;
 use crate::cluster::write::{Change, Write};
 use crate::protocol::body::{MessageQueue, offsets};
@@ -21,7 +21,7 @@ use crate::store::{Command, CommandOutcome, StoreError, WriteOutcome};
 pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
     RequestKind::Admin(code::INVOKE_BROKER_TO_RESET_OFFSET),
     WriteKind::State,
-    Audience::Admin,
+    Audience::Admin(needs::reset_offsets),
     |node, request| Box::pin(prepare(node, request)),
     answer,
 )];

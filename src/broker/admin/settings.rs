@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::api::{Refusal, RequestKind};
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin_read, done};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin_read, done, needs};
 use crate::cluster::request::Request;
 use crate::config::live::{as_properties, read_changes};
 use crate::protocol::codes::{request as code, response};
@@ -18,14 +18,14 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
     Endpoint::write(
         RequestKind::Admin(code::UPDATE_BROKER_CONFIG),
         WriteKind::State,
-        Audience::Admin,
+        Audience::Admin(needs::update_cluster),
         update_config,
         done,
     ),
     Endpoint::read(
         RequestKind::Admin(code::GET_BROKER_CONFIG),
         Placement::ThisNode,
-        Audience::Observer,
+        Audience::Observer(needs::get_cluster),
         |node, _| admin_read(async { Ok(config(node)) }),
     ),
 ];

@@ -10,7 +10,7 @@ use crate::broker::context::attributes;
 use crate::broker::context::node::Node;
 use crate::broker::context::topic_settings::settings;
 use crate::broker::scheduled::retention::delete_expired;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin_read, done};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin_read, done, needs};
 use crate::cluster::request::Request;
 use crate::config::Config;
 use crate::protocol::body::{TopicSettings, from_json, json, topic_list, topic_table};
@@ -30,28 +30,28 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
     Endpoint::read_then_write(
         RequestKind::Admin(code::DELETE_EXPIRED_COMMITLOG),
         WriteKind::Reclaim,
-        Audience::Admin,
+        Audience::Admin(needs::update_cluster),
         |node, _| Box::pin(delete_expired(node)),
         done,
     ),
     Endpoint::write(
         RequestKind::Admin(code::UPDATE_AND_CREATE_TOPIC),
         WriteKind::State,
-        Audience::Admin,
+        Audience::Admin(needs::create_topic),
         create,
         done,
     ),
     Endpoint::write(
         RequestKind::Admin(code::DELETE_TOPIC_IN_BROKER),
         WriteKind::State,
-        Audience::Admin,
+        Audience::Admin(needs::delete_topic),
         delete,
         done,
     ),
     Endpoint::write(
         RequestKind::Admin(code::UPDATE_AND_CREATE_TOPIC_LIST),
         WriteKind::State,
-        Audience::Admin,
+        Audience::Admin(needs::create_topics),
         create_all,
         done,
     ),
@@ -59,27 +59,27 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
     Endpoint::read(
         RequestKind::Admin(code::CLEAN_UNUSED_TOPIC),
         Placement::ThisNode,
-        Audience::Admin,
+        Audience::Admin(needs::update_cluster),
         |_, _| admin_read(async { Ok(Reply::new(response::SUCCESS)) }),
     ),
     Endpoint::read(
         RequestKind::Admin(code::GET_SYSTEM_TOPIC_LIST_FROM_BROKER),
         Placement::StaleRead,
-        Audience::Observer,
+        Audience::Observer(needs::list_topics),
         |node, _| admin_read(async { Ok(system_topics(node)) }),
     )
     .expensive(),
     Endpoint::read(
         RequestKind::Admin(code::GET_ALL_TOPIC_CONFIG),
         Placement::StaleRead,
-        Audience::Observer,
+        Audience::Observer(needs::list_topics),
         |node, request| admin_read(async { all_topics(node, request) }),
     )
     .expensive(),
     Endpoint::read(
         RequestKind::Admin(code::GET_TOPIC_CONFIG),
         Placement::FreshOrLastKnown,
-        Audience::Client,
+        Audience::Client(needs::use_topic),
         |node, request| admin_read(async { one_topic(node, request) }),
     ),
 ];

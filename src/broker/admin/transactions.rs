@@ -8,13 +8,14 @@ use quorumlog_raft::WriteKind;
 use serde_json::{Value, json};
 
 use super::query_message::message_at;
+use crate::access::Actions;
 use crate::api::{ClientResponse, Outcome, Refusal, RequestKind};
 use crate::broker::context::errors::{truncate_for_remark, unreadable};
 use crate::broker::context::node::Node;
 use crate::broker::scheduled::capacity;
 use crate::broker::scheduled::delivery::PIPELINE;
 use crate::broker::scheduled::transactions::{self, Resolution};
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin_read};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin_read, needs};
 use crate::cluster::request::Request;
 use crate::cluster::write::{Change, Messages, Write};
 use crate::protocol::codes::{request as code, response};
@@ -32,13 +33,13 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
     Endpoint::read(
         RequestKind::Admin(code::LIST_TRANSACTIONS),
         Placement::FreshRead,
-        Audience::Observer,
+        Audience::Observer(needs::get_cluster),
         |node, request| admin_read(list(node, request)),
     ),
     Endpoint::read(
         RequestKind::Admin(code::RESOLVE_TRANSACTIONS),
         Placement::Leader,
-        Audience::Admin,
+        Audience::Admin(needs::update_cluster),
         |node, request| admin_read(resolve(node, request)),
     )
     // A failed batch may have ended some transactions, so its refusal is not that of a read.
@@ -46,7 +47,7 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
     Endpoint::read_then_write(
         RequestKind::Admin(code::RESUME_CHECK_HALF_MESSAGE),
         WriteKind::Messages,
-        Audience::Admin,
+        Audience::Admin(needs::update_message),
         |node, request| Box::pin(resume(node, request)),
         resumed,
     ),
@@ -168,6 +169,7 @@ async fn resume(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
             "msgId does not denote an abandoned transaction of this topic. Look up the message in {TRANSACTION_GIVEN_UP_TOPIC}"
         )));
     }
+    node.check_message(&request.caller, topic, Actions::UPDATE)?;
     if is_open(node, topic, &record).await? {
         return Ok(ClientResponse::Done.into());
     }

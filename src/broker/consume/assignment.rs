@@ -7,7 +7,7 @@ use crate::api::{AssignmentResponse, ClientResponse, Outcome, RequestKind};
 use crate::broker::context::long_poll::ANY_QUEUE;
 use crate::broker::context::node::Node;
 use crate::broker::naming::read_queues;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, needs};
 use crate::cluster::request::Request;
 use crate::protocol::body::{MessageModel, MessageQueue};
 use crate::protocol::names;
@@ -16,7 +16,7 @@ use crate::protocol::pop::{Mode, QueryAssignment, RequestMode};
 pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
     RequestKind::QueryAssignment,
     Placement::FreshOrSlave,
-    Audience::Client,
+    Audience::Client(needs::client),
     |node, request| Box::pin(query(node, request, request.payload())),
 )];
 

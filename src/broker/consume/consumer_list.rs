@@ -7,13 +7,13 @@
 use crate::api::{Cause, ClientRequest, ClientResponse, ConsumerListRequest, Outcome, RequestKind};
 use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, needs};
 use crate::cluster::request::Request;
 
 pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
     RequestKind::ConsumerList,
     Placement::EachNode(|responses| ClientResponse::Consumers(union(responses))),
-    Audience::Client,
+    Audience::Client(needs::client),
     |node, request| Box::pin(async { local_members(node, request.payload()) }),
 )];
 

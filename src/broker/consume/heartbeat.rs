@@ -7,15 +7,17 @@ use std::time::Duration;
 
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 
+use crate::access::{Actions, Grant};
 use crate::api::{
-    Cause, ClientChannel, ClientResponse, HeartbeatResponse, Language, Outcome, RequestKind, Sdk,
-    ServerCommand, UnregisterRequest,
+    Caller, Cause, ClientChannel, ClientResponse, HeartbeatResponse, Language, Outcome, Refusal,
+    RequestKind, Sdk, ServerCommand, UnregisterRequest,
 };
 use crate::broker::context::clients::ClientsError;
 use crate::broker::context::node::Node;
 use crate::broker::context::subscription::compile;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, needs};
 use crate::cluster::request::{REPLY_WITHIN, Request};
+use crate::limits::Pacer;
 use crate::protocol::body::{CheckClientConfig, EXPRESSION_TAG, Heartbeat, MessageModel};
 use crate::protocol::names;
 use crate::store::Command;
@@ -24,19 +26,19 @@ pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[
     Endpoint::read(
         RequestKind::Heartbeat,
         Placement::ThisNode,
-        Audience::Client,
+        Audience::Client(needs::client),
         |node, request| Box::pin(heartbeat(node, request, request.payload())),
     ),
     Endpoint::read(
         RequestKind::Unregister,
         Placement::ThisNode,
-        Audience::Client,
+        Audience::Client(needs::client),
         |node, request| Box::pin(async { unregister(node, request, request.payload()) }),
     ),
     Endpoint::read(
         RequestKind::CheckSubscription,
         Placement::ThisNode,
-        Audience::Client,
+        Audience::Client(needs::client),
         |node, request| Box::pin(async { check_client_config(node, request.payload()) }),
     ),
 ];
@@ -56,6 +58,7 @@ async fn heartbeat(node: &Node, request: &Request, heartbeat: &Heartbeat) -> Out
     heartbeat
         .consumers
         .retain(|data| may_consume(node, &data.group));
+    restrict_producers(node, &request.caller, &mut heartbeat)?;
     if let Some(client) = &request.channel
         && !heartbeat.client_id.is_empty()
     {
@@ -78,6 +81,53 @@ async fn heartbeat(node: &Node, request: &Request, heartbeat: &Heartbeat) -> Out
     Ok(ClientResponse::Heartbeat(HeartbeatResponse {
         needs_subscriptions,
     }))
+}
+
+/// Removes the producer groups of a user that may send to no topic. Every Java consumer announces
+/// such a group. Fails if another user's producer has the client id, which receives its replies.
+fn restrict_producers(
+    node: &Node,
+    caller: &Caller,
+    heartbeat: &mut Heartbeat,
+) -> Result<(), Refusal> {
+    let authorizer = &node.cluster.authorizer;
+    if authorizer
+        .check(caller, |grant| grant.some_topic(Actions::PUB))
+        .is_err()
+    {
+        heartbeat.producer_groups.clear();
+    }
+    if caller.login.id().is_none() || heartbeat.producer_groups.is_empty() {
+        return Ok(());
+    }
+    let is_other_user = |other: &Caller| {
+        other.login.id() != caller.login.id() && authorizer.user(other.login, |_| ()).is_some()
+    };
+    if node
+        .clients
+        .producer_callers(&heartbeat.client_id)
+        .iter()
+        .any(is_other_user)
+    {
+        let why = "a producer of another user has this client id: set another instanceName";
+        return Err(Cause::Denied.refusal(why));
+    }
+    Ok(())
+}
+
+/// Removes the registrations of the clients whose user has lost the right to them. Never returns.
+pub(crate) async fn remove_revoked_clients(node: Arc<Node>) {
+    let authorizer = &node.cluster.authorizer;
+    let mut changes = authorizer.changes();
+    while changes.changed().await.is_ok() {
+        let is_allowed = |caller: &Caller, group: Option<&str>| {
+            let rule = |grant: &Grant<'_>| group.map_or(Ok(()), |it| grant.group(it, Actions::SUB));
+            authorizer.check(caller, rule).is_ok()
+        };
+        for connection in Pacer::unblocking(|| node.clients.disallowed(is_allowed)) {
+            connection_closed(&node, connection);
+        }
+    }
 }
 
 /// Returns whether the consumer group exists or may be created automatically.

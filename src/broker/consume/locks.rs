@@ -9,7 +9,7 @@ use crate::api::{
 };
 use crate::broker::context::clients::check_name;
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Prepared, done};
+use crate::cluster::endpoint::{Audience, Endpoint, Prepared, done, needs};
 use crate::cluster::request::Request;
 use crate::cluster::write::Write;
 use crate::limits::Resource;
@@ -21,14 +21,14 @@ pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[
     Endpoint::write(
         RequestKind::Lock,
         WriteKind::State,
-        Audience::Client,
+        Audience::Client(needs::client),
         |node, request| lock(node, request, request.payload()),
         locked,
     ),
     Endpoint::write(
         RequestKind::Unlock,
         WriteKind::State,
-        Audience::Client,
+        Audience::Client(needs::client),
         |node, request| unlock(node, request.payload()),
         done,
     ),

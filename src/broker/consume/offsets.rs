@@ -11,7 +11,7 @@ use crate::api::{
 use crate::broker::context::errors::{truncate_for_remark, unreadable};
 use crate::broker::context::node::Node;
 use crate::broker::context::offset_commits::OffsetKey;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, needs};
 use crate::cluster::request::Request;
 use crate::cluster::write::Write;
 use crate::protocol::names;
@@ -21,21 +21,21 @@ pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[
     Endpoint::read(
         RequestKind::QueryOffset,
         Placement::FreshRead,
-        Audience::Client,
+        Audience::Client(needs::client),
         |node, request| Box::pin(async { consumer_offset(node, request.payload()) }),
     )
     .refusing(refuse_consumer_offset),
     Endpoint::write(
         RequestKind::CommitOffset,
         WriteKind::State,
-        Audience::Client,
+        Audience::Client(needs::client),
         |node, request| commit(node, request, request.payload()),
         committed,
     ),
     Endpoint::read(
         RequestKind::QueuePosition,
         Placement::FreshOrSlave,
-        Audience::Client,
+        Audience::Client(needs::client),
         |node, request| Box::pin(queue_position(node, request.payload())),
     ),
 ];

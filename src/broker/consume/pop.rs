@@ -27,7 +27,7 @@ use crate::broker::context::long_poll::{ANY_QUEUE, LongPoll};
 use crate::broker::context::node::{Node, read_queue};
 use crate::broker::context::pop_claims::{Claim, WaitQueue};
 use crate::broker::context::subscription::compile;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, needs};
 use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::limits::Resource;
 use crate::protocol::filter::Filter;
@@ -40,20 +40,20 @@ pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[
     Endpoint::read(
         RequestKind::Pop,
         Placement::Leader,
-        Audience::Client,
+        Audience::Client(needs::client),
         |node, request| Box::pin(pop(node, request, request.payload())),
     )
     .within(TIME_LIMIT),
     Endpoint::read(
         RequestKind::Peek,
         Placement::FreshRead,
-        Audience::Client,
+        Audience::Client(needs::client),
         |node, request| Box::pin(peek(node, request, request.payload())),
     ),
     Endpoint::read(
         RequestKind::Notification,
         Placement::Leader,
-        Audience::Client,
+        Audience::Client(needs::client),
         |node, request| Box::pin(notification(node, request, request.payload())),
     )
     .within(TIME_LIMIT),

@@ -11,7 +11,7 @@ use crate::api::{
 };
 use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Prepare, Prepared};
+use crate::cluster::endpoint::{Audience, Endpoint, Prepare, Prepared, needs};
 use crate::cluster::request::Request;
 use crate::cluster::write::{Change, Write};
 use crate::store::format::pop::Receipt;
@@ -30,7 +30,13 @@ pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[
 ];
 
 const fn endpoint(kind: RequestKind, prepare: Prepare<Node>) -> Endpoint<Node> {
-    Endpoint::write(kind, WriteKind::State, Audience::Client, prepare, finish)
+    Endpoint::write(
+        kind,
+        WriteKind::State,
+        Audience::Client(needs::client),
+        prepare,
+        finish,
+    )
 }
 
 fn acknowledge(node: &Node, request: &Request, ack: &AckRequest) -> Result<Prepared, Refusal> {

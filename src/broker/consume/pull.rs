@@ -19,7 +19,7 @@ use crate::broker::context::node::{Node, read_queue};
 use crate::broker::context::offset_commits::OffsetKey;
 use crate::broker::context::subscription::{filter_of, may_serve_unfiltered};
 use crate::cluster::Freshness;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, needs};
 use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::protocol::filter::Filter;
 use crate::store::format::command::QueueId;
@@ -34,7 +34,7 @@ const FRESHNESS_WAIT: Duration = Duration::from_millis(300);
 pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
     RequestKind::Pull,
     Placement::SlaveRead,
-    Audience::Client,
+    Audience::Client(needs::client),
     |node, request| Box::pin(pull(node, request, request.payload())),
 )
 .within(TIME_LIMIT)];

@@ -32,7 +32,7 @@ pub(crate) const EXPIRE_AFTER: Duration = Duration::from_secs(120);
 pub(crate) struct Connected<C = Arc<dyn ClientChannel>> {
     pub id: String,
     pub channel: C,
-    pub version: Sdk,
+    pub caller: Caller,
     pub renewed: Instant,
 }
 
@@ -42,7 +42,7 @@ fn connected<C: Channel>(members: Option<&BTreeMap<String, Member<C>>>) -> Vec<C
         Some(Connected {
             id: id.clone(),
             channel: newest.channel.clone(),
-            version: newest.version,
+            caller: newest.caller,
             renewed: newest.renewed,
         })
     };
@@ -105,7 +105,7 @@ impl<C: Channel> Clients<C> {
         })?;
         let connection = || MemberConnection {
             channel: channel.clone(),
-            version: caller.sdk,
+            caller: *caller,
             renewed: now,
         };
         for group in &heartbeat.producer_groups {
@@ -276,15 +276,6 @@ impl<C: Channel> Clients<C> {
         members.filter_map(Member::connection).collect()
     }
 
-    /// Returns one open connection for each member of a producer group, sorted by client id.
-    pub fn producers(&self, group: &str) -> Vec<C> {
-        let state = self.read();
-        let members = state.producers.get(group).into_iter().flatten();
-        members
-            .filter_map(|(_, member)| member.connection())
-            .collect()
-    }
-
     pub fn connected_consumers(&self, group: &str) -> Vec<Connected<C>> {
         connected(self.read().consumers.get(group).map(|group| &group.members))
     }
@@ -314,6 +305,30 @@ impl<C: Channel> Clients<C> {
         groups.find_map(|group| state.producers.get(group)?.get(client_id)?.connection())
     }
 
+    /// Returns the callers that have registered a producer with this client id.
+    pub fn producer_callers(&self, client_id: &str) -> Vec<Caller> {
+        let state = self.read();
+        let groups = state.producer_groups.get(client_id).into_iter().flatten();
+        let members = groups.filter_map(|group| state.producers.get(group)?.get(client_id));
+        members.filter_map(|it| Some(it.newest()?.caller)).collect()
+    }
+
+    /// Returns the connections with a registration that `is_allowed` rejects. Its arguments are the
+    /// caller and, for a consumer, the group.
+    pub fn disallowed(&self, is_allowed: impl Fn(&Caller, Option<&str>) -> bool) -> Vec<u64> {
+        let state = self.read();
+        let is_valid = |id: &u64, registration: &Registration| {
+            let group = (registration.kind == Kind::Consumer).then_some(&*registration.group);
+            let connection = state
+                .member(registration)
+                .and_then(|it| it.connections.get(id));
+            connection.is_none_or(|it| is_allowed(&it.caller, group))
+        };
+        let all = state.registrations.iter();
+        let invalid = all.filter(|(id, own)| !own.keys().all(|it| is_valid(id, it)));
+        invalid.map(|(id, _)| *id).collect()
+    }
+
     /// Returns an open connection and the client library of one member of a consumer group.
     pub fn member(&self, group: &str, client_id: &str) -> Option<(C, Sdk)> {
         let state = self.read();
@@ -323,7 +338,7 @@ impl<C: Channel> Clients<C> {
             .members
             .get(client_id)?
             .newest()?;
-        Some((connection.channel.clone(), connection.version))
+        Some((connection.channel.clone(), connection.caller.sdk))
     }
 }
 

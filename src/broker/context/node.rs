@@ -18,7 +18,8 @@ use super::long_poll::LongPolls;
 use super::offset_commits::OffsetCommits;
 use super::pop_claims::PopClaims;
 use super::traffic::Traffic;
-use crate::api::{Cause, Refusal};
+use crate::access::Actions;
+use crate::api::{Caller, Cause, Refusal};
 use crate::cluster::Cluster;
 use crate::cluster::endpoint::Prepared;
 use crate::cluster::request::{REPLY_WITHIN, Request};
@@ -208,6 +209,16 @@ impl Node {
         let group = &self.cluster.group;
         let leads = group.view().borrow().role == Role::Leader;
         (leads && self.config.group.peers.len() == 1) || !group.changed_within(CLIENTS_KNOWN_AFTER)
+    }
+
+    /// Checks that the caller may perform one of `actions` on a stored message of `topic`.
+    pub(crate) fn check_message(
+        &self,
+        caller: &Caller,
+        topic: &str,
+        actions: Actions,
+    ) -> Result<(), Refusal> {
+        (self.cluster.authorizer).check(caller, |grant| grant.message(topic, actions))
     }
 
     /// Admits a write of `request` that grows the usage of `name` by `amount`. The write must hold

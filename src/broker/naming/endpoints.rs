@@ -12,7 +12,7 @@ use super::{key_values, local_group};
 use crate::api::{Cause, ClientResponse, Listener, Outcome, Refusal, RequestKind, RouteRequest};
 use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin_read};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin_read, needs};
 use crate::cluster::request::Request;
 use crate::config::live::Values;
 use crate::protocol::body::{RegisteredTopics, cluster_info, topic_list, with_bare_ids};
@@ -34,11 +34,11 @@ pub(crate) const WANTS_HEARTBEATS: &str = "wantsHeartbeats";
 
 /// Builds the row of a request that does not write to the log.
 macro_rules! read {
-    ($code:ident, $need:ident, $audience:ident, $handler:path) => {
+    ($code:ident, $need:ident, $audience:ident $(($rule:ident))?, $handler:path) => {
         Endpoint::read(
             RequestKind::Admin(code::$code),
             Placement::$need,
-            Audience::$audience,
+            Audience::$audience $((needs::$rule))?,
             |server, request| admin_read(async move { $handler(server, request) }),
         )
     };
@@ -50,7 +50,7 @@ macro_rules! change {
         Endpoint::write(
             RequestKind::Admin(code::$code),
             WriteKind::State,
-            Audience::Admin,
+            Audience::Admin(needs::update_cluster),
             $prepare,
             |server, request, _, _| Ok($reply(server, request).into()),
         )
@@ -61,15 +61,15 @@ macro_rules! change {
 #[rustfmt::skip]
 pub(crate) fn common_endpoints<N: NameServer>() -> &'static [Endpoint<N>] {
     const { &[
-        Endpoint::read(RequestKind::QueryRoute, Placement::ThisNode, Audience::Client, |server, request| {
+        Endpoint::read(RequestKind::QueryRoute, Placement::ThisNode, Audience::Client(needs::client), |server, request| {
             Box::pin(async move { topic_route(server, request.payload()) })
         })
         .refusing(fail_over),
-        read!(GET_BROKER_CLUSTER_INFO, ThisNode, Client, cluster_table).refusing(fail_over),
-        read!(GET_ALL_TOPIC_LIST_FROM_NAMESERVER, FreshOrLastKnown, Observer, all_topics)
+        read!(GET_BROKER_CLUSTER_INFO, ThisNode, Client(login), cluster_table).refusing(fail_over),
+        read!(GET_ALL_TOPIC_LIST_FROM_NAMESERVER, FreshOrLastKnown, Observer(list_topics), all_topics)
             .expensive().refusing(fail_over),
-        read!(GET_NAMESRV_CONFIG, ThisNode, Observer, config),
-        read!(DELETE_TOPIC_IN_NAMESRV, ThisNode, Admin, delete_topic),
+        read!(GET_NAMESRV_CONFIG, ThisNode, Observer(get_cluster), config),
+        read!(DELETE_TOPIC_IN_NAMESRV, ThisNode, Admin(delete_topic), delete_topic),
         change!(WIPE_WRITE_PERM_OF_BROKER, set_permission, local_permission_set),
         change!(ADD_WRITE_PERM_OF_BROKER, set_permission, local_permission_set),
     ] }
@@ -79,21 +79,21 @@ pub(crate) fn common_endpoints<N: NameServer>() -> &'static [Endpoint<N>] {
 #[rustfmt::skip]
 pub(crate) fn registration_endpoints<N: NameServer>() -> &'static [Endpoint<N>] {
     const { &[
-        read!(REGISTER_BROKER, ThisNode, Client, register),
-        read!(UNREGISTER_BROKER, ThisNode, Client, unregister),
-        read!(BROKER_HEARTBEAT, ThisNode, Client, heartbeat),
-        read!(QUERY_DATA_VERSION, ThisNode, Client, data_version),
+        read!(REGISTER_BROKER, ThisNode, Peer, register),
+        read!(UNREGISTER_BROKER, ThisNode, Peer, unregister),
+        read!(BROKER_HEARTBEAT, ThisNode, Peer, heartbeat),
+        read!(QUERY_DATA_VERSION, ThisNode, Peer, data_version),
     ] }
 }
 
 /// The requests that only a host with a local group answers.
 #[rustfmt::skip]
 pub(crate) const LOCAL_GROUP_ENDPOINTS: &[Endpoint<Node>] = &[
-    read!(GET_TOPICS_BY_CLUSTER, ThisNode, Observer, topics_of_cluster)
+    read!(GET_TOPICS_BY_CLUSTER, ThisNode, Observer(list_topics), topics_of_cluster)
         .expensive().refusing(fail_over),
-    read!(GET_SYSTEM_TOPIC_LIST_FROM_NS, ThisNode, Observer, system_topics),
-    read!(GET_KV_CONFIG, FreshRead, Observer, key_values::get),
-    read!(GET_KVLIST_BY_NAMESPACE, FreshRead, Observer, key_values::list),
+    read!(GET_SYSTEM_TOPIC_LIST_FROM_NS, ThisNode, Observer(list_topics), system_topics),
+    read!(GET_KV_CONFIG, FreshRead, Observer(get_cluster), key_values::get),
+    read!(GET_KVLIST_BY_NAMESPACE, FreshRead, Observer(get_cluster), key_values::list),
     change!(PUT_KV_CONFIG, key_values::set, |_, _| success()),
     change!(DELETE_KV_CONFIG, key_values::set, |_, _| success()),
 ];

@@ -29,7 +29,7 @@ pub(crate) async fn read_queues(node: &Node, topic: &str) -> Option<BTreeSet<Mes
     if !node.config.name_servers.is_empty() {
         let servers = node.config.name_servers.iter();
         let first = select_ok(
-            servers.map(|server| Box::pin(async { route(server, topic).await.ok_or(()) })),
+            servers.map(|server| Box::pin(async { route(node, server, topic).await.ok_or(()) })),
         );
         let (route, _) = timeout(ANSWER_WITHIN, first).await.ok()?.ok()?;
         let others = route
@@ -51,7 +51,11 @@ pub(crate) async fn read_queues(node: &Node, topic: &str) -> Option<BTreeSet<Mes
     Some(queues.collect())
 }
 
-async fn route(server: &str, topic: &str) -> Option<TopicRoute> {
-    let connection = Connector::tcp(ANSWER_WITHIN).connect(server).await.ok()?;
+async fn route(node: &Node, server: &str, topic: &str) -> Option<TopicRoute> {
+    let net = node.cluster.group.env().net.clone();
+    let connection = Connector::new(net, ANSWER_WITHIN)
+        .connect(server)
+        .await
+        .ok()?;
     connection.route(topic).await.ok()
 }

@@ -29,8 +29,9 @@ pub(crate) struct Registration {
     term: u64,
     /// The topics, sorted by name.
     topics: Arc<[TopicSettings]>,
-    /// The version of the store's topics and the broker permission that `topics` was built from.
-    source: (u64, u32),
+    /// The version of the store's topics, the broker permission and the number of voters that
+    /// `topics` was built from.
+    source: (u64, u32, usize),
 }
 
 impl Registration {
@@ -85,7 +86,12 @@ pub(crate) fn registration(
     if !view.replayed && !is_replica {
         return None;
     }
-    let source = (node.store.topics_version(), node.live().permission);
+    let inputs = snapshot.route_inputs();
+    let source = (
+        node.store.topics_version(),
+        node.live().permission,
+        inputs.voters().len(),
+    );
     // Listing 100,000 topics takes too long to repeat it, or to do it on the runtime.
     let list = |build: &dyn Fn(&[TopicConfig]) -> Vec<TopicSettings>| match previous {
         Some(previous) if previous.source == source => previous.topics.clone(),
@@ -93,7 +99,6 @@ pub(crate) fn registration(
     };
 
     let term = view.term;
-    let inputs = snapshot.route_inputs();
     let settings = |topic: &TopicConfig| TopicSettings {
         perm: inputs.permitted(topic.perm),
         ..settings(topic)

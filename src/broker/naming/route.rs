@@ -198,7 +198,7 @@ impl RouteInputs<'_> {
     }
 
     /// Returns the voters of the Raft membership, or the configured peers until that is known.
-    fn voters(&self) -> BTreeSet<NodeId> {
+    pub(super) fn voters(&self) -> BTreeSet<NodeId> {
         if self.view.voters.is_empty() {
             self.config.group.peers.keys().copied().collect()
         } else {

@@ -10,7 +10,7 @@ use crate::api::{
 use crate::broker::context::clients::call;
 use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, needs};
 use crate::cluster::request::Request;
 use crate::protocol::message::{Properties, property, push_property};
 use crate::protocol::names::REGION;
@@ -18,7 +18,7 @@ use crate::protocol::names::REGION;
 pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
     RequestKind::Reply,
     Placement::NodeOfClient,
-    Audience::Client,
+    Audience::Client(needs::client),
     |node, request| Box::pin(deliver(node, request, request.payload())),
 )];
 

@@ -20,7 +20,7 @@ use crate::broker::context::topic_settings::template;
 use crate::broker::naming::front_node;
 use crate::broker::naming::system_topics::delay_topic;
 use crate::broker::scheduled::capacity;
-use crate::cluster::endpoint::{Audience, Endpoint, Prepared};
+use crate::cluster::endpoint::{Audience, Endpoint, Prepared, needs};
 use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::cluster::write::{Change, Message, Messages, Write};
 use crate::protocol::message::{
@@ -36,7 +36,7 @@ use crate::store::{Command, SubscriptionGroupConfig, TopicConfig, WriteOutcome};
 pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::write(
     RequestKind::Send,
     WriteKind::Messages,
-    Audience::Client,
+    Audience::Client(needs::client),
     |node, request| prepare(node, request, request.payload()),
     finish,
 )];

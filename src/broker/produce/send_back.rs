@@ -6,10 +6,11 @@ use quorumlog_raft::WriteKind;
 
 use super::send::{admit, ensure_dlq};
 use super::send_rules::{self as rules, Destination, Hold};
+use crate::access::Actions;
 use crate::api::{Cause, ClientResponse, Outcome, Refusal, RequestKind, SendBackRequest};
 use crate::broker::context::node::Node;
 use crate::broker::context::system_properties::reserved_value;
-use crate::cluster::endpoint::{Audience, Endpoint, Prepared};
+use crate::cluster::endpoint::{Audience, Endpoint, Prepared, needs};
 use crate::cluster::request::Request;
 use crate::cluster::write::{Change, Messages, Write};
 use crate::protocol::message::{Properties, Record, offset_message_id, property, push_property};
@@ -20,7 +21,7 @@ use crate::store::{Command, SubscriptionGroupConfig, TopicConfig, WriteOutcome};
 pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
     RequestKind::SendBack,
     WriteKind::Messages,
-    Audience::Client,
+    Audience::Client(needs::client),
     |node, request| Box::pin(prepare(node, request, request.payload())),
     finish,
 )];
@@ -73,6 +74,7 @@ async fn prepare(
     let message = look_up(node, request, back.position).await?;
     let record =
         Record::parse(&message).map_err(|error| Cause::Failed.refusal(error.to_string()))?;
+    node.check_message(&request.caller, record.real_topic(), Actions::SUB)?;
     let ids = [property::UNIQ_KEY, property::ORIGIN_MESSAGE_ID];
     if !is_named(ids.map(|name| record.properties().value(name)), back) {
         let why = format!(

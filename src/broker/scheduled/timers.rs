@@ -17,7 +17,7 @@ use crate::api::{
 };
 use crate::broker::context::errors::{truncate_for_remark, unreadable};
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Prepared};
+use crate::cluster::endpoint::{Audience, Endpoint, Prepared, needs};
 use crate::cluster::request::Request;
 use crate::cluster::write::Write;
 use crate::protocol::message::Record;
@@ -28,7 +28,7 @@ use crate::store::{Command, CommandOutcome, PendingMessage, StoreError, TimerKin
 pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
     RequestKind::Recall,
     WriteKind::State,
-    Audience::Client,
+    Audience::Client(needs::client),
     |node, request| Box::pin(recall(node, request.payload())),
     recalled,
 )];

@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use super::delivery::PIPELINE;
 use super::transactions::{self, Resolution, push_checks};
+use crate::access::Actions;
 use crate::api::{ClientChannel, Refusal, ServerCommand};
 use crate::broker::context::node::Node;
 use crate::cluster::request::REPLY_WITHIN;
@@ -97,7 +98,7 @@ async fn step(node: &Node) -> Result<bool, Refusal> {
         let first = node
             .store
             .due_transactions(TransactionScope::Group(&group), 1, cutoff_ms);
-        if first.iter().any(|half| producer_for(node, half).is_some()) {
+        if first.iter().any(|half| has_producer(node, half)) {
             due.push(node.store.due_transactions(
                 TransactionScope::Group(&group),
                 limit,
@@ -136,9 +137,7 @@ async fn abandon_due(node: &Node, keys: &TransactionConfig, now_ms: i64) -> Resu
         let mut due = node
             .store
             .due_transactions(scope, PIPELINE.messages_max, cutoff_ms);
-        due.retain(|half| {
-            half.stage.checks >= keys.checks_max || producer_for(node, half).is_none()
-        });
+        due.retain(|half| half.stage.checks >= keys.checks_max || !has_producer(node, half));
         let Some(first) = due.first().cloned() else {
             continue;
         };
@@ -159,17 +158,29 @@ async fn abandon_due(node: &Node, keys: &TransactionConfig, now_ms: i64) -> Resu
 /// Selects a connected producer of the transaction's group. Successive checks rotate through the
 /// producers, skipping any with a send backlog.
 fn producer_for(node: &Node, half: &Half) -> Option<Arc<dyn ClientChannel>> {
-    let mut producers = node.clients.producers(&half.group);
-    producers.retain(|producer| !producer.is_backlogged());
+    let mut producers = node.clients.connected_producers(&half.group);
+    // Any user can join a producer group, and a check contains the message.
+    producers.retain(|it| {
+        let may_send = node.check_message(&it.caller, &half.topic, Actions::PUB);
+        may_send.is_ok() && !it.channel.is_backlogged()
+    });
     let turn = (half.id as usize + half.stage.checks as usize).checked_rem(producers.len())?;
-    Some(producers.swap_remove(turn))
+    Some(producers.swap_remove(turn).channel)
+}
+
+/// Returns whether a check of `half` counts now, because its group has a producer that reads its
+/// connection. That producer may lack the right to receive the check. Otherwise a user could block
+/// the checks of a group by leaving transactions open under its name.
+fn has_producer(node: &Node, half: &Half) -> bool {
+    let producers = node.clients.connected_producers(&half.group);
+    producers.iter().any(|it| !it.channel.is_backlogged())
 }
 
 /// Records a check of the leading transactions in the log, and then sends the checks that this node
 /// won. Returns their number.
 async fn check(node: &Node, mut halves: Vec<Half>) -> Result<usize, Refusal> {
     // An earlier batch may have left a producer backlogged.
-    halves.retain(|half| producer_for(node, half).is_some());
+    halves.retain(|half| has_producer(node, half));
     let found = transactions::read(node, halves).await?;
     if found.is_empty() {
         return Ok(0);

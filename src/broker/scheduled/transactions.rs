@@ -8,11 +8,13 @@ use bytes::Bytes;
 use quorumlog_raft::WriteKind;
 
 use super::delivery::{self, Delivery};
+use crate::access::Actions;
 use crate::api::{
-    Cause, ClientResponse, EndTransactionRequest, HalfMessageRef, Outcome, Refusal, RequestKind,
+    Caller, Cause, ClientResponse, EndTransactionRequest, HalfMessageRef, Outcome, Refusal,
+    RequestKind,
 };
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Prepared};
+use crate::cluster::endpoint::{Audience, Endpoint, Prepared, needs};
 use crate::cluster::request::Request;
 use crate::cluster::write::{TransactionEnd, Write};
 use crate::protocol::message::{Record, SYS_FLAG_COMMIT, property, push_property};
@@ -22,8 +24,8 @@ use crate::store::{Command, CommandOutcome, Half, PendingMessage, WriteOutcome};
 pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
     RequestKind::EndTransaction,
     WriteKind::Messages,
-    Audience::Client,
-    |node, request| Box::pin(end(node, request.payload())),
+    Audience::Client(needs::client),
+    |node, request| Box::pin(end(node, &request.caller, request.payload())),
     ended,
 )];
 
@@ -38,7 +40,11 @@ pub(crate) enum Resolution {
     Abandon,
 }
 
-async fn end(node: &Node, request: &EndTransactionRequest) -> Result<Prepared, Refusal> {
+async fn end(
+    node: &Node,
+    caller: &Caller,
+    request: &EndTransactionRequest,
+) -> Result<Prepared, Refusal> {
     let (resolution, named) = match request {
         EndTransactionRequest::Commit(named) => (Resolution::Commit, named),
         EndTransactionRequest::Rollback(named) => (Resolution::Rollback, named),
@@ -46,6 +52,7 @@ async fn end(node: &Node, request: &EndTransactionRequest) -> Result<Prepared, R
     };
     let mut open = node.store.half(named.offset);
     while let Some(half) = open {
+        node.check_message(caller, &half.topic, Actions::PUB)?;
         check_identity(named, half.position as i64, &half.group)?;
         if let Some((half, message)) = read(node, vec![half.clone()]).await?.pop() {
             return Ok(Prepared::Write(ending(node, &half, &message, resolution)));
@@ -62,6 +69,7 @@ async fn end(node: &Node, request: &EndTransactionRequest) -> Result<Prepared, R
     }
     let message = found.pop().ok_or_else(|| wrong("tranStateTableOffset"))?;
     let record = Record::stored(&message);
+    node.check_message(caller, record.real_topic(), Actions::PUB)?;
     let group = record.properties().value(property::PGROUP);
     check_identity(named, record.physical_offset(), group.unwrap_or_default())?;
     Err(has_ended())

@@ -12,7 +12,7 @@ use super::report;
 use super::runtime_keys;
 use crate::api::{Refusal, RequestKind};
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, admin_read};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, admin_read, needs};
 use crate::cluster::request::Request;
 use crate::protocol::body::runtime_info;
 use crate::protocol::codes::{request as code, response};
@@ -23,7 +23,7 @@ use crate::store::TransactionScope;
 pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
     RequestKind::Admin(code::GET_BROKER_RUNTIME_INFO),
     Placement::ThisNode,
-    Audience::Observer,
+    Audience::Observer(needs::get_cluster),
     |node, request| match request.frame().header.ext.text(report::FIELD) {
         Some(of) => admin_read(report::answer(node, of)),
         None => admin_read(runtime_info_of(node, request)),

@@ -10,7 +10,7 @@ use tokio::runtime::{Builder, Runtime};
 use super::output;
 use crate::cli::client::{self, ServerArgs};
 use crate::cli::{CliError, runtime};
-use quorumlog::client::{ClientError, Connection, Connector, Request, Response, split_addresses};
+use quorumlog::client::{ClientError, Connection, Request, Response, split_addresses};
 use quorumlog::protocol::body::offsets::read_rows;
 use quorumlog::protocol::body::stats::{Progress, QueueEnds};
 use quorumlog::protocol::body::{MessageQueue, TopicSettings};
@@ -25,7 +25,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 pub(in crate::cli) struct Common {
     /// Print JSON instead of text
     #[arg(long)]
-    json: bool,
+    pub(super) json: bool,
     #[command(flatten)]
     servers: ServerArgs,
 }
@@ -45,11 +45,19 @@ impl Common {
         let mut failures = Vec::new();
         for address in split_addresses(&nodes.join(";")) {
             let opened = runtime.block_on(async {
-                let connection = Connector::tcp(CONNECT_TIMEOUT).connect(address).await?;
-                connection
+                let connection = client::connector(CONNECT_TIMEOUT).connect(address).await?;
+                // Any response shows that the node is alive. The user may lack this right.
+                match connection
                     .call(&Request::new(code::GET_BROKER_CONFIG))
-                    .await?;
-                Ok::<_, ClientError>(connection.with_timeout(REQUEST_TIMEOUT))
+                    .await
+                {
+                    Ok(_)
+                    | Err(ClientError::Code {
+                        code: response::NO_PERMISSION,
+                        ..
+                    }) => Ok(connection.with_timeout(REQUEST_TIMEOUT)),
+                    Err(error) => Err(error),
+                }
             });
             match opened {
                 Ok(connection) => {
@@ -82,6 +90,9 @@ impl Broker {
         self.runtime
             .block_on(call(&self.connection))
             .map_err(|error| match error {
+                ClientError::Code { remark, .. } if remark.starts_with("authentication failed") => {
+                    CliError::new(format!("{remark}. {}", client::CREDENTIALS_HINT))
+                }
                 ClientError::Code { remark, .. } if !remark.starts_with('[') => {
                     CliError::new(remark)
                 }

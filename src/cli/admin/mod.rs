@@ -1,5 +1,7 @@
-//! Commands that administer a running cluster: topics, consumer groups, messages, status, voters.
+//! Commands that administer a running cluster: topics, consumer groups, messages, status, voters
+//! and users.
 
+pub(super) mod acl;
 mod broker;
 pub(super) mod group;
 mod output;
@@ -9,5 +11,6 @@ pub(super) mod send;
 pub(super) mod status;
 pub(super) mod topic;
 pub(super) mod transaction;
+pub(super) mod user;
 pub(super) mod voter;
 mod when;

@@ -95,7 +95,7 @@ pub(in crate::cli) fn run(args: &ReadArgs) -> Result<(), CliError> {
 
 fn begin(broker: &Broker, args: &ReadArgs) -> Result<Cursors, CliError> {
     let (topic, group) = (&args.topic, args.group.as_deref().unwrap_or(NO_GROUP));
-    names::check_group(group).map_err(|problem| CliError::new(problem.to_string()))?;
+    names::check_group(group).map_err(CliError::of)?;
     let readable = broker.topic(topic)?.read_queue_nums as i32;
     let wanted = args
         .queue

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::cli::client::{self, RequestError, ServerArgs};
+use crate::cli::client::{self, RequestError, ServerArgs, connector};
 use crate::cli::{CliResult, table};
 use quorumlog::broker::status::health::{GroupReport, Member, NodeReport, Replica};
 use quorumlog::broker::status::report;
@@ -103,7 +103,7 @@ fn best_informed(nodes: &[NodeStatus]) -> Option<(&str, &NodeReport)> {
 fn fetch_group_report(nodes: &[NodeStatus]) -> Result<GroupReport, String> {
     let (address, _) = best_informed(nodes)
         .ok_or("unavailable: no node responds. Start the nodes, or check the addresses.")?;
-    client::group_report(address, TIMEOUT)
+    client::group_report(&connector(TIMEOUT), address)
         .map_err(|error| format!("unknown: {error}. Run the command again."))
 }
 

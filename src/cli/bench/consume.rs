@@ -9,13 +9,14 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use hdrhistogram::Histogram;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 use super::args::ConsumeArgs;
 use super::procs;
 use super::report::{Latency, Report, progress};
 use super::target::{Finder, Target};
+use crate::cli::client::Identity;
 use crate::cli::{CliError, CliResult};
+use quorumlog::access::signature;
 use quorumlog::protocol::codes::{request, response};
 use quorumlog::protocol::frame::{Frame, encode_request};
 use quorumlog::protocol::header::SentExt;
@@ -56,8 +57,7 @@ pub(super) fn run(args: &ConsumeArgs) -> CliResult {
         body_bytes: 0,
         gaps: Vec::new(),
         gap_count: 0,
-        latency_us: Histogram::new_with_bounds(1, 120_000_000, 3)
-            .map_err(|e| CliError::new(e.to_string()))?,
+        latency_us: Histogram::new_with_bounds(1, 120_000_000, 3).map_err(CliError::of)?,
         codes: BTreeMap::new(),
         errors: BTreeMap::new(),
     }));
@@ -178,10 +178,8 @@ async fn read_queues(
     tally: &Rc<RefCell<Tally>>,
     bar: &indicatif::ProgressBar,
 ) -> Result<(), String> {
-    let mut stream = TcpStream::connect(address)
-        .await
-        .map_err(|e| e.to_string())?;
-    stream.set_nodelay(true).map_err(|e| e.to_string())?;
+    let net = Identity::get().net();
+    let mut stream = net.connect(address).await.map_err(|e| e.to_string())?;
     let now = Instant::now();
     let mut queues: Vec<Queue> = queues
         .into_iter()
@@ -198,6 +196,7 @@ async fn read_queues(
     }
     while open > 0 {
         stream.write_all(&out).await.map_err(|e| e.to_string())?;
+        stream.flush().await.map_err(|e| e.to_string())?;
         out.clear();
         input.reserve(256 * 1024);
         let read = tokio::time::timeout(REPLY_TIMEOUT, stream.read_buf(&mut input))
@@ -236,6 +235,9 @@ fn encode_pull(topic: &str, queue: &mut Queue, opaque: usize, count: usize, out:
     let mut ext = SentExt::new();
     for (name, value) in pull_fields(GROUP, topic, queue.id, queue.next, count) {
         ext.push(name, value);
+    }
+    if let Some(credentials) = &Identity::get().credentials {
+        signature::sign(&mut ext, &[], credentials);
     }
     queue.sent_at = Instant::now();
     encode_request(request::PULL_MESSAGE, opaque as i32, 0, &ext, &[], out);

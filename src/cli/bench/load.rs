@@ -7,11 +7,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
+use quorumlog_raft::env::PeerStream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 use super::target::{Finder, Target};
 use super::template::{Keys, OPAQUE_BASE, OPAQUE_RANGE, Shape, Template};
+use crate::cli::client::Identity;
 use quorumlog::protocol::codes::response;
 
 /// The maximum accepted size of a response, in bytes. A send response has no body.
@@ -121,8 +122,8 @@ async fn one_connection(
     keys: &mut Keys,
     tally: &Rc<RefCell<Tally>>,
 ) -> std::io::Result<()> {
-    let stream = TcpStream::connect(&target.address).await?;
-    stream.set_nodelay(true)?;
+    let identity = Identity::get();
+    let stream = identity.net().connect(&target.address).await?;
     let templates: Vec<Template> = (0..plan.topics_each.unwrap_or(target.queues.max(1)))
         .map(|at| {
             let (topic, queue) = match plan.topics_each {
@@ -137,7 +138,7 @@ async fn one_connection(
                 batch: plan.batch,
                 timers: plan.timers,
             };
-            Template::new(&shape, plan.born_ms)
+            Template::new(&shape, plan.born_ms, identity.credentials.as_ref())
         })
         .collect();
     let mut flight = Flight {
@@ -161,7 +162,7 @@ impl Drop for Flight {
 
 async fn exchange(
     plan: &Plan,
-    mut stream: TcpStream,
+    mut stream: Box<dyn PeerStream>,
     templates: &[Template],
     number: usize,
     keys: &mut Keys,
@@ -180,6 +181,7 @@ async fn exchange(
                 next_queue = next_queue.wrapping_add(1);
             }
             stream.write_all(&out).await?;
+            stream.flush().await?;
         } else if slots.in_flight() == 0 {
             return Ok(());
         }

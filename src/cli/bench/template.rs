@@ -1,7 +1,11 @@
 //! Pre-encoded send requests. Each copy is patched with a request id (`opaque`) and unique keys.
 
+use std::ops::Range;
+
 use bytes::BytesMut;
 
+use quorumlog::access::signature::{self, ACCESS_KEY, SIGNATURE};
+use quorumlog::access::{Credentials, Secret};
 use quorumlog::protocol::codes::request;
 use quorumlog::protocol::frame::encode_request;
 use quorumlog::protocol::header::SentExt;
@@ -15,8 +19,10 @@ pub(super) const OPAQUE_RANGE: i32 = 1_000_000_000;
 const KEY_PLACEHOLDER: &str = "~key~~key~~key~~key~~key~~key~~k";
 /// The placeholder for a timer delay of nine decimal digits.
 const DELAY_PLACEHOLDER: &str = "~~delay~~";
+/// The placeholder for a signature of 28 characters.
+const SIGNATURE_PLACEHOLDER: &str = "~~~~~~~~~signature~~~~~~~~~~";
 /// The range of timer delays, in milliseconds: one hour to three days.
-const DELAY_MS: std::ops::Range<u32> = 3_600_000..259_200_000;
+const DELAY_MS: Range<u32> = 3_600_000..259_200_000;
 
 /// The parameters of a send request.
 #[derive(Clone, Debug)]
@@ -37,10 +43,57 @@ pub(super) struct Template {
     opaque_at: usize,
     keys_at: Vec<usize>,
     delay_at: Option<usize>,
+    signing: Option<Signing>,
+}
+
+/// The data with which each copy of a request is signed.
+struct Signing {
+    password: Secret,
+    /// The signed values of the header, with their placeholders.
+    text: Vec<u8>,
+    /// For each placeholder in `text`, its place there and its offset in the frame.
+    patches: Vec<(Range<usize>, usize)>,
+    signature_at: usize,
+    body_at: usize,
+}
+
+impl Signing {
+    fn new(password: &Secret, ext: &SentExt, frame: &[u8], body_bytes: usize) -> Signing {
+        let received = ext.received();
+        let text = Vec::from_iter(
+            signature::signed_values(&received, SIGNATURE)
+                .flatten()
+                .copied(),
+        );
+        let find = |within: &[u8], what: &str| memchr::memmem::find(within, what.as_bytes());
+        let patch = |placeholder: &str| {
+            let at = find(&text, placeholder)?;
+            Some((at..at + placeholder.len(), find(frame, placeholder)?))
+        };
+        Signing {
+            password: password.clone(),
+            patches: [KEY_PLACEHOLDER, DELAY_PLACEHOLDER]
+                .into_iter()
+                .filter_map(patch)
+                .collect(),
+            signature_at: find(frame, SIGNATURE_PLACEHOLDER).expect("the header has the field"),
+            body_at: frame.len() - body_bytes,
+            text,
+        }
+    }
+
+    fn sign(&self, copy: &mut [u8]) {
+        let mut text = self.text.clone();
+        for (place, at) in &self.patches {
+            text[place.clone()].copy_from_slice(&copy[*at..][..place.len()]);
+        }
+        let signature = signature::of_text(&self.password, [&text[..], &copy[self.body_at..]]);
+        copy[self.signature_at..][..signature.len()].copy_from_slice(signature.as_bytes());
+    }
 }
 
 impl Template {
-    pub fn new(shape: &Shape<'_>, born_ms: i64) -> Template {
+    pub fn new(shape: &Shape<'_>, born_ms: i64, credentials: Option<&Credentials>) -> Template {
         let batch = shape.batch > 1;
         let mut properties = Vec::new();
         push_property(&mut properties, property::UNIQ_KEY, KEY_PLACEHOLDER);
@@ -72,6 +125,10 @@ impl Template {
         ] {
             ext.push(name, value);
         }
+        if let Some(credentials) = credentials {
+            ext.push(ACCESS_KEY, &credentials.username);
+            ext.push(SIGNATURE, SIGNATURE_PLACEHOLDER);
+        }
         let code = if batch {
             request::SEND_BATCH_MESSAGE
         } else {
@@ -87,6 +144,7 @@ impl Template {
             - 10;
         let keys_at = memchr::memmem::find_iter(&frame, KEY_PLACEHOLDER.as_bytes()).collect();
         Template {
+            signing: credentials.map(|it| Signing::new(&it.password, &ext, &frame, body.len())),
             delay_at: memchr::memmem::find(&frame, DELAY_PLACEHOLDER.as_bytes()),
             frame,
             opaque_at,
@@ -114,6 +172,9 @@ impl Template {
         }
         for &at in &self.keys_at {
             keys.write(&mut copy[at..at + 32]);
+        }
+        if let Some(signing) = &self.signing {
+            signing.sign(copy);
         }
     }
 }
@@ -198,7 +259,7 @@ mod tests {
     }
 
     fn copies(batch: usize, count: i32) -> Vec<Frame> {
-        let template = Template::new(&shape(batch), 1_700_000_000_000);
+        let template = Template::new(&shape(batch), 1_700_000_000_000, None);
         let mut keys = Keys::new(0xabc, 7);
         (0..count)
             .map(|n| {

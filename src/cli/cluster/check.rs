@@ -67,9 +67,7 @@ pub(super) async fn check(nodes: &[Node], topic: &str) -> Result<Checked, CliErr
     let drainer = Drainer::new(servers, topic, QUEUES);
     let drained = drainer.drain_all(&recorder).await;
     drained.map_err(|error| CliError::new(format!("cannot read the messages back: {error}")))?;
-    let events = recorder
-        .events()
-        .map_err(|error| CliError::new(error.to_string()))?;
+    let events = recorder.events().map_err(CliError::of)?;
     let options = Options {
         deduplication: false,
         ..Options::default()

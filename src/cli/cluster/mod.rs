@@ -174,7 +174,7 @@ fn render(nodes: &[Node], checked: &Checked) -> String {
 
 /// Lists the URL of each node's web page. The ports must be queried: each node picks a free port.
 fn web_pages(address: &str) -> Option<String> {
-    let group = client::group_report(address, Duration::from_secs(2)).ok()?;
+    let group = client::group_report(&client::connector(Duration::from_secs(2)), address).ok()?;
     let pages = group
         .reports()
         .filter_map(|node| Some(format!("{} http://{}/", node.name, node.web.as_ref()?)));

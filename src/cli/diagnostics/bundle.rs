@@ -1,16 +1,21 @@
 //! `quorumlog bundle`: creates a support archive for a node. It contains no messages or secrets.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::net::TcpStream;
+use std::io::{self, Read, Seek, SeekFrom};
+
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::time::{Duration, UNIX_EPOCH};
 
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::runtime::Builder;
+use tokio::time::timeout;
+
 use super::doctor::{Examined, examine};
+use crate::cli::client::Identity;
 use crate::cli::logging;
-use crate::cli::{CliError, CliResult};
+use crate::cli::{CliError, CliResult, runtime};
 use quorumlog::config::without_secrets;
 
 #[derive(clap::Args, Debug)]
@@ -98,7 +103,7 @@ fn parts(args: &BundleArgs, examined: &Examined) -> Vec<Part> {
         ),
         (
             "metrics.txt".into(),
-            web().and_then(|address| metrics(address)),
+            web().and_then(|address| metrics(examined, address)),
         ),
     ];
     let config = examined.config.as_ref();
@@ -149,11 +154,20 @@ fn parts(args: &BundleArgs, examined: &Examined) -> Vec<Part> {
     parts
 }
 
-fn metrics(address: &str) -> io::Result<String> {
-    let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
-    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
-    match io::read_to_string(stream)?.split_once("\r\n\r\n") {
+fn metrics(examined: &Examined, address: &str) -> io::Result<String> {
+    let config = examined.config.as_ref().ok_or(io::ErrorKind::NotFound)?;
+    let net = Identity::get()
+        .net_beside(config)
+        .map_err(io::Error::other)?;
+    let fetch = async {
+        let (mut stream, mut text) = (net.connect(address).await?, String::new());
+        stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
+        stream.flush().await?;
+        stream.read_to_string(&mut text).await.map(|_| text)
+    };
+    let runtime = runtime(&mut Builder::new_current_thread()).map_err(io::Error::other)?;
+    let response = runtime.block_on(async { timeout(TIMEOUT, fetch).await })??;
+    match response.split_once("\r\n\r\n") {
         Some((head, body)) if head.starts_with("HTTP/1.0 200") => Ok(body.to_string()),
         _ => Err(io::Error::other(format!("{address} returned no metrics"))),
     }

@@ -22,11 +22,11 @@ pub(in crate::cli) fn run(command: &ConfigCommand) -> CliResult {
     let ConfigCommand::Check { file } = command;
     // The node's identity is irrelevant here, and the file may be intended for another machine.
     let owner_of = |dir: &Path| identity_of(dir).map_or(Some(1), |identity| Some(identity.node));
-    let config = Config::load(file, "", &owner_of).map_err(|e| CliError::new(e.to_string()))?;
+    let config = Config::load(file, "", &owner_of).map_err(CliError::of)?;
     for (what, meaning) in explain(&config) {
         println!("{what:<24}{meaning}");
     }
-    for warning in &config.warnings {
+    for warning in config.warnings.iter().chain(&config.exposures()) {
         println!("warning: {warning}");
     }
     Ok(ExitCode::SUCCESS)

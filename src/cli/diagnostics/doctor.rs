@@ -5,21 +5,24 @@
 use std::fmt;
 use std::io;
 use std::net::{SocketAddr, TcpListener, TcpStream, ToSocketAddrs};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use procfs::process::{LimitValue, Process};
 use quorumlog_raft::env::Env;
 use quorumlog_raft::log::identity_of;
 
 use crate::cli::bench;
-use crate::cli::client::group_report;
+use crate::cli::client::{Identity, group_report};
 use crate::cli::serve;
 use quorumlog::broker::status::health::{GroupReport, State};
+use quorumlog::client::Connector;
 use quorumlog::config::{BrokerRole, Config};
 use quorumlog::node::data_dir::holds_rocketmq;
 use quorumlog::node::listeners::client_ports;
+use quorumlog::tls::{Acceptor, certificate_expiry};
 
 #[derive(clap::Args, Debug)]
 #[command(
@@ -39,6 +42,7 @@ const SYNC_FOR: Duration = Duration::from_secs(1);
 /// The recommended limit on the number of open files: enough for 10,000 clients and the node's own
 /// files.
 const OPEN_FILES_WANTED: u64 = 16_384;
+const RENEW_WITHIN_DAYS: u64 = 14;
 /// The clock skew between nodes, in milliseconds, that triggers a warning. It exceeds the time
 /// needed to collect the node reports.
 const CLOCKS_APART_MS: u64 = 1000;
@@ -126,7 +130,9 @@ pub(in crate::cli) fn examine(file: &Path) -> Examined {
     let name = owner_of(&config.dir).map(|node| quorumlog_raft::NodeName(node).to_string());
     let ip = Some(config.bind_address).filter(|ip| !ip.is_unspecified());
     let own = SocketAddr::new(ip.unwrap_or([127, 0, 0, 1].into()), config.listen_port);
-    let group = group_report(&own.to_string(), TIMEOUT).ok();
+    let net = Identity::get().net_beside(&config).ok();
+    let group =
+        net.and_then(|net| group_report(&Connector::new(net, TIMEOUT), &own.to_string()).ok());
     let group = group.filter(|group| {
         group.group == config.broker_name && Some(&group.seen_from) == name.as_ref()
     });
@@ -154,6 +160,7 @@ pub(in crate::cli) fn examine(file: &Path) -> Examined {
             .iter()
             .map(|warning| Level::Warn.finding("configuration", warning, "")),
     );
+    findings.extend(security(&config));
     findings.extend(disk(&config));
     findings.extend([clock(live), open_files(live), ports(&config, live)]);
     findings.extend(peers(&config));
@@ -167,6 +174,53 @@ pub(in crate::cli) fn examine(file: &Path) -> Examined {
         config: Some(config),
         group,
     }
+}
+
+/// Checks the exposed ports, the files of the cluster secret and of TLS, and the certificates.
+fn security(config: &Config) -> Vec<Finding> {
+    let (keys, exposures) = (&config.security, config.exposures());
+    let mut findings = Vec::from_iter(
+        exposures
+            .iter()
+            .map(|it| Level::Warn.finding("security", it, "")),
+    );
+    let unusable = Acceptor::new(keys)
+        .err()
+        .or(Identity::get().net_beside(config).err());
+    findings.extend(unusable.map(|error| Level::Fail.finding("security", error, "")));
+    let identity = keys.server_tls.identity.as_ref();
+    let private = [
+        keys.secret.as_ref().map(|it| &it.file),
+        identity.map(|it| &it.key),
+    ];
+    for file in private.into_iter().flatten() {
+        if file.metadata().is_ok_and(|it| it.mode() & 0o007 != 0) {
+            let fact = format!("every user of this machine can access {}", file.display());
+            findings.push(Level::Warn.finding("security", fact, "Set its mode to 600"));
+        }
+    }
+    let certificates = [
+        identity.map(|it| &it.certificate),
+        keys.server_tls.client_authorities.as_ref(),
+    ];
+    for file in certificates.into_iter().flatten() {
+        let left = certificate_expiry(file).map(|at| at.duration_since(SystemTime::now()).ok());
+        findings.extend(left.ok().map(|left| validity(file, left)));
+    }
+    findings
+}
+
+/// Rates the time for which a certificate remains valid. `None` means that it has expired.
+fn validity(file: &Path, left: Option<Duration>) -> Finding {
+    let (level, fact) = match left.map(|left| left.as_secs() / 86_400) {
+        Some(days) => (
+            Level::Warn.when(days < RENEW_WITHIN_DAYS),
+            format!("expires in {days} days"),
+        ),
+        None => (Level::Fail, "has expired".to_string()),
+    };
+    let fact = format!("{} {fact}", file.display());
+    level.finding("certificate", fact, "Replace the file; the node reloads it")
 }
 
 fn disk(config: &Config) -> Vec<Finding> {
@@ -444,6 +498,15 @@ mod tests {
             (space(0, 1 << 29, &group), Level::Fail),
             (space(80 << 30, 20 << 30, &group), Level::Warn),
             (space(91 << 30, 9 << 30, &group), Level::Fail),
+            (
+                validity(Path::new("c"), Some(ms(14 * 86_400_000))),
+                Level::Ok,
+            ),
+            (
+                validity(Path::new("c"), Some(ms(13 * 86_400_000))),
+                Level::Warn,
+            ),
+            (validity(Path::new("c"), None), Level::Fail),
             (clocks(&[5, 900], None), Level::Ok),
             (clocks(&[5, 900, -900], Some(true)), Level::Warn),
             (clocks(&[5, 6], Some(false)), Level::Warn),

@@ -167,6 +167,7 @@ fn units_text(units: &[Described<'_>]) -> String {
 fn command_text(command: &Command) -> String {
     match command {
         Command::Noop => "read barrier".to_string(),
+        Command::ChangeUser { name, .. } => format!("change user {name}"),
         Command::PutTopic(topic) => format!("put topic {}", topic.name),
         Command::EnsureTopic(topic) => format!("ensure topic {}", topic.name),
         Command::DeleteTopic { name } => format!("delete topic {name}"),

@@ -14,7 +14,7 @@ pub(super) fn confirm(
     kinds: &[Kind],
     yes: bool,
 ) -> Result<Option<ExternalCluster>, CliError> {
-    let given = ExternalCluster::read(file).map_err(|error| CliError::new(error.to_string()))?;
+    let given = ExternalCluster::read(file).map_err(CliError::of)?;
     print_line(format_args!("{}", text(&given, kinds)));
     if yes {
         return Ok(Some(given));

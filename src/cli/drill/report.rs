@@ -26,9 +26,7 @@ pub(super) fn finish(clock: &Clock, target: Target, drills: Vec<Drill>, out: &Pa
         overall: overall(&drills),
         drills,
     };
-    report
-        .write(out)
-        .map_err(|error| CliError::new(error.to_string()))?;
+    report.write(out).map_err(CliError::of)?;
     print_line(format_args!("{}", terminal::summary(&report)));
     print_line(format_args!(
         "report: {}",

@@ -45,7 +45,7 @@ pub(super) fn on_temporary_cluster(
     };
     let outcome = site
         .block_on(async || interruptible(async { Ok(stage.all(kinds, settings).await) }).await)
-        .map_err(|error| CliError::new(error.to_string()))?;
+        .map_err(CliError::of)?;
     let (drills, nodes) = outcome?;
     Ok((drills, what.to_owned(), nodes))
 }
@@ -132,7 +132,7 @@ fn site(root: bool) -> Result<Site, CliError> {
             )),
         }
     }
-    Site::create(Placement::Loopback, NODES).map_err(|error| CliError::new(error.to_string()))
+    Site::create(Placement::Loopback, NODES).map_err(CliError::of)
 }
 
 /// Removes the processes, namespaces and disks that killed runs left behind.

@@ -86,7 +86,7 @@ pub(super) fn run(args: &WatchArgs) -> CliResult {
         .block_on(watch(&what, interrupted(), |line| {
             print_line(format_args!("  {line}"))
         }))
-        .map_err(|error| CliError::new(error.to_string()))?;
+        .map_err(CliError::of)?;
     print_line(format_args!("{}", terminal::drill_lines(&watched.drill)));
     let kind = if watched.quorumlog {
         "quorumlog"

@@ -33,6 +33,8 @@ pub(crate) enum PeerRequest<R = ClientRequest, C = Command> {
     Downtime,
     /// End the sender's forwarded long poll that has this [`Forwarded::long_poll`].
     Cancel(u64),
+    /// Respond when the log is applied up to this index.
+    WaitApplied(u64),
 }
 
 /// The routing state of a forwarded request. The fields mirror those of `Request`.

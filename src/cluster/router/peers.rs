@@ -41,6 +41,10 @@ impl<N: Send + Sync> Router<N> {
             Ok(PeerRequest::Downtime) => {
                 return PeerAnswer::Downtime(self.cluster.downtime.export());
             }
+            Ok(PeerRequest::WaitApplied(index)) => {
+                self.cluster.group.wait_applied(index, REPLY_WITHIN).await;
+                return PeerAnswer::NotServed;
+            }
             Ok(PeerRequest::Cancel(number)) => {
                 self.cluster.forwarding.cancellations.cancel(from, number);
                 return PeerAnswer::NotServed;

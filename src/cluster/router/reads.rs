@@ -27,12 +27,15 @@
 //! master's, so a stale response can cause redelivery but never skips a message. A read that only
 //! the master can decide, such as "this topic does not exist", is refused without a wait.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::decision::Decision;
 use super::{Forwarded, Pending, Router, Served};
+use crate::access::Users;
 use crate::api::{ClientChannel, ClientResponse, Outcome, Refusal};
 use crate::cluster::endpoint::{Endpoint, Handler, Merge, Placement, Read};
 use crate::cluster::request::{ReplyTo, Request};
@@ -78,6 +81,9 @@ impl<N: Send + Sync> Pending<N> {
             }
             let reply = tokio::select! {
                 biased;
+                refusal = revoked(&router, self.endpoint, &self.request, &mut self.user_changes) => {
+                    return Served::Here(Err(refusal));
+                }
                 reply = run(&router, self.endpoint, read, &self.request) => reply,
                 () = caller_gone(&self.request, &mut self.reply_to) => return Served::ClientGone,
             };
@@ -257,6 +263,23 @@ async fn run<N>(
     let cluster = &router.cluster;
     let _waits = (cluster.limits.queued_reads).acquire(request.caller.owner(), 1)?;
     Box::pin(cluster.limits.pacer.large_response(handler)).await
+}
+
+/// Resolves when a change of the users has taken away the right to a request.
+async fn revoked<N>(
+    router: &Router<N>,
+    endpoint: &Endpoint<N>,
+    request: &Request,
+    user_changes: &mut Option<watch::Receiver<Arc<Users>>>,
+) -> Refusal {
+    while let Some(changes) = user_changes
+        && changes.changed().await.is_ok()
+    {
+        if let Err(refusal) = endpoint.audience.admit(request, &router.cluster.authorizer) {
+            return refusal;
+        }
+    }
+    std::future::pending().await
 }
 
 /// Resolves when the client has disconnected, or when the forwarding peer has stopped waiting.

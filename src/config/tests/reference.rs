@@ -44,7 +44,7 @@ fn row(key: &Key) -> String {
         // Larger bounds only prevent overflow.
         Kind::Number { unit, min, max } if max >= 1 << 40 => format!("{unit}, at least {min}"),
         Kind::Number { unit, min, max } => format!("{unit}, {min} to {max}"),
-        Kind::Text(format) => format.to_owned(),
+        Kind::Text(format) | Kind::Secret(format) => format.to_owned(),
     };
     let live = if key.is_live { "yes" } else { "no" };
     format!(

@@ -46,13 +46,13 @@ async fn walk(connect: impl AsyncFn(&Server, Listener) -> Client) {
                 .map(|route| route.audience)
             {
                 None => assert_eq!(header.code, 3, "{code}"),
-                Some(Audience::Observer) => assert_ne!(header.code, 16, "{code}"),
-                Some(Audience::Client | Audience::Node) => {
+                Some(Audience::Observer(_)) => assert_ne!(header.code, 16, "{code}"),
+                Some(Audience::Client(_) | Audience::Node) => {
                     panic!("{code} is unexpectedly open to all clients")
                 }
-                Some(Audience::Admin) => {
+                Some(Audience::Admin(_) | Audience::Peer) => {
                     assert_eq!(header.code, 16, "{code}");
-                    assert!(header.remark.unwrap().as_str().contains("adminWhitelist"));
+                    assert!(header.remark.unwrap().as_str().contains("Whitelist"));
                 }
             }
             assert_eq!(store.applied_index(), applied, "{code} wrote to the log");

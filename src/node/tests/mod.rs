@@ -14,9 +14,11 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout};
 
+use crate::api::Login;
 use crate::api::{ClientResponse, Listener, Principal, RequestKind};
 use crate::broker::context::node::Node;
 use crate::cluster::Freshness;
+use crate::cluster::endpoint::needs;
 use crate::cluster::endpoint::{Audience, Endpoint, Endpoints, Placement};
 use crate::cluster::request::{PeerReply, ReplyTo, Request};
 use crate::cluster::router::Router;
@@ -104,11 +106,14 @@ impl Server {
     fn request(&self, frame: Frame) -> Request {
         let origin = Origin {
             principal: Principal::Admin,
+            is_peer: true,
             address: self.node.address().into(),
             listener: Listener::Broker,
             channel: None,
         };
-        origin.request(frame, Instant::now()).unwrap()
+        origin
+            .request(frame, Login::Exempt, Instant::now())
+            .unwrap()
     }
 
     async fn client(&self) -> Client {
@@ -138,7 +143,7 @@ impl Server {
 
 fn gateway(router: &Router<Node>) -> Arc<Gateway> {
     let (access, limits) = (&router.node.config.access, &router.node.cluster.limits);
-    Arc::new(Gateway::new(access.clone(), limits.clone()))
+    Arc::new(Gateway::for_test(access.clone(), limits.clone()))
 }
 
 async fn open_port(router: &Arc<Router<Node>>, listener: Listener) -> SocketAddr {
@@ -608,7 +613,7 @@ static READ_RELEASED: Notify = Notify::const_new();
 static SLOW_READ: [Endpoint<Node>; 1] = [Endpoint::read(
     RequestKind::Admin(code::GET_TOPIC_CONFIG),
     Placement::FreshRead,
-    Audience::Client,
+    Audience::Client(needs::login),
     |_, _| {
         Box::pin(async {
             READ_STARTED.notify_one();

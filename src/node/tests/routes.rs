@@ -176,9 +176,15 @@ fn valid_of_tools(code: i32) -> Option<(Vec<(&'static str, &'static str)>, Strin
             ("index", "0"),
             ("count", "2"),
         ],
+        3001..=3005 => vec![("username", "bob")],
+        3006..=3010 => vec![("subject", "User:ann")],
         _ => return None,
     };
     let body = match code {
+        3001 | 3002 => r#"{"username":"bob","password":"of-bob"}"#,
+        3006 | 3007 => {
+            r#"{"policies":[{"entries":[{"resource":"*","actions":["All"],"decision":"Allow"}]}]}"#
+        }
         18 => {
             r#"{"topicConfigList":[{"topicName":"l","readQueueNums":1,"writeQueueNums":1,"perm":6}]}"#
         }
@@ -195,6 +201,10 @@ pub(super) async fn prepared() -> (Server, Client) {
     client.topic("t").await;
     client.heartbeat("c1", "t", "*").await;
     client.send("t", "A").await;
+    let user = [("username", "ann")];
+    client
+        .call(code::AUTH_CREATE_USER, &user, r#"{"password":"of-ann"}"#)
+        .await;
     (server, client)
 }
 
@@ -251,7 +261,10 @@ fn all() -> Vec<(i32, &'static str, &'static Endpoint<Node>)> {
         |&(code, name)| Some((code, name, endpoints.find(Listener::Broker, kind_of(code))?));
     let mut rows: Vec<_> = code::ALL.iter().filter_map(served).collect();
     rows.sort_by_key(|(code, ..)| *code);
-    for endpoint in endpoints.all().filter(|it| it.audience != Audience::Node) {
+    for endpoint in endpoints
+        .all()
+        .filter(|it| !matches!(it.audience, Audience::Node))
+    {
         let has_code = rows
             .iter()
             .any(|(code, ..)| kind_of(*code) == endpoint.kind);

@@ -27,7 +27,10 @@ async fn a_port_conflict_fails_the_start_and_shutdown_closes_the_port() {
 
     drop(taken);
     let running = start(dir.path(), &lines).await.unwrap();
-    let (connector, address) = (Connector::tcp(TIMEOUT), address.to_string());
+    let (connector, address) = (
+        Connector::new(Env::real().net, TIMEOUT),
+        address.to_string(),
+    );
     let mut connection = connector.connect(&address).await.unwrap();
     connection.runtime_info().await.unwrap();
 

@@ -227,6 +227,10 @@ impl<'a> FieldValue<'a> {
         self.ext.str_of(self.span)
     }
 
+    pub(crate) fn bytes(self) -> &'a [u8] {
+        self.ext.bytes_of(self.span)
+    }
+
     pub(crate) fn i32(self, field: &'static str) -> Result<i32, FieldError> {
         plain_number(self.ext.bytes_of(self.span))
             .and_then(|number| i32::try_from(number).ok())

@@ -36,13 +36,6 @@ impl SentExt {
     pub(in crate::protocol) fn json(&self) -> &[u8] {
         &self.0
     }
-
-    /// Returns the fields as a receiver would decode them.
-    #[cfg(test)]
-    pub fn received(&self) -> super::Ext {
-        let header = [b"{\"extFields\":{", self.json(), b"}}"].concat();
-        super::read_json(header.into()).unwrap().ext
-    }
 }
 
 /// A writer that escapes its input for a JSON string.

@@ -23,11 +23,12 @@ struct Echo {
 }
 
 impl Handler for Echo {
-    fn request(&self, _: &Arc<Client>, frame: Frame, _: Instant, reply: ReplySlot) {
+    fn request(&self, _: &Arc<Client>, frame: Frame, _: Instant, reply: ReplySlot) -> bool {
         self.seen.fetch_add(1, Ordering::SeqCst);
         let mut kept = self.kept.lock();
         if frame.header.code == 777 {
-            return kept.push((frame.header.opaque, reply));
+            kept.push((frame.header.opaque, reply));
+            return true;
         }
         let body = match frame.header.code {
             778 => Bytes::from(vec![7; 4 * 1024 * 1024]),
@@ -38,6 +39,7 @@ impl Handler for Echo {
         for (opaque, reply) in kept.drain(..) {
             reply.send(Reply::new(0).answering(opaque));
         }
+        true
     }
 
     fn closed(&self, _: &Arc<Client>) {
@@ -47,7 +49,7 @@ impl Handler for Echo {
 
 fn gateway(limits: &[(Resource, u64)]) -> Gateway {
     let limits = Limits::new(&limits.iter().copied().collect());
-    Gateway::new(Default::default(), Arc::new(limits))
+    Gateway::for_test(Default::default(), Arc::new(limits))
 }
 
 async fn open_port(gateway: Gateway) -> (SocketAddr, Arc<Echo>) {
@@ -186,9 +188,8 @@ async fn an_invalid_frame_closes_only_its_own_connection() {
     let noise: Vec<u8> = (0..1_000_000_u32)
         .map(|n| (n * 31 % 251) as u8 | 0x80)
         .collect();
-    let bad: [&[u8]; 6] = [
+    let bad: [&[u8]; 5] = [
         b"GET / HTTP/1.1\r\nHost: here\r\n\r\n",
-        &[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3],
         &[0xff; 8],
         &[0, 0, 0, 8, 0, 0, 0, 200, 1, 1, 1, 1],
         &[0, 0, 0, 8, 9, 0, 0, 4, b'{', b'}', b' ', b' '],
@@ -375,10 +376,11 @@ async fn a_bound_port_refuses_connections_until_it_listens() {
 struct Costly(AtomicUsize);
 
 impl Handler for Costly {
-    fn request(&self, _: &Arc<Client>, frame: Frame, _: Instant, reply: ReplySlot) {
+    fn request(&self, _: &Arc<Client>, frame: Frame, _: Instant, reply: ReplySlot) -> bool {
         std::thread::sleep(Duration::from_millis(2));
         self.0.fetch_add(1, Ordering::SeqCst);
         reply.send(Reply::new(0).answering(frame.header.opaque));
+        true
     }
 
     fn closed(&self, _: &Arc<Client>) {}

@@ -51,6 +51,8 @@ pub(crate) struct Client {
     pub id: u64,
     pub peer: SocketAddr,
     pub principal: Principal,
+    /// See [`Caller::is_peer`](crate::api::Caller::is_peer).
+    pub is_peer: bool,
     /// The connection's share of `maxClientBufferBytes`.
     pub account: Account,
     buffer: Mutex<SendBuffer>,
@@ -122,6 +124,7 @@ impl Client {
             id,
             peer,
             principal,
+            is_peer: false,
             account: buffers.open(id, Owner::of_address(peer.ip())),
             buffer: Mutex::new(SendBuffer::default()),
             closed: AtomicBool::new(false),
@@ -307,6 +310,7 @@ impl Client {
     pub(crate) fn origin(self: &Arc<Self>, listener: Listener) -> Origin {
         Origin {
             principal: self.principal,
+            is_peer: self.is_peer,
             address: self.peer,
             listener,
             channel: Some(self.clone()),

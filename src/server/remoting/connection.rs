@@ -4,7 +4,9 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -17,34 +19,39 @@ use crate::api::{ClientChannel, Owner, Principal};
 use crate::limits::{LogRateLimit, Permit};
 use crate::server::gateway::Gateway;
 use crate::server::proxy::read_header;
+use crate::tls::{Accepted, Acceptor, Transport};
+
+/// The number of connections that a TLS connection counts as, because of its buffers.
+const TLS_WEIGHT: u64 = 4;
+/// The longest time that a new connection waits for a starting node. It is below the clients'
+/// timeout.
+const READY_TIMEOUT: Duration = Duration::from_secs(2);
+
+type Reader = Box<dyn AsyncRead + Send + Unpin>;
+type Writer = Box<dyn AsyncWrite + Send + Unpin>;
 
 /// Serves one connection until it closes. This task reads requests, and a second task writes
 /// replies.
 pub(in crate::server) async fn run_connection(
-    mut stream: TcpStream,
+    stream: TcpStream,
     peer: SocketAddr,
     handler: Arc<dyn Handler>,
     gateway: &Gateway,
     mut permit: Permit,
 ) {
-    let client = tokio::select! {
+    let opening = open(stream, peer, gateway, &mut permit);
+    let opened = tokio::select! {
         biased;
-        client = timeout(gateway.idle_max, identify(&mut stream, peer, gateway)) => client,
+        opened = timeout(gateway.idle_max, opening) => opened,
         () = handler.stopping() => return,
     };
-    let Ok(Some(client)) = client else { return };
-    // Behind a load balancer, the connection counts for the client and not for the balancer.
-    if client.peer.ip() != peer.ip().to_canonical() {
-        permit.release(1);
-        let owner = Owner::of_address(client.peer.ip());
-        let Ok(own) = gateway.limits.connections.acquire(owner, 1) else {
-            return;
-        };
-        permit = own;
-    }
+    let Ok(Some((client, read, write))) = opened else {
+        return;
+    };
+    // After the timeout, the handler rejects the requests that it cannot process yet.
+    let _ = timeout(READY_TIMEOUT, handler.ready()).await;
     let connection = Arc::new(client);
     let activity = Arc::new(Activity::new(gateway.idle_max));
-    let (read, write) = stream.into_split();
     let writer = tokio::spawn(write_replies(write, connection.clone(), activity.clone()));
     let pacer = &gateway.limits.pacer;
     tokio::select! {
@@ -59,6 +66,49 @@ pub(in crate::server) async fn run_connection(
     writer.abort();
     let _ = writer.await;
     drop(permit);
+}
+
+/// Identifies the client and performs the TLS handshake, if there is one. Returns `None` if the
+/// connection must be closed.
+async fn open(
+    mut stream: TcpStream,
+    socket: SocketAddr,
+    gateway: &Gateway,
+    permit: &mut Permit,
+) -> Option<(Client, Reader, Writer)> {
+    static LINES: LogRateLimit = LogRateLimit::new();
+    let mut client = identify(&mut stream, socket, gateway).await?;
+    let (peer, limits) = (client.peer, &gateway.limits);
+    // Behind a load balancer, the connection counts for the client and not for the balancer.
+    if peer.ip() != socket.ip().to_canonical() {
+        permit.release(1);
+        *permit = (limits.connections.acquire(Owner::of_address(peer.ip()), 1)).ok()?;
+    }
+    let why = match Acceptor::transport(&stream).await.ok()? {
+        Transport::Plain if gateway.tls.accepts_plain() => {
+            let (read, write) = stream.into_split();
+            return Some((client, Box::new(read), Box::new(write)));
+        }
+        Transport::Plain => "the client does not use TLS, but tls.server.mode is enforcing".into(),
+        Transport::Tls => {
+            permit.resize(TLS_WEIGHT).ok()?;
+            // The future is boxed to keep the task of a plain connection small.
+            match Box::pin(limits.pacer.paced(gateway.tls.accept(stream))).await {
+                Ok(Accepted { stream, is_node }) => {
+                    if is_node {
+                        (client.principal, client.is_peer) = (Principal::Node, true);
+                    }
+                    let (read, write) = tokio::io::split(stream);
+                    return Some((client, Box::new(read), Box::new(write)));
+                }
+                Err(error) => format!("the TLS handshake failed: {error}"),
+            }
+        }
+    };
+    if let Some(suppressed) = LINES.allow() {
+        tracing::warn!(%peer, suppressed, "closing a connection: {why}");
+    }
+    None
 }
 
 /// Waits for the first bytes and identifies the client. Returns `None` if reading the PROXY header
@@ -115,14 +165,12 @@ pub(crate) fn identified(
     } else {
         claimed
     };
-    let mut ips = std::iter::once(address).chain(other).map(|it| it.ip());
-    let untrusted = ips.find(|ip| !access.is_admin(*ip));
-    Client::new(
-        id,
-        address,
-        untrusted.map_or(Principal::Admin, Principal::Anonymous),
-        &gateway.limits.buffers,
-    )
+    let ips = || std::iter::once(address).chain(other).map(|it| it.ip());
+    let untrusted = ips().find(|ip| !access.is_admin(*ip));
+    let principal = untrusted.map_or(Principal::Admin, Principal::Anonymous);
+    let mut client = Client::new(id, address, principal, &gateway.limits.buffers);
+    client.is_peer = !gateway.tls.enforces_secret() && ips().all(|ip| access.is_peer(ip));
+    client
 }
 
 #[cfg(test)]
@@ -140,7 +188,7 @@ mod tests {
         const V2_LOCAL: &str = "\r\n\r\n\0\r\nQUIT\n\x20\0\0\0";
         let keys = "adminWhitelist=203.0.113.0/24\nproxyProtocolFrom=203.0.113.1;127.0.0.1";
         let access = Config::parse(keys, "test").unwrap().access;
-        let gateway = Gateway::new(access, Arc::new(Limits::new(&Default::default())));
+        let gateway = Gateway::for_test(access, Arc::new(Limits::new(&Default::default())));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         for (from, first, is_admin) in [

@@ -7,23 +7,28 @@ use tokio::time::Instant;
 
 use super::decode::{decode, kind_of};
 use super::encode::Encoder;
+use crate::access::{Secret, signature};
 use crate::api::{
-    Caller, ClientChannel, Language, Listener, Outcome, Principal, Refusal, RequestKind, Responder,
-    Sdk,
+    Caller, ClientChannel, Language, Listener, Login, Outcome, Principal, Refusal, RequestKind,
+    Responder, Sdk,
 };
-use crate::cluster::endpoint::Endpoints;
+use crate::cluster::endpoint::authorizer::Authorizer;
+use crate::cluster::endpoint::{Audience, Endpoints};
 use crate::cluster::request::{ReplyTo, Request};
 use crate::cluster::router::Router;
 use crate::cluster::stats::Stats;
 use crate::cluster::stats::metrics::Call;
 use crate::protocol::frame::{Frame, Reply};
 use crate::protocol::unsupported;
+use crate::server::audit::{self, AdminRequest};
 
 /// The connection on which a frame arrived.
 #[derive(Clone)]
 pub struct Origin {
     /// The client's identity for access control.
     pub principal: Principal,
+    /// See [`Caller::is_peer`].
+    pub is_peer: bool,
     /// The client's address.
     pub address: SocketAddr,
     /// The port that accepted the connection.
@@ -34,9 +39,16 @@ pub struct Origin {
 
 impl Origin {
     /// Decodes a frame into the request that the router and the handlers work on.
-    pub(crate) fn request(self, frame: Frame, arrived: Instant) -> Result<Request, Refusal> {
+    pub(crate) fn request(
+        self,
+        frame: Frame,
+        login: Login,
+        arrived: Instant,
+    ) -> Result<Request, Refusal> {
         let caller = Caller {
             principal: self.principal,
+            is_peer: self.is_peer,
+            login,
             address: self.address,
             listener: self.listener,
             sdk: Sdk {
@@ -52,41 +64,97 @@ impl Origin {
         })
     }
 
-    /// Returns the reply to a frame whose request code this port does not serve.
-    pub(crate) fn unsupported<N>(&self, endpoints: &Endpoints<N>, frame: &Frame) -> Option<Reply> {
+    /// Returns the audience of a frame's endpoint, or the reply if this port does not serve it.
+    pub(crate) fn audience<N>(
+        &self,
+        endpoints: &Endpoints<N>,
+        frame: &Frame,
+    ) -> Result<Audience, Box<Reply>> {
         let header = &frame.header;
         let endpoint = endpoints.find(self.listener, kind_of(header.code));
-        (endpoint.is_none()).then(|| unsupported::reply(header.code).answering(header.opaque))
+        let unsupported = || Box::new(unsupported::reply(header.code).answering(header.opaque));
+        Ok(endpoint.ok_or_else(unsupported)?.audience)
+    }
+
+    /// Verifies the signature of a frame, if it needs one.
+    fn authenticate(&self, authorizer: &Authorizer, frame: &Frame) -> Result<Login, Refusal> {
+        let (config, header) = (&authorizer.config, &frame.header);
+        if !config.authenticates
+            || self.principal == Principal::Node
+            || config.anonymous_codes.contains(&header.code)
+        {
+            return Ok(Login::Exempt);
+        }
+        let name = header.ext.text(signature::ACCESS_KEY).unwrap_or_default();
+        let proves = |password: &Secret| signature::verify(&header.ext, &frame.body, password);
+        match authorizer.login(name, proves) {
+            Ok(Login::Restricted(id)) if config.unrestricted_codes.contains(&header.code) => {
+                Ok(Login::Authenticated(id))
+            }
+            Err(refusal) if !refusal.is_retryable() => {
+                let request = audit::request_name(header.code);
+                audit::failed_login(authorizer, self.address, request, name);
+                Err(refusal)
+            }
+            login => login,
+        }
     }
 }
 
 /// Starts processing a request frame, without waiting for the result.
 ///
 /// `respond` is called once with the reply. It is dropped instead if the request ends without a
-/// reply, for example because the client disconnected.
+/// reply, for example because the client disconnected. Returns `false` if the request has failed
+/// authentication, so that the transport can slow down a client that guesses passwords.
 pub fn dispatch<N: Send + Sync>(
     router: &Arc<Router<N>>,
     origin: Origin,
     frame: Frame,
     arrived: Instant,
     respond: impl FnOnce(Reply) + Send + Sync + 'static,
-) {
-    if let Some(reply) = origin.unsupported(router.endpoints(), &frame) {
-        return respond(reply);
-    }
+) -> bool {
     let (encoder, stats) = (Encoder::of(&frame.header), router.stats());
-    let (code, one_way) = (frame.header.code, frame.header.is_oneway());
-    let request = origin.request(frame, arrived);
+    let authorizer = router.authorizer();
+    let login = match origin.authenticate(authorizer, &frame) {
+        Ok(login) => login,
+        Err(refusal) => {
+            let is_temporary = refusal.is_retryable();
+            // A client moves to its next name server only if the connection closes.
+            match origin
+                .channel
+                .filter(|_| is_temporary && origin.listener == Listener::NameServer)
+            {
+                Some(channel) => channel.close(),
+                None => respond(encoder.encode(Err(refusal))),
+            }
+            return is_temporary;
+        }
+    };
+    let audited = match origin.audience(router.endpoints(), &frame) {
+        Ok(Audience::Admin(_)) => Some(AdminRequest::of(
+            &frame,
+            authorizer.user(login, |user| user.name.clone()),
+        )),
+        Ok(_) => None,
+        Err(reply) => {
+            respond(*reply);
+            return true;
+        }
+    };
+    let (code, one_way, client) = (frame.header.code, frame.header.is_oneway(), origin.address);
+    let request = origin.request(frame, login, arrived);
     let timing = stats.metrics.get().map(|_| Timing {
         stats: stats.clone(),
         arrived,
-        code,
         one_way,
         long_polling: (request.as_ref()).is_ok_and(|request| !request.body.long_poll().is_zero()),
     });
     let responder = Box::new(FrameResponder {
         send_stats: (encoder.kind == RequestKind::Send).then(|| stats.clone()),
         encoder,
+        code,
+        client,
+        audited,
         timing,
         respond,
     });
@@ -94,10 +162,17 @@ pub fn dispatch<N: Send + Sync>(
         Ok(request) => router.handle(request, ReplyTo::Client(responder)),
         Err(refusal) => responder.respond(Err(refusal)),
     }
+    true
 }
 
 struct FrameResponder<F> {
     encoder: Encoder,
+    /// The request code.
+    code: i32,
+    client: SocketAddr,
+    /// For an admin request, its part of the audit line.
+    audited: Option<Box<AdminRequest>>,
+
     /// For a send, the statistics that count its result. Only this node knows which result the
     /// producer receives, because a forwarded send can fail after the leader has served it.
     send_stats: Option<Arc<Stats>>,
@@ -110,7 +185,6 @@ struct FrameResponder<F> {
 struct Timing {
     stats: Arc<Stats>,
     arrived: Instant,
-    code: i32,
     one_way: bool,
     long_polling: bool,
 }
@@ -120,12 +194,13 @@ impl<F: FnOnce(Reply) + Send + Sync> Responder for FrameResponder<F> {
         if let Some(stats) = &self.send_stats {
             stats.send_results.count(&outcome);
         }
+        audit::finished(self.client, self.code, self.audited.as_deref(), &outcome);
         let reply = self.encoder.encode(outcome);
         if let Some(timing) = &self.timing
             && let Some(metrics) = timing.stats.metrics.get()
         {
             let call = Call {
-                request: timing.code,
+                request: self.code,
                 response: reply.code,
                 long_polling: timing.long_polling,
                 one_way: timing.one_way,

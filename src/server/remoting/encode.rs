@@ -178,7 +178,8 @@ pub(crate) fn response_code(cause: Cause) -> i32 {
         Cause::InvalidFilter => response::SUBSCRIPTION_PARSE_FAILED,
         Cause::InvalidReceipt => response::NO_MESSAGE,
         Cause::Unsupported => response::REQUEST_CODE_NOT_SUPPORTED,
-        Cause::Forbidden
+        Cause::Denied
+        | Cause::Forbidden
         | Cause::GroupForbidden
         | Cause::TopicForbidden
         | Cause::BroadcastForbidden => response::NO_PERMISSION,

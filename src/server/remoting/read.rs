@@ -42,12 +42,26 @@ const LARGE_FRAME_TURN: Duration = Duration::from_secs(1);
 const INLINE_SEND_BYTES_MAX: usize = 1024 * 1024 + 64 * 1024;
 const INLINE_BYTES_MAX: usize = 32 * 1024;
 
+/// The time for which a connection is not read after a failed login.
+const FAILED_LOGIN_PAUSE: Duration = Duration::from_millis(50);
+
 static FRAME_LINES: LogRateLimit = LogRateLimit::new();
 
 /// The receiver of a listener's requests and connection events.
 pub(in crate::server) trait Handler: Send + Sync + 'static {
-    /// Starts processing one request. Must not block.
-    fn request(&self, client: &Arc<Client>, frame: Frame, arrived: Instant, reply: ReplySlot);
+    /// Starts processing one request. Must not block. Returns `false` after a failed login.
+    fn request(
+        &self,
+        client: &Arc<Client>,
+        frame: Frame,
+        arrived: Instant,
+        reply: ReplySlot,
+    ) -> bool;
+
+    /// Resolves when the handler can process the requests of a new connection.
+    fn ready(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
     /// Called once after the connection has closed. No further request follows.
     fn closed(&self, client: &Arc<Client>);
 
@@ -272,12 +286,15 @@ impl Dispatcher<'_> {
         }
         let reply = ReplySlot::new(connection, frame.header.is_oneway(), cost);
         let start = || self.handler.request(connection, frame, arrived, reply);
-        if is_large {
-            self.pacer.large_request(start).await;
+        let is_authentic = if is_large {
+            self.pacer.large_request(start).await
         } else {
-            start();
+            start()
+        };
+        if !is_authentic {
+            sleep(FAILED_LOGIN_PAUSE).await;
         }
-        waits || is_large
+        waits || is_large || !is_authentic
     }
 }
 
@@ -292,7 +309,6 @@ async fn wait_answered(connection: &Client, limit: Duration) {
 fn log_bad_frame(peer: SocketAddr, error: &FrameError, first: &[u8]) {
     if let Some(suppressed) = FRAME_LINES.allow() {
         let what = match first.first() {
-            Some(0x16) => "a TLS handshake; this port does not support TLS",
             Some(byte) if byte.is_ascii_graphic() => "text, possibly HTTP",
             _ => "an invalid frame",
         };

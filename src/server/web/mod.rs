@@ -4,6 +4,7 @@
 
 mod bounded;
 mod history;
+mod login;
 mod lookup;
 mod paths;
 mod scrape;
@@ -21,13 +22,16 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quorumlog_raft::env::real::bound_socket;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
+use self::login::Visitor;
 pub use self::paths::Site;
 use super::listener::{ACCEPT_PAUSE, keeps_descriptor_reserve};
 use crate::config::WebConfig;
+use crate::tls::{Accepted, Acceptor, Transport};
 
 /// Maximum number of open connections. A further connection closes the oldest, so that idle clients
 /// cannot lock others out.
@@ -47,10 +51,10 @@ const REQUEST_BYTES_MAX: usize = 32 * 1024;
 /// # Errors
 ///
 /// Returns a message for the operator if the configured port cannot be bound.
-pub async fn open(keys: &WebConfig) -> Result<Option<Arc<Site>>, String> {
+pub async fn open(keys: &WebConfig, tls: &Arc<Acceptor>) -> Result<Option<Arc<Site>>, String> {
     match bind(keys).await {
         Ok((socket, address)) => {
-            let site = Arc::new(Site::new(keys.clone(), address));
+            let site = Arc::new(Site::new(keys.clone(), address, tls.clone()));
             tokio::spawn(accept(socket, site.clone()));
             tracing::info!("serving the web page and /metrics at http://{address}/");
             Ok(Some(site))
@@ -87,7 +91,7 @@ async fn bind(keys: &WebConfig) -> io::Result<(TcpListener, SocketAddr)> {
 async fn accept(socket: TcpListener, site: Arc<Site>) {
     let mut open: VecDeque<JoinHandle<()>> = VecDeque::new();
     loop {
-        let Ok((stream, _)) = socket.accept().await else {
+        let Ok((stream, client)) = socket.accept().await else {
             sleep(ACCEPT_PAUSE).await;
             continue;
         };
@@ -98,15 +102,38 @@ async fn accept(socket: TcpListener, site: Arc<Site>) {
             oldest.abort();
         }
         if keeps_descriptor_reserve(&stream) {
-            open.push_back(tokio::spawn(serve(stream, site.clone())));
+            open.push_back(tokio::spawn(serve(stream, client, site.clone())));
         }
     }
 }
 
-async fn serve(stream: TcpStream, site: Arc<Site>) {
+async fn serve(stream: TcpStream, address: SocketAddr, site: Arc<Site>) {
+    let Ok(Ok(transport)) = timeout(HEADER_TIMEOUT, Acceptor::transport(&stream)).await else {
+        return;
+    };
+    let visitor = |is_node| Visitor {
+        address,
+        transport,
+        is_node,
+    };
+    match transport {
+        Transport::Plain => serve_http(stream, visitor(false), site).await,
+        Transport::Tls => {
+            if let Ok(Accepted { stream, is_node }) = site.accept_tls(stream).await {
+                serve_http(stream, visitor(is_node), site).await;
+            }
+        }
+    }
+}
+
+async fn serve_http(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    visitor: Visitor,
+    site: Arc<Site>,
+) {
     let answer = service_fn(|request: hyper::Request<_>| {
         let site = site.clone();
-        async move { Ok::<_, Infallible>(site.answer(request.map(drop)).await) }
+        async move { Ok::<_, Infallible>(site.answer(request.map(drop), visitor).await) }
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())

@@ -1,6 +1,7 @@
 //! Request routing and access control for the HTTP port.
 //!
-//! There is no authentication. The `Host` header is checked to prevent DNS rebinding.
+//! The `Host` header is checked to prevent DNS rebinding. With authentication, every path except the
+//! health probes needs a login, and the probes state no details.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
@@ -12,9 +13,11 @@ use hyper::http::uri::Authority;
 use hyper::{Method, Request, Response, StatusCode, header};
 use serde::Serialize;
 use serde_json::{Value, json};
+use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 
 use super::history::History;
+use super::login::{self, Visitor};
 use super::scrape::Scraper;
 use super::{lookup, tables};
 use crate::broker::context::node::Node;
@@ -22,6 +25,7 @@ use crate::broker::status::health::{GroupReport, State};
 use crate::broker::status::report;
 use crate::cluster::stats::metrics::Metrics;
 use crate::config::WebConfig;
+use crate::tls::{Accepted, Acceptor, Transport};
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
@@ -42,6 +46,8 @@ const POLICY: &str = "default-src 'self'; base-uri 'none'; frame-ancestors 'none
 /// Paths that accept any `Host` header unless the port is bound to loopback, because monitoring
 /// systems use arbitrary names for a machine.
 const MONITORING_PATHS: [&str; 3] = ["/metrics", "/livez", "/readyz"];
+/// Paths that need neither TLS nor a login, because probes of load balancers have no credentials.
+const PROBE_PATHS: [&str; 2] = ["/livez", "/readyz"];
 const DRILL_BYTES_MAX: u64 = 8 << 20;
 
 /// A content type and a body, or an error status and its message.
@@ -51,6 +57,7 @@ type Answer = Result<(&'static str, String), (StatusCode, String)>;
 pub struct Site {
     keys: WebConfig,
     address: SocketAddr,
+    tls: Arc<Acceptor>,
     node: OnceLock<Arc<Node>>,
     history: Arc<History>,
     scraper: Arc<Mutex<Scraper>>,
@@ -59,11 +66,12 @@ pub struct Site {
 }
 
 impl Site {
-    pub(super) fn new(keys: WebConfig, address: SocketAddr) -> Site {
+    pub(super) fn new(keys: WebConfig, address: SocketAddr, tls: Arc<Acceptor>) -> Site {
         Site {
-            scraper: Arc::new(Mutex::new(Scraper::new(&keys))),
+            scraper: Arc::new(Mutex::new(Scraper::new(&keys, tls.clone()))),
             keys,
             address,
+            tls,
             node: OnceLock::new(),
             history: Arc::default(),
             reader: Arc::default(),
@@ -81,12 +89,26 @@ impl Site {
         tokio::spawn(self.history.clone().run(node.clone()));
     }
 
-    pub(super) async fn answer(&self, request: Request<()>) -> Response<String> {
-        let (status, kind, body) = match self.route(&request).await {
+    /// Performs a TLS handshake, within the node's time budget for clients.
+    pub(super) async fn accept_tls(&self, stream: TcpStream) -> std::io::Result<Accepted> {
+        let handshake = self.tls.accept(stream);
+        match self.node.get() {
+            Some(node) => node.cluster.limits.pacer.paced(handshake).await,
+            None => handshake.await,
+        }
+    }
+
+    pub(super) async fn answer(&self, request: Request<()>, visitor: Visitor) -> Response<String> {
+        let (status, kind, body) = match self.guarded(&request, visitor).await {
             Ok((kind, body)) => (StatusCode::OK, kind, body),
             Err((status, why)) => (status, TEXT, why + "\n"),
         };
-        Response::builder()
+        let mut response = Response::builder();
+        if status == StatusCode::UNAUTHORIZED {
+            let challenge = r#"Basic realm="quorumlog", charset="UTF-8""#;
+            response = response.header(header::WWW_AUTHENTICATE, challenge);
+        }
+        response
             .status(status)
             .header(header::CONTENT_TYPE, kind)
             .header(header::ALLOW, "GET, HEAD")
@@ -116,8 +138,29 @@ impl Site {
         Ok(())
     }
 
-    async fn route(&self, request: &Request<()>) -> Answer {
+    /// Answers a request if its visitor may see the answer.
+    async fn guarded(&self, request: &Request<()>, visitor: Visitor) -> Answer {
         self.admit(request)?;
+        let lacks_tls = visitor.transport == Transport::Plain && !self.tls.accepts_plain();
+        let needs_login = self.keys.needs_login && !visitor.is_node;
+        if PROBE_PATHS.contains(&request.uri().path()) && (lacks_tls || needs_login) {
+            return match self.route(request).await {
+                Ok(_) => Ok((TEXT, "ok\n".into())),
+                Err((status, _)) => Err((status, "not ok".into())),
+            };
+        }
+        if lacks_tls {
+            let why = "tls.server.mode is enforcing: use https";
+            return Err((StatusCode::FORBIDDEN, why.into()));
+        }
+        if needs_login {
+            let node = self.node.get().ok_or_else(|| unavailable("starting"))?;
+            login::check(&node.cluster.authorizer, request, visitor).await?;
+        }
+        self.route(request).await
+    }
+
+    async fn route(&self, request: &Request<()>) -> Answer {
         let path = request.uri().path();
         if let Some((_, kind, text)) = FILES.iter().find(|file| file.0 == path) {
             return Ok((kind, text.to_string()));
@@ -280,6 +323,7 @@ mod tests {
             .unwrap()
             .web
             .unwrap();
+        let tls = Arc::new(Acceptor::new(&Default::default()).unwrap());
         for (listens, host, path, admitted) in [
             ("127.0.0.1:1", "127.0.0.1:5557", "/", true),
             ("127.0.0.1:1", "[::1]:5557", "/", true),
@@ -292,7 +336,7 @@ mod tests {
             ("0.0.0.0:1", "evil.example", "/metrics", true),
             ("0.0.0.0:1", "evil.example", "/page/messages?q=k", false),
         ] {
-            let site = Site::new(keys.clone(), listens.parse().unwrap());
+            let site = Site::new(keys.clone(), listens.parse().unwrap(), tls.clone());
             let request = Request::get(path)
                 .header(header::HOST, host)
                 .body(())

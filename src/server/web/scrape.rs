@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
+use std::time::UNIX_EPOCH;
 
 use super::bounded::Bounded;
 use super::series::{Labels, Series};
@@ -17,8 +18,10 @@ use crate::config::WebConfig;
 use crate::limits::Resource;
 use crate::protocol::codes::{request, response};
 use crate::protocol::names;
+use crate::server::audit;
 use crate::store::TransactionScope;
 use crate::store::state::counts::{Kind, SIZE_BOUNDS, Stored};
+use crate::tls::Acceptor;
 
 const STORAGE: Labels<'_> = &[("storage_medium", "disk"), ("storage_type", "local")];
 /// Number of counters per topic and message type: messages, bytes, timer messages, and one counter
@@ -28,6 +31,7 @@ const STORED_COUNTS: usize = 3 + SIZE_BOUNDS.len();
 /// The state kept between scrapes: which topics and groups have their own series.
 pub(super) struct Scraper {
     keys: WebConfig,
+    tls: Arc<Acceptor>,
     requests: BTreeMap<i32, String>,
     stored: Bounded<(Arc<str>, Kind), STORED_COUNTS>,
     served: Bounded<(Arc<str>, Arc<str>), 2>,
@@ -59,10 +63,11 @@ fn consumed<'a>(group: &'a str, topic: &'a str) -> [(&'static str, &'a str); 4] 
 }
 
 impl Scraper {
-    pub fn new(keys: &WebConfig) -> Scraper {
+    pub fn new(keys: &WebConfig, tls: Arc<Acceptor>) -> Scraper {
         let routes = request::ALL.iter();
         Scraper {
             keys: keys.clone(),
+            tls,
             requests: routes
                 .map(|(code, name)| (*code, name.to_lowercase()))
                 .collect(),
@@ -78,6 +83,7 @@ impl Scraper {
         sends(&mut out, report);
         storage(&mut out, node, report);
         limits(&mut out, node);
+        security(&mut out, &self.tls);
         self.messages_in(&mut out, node);
         self.messages_out(&mut out, node);
         // Only the leader exports group-wide values, so that a sum over all nodes is correct.
@@ -283,6 +289,23 @@ fn limits(out: &mut Series, node: &Node) {
         }
         let rejections = gauge.rejections() as f64;
         out.put("quorumlog_limit_rejections_total", labels, rejections);
+    }
+}
+
+fn security(out: &mut Series, tls: &Acceptor) {
+    for rejections in [&audit::FAILED_LOGINS, &audit::DENIALS] {
+        let (labels, count) = (&[("reason", rejections.reason)], rejections.count());
+        out.put("quorumlog_access_rejections_total", labels, count as f64);
+    }
+    if let Some(expiry) = tls
+        .expiry()
+        .and_then(|at| at.duration_since(UNIX_EPOCH).ok())
+    {
+        out.put(
+            "quorumlog_tls_certificate_expiry_seconds",
+            &[],
+            expiry.as_secs_f64(),
+        );
     }
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::pop::{Pop, PopSelection, Receipt};
+use crate::access::Change;
 pub use crate::protocol::pop::RequestMode;
 use crate::store::index::queue_item::QueueKey;
 
@@ -330,6 +331,15 @@ pub enum Command {
         group: String,
         /// Topic name.
         topic: String,
+    },
+    /// Changes a user or its policies.
+    ChangeUser {
+        /// The user's name.
+        name: String,
+        /// The change.
+        change: Change,
+        /// Whether the author of the change has the rights of a Super user.
+        by_super: bool,
     },
 }
 

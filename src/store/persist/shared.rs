@@ -6,9 +6,11 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use quorumlog_raft::env::Files;
+use tokio::sync::watch;
 
 use super::log_bytes::LogBytes;
 use super::route_cache::CachedRoutes;
+use crate::access::Users;
 use crate::store::arriving::MessageArrivingListener;
 use crate::store::clock::ClockState;
 use crate::store::index::range_cache::RangeCache;
@@ -30,6 +32,8 @@ pub(crate) struct Shared {
     pub counts: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     /// Copy of the clocks that can be read without the state lock.
     pub clock: Mutex<ClockState>,
+    /// Copy of the users that can be read and watched without the state lock.
+    pub users: watch::Sender<Arc<Users>>,
     /// Cached position of the oldest message, or 0 before the first search.
     pub oldest: AtomicU64,
 }
@@ -44,6 +48,7 @@ impl Shared {
     ) -> Shared {
         Shared {
             clock: Mutex::new(state.metadata.clock),
+            users: watch::Sender::new(Arc::new(state.metadata.users.clone())),
             state: RwLock::new(state),
             log,
             files,

@@ -82,6 +82,17 @@ impl State {
                 client,
                 queues,
             } => self.lock(group, client.into(), queues),
+            Command::ChangeUser {
+                name,
+                change,
+                by_super,
+            } => match self.metadata.users.apply(&name, change, by_super) {
+                Ok(()) => {
+                    self.users_changed = true;
+                    CommandOutcome::Done
+                }
+                Err(error) => CommandOutcome::Rejected(error.to_string()),
+            },
             Command::Noop => CommandOutcome::Done,
             Command::Unlock {
                 group,

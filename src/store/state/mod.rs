@@ -46,6 +46,7 @@ use super::format::pending::{PendingMessage, TimerKind};
 use super::index::index_file::SealedContent;
 use super::index::queue_item::{QueueKey, TimerItem};
 use super::index::sealed::Sealed;
+use crate::access::Users;
 use crate::protocol::names::{self, SCHEDULE_TOPIC};
 
 pub(crate) struct Topic {
@@ -203,6 +204,7 @@ pub(crate) struct Metadata {
     pub locks_swept_ms: i64,
     pub sessions: Sessions,
     pub settings: Settings,
+    pub users: Users,
     /// Audit lines of setting changes, oldest first, at most [`SETTING_CHANGES_MAX`].
     pub setting_changes: VecDeque<String>,
     pub next_incarnation: u64,
@@ -245,6 +247,8 @@ pub(crate) struct State {
     pub changes: Changes,
     /// The number of changes to topics since this process started.
     pub topics_version: u64,
+    /// Whether the current entry has changed the users.
+    pub users_changed: bool,
     /// Whether the current entry counts in this node's statistics.
     pub counts: bool,
     pub timers_ended: u64,

@@ -100,6 +100,7 @@ impl State {
             | Command::SetConfig { .. }
             | Command::SetKeyValue { .. }
             | Command::SwitchToPull { .. }
+            | Command::ChangeUser { .. }
             | Command::Noop => Ok(()),
         }
     }

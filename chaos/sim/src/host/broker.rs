@@ -146,6 +146,7 @@ fn handle(broker: &Arc<Broker>, address: SocketAddr, frame: Frame) -> oneshot::R
     let (reply, replied) = oneshot::channel();
     let origin = Origin {
         principal: Principal::Admin,
+        is_peer: true,
         address,
         listener: Listener::Broker,
         channel: None,

@@ -64,6 +64,7 @@ impl Channel {
     fn dispatch(self: &Arc<Self>, broker: &Arc<Broker>, frame: Frame) {
         let origin = Origin {
             principal: Principal::Admin,
+            is_peer: true,
             address: self.address,
             listener: Listener::Broker,
             channel: Some(self.clone()),

@@ -4,7 +4,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use quorumlog::config::{Access, Config};
+use quorumlog::config::{Config, NameServerConfig};
 use quorumlog::protocol::frame::Frame;
 use quorumlog::server::name_server::Service;
 use quorumlog_raft::Committed;
@@ -86,7 +86,10 @@ pub(super) fn observe_applied(broker: Machine, observations: Observations) -> On
 
 /// Runs a name server until its process is killed.
 pub(super) async fn name_server(interface: Interface) {
-    let service = Arc::new(Service::new(NAME_SERVER_PORT, Access::default()));
+    let keys =
+        format!("listenPort={NAME_SERVER_PORT}\npeerWhitelist=0.0.0.0/0\ntls.server.mode=disabled");
+    let config = NameServerConfig::parse(&keys, "namesrv.conf").expect("the keys are valid");
+    let service = Arc::new(Service::new(&config).expect("the name server reads no file"));
     let clients = serve(
         &interface,
         NAME_SERVER_PORT,

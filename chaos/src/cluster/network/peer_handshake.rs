@@ -12,6 +12,7 @@ pub const VERSION: u16 = 8;
 /// Time to wait for a node's answer to a handshake. It is longer than the nodes' handshake timeout
 /// of 2 s.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+/// The frame kind of a hello.
 pub const HELLO: u8 = 1;
 const WELCOME: u8 = 2;
 const REJECT: u8 = 3;
@@ -22,7 +23,9 @@ const PAYLOAD_MAX: usize = 4096;
 /// The identity that a caller claims in the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hello<'a> {
+    /// Version of the peer protocol.
     pub version: u16,
+    /// Name of the Raft group.
     pub group: &'a str,
     /// Node id of the sender. Ids below 251 are encoded as one byte.
     pub from: u8,
@@ -33,11 +36,13 @@ pub struct Hello<'a> {
 /// A node's response to a handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
+    /// The node accepted the caller.
     Welcome,
     /// A rejection with its reason.
     Reject(String),
     /// The node closed the connection or sent an unexpected frame.
     Closed,
+    /// The node did not react in time.
     Silence,
 }
 

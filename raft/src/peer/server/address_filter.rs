@@ -1,4 +1,4 @@
-//! Source address check of the peer port.
+//! Source address check of the peer port, for callers that have not proved the cluster secret.
 //!
 //! A caller is accepted if its IP address belongs to this machine, to the whitelist, or to a node
 //! of the group. The check runs before any byte is read or written. It is not authentication:
@@ -98,7 +98,8 @@ impl AddressFilter {
         *next_lookup = Instant::now() + RESOLVE_INTERVAL;
     }
 
-    fn should_log(&self, ip: IpAddr) -> bool {
+    /// Returns whether a rejection of `ip` may be logged now.
+    pub(super) fn should_log(&self, ip: IpAddr) -> bool {
         let (since, logged) = &mut *self.logged.lock();
         if since.elapsed() >= LOG_INTERVAL {
             *since = Instant::now();

@@ -10,18 +10,19 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::timeout;
 
 use super::address_filter::AddressFilter;
 use super::inbound::Inbound;
 use super::session;
-use crate::env::{PeerListener, PeerStream};
+use crate::env::{PeerListener, PeerStream, Trust};
 use crate::peer::client::links::Links;
 use crate::peer::roll_call;
 use crate::peer::wire::handshake::{self, Hello, Identity};
 use crate::types::{NodeId, NodeName};
 
-/// Maximum number of concurrent handshakes. A further connection closes the oldest one, which is
-/// harmless because a real peer needs only milliseconds.
+/// Maximum number of concurrent handshakes. A further connection closes the oldest one of the
+/// address that has most, so a flood from a stranger does not affect a real peer.
 const IN_HANDSHAKE: usize = 64;
 /// Maximum number of connections per peer. A peer uses one; the others are dead connections that
 /// have not been detected yet.
@@ -97,7 +98,7 @@ pub(crate) async fn serve(
         logged: Mutex::new(VecDeque::new()),
     });
     let mut tasks = JoinSet::new();
-    let mut handshakes: VecDeque<(AbortHandle, Arc<()>)> = VecDeque::new();
+    let mut handshakes: VecDeque<(AbortHandle, Arc<()>, IpAddr)> = VecDeque::new();
     loop {
         let (stream, ip) = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -109,15 +110,22 @@ pub(crate) async fn serve(
         };
         while tasks.try_join_next().is_some() {}
         // A connection task drops its token when its handshake has completed.
-        handshakes.retain(|(_, token)| Arc::strong_count(token) > 1);
-        while handshakes.len() >= IN_HANDSHAKE {
-            if let Some((oldest, _)) = handshakes.pop_front() {
+        handshakes.retain(|(_, token, _)| Arc::strong_count(token) > 1);
+        if handshakes.len() >= IN_HANDSHAKE {
+            let count = |at: &usize| {
+                handshakes
+                    .iter()
+                    .filter(|it| it.2 == handshakes[*at].2)
+                    .count()
+            };
+            let busiest = (0..handshakes.len()).rev().max_by_key(count);
+            if let Some((oldest, ..)) = busiest.and_then(|at| handshakes.remove(at)) {
                 oldest.abort();
             }
         }
         let token = Arc::new(());
         let task = tasks.spawn(connection(acceptor.clone(), stream, ip, token.clone()));
-        handshakes.push_back((task, token));
+        handshakes.push_back((task, token, ip));
     }
 }
 
@@ -127,12 +135,10 @@ async fn connection(
     ip: IpAddr,
     token: Arc<()>,
 ) {
-    let mut members = acceptor.inbound.member_addresses();
-    members.extend(acceptor.links.all().values().map(|link| link.address()));
-    if !acceptor.filter.accepts(ip, &members).await {
-        // Close without a byte: even a rejection would reveal the version, group and node id.
+    // Close without a byte: even a rejection would reveal the version, group and node id.
+    let Some(stream) = acceptor.trusted(stream, ip).await else {
         return;
-    }
+    };
     let (reader, mut writer) = tokio::io::split(stream);
     let mut reader = handshake::reader(reader);
     let knows = |node| acceptor.links.get(node).is_some();
@@ -179,6 +185,31 @@ async fn connection(
 }
 
 impl PeerAcceptor {
+    /// Returns the stream of a caller that proves its membership or has a trusted address.
+    async fn trusted(
+        &self,
+        stream: Box<dyn PeerStream>,
+        ip: IpAddr,
+    ) -> Option<Box<dyn PeerStream>> {
+        let net = self.links.net();
+        let authenticated = timeout(handshake::HANDSHAKE_TIMEOUT, net.authenticate(stream)).await;
+        let (stream, trust) = match authenticated.unwrap_or_else(|late| Err(late.into())) {
+            Ok(authenticated) => authenticated,
+            Err(error) => {
+                if self.filter.should_log(ip) {
+                    tracing::warn!(
+                        "rejected a connection from {} on the peer port: {error}. If the caller is a node, check its clusterSecretFile",
+                        ip.to_canonical()
+                    );
+                }
+                return None;
+            }
+        };
+        let mut members = self.inbound.member_addresses();
+        members.extend(self.links.all().values().map(|link| link.address()));
+        (trust == Trust::Proved || self.filter.accepts(ip, &members).await).then_some(stream)
+    }
+
     /// Rejects a caller if this voter's link to the caller's id is connected to another process.
     /// Two processes with one id could both win the same term. After an ordinary restart, the old
     /// connection has ended or soon times out.

@@ -2,8 +2,8 @@
 //!
 //! # Steps
 //!
-//! 1. The listener checks the caller's IP address, and closes the connection without a response if
-//!    the address is not allowed.
+//! 1. The listener authenticates the caller or checks its IP address. It closes the connection
+//!    without a response if the caller is not trusted.
 //! 2. The dialing node sends `Hello`: a magic number, the protocol version, its group and node id,
 //!    the id of the node that it wants to reach, and its incarnation.
 //! 3. The accepting node checks the version, the group, that it is the intended node, and that the
@@ -23,8 +23,8 @@
 //!
 //! # Assumptions
 //!
-//! The handshake detects misconfiguration; it is not authentication. Callers from allowed addresses
-//! are trusted. The magic number, the position of the version and the form of `Reject` never
+//! The handshake detects misconfiguration; it is not authentication. Callers that pass step 1 are
+//! trusted. The magic number, the position of the version and the form of `Reject` never
 //! change, so that different versions can report their mismatch.
 
 use std::time::Duration;

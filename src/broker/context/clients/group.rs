@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::api::{ClientChannel, Sdk};
+use crate::api::{Caller, ClientChannel};
 use crate::broker::context::subscription::SubscriptionData;
 use crate::protocol::body::{ConsumeType, MessageModel, Subscription};
 
@@ -62,7 +62,8 @@ pub(super) struct Member<C> {
 
 pub(super) struct MemberConnection<C> {
     pub channel: C,
-    pub version: Sdk,
+    /// The sender of the latest heartbeat.
+    pub caller: Caller,
     pub renewed: Instant,
 }
 

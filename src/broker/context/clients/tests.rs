@@ -362,11 +362,11 @@ fn producers_are_found_by_group_and_by_id_while_they_have_a_connection() {
     for (id, client) in [(1, "a"), (2, "a"), (3, "b")] {
         beat(&clients, &channel(id), client, any("t"));
     }
-    assert_eq!(clients.producers("pg").len(), 2);
+    assert_eq!(clients.read().producers["pg"].len(), 2);
     clients.closed(2);
     assert_eq!(clients.producer("a").map(|channel| channel.id), Some(1));
     clients.closed(1);
     clients.unregister(3, "b", "pg", false);
-    assert!(clients.producers("pg").is_empty() && clients.producer("a").is_none());
+    assert!(clients.read().producers.is_empty() && clients.producer("a").is_none());
     assert!(clients.read().producer_groups.is_empty());
 }

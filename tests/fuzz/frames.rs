@@ -1,10 +1,7 @@
 //! Fuzzes the frame decoder with a byte stream that arrives in pieces. The input selects the piece
 //! size.
 
-#![no_main]
-
 use bytes::BytesMut;
-use libfuzzer_sys::fuzz_target;
 use quorumlog::protocol::frame::{Frame, FrameError};
 
 /// Returns the frames of a stream and its final state, when `piece` bytes arrive at a time.
@@ -24,7 +21,7 @@ fn decode(stream: &[u8], piece: usize) -> (Vec<Frame>, Option<FrameError>) {
     (frames, None)
 }
 
-fuzz_target!(|data: &[u8]| {
+pub fn run(data: &[u8]) {
     let Some((piece, stream)) = data.split_first() else {
         return;
     };
@@ -41,4 +38,4 @@ fuzz_target!(|data: &[u8]| {
         let again = Frame::decode_whole(frame.raw.clone()).expect("it was a frame");
         assert_eq!(again.header.ext, frame.header.ext);
     }
-});
+}

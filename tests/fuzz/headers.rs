@@ -1,12 +1,9 @@
 //! Fuzzes JSON and binary headers in a well-formed frame. Each header is decoded, compared with
 //! serde_json, parsed as every request type, and encoded again.
 
-#![no_main]
-
 use std::fmt;
 
 use bytes::{BufMut, BytesMut};
-use libfuzzer_sys::fuzz_target;
 use quorumlog::protocol::codes::request;
 use quorumlog::protocol::frame::{Frame, Reply};
 use quorumlog::protocol::request::CreateTopic;
@@ -65,7 +62,7 @@ fn read_as_every_request(frame: &Frame) {
     }
 }
 
-fuzz_target!(|data: &[u8]| {
+pub fn run(data: &[u8]) {
     let Some((kind, header)) = data.split_first() else {
         return;
     };
@@ -98,4 +95,4 @@ fuzz_target!(|data: &[u8]| {
     let again = Frame::decode_whole(out.freeze()).expect("what we write can be read");
     assert!(again.header.ext.iter().map(|(_, value)| value).eq(values()));
     assert_eq!(again.header.code, frame.header.code);
-});
+}

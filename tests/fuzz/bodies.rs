@@ -1,10 +1,7 @@
 //! Fuzzes the body parsers: records, batches, properties, JSON requests, tag expressions, IDs and
 //! names.
 
-#![no_main]
-
 use bytes::Bytes;
-use libfuzzer_sys::fuzz_target;
 use quorumlog::protocol::body::{CheckClientConfig, Heartbeat, LockBatch};
 use quorumlog::protocol::filter::Filter;
 use quorumlog::protocol::message::{
@@ -67,7 +64,7 @@ fn check_text(text: &str) {
     let _ = (check_topic(text), check_group(text));
 }
 
-fuzz_target!(|data: &[u8]| {
+pub fn run(data: &[u8]) {
     let Some((kind, body)) = data.split_first() else {
         return;
     };
@@ -83,4 +80,4 @@ fuzz_target!(|data: &[u8]| {
         5 => drop(CheckClientConfig::parse(body)),
         _ => check_text(&String::from_utf8_lossy(body)),
     }
-});
+}

@@ -1,0 +1,217 @@
+//! The requests that manage users and their policies (3001 to 3010), and the initial users.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorumlog_raft::WriteKind;
+use serde::Serialize;
+use tokio::time::Instant;
+
+use crate::access::wire::{self, AclInfo, UserInfo};
+use crate::access::{Change, Credentials, PolicyError, User, UserFields, Users};
+use crate::api::{Cause, Refusal, RequestKind};
+use crate::broker::context::node::Node;
+use crate::cluster::endpoint::authorizer::Knowledge;
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, admin_read, needs};
+use crate::cluster::request::{REPLY_WITHIN, Request};
+use crate::cluster::wait_for_change;
+use crate::protocol::body::{from_json, json};
+use crate::protocol::codes::{request as code, response};
+use crate::protocol::frame::Reply;
+use crate::store::Command;
+
+/// The time for which a node that has replayed its log waits for the leader to create its initial
+/// users.
+const INITIAL_USERS_WAIT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+pub const ENDPOINTS: &[Endpoint<Node>] = &[
+    changing(code::AUTH_CREATE_USER),
+    changing(code::AUTH_UPDATE_USER),
+    changing(code::AUTH_DELETE_USER),
+    showing(code::AUTH_GET_USER),
+    showing(code::AUTH_LIST_USER),
+    changing(code::AUTH_CREATE_ACL),
+    changing(code::AUTH_UPDATE_ACL),
+    changing(code::AUTH_DELETE_ACL),
+    showing(code::AUTH_GET_ACL),
+    showing(code::AUTH_LIST_ACL),
+];
+
+const fn changing(code: i32) -> Endpoint<Node> {
+    Endpoint::read(
+        RequestKind::Admin(code),
+        Placement::Leader,
+        Audience::Admin(needs::update_cluster),
+        |node, request| admin_read(change(node, request)),
+    )
+    // The change may have been applied, so its refusal is not that of a read.
+    .refusing(|_, _, refusal| Some(Err(refusal)))
+}
+
+const fn showing(code: i32) -> Endpoint<Node> {
+    Endpoint::read(
+        RequestKind::Admin(code),
+        Placement::FreshOrLastKnown,
+        Audience::Admin(needs::get_cluster),
+        |node, request| admin_read(async { show(node, request) }),
+    )
+    .expensive()
+}
+
+fn invalid(error: impl ToString) -> Refusal {
+    Cause::InvalidParameter.refusal(error.to_string())
+}
+
+/// Applies a change, and responds when the reachable nodes enforce it.
+async fn change(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+    let (name, change) = requested_change(request)?;
+    Users::check_name(&name).map_err(invalid)?;
+    let (cluster, login) = (&node.cluster, request.caller.login);
+    // Without a user, the request was admitted because it comes from an admin's address.
+    let by_super =
+        login.id().is_none() || cluster.authorizer.user(login, |user| user.is_super) == Some(true);
+    let command = Command::ChangeUser {
+        name,
+        change,
+        by_super,
+    };
+    let deadline = request.deadline.min(request.arrived + REPLY_WITHIN / 2);
+    match cluster.proposer.command(deadline, &command).await {
+        Ok(_) => cluster.wait_applied_by_peers().await,
+        // RocketMQ rejects a change with this code.
+        Err(Refusal::Invalid { message, .. }) => return Err(Cause::Forbidden.refusal(message)),
+        Err(refusal) => return Err(refusal),
+    }
+    Ok(Reply::new(response::SUCCESS))
+}
+
+fn requested_change(request: &Request) -> Result<(String, Change), Refusal> {
+    let (header, body) = (&request.frame().header, &request.frame().body);
+    let field = |name| header.ext.text(name).filter(|text| !text.trim().is_empty());
+    // The audit log has the header's name, so the body must not name another user.
+    let same = |header: Option<&str>, body: Option<&str>| match (header, body) {
+        (Some(header), Some(body)) if header != body && !body.is_empty() => {
+            Err(invalid("the header and the body name different users"))
+        }
+        _ => Ok(header.unwrap_or_default().to_string()),
+    };
+    let user_of = |subject: &str| wire::user_of(subject).map(str::to_string).map_err(invalid);
+    Ok(match header.code {
+        code::AUTH_CREATE_USER | code::AUTH_UPDATE_USER => {
+            // The parser's message could quote the password.
+            let info: UserInfo = from_json("a user", body)
+                .map_err(|_| invalid("the body is not a user with text fields"))?;
+            let name = same(field("username"), info.username.as_deref())?;
+            let fields = info.fields().map_err(invalid)?;
+            match header.code {
+                code::AUTH_CREATE_USER => (name, Change::Create(fields)),
+                _ => (name, Change::Update(fields)),
+            }
+        }
+        code::AUTH_DELETE_USER => (same(field("username"), None)?, Change::Delete),
+        code::AUTH_CREATE_ACL | code::AUTH_UPDATE_ACL => {
+            let info: AclInfo = from_json("an ACL", body)?;
+            let name = user_of(&same(field("subject"), Some(&info.subject))?)?;
+            (name, Change::Allow(info.entries().map_err(invalid)?))
+        }
+        _ => {
+            let entry = |resource: &str| -> Result<_, PolicyError> {
+                Ok((wire::policy_type(field("policyType"))?, resource.parse()?))
+            };
+            let entry = field("resource").map(entry).transpose().map_err(invalid)?;
+            (
+                user_of(&same(field("subject"), None)?)?,
+                Change::Revoke(entry),
+            )
+        }
+    })
+}
+
+/// Returns a success with `found` as its body. RocketMQ sends no body if it finds nothing.
+fn reply(found: Option<impl Serialize>) -> Reply {
+    Reply::new(response::SUCCESS).with_body(found.map(|it| json(&it)).unwrap_or_default())
+}
+
+fn list<T: Serialize>(found: impl Iterator<Item = T>) -> Reply {
+    reply(Some(Vec::from_iter(found)).filter(|all| !all.is_empty()))
+}
+
+fn show(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+    let (header, users) = (&request.frame().header, node.cluster.authorizer.users());
+    let field = |name| header.ext.text(name).unwrap_or_default();
+    let acl = |user: &User, filter| {
+        Some(AclInfo::of(&user.name, &user.policies, filter)).filter(|it| !it.policies.is_empty())
+    };
+    Ok(match header.code {
+        code::AUTH_GET_USER => {
+            Users::check_name(field("username")).map_err(invalid)?;
+            reply(users.get(field("username")).map(UserInfo::of))
+        }
+        code::AUTH_LIST_USER => {
+            let matching = users.iter().filter(|it| it.name.contains(field("filter")));
+            list(matching.map(UserInfo::of))
+        }
+        code::AUTH_GET_ACL => {
+            let user = users.get(wire::user_of(field("subject")).map_err(invalid)?);
+            reply(user.and_then(|user| acl(user, "")))
+        }
+        _ => {
+            let all = users
+                .iter()
+                .filter_map(|it| acl(it, field("resourceFilter")));
+            list(all.filter(|acl| acl.subject.contains(field("subjectFilter"))))
+        }
+    })
+}
+
+/// Tracks what this node knows about the users, and creates the initial users of its configuration
+/// once it is the leader. Ends when they have existed, so that an admin can delete them.
+pub(crate) async fn initialize(node: Arc<Node>) {
+    let (cluster, authorizer) = (&node.cluster, &node.cluster.authorizer);
+    let mut missing = authorizer.config.initial_users.clone();
+    if !authorizer.config.authenticates && missing.is_empty() {
+        return;
+    }
+    let (mut view, mut replayed_at) = (cluster.group.view(), None);
+    loop {
+        if view.borrow_and_update().replayed {
+            let users = authorizer.users();
+            missing.retain(|it| users.get(&it.username).is_none());
+            let waited = replayed_at.get_or_insert_with(Instant::now).elapsed();
+            if missing.is_empty() || waited > INITIAL_USERS_WAIT {
+                authorizer.knowledge.send_replace(Knowledge::Current);
+            }
+            match missing.first() {
+                None => return,
+                Some(user) if cluster.accepts(WriteKind::State) => create_super(&node, user).await,
+                Some(_) => {}
+            }
+        } else if cluster.has_no_leader() {
+            authorizer.knowledge.send_replace(Knowledge::LastKnown);
+        }
+        wait_for_change(&mut view, POLL_INTERVAL).await;
+    }
+}
+
+async fn create_super(node: &Node, user: &Credentials) {
+    let command = Command::ChangeUser {
+        name: user.username.clone(),
+        change: Change::Create(UserFields {
+            password: Some(user.password.clone()),
+            is_super: Some(true),
+            is_enabled: None,
+        }),
+        by_super: true,
+    };
+    let deadline = Instant::now() + REPLY_WITHIN;
+    match node.cluster.proposer.command(deadline, &command).await {
+        Ok(_) => {
+            tracing::info!(target: "audit", user = user.username, "audit: created a Super user from the configuration file");
+        }
+        Err(error) => {
+            tracing::warn!(%error, "cannot create the initial user {}; retrying", user.username);
+            tokio::time::sleep(REPLY_WITHIN).await;
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! `quorumlog user`: lists, creates, changes and deletes users.
+//!
+//! A password is generated or read from standard input. It is never an argument, because other
+//! users of the machine can read arguments.
+
+use serde::de::DeserializeOwned;
+use serde_json::json;
+
+use super::broker::{Broker, Common};
+use super::output;
+use crate::cli::CliError;
+use quorumlog::access::Secret;
+use quorumlog::access::wire::UserInfo;
+use quorumlog::client::Request;
+use quorumlog::protocol::body;
+use quorumlog::protocol::codes::request as code;
+use quorumlog::tls::generate_secret;
+
+#[derive(clap::Subcommand, Debug)]
+pub(in crate::cli) enum UserCommand {
+    /// List the users
+    List(Common),
+    /// Create a user, and print its generated password
+    Create(UserArgs),
+    /// Change the password, the type or the status of a user
+    Update {
+        #[command(flatten)]
+        user: UserArgs,
+        /// Generate a new password and print it
+        #[arg(long, conflicts_with = "password_stdin")]
+        new_password: bool,
+    },
+    /// Delete a user and its policies
+    Delete {
+        /// The user's name
+        name: String,
+        #[command(flatten)]
+        common: Common,
+    },
+}
+
+#[derive(clap::Args, Debug)]
+pub(in crate::cli) struct UserArgs {
+    /// The user's name, which clients pass as accessKey
+    name: String,
+    /// Read the password from the first line of standard input
+    #[arg(long)]
+    password_stdin: bool,
+    /// A super user has every right; a new user is normal
+    #[arg(long = "type", value_parser = ["normal", "super"])]
+    user_type: Option<String>,
+    /// A disabled user cannot log in; a new user is enabled
+    #[arg(long, value_parser = ["enable", "disable"])]
+    status: Option<String>,
+    #[command(flatten)]
+    common: Common,
+}
+
+pub(in crate::cli) fn run(command: UserCommand) -> Result<(), CliError> {
+    match command {
+        UserCommand::List(common) => list(&common.connect()?),
+        UserCommand::Create(user) => put(code::AUTH_CREATE_USER, !user.password_stdin, &user),
+        UserCommand::Update { user, new_password } => {
+            if !(new_password || user.password_stdin)
+                && user.user_type.is_none()
+                && user.status.is_none()
+            {
+                return Err(CliError::new(
+                    "nothing would change. Pass --new-password, --password-stdin, --type or --status",
+                ));
+            }
+            put(code::AUTH_UPDATE_USER, new_password, &user)
+        }
+        UserCommand::Delete { name, common } => {
+            let broker = common.connect()?;
+            require(&broker, &name)?;
+            change(
+                &broker,
+                &Request::new(code::AUTH_DELETE_USER).with("username", &name),
+            )?;
+            broker.print(&json!({"user": name}), &format!("deleted the user {name}"))
+        }
+    }
+}
+
+pub(super) fn change(broker: &Broker, request: &Request) -> Result<(), CliError> {
+    broker.change(async |node| node.call(request).await.map(drop))
+}
+
+/// Returns the body of a response, or `None` if the broker has found nothing.
+pub(super) fn fetch<T: DeserializeOwned>(
+    broker: &Broker,
+    request: &Request,
+) -> Result<Option<T>, CliError> {
+    broker.change(async |node| {
+        let response = node.call(request).await?;
+        (!response.body.is_empty())
+            .then(|| response.json())
+            .transpose()
+    })
+}
+
+/// Fails unless the user exists. The broker accepts the removal of an absent user or policy, which
+/// would hide a misspelt name.
+pub(super) fn require(broker: &Broker, name: &str) -> Result<(), CliError> {
+    let request = Request::new(code::AUTH_GET_USER).with("username", name);
+    let missing = || {
+        CliError::new(format!(
+            "the user {name} does not exist. See `quorumlog user list`"
+        ))
+    };
+    fetch::<UserInfo>(broker, &request)?
+        .map(drop)
+        .ok_or_else(missing)
+}
+
+/// Returns the request that creates or updates a user.
+pub(super) fn request(code: i32, name: &str, user: &UserInfo) -> Request {
+    Request::new(code)
+        .with("username", name)
+        .with_body(body::json(user))
+}
+
+fn list(broker: &Broker) -> Result<(), CliError> {
+    let users: Vec<UserInfo> =
+        fetch(broker, &Request::new(code::AUTH_LIST_USER))?.unwrap_or_default();
+    let row =
+        |it: UserInfo| json!({"user": it.username, "type": it.user_type, "status": it.user_status});
+    let rows = Vec::from_iter(users.into_iter().map(row));
+    broker.print(
+        &json!(rows),
+        &output::table(&["user", "type", "status"], &rows, "no users"),
+    )
+}
+
+fn put(code: i32, generates: bool, args: &UserArgs) -> Result<(), CliError> {
+    let generated = generates
+        .then(generate_secret)
+        .transpose()
+        .map_err(CliError::of)?;
+    let given = args.password_stdin.then(read_password).transpose()?;
+    let user = UserInfo {
+        username: None,
+        password: given.or(generated.clone()).map(Secret::new),
+        user_type: args.user_type.clone(),
+        user_status: args.status.clone(),
+    };
+    let (broker, name) = (args.common.connect()?, &args.name);
+    change(&broker, &request(code, name, &user))?;
+    let text = match &generated {
+        Some(password) => format!("accessKey={name}\nsecretKey={password}"),
+        None => format!("saved the user {name}"),
+    };
+    broker.print(&json!({"user": name, "password": generated}), &text)
+}
+
+fn read_password() -> Result<String, CliError> {
+    let line = std::io::stdin().lines().next().and_then(Result::ok);
+    let empty = || CliError::new("standard input has no password. Write it on the first line");
+    line.filter(|line| !line.is_empty()).ok_or_else(empty)
+}

@@ -1,0 +1,130 @@
+//! Authentication and authorization against this node's copy of the users.
+//!
+//! A node that has just started may have an old copy. It accepts no login until it has replayed its
+//! log, or has found that no leader exists. In the second case it accepts the users that it knows,
+//! so that they receive the same responses as without access control. It cannot know that a login
+//! is wrong, so it reports a failure as temporary.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use crate::access::{Denied, Grant, Secret, User, Users};
+use crate::api::{Caller, Cause, Login, Refusal};
+use crate::config::AuthConfig;
+
+/// The remark for every failed login. It does not reveal whether the user exists.
+const LOGIN_FAILED: &str =
+    "authentication failed: check the accessKey and the secretKey, and that the user is enabled";
+
+/// How much this node knows about the users.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Knowledge {
+    /// The node is replaying its log.
+    Loading,
+    /// The node has had no leader since it started.
+    LastKnown,
+    /// The node has caught up with a leader.
+    Current,
+}
+
+/// Decides who a caller is, and what it may do.
+pub(crate) struct Authorizer {
+    pub config: AuthConfig,
+    cluster: String,
+    users: watch::Receiver<Arc<Users>>,
+    pub knowledge: watch::Sender<Knowledge>,
+}
+
+impl Authorizer {
+    pub fn new(
+        config: AuthConfig,
+        cluster: &str,
+        users: watch::Receiver<Arc<Users>>,
+    ) -> Authorizer {
+        Authorizer {
+            config,
+            cluster: cluster.to_string(),
+            users,
+            knowledge: watch::Sender::new(Knowledge::Loading),
+        }
+    }
+
+    /// Returns the authorizer of a server without users.
+    pub fn disabled() -> Authorizer {
+        let users = watch::Sender::default().subscribe();
+        Authorizer::new(AuthConfig::default(), "", users)
+    }
+
+    /// Returns the current users.
+    pub fn users(&self) -> Arc<Users> {
+        self.users.borrow().clone()
+    }
+
+    /// Returns a receiver that is notified of each later change of the users.
+    pub fn changes(&self) -> watch::Receiver<Arc<Users>> {
+        let mut changes = self.users.clone();
+        changes.mark_unchanged();
+        changes
+    }
+
+    /// Resolves when [`Authorizer::login`] can accept users.
+    pub async fn loaded(&self) {
+        if self.config.authenticates {
+            let mut knowledge = self.knowledge.subscribe();
+            // The wait cannot fail, because `self` owns the sender.
+            let _ = knowledge.wait_for(|it| *it != Knowledge::Loading).await;
+        }
+    }
+
+    /// Authenticates the user `name`. `proves` checks the caller's proof of a password.
+    pub fn login(
+        &self,
+        name: &str,
+        proves: impl FnOnce(&Secret) -> bool,
+    ) -> Result<Login, Refusal> {
+        let (users, knowledge) = (self.users(), *self.knowledge.borrow());
+        let user = users.get(name);
+        // The proof is checked for an unknown user too, so that the time reveals nothing.
+        let is_proved = proves(user.map_or(&Secret::new(""), |user| &user.password));
+        match (
+            user.and_then(|user| user.login).filter(|_| is_proved),
+            knowledge,
+        ) {
+            (None, Knowledge::Current) => Err(Cause::Denied.refusal(LOGIN_FAILED)),
+            (None, _) | (_, Knowledge::Loading) => Err(Refusal::NoQuorum(
+                "this node cannot verify the credentials until it has caught up with a leader"
+                    .into(),
+            )),
+            (Some(id), _) if self.config.authorizes => Ok(Login::Restricted(id)),
+            (Some(id), _) => Ok(Login::Authenticated(id)),
+        }
+    }
+
+    /// Calls `look` with the user of a login. Returns `None` if the login is exempt or has ended.
+    pub fn user<T>(&self, login: Login, look: impl FnOnce(&User) -> T) -> Option<T> {
+        let id = login.id()?;
+        self.users().of_login(id).map(look)
+    }
+
+    /// Checks that the caller's login has not ended, and that it satisfies `rule` if its policies
+    /// apply.
+    pub fn check(
+        &self,
+        caller: &Caller,
+        rule: impl FnOnce(&Grant<'_>) -> Result<(), Denied>,
+    ) -> Result<(), Refusal> {
+        let check = |user: &User| {
+            let (ip, cluster) = (caller.address.ip().to_canonical(), &self.cluster);
+            match caller.login {
+                Login::Restricted(_) => Ok(rule(&Grant { user, ip, cluster })?),
+                _ => Ok(()),
+            }
+        };
+        match caller.login {
+            Login::Exempt => Ok(()),
+            login => (self.user(login, check))
+                .unwrap_or_else(|| Err(Cause::Denied.refusal(LOGIN_FAILED))),
+        }
+    }
+}

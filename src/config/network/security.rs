@@ -1,0 +1,238 @@
+//! The settings of the cluster secret and of access control, and those of the command-line tools.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use super::tls::{self, ClientTlsConfig, ServerTlsConfig, TlsMode};
+use crate::access::{Credentials, Secret, Users};
+use crate::config::keys::{ACCESS_CLASSES, is_read};
+use crate::config::read::{ConfigError, Source, read_file};
+
+/// The security settings of a node or a name server. No file that they name has been read yet.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct SecurityConfig {
+    /// The cluster secret, if there is one.
+    pub secret: Option<SecretConfig>,
+    /// TLS for clients.
+    pub server_tls: ServerTlsConfig,
+    /// TLS towards name servers that do not know the cluster secret (`tls.enable`).
+    pub client_tls: Option<ClientTlsConfig>,
+    /// Access control for clients.
+    pub auth: AuthConfig,
+}
+
+/// The settings of the cluster secret.
+#[derive(Clone, Debug, PartialEq)]
+pub struct SecretConfig {
+    /// The file that holds the secret (`clusterSecretFile`).
+    pub file: PathBuf,
+    /// Whether plain links are rejected (`clusterSecretMode`).
+    pub is_enforced: bool,
+    /// Whether the name servers know the secret (`clusterSecretForNamesrv`).
+    pub covers_name_servers: bool,
+}
+
+/// The settings of ACL 2.0.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct AuthConfig {
+    /// Whether requests must be signed (`authenticationEnabled`).
+    pub authenticates: bool,
+    /// Whether policies apply (`authorizationEnabled`).
+    pub authorizes: bool,
+    /// The Super users that are created at startup if they are missing.
+    pub initial_users: Vec<Credentials>,
+    /// The request codes that need no signature (`authenticationWhitelist`).
+    pub anonymous_codes: BTreeSet<i32>,
+    /// The request codes that need no policy (`authorizationWhitelist`).
+    pub unrestricted_codes: BTreeSet<i32>,
+}
+
+/// The credentials and TLS settings of a command-line tool.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ClientConfig {
+    /// The user that signs requests (`accessKey`, `secretKey`).
+    pub credentials: Option<Credentials>,
+    /// The TLS settings, if `tls.enable` is set.
+    pub tls: Option<ClientTlsConfig>,
+    /// Warnings for the operator.
+    pub warnings: Vec<String>,
+}
+
+impl ClientConfig {
+    /// Reads a properties file. RocketMQ's `tools.yml` has the same syntax.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be read or contains an invalid value.
+    pub fn load(path: &Path) -> Result<ClientConfig, ConfigError> {
+        const KEYS: [&str; 2] = ["accessKey", "secretKey"];
+        let (file, mut warnings) = (path.display().to_string(), Vec::new());
+        let source = Source::parse(&read_file(path)?, &file, &mut warnings)?;
+        let is_known = |key: &str| KEYS.contains(&key) || is_read(key);
+        // The key is not quoted, because a password on a line of its own is parsed as a key.
+        for property in source.properties().filter(|it| !is_known(&it.key)) {
+            warnings.push(format!("{file}:{}: the key is unknown", property.line));
+        }
+        let credentials = match KEYS.map(|key| source.value(key)) {
+            [None, None] => None,
+            [Some(username), Some(password)] => Some(Credentials {
+                username: username.to_string(),
+                password: Secret::new(password),
+            }),
+            _ => {
+                let fix = "Set both accessKey and secretKey";
+                return Err(source.error("accessKey", "the credentials are incomplete", fix));
+            }
+        };
+        Ok(ClientConfig {
+            credentials,
+            tls: tls::read(&source, &mut warnings)?.1,
+            warnings,
+        })
+    }
+}
+
+pub(in crate::config) fn read(
+    source: &Source<'_>,
+    warnings: &mut Vec<String>,
+) -> Result<SecurityConfig, ConfigError> {
+    let modes = [("enforcing", true), ("permissive", false)];
+    let is_enforced = source.choice("clusterSecretMode", &modes)?;
+    let covers_name_servers = source.flag("clusterSecretForNamesrv")?;
+    let secret = source.value("clusterSecretFile").map(|file| SecretConfig {
+        file: file.into(),
+        is_enforced,
+        covers_name_servers,
+    });
+    let note = match (&secret, source.value("clusterSecretMode")) {
+        (None, Some(_)) => Some("has no effect without clusterSecretFile"),
+        (Some(_), _) if !is_enforced => Some(
+            "also accepts links without the secret: remove the key when all nodes have the secret",
+        ),
+        _ => None,
+    };
+    warnings.extend(note.map(|text| source.warn("clusterSecretMode", text)));
+    let auth = auth(source)?;
+    if auth.authenticates && !secret.as_ref().is_some_and(|it| it.is_enforced) {
+        return Err(source.error(
+            "authenticationEnabled",
+            "authentication needs an enforced cluster secret, because the peer port would bypass it",
+            "Run `quorumlog secret FILE`, and set clusterSecretFile=FILE on all nodes (docs/security.md)",
+        ));
+    }
+    let (server_tls, client_tls) = tls::read(source, warnings)?;
+    Ok(SecurityConfig {
+        secret,
+        server_tls,
+        client_tls,
+        auth,
+    })
+}
+
+fn auth(source: &Source<'_>) -> Result<AuthConfig, ConfigError> {
+    let authenticates = source.flag("authenticationEnabled")?;
+    let authorizes = source.flag("authorizationEnabled")?;
+    if authorizes && !authenticates {
+        let problem = "authorization without authentication would believe any user name";
+        return Err(source.error(
+            "authorizationEnabled",
+            problem,
+            "Set authenticationEnabled=true",
+        ));
+    }
+    for key in ACCESS_CLASSES {
+        if source
+            .value(key)
+            .is_some_and(|it| !it.starts_with("org.apache.rocketmq.auth."))
+        {
+            let problem = format!("{key} names a custom Java class, which cannot be loaded");
+            return Err(source.error(key, &problem, "Remove the key to use the built-in rules"));
+        }
+    }
+    let mut initial_users = Vec::new();
+    for key in [
+        "initAuthenticationUser",
+        "innerClientAuthenticationCredentials",
+    ] {
+        initial_users.extend(
+            source
+                .value(key)
+                .map(|json| user(source, key, json))
+                .transpose()?,
+        );
+    }
+    Ok(AuthConfig {
+        authenticates,
+        authorizes,
+        initial_users,
+        anonymous_codes: codes(source, "authenticationWhitelist")?,
+        unrestricted_codes: codes(source, "authorizationWhitelist")?,
+    })
+}
+
+/// Parses credentials. The error does not quote the value.
+fn user(source: &Source<'_>, key: &str, json: &str) -> Result<Credentials, ConfigError> {
+    let parsed = serde_json::from_str::<Credentials>(json).ok();
+    let valid = parsed.filter(|it| Users::check_credentials(it).is_ok());
+    valid.ok_or_else(|| {
+        let fix = r#"Use the form {"username":"NAME","password":"PASSWORD"}"#;
+        source.error(key, &format!("{key} is not a valid user"), fix)
+    })
+}
+
+fn codes(source: &Source<'_>, key: &str) -> Result<BTreeSet<i32>, ConfigError> {
+    let code = |text: &str| {
+        text.parse().map_err(|_| {
+            let problem = format!("{key}: {text} is not a request code");
+            source.error(
+                key,
+                &problem,
+                "List request codes, not addresses, for example 105,106",
+            )
+        })
+    };
+    source.list(key).map(code).collect()
+}
+
+impl SecurityConfig {
+    /// Returns whether links without the cluster secret are rejected.
+    pub fn enforces_secret(&self) -> bool {
+        self.secret.as_ref().is_some_and(|it| it.is_enforced)
+    }
+
+    /// Returns the warnings for a node whose ports listen on other addresses than loopback.
+    pub(in crate::config) fn exposures(
+        &self,
+        clients: bool,
+        peers: bool,
+        web: bool,
+    ) -> Vec<String> {
+        let tls = &self.server_tls;
+        let enforces_tls = tls.mode == TlsMode::Enforcing;
+        let is_open = !(self.auth.authenticates || (enforces_tls && tls.requires_certificate));
+        let warnings = [
+            (
+                clients && is_open,
+                "every machine that reaches the client ports can send and read messages. Set \
+                 authenticationEnabled, or restrict bindAddress",
+            ),
+            (
+                (clients || web) && self.auth.authenticates && !enforces_tls,
+                "requests without TLS can be read and replayed. Set tls.server.mode=enforcing",
+            ),
+            (
+                peers && self.secret.is_none(),
+                "the peer port trusts source addresses and is not encrypted. Set clusterSecretFile",
+            ),
+            (
+                web && is_open,
+                "every machine that reaches the HTTP port can read messages. Set \
+                 authenticationEnabled, or restrict metricsPromExporterHost",
+            ),
+        ];
+        let applying = warnings.into_iter().filter(|(applies, _)| *applies);
+        applying
+            .map(|(_, text)| format!("{text} (docs/security.md)"))
+            .collect()
+    }
+}

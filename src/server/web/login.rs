@@ -1,0 +1,90 @@
+//! Access control for the HTTP port, with HTTP Basic authentication (RFC 7617).
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use hyper::{Request, StatusCode, header};
+
+use crate::access::{Actions, Denied, Grant, Kind, Secret};
+use crate::api::Caller;
+use crate::cluster::endpoint::authorizer::Authorizer;
+use crate::cluster::endpoint::needs;
+use crate::server::audit;
+use crate::tls::Transport;
+
+/// The delay of the response to a failed login.
+const FAILED_LOGIN_PAUSE: Duration = Duration::from_millis(50);
+const REQUEST: &str = "HTTP";
+
+/// The client of an HTTP connection.
+#[derive(Clone, Copy)]
+pub(super) struct Visitor {
+    pub address: SocketAddr,
+    pub transport: Transport,
+    /// Whether the client has proved the cluster secret.
+    pub is_node: bool,
+}
+
+/// Checks the rights for a path. Every path shows the state of the cluster.
+fn rule(path: &str, grant: &Grant<'_>) -> Result<(), Denied> {
+    grant.cluster(Actions::GET)?;
+    match path {
+        "/page/topics" => grant.all(Kind::Topic, Actions::LIST),
+        "/page/groups" => grant.all(Kind::Group, Actions::LIST),
+        "/page/messages" => {
+            grant.all(Kind::Topic, needs::READ)?;
+            grant.all(Kind::Group, needs::READ)
+        }
+        _ => Ok(()),
+    }
+}
+
+fn credentials(request: &Request<()>) -> Option<(String, Secret)> {
+    let value = request
+        .headers()
+        .get(header::AUTHORIZATION)?
+        .to_str()
+        .ok()?;
+    let (scheme, encoded) = value.split_once(' ')?;
+    let text = String::from_utf8(STANDARD.decode(encoded.trim()).ok()?).ok()?;
+    let (name, password) = text.split_once(':')?;
+    (scheme.eq_ignore_ascii_case("Basic")).then(|| (name.to_string(), Secret::new(password)))
+}
+
+/// Checks that the visitor has logged in and may see the requested path.
+pub(super) async fn check(
+    authorizer: &Authorizer,
+    request: &Request<()>,
+    visitor: Visitor,
+) -> Result<(), (StatusCode, String)> {
+    // A browser always asks without credentials first, so that is not a failed login.
+    let Some((name, password)) = credentials(request) else {
+        return Err((
+            StatusCode::UNAUTHORIZED,
+            "log in with a user of the broker".into(),
+        ));
+    };
+    let login = match authorizer.login(&name, |known| *known == password) {
+        Ok(login) => login,
+        Err(refusal) if refusal.is_retryable() => {
+            return Err((StatusCode::SERVICE_UNAVAILABLE, refusal.to_string()));
+        }
+        Err(refusal) => {
+            audit::failed_login(authorizer, visitor.address, REQUEST, &name);
+            tokio::time::sleep(FAILED_LOGIN_PAUSE).await;
+            return Err((StatusCode::UNAUTHORIZED, refusal.to_string()));
+        }
+    };
+    let caller = Caller {
+        login,
+        address: visitor.address,
+        ..Caller::NODE
+    };
+    let checked = authorizer.check(&caller, |grant| rule(request.uri().path(), grant));
+    checked.map_err(|refusal| {
+        audit::DENIALS.record(visitor.address, REQUEST, &refusal.to_string());
+        (StatusCode::FORBIDDEN, refusal.to_string())
+    })
+}

@@ -1,0 +1,239 @@
+//! The server side of TLS on the client ports and the HTTP port.
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use parking_lot::RwLock;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use rustls::server::WebPkiClientVerifier;
+use rustls::version::{TLS12, TLS13};
+use rustls::{ServerConfig, SupportedCipherSuite};
+use tokio::net::TcpStream;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::server::TlsStream;
+
+use super::cluster::{ClusterSecret, PROTOCOL};
+use super::files::{self, HANDSHAKE_BYTE, TlsError};
+use super::provider::provider;
+use crate::config::{SecurityConfig, ServerTlsConfig, TlsMode};
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+const RELOAD_INTERVAL: Duration = Duration::from_millis(500);
+/// The most encrypted bytes that a connection buffers for a client that does not read.
+const SEND_BUFFER_BYTES: usize = 32 * 1024;
+
+/// The kind of a new connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Transport {
+    /// The client does not use TLS.
+    Plain,
+    /// The client has started a TLS handshake.
+    Tls,
+}
+
+/// A connection whose TLS handshake is complete.
+pub struct Accepted {
+    /// The decrypted stream.
+    pub stream: TlsStream<TcpStream>,
+    /// Whether the other end has proved the cluster secret.
+    pub is_node: bool,
+}
+
+/// The certificate in use.
+struct Loaded {
+    config: Arc<ServerConfig>,
+    /// The end of its validity, unless it is self-signed at startup.
+    expiry: Option<SystemTime>,
+}
+
+/// Accepts the TLS connections of clients and of nodes.
+pub struct Acceptor {
+    settings: ServerTlsConfig,
+    secret: Option<ClusterSecret>,
+    /// `None` if TLS is disabled for clients.
+    loaded: RwLock<Option<Loaded>>,
+}
+
+impl Acceptor {
+    /// Reads the certificate and the cluster secret. Blocks.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a file cannot be read or is invalid.
+    pub fn new(config: &SecurityConfig) -> Result<Acceptor, TlsError> {
+        let settings = config.server_tls.clone();
+        let loaded = (settings.mode != TlsMode::Disabled).then(|| load(&settings));
+        Ok(Acceptor {
+            secret: config
+                .secret
+                .as_ref()
+                .map(ClusterSecret::load)
+                .transpose()?,
+            loaded: RwLock::new(loaded.transpose()?),
+            settings,
+        })
+    }
+
+    /// Returns whether clients may connect without TLS.
+    pub fn accepts_plain(&self) -> bool {
+        self.settings.mode != TlsMode::Enforcing
+    }
+
+    /// Returns whether a connection must prove the cluster secret to act as a node.
+    pub fn enforces_secret(&self) -> bool {
+        self.secret.as_ref().is_some_and(|it| it.config.is_enforced)
+    }
+
+    /// Returns the time at which the configured certificate in use expires.
+    pub fn expiry(&self) -> Option<SystemTime> {
+        self.loaded.read().as_ref()?.expiry
+    }
+
+    /// Waits for the first byte of a connection, without consuming it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the connection fails.
+    pub async fn transport(stream: &TcpStream) -> io::Result<Transport> {
+        let mut first = [0];
+        stream.peek(&mut first).await?;
+        Ok(match first {
+            [HANDSHAKE_BYTE] => Transport::Tls,
+            _ => Transport::Plain,
+        })
+    }
+
+    /// Performs the handshake.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the handshake fails or times out, or if this kind of TLS is disabled.
+    pub async fn accept(&self, stream: TcpStream) -> io::Result<Accepted> {
+        let handshake = async {
+            let begun = LazyConfigAcceptor::new(Default::default(), stream).await?;
+            let is_node =
+                (begun.client_hello().alpn().into_iter().flatten()).any(|it| it == PROTOCOL);
+            let config = if is_node {
+                let config = self.secret.as_ref().map(|it| it.server.clone());
+                config.ok_or("the caller has a cluster secret, but clusterSecretFile is not set")
+            } else {
+                let config = self.loaded.read().as_ref().map(|it| it.config.clone());
+                config.ok_or("tls.server.mode is disabled")
+            };
+            let mut stream = begun.into_stream(config.map_err(io::Error::other)?).await?;
+            stream.get_mut().1.set_buffer_limit(Some(SEND_BUFFER_BYTES));
+            Ok(Accepted { stream, is_node })
+        };
+        timeout(HANDSHAKE_TIMEOUT, handshake).await?
+    }
+
+    /// Uses the certificate files for new connections whenever they change. Invalid files leave
+    /// the previous certificate in use, because a renewal replaces two files one after the other.
+    pub async fn reload(self: Arc<Self>) -> Infallible {
+        let has_files =
+            self.settings.identity.is_some() || self.settings.client_authorities.is_some();
+        if !has_files || self.settings.mode == TlsMode::Disabled {
+            return std::future::pending().await;
+        }
+        let mut seen = None;
+        loop {
+            let (acceptor, before) = (self.clone(), seen);
+            let checked = spawn_blocking(move || acceptor.reload_if_changed(before));
+            seen = checked.await.ok();
+            sleep(RELOAD_INTERVAL).await;
+        }
+    }
+
+    /// Loads the files unless their checksum is `seen`, and returns their checksum.
+    fn reload_if_changed(&self, seen: Option<u32>) -> u32 {
+        let identity = self.settings.identity.iter();
+        let paths = identity.flat_map(|it| [&it.certificate, &it.key]);
+        let paths = paths.chain(&self.settings.client_authorities);
+        let contents = paths.map(|path| files::read(path).unwrap_or_default());
+        let checksum = contents.fold(0, |sum, bytes| crc32c::crc32c_append(sum, &bytes));
+        if seen != Some(checksum) {
+            match load(&self.settings) {
+                Ok(loaded) => {
+                    *self.loaded.write() = Some(loaded);
+                    tracing::info!("loaded the TLS certificate");
+                }
+                Err(error) => tracing::warn!("the previous TLS certificate stays in use: {error}"),
+            }
+        }
+        checksum
+    }
+}
+
+fn load(settings: &ServerTlsConfig) -> Result<Loaded, TlsError> {
+    let (chain, key) = match &settings.identity {
+        Some(paths) => files::identity(paths)?,
+        None => self_signed().map_err(TlsError::settings)?,
+    };
+    let expiry = settings.identity.as_ref().and(files::expiry(&chain));
+    let mut provider = provider();
+    let suites = provider
+        .cipher_suites
+        .iter()
+        .map(|it| (suite_name(it), *it));
+    provider.cipher_suites = select("tls.ciphers", &settings.ciphers, suites)?;
+    let versions = [
+        ("TLSv1.2".to_string(), &TLS12),
+        ("TLSv1.3".to_string(), &TLS13),
+    ];
+    let versions = select("tls.protocols", &settings.protocols, versions)?;
+    let provider = Arc::new(provider);
+    let clients = match &settings.client_authorities {
+        None => WebPkiClientVerifier::no_client_auth(),
+        Some(path) => {
+            let roots = files::authorities(path)?.into();
+            let mut verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone());
+            if !settings.requires_certificate {
+                verifier = verifier.allow_unauthenticated();
+            }
+            verifier.build().map_err(TlsError::settings)?
+        }
+    };
+    let config = ServerConfig::builder_with_provider(provider)
+        .with_protocol_versions(&versions)
+        .and_then(|it| {
+            it.with_client_cert_verifier(clients)
+                .with_single_cert(chain, key)
+        });
+    Ok(Loaded {
+        config: Arc::new(config.map_err(TlsError::settings)?),
+        expiry,
+    })
+}
+
+/// Returns the name that IANA and Java use for a cipher suite.
+fn suite_name(suite: &SupportedCipherSuite) -> String {
+    format!("{:?}", suite.suite()).replace("TLS13_", "TLS_")
+}
+
+/// Returns the supported items whose names are `wanted`, or all items if the list is empty.
+fn select<T>(
+    key: &str,
+    wanted: &[String],
+    supported: impl IntoIterator<Item = (String, T)>,
+) -> Result<Vec<T>, TlsError> {
+    let (names, items): (Vec<_>, Vec<_>) = supported.into_iter().unzip();
+    if let Some(unknown) = wanted.iter().find(|name| !names.contains(name)) {
+        let names = names.join(", ");
+        return Err(TlsError::settings(format!(
+            "{key} has {unknown}, which is not one of {names}"
+        )));
+    }
+    let selected = names.iter().zip(items);
+    let selected = selected.filter(|(name, _)| wanted.is_empty() || wanted.contains(name));
+    Ok(selected.map(|(_, item)| item).collect())
+}
+
+fn self_signed() -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), rcgen::Error> {
+    let generated = rcgen::generate_simple_self_signed(["localhost".to_string()])?;
+    let key = PrivatePkcs8KeyDer::from(generated.signing_key.serialize_der());
+    Ok((vec![generated.cert.der().clone()], key.into()))
+}

@@ -1,0 +1,94 @@
+//! The client side of TLS with certificates.
+
+use std::io;
+use std::sync::Arc;
+
+use quorumlog_raft::env::PeerStream;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
+use tokio_rustls::TlsConnector;
+
+use super::files::{self, TlsError};
+use super::provider::provider;
+use crate::config::ClientTlsConfig;
+
+/// Reads the files of a client's TLS settings. Blocks.
+///
+/// # Errors
+///
+/// Fails if a file cannot be read or is invalid.
+pub fn connector(config: &ClientTlsConfig) -> Result<TlsConnector, TlsError> {
+    let provider = Arc::new(provider());
+    let any_server = Arc::new(AnyServer(provider.signature_verification_algorithms));
+    let builder = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .map_err(TlsError::settings)?;
+    let builder = match &config.authorities {
+        Some(path) => builder.with_root_certificates(files::authorities(path)?),
+        None => builder
+            .dangerous()
+            .with_custom_certificate_verifier(any_server),
+    };
+    let built = match config.identity.as_ref().map(files::identity).transpose()? {
+        Some((chain, key)) => builder.with_client_auth_cert(chain, key),
+        None => Ok(builder.with_no_client_auth()),
+    };
+    Ok(Arc::new(built.map_err(TlsError::settings)?).into())
+}
+
+/// Performs the handshake with the server at `address` (`host:port`) on an open connection.
+///
+/// # Errors
+///
+/// Fails if the handshake fails.
+pub async fn connect(
+    connector: &TlsConnector,
+    address: &str,
+    stream: Box<dyn PeerStream>,
+) -> io::Result<Box<dyn PeerStream>> {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    let name = ServerName::try_from(host.trim_matches(['[', ']']).to_string());
+    let stream = connector.connect(name.map_err(io::Error::other)?, stream);
+    Ok(Box::new(stream.await?))
+}
+
+/// Accepts every server certificate (`tls.client.authServer=false`).
+#[derive(Debug)]
+struct AnyServer(WebPkiSupportedAlgorithms);
+
+impl ServerCertVerifier for AnyServer {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, certificate, signature, &self.0)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signature, &self.0)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_schemes()
+    }
+}

@@ -1,0 +1,115 @@
+//! Reads certificates and keys from PEM files.
+
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use pkcs8::der::Decode;
+use pkcs8::{EncryptedPrivateKeyInfo, SecretDocument};
+use rustls::RootCertStore;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+
+use crate::config::IdentityFiles;
+
+/// The first byte of a TLS connection: the record type of a handshake.
+pub(super) const HANDSHAKE_BYTE: u8 = 0x16;
+
+/// The reason why TLS cannot be set up. No variant quotes the content of a file.
+#[derive(Debug, thiserror::Error)]
+pub enum TlsError {
+    /// A file cannot be read or is invalid.
+    #[error("{path}: {problem}. {fix}")]
+    File {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        problem: String,
+        /// The action for the operator.
+        fix: &'static str,
+    },
+    /// The settings contradict each other.
+    #[error(
+        "invalid TLS settings: {0}. Check the tls.* keys, and that the key belongs to the certificate"
+    )]
+    Settings(String),
+}
+
+impl TlsError {
+    pub(super) fn file(path: &Path, problem: impl Display, fix: &'static str) -> TlsError {
+        TlsError::File {
+            path: path.to_path_buf(),
+            problem: problem.to_string(),
+            fix,
+        }
+    }
+
+    pub(super) fn settings(problem: impl Display) -> TlsError {
+        TlsError::Settings(problem.to_string())
+    }
+}
+
+pub(super) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
+    std::fs::read(path).map_err(|error| TlsError::file(path, error, "Check the path and its owner"))
+}
+
+fn invalid_certificate(path: &Path) -> TlsError {
+    let fix = "Use a PEM file with X.509 version 3 certificates";
+    TlsError::file(path, "the file has no valid certificate", fix)
+}
+
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(path)?).collect();
+    let chain = parsed.ok().filter(|chain| !chain.is_empty());
+    chain.ok_or_else(|| invalid_certificate(path))
+}
+
+pub(super) fn authorities(path: &Path) -> Result<RootCertStore, TlsError> {
+    let mut store = RootCertStore::empty();
+    for certificate in certificates(path)? {
+        store
+            .add(certificate)
+            .map_err(|_| invalid_certificate(path))?;
+    }
+    Ok(store)
+}
+
+/// Reads a certificate chain and its key.
+pub(super) fn identity(
+    files: &IdentityFiles,
+) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
+    let pem = read(&files.key)?;
+    let decrypt = || {
+        let (_, document) = SecretDocument::from_pem(str::from_utf8(&pem).ok()?).ok()?;
+        let encrypted = EncryptedPrivateKeyInfo::try_from(document.as_bytes()).ok()?;
+        let key = encrypted
+            .decrypt(files.key_password.as_ref()?.expose())
+            .ok()?;
+        Some(PrivatePkcs8KeyDer::from(key.as_bytes().to_vec()).into())
+    };
+    let key = PrivateKeyDer::from_pem_slice(&pem).ok().or_else(decrypt);
+    let key = key.ok_or_else(|| {
+        let problem = "the file has no private key, or keyPassword does not decrypt it";
+        let fix = "Convert a key with an old cipher with `openssl pkcs8 -topk8 -v2 aes-256-cbc`";
+        TlsError::file(&files.key, problem, fix)
+    })?;
+    Ok((certificates(&files.certificate)?, key))
+}
+
+/// Returns the earliest end of validity in a chain.
+pub(super) fn expiry(chain: &[CertificateDer<'_>]) -> Option<SystemTime> {
+    let parsed = chain
+        .iter()
+        .filter_map(|der| x509_cert::Certificate::from_der(der).ok());
+    let ends = parsed.map(|it| it.tbs_certificate.validity.not_after.to_unix_duration());
+    Some(UNIX_EPOCH + ends.min()?)
+}
+
+/// Returns the time at which the earliest certificate in a PEM file expires. Blocks.
+///
+/// # Errors
+///
+/// Fails if the file cannot be read or has no valid certificate.
+pub fn certificate_expiry(path: &Path) -> Result<SystemTime, TlsError> {
+    expiry(&certificates(path)?).ok_or_else(|| invalid_certificate(path))
+}

@@ -1,0 +1,114 @@
+//! Fuzzes the peer port with frames of every kind, and with well-formed forwarded requests.
+
+use std::time::Duration;
+
+use bincode::Options;
+use quorumlog::api::{Caller, ClientRequest};
+use quorumlog::server::remoting::decode;
+use quorumlog::store::{Command, SendId};
+use quorumlog_chaos::cluster::peer_handshake::{self, Hello, frame};
+use serde::Serialize;
+use tokio::io::AsyncWriteExt;
+use tokio::time::sleep;
+
+use crate::input::Input;
+use crate::node::{Node, received, with_node};
+use crate::requests;
+
+const STEPS_MAX: usize = 24;
+const CALL: u8 = 32;
+const FORWARDING_VERSION: u8 = 10;
+
+/// The routing state of a forwarded request: caller, send id, two flags, time budget, poll number.
+type Forwarded = (Caller, Option<SendId>, bool, bool, u32, Option<u64>);
+
+pub fn run(data: &[u8]) {
+    let input = &mut Input(data);
+    with_node(async |node| {
+        let mut link = None;
+        for _ in 0..STEPS_MAX {
+            if input.0.is_empty() {
+                break;
+            }
+            let bytes = next_frame(node, input).unwrap_or_default();
+            // The node closes the connection after an invalid frame.
+            for is_open in [link.is_some(), false] {
+                if !is_open {
+                    let mut stream = node.connect_as_peer();
+                    let _ = stream.write_all(&hello(node)).await;
+                    link = Some(stream);
+                }
+                if link.as_mut().unwrap().write_all(&bytes).await.is_ok() {
+                    break;
+                }
+            }
+            sleep(Duration::from_millis(10)).await;
+        }
+    });
+}
+
+fn hello(node: &Node) -> Vec<u8> {
+    let group = &node.running.router().node.cluster.group;
+    let hello = Hello {
+        version: peer_handshake::VERSION,
+        group: "b",
+        from: 2,
+        to: group.node() as u8,
+    };
+    hello.frame()
+}
+
+fn next_frame(node: &Node, input: &mut Input<'_>) -> Option<Vec<u8>> {
+    Some(match input.byte() {
+        kind @ ..50 => frame(kind, input.bytes()),
+        // Control messages consist of variable-length integers.
+        kind @ ..100 => {
+            let numbers = (0..input.below(16)).flat_map(|_| encoded(&(input.number() as u64)));
+            frame(kind - 50, &Vec::from_iter(numbers))
+        }
+        100..110 => input.bytes().to_vec(),
+        110..140 => call(&(1u32, input.value::<Command>()?), &[]),
+        140..150 => call(&(input.below(8) as u32, input.number() as u64), &[]),
+        150..200 => call(
+            &(0u32, input.value::<(ClientRequest, Forwarded)>()?),
+            input.bytes(),
+        ),
+        _ => {
+            let request = received(&requests::request(&node.subject, input))?;
+            let body = request.body.clone();
+            call(
+                &(0u32, decode(request).ok()?, input.value::<Forwarded>()?),
+                &body,
+            )
+        }
+    })
+}
+
+fn encoded(value: &impl Serialize) -> Vec<u8> {
+    bincode::DefaultOptions::new().serialize(value).unwrap()
+}
+
+fn call(header: &impl Serialize, payload: &[u8]) -> Vec<u8> {
+    let header = encoded(header);
+    let length = (header.len() as u64).to_be_bytes();
+    frame(
+        CALL,
+        &[&[FORWARDING_VERSION], &length[..], &header, payload].concat(),
+    )
+}
+
+/// The target has its own copy of the formats. It would test nothing if they were out of date.
+#[test]
+fn a_forwarded_send_is_stored() {
+    with_node(async |node| {
+        let send = decode(received(&node.subject.request(310)).unwrap()).unwrap();
+        let caller = Input(&[]).value().unwrap();
+        let forwarded: Forwarded = (caller, None, false, false, 1000, None);
+        let bytes = [hello(node), call(&(0u32, send, forwarded), b"text")].concat();
+        let mut link = node.connect_as_peer();
+        link.write_all(&bytes).await.unwrap();
+        sleep(Duration::from_millis(100)).await;
+        let response = node.call(node.subject.request(30)).await.unwrap();
+        assert_eq!(response.number("offset"), Some(2));
+    });
+}
