@@ -94,6 +94,13 @@ groups:
         annotations:
           summary: "{{ $labels.node }} has detected corruption in its log"
           description: "The node repairs the log from other replicas. Replace the disk."
+      - alert: QuorumlogLimitReached
+        expr: increase(quorumlog_limit_rejections_total[5m]) > 0
+        for: 0s
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node }} rejects clients because of {{ $labels.key }}"
+          description: "The node's log names the client. Fix that client, or raise the limit."
       - alert: QuorumlogConsumersBehind
         expr: max by (cluster, consumer_group, topic) (rocketmq_consumer_lag_latency_milliseconds) > 600000
         for: 5m

@@ -42,5 +42,5 @@ pub mod types;
 pub use begin::poll_once;
 pub use group::{CallError, Done, Group, Proposal, ProposeError, RaftConfig, StartError};
 pub use log::LogReader;
-pub use peer::{CALL_BYTES_MAX, CALLS_PER_LINK, RollCallAnswer, roll_call};
+pub use peer::{CALL_BYTES_MAX, CALLS_PER_LINK, NoAnswer, RollCallAnswer, roll_call};
 pub use types::*;

@@ -169,7 +169,7 @@ impl PlainAccount {
         let invalid = || PlainError::Permission(self.access_key.clone(), line.to_string());
         let (name, permission) = line.split_once('=').ok_or_else(invalid)?;
         let (kind, name) = match names::retry_owner(name.trim()) {
-            Some((group, None)) => (Kind::Group, group),
+            Some((group, None)) if kind == Kind::Topic => (Kind::Group, group),
             _ => (kind, name.trim()),
         };
         // ACL 1.0 has no wildcards, so `*` must not become one.

@@ -13,7 +13,7 @@ use quorumlog::access::{Credentials, Secret};
 use quorumlog::broker::status::health::GroupReport;
 use quorumlog::broker::status::report;
 use quorumlog::client::{ClientError, Connection, Connector, Request, split_addresses};
-use quorumlog::config::{ClientConfig, Config};
+use quorumlog::config::{ClientConfig, ClientTlsConfig, Config, TlsMode};
 use quorumlog::protocol::codes::{request as code, response};
 use quorumlog::protocol::names::FRONT;
 use quorumlog::tls::{self, SecureNet, TlsError};
@@ -79,6 +79,13 @@ impl Identity {
     pub fn net_beside(&self, node: &Config) -> Result<Arc<dyn Net>, TlsError> {
         match node.security.secret {
             Some(_) => SecureNet::of_node(Env::real().net, &node.security, &[]),
+            None if self.tls.is_none() && node.security.server_tls.mode == TlsMode::Enforcing => {
+                let local = ClientTlsConfig {
+                    authorities: None,
+                    identity: None,
+                };
+                Ok(SecureNet::of_tool(Env::real().net, tls::connector(&local)?))
+            }
             None => Ok(self.net()),
         }
     }

@@ -21,7 +21,9 @@ pub(super) struct NamesrvArgs {
 pub(super) fn run(args: &NamesrvArgs) -> CliResult {
     super::logging::start(&Default::default(), false)?;
     let config = NameServerConfig::load(args.config.as_deref());
-    let config = config.map_err(CliError::of)?;
+    let mut config = config.map_err(CliError::of)?;
+    serve::raise_descriptor_limit();
+    listener::fit_to_descriptor_limit(&mut config.limits);
     for warning in &config.warnings {
         tracing::warn!("{warning}");
     }

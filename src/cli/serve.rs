@@ -26,6 +26,7 @@ use super::logging;
 use quorumlog::broker::context::node::Node;
 use quorumlog::config::Config;
 use quorumlog::node::{self, StartOptions};
+use quorumlog::server::listener::fit_to_descriptor_limit;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct ServeArgs {
@@ -69,12 +70,13 @@ pub(super) fn run(args: &ServeArgs) -> CliResult {
     let overrides: String = name_servers
         .map(|list| format!("namesrvAddr={list}"))
         .collect();
-    let config = Config::load(&args.config, &overrides, &owner_of).map_err(CliError::of)?;
+    let mut config = Config::load(&args.config, &overrides, &owner_of).map_err(CliError::of)?;
     logging::start(&config.log, config.is_master_slave())?;
     if config.security.secret.is_some() {
         make_private(&config.dir);
     }
     raise_descriptor_limit();
+    fit_to_descriptor_limit(&mut config.limits);
     for warning in config.warnings.iter().chain(&config.exposures()) {
         tracing::warn!("{warning}");
     }
@@ -108,7 +110,7 @@ fn make_private(dir: &Path) {
 
 /// Raises the soft limit of open files to the hard limit, as the JVM does. Client connections and
 /// log segments need more than the usual default of 1,024.
-fn raise_descriptor_limit() {
+pub(super) fn raise_descriptor_limit() {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
         current: limit.maximum,

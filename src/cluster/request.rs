@@ -86,6 +86,11 @@ impl Request {
         self.wire_bytes.max(fields + self.body.body().len())
     }
 
+    /// Returns the amount that a waiting read counts against `maxQueuedReads`: 1 for each 4 KiB.
+    pub fn read_weight(&self) -> u64 {
+        1 + self.wire_bytes as u64 / 4096
+    }
+
     /// Returns how long the handler may wait for a message.
     pub fn long_poll(&self) -> Duration {
         self.body.long_poll().min(self.long_poll_max)

@@ -365,7 +365,7 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
         key("maxLongPollBytes", number("bytes", MIB, LONG), Fixed("134217728"),
             "Pulls and pops that wait for a message. Each counts about 3 KiB."),
         key("maxRegistrationBytes", number("bytes", MIB, LONG), Fixed("67108864"),
-            "Group memberships and subscriptions. Each membership counts at least 1 KiB."),
+            "Group memberships and subscriptions. Each membership counts at least 1.5 KiB."),
         key("maxSendBytesPerSecond", number("bytes", 1024, LONG), Unset,
             "The rate at which one client may store messages."),
         key("maxTopics", number("topics", 10, INT), Fixed("200000"),
@@ -384,6 +384,8 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
             "Transactions that are neither committed nor rolled back."),
         key("maxPopInFlight", number("messages", 100, 180_000), Fixed("180000"),
             "Popped messages that are not acknowledged."),
+        key("maxPendingBytes", number("bytes", MIB, LONG), Unset,
+            "Delayed, timer and half messages. The space of the log limits them too."),
     ]),
     ("Audit", &[
         key("changedBy", Text("text"), Unset,

@@ -286,6 +286,12 @@ impl Config {
             warnings,
         };
         check_raft_timeouts(&source, &config)?;
+        if matches!(
+            config.role,
+            Some(BrokerRole::Slave { .. } | BrokerRole::Learner)
+        ) {
+            config.security.check_joining(&source)?;
+        }
         with_front_port(&source, config)
     }
 

@@ -2,8 +2,9 @@
 //! responses.
 //!
 //! Flow control keeps ordinary load below the limit. Large frames are received a few at a time, and
-//! a connection with many writes in progress waits while the node has too many. A client can ignore
-//! flow control by not finishing its frames or not reading its responses. Whenever the total exceeds
+//! a connection with many writes in progress waits while the node has too many. Each address keeps
+//! a part of both, so that it never waits for the requests of another address for long. A client can
+//! ignore flow control by not finishing its frames or not reading its responses. Whenever the total exceeds
 //! the limit, the node therefore closes one connection of the address that holds most: the
 //! connection that has held most for longest.
 
@@ -18,13 +19,18 @@ use tokio::time::{Instant, timeout};
 
 use super::resource::Gauge;
 use crate::api::Owner;
+use crate::protocol::frame::FRAME_BYTES_MAX;
 
 /// Holdings are rounded down to this many bytes, so that most requests change no shared counter.
 const GRANULE_BYTES: u64 = 4 * 1024;
-/// The longest time that a large frame waits for its turn. It is below the clients' timeout.
+/// The longest time that a large frame waits for the frames of its own address.
+const OWN_FRAMES_WAIT: Duration = Duration::from_secs(5);
+/// The longest time that it then waits for other addresses. It is below the clients' timeout.
 const LARGE_FRAME_WAIT: Duration = Duration::from_millis(1500);
 /// The bytes of writes that each connection may always have in progress.
 const WRITE_ALLOWANCE_BYTES: u64 = 16 * 1024;
+/// The bytes of writes below which an address may always start another write.
+const LANE_ALLOWANCE_BYTES: u64 = 1024 * 1024;
 /// The age in ms beyond which a holding no longer makes its connection more likely to be closed.
 const AGE_MAX_MS: u64 = 1000;
 
@@ -37,9 +43,24 @@ pub struct Buffers {
     large_frames: Arc<Semaphore>,
     /// The bytes of writes in progress, which flow control keeps near a sixth of the limit.
     writes: AtomicU64,
+    lanes: Mutex<BTreeMap<Owner, Arc<Lane>>>,
+}
+
+/// The flow control of all connections of one address.
+struct Lane {
+    /// The number of accounts. It changes only under the lock of `Buffers::lanes`.
+    connections: AtomicU64,
+    /// The bytes of large frames that the address may receive at a time.
+    large_frames: Arc<Semaphore>,
+    writes: AtomicU64,
     write_queue: tokio::sync::Mutex<()>,
     write_ended: Notify,
 }
+
+/// The permission to receive a large frame. Dropping it passes the turn on.
+pub struct Turn(
+    #[expect(dead_code, reason = "held until the drop")] [Option<OwnedSemaphorePermit>; 2],
+);
 
 struct Holding {
     owner: Owner,
@@ -54,6 +75,7 @@ pub struct Account {
     buffers: Arc<Buffers>,
     id: u64,
     holding: Arc<Holding>,
+    lane: Arc<Lane>,
     writes: AtomicU64,
 }
 
@@ -65,8 +87,7 @@ impl Buffers {
             holdings: Mutex::default(),
             large_frames: Arc::new(Semaphore::new(large_bytes)),
             writes: AtomicU64::new(0),
-            write_queue: tokio::sync::Mutex::default(),
-            write_ended: Notify::new(),
+            lanes: Mutex::default(),
             gauge,
         })
     }
@@ -80,7 +101,20 @@ impl Buffers {
             evicted: SetOnce::new(),
         });
         self.holdings.lock().insert(id, holding.clone());
+        let mut lanes = self.lanes.lock();
+        let lane = lanes.entry(owner).or_insert_with(|| {
+            let large_bytes = (self.gauge.limit / 4).clamp(FRAME_BYTES_MAX as u64, u32::MAX.into());
+            Arc::new(Lane {
+                connections: AtomicU64::new(0),
+                large_frames: Arc::new(Semaphore::new(large_bytes as usize)),
+                writes: AtomicU64::new(0),
+                write_queue: tokio::sync::Mutex::default(),
+                write_ended: Notify::new(),
+            })
+        });
+        lane.connections.fetch_add(1, Relaxed);
         Account {
+            lane: lane.clone(),
             buffers: self.clone(),
             id,
             holding,
@@ -90,10 +124,6 @@ impl Buffers {
 
     fn now_ms(&self) -> u64 {
         self.created.elapsed().as_millis() as u64
-    }
-
-    fn has_write_capacity(&self) -> bool {
-        self.writes.load(Relaxed) < self.gauge.limit / 6
     }
 
     /// Closes one connection if the open connections hold more than the limit.
@@ -142,11 +172,13 @@ impl Account {
         let Account {
             buffers, holding, ..
         } = self;
-        if let Some((before, now)) = update(&self.writes, &buffers.writes, write_bytes)
-            && now < before
-            && buffers.has_write_capacity()
-        {
-            buffers.write_ended.notify_one();
+        if let Some((before, now)) = update(&self.writes, &buffers.writes, write_bytes) {
+            self.lane
+                .writes
+                .fetch_add(now.wrapping_sub(before), Relaxed);
+            if now < before && self.has_write_capacity() {
+                self.lane.write_ended.notify_one();
+            }
         }
         let Some((before, now)) = update(&holding.bytes, &buffers.gauge.used, bytes) else {
             return;
@@ -169,25 +201,39 @@ impl Account {
         self.holding.evicted.wait().await;
     }
 
-    /// Waits briefly for the turn to receive a frame of `bytes` bytes. The frame may be received
+    /// Waits for the turn to receive a frame of `bytes` bytes. The frame may be received
     /// without a turn too, because the other frames may never be finished.
-    pub async fn large_frame_turn(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
-        let frames = self.buffers.large_frames.clone();
-        let turn = frames.acquire_many_owned(u32::try_from(bytes).ok()?);
-        timeout(LARGE_FRAME_WAIT, turn).await.ok()?.ok()
+    pub async fn large_frame_turn(&self, bytes: usize) -> Turn {
+        let take = async |from: &Arc<Semaphore>, within| {
+            let permit = from.clone().acquire_many_owned(u32::try_from(bytes).ok()?);
+            timeout(within, permit).await.ok()?.ok()
+        };
+        let Some(own) = take(&self.lane.large_frames, OWN_FRAMES_WAIT).await else {
+            return Turn([None, None]);
+        };
+        Turn([
+            Some(own),
+            take(&self.buffers.large_frames, LARGE_FRAME_WAIT).await,
+        ])
+    }
+
+    /// Returns whether the node has few writes in progress, or this address has.
+    fn has_write_capacity(&self) -> bool {
+        self.buffers.writes.load(Relaxed) < self.buffers.gauge.limit / 6
+            || self.lane.writes.load(Relaxed) < LANE_ALLOWANCE_BYTES
     }
 
     /// Returns whether the connection may start a write of `bytes` bytes without waiting.
     pub fn may_write(&self, bytes: usize) -> bool {
-        self.buffers.has_write_capacity()
+        self.has_write_capacity()
             || self.writes.load(Relaxed) + bytes as u64 <= WRITE_ALLOWANCE_BYTES
     }
 
-    /// Waits until the node can take another write. Connections are served in order of arrival.
+    /// Waits until the address may start another write. Its connections are served in order.
     pub async fn write_turn(&self) {
-        let _first = self.buffers.write_queue.lock().await;
-        while !self.buffers.has_write_capacity() {
-            self.buffers.write_ended.notified().await;
+        let _first = self.lane.write_queue.lock().await;
+        while !self.has_write_capacity() {
+            self.lane.write_ended.notified().await;
         }
     }
 }
@@ -196,6 +242,11 @@ impl Drop for Account {
     fn drop(&mut self) {
         self.set(0, 0);
         self.buffers.holdings.lock().remove(&self.id);
+        let mut lanes = self.buffers.lanes.lock();
+
+        if self.lane.connections.fetch_sub(1, Relaxed) == 1 {
+            lanes.remove(&self.holding.owner);
+        }
     }
 }
 
@@ -224,5 +275,24 @@ mod tests {
         assert_eq!(buffers.gauge.rejections(), 1);
         drop(accounts);
         assert_eq!(buffers.gauge.used(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_address_cannot_hold_all_turns() {
+        let buffers = Buffers::new(Arc::new(Gauge::new(Resource::Buffers, 96 << 20)));
+        let open = |id, host| buffers.open(id, Owner::of_address([10, 0, 0, host].into()));
+        let (hog, other) = (open(0, 1), open(1, 2));
+        hog.set(0, 20 * MIB);
+        assert!(!hog.may_write(MIB) && other.may_write(4 * MIB));
+
+        let mut held = Vec::new();
+        for _ in 0..4 {
+            held.push(hog.large_frame_turn(16 * MIB).await);
+        }
+        let begun = Instant::now();
+        other.large_frame_turn(16 * MIB).await;
+        assert_eq!(begun.elapsed(), Duration::ZERO);
+        drop((hog, other));
+        assert!(buffers.lanes.lock().is_empty());
     }
 }

@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub use self::backlog::Backlog;
-pub use self::buffers::{Account, Buffers};
+pub use self::buffers::{Account, Buffers, Turn};
 pub use self::log_rate::LogRateLimit;
 pub use self::pacer::{Pacer, Priority};
 pub use self::quota::{Permit, Quota};

@@ -52,9 +52,13 @@ impl Quota {
     }
 
     /// Takes an amount that is in use already, even if it exceeds the owner's share.
-    pub(super) fn record(self: &Arc<Self>, owner: Owner, amount: u64) -> Permit {
+    pub fn record(self: &Arc<Self>, owner: Owner, amount: u64) -> Permit {
         let _never_fails = self.change(owner, 0, amount, false);
         self.permit(owner, amount)
+    }
+
+    pub(super) fn held(&self, owner: Owner) -> u64 {
+        self.held.lock().get(&owner).copied().unwrap_or(0)
     }
 
     fn permit(self: &Arc<Self>, owner: Owner, amount: u64) -> Permit {

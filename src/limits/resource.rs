@@ -46,11 +46,12 @@ resources! {
     QueueLocks: "maxQueueLocks", "queue locks";
     OpenTransactions: "maxOpenTransactions", "open transactions";
     PopInFlight: "maxPopInFlight", "popped messages in flight";
+    PendingBytes: "maxPendingBytes", "bytes of pending messages";
 }
 
 impl Resource {
     /// The resources that are part of the replicated state.
-    pub const STORED: [Resource; 8] = [
+    pub const STORED: [Resource; 9] = [
         Resource::Topics,
         Resource::Groups,
         Resource::AutoCreatedTopics,
@@ -59,6 +60,7 @@ impl Resource {
         Resource::QueueLocks,
         Resource::OpenTransactions,
         Resource::PopInFlight,
+        Resource::PendingBytes,
     ];
 }
 

@@ -1,14 +1,17 @@
 //! A quota for a part of the replicated state.
 //!
-//! The state does not record which client created an item. Each node therefore remembers the owner
-//! that last grew each *name*, such as a consumer group. A recount reads the real usage of those
-//! names from the state, which also returns the share of deleted items. Usage without a known
-//! owner counts only against the limit. Between recounts, every admitted write counts as stored.
+//! The state does not record which client created an item. Each node therefore estimates the
+//! part of each owner in each *name*, such as a consumer group. A recount reads the real usage of
+//! those names from the state. Growth belongs to the owners that have written since the last recount,
+//! and a decrease to all owners of the name. Usage without a known owner counts only against the
+//! limit. Between recounts, every admitted write counts as stored.
 
 use std::collections::BTreeMap;
+use std::mem::take;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use smallvec::SmallVec;
 use tokio::sync::Notify;
 
 use super::quota::{Permit, Quota};
@@ -17,6 +20,37 @@ use crate::api::Owner;
 
 /// A recount is due when finished writes amount to this fraction of the limit.
 const RECOUNT_DIVISOR: u64 = 50;
+
+/// An amount for each owner.
+type Parts = SmallVec<[(Owner, u64); 1]>;
+
+fn add(parts: &mut Parts, owner: Owner, amount: u64) {
+    match parts.iter_mut().find(|(known, _)| *known == owner) {
+        Some((_, held)) => *held += amount,
+        None => parts.push((owner, amount)),
+    }
+}
+
+/// Returns `parts`, reduced in proportion so that their sum is at most `most`.
+fn at_most(parts: &Parts, most: u64) -> Parts {
+    let sum: u64 = parts.iter().map(|(_, amount)| amount).sum();
+    let scale =
+        |amount: u64| u128::from(amount) * u128::from(most.min(sum)) / u128::from(sum.max(1));
+    let scaled = parts
+        .iter()
+        .map(|(owner, amount)| (*owner, scale(*amount) as u64));
+    scaled.filter(|(_, amount)| *amount > 0).collect()
+}
+
+/// Divides the `usage` of a name among its previous owners and its recent writers.
+fn attribute(previous: &Parts, written: &Parts, usage: u64) -> Parts {
+    let mut parts = at_most(previous, usage);
+    let growth = usage - parts.iter().map(|(_, amount)| amount).sum::<u64>();
+    for (owner, amount) in at_most(written, growth) {
+        add(&mut parts, owner, amount);
+    }
+    parts
+}
 
 /// The owners of one part of the replicated state.
 pub struct StoredQuota {
@@ -27,7 +61,9 @@ pub struct StoredQuota {
 
 #[derive(Default)]
 struct State {
-    owners: BTreeMap<Arc<str>, Owner>,
+    /// The parts of the owners at the last recount, and their writes since then, by name.
+    owners: BTreeMap<Arc<str>, Parts>,
+    written: BTreeMap<Arc<str>, Parts>,
     /// The total and the usage of each owner at the last recount.
     total: u64,
     counted: Vec<Permit>,
@@ -73,6 +109,12 @@ impl StoredQuota {
         })
     }
 
+    /// Returns the usage that may belong to `owner`: its own, and that without a known owner.
+    pub fn held_at_most(&self, owner: Owner) -> u64 {
+        let _no_recount = self.state.lock();
+        self.quota.held(owner) + self.quota.held(Owner::Node)
+    }
+
     /// Resolves when so much has been written that the usage must be recounted early.
     pub async fn recount_due(&self) {
         self.due.notified().await;
@@ -82,30 +124,31 @@ impl StoredQuota {
     /// Takes time in proportion to the number of names. Only one task may call this method.
     pub fn recount(&self, total: impl FnOnce() -> u64, usage: impl Fn(&str) -> u64) {
         // The finished writes are taken first, so that the state includes them.
-        let finished = {
+        let (finished, written) = {
             let mut state = self.state.lock();
             state.finished_amount = 0;
-            std::mem::take(&mut state.finished)
+            (take(&mut state.finished), take(&mut state.written))
         };
         let total = total();
-        let owners = match &*self.state.lock() {
+        let mut owners = match &mut *self.state.lock() {
             state if finished.is_empty() && total == state.total => return,
-            state => state.owners.clone(),
+            state => take(&mut state.owners),
         };
-        let (mut held, mut unused) = (BTreeMap::<Owner, u64>::new(), Vec::new());
-        for (name, owner) in owners {
-            match usage(&name) {
-                0 => unused.push(name),
-                amount => *held.entry(owner).or_default() += amount,
-            }
+        for name in written.keys() {
+            owners.entry(name.clone()).or_default();
         }
+        let (mut held, none) = (BTreeMap::<Owner, u64>::new(), Parts::new());
+        owners.retain(|name, parts| {
+            *parts = attribute(parts, written.get(name).unwrap_or(&none), usage(name));
+            parts
+                .iter()
+                .for_each(|(owner, amount)| *held.entry(*owner).or_default() += amount);
+            !parts.is_empty()
+        });
         let unowned = total.saturating_sub(held.values().sum());
         *held.entry(Owner::Node).or_default() += unowned;
-
         let mut state = self.state.lock();
-        for name in unused {
-            state.owners.remove(&name);
-        }
+        state.owners = owners;
         // Charges take the same lock, so none is admitted while the usage is too low.
         drop(finished);
         state.counted.clear();
@@ -118,8 +161,13 @@ impl StoredQuota {
 impl Drop for Charge {
     fn drop(&mut self) {
         let mut state = self.of.state.lock();
-        state.owners.insert(self.name.clone(), self.owner);
-        state.finished_amount += self.permit.as_ref().map_or(0, Permit::amount);
+        let amount = self.permit.as_ref().map_or(0, Permit::amount);
+        add(
+            state.written.entry(self.name.clone()).or_default(),
+            self.owner,
+            amount,
+        );
+        state.finished_amount += amount;
         state.finished.extend(self.permit.take());
         if state.finished_amount > self.of.quota.gauge.limit / RECOUNT_DIVISOR {
             self.of.due.notify_one();
@@ -153,5 +201,21 @@ mod tests {
         assert_eq!(gauge.used(), 0);
         assert!(quota.state.lock().owners.is_empty());
         assert!(quota.charge(hog, "b", 80).is_ok());
+    }
+
+    #[test]
+    fn a_writer_does_not_inherit_the_usage_of_a_name() {
+        let [a, b] = [1, 2].map(|host| Owner::of_address([10, 0, 0, host].into()));
+        for (previous, written, usage, expected) in [
+            (vec![(a, 800)], vec![(b, 1)], 801, vec![(a, 800), (b, 1)]),
+            (vec![(a, 800)], vec![(b, 5000)], 800, vec![(a, 800)]),
+            (vec![(a, 60), (b, 20)], vec![], 40, vec![(a, 30), (b, 10)]),
+            (vec![], vec![(b, 1)], 500, vec![(b, 1)]),
+        ] {
+            assert_eq!(
+                attribute(&previous.into(), &written.into(), usage).to_vec(),
+                expected
+            );
+        }
     }
 }

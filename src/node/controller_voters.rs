@@ -90,7 +90,9 @@ async fn ask_all(config: &Config, env: &Env, list: &str) -> Answers {
     let generation = identity.as_ref().map(|identity| identity.group.as_str());
     let others = list.split(';').filter(|address| address != own);
     let asked = others.map(|address| async move {
-        let answer = roll_call(&*env.net, own, address, ANSWER_WITHIN).await?;
+        let answer = roll_call(&*env.net, own, address, ANSWER_WITHIN)
+            .await
+            .ok()?;
         let is_outdated = generation.is_some_and(|own| supersedes(own, &answer.group));
         (base_name(&answer.group) == config.broker_name && !is_outdated)
             .then(|| (address.to_string(), answer))

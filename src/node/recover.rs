@@ -4,11 +4,14 @@
 //! verification of messages, the new offset epoch with its audit record, and the role files.
 
 use std::path::Path;
+use std::time::Duration;
 
 use chrono::DateTime;
 use quorumlog_raft::env::Env;
+use quorumlog_raft::env::HANDSHAKE_FAILED;
 use quorumlog_raft::log::identity_in;
 use quorumlog_raft::offline::{self, Contents, OfflineError};
+use tokio::time::timeout;
 
 use super::lookup::Lookup;
 use super::raft_config::raft_config;
@@ -16,6 +19,8 @@ use super::role::RoleFiles;
 use crate::config::{BrokerRole, CONTROLLERS_FILE, Config, MembershipConfig};
 use crate::store::begin_epoch_payload;
 use crate::store::format::describe::{Described, describe};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Reason why a backup or a recovery failed. Each message states the cause and the remedy.
 #[derive(Debug, thiserror::Error)]
@@ -128,6 +133,12 @@ impl Recovery {
         let mut newest_message_ms = None;
         let mut check = |payload: &[u8]| check_payload(payload, &mut newest_message_ms);
         let log = offline::Recovery::plan(raft_config(&config), env, from, &mut check).await?;
+        for server in &config.name_servers {
+            let connected = timeout(CONNECT_TIMEOUT, env.net.connect(server)).await;
+            if matches!(connected, Ok(Err(error)) if error.kind() == HANDSHAKE_FAILED) {
+                return Err(OfflineError::Rejected(server.clone()).into());
+            }
+        }
         let roster = Lookup::new(&config, env).roster(|_, _| false).await;
         if let Some(running) = roster.brokers.into_iter().find(|it| it.process.is_some()) {
             return Err(RecoverError::BrokerRunning(running.address));

@@ -25,6 +25,7 @@ use crate::broker::connection_closed;
 use crate::broker::context::node::Node;
 use crate::cluster::router::Router;
 use crate::limits::LogRateLimit;
+use crate::limits::{self, LimitValues};
 use crate::protocol::frame::Frame;
 
 const BACKLOG: u32 = 1024;
@@ -193,8 +194,26 @@ fn descriptor_limit() -> Option<u64> {
 /// all lower descriptors are in use.
 fn may_keep(descriptor: RawFd, limit: Option<u64>) -> bool {
     let Some(limit) = limit else { return true };
-    let for_clients = limit - (limit / 4).min(RESERVED_DESCRIPTORS_MAX);
-    u64::try_from(descriptor).is_ok_and(|descriptor| descriptor < for_clients)
+    u64::try_from(descriptor).is_ok_and(|descriptor| descriptor < for_clients(limit))
+}
+
+fn for_clients(descriptor_limit: u64) -> u64 {
+    descriptor_limit - (descriptor_limit / 4).min(RESERVED_DESCRIPTORS_MAX)
+}
+
+/// Lowers `maxClientConnections` to what the limit on open files permits, so that the fair shares
+/// apply before the descriptors run out.
+pub fn fit_to_descriptor_limit(values: &mut LimitValues) {
+    let usable = descriptor_limit().map_or(u64::MAX, for_clients);
+    if let Some(connections) = values
+        .get_mut(&limits::Resource::Connections)
+        .filter(|it| **it > usable)
+    {
+        tracing::info!(
+            "the limit of open files (ulimit -n) lowers maxClientConnections to {usable}"
+        );
+        *connections = usable;
+    }
 }
 
 fn is_fatal(error: &io::Error) -> bool {

@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 use parking_lot::RwLock;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::server::WebPkiClientVerifier;
+use rustls::sign::SingleCertAndKey;
 use rustls::version::{TLS12, TLS13};
 use rustls::{ServerConfig, SupportedCipherSuite};
 use tokio::net::TcpStream;
@@ -199,12 +200,16 @@ fn load(settings: &ServerTlsConfig) -> Result<Loaded, TlsError> {
     };
     let config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&versions)
-        .and_then(|it| {
-            it.with_client_cert_verifier(clients)
-                .with_single_cert(chain, key)
-        });
+        .map_err(TlsError::settings)?
+        .with_client_cert_verifier(clients)
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(files::certified(
+            chain, &key,
+        )?)));
+    if expiry.is_some_and(|at| at < SystemTime::now()) {
+        tracing::warn!("the certificate in tls.server.certPath has expired; replace it");
+    }
     Ok(Loaded {
-        config: Arc::new(config.map_err(TlsError::settings)?),
+        config: Arc::new(config),
         expiry,
     })
 }

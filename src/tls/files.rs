@@ -4,11 +4,13 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use pkcs8::der::Decode;
+use pkcs8::der::{Decode, Encode};
 use pkcs8::{EncryptedPrivateKeyInfo, SecretDocument};
 use rustls::RootCertStore;
+use rustls::crypto::ring::sign::any_supported_type;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use rustls::sign::CertifiedKey;
 
 use crate::config::IdentityFiles;
 
@@ -29,9 +31,7 @@ pub enum TlsError {
         fix: &'static str,
     },
     /// The settings contradict each other.
-    #[error(
-        "invalid TLS settings: {0}. Check the tls.* keys, and that the key belongs to the certificate"
-    )]
+    #[error("invalid TLS settings: {0}. Check the tls.* keys and their files")]
     Settings(String),
 }
 
@@ -80,7 +80,10 @@ pub(super) fn identity(
 ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
     let pem = read(&files.key)?;
     let decrypt = || {
-        let (_, document) = SecretDocument::from_pem(str::from_utf8(&pem).ok()?).ok()?;
+        const END: &str = "-----END ENCRYPTED PRIVATE KEY-----";
+        let text = str::from_utf8(&pem).ok()?;
+        let block = text.get(text.find("-----BEGIN ENCRYPTED")?..text.find(END)? + END.len())?;
+        let (_, document) = SecretDocument::from_pem(block).ok()?;
         let encrypted = EncryptedPrivateKeyInfo::try_from(document.as_bytes()).ok()?;
         let key = encrypted
             .decrypt(files.key_password.as_ref()?.expose())
@@ -94,6 +97,27 @@ pub(super) fn identity(
         TlsError::file(&files.key, problem, fix)
     })?;
     Ok((certificates(&files.certificate)?, key))
+}
+
+/// Pairs a chain with its key. Unlike rustls' own check, this accepts an X.509 version 1 certificate,
+/// which `openssl x509 -req` creates by default.
+pub(super) fn certified(
+    chain: Vec<CertificateDer<'static>>,
+    key: &PrivateKeyDer<'_>,
+) -> Result<CertifiedKey, TlsError> {
+    let signer = any_supported_type(key).map_err(|_| {
+        TlsError::settings("the key is not RSA with 2048 bits or more, P-256, P-384 or Ed25519")
+    })?;
+    let own = chain
+        .first()
+        .and_then(|der| x509_cert::Certificate::from_der(der).ok());
+    let certified = own.and_then(|it| it.tbs_certificate.subject_public_key_info.to_der().ok());
+    if certified.as_deref() != signer.public_key().as_deref() {
+        return Err(TlsError::settings(
+            "the key does not belong to the first certificate",
+        ));
+    }
+    Ok(CertifiedKey::new(chain, signer))
 }
 
 /// Returns the earliest end of validity in a chain.

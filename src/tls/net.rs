@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use quorumlog_raft::env::{Net, PeerListener, PeerStream, Trust};
+use quorumlog_raft::env::{HANDSHAKE_FAILED, Net, PeerListener, PeerStream, Trust};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
@@ -13,6 +13,9 @@ use super::client::{connect, connector};
 use super::cluster::ClusterSecret;
 use super::files::{HANDSHAKE_BYTE, TlsError};
 use crate::config::SecurityConfig;
+use crate::limits::LogRateLimit;
+
+static LINES: LogRateLimit = LogRateLimit::new();
 
 type Opened<'a> = BoxFuture<'a, io::Result<Box<dyn PeerStream>>>;
 
@@ -75,11 +78,16 @@ impl SecureNet {
             // The name is not verified, and a host name may be one that TLS does not permit.
             match connect(&secret.client.clone().into(), "node", open().await?).await {
                 Ok(link) => return Ok(link),
-                Err(error) if secret.config.is_enforced => {
-                    return Err(rejected(&error, is_name_server));
+                Err(error) => {
+                    let error = rejected(&error, is_name_server);
+                    if let Some(suppressed) = LINES.allow() {
+                        tracing::warn!(suppressed, "cannot open a link to {address}: {error}");
+                    }
+                    // In permissive mode, the other end may not have the secret yet.
+                    if secret.config.is_enforced {
+                        return Err(error);
+                    }
                 }
-                // The other end may not have the secret yet.
-                Err(_) => {}
             }
         }
         match self.certificates.as_ref().filter(|_| is_name_server) {
@@ -95,9 +103,12 @@ fn rejected(error: &io::Error, is_name_server: bool) -> io::Error {
     } else {
         ""
     };
-    io::Error::other(format!(
-        "the TLS handshake failed ({error}): give both ends the same clusterSecretFile{alternative}"
-    ))
+    io::Error::new(
+        HANDSHAKE_FAILED,
+        format!(
+            "the TLS handshake failed ({error}): give both ends the same clusterSecretFile{alternative}"
+        ),
+    )
 }
 
 impl Net for SecureNet {

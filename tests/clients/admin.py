@@ -3,6 +3,8 @@
 Usage: admin.py NAME [MESSAGE_TYPE]
 """
 
+import base64
+import hmac
 import json
 import os
 import socket
@@ -16,6 +18,11 @@ CREATE_TOPIC, GET_ROUTE, CREATE_GROUP = 17, 105, 200
 def call(address, code, body=b"", **fields):
     """Sends one request and returns the response body. Raises OSError if the request fails."""
     fields = {name: str(value) for name, value in fields.items()}
+    if "QUORUMLOG_ACCESS_KEY" in os.environ:
+        fields["AccessKey"] = os.environ["QUORUMLOG_ACCESS_KEY"]
+        text = "".join(fields[name] for name in sorted(fields)).encode() + body
+        signature = hmac.digest(os.environ["QUORUMLOG_SECRET_KEY"].encode(), text, "sha1")
+        fields["Signature"] = base64.b64encode(signature).decode()
     header = json.dumps({"code": code, "language": "JAVA", "version": 513, "opaque": 1, "extFields": fields}).encode()
     with socket.create_connection(tuple(address.rsplit(":", 1)), timeout=30) as connection:
         connection.sendall(struct.pack(">II", 4 + len(header) + len(body), len(header)) + header + body)

@@ -51,7 +51,7 @@ fn hello(node: &Node) -> Vec<u8> {
     let group = &node.running.router().node.cluster.group;
     let hello = Hello {
         version: peer_handshake::VERSION,
-        group: "b",
+        group: &group.name(),
         from: 2,
         to: group.node() as u8,
     };

@@ -22,4 +22,5 @@ mod real_clients;
 mod replication;
 mod runbooks;
 mod sabotage;
+mod security;
 mod storage;

@@ -199,6 +199,10 @@ pub trait PeerListener: Send + Sync + 'static {
 /// Time without any sign of life after which a peer connection is considered dead.
 pub(crate) const DEAD_AFTER: Duration = Duration::from_millis(2500);
 
+/// The kind of error with which [`Net::connect`] fails if the other end runs but is not
+/// authenticated.
+pub const HANDSHAKE_FAILED: io::ErrorKind = io::ErrorKind::InvalidData;
+
 /// The basis on which a node trusts the other end of an accepted peer connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trust {

@@ -49,14 +49,6 @@ pub(super) async fn start(
     if let Some(warning) = sabotage::warning().map_err(StartError::Config)? {
         tracing::warn!("{warning}");
     }
-    let listen = config.listen.parse::<std::net::SocketAddr>();
-    if listen.is_ok_and(|address| !address.ip().is_loopback()) {
-        tracing::warn!(
-            "the peer port {} is not on loopback, and it checks only the IP addresses of callers. \
-             Keep it on a trusted network",
-            config.listen
-        );
-    }
     generation::load(&mut config, &*env.files)?;
     let us = identity(&config);
     let starting = Starting::new(&config, &us, &env);

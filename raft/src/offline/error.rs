@@ -9,6 +9,11 @@ use crate::types::EntryId;
 /// Reason why a backup or a recovery failed. Each message states the cause and the remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum OfflineError {
+    /// The process at this address runs, but does not reveal whether it has data.
+    #[error(
+        "a process at {0} is running, but rejects this node, so the group may still be working. Check clusterSecretFile and peerWhitelist, or stop that process"
+    )]
+    Rejected(String),
     /// A file cannot be read or written.
     #[error(transparent)]
     Open(#[from] OpenError),

@@ -23,6 +23,7 @@ use crate::log::format::names::{FOUNDER, NODE_ID, UNRECOVERED, VOTE};
 use crate::log::format::vote::VoteFile;
 use crate::log::format::{identity, resync_marker};
 use crate::log::{FlushMode, Identity, Log, NewEntry, Note, OpenError, Options, Vote};
+use crate::peer::NoAnswer;
 use crate::peer::roll_call;
 use crate::sabotage::{self, Sabotage};
 use crate::types::{EntryId, Members, Peer};
@@ -111,7 +112,12 @@ impl Recovery {
         addresses.retain(|address| !address.is_empty() && **address != peers[node]);
         // A roll call does not depend on the node id and the generation at an address.
         let asked = addresses.into_iter().map(async |address| {
-            let answer = roll_call(&*self.env.net, &peers[node], address, PROBE_TIMEOUT).await?;
+            let answer = match roll_call(&*self.env.net, &peers[node], address, PROBE_TIMEOUT).await
+            {
+                Ok(answer) => answer,
+                Err(NoAnswer::Rejected) => return Some(OfflineError::Rejected(address.clone())),
+                Err(NoAnswer::Unreachable) => return None,
+            };
             if supersedes(&answer.group, group) {
                 return Some(OfflineError::Superseded(answer.group));
             }

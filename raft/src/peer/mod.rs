@@ -21,7 +21,7 @@ pub use self::client::link::CALLS_PER_LINK;
 pub(crate) use self::client::link::Link;
 pub(crate) use self::client::links::Links;
 pub(crate) use self::client::network::Network;
-pub use self::roll_call::{RollCallAnswer, roll_call};
+pub use self::roll_call::{NoAnswer, RollCallAnswer, roll_call};
 pub(crate) use self::server::inbound::Inbound;
 pub(crate) use self::server::listener::serve;
 pub(crate) use self::wire::codec::SnapshotPart;

@@ -13,7 +13,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use super::wire::frame::{Kind, OutFrame};
 use super::wire::handshake::{self, Hello, Identity};
 use super::wire::peer_status::PeerStatus;
-use crate::env::Net;
+use crate::env::{HANDSHAKE_FAILED, Net, PeerStream};
 
 use crate::types::{EntryId, NodeId};
 
@@ -30,25 +30,48 @@ pub struct RollCallAnswer {
     pub last: Option<EntryId>,
 }
 
+/// The reason why a roll call has no answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NoAnswer {
+    /// The connection failed, or the process did not react.
+    Unreachable,
+    /// A running process did not accept this caller.
+    Rejected,
+}
+
 /// Asks the process at `address` for its identity, connecting from this node's address `own`.
-/// Returns `None` on any failure, or if no answer arrives `within` the time limit.
+///
+/// # Errors
+///
+/// Fails if no answer arrives `within` the time limit.
 pub async fn roll_call(
     net: &dyn Net,
     own: &str,
     address: &str,
     within: Duration,
-) -> Option<RollCallAnswer> {
+) -> Result<RollCallAnswer, NoAnswer> {
     let exchange = async {
-        let stream = net.connect_from(own, address).await.ok()?;
-        let (reader, mut writer) = tokio::io::split(stream);
-        let mut reader = handshake::reader(reader);
-        let hello = Hello::roll_call();
-        let welcome = handshake::greet(&mut reader, &mut writer, &hello).await;
-        welcome.ok()?;
-        let frame = reader.next().await.ok()??;
-        bincode::deserialize(&frame.payload).ok()
+        let stream = net
+            .connect_from(own, address)
+            .await
+            .map_err(|error| match error.kind() {
+                HANDSHAKE_FAILED => NoAnswer::Rejected,
+                _ => NoAnswer::Unreachable,
+            })?;
+        ask(stream).await.ok_or(NoAnswer::Rejected)
     };
-    tokio::time::timeout(within, exchange).await.ok()?
+    let answer = tokio::time::timeout(within, exchange).await;
+    answer.unwrap_or(Err(NoAnswer::Unreachable))
+}
+
+async fn ask(stream: Box<dyn PeerStream>) -> Option<RollCallAnswer> {
+    let (reader, mut writer) = tokio::io::split(stream);
+    let (mut reader, hello) = (handshake::reader(reader), Hello::roll_call());
+    handshake::greet(&mut reader, &mut writer, &hello)
+        .await
+        .ok()?;
+    let frame = reader.next().await.ok()??;
+    bincode::deserialize(&frame.payload).ok()
 }
 
 /// Sends this node's answer to a roll call. `status` is `None` while the log is under repair.

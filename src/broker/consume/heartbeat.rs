@@ -2,6 +2,7 @@
 //!
 //! Membership is local to each node. `consumer_list` merges the members of all nodes.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 
 use crate::access::{Actions, Grant};
 use crate::api::{
-    Caller, Cause, ClientChannel, ClientResponse, HeartbeatResponse, Language, Outcome, Refusal,
+    Caller, Cause, ClientChannel, ClientResponse, HeartbeatResponse, Language, Outcome,
     RequestKind, Sdk, ServerCommand, UnregisterRequest,
 };
 use crate::broker::context::clients::ClientsError;
@@ -58,7 +59,7 @@ async fn heartbeat(node: &Node, request: &Request, heartbeat: &Heartbeat) -> Out
     heartbeat
         .consumers
         .retain(|data| may_consume(node, &data.group));
-    restrict_producers(node, &request.caller, &mut heartbeat)?;
+
     if let Some(client) = &request.channel
         && !heartbeat.client_id.is_empty()
     {
@@ -83,45 +84,18 @@ async fn heartbeat(node: &Node, request: &Request, heartbeat: &Heartbeat) -> Out
     }))
 }
 
-/// Removes the producer groups of a user that may send to no topic. Every Java consumer announces
-/// such a group. Fails if another user's producer has the client id, which receives its replies.
-fn restrict_producers(
-    node: &Node,
-    caller: &Caller,
-    heartbeat: &mut Heartbeat,
-) -> Result<(), Refusal> {
-    let authorizer = &node.cluster.authorizer;
-    if authorizer
-        .check(caller, |grant| grant.some_topic(Actions::PUB))
-        .is_err()
-    {
-        heartbeat.producer_groups.clear();
-    }
-    if caller.login.id().is_none() || heartbeat.producer_groups.is_empty() {
-        return Ok(());
-    }
-    let is_other_user = |other: &Caller| {
-        other.login.id() != caller.login.id() && authorizer.user(other.login, |_| ()).is_some()
-    };
-    if node
-        .clients
-        .producer_callers(&heartbeat.client_id)
-        .iter()
-        .any(is_other_user)
-    {
-        let why = "a producer of another user has this client id: set another instanceName";
-        return Err(Cause::Denied.refusal(why));
-    }
-    Ok(())
-}
-
 /// Removes the registrations of the clients whose user has lost the right to them. Never returns.
 pub(crate) async fn remove_revoked_clients(node: Arc<Node>) {
     let authorizer = &node.cluster.authorizer;
     let mut changes = authorizer.changes();
     while changes.changed().await.is_ok() {
-        let is_allowed = |caller: &Caller, group: Option<&str>| {
-            let rule = |grant: &Grant<'_>| group.map_or(Ok(()), |it| grant.group(it, Actions::SUB));
+        let is_allowed = |caller: &Caller, group: Option<&str>, topics: &BTreeSet<String>| {
+            let rule = |grant: &Grant<'_>| {
+                group.map_or(Ok(()), |it| grant.group(it, Actions::SUB))?;
+                topics
+                    .iter()
+                    .try_for_each(|it| grant.topic(it, Actions::SUB))
+            };
             authorizer.check(caller, rule).is_ok()
         };
         for connection in Pacer::unblocking(|| node.clients.disallowed(is_allowed)) {
@@ -220,7 +194,11 @@ fn unregister(node: &Node, request: &Request, leaving: &UnregisterRequest) -> Ou
 /// Releases the queue locks of a consumer that unregistered, so other members need not wait for the
 /// locks to expire. The write runs in the background.
 fn unlock_all(node: &Node, request: &Request, group: &str, client: &str) {
-    let queues = node.store.locked_by(group, client);
+    let mut queues = node.store.locked_by(group, client);
+    queues.retain(|it| {
+        node.check_message(&request.caller, &it.topic, Actions::SUB)
+            .is_ok()
+    });
     if queues.is_empty() {
         return;
     }

@@ -94,20 +94,22 @@ impl<C: Channel> Clients<C> {
         let now = Instant::now();
         let client = &heartbeat.client_id;
         let mut state = self.write();
-        let mut wanted = registrations_of(heartbeat);
-        if heartbeat.without_subscriptions {
-            for (registration, cost) in &mut wanted {
-                *cost = state.cost(registration).unwrap_or(*cost);
-            }
-        }
-        state.register(channel.id(), wanted, |bytes| {
+        // Subscriptions can outlive their connection, so each holds a permit of its own.
+        drop(
+            self.quota
+                .acquire(caller.owner(), state.growth(heartbeat))?,
+        );
+        state.register(channel.id(), registrations_of(heartbeat), |bytes| {
             self.quota.acquire(caller.owner(), bytes)
         })?;
-        let connection = || MemberConnection {
-            channel: channel.clone(),
-            caller: *caller,
-            renewed: now,
+        let connection = || {
+            Box::new(MemberConnection {
+                channel: channel.clone(),
+                caller: *caller,
+                renewed: now,
+            })
         };
+        let charge = |bytes| self.quota.record(caller.owner(), bytes);
         for group in &heartbeat.producer_groups {
             let members = state.producers.entry(group.clone()).or_default();
             let member = members.entry(client.clone()).or_default();
@@ -117,7 +119,7 @@ impl<C: Channel> Clients<C> {
         }
         let mut changed = BTreeSet::new();
         for data in &heartbeat.consumers {
-            if state.consume(data, heartbeat, connection()) {
+            if state.consume(data, heartbeat, connection(), charge) {
                 changed.insert(data.group.clone());
             }
         }
@@ -299,30 +301,28 @@ impl<C: Channel> Clients<C> {
     }
 
     /// Returns an open connection of the producer with this client id, in any producer group.
-    pub fn producer(&self, client_id: &str) -> Option<C> {
+    pub fn producer(&self, client_id: &str, is_allowed: impl Fn(&Caller) -> bool) -> Option<C> {
         let state = self.read();
-        let mut groups = state.producer_groups.get(client_id)?.iter();
-        groups.find_map(|group| state.producers.get(group)?.get(client_id)?.connection())
-    }
-
-    /// Returns the callers that have registered a producer with this client id.
-    pub fn producer_callers(&self, client_id: &str) -> Vec<Caller> {
-        let state = self.read();
-        let groups = state.producer_groups.get(client_id).into_iter().flatten();
+        let groups = state.producer_groups.get(client_id)?.iter();
         let members = groups.filter_map(|group| state.producers.get(group)?.get(client_id));
-        members.filter_map(|it| Some(it.newest()?.caller)).collect()
+        let connections = members.flat_map(|member| member.connections.values());
+        let usable = connections.filter(|it| !it.channel.is_closed() && is_allowed(&it.caller));
+        Some(usable.max_by_key(|it| it.renewed)?.channel.clone())
     }
 
     /// Returns the connections with a registration that `is_allowed` rejects. Its arguments are the
-    /// caller and, for a consumer, the group.
-    pub fn disallowed(&self, is_allowed: impl Fn(&Caller, Option<&str>) -> bool) -> Vec<u64> {
+    /// caller and, for a consumer, the group and the subscribed topics.
+    pub fn disallowed(
+        &self,
+        is_allowed: impl Fn(&Caller, Option<&str>, &BTreeSet<String>) -> bool,
+    ) -> Vec<u64> {
         let state = self.read();
         let is_valid = |id: &u64, registration: &Registration| {
             let group = (registration.kind == Kind::Consumer).then_some(&*registration.group);
-            let connection = state
-                .member(registration)
-                .and_then(|it| it.connections.get(id));
-            connection.is_none_or(|it| is_allowed(&it.caller, group))
+            state.member(registration).is_none_or(|member| {
+                let connection = member.connections.get(id);
+                connection.is_none_or(|it| is_allowed(&it.caller, group, &member.topics))
+            })
         };
         let all = state.registrations.iter();
         let invalid = all.filter(|(id, own)| !own.keys().all(|it| is_valid(id, it)));

@@ -66,7 +66,9 @@ impl DiskReads {
         request: &Request,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Refusal> {
-        let _waits = self.waiting.acquire(request.caller.owner(), 1)?;
+        let _waits = self
+            .waiting
+            .acquire(request.caller.owner(), request.read_weight())?;
         let share = self.share_of(request);
         let permit = share.permits.clone().acquire_owned().await;
         // Check for a backlog only now, after the requester's earlier responses have been queued.

@@ -20,6 +20,9 @@ const KEPT: [(u64, usize); 3] = [(1, 7), (60, 7), (360, 25)];
 /// The number of counter shards. Threads use different shards to avoid lock contention.
 const SHARDS: usize = 64;
 
+/// The most pairs of a group and a topic that have rates of their own.
+const PAIRS_MAX: usize = 50_000;
+
 /// The consumer group and the topic whose deliveries are counted.
 pub(crate) type Consumed = (Arc<str>, Arc<str>);
 
@@ -144,7 +147,11 @@ impl Traffic {
     /// Counts a message of `topic` that a group sent back for a retry or as a dead letter.
     pub fn count_send_back(&self, group: &str, topic: &str) {
         let mut counts = lock(&self.sent_back);
-        let count = counts.entry((group.into(), topic.into())).or_default();
+        let key = (group.into(), topic.into());
+        if counts.len() >= PAIRS_MAX && !counts.contains_key(&key) {
+            return;
+        }
+        let count = counts.entry(key).or_default();
         count.messages += 1;
         count.times += 1;
     }
@@ -185,7 +192,11 @@ impl Traffic {
             let group = Arc::<str>::from(group);
             for (topic, new) in topics {
                 all.total += new.count;
-                let known = all.groups.entry((group.clone(), topic.into())).or_default();
+                let key = (group.clone(), topic.into());
+                if all.groups.len() >= PAIRS_MAX && !all.groups.contains_key(&key) {
+                    continue;
+                }
+                let known = all.groups.entry(key).or_default();
                 known.count += new.count;
                 for (queue, pulled) in new.pulled {
                     let last = known.pulled.entry(queue).or_insert(pulled);

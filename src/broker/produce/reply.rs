@@ -5,7 +5,7 @@
 
 use super::send_rules as rules;
 use crate::api::{
-    Cause, ClientResponse, Outcome, ReplyRequest, RequestKind, SendRequest, ServerCommand,
+    Caller, Cause, ClientResponse, Outcome, ReplyRequest, RequestKind, SendRequest, ServerCommand,
 };
 use crate::broker::context::clients::call;
 use crate::broker::context::errors::truncate_for_remark;
@@ -13,7 +13,7 @@ use crate::broker::context::node::Node;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, needs};
 use crate::cluster::request::Request;
 use crate::protocol::message::{Properties, property, push_property};
-use crate::protocol::names::REGION;
+use crate::protocol::names::{REGION, reply_topic};
 
 pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
     RequestKind::Reply,
@@ -33,8 +33,14 @@ async fn deliver(node: &Node, request: &Request, ReplyRequest(reply): &ReplyRequ
         let remark = "reply message properties[REPLY_TO_CLIENT] is null";
         return Err(Cause::Malformed.refusal(remark));
     };
-    let Some(producer) = node.clients.producer(id) else {
-        let remark = format!("push reply message fail, channel of <{id}> not found.");
+    // Any client can claim any client id, so the receiver needs the right to read replies.
+    let topic = reply_topic(&node.config.cluster);
+    let may_read = |caller: &Caller| node.check_message(caller, &topic, needs::READ).is_ok();
+    let Some(producer) = node.clients.producer(id, may_read) else {
+        let mut remark = format!("push reply message fail, channel of <{id}> not found.");
+        if node.cluster.authorizer.config.authorizes {
+            remark += &format!(" The requester needs Sub on Topic:{topic}.");
+        }
         return Err(Cause::ClientNotFound.refusal(remark).not_here());
     };
     let reason = match call(&*producer, command(node, request, reply), request.deadline).await {

@@ -16,8 +16,8 @@ use crate::protocol::message::{Properties, property};
 use crate::protocol::names::{TRANSACTION_HALF_TOPIC, is_pending_topic};
 use crate::store::TransactionScope;
 
-/// One kind of pending message may use this multiple of the space that is still free. A single kind
-/// can thus use 80 % of the limit.
+/// One client may use this multiple of the space that is still free for each kind of pending message.
+/// It can thus use 80 % of the limit.
 const BYTES_PER_FREE_BYTE: u64 = 4;
 /// The maximum number of open transactions of one producer group.
 const OPEN_OF_GROUP_MAX: usize = 50_000;
@@ -63,10 +63,13 @@ pub(crate) fn admit(
     if messages.topic == TRANSACTION_HALF_TOPIC {
         let group = properties.value(property::PGROUP).unwrap_or_default();
         let count = |scope| node.store.open_transactions(scope);
-        check_open(
-            count(TransactionScope::Group(group)),
-            count(TransactionScope::All),
-        )?;
+        // Any user can name any producer group, so a user has only its own share.
+        if request.caller.login.id().is_none() {
+            check_open(
+                count(TransactionScope::Group(group)),
+                count(TransactionScope::All),
+            )?;
+        }
         counted = node.charge(Resource::OpenTransactions, request, group, 1)?;
     }
     let (total, bytes) = (node.pending_in_flight.clone(), record.encoded_len() as u64);
@@ -80,12 +83,16 @@ pub(crate) fn admit(
         .map_or(u64::MAX, |bytes| bytes / 2);
     let limit = by_size.min(node.pending_disk_limit.load(Relaxed));
     // A cancellation frees space, so it may use the room that the timers have to leave.
-    let of_kind = match properties.value(property::TIMER_DEL_UNIQKEY) {
-        Some(_) => 0,
-        None => stored.of(&messages.topic) + in_flight,
+    let is_cancellation = properties.value(property::TIMER_DEL_UNIQKEY).is_some();
+    let quota = node.cluster.limits.stored(Resource::PendingBytes);
+    let of_client = quota.held_at_most(request.caller.owner());
+    let (own, charged) = match is_cancellation {
+        true => (0, 0),
+        false => (of_client.min(stored.of(&messages.topic) + in_flight), bytes),
     };
-    check_bytes(of_kind, stored.total() + in_flight, limit)?;
-    Ok(vec![Box::new((guard, counted))])
+    check_bytes(own, stored.total() + in_flight, limit)?;
+    let charge = node.charge(Resource::PendingBytes, request, &messages.topic, charged)?;
+    Ok(vec![Box::new((guard, counted, charge))])
 }
 
 /// Returns the limit that the disk sets for the size of pending messages: a third of the space that
@@ -94,7 +101,8 @@ pub(super) fn disk_limit(log_bytes: u64, available_bytes: u64) -> u64 {
     log_bytes.saturating_add(available_bytes) / 3
 }
 
-/// Checks the size of the pending messages of one kind, and of all kinds, against `limit`.
+/// Checks the size of a client's pending messages of one kind, and of all pending messages,
+/// against `limit`.
 fn check_bytes(of_kind: u64, of_all: u64, limit: u64) -> Result<(), Refusal> {
     if of_kind
         < limit
@@ -104,7 +112,7 @@ fn check_bytes(of_kind: u64, of_all: u64, limit: u64) -> Result<(), Refusal> {
         return Ok(());
     }
     Err(Refusal::Busy(format!(
-        "too many pending messages: this kind (delayed, timer or half) has {of_kind} bytes and all kinds have {of_all}, with a limit of {limit}. Retry after some are delivered, or enlarge fileReservedBytes or the disks"
+        "too many pending messages: this client has {of_kind} bytes of this kind (delayed, timer or half) and all clients have {of_all}, with a limit of {limit}. Retry after some are delivered, or enlarge fileReservedBytes or the disks"
     )))
 }
 

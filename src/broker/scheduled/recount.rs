@@ -32,6 +32,10 @@ fn usage(store: &Store, resource: Resource, name: Option<&str>, now_ms: i64) -> 
             let scope = group.map_or(TransactionScope::All, TransactionScope::Group);
             store.open_transactions(scope) as u64
         }
+        (Resource::PendingBytes, topic) => {
+            let stored = store.pending_bytes_by_topic();
+            topic.map_or(stored.total(), |topic| stored.of(topic))
+        }
         (other, _) => unreachable!("{other:?} is not in the replicated state"),
     }
 }

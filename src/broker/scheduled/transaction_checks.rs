@@ -6,6 +6,7 @@
 //! change. A node looks only at the groups of its connected producers and only at due transactions,
 //! so transactions without a producer cost no time until they are abandoned.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use crate::api::{ClientChannel, Refusal, ServerCommand};
 use crate::broker::context::node::Node;
 use crate::cluster::request::REPLY_WITHIN;
 use crate::config::TransactionConfig;
+use crate::limits::Pacer;
 use crate::protocol::message::{Record, fill_in};
 use crate::protocol::names::TRANSACTION_GIVEN_UP_TOPIC;
 use crate::store::{Command, Half, Stage, TransactionScope};
@@ -95,15 +97,9 @@ async fn step(node: &Node) -> Result<bool, Refusal> {
     let mut due = Vec::new();
     for group in node.clients.producer_groups() {
         let cutoff_ms = |stage| check_cutoff_ms(stage, &config.transactions, now_ms);
-        let first = node
-            .store
-            .due_transactions(TransactionScope::Group(&group), 1, cutoff_ms);
-        if first.iter().any(|half| has_producer(node, half)) {
-            due.push(node.store.due_transactions(
-                TransactionScope::Group(&group),
-                limit,
-                cutoff_ms,
-            ));
+        let scope = TransactionScope::Group(&group);
+        if !node.store.due_transactions(scope, 1, cutoff_ms).is_empty() {
+            due.push(due_with_producer(node, &group, cutoff_ms));
         }
     }
     // Interleave the groups, because a batch of large messages covers only its first transactions.
@@ -168,12 +164,36 @@ fn producer_for(node: &Node, half: &Half) -> Option<Arc<dyn ClientChannel>> {
     Some(producers.swap_remove(turn).channel)
 }
 
-/// Returns whether a check of `half` counts now, because its group has a producer that reads its
-/// connection. That producer may lack the right to receive the check. Otherwise a user could block
-/// the checks of a group by leaving transactions open under its name.
 fn has_producer(node: &Node, half: &Half) -> bool {
-    let producers = node.clients.connected_producers(&half.group);
-    producers.iter().any(|it| !it.channel.is_backlogged())
+    producer_for(node, half).is_some()
+}
+
+/// Returns one batch of a group's due transactions whose check a producer can receive. The other
+/// transactions are skipped, or a user could block a group by leaving transactions open in it.
+fn due_with_producer(
+    node: &Node,
+    group: &str,
+    cutoff_ms: impl Fn(Stage) -> Option<i64>,
+) -> Vec<Half> {
+    let mut producers = node.clients.connected_producers(group);
+    producers.retain(|it| !it.channel.is_backlogged());
+    if producers.is_empty() {
+        return Vec::new();
+    }
+    let mut by_topic = BTreeMap::new();
+    let is_receivable = |half: &Half| {
+        *by_topic.entry(half.topic.clone()).or_insert_with(|| {
+            (producers.iter()).any(|it| {
+                node.check_message(&it.caller, &half.topic, Actions::PUB)
+                    .is_ok()
+            })
+        })
+    };
+    let (scope, limit) = (TransactionScope::Group(group), PIPELINE.messages_max);
+    Pacer::unblocking(|| {
+        node.store
+            .due_transactions_where(scope, limit, cutoff_ms, is_receivable)
+    })
 }
 
 /// Records a check of the leading transactions in the log, and then sends the checks that this node

@@ -214,6 +214,11 @@ fn create(broker: &Broker, account: &Account, acl: &AclInfo) -> Result<(), CliEr
         broker,
         &user::request(code::AUTH_CREATE_USER, &account.name, &info),
     )?;
+    // The entries of an earlier import may allow more than the file does now.
+    user::change(
+        broker,
+        &Request::new(code::AUTH_DELETE_ACL).with("subject", &acl.subject),
+    )?;
     if acl.policies.is_empty() {
         Ok(())
     } else {

@@ -7,6 +7,7 @@ use quorumlog_raft::log::identity_of;
 
 use crate::cli::{CliError, CliResult};
 use quorumlog::config::{BrokerRole, Config, Copies};
+use quorumlog::tls::Acceptor;
 
 #[derive(clap::Subcommand, Debug)]
 pub(in crate::cli) enum ConfigCommand {
@@ -28,6 +29,10 @@ pub(in crate::cli) fn run(command: &ConfigCommand) -> CliResult {
     }
     for warning in config.warnings.iter().chain(&config.exposures()) {
         println!("warning: {warning}");
+    }
+    // The file may be intended for another machine, so a missing file is not an error.
+    if let Err(error) = Acceptor::new(&config.security) {
+        println!("warning: {error}");
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -11,18 +11,20 @@ use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant, SystemTime};
 
 use procfs::process::{LimitValue, Process};
-use quorumlog_raft::env::Env;
+use quorumlog_raft::env::{Env, HANDSHAKE_FAILED};
 use quorumlog_raft::log::identity_of;
+use tokio::runtime::Builder;
+use tokio::time::timeout;
 
 use crate::cli::bench;
 use crate::cli::client::{Identity, group_report};
-use crate::cli::serve;
+use crate::cli::{runtime, serve};
 use quorumlog::broker::status::health::{GroupReport, State};
 use quorumlog::client::Connector;
 use quorumlog::config::{BrokerRole, Config};
 use quorumlog::node::data_dir::holds_rocketmq;
 use quorumlog::node::listeners::client_ports;
-use quorumlog::tls::{Acceptor, certificate_expiry};
+use quorumlog::tls::{Acceptor, SecureNet, certificate_expiry};
 
 #[derive(clap::Args, Debug)]
 #[command(
@@ -161,6 +163,7 @@ pub(in crate::cli) fn examine(file: &Path) -> Examined {
             .map(|warning| Level::Warn.finding("configuration", warning, "")),
     );
     findings.extend(security(&config));
+    findings.extend(mismatched_secrets(&config, own));
     findings.extend(disk(&config));
     findings.extend([clock(live), open_files(live), ports(&config, live)]);
     findings.extend(peers(&config));
@@ -208,6 +211,46 @@ fn security(config: &Config) -> Vec<Finding> {
         findings.extend(left.ok().map(|left| validity(file, left)));
     }
     findings
+}
+
+/// Returns a finding for each running node or name server that rejects the cluster secret.
+fn mismatched_secrets(config: &Config, own: SocketAddr) -> Vec<Finding> {
+    let mut keys = config.security.clone();
+    let Some(secret) = &mut keys.secret else {
+        return Vec::new();
+    };
+    let level = if secret.is_enforced {
+        Level::Fail
+    } else {
+        Level::Warn
+    };
+    secret.is_enforced = true;
+    let servers = config
+        .name_servers
+        .iter()
+        .filter(|_| secret.covers_name_servers);
+    let peers = config
+        .group
+        .peers
+        .iter()
+        .filter(|(node, _)| **node != config.group.node);
+    let mut addresses = Vec::from_iter(servers.chain(peers.map(|(_, address)| address)).cloned());
+    addresses.push(own.to_string());
+    let (Ok(net), Ok(runtime)) = (
+        SecureNet::of_node(Env::real().net, &keys, &[]),
+        runtime(&mut Builder::new_current_thread()),
+    ) else {
+        return Vec::new();
+    };
+    let rejection = |address: &String| {
+        let error = runtime
+            .block_on(async { timeout(TIMEOUT, net.connect(address)).await })
+            .ok()?
+            .err()?;
+        (error.kind() == HANDSHAKE_FAILED)
+            .then(|| level.finding("security", format!("{address}: {error}"), ""))
+    };
+    addresses.iter().filter_map(rejection).collect()
 }
 
 /// Rates the time for which a certificate remains valid. `None` means that it has expired.

@@ -261,7 +261,8 @@ async fn run<N>(
         return handler.await;
     }
     let cluster = &router.cluster;
-    let _waits = (cluster.limits.queued_reads).acquire(request.caller.owner(), 1)?;
+    let _waits =
+        (cluster.limits.queued_reads).acquire(request.caller.owner(), request.read_weight())?;
     Box::pin(cluster.limits.pacer.large_response(handler)).await
 }
 

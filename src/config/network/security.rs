@@ -67,7 +67,7 @@ impl ClientConfig {
     pub fn load(path: &Path) -> Result<ClientConfig, ConfigError> {
         const KEYS: [&str; 2] = ["accessKey", "secretKey"];
         let (file, mut warnings) = (path.display().to_string(), Vec::new());
-        let source = Source::parse(&read_file(path)?, &file, &mut warnings)?;
+        let source = Source::parse(&read_file(path)?, &file, &mut Vec::new())?;
         let is_known = |key: &str| KEYS.contains(&key) || is_read(key);
         // The key is not quoted, because a password on a line of its own is parsed as a key.
         for property in source.properties().filter(|it| !is_known(&it.key)) {
@@ -198,6 +198,19 @@ impl SecurityConfig {
     /// Returns whether links without the cluster secret are rejected.
     pub fn enforces_secret(&self) -> bool {
         self.secret.as_ref().is_some_and(|it| it.is_enforced)
+    }
+
+    /// Rejects the settings of a slave or a learner that could not reach its master's client port.
+    pub(in crate::config) fn check_joining(&self, source: &Source<'_>) -> Result<(), ConfigError> {
+        if self.server_tls.mode == TlsMode::Enforcing && self.secret.is_none() {
+            let problem = "a slave or a learner cannot join brokers that enforce TLS without a cluster secret";
+            return Err(source.error(
+                "tls.server.mode",
+                problem,
+                "Set clusterSecretFile on all brokers",
+            ));
+        }
+        Ok(())
     }
 
     /// Returns the warnings for a node whose ports listen on other addresses than loopback.

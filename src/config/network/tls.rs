@@ -69,10 +69,16 @@ pub(super) fn read(
         let problem = format!("{} is set together with {FILE}", other.key);
         return Err(source.error(&other.key, &problem, "Move the key to that file"));
     }
-    let included = Source::parse(&read_file(Path::new(file))?, file, warnings)?;
-    let all = included.properties().map(|property| &property.key);
-    for key in all.filter(|key| !is_tls(key) || !keys::is_read(key)) {
-        warnings.push(included.warn(key, "is not a TLS key and has no effect"));
+    // No unknown key is quoted, because a secret on a line of its own is parsed as a key.
+    let included = Source::parse(&read_file(Path::new(file))?, file, &mut Vec::new())?;
+    for unknown in included
+        .properties()
+        .filter(|it| !is_tls(&it.key) || !keys::is_read(&it.key))
+    {
+        warnings.push(format!(
+            "{file}:{}: the line has no TLS key and no effect",
+            unknown.line
+        ));
     }
     Ok((server(&included, warnings)?, client(&included)?))
 }
@@ -96,6 +102,9 @@ fn server(source: &Source<'_>, warnings: &mut Vec<String>) -> Result<ServerTlsCo
     if requires_certificate.is_some() && source.value(TRUST).is_none() {
         let problem = "client certificates cannot be verified without their authority";
         return Err(source.error(CLIENT_AUTH, problem, &format!("Set {TRUST}")));
+    }
+    if requires_certificate.is_none() && source.value(TRUST).is_some() {
+        warnings.push(source.warn(TRUST, &format!("has no effect without {CLIENT_AUTH}")));
     }
     if requires_certificate == Some(true) && mode != TlsMode::Enforcing {
         let text = "does not apply to plain connections: set tls.server.mode=enforcing";

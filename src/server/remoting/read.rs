@@ -14,14 +14,14 @@ use bytes::BytesMut;
 use futures_util::future::BoxFuture;
 use quorumlog_raft::sabotage::{self, Sabotage};
 use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::sync::OwnedSemaphorePermit;
+
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::activity::Activity;
 use super::client::{Client, Cost, ReplySlot};
 use super::decode::kind_of;
 use crate::api::{ClientChannel, RequestKind};
-use crate::limits::{LogRateLimit, Pacer, Priority};
+use crate::limits::{LogRateLimit, Pacer, Priority, Turn};
 use crate::protocol::frame::{FRAME_BYTES_MAX, Frame, FrameError};
 
 /// The bounds, in bytes, of the size of one socket read. The size doubles after a full read and
@@ -35,7 +35,7 @@ const SHUTDOWN_SERVE_TIME: Duration = Duration::from_millis(200);
 const SHUTDOWN_FLUSH_TIME: Duration = Duration::from_secs(1);
 /// A frame of more bytes waits for its turn before it is received.
 const LARGE_FRAME_BYTES: usize = 256 * 1024;
-/// The time after which an incomplete large frame passes its turn on.
+/// The time without progress after which an incomplete large frame passes its turn on.
 const LARGE_FRAME_TURN: Duration = Duration::from_secs(1);
 /// A send, and any other request, of more bytes is processed outside the runtime. Parsing JSON takes
 /// far longer than copying a message body.
@@ -81,7 +81,7 @@ struct Input<R> {
     /// Whether the incomplete frame has waited for its turn.
     has_waited: bool,
     /// The turn of the incomplete frame, and its end.
-    turn: Option<(OwnedSemaphorePermit, Instant)>,
+    turn: Option<(Turn, Instant)>,
 }
 
 impl<R: AsyncRead + Unpin> Input<R> {
@@ -91,7 +91,7 @@ impl<R: AsyncRead + Unpin> Input<R> {
         let announced = Frame::announced_bytes(&self.buffer);
         if announced > LARGE_FRAME_BYTES && !self.has_waited {
             let turn = connection.account.large_frame_turn(announced).await;
-            self.turn = turn.map(|turn| (turn, Instant::now() + LARGE_FRAME_TURN));
+            self.turn = Some((turn, Instant::now() + LARGE_FRAME_TURN));
             self.has_waited = true;
         }
         let Input { from, buffer, .. } = self;
@@ -110,6 +110,9 @@ impl<R: AsyncRead + Unpin> Input<R> {
             () = connection.closing() => 0,
             never = expire(&mut self.turn) => match never {},
         };
+        if let Some((_, end)) = self.turn.as_mut().filter(|_| count >= READ_BYTES_MIN) {
+            *end = Instant::now() + LARGE_FRAME_TURN;
+        }
         self.read_size = if count >= self.read_size {
             (self.read_size * 2).min(READ_BYTES_MAX)
         } else {
@@ -134,7 +137,7 @@ impl<R: AsyncRead + Unpin> Input<R> {
 }
 
 /// Drops the turn at its end. Never returns.
-async fn expire(turn: &mut Option<(OwnedSemaphorePermit, Instant)>) -> std::convert::Infallible {
+async fn expire(turn: &mut Option<(Turn, Instant)>) -> std::convert::Infallible {
     if let Some((_, end)) = turn {
         sleep_until(*end).await;
         *turn = None;

@@ -129,11 +129,23 @@ impl Store {
         limit: usize,
         cutoff_ms: impl Fn(Stage) -> Option<i64>,
     ) -> Vec<Half> {
-        self.shared
-            .read()
+        self.due_transactions_where(scope, limit, cutoff_ms, |_| true)
+    }
+
+    /// Like [`Store::due_transactions`], but skips the transactions that `is_wanted` rejects. Apply
+    /// is blocked during its calls.
+    pub fn due_transactions_where(
+        &self,
+        scope: TransactionScope<'_>,
+        limit: usize,
+        cutoff_ms: impl Fn(Stage) -> Option<i64>,
+        is_wanted: impl FnMut(&Half) -> bool,
+    ) -> Vec<Half> {
+        let state = self.shared.read();
+        state
             .metadata
             .halves
-            .due(scope, limit, cutoff_ms)
+            .due(scope, limit, cutoff_ms, is_wanted)
     }
 
     /// Returns the first `limit` of a producer group's open transactions with an id in `ids`, and

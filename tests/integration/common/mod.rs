@@ -168,10 +168,15 @@ impl Cluster {
     /// Kills a node and starts it again with one more line in its configuration.
     pub async fn restart_with(&mut self, at: usize, line: &str) {
         self.kill(&[at]);
+        self.configure(at, line);
+        self.restart_dead().await;
+    }
+
+    /// Sets a `KEY=VALUE` line of a node's configuration for its next start.
+    pub fn configure(&mut self, at: usize, line: &str) {
         let (key, value) = line.split_once('=').expect("KEY=VALUE");
         let lines = &mut self.processes[at].lines;
         lines.insert(key.to_owned(), value.to_owned());
-        self.restart_dead().await;
     }
 
     /// Sends SIGKILL to all `nodes`, then waits for them to exit.

@@ -45,7 +45,7 @@ pub fn conf(name: &str) -> String {
 }
 
 /// Returns RocketMQ's example file of a master (`broker_id` 0) or a slave, with placeholders.
-fn example_file(broker_id: usize) -> String {
+pub fn example_file(broker_id: usize) -> String {
     let own = match broker_id {
         0 => conf("11-master.conf"),
         _ => conf("12-slave.conf").replace("brokerId = 1", &format!("brokerId = {broker_id}")),
@@ -91,6 +91,14 @@ impl Pair {
         let file = self.dir.path().join("namesrv.conf");
         let args = ["namesrv", "-c", &file.to_string_lossy()];
         self.naming = Some(self.run("namesrv.log", &args));
+    }
+
+    /// Restarts the name server with `lines` appended to its file.
+    pub fn restart_name_server_with(&mut self, lines: &str) {
+        self.stop_name_server();
+        let text = format!("listenPort={}\n{lines}", self.name_server.port());
+        std::fs::write(self.dir.path().join("namesrv.conf"), text).expect("a file");
+        self.start_name_server();
     }
 
     fn run(&self, log: &str, args: &[&str]) -> ServerProcess {

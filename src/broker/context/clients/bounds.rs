@@ -2,7 +2,7 @@
 
 use crate::broker::context::subscription::EXPRESSION_BYTES_MAX;
 use crate::limits::Exceeded;
-use crate::protocol::body::Heartbeat;
+use crate::protocol::body::{Heartbeat, Subscription};
 
 /// The maximum number of producer and consumer groups in one heartbeat.
 pub(crate) const GROUPS_PER_CLIENT_MAX: usize = 1_000;
@@ -10,9 +10,9 @@ pub(crate) const GROUPS_PER_CLIENT_MAX: usize = 1_000;
 pub(crate) const TOPICS_PER_GROUP_MAX: usize = 10_000;
 /// The approximate memory of a registration in bytes, not counting its names and subscriptions. A
 /// registration is a combination of client, group and connection.
-pub(super) const REGISTRATION_BYTES: usize = 1_024;
+pub(super) const REGISTRATION_BYTES: usize = 1_536;
 /// The approximate memory overhead of a subscription in bytes, not counting its strings.
-pub(super) const SUBSCRIPTION_BYTES: usize = 384;
+const SUBSCRIPTION_BYTES: usize = 384;
 /// The maximum length of a client id, group name, topic name or expression type, in bytes.
 pub(crate) const NAME_BYTES_MAX: usize = 1_024;
 
@@ -29,6 +29,21 @@ pub(crate) enum ClientsError {
     Expression,
     #[error(transparent)]
     Full(#[from] Exceeded),
+}
+
+/// Returns the approximate memory of a group's subscription. A compiled filter is several times as
+/// large as its text.
+pub(super) fn subscription_bytes(data: &Subscription) -> u64 {
+    let text = 2 * data.topic.len() + 8 * data.expression.len() + data.expression_type.len();
+    (SUBSCRIPTION_BYTES + text) as u64
+}
+
+/// Returns the approximate memory of the topic names of one member.
+pub(super) fn topic_list_bytes(subscriptions: &[Subscription]) -> u64 {
+    subscriptions
+        .iter()
+        .map(|it| 64 + it.topic.len() as u64)
+        .sum()
 }
 
 /// Checks the length of a client-supplied name that the broker will store.

@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::bounds::subscription_bytes;
 use crate::api::{Caller, ClientChannel};
 use crate::broker::context::subscription::SubscriptionData;
+use crate::limits::Permit;
 use crate::protocol::body::{ConsumeType, MessageModel, Subscription};
 
 /// The number of members of the largest consumer group that is notified of every change
@@ -49,13 +51,16 @@ pub(super) struct Topic {
     /// The number of members that subscribe to the topic. With this count, a heartbeat need not
     /// scan the other members.
     members: usize,
+    _permit: Permit,
 }
 
 /// A client in a group. The client may have several connections, for example to the broker port and
 /// to the write front. It leaves the group when its last connection is removed.
 pub(super) struct Member<C> {
-    pub connections: BTreeMap<u64, MemberConnection<C>>,
+    /// The values are boxed, because a map reserves space for eleven of them.
+    pub connections: BTreeMap<u64, Box<MemberConnection<C>>>,
     pub topics: BTreeSet<String>,
+    pub topics_permit: Option<Permit>,
     /// The fingerprint of the heartbeat that supplied the member's subscriptions.
     pub fingerprint: Option<i64>,
 }
@@ -72,6 +77,7 @@ impl<C> Default for Member<C> {
         Member {
             connections: BTreeMap::new(),
             topics: BTreeSet::new(),
+            topics_permit: None,
             fingerprint: None,
         }
     }
@@ -83,7 +89,12 @@ impl<C> Default for Member<C> {
 impl<C> Consumers<C> {
     /// Adds the subscriptions of a member whose previous topics were `before`. Returns whether the
     /// group gained a topic.
-    pub fn subscribe(&mut self, subscriptions: &[Subscription], before: &BTreeSet<String>) -> bool {
+    pub fn subscribe(
+        &mut self,
+        subscriptions: &[Subscription],
+        before: &BTreeSet<String>,
+        charge: impl Fn(u64) -> Permit,
+    ) -> bool {
         let announced = |data: &Subscription| Arc::new(SubscriptionData::new(data.clone()));
         let count = self.topics.len();
         let mut counted = BTreeSet::new();
@@ -92,9 +103,11 @@ impl<C> Consumers<C> {
             let known = known.or_insert_with(|| Topic {
                 subscription: announced(data),
                 members: 0,
+                _permit: charge(subscription_bytes(data)),
             });
             if data.version > known.subscription.data.version {
                 known.subscription = announced(data);
+                known._permit = charge(subscription_bytes(data));
             }
             // A heartbeat may name a topic twice.
             if !before.contains(&data.topic) && counted.insert(&data.topic) {
@@ -140,6 +153,7 @@ impl<C: Channel> Member<C> {
             .values()
             .filter(|connection| !connection.channel.is_closed());
         open.max_by_key(|connection| connection.renewed)
+            .map(|it| &**it)
     }
 
     pub fn connection(&self) -> Option<C> {

@@ -3,7 +3,7 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::bounds::{ClientsError, REGISTRATION_BYTES, SUBSCRIPTION_BYTES};
+use super::bounds::{ClientsError, REGISTRATION_BYTES, subscription_bytes, topic_list_bytes};
 use super::group::{Channel, Consumers, Member, MemberConnection, remove_connection};
 use crate::limits::{Exceeded, Permit};
 use crate::protocol::body::{ConsumerData, Heartbeat, Subscription};
@@ -43,18 +43,8 @@ pub(super) fn registrations_of(heartbeat: &Heartbeat) -> BTreeMap<Registration, 
     let base = |group: &String| REGISTRATION_BYTES + 3 * (group.len() + heartbeat.client_id.len());
     let producers = heartbeat.producer_groups.iter();
     let producers = producers.map(|group| (registration(Kind::Producer, group), base(group)));
-    let consumers = heartbeat.consumers.iter().map(|data| {
-        let bytes = |data: &Subscription| {
-            SUBSCRIPTION_BYTES
-                + 3 * data.topic.len()
-                // A compiled filter is several times as large as its text.
-                + 8 * data.expression.len()
-                + data.expression_type.len()
-        };
-        let bytes: usize = data.subscriptions.iter().map(bytes).sum();
-        let registration = registration(Kind::Consumer, &data.group);
-        (registration, base(&data.group) + bytes)
-    });
+    let consumers = heartbeat.consumers.iter();
+    let consumers = consumers.map(|it| (registration(Kind::Consumer, &it.group), base(&it.group)));
     producers.chain(consumers).collect()
 }
 
@@ -90,13 +80,23 @@ impl<C: Channel> State<C> {
         Ok(())
     }
 
-    /// Returns the current cost of a registration on the member's newest connection.
-    pub fn cost(&self, registration: &Registration) -> Option<usize> {
-        let connection = self.member(registration)?.newest()?.channel.id();
-        self.registrations
-            .get(&connection)?
-            .get(registration)
-            .copied()
+    /// Returns the bytes by which the subscriptions of a heartbeat would grow the registry.
+    pub fn growth(&self, heartbeat: &Heartbeat) -> u64 {
+        let of_group = |data: &ConsumerData| {
+            let group = self.consumers.get(&data.group);
+            let member = group.and_then(|it| it.members.get(&heartbeat.client_id));
+            let held = member
+                .and_then(|it| it.topics_permit.as_ref())
+                .map_or(0, Permit::amount);
+            let of_topic = |new: &Subscription| {
+                let known = group.and_then(|it| it.topics.get(&new.topic));
+                let held = known.map_or(0, |it| subscription_bytes(&it.subscription.data));
+                subscription_bytes(new).saturating_sub(held)
+            };
+            let of_topics: u64 = data.subscriptions.iter().map(of_topic).sum();
+            of_topics + topic_list_bytes(&data.subscriptions).saturating_sub(held)
+        };
+        heartbeat.consumers.iter().map(of_group).sum()
     }
 
     pub fn member(&self, registration: &Registration) -> Option<&Member<C>> {
@@ -113,7 +113,8 @@ impl<C: Channel> State<C> {
         &mut self,
         data: &ConsumerData,
         heartbeat: &Heartbeat,
-        connection: MemberConnection<C>,
+        connection: Box<MemberConnection<C>>,
+        charge: impl Fn(u64) -> Permit,
     ) -> bool {
         let client = &heartbeat.client_id;
         let group = self
@@ -142,7 +143,8 @@ impl<C: Channel> State<C> {
         let topics = data.subscriptions.iter().map(|s| s.topic.clone()).collect();
         let before = std::mem::replace(&mut member.topics, topics);
         let dropped = before.difference(&member.topics).cloned().collect();
-        let new_topics = group.subscribe(&data.subscriptions, &before);
+        member.topics_permit = Some(charge(topic_list_bytes(&data.subscriptions)));
+        let new_topics = group.subscribe(&data.subscriptions, &before, charge);
         group.unsubscribe(&dropped) || new_topics || new_member
     }
 

@@ -281,8 +281,11 @@ async fn clients_expire_after_two_minutes_without_a_heartbeat() {
     tokio::time::advance(Duration::from_secs(1)).await;
     assert_eq!(clients.expire_clients(Instant::now()), ["g"]);
     assert_eq!(clients.members("g"), ["b"]);
-    assert!(clients.producer("a").is_none(), "the producer also expired");
-    assert!(clients.producer("b").is_some());
+    assert!(
+        clients.producer("a", |_| true).is_none(),
+        "the producer also expired"
+    );
+    assert!(clients.producer("b", |_| true).is_some());
     assert!(clients.closed(1).is_empty(), "no registration remains");
 }
 
@@ -324,7 +327,7 @@ fn a_full_registry_rejects_new_clients_until_others_leave() {
     };
     let registers = |client| clients.heartbeat(&channel(client as u64), CALLER, &heartbeat(client));
     let full = (0..100).find(|client| registers(*client).is_err()).unwrap();
-    assert!(full > 40, "{full}");
+    assert!(full > 25, "{full}");
     let late = channel(9_999);
     let refused = clients.heartbeat(&late, CALLER, &heartbeat(full));
     assert!(matches!(refused, Err(ClientsError::Full(_))));
@@ -357,6 +360,25 @@ fn subscriptions_count_against_the_limit_until_the_connection_closes() {
 }
 
 #[test]
+fn a_subscription_counts_for_as_long_as_the_group_keeps_it() {
+    let (clients, channel) = (registry(), channel(1));
+    let with = |group: usize, expression: &str, version| {
+        let topics = (0..60).map(|n| subscription(&format!("t{n}"), expression, version));
+        let heartbeat = heartbeat("a", vec![consumer(&format!("g{group}"), topics.collect())]);
+        clients.heartbeat(&channel, CALLER, &heartbeat)
+    };
+    // The older version does not replace the large expression.
+    let large = "a".repeat(EXPRESSION_BYTES_MAX);
+    assert!((0..10).any(|group| {
+        with(group, &large, 2)
+            .and_then(|_| with(group, "*", 1))
+            .is_err()
+    }));
+    clients.closed(1);
+    with(0, &large, 2).unwrap();
+}
+
+#[test]
 fn producers_are_found_by_group_and_by_id_while_they_have_a_connection() {
     let clients = registry();
     for (id, client) in [(1, "a"), (2, "a"), (3, "b")] {
@@ -364,9 +386,12 @@ fn producers_are_found_by_group_and_by_id_while_they_have_a_connection() {
     }
     assert_eq!(clients.read().producers["pg"].len(), 2);
     clients.closed(2);
-    assert_eq!(clients.producer("a").map(|channel| channel.id), Some(1));
+    assert_eq!(
+        clients.producer("a", |_| true).map(|channel| channel.id),
+        Some(1)
+    );
     clients.closed(1);
     clients.unregister(3, "b", "pg", false);
-    assert!(clients.read().producers.is_empty() && clients.producer("a").is_none());
+    assert!(clients.read().producers.is_empty() && clients.producer("a", |_| true).is_none());
     assert!(clients.read().producer_groups.is_empty());
 }

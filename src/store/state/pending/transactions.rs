@@ -148,6 +148,7 @@ impl OpenTransactions {
         scope: TransactionScope<'_>,
         limit: usize,
         cutoff_ms: impl Fn(Stage) -> Option<i64>,
+        mut is_wanted: impl FnMut(&Half) -> bool,
     ) -> Vec<Half> {
         let mut due = Vec::new();
         let Some(schedule) = self.schedule(scope) else {
@@ -158,8 +159,8 @@ impl OpenTransactions {
             let (last, cutoff_ms) = ((stage, i64::MAX, i64::MAX), cutoff_ms(stage));
             let keys = schedule.range((Included(first), Included(last)));
             let keys = keys.take_while(|key| Some(key.1) < cutoff_ms);
-            let found = keys.filter_map(|key| self.get(key.2).cloned());
-            due.extend(found.take(limit - due.len()));
+            let found = keys.filter_map(|key| self.get(key.2).filter(|half| is_wanted(half)));
+            due.extend(found.take(limit - due.len()).cloned());
             from = Excluded(last);
         }
         due

@@ -40,16 +40,22 @@ fn a_search_computes_one_cutoff_per_stage() {
         Some(if stage.checks == 0 { 6 } else { 20_001 })
     };
     assert_eq!(
-        ids(open.due(TransactionScope::All, 9, cutoff)),
+        ids(open.due(TransactionScope::All, 9, cutoff, |_| true)),
         [1, 3, 4, 5, 0]
     );
     assert_eq!(cutoffs.get(), 2);
-    assert_eq!(ids(open.due(TransactionScope::All, 2, cutoff)), [1, 3]);
     assert_eq!(
-        ids(open.due(TransactionScope::Group("group-0"), 9, cutoff)),
+        ids(open.due(TransactionScope::All, 2, cutoff, |_| true)),
+        [1, 3]
+    );
+    assert_eq!(
+        ids(open.due(TransactionScope::Group("group-0"), 9, cutoff, |_| true)),
         [4, 0]
     );
-    assert!(open.due(TransactionScope::All, 9, |_| None).is_empty());
+    assert!(
+        open.due(TransactionScope::All, 9, |_| None, |_| true)
+            .is_empty()
+    );
 }
 
 #[test]

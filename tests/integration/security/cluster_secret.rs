@@ -1,0 +1,185 @@
+//! The introduction and the rotation of the cluster secret, and registration with a name server.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use quorumlog::config::{SecretConfig, SecurityConfig};
+use quorumlog::tls::SecureNet;
+use quorumlog_chaos::checker::Options;
+use quorumlog_chaos::cluster::peer_handshake::{self, Hello};
+use quorumlog_chaos::wire::{Connection, Frame, HeaderKind, Identity};
+use quorumlog_raft::env::Env;
+use serde_json::json;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::fixture::*;
+use crate::common::pair::{Pair, example_file, send, until};
+use crate::common::{BROKER, Cluster, Setup};
+
+const TOPIC: &str = "rotated";
+
+/// Returns whether a server responds to `request` on a link with the secret in `file`, or on a
+/// plain link.
+async fn responds(to: SocketAddr, file: Option<&Path>, request: &[u8]) -> bool {
+    let secret = file.map(|file| SecretConfig {
+        file: file.into(),
+        is_enforced: true,
+        covers_name_servers: true,
+    });
+    let config = SecurityConfig {
+        secret,
+        ..SecurityConfig::default()
+    };
+    let net = SecureNet::of_node(Env::real().net, &config, &[]).unwrap();
+    let exchange = async {
+        let mut link = net.connect(&to.to_string()).await?;
+        link.write_all(request).await?;
+        link.read_u8().await
+    };
+    exchange.await.is_ok()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run by .ci/run"]
+async fn the_secret_is_introduced_and_rotated_under_load() {
+    let mut cluster = Cluster::start().await;
+    cluster.create_topic(TOPIC, 4).await;
+    let (dir, file) = (cluster.dir().to_owned(), secret_file(&cluster));
+    let recorder = cluster.recorder();
+    let load = cluster.producers(TOPIC, 4).start(&recorder);
+    let with_file = format!("clusterSecretFile={}", file.display());
+    for (command, lines) in [
+        (
+            "secret cluster.secret",
+            &[&with_file, "clusterSecretMode=permissive"][..],
+        ),
+        ("secret old.secret", &["clusterSecretMode=enforcing"]),
+        ("secret cluster.secret --rotate", &[]),
+        ("secret cluster.secret --rotate", &[]),
+        ("secret cluster.secret --rotate", &[]),
+    ] {
+        assert!(run(&dir, command).await.0, "{command}");
+        if command.contains("old") {
+            std::fs::copy(&file, dir.join("old.secret")).unwrap();
+        }
+        for at in 0..3 {
+            lines.iter().for_each(|line| cluster.configure(at, line));
+            assert!(cluster.terminate(at).await.success());
+            // The other two nodes are one step apart, and must form the majority.
+            assert!(load.progress(50, TIMEOUT).await, "{command}: without n{at}");
+            cluster.restart_dead().await;
+            assert!(load.progress(50, TIMEOUT).await, "{command}: with n{at}");
+        }
+    }
+    load.stop().await;
+    cluster
+        .drain_and_check(&recorder, TOPIC, 4, &Options::default())
+        .await;
+
+    let hello = Hello {
+        version: peer_handshake::VERSION,
+        group: BROKER,
+        from: 9,
+        to: 9,
+    }
+    .frame();
+    let request = Frame::request(106).encode(HeaderKind::Json);
+    let old = dir.join("old.secret");
+    for node in cluster.iter() {
+        assert!(responds(node.peer, Some(&file), &hello).await);
+        assert!(!responds(node.peer, None, &hello).await);
+        assert!(!responds(node.peer, Some(&old), &hello).await);
+        assert!(responds(node.address, Some(&file), &request).await);
+        assert!(!responds(node.address, Some(&old), &request).await);
+    }
+    let (created, output) = run(&dir, "secret cluster.secret").await;
+    assert!(!created && output.contains("--rotate"), "{output}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_holders_of_the_secret_register_with_a_name_server_or_join_a_master() {
+    let dir = tempfile::tempdir().unwrap();
+    assert!(run(dir.path(), "secret cluster.secret").await.0);
+    let line = format!(
+        "clusterSecretFile={}/cluster.secret\n",
+        dir.path().display()
+    );
+    let mut pair = Pair::of_files(Vec::new()).await;
+    pair.restart_name_server_with(&line);
+    for at in 0..2 {
+        pair.add(&format!("{}\n{line}", example_file(at))).await;
+    }
+    assert_eq!(pair.master_of(2).await, 0);
+    let master = pair.connect(0).await;
+    until("the slave is in sync", async || {
+        send(&master, "t", "k").await == Some(0)
+    })
+    .await;
+
+    let body = json!({"topicConfigSerializeWrapper": {"topicConfigTable": {}, "dataVersion": {"stateVersion": 1_i64 << 62}}});
+    let hijack = named("t").request(103).with_body(body.to_string());
+    let stranger = connect(&Identity::default(), pair.name_server).await;
+    assert_eq!(stranger.request(hijack).await.unwrap().code, NO_PERMISSION);
+    assert_eq!(
+        master.request(named("t").request(906)).await.unwrap().code,
+        NO_PERMISSION
+    );
+
+    pair.kill(0);
+    pair.promote_by_command(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run by .ci/run"]
+async fn a_hundred_thousand_topics_are_registered() {
+    let pair = Pair::start(0, "").await;
+    pair.master_of(1).await;
+    let master = pair.connect(0).await.with_timeout(TIMEOUT);
+    let name = |number: usize| format!("{number:x<120}");
+    for first in (0..100_000).step_by(1000) {
+        let topic = |number| json!({"topicName": name(number), "readQueueNums": 1, "writeQueueNums": 1, "perm": 6});
+        let body = json!({"topicConfigList": Vec::from_iter((first..first + 1000).map(topic))});
+        master
+            .call(Frame::request(18).with_body(body.to_string()))
+            .await
+            .unwrap();
+    }
+    let naming = Connection::open(pair.name_server, Duration::from_secs(5))
+        .await
+        .unwrap();
+    for number in [0, 50_000, 99_999] {
+        until("the topic has a route", async || {
+            naming.route(&name(number)).await.is_ok()
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn a_node_with_a_wrong_secret_is_diagnosed_and_does_not_recover_a_running_group() {
+    let mut cluster = secured(Setup::default()).await;
+    cluster.create_topic(TOPIC, 1).await;
+    cluster.kill(&[2]);
+    let dir = cluster.dir();
+    assert!(run(dir, "secret wrong.secret").await.0);
+    let text = std::fs::read_to_string(dir.join("n2.conf")).unwrap();
+    std::fs::write(
+        dir.join("wrong"),
+        text.replace("cluster.secret", "wrong.secret"),
+    )
+    .unwrap();
+    std::fs::write(
+        dir.join("none"),
+        text + "clusterSecretFile=\nauthenticationEnabled=\nauthorizationEnabled=\n",
+    )
+    .unwrap();
+    for (words, expected) in [
+        ("doctor -c wrong", "different cluster secret"),
+        ("recover -c wrong", "rejects this node"),
+        ("recover -c none", "rejects this node"),
+    ] {
+        let (succeeded, output) = run(dir, words).await;
+        assert!(!succeeded && output.contains(expected), "{words}: {output}");
+    }
+}

@@ -1,0 +1,348 @@
+//! One hostile client attacks each row of `docs/limits.md`, while another client sends messages.
+//!
+//! The limits on memory keep their defaults. The limits on counts are lowered, so that a debug
+//! build reaches them in seconds.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use bytes::BytesMut;
+use parking_lot::Mutex;
+use quorumlog::limits::Resource;
+use quorumlog_chaos::wire::{self, Frame, HeaderKind, Subject};
+use serde_json::json;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::fixture::*;
+use crate::common::{BROKER, Cluster, Setup};
+
+const RESIDENT_MAX: u64 = 300 << 20;
+/// The time for which an attack continues after it has reached its limit.
+const SUSTAINED: Duration = Duration::from_millis(1500);
+const REACHED_WITHIN: Duration = Duration::from_secs(60);
+const MIB: usize = 1 << 20;
+
+/// The way in which each connection of an attack behaves.
+#[derive(Clone, Copy, PartialEq)]
+enum Manner {
+    /// Sends up to this many requests ahead of the responses.
+    Pipelines(usize),
+    /// Sends this many requests, and reads no response.
+    Ignores(usize),
+    /// Sends all but the last byte of a frame of 16 MiB.
+    Stalls,
+}
+
+struct Attack {
+    /// The key of the limit that must stop the attack, or "" if the attack spends only time.
+    key: &'static str,
+    /// The lowered value of the limit.
+    limit: Option<u64>,
+    connections: usize,
+    manner: Manner,
+    /// Builds the request with a number. The topic `big` has large messages, `many` has 3,000 small
+    /// ones, and `idle` has none.
+    request: fn(usize) -> Frame,
+}
+
+fn about(topic: &str, group: &str, number: usize) -> Subject {
+    Subject {
+        topic: topic.into(),
+        group: group.into(),
+        client: format!("c{number}"),
+        ..named("")
+    }
+}
+
+fn numbered(number: usize) -> Subject {
+    named(&format!("{number:x<120}"))
+}
+
+fn long_poll(_: usize) -> Frame {
+    let pull = about("idle", "g", 0).request(11);
+    pull.with("sysFlag", 6).with("suspendTimeoutMillis", 60_000)
+}
+
+fn large_send(_: usize) -> Frame {
+    named("many").request(310).with_body(vec![0; MIB])
+}
+
+fn lock(number: usize) -> Frame {
+    let queue = |id| json!({"brokerName": BROKER, "queueId": id, "topic": "wide"});
+    let body = json!({"clientId": "c", "consumerGroup": format!("g{}", number % 20), "mqSet": Vec::from_iter((0..256).map(queue))});
+    Frame::request(41).with_body(body.to_string())
+}
+
+fn half_message(_: usize) -> Frame {
+    let properties = vec![
+        ("TRAN_MSG".into(), "true".into()),
+        ("PGROUP".into(), "g".into()),
+    ];
+    Subject {
+        properties,
+        ..named("many")
+    }
+    .request(310)
+}
+
+fn costly_filter(number: usize) -> Frame {
+    let sql = Vec::from_iter((0..1000).map(|at| format!("p{at}='{number}'"))).join(" OR ");
+    let pull = long_poll(number)
+        .with("topic", "many")
+        .with("expressionType", "SQL92");
+    pull.with("subscription", sql)
+}
+
+#[rustfmt::skip]
+fn attacks() -> Vec<Attack> {
+    use Manner::*;
+    let attack = |key, limit, connections, manner, request| Attack { key, limit, connections, manner, request };
+    vec![
+        attack("maxClientConnections", Some(200), 250, Ignores(1), |_| Frame::request(106)),
+        attack("maxClientBufferBytes", None, 16, Stalls, |_| Frame::request(310)),
+        attack("maxClientBufferBytes", None, 40, Ignores(200), |_| about("big", "g", 0).request(11)),
+        attack("maxWriteQueueBytes", Some(24 << 20), 24, Pipelines(8), large_send),
+        attack("maxQueuedReads", Some(200), 8, Pipelines(500), |_| Subject { key: "k".into(), ..named("many") }.request(12)),
+        attack("maxLongPollBytes", None, 16, Pipelines(4000), long_poll),
+        attack("", None, 1, Pipelines(4000), |at| long_poll(at).with_body(vec![0; 127 << 10])),
+        attack("maxRegistrationBytes", None, 64, Pipelines(4), |at| {
+            let group = |id| json!({"groupName": format!("p{at}-{id}")});
+            let body = json!({"clientID": format!("c{at}"), "producerDataSet": Vec::from_iter((0..200).map(group))});
+            Frame::request(34).with_body(body.to_string())
+        }),
+        attack("maxSendBytesPerSecond", Some(4 << 20), 2, Pipelines(2), large_send),
+        attack("maxTopics", Some(300), 2, Pipelines(8), |at| numbered(at).request(17)),
+        attack("maxGroups", Some(300), 2, Pipelines(8), |at| numbered(at).request(200)),
+        attack("maxAutoCreateTopics", Some(300), 2, Pipelines(8), |at| numbered(at).request(310)),
+        attack("maxAutoCreateGroups", Some(300), 2, Pipelines(8), |at| numbered(at).request(34)),
+        attack("maxConsumerOffsets", Some(2000), 2, Pipelines(8), |at| about("wide", &format!("g{}", at % 20), 0).request(15).with("queueId", at / 20 % 256).with("commitOffset", 0)),
+        attack("maxQueueLocks", Some(3000), 2, Pipelines(2), lock),
+        attack("maxOpenTransactions", Some(2000), 2, Pipelines(32), half_message),
+        attack("maxPopInFlight", Some(1000), 2, Pipelines(2), |at| about("many", &format!("g{}", at % 20), 0).request(200_050).with("maxMsgNums", 32)),
+        attack("maxPendingBytes", Some(8 << 20), 2, Pipelines(2), |_| Subject { properties: vec![("DELAY".into(), "18".into())], ..named("many") }.request(310).with_body(vec![0; MIB / 8])),
+        attack("", None, 2, Pipelines(2), |_| named("many").request(320).with_body(wire::batch_body(&[wire::Message::new("many", 0, "", "x")]).repeat(60_000))),
+        attack("", None, 4, Pipelines(2), |_| Frame::request(34).with_body(format!(r#"{{"consumerDataSet":[{}{{}}]}}"#, "{},".repeat(MIB)))),
+        attack("", None, 4, Pipelines(100), costly_filter),
+    ]
+}
+
+#[derive(Default)]
+struct Progress {
+    requests: AtomicUsize,
+    remarks: Mutex<BTreeSet<String>>,
+}
+
+async fn connect_as_attacker(to: SocketAddr) -> std::io::Result<TcpStream> {
+    let socket = TcpSocket::new_v4()?;
+    socket.bind(([127, 0, 0, 2], 0).into())?;
+    socket.connect(to).await
+}
+
+/// Runs one connection of an attack until the server closes it.
+async fn misbehave(attack: &Attack, to: SocketAddr, progress: &Progress) -> std::io::Result<()> {
+    let (mut read, mut write) = connect_as_attacker(to).await?.into_split();
+    let next =
+        || (attack.request)(progress.requests.fetch_add(1, Relaxed)).encode(HeaderKind::Json);
+    let window = match attack.manner {
+        Manner::Pipelines(window) | Manner::Ignores(window) => tokio::sync::Semaphore::new(window),
+        Manner::Stalls => {
+            let frame = (attack.request)(0)
+                .with_body(vec![0; 16 * MIB - 1024])
+                .encode(HeaderKind::Json);
+            write.write_all(&frame[..frame.len() - 1]).await?;
+            return read.read_u8().await.map(drop);
+        }
+    };
+    let writing = async {
+        loop {
+            window.acquire().await.unwrap().forget();
+            write.write_all(&next()).await?;
+        }
+    };
+    let reading = async {
+        let mut input = BytesMut::new();
+        if let Manner::Ignores(_) = attack.manner {
+            return std::future::pending().await;
+        }
+        loop {
+            if read.read_buf(&mut input).await? == 0 {
+                return Ok(());
+            }
+            while let Some(response) = wire::split(&mut input).unwrap() {
+                window.add_permits(response.is_response().into());
+                let remark = response.remark_text().replace(char::is_numeric, "");
+                progress.remarks.lock().insert(remark);
+            }
+        }
+    };
+    tokio::select! {
+        failed = writing => failed,
+        ended = reading => ended,
+    }
+}
+
+async fn populated(attack: &Attack) -> Cluster {
+    let mut setup = Setup::default()
+        .exclusive()
+        .with("enablePropertyFilter", "true");
+    if let Some(limit) = attack.limit {
+        setup = setup.with(attack.key, &limit.to_string());
+    }
+    let mut cluster = prepare(setup).await;
+    cluster.restart_dead().await;
+    for (topic, queues) in [
+        ("victim", 1),
+        ("big", 1),
+        ("many", 1),
+        ("idle", 1),
+        ("wide", 256),
+    ] {
+        cluster.create_topic(topic, queues).await;
+    }
+    let admin = cluster.connect_leader().await;
+    for group in (0..20).map(|at| format!("g{at}")).chain(["g".into()]) {
+        admin.call(named(&group).request(200)).await.unwrap();
+    }
+    admin.call(large_send(0).with("b", "big")).await.unwrap();
+    let message = wire::Message::new("many", 0, "", "text").with_property("KEYS", "k");
+    let batch = named("many")
+        .request(320)
+        .with_body(wire::batch_body(&vec![message; 3000]));
+    admin.call(batch).await.unwrap();
+    cluster
+}
+
+async fn rejections(cluster: &Cluster, at: usize, key: &str) -> u64 {
+    let (_, metrics) = http(web(cluster, at), "/metrics", None).await;
+    let is_wanted = |it: &&str| it.starts_with("quorumlog_limit_rejections") && it.contains(key);
+    let line = metrics.lines().find(is_wanted).unwrap();
+    line.rsplit(' ').next().unwrap().parse().unwrap()
+}
+
+/// Sends messages of 10 kB to each node in turn, over new connections and with the Java client's
+/// timeout. Returns the first failure.
+async fn behave(cluster: &Cluster) -> String {
+    for at in (0..3).cycle() {
+        let client = cluster
+            .connect(at)
+            .await
+            .with_timeout(Duration::from_secs(3));
+        for _ in 0..5 {
+            if let Err(error) = client
+                .call(named("victim").request(310).with_body(vec![0; 10_000]))
+                .await
+            {
+                return format!("a send to n{at} failed: {error}");
+            }
+            sleep(Duration::from_millis(10)).await;
+        }
+    }
+    unreachable!("the cycle does not end")
+}
+
+/// Runs an attack on the leader and on a follower at once.
+async fn withstand(attack: Attack) {
+    let (attack, progress) = (Arc::new(attack), Arc::new(Progress::default()));
+    let (cluster, key) = (populated(&attack).await, attack.key);
+    let targets = [cluster.leader().await, cluster.followers().await[0]];
+    let terms = async || {
+        Vec::from_iter(
+            cluster
+                .views()
+                .await
+                .into_iter()
+                .map(|it| it.1.map(|view| view.term)),
+        )
+    };
+    let (terms_before, mut attackers) = (terms().await, JoinSet::new());
+    for to in targets
+        .repeat(attack.connections)
+        .into_iter()
+        .map(|at| cluster.address(at))
+    {
+        let (attack, progress) = (attack.clone(), progress.clone());
+        attackers.spawn(async move {
+            loop {
+                let _closed = misbehave(&attack, to, &progress).await;
+                sleep(Duration::from_millis(100)).await;
+            }
+        });
+    }
+    let observe = async {
+        let begun = Instant::now();
+        while !key.is_empty() && rejections(&cluster, targets[0], key).await == 0 {
+            assert!(
+                begun.elapsed() < REACHED_WITHIN,
+                "{key}: {:?}",
+                progress.remarks.lock()
+            );
+            sleep(Duration::from_millis(200)).await;
+        }
+        sleep(if key.is_empty() {
+            3 * SUSTAINED
+        } else {
+            SUSTAINED
+        })
+        .await;
+    };
+    tokio::select! {
+        failure = behave(&cluster) => panic!("{key}: {failure}"),
+        () = observe => {}
+    }
+    if matches!(attack.manner, Manner::Pipelines(_)) && !key.is_empty() {
+        let remarks = progress.remarks.lock().clone();
+        assert!(
+            remarks.iter().any(|it| it.contains(key)),
+            "{key}: {remarks:?}"
+        );
+    }
+    attackers.shutdown().await;
+    let peak = (0..3).map(|at| cluster.peak_resident(at)).max().unwrap();
+    println!(
+        "{key:<24} {:>7} requests, peak {} MiB",
+        progress.requests.load(Relaxed),
+        peak >> 20
+    );
+    assert!(
+        cluster[targets[0]].log_text().unwrap().contains(key),
+        "{key} is not logged"
+    );
+    assert_eq!(terms().await, terms_before, "{key}: an election");
+    assert!(peak <= RESIDENT_MAX, "{key}");
+}
+
+#[test]
+fn every_limit_has_a_row_in_the_documentation_and_an_attack() {
+    let rows = include_str!("../../../docs/limits.md").lines();
+    let documented =
+        BTreeSet::from_iter(rows.filter_map(|row| row.strip_prefix("| `")?.split('`').next()));
+    let attacked = BTreeSet::from_iter(
+        attacks()
+            .iter()
+            .map(|it| it.key)
+            .filter(|it| !it.is_empty()),
+    );
+    assert_eq!(documented, BTreeSet::from(Resource::ALL.map(Resource::key)));
+    assert_eq!(documented, attacked);
+}
+
+/// `ATTACKS=3,4` selects attacks by their index.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run by .ci/run"]
+async fn a_hostile_client_does_not_harm_other_clients() {
+    let selected = std::env::var("ATTACKS").ok();
+    for (at, attack) in attacks().into_iter().enumerate() {
+        if selected
+            .as_ref()
+            .is_none_or(|list| list.split(',').any(|it| it == at.to_string()))
+        {
+            withstand(attack).await;
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Changes of users while their clients are connected, across leader changes and restarts.
+
+use std::time::Duration;
+
+use quorumlog_chaos::wire::{Frame, Message, Pull, SendOptions};
+use tokio::time::{sleep, timeout};
+
+use super::fixture::*;
+use crate::common::Setup;
+use crate::common::pair::until;
+use crate::common::requests::consumer_list;
+
+#[tokio::test]
+async fn a_revocation_ends_held_requests_and_memberships_on_every_node() {
+    let cluster = secured(Setup::default()).await;
+    cluster.create_topic("own", 1).await;
+    let root = cluster.connect(cluster.followers().await[0]).await;
+    let of_user = |code| {
+        Frame::request(code)
+            .with("username", "ann")
+            .with("subject", "User:ann")
+    };
+    for revocation in [
+        of_user(3003),
+        of_user(3008),
+        of_user(3008).with("resource", "Topic:own"),
+        of_user(3002).with_body(r#"{"password":"another"}"#),
+        of_user(3002).with_body(r#"{"userStatus":"disable"}"#),
+    ] {
+        root.call(of_user(3003)).await.unwrap();
+        add_user(&root, "ann", Some("own")).await;
+        let (mut held, mut clients) = (tokio::task::JoinSet::new(), Vec::new());
+        let mut pull = Pull::new("own", "own", 0, 0);
+        pull.suspend = Some(Duration::from_secs(15));
+        let pop = named("own").request(200_050).with("pollTime", 15_000);
+        for at in 0..3 {
+            let member = connect(&identity("ann"), cluster.address(at)).await;
+            member.call(named("own").request(34)).await.unwrap();
+            clients.push(member);
+            for request in [pull.request(), pop.clone()] {
+                let client = connect(&identity("ann"), cluster.address(at)).await;
+                held.spawn(async move { client.request(request).await.unwrap().code });
+            }
+        }
+        sleep(Duration::from_millis(300)).await;
+        assert!(held.try_join_next().is_none());
+        root.call(revocation).await.unwrap();
+        for client in &clients {
+            assert_eq!(
+                client
+                    .request(named("own").request(310))
+                    .await
+                    .unwrap()
+                    .code,
+                NO_PERMISSION
+            );
+        }
+        let codes = timeout(Duration::from_secs(5), held.join_all()).await;
+        assert_eq!(codes.unwrap(), [NO_PERMISSION; 6]);
+        until("the member is removed", async || {
+            consumer_list(&root, "own").await.unwrap().is_empty()
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn users_survive_a_restart_and_work_without_a_majority() {
+    let mut cluster = secured(Setup::default()).await;
+    cluster.create_topic("own", 1).await;
+    add_user(&cluster.connect_leader().await, "ann", Some("own")).await;
+    cluster.kill(&[0, 1, 2]);
+    cluster.restart_dead().await;
+    let client = connect(&identity("ann"), cluster.address(0)).await;
+    client.call(named("own").request(310)).await.unwrap();
+    cluster.kill(&[1, 2]);
+    let code = async |topic| client.request(named(topic).request(310)).await.unwrap();
+    until("writes are rejected", async || {
+        text_of(&code("own").await).contains("[REFUSED] in-sync replicas not enough")
+    })
+    .await;
+    assert_eq!(code("other").await.code, NO_PERMISSION);
+}
+
+#[tokio::test]
+async fn a_borrowed_producer_name_receives_no_checks_and_no_replies() {
+    let keys = [
+        ("transactionTimeOut", "100"),
+        ("transactionCheckInterval", "100"),
+        ("transactionCheckMax", "1"),
+    ];
+    let setup = Setup {
+        nodes: 1,
+        ..Setup::default()
+    };
+    let cluster = secured(
+        keys.iter()
+            .fold(setup, |it, (key, value)| it.with(key, value)),
+    )
+    .await;
+    let root = cluster.connect(0).await;
+    for user in ["ann", "eve"] {
+        cluster.create_topic(user, 1).await;
+        add_user(&root, user, Some(user)).await;
+    }
+    let [ann, eve] = [
+        connect(&identity("ann"), root.peer()).await,
+        connect(&identity("eve"), root.peer()).await,
+    ];
+    eve.heartbeat("ann", &["ann"], &[]).await.unwrap();
+    let half =
+        |topic| SendOptions::default().request(&Message::new(topic, 0, "", "text").half("ann"));
+    let sent = ann.call(half("ann")).await.unwrap();
+    assert_ne!(
+        root.request(named("ann").request(324)).await.unwrap().code,
+        0
+    );
+    assert_eq!(eve.server_request(Duration::from_secs(2)).await, None);
+    // The transaction is still open, and does not hide a later transaction of the group.
+    eve.call(half("eve")).await.unwrap();
+    assert_eq!(eve.server_request(TIMEOUT).await.unwrap().code, 39);
+    ann.call(sent.end_transaction("ann", true)).await.unwrap();
+    assert_eq!(root.max_offset("ann", 0).await, Ok(1));
+}

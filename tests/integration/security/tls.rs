@@ -1,0 +1,196 @@
+//! TLS for clients: the modes, client certificates, and the renewal of a certificate.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use quorumlog::config::{ClientTlsConfig, IdentityFiles};
+use quorumlog_chaos::wire::{Connection, Frame, Identity};
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use tokio::net::TcpStream;
+
+use super::fixture::*;
+use crate::common::pair::until;
+use crate::common::{Cluster, Setup};
+
+/// A certificate authority with the file `ca.pem`.
+pub struct Authority {
+    issuer: CertifiedIssuer<'static, KeyPair>,
+    dir: PathBuf,
+}
+
+impl Authority {
+    pub fn new(dir: &Path) -> Authority {
+        let mut parameters = CertificateParams::default();
+        parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        parameters
+            .distinguished_name
+            .push(DnType::CommonName, "authority");
+        let issuer =
+            CertifiedIssuer::self_signed(parameters, KeyPair::generate().unwrap()).unwrap();
+        std::fs::write(dir.join("ca.pem"), issuer.pem()).unwrap();
+        Authority {
+            issuer,
+            dir: dir.into(),
+        }
+    }
+
+    /// Writes `NAME.pem` and `NAME.key` for 127.0.0.1, and returns the key.
+    pub fn issue(&self, name: &str, until_year: i32) -> String {
+        let mut parameters = CertificateParams::new(["127.0.0.1".to_string()]).unwrap();
+        parameters.not_after = rcgen::date_time_ymd(until_year, 1, 1);
+        let key = KeyPair::generate().unwrap();
+        let certificate = parameters.signed_by(&key, &self.issuer).unwrap();
+        std::fs::write(self.dir.join(format!("{name}.pem")), certificate.pem()).unwrap();
+        std::fs::write(self.dir.join(format!("{name}.key")), key.serialize_pem()).unwrap();
+        key.serialize_pem()
+    }
+
+    /// Returns a client that trusts this authority, and presents the certificate `files`, if any.
+    pub fn client(&self, files: Option<PathBuf>) -> Identity {
+        let identity = files.map(|stem| IdentityFiles {
+            certificate: stem.with_extension("pem"),
+            key: stem.with_extension("key"),
+            key_password: None,
+        });
+        let config = ClientTlsConfig {
+            authorities: Some(self.dir.join("ca.pem")),
+            identity,
+        };
+        Identity {
+            signer: None,
+            tls: Some(quorumlog::tls::connector(&config).unwrap()),
+        }
+    }
+}
+
+/// Makes a cluster accept only TLS, with a certificate of the returned authority.
+pub fn enforce(cluster: &mut Cluster) -> Authority {
+    let (authority, dir) = (
+        Authority::new(cluster.dir()),
+        cluster.dir().display().to_string(),
+    );
+    authority.issue("server", 2100);
+    for at in 0..cluster.len() {
+        cluster.configure(at, "tls.server.mode=enforcing");
+        cluster.configure(at, &format!("tls.server.certPath={dir}/server.pem"));
+        cluster.configure(at, &format!("tls.server.keyPath={dir}/server.key"));
+    }
+    authority
+}
+
+async fn is_served(identity: &Identity, to: SocketAddr) -> bool {
+    let call = async {
+        Connection::open_as(identity, to, TIMEOUT)
+            .await?
+            .request(Frame::request(106))
+            .await
+    };
+    call.await.is_ok()
+}
+
+fn one_node() -> Setup {
+    Setup {
+        nodes: 1,
+        ..Setup::default()
+    }
+}
+
+#[tokio::test]
+async fn each_mode_accepts_only_its_connections_on_every_port() {
+    let mut cluster = prepare(one_node()).await;
+    let client = enforce(&mut cluster).client(None);
+    for (mode, plain, tls) in [
+        ("disabled", true, false),
+        ("permissive", true, true),
+        ("enforcing", false, true),
+    ] {
+        Identity::set_for_thread(if plain {
+            Identity::default()
+        } else {
+            client.clone()
+        });
+        cluster.configure(0, &format!("tls.server.mode={mode}"));
+        cluster.restart_dead().await;
+        for to in [0, -2, 3].map(|distance| port(&cluster, 0, distance)) {
+            assert_eq!(
+                is_served(&Identity::default(), to).await,
+                plain,
+                "{mode} {to}"
+            );
+            assert_eq!(is_served(&client, to).await, tls, "{mode} {to}");
+        }
+        assert_eq!(
+            http(web(&cluster, 0), "/metrics", None).await.0 == 200,
+            plain
+        );
+        cluster.kill(&[0]);
+    }
+}
+
+#[tokio::test]
+async fn a_required_client_certificate_is_verified() {
+    let mut cluster = prepare(one_node()).await;
+    let (authority, dir) = (enforce(&mut cluster), cluster.dir().to_owned());
+    cluster.configure(0, "tls.server.need.client.auth=require");
+    cluster.configure(
+        0,
+        &format!("tls.server.trustCertPath={}/ca.pem", dir.display()),
+    );
+    authority.issue("valid", 2100);
+    authority.issue("expired", 2000);
+    Authority::new(&dir.join("n0")).issue("../foreign", 2100);
+    std::fs::remove_file(dir.join("n0/ca.pem")).unwrap();
+    Identity::set_for_thread(authority.client(Some(dir.join("valid"))));
+    cluster.restart_dead().await;
+    for name in [Some("valid"), Some("expired"), Some("foreign"), None] {
+        let client = authority.client(name.map(|name| dir.join(name)));
+        assert_eq!(
+            is_served(&client, cluster.address(0)).await,
+            name == Some("valid"),
+            "{name:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_renewed_certificate_takes_effect_without_a_restart() {
+    let mut cluster = prepare(one_node()).await;
+    let (authority, dir) = (enforce(&mut cluster), cluster.dir().to_owned());
+    let client = authority.client(None);
+    Identity::set_for_thread(client.clone());
+    cluster.restart_dead().await;
+    let open = cluster.connect(0).await;
+    let expires_at = async |seconds: &str| {
+        let to = web(&cluster, 0);
+        let stream = client
+            .tls
+            .as_ref()
+            .unwrap()
+            .connect(to.ip().into(), TcpStream::connect(to).await.unwrap());
+        let (_, text) = http_over(stream.await.unwrap(), "/metrics", None).await;
+        text.lines()
+            .any(|it| it.starts_with("quorumlog_tls_certificate_expiry") && it.ends_with(seconds))
+    };
+    assert!(expires_at(" 4102444800").await);
+    std::fs::write(dir.join("server.pem"), "half written").unwrap();
+    until("the file is rejected", async || {
+        cluster[0]
+            .log_text()
+            .unwrap()
+            .contains("previous TLS certificate")
+    })
+    .await;
+    assert!(expires_at(" 4102444800").await);
+    authority.issue("server", 2101);
+    until("the certificate is renewed", async || {
+        expires_at(" 4133980800").await
+    })
+    .await;
+    open.runtime_info().await.unwrap();
+    authority.issue("server", 2000);
+    let (passed, output) = run(&dir, "doctor -c n0.conf").await;
+    assert!(
+        !passed && output.contains("server.pem has expired"),
+        "{output}"
+    );
+}

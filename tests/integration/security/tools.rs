@@ -1,0 +1,149 @@
+//! The commands on a cluster that enforces TLS and access control.
+
+use quorumlog_chaos::wire::Identity;
+
+use super::fixture::*;
+use super::tls;
+use crate::common::Setup;
+
+const TLS: &str = "tls.enable=true\ntls.client.trustCertPath=ca.pem\n";
+const PLAIN_ACL: &str = "accounts:\n- accessKey: legacy\n  secretKey: 12345678\n  \
+    whiteRemoteAddress: 10.*.*.*\n  defaultTopicPerm: PUB\n  topicPerms:\n  - orders=DENY\n";
+
+#[tokio::test]
+async fn the_commands_use_credentials_and_tls() {
+    let mut cluster = prepare(Setup::default()).await;
+    secure(&mut cluster);
+    let tls = tls::enforce(&mut cluster).client(None).tls;
+    Identity::set_for_thread(Identity {
+        tls,
+        ..identity("root")
+    });
+    cluster.restart_dead().await;
+    let (dir, naming) = (cluster.dir(), cluster.name_server(0).to_string());
+    let write = |name: &str, text: &str| std::fs::write(dir.join(name), text).unwrap();
+    write("anonymous", TLS);
+    write(
+        "root",
+        &format!("{TLS}accessKey=root\nsecretKey={}\n", password("root")),
+    );
+    write(
+        "legacy",
+        &format!("{TLS}accessKey: legacy\nsecretKey: 12345678\n"),
+    );
+    write("plain_acl.yml", PLAIN_ACL);
+    let call = async |user: &str, words: &str| {
+        run_with(
+            dir,
+            words,
+            [
+                ("NAMESRV_ADDR", &*naming),
+                ("QUORUMLOG_CLIENT_CONFIG", user),
+            ],
+        )
+        .await
+    };
+    let (_, created) = call("root", "user create shop").await;
+    write("shop", &format!("{TLS}{created}"));
+    for (user, words, succeeds, expected) in [
+        ("anonymous", "topic list", false, "--client-config"),
+        ("root", "status", true, "leader"),
+        ("root", "topic create orders", true, "orders"),
+        ("shop", "send orders one", false, "no permission"),
+        (
+            "root",
+            "acl allow shop Pub,Sub,Get Topic:orders Group:billing*",
+            true,
+            "Group:billing*",
+        ),
+        ("shop", "send orders one", true, "1"),
+        ("shop", "read orders --group billing --count 1", true, "one"),
+        ("shop", "user list", false, "no permission"),
+        ("root", "acl allow shop Pup Topic:orders", false, "Pub, Sub"),
+        ("root", "acl remove shop Topic:order", false, "no entry"),
+        (
+            "root",
+            "acl remove shop Topic:orders",
+            true,
+            "Group:billing*",
+        ),
+        ("shop", "send orders two", false, "no permission"),
+        ("root", "user update shop --status disable", true, "saved"),
+        ("root", "user list", true, "disable"),
+        ("root", "user delete shopp", false, "does not exist"),
+        ("root", "user delete root", false, "last enabled Super user"),
+        ("root", "user delete shop", true, "deleted"),
+        (
+            "root",
+            "acl import plain_acl.yml",
+            true,
+            "whiteRemoteAddress of legacy is not converted",
+        ),
+        ("root", "acl import plain_acl.yml", true, "imported 1 user"),
+        ("root", "topic create other", true, "other"),
+        ("legacy", "send orders three", false, "no permission"),
+        ("legacy", "send other three", true, "1"),
+        (
+            "root",
+            "bench produce --topic other --connections 2 --in-flight 2 --duration 0.5 --warm-up 0.1",
+            true,
+            "msg/s",
+        ),
+        (
+            "root",
+            "bench consume --topic other --duration 5",
+            true,
+            "msg/s",
+        ),
+        ("root", "drill watch --for 2s", true, "acknowledged"),
+    ] {
+        let (succeeded, output) = call(user, words).await;
+        assert!(
+            succeeded == succeeds && output.contains(expected),
+            "{user}: {words}: {output}"
+        );
+    }
+    write(
+        "plain_acl.yml",
+        &PLAIN_ACL.replace("  defaultTopicPerm: PUB\n", ""),
+    );
+    assert!(call("root", "acl import plain_acl.yml").await.0);
+    assert!(
+        call("legacy", "send other four")
+            .await
+            .1
+            .contains("no permission")
+    );
+    let secret = password("root");
+    let variables = [
+        ("QUORUMLOG_ACCESS_KEY", "root"),
+        ("QUORUMLOG_SECRET_KEY", &secret),
+    ];
+    let words = format!("user list --namesrv {naming} --client-config anonymous");
+    assert!(run_with(dir, &words, variables).await.1.contains("legacy"));
+    let (_, output) = run(dir, "doctor -c n0.conf").await;
+    assert!(
+        output.contains("; running") && output.contains("every user of this machine"),
+        "{output}"
+    );
+}
+
+#[tokio::test]
+async fn an_exposed_node_without_authentication_causes_a_warning() {
+    let dir = tempfile::tempdir().unwrap();
+    for (lines, warns) in [("", true), ("bindAddress=127.0.0.1", false)] {
+        std::fs::write(
+            dir.path().join("f"),
+            format!("storePathRootDir=data\n{lines}"),
+        )
+        .unwrap();
+        for words in ["config check f", "doctor -c f"] {
+            let (_, output) = run(dir.path(), words).await;
+            assert_eq!(
+                output.contains("Set authenticationEnabled"),
+                warns,
+                "{output}"
+            );
+        }
+    }
+}
