@@ -115,15 +115,5 @@ impl Header {
     }
 }
 
-impl SentExt {
-    /// Returns the fields as a receiver would decode them. There must be at most 1,024 fields.
-    pub fn received(&self) -> Ext {
-        let header = [b"{\"extFields\":{", self.json(), b"}}"].concat();
-        read_json(header.into())
-            .expect("the fields are valid JSON")
-            .ext
-    }
-}
-
 #[cfg(test)]
 mod tests;

@@ -20,6 +20,9 @@ use crate::protocol::permission::{PERM_INHERIT, PERM_READ_WRITE};
 use crate::store::format::entry::RECORD_PREFIX_BYTES;
 use crate::store::{SubscriptionGroupConfig, TopicConfig};
 
+/// The most messages in a batch. A batch is applied in one piece, which must not delay the lease.
+const BATCH_MESSAGES_MAX: usize = 32_768;
+
 /// V3_4_9, the first client version whose `maxReconsumeTimes` is honoured.
 const VERSION_WITH_MAX_RECONSUME: i32 = 121;
 /// The maximum number of queues in an automatically created topic.
@@ -372,6 +375,10 @@ pub(crate) fn check_batch(
             "batch request does not support a topic of {} bytes",
             topic.len()
         );
+        return Err(Cause::IllegalMessage.refusal(remark));
+    }
+    if items.len() > BATCH_MESSAGES_MAX {
+        let remark = format!("a batch may have at most {BATCH_MESSAGES_MAX} messages: split it");
         return Err(Cause::IllegalMessage.refusal(remark));
     }
     let mut pulled = false;

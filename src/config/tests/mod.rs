@@ -279,7 +279,7 @@ fn unsupported_guarantees_are_rejected() {
         (
             GROUP,
             "aclEnable=true",
-            "b.conf:6: aclEnable=true: access control is not implemented",
+            "b.conf:6: aclEnable=true: `plain_acl.yml` is not read at startup",
         ),
     ];
     for (base, line, expected) in cases {

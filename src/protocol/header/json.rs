@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::ext::{Span, plain_number};
 use super::scan::{ScanError, Scanner, Token, Value, unescape};
-use super::{Ext, Header, LANGUAGE_OTHER, Text, language_number};
+use super::{Ext, Header, LANGUAGE_OTHER, SentExt, Text, language_number};
 
 /// Maximum number of ext fields in a JSON header. A typical request has about 20.
 const FIELDS_MAX: usize = 1024;
@@ -196,4 +196,12 @@ impl<'a> Reader<'a> {
 fn source_str(source: &Bytes, token: Token) -> &str {
     std::str::from_utf8(&source[token.start..token.end])
         .expect("tokens end at ASCII characters of a text that was checked to be UTF-8")
+}
+
+impl SentExt {
+    /// Returns the fields as a receiver would decode them. There must be at most 1,024 fields.
+    pub fn received(&self) -> Ext {
+        let header = [b"{\"extFields\":{", self.json(), b"}}"].concat();
+        read(header.into()).expect("the fields are valid JSON").ext
+    }
 }

@@ -28,6 +28,10 @@ use crate::protocol::frame::{FRAME_BYTES_MAX, Frame, FrameError};
 /// halves after a short read.
 const READ_BYTES_MIN: usize = 8 * 1024;
 const READ_BYTES_MAX: usize = 256 * 1024;
+/// An incomplete frame of this size moves to an allocation of `MAPPED_BYTES`. glibc maps such an
+/// allocation on demand and returns it when it is freed, whereas it keeps smaller ones in its arenas.
+const MAPPED_FROM_BYTES: usize = 2 * 1024 * 1024;
+const MAPPED_BYTES: usize = 32 * 1024 * 1024;
 /// The time for which a busy connection is still served during shutdown. An idle connection is
 /// closed immediately.
 const SHUTDOWN_SERVE_TIME: Duration = Duration::from_millis(200);
@@ -93,6 +97,9 @@ impl<R: AsyncRead + Unpin> Input<R> {
             let turn = connection.account.large_frame_turn(announced).await;
             self.turn = Some((turn, Instant::now() + LARGE_FRAME_TURN));
             self.has_waited = true;
+        }
+        if self.buffer.len() >= MAPPED_FROM_BYTES && self.buffer.capacity() < MAPPED_BYTES {
+            self.buffer.reserve(MAPPED_BYTES);
         }
         let Input { from, buffer, .. } = self;
         let read = poll_fn(|task| {

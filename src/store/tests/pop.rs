@@ -115,7 +115,7 @@ fn a_message_is_requeued_once_and_not_after_it_was_acknowledged_or_hidden() {
     node.command(Command::Acknowledge(vec![receipt("t", &[0])]));
     node.command(Command::ChangeInvisibleTime {
         receipt: receipt("t", &[1]),
-        until_ms: i64::MAX,
+        until_ms: node.now_ms + INVISIBLE_MS,
         suspend: false,
     });
     assert_eq!(requeue(&mut node, &found, RETRY), [false, false, true]);

@@ -8,6 +8,7 @@ use proptest::test_runner::FileFailurePersistence;
 
 use super::world::{Message, Node, topic};
 use crate::protocol::message::Record;
+use crate::protocol::names::is_pending_topic;
 use crate::store::format::command::QueueId;
 use crate::store::*;
 
@@ -161,7 +162,7 @@ impl Model {
             let (message, records) = match unit {
                 Unit::Send(message) => (message, message.records),
                 Unit::Deliver(message, ..) => (message, 1),
-                Unit::Command(Command::DeleteTopic { name }) => {
+                Unit::Command(Command::DeleteTopic { name }) if !is_pending_topic(name) => {
                     let queues = self.0.iter_mut().filter(|((topic, _), _)| topic == name);
                     for (_, (lost, bodies)) in queues {
                         *lost += std::mem::take(bodies).len();

@@ -87,6 +87,11 @@ fn done<T>(result: Result<T, ClusterError>) -> T {
     result.unwrap_or_else(|error| panic!("{error}"))
 }
 
+/// Returns the program that `TEST_SERVER` names, such as a release build, to run in place of this build.
+pub fn other_server() -> Option<PathBuf> {
+    std::env::var_os("TEST_SERVER").map(PathBuf::from)
+}
+
 /// Returns the first of eight consecutive free ports.
 pub fn free_port() -> u16 {
     done(Site::create(Placement::Loopback, 1)).first_port(0)
@@ -113,10 +118,10 @@ impl Cluster {
             .tempdir()
             .expect("a temporary directory");
         let site = Arc::new(done(Site::create(Placement::Loopback, setup.nodes)));
-        let server = Path::new(env!("CARGO_BIN_EXE_quorumlog"));
+        let server = other_server().unwrap_or_else(|| env!("CARGO_BIN_EXE_quorumlog").into());
         let setup = cluster::Setup {
             overrides: setup.overrides,
-            ..cluster::Setup::new(server, dir.path())
+            ..cluster::Setup::new(&server, dir.path())
         };
         Cluster {
             processes: done(cluster::Cluster::prepare(&site, &setup)),

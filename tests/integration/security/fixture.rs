@@ -56,6 +56,14 @@ pub fn secure(cluster: &mut Cluster) {
         cluster.configure(at, &format!("clusterSecretFile={}", file.display()));
         cluster.configure(at, "authenticationEnabled=true");
         cluster.configure(at, "authorizationEnabled=true");
+        // An election on a busy machine would end held requests and fail admin requests.
+        for line in [
+            "raftHeartbeatInterval=300",
+            "raftElectionTimeoutMin=900",
+            "raftElectionTimeoutMax=1800",
+        ] {
+            cluster.configure(at, line);
+        }
         cluster.configure(at, &format!("initAuthenticationUser={root}"));
     }
     Identity::set_for_thread(identity("root"));

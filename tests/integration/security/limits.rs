@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::fixture::*;
-use crate::common::{BROKER, Cluster, Setup};
+use crate::common::{BROKER, Cluster, Setup, other_server};
 
 const RESIDENT_MAX: u64 = 300 << 20;
 /// The time for which an attack continues after it has reached its limit.
@@ -106,7 +106,7 @@ fn attacks() -> Vec<Attack> {
     vec![
         attack("maxClientConnections", Some(200), 250, Ignores(1), |_| Frame::request(106)),
         attack("maxClientBufferBytes", None, 16, Stalls, |_| Frame::request(310)),
-        attack("maxClientBufferBytes", None, 40, Ignores(200), |_| about("big", "g", 0).request(11)),
+        attack("maxClientBufferBytes", None, 150, Ignores(200), |_| about("big", "g", 0).request(11)),
         attack("maxWriteQueueBytes", Some(24 << 20), 24, Pipelines(8), large_send),
         attack("maxQueuedReads", Some(200), 8, Pipelines(500), |_| Subject { key: "k".into(), ..named("many") }.request(12)),
         attack("maxLongPollBytes", None, 16, Pipelines(4000), long_poll),
@@ -120,13 +120,13 @@ fn attacks() -> Vec<Attack> {
         attack("maxTopics", Some(300), 2, Pipelines(8), |at| numbered(at).request(17)),
         attack("maxGroups", Some(300), 2, Pipelines(8), |at| numbered(at).request(200)),
         attack("maxAutoCreateTopics", Some(300), 2, Pipelines(8), |at| numbered(at).request(310)),
-        attack("maxAutoCreateGroups", Some(300), 2, Pipelines(8), |at| numbered(at).request(34)),
+        attack("maxAutoCreateGroups", Some(300), 2, Pipelines(8), |at| about("idle", &format!("{at:x<120}"), 0).request([34, 11][at % 2])),
         attack("maxConsumerOffsets", Some(2000), 2, Pipelines(8), |at| about("wide", &format!("g{}", at % 20), 0).request(15).with("queueId", at / 20 % 256).with("commitOffset", 0)),
         attack("maxQueueLocks", Some(3000), 2, Pipelines(2), lock),
         attack("maxOpenTransactions", Some(2000), 2, Pipelines(32), half_message),
         attack("maxPopInFlight", Some(1000), 2, Pipelines(2), |at| about("many", &format!("g{}", at % 20), 0).request(200_050).with("maxMsgNums", 32)),
         attack("maxPendingBytes", Some(8 << 20), 2, Pipelines(2), |_| Subject { properties: vec![("DELAY".into(), "18".into())], ..named("many") }.request(310).with_body(vec![0; MIB / 8])),
-        attack("", None, 2, Pipelines(2), |_| named("many").request(320).with_body(wire::batch_body(&[wire::Message::new("many", 0, "", "x")]).repeat(60_000))),
+        attack("", None, 2, Pipelines(2), |_| named("many").request(320).with_body(wire::batch_body(&[wire::Message::new("many", 0, "", "x")]).repeat(32_768))),
         attack("", None, 4, Pipelines(2), |_| Frame::request(34).with_body(format!(r#"{{"consumerDataSet":[{}{{}}]}}"#, "{},".repeat(MIB)))),
         attack("", None, 4, Pipelines(100), costly_filter),
     ]
@@ -193,6 +193,12 @@ async fn populated(attack: &Attack) -> Cluster {
         .with("enablePropertyFilter", "true");
     if let Some(limit) = attack.limit {
         setup = setup.with(attack.key, &limit.to_string());
+    }
+    // A debug build needs more than ten times as long for the same work.
+    if cfg!(debug_assertions) && other_server().is_none() {
+        setup = (setup.with("raftHeartbeatInterval", "250"))
+            .with("raftElectionTimeoutMin", "750")
+            .with("raftElectionTimeoutMax", "1500");
     }
     let mut cluster = prepare(setup).await;
     cluster.restart_dead().await;

@@ -39,11 +39,15 @@ async fn a_revocation_ends_held_requests_and_memberships_on_every_node() {
             clients.push(member);
             for request in [pull.request(), pop.clone()] {
                 let client = connect(&identity("ann"), cluster.address(at)).await;
-                held.spawn(async move { client.request(request).await.unwrap().code });
+                held.spawn(async move { client.request(request).await.unwrap() });
             }
         }
         sleep(Duration::from_millis(300)).await;
-        assert!(held.try_join_next().is_none());
+        assert_eq!(
+            held.try_join_next().map(Result::unwrap),
+            None,
+            "{revocation:?}"
+        );
         root.call(revocation).await.unwrap();
         for client in &clients {
             assert_eq!(
@@ -55,8 +59,12 @@ async fn a_revocation_ends_held_requests_and_memberships_on_every_node() {
                 NO_PERMISSION
             );
         }
-        let codes = timeout(Duration::from_secs(5), held.join_all()).await;
-        assert_eq!(codes.unwrap(), [NO_PERMISSION; 6]);
+        for response in timeout(Duration::from_secs(5), held.join_all())
+            .await
+            .unwrap()
+        {
+            assert_eq!(response.code, NO_PERMISSION, "{response:?}");
+        }
         until("the member is removed", async || {
             consumer_list(&root, "own").await.unwrap().is_empty()
         })

@@ -85,19 +85,24 @@ async fn the_commands_use_credentials_and_tls() {
         ("legacy", "send other three", true, "1"),
         (
             "root",
-            "bench produce --topic other --connections 2 --in-flight 2 --duration 0.5 --warm-up 0.1",
+            "bench produce --namesrv NAMING --topic other --connections 2 --in-flight 2 --duration 0.5 --warm-up 0.1",
             true,
             "msg/s",
         ),
         (
             "root",
-            "bench consume --topic other --duration 5",
+            "bench consume --namesrv NAMING --topic other --duration 5",
             true,
             "msg/s",
         ),
-        ("root", "drill watch --for 2s", true, "acknowledged"),
+        (
+            "root",
+            "drill watch --namesrv NAMING --for 2s",
+            false,
+            "held          Every acknowledged message",
+        ),
     ] {
-        let (succeeded, output) = call(user, words).await;
+        let (succeeded, output) = call(user, &words.replace("NAMING", &naming)).await;
         assert!(
             succeeded == succeeds && output.contains(expected),
             "{user}: {words}: {output}"

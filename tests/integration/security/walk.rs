@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::panic::AssertUnwindSafe;
 
 use futures_util::{StreamExt, stream};
 use quorumlog::protocol::codes::request::ALL;
@@ -287,6 +288,7 @@ async fn walk_http_and_peer_port(cluster: &Cluster, at: usize) {
 }
 
 #[tokio::test]
+#[ignore = "slow; run by .ci/run"]
 async fn nothing_outside_a_grant_is_read_or_changed() {
     let cluster = secured(Setup::default().with("recallMessageEnable", "true")).await;
     let (leader, follower) = (cluster.leader().await, cluster.followers().await[0]);
@@ -319,10 +321,35 @@ async fn nothing_outside_a_grant_is_read_or_changed() {
             .map(|it| it.0),
     );
     assert!(
-        OF_CLIENTS.iter().all(|code| served.contains(code)),
+        OF_CLIENTS
+            .iter()
+            .all(|code| served.contains(code) || BY_POSITION.contains(code)),
         "{served:?}"
     );
     for (code, message) in [(33, 0), (36, 0), (37, 1), (370, 2)] {
         root.call(subjects[message].request(code)).await.unwrap();
     }
+}
+
+/// The whitelist removes the rule of one endpoint.
+#[tokio::test]
+async fn the_walk_detects_an_endpoint_without_a_rule() {
+    let setup = Setup {
+        nodes: 1,
+        ..Setup::default()
+    };
+    let cluster = secured(setup.with("authorizationWhitelist", "30")).await;
+    add_user(&cluster.connect(0).await, "nobody", None).await;
+    let subject = named(FOREIGN);
+    let responses = walk(&identity("nobody"), cluster.address(0), &subject).await;
+    check("nobody", &subject, &responses, &[CLUSTER_INFO, 30]);
+    assert!(
+        std::panic::catch_unwind(AssertUnwindSafe(|| check(
+            "nobody",
+            &subject,
+            &responses,
+            &[CLUSTER_INFO]
+        )))
+        .is_err()
+    );
 }

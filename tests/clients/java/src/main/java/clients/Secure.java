@@ -79,10 +79,6 @@ public class Secure {
 
     /** Runs mqadmin as the Super user, which conf/tools.yml names. */
     static void administer(String name) throws Exception {
-        Path conf = Files.createDirectories(Path.of(System.getProperty("user.home"), "conf"));
-        Files.writeString(conf.resolve("logback_tools.xml"), "<configuration/>");
-        Files.writeString(conf.resolve("tools.yml"), "accessKey: root\nsecretKey: " + System.getenv("QUORUMLOG_SECRET_KEY"));
-        System.setProperty("rocketmq.home.dir", conf.getParent().toString());
         expect("updateTopic -c RaftCluster -t " + name, "success");
         expect("topicList", name);
         if (Mqadmin.VERSION.startsWith("V4")) {
