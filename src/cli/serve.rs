@@ -86,6 +86,13 @@ pub(super) fn run(args: &ServeArgs) -> CliResult {
             .thread_name("broker"),
     )?;
     let outcome = runtime.block_on(serve(config, args));
+    // A task that is inside `block_in_place` outlives the timers, and panics when it next uses one.
+    // The node has stopped, so that thread must not abort the exit or the restart.
+    std::panic::set_hook(Box::new(|_| {
+        loop {
+            std::thread::park();
+        }
+    }));
     // A blocked disk read or DNS lookup must not delay the exit.
     runtime.shutdown_timeout(Duration::from_millis(200));
     match outcome? {

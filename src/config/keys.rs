@@ -380,7 +380,7 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
             "Stored consumer offsets. A group's first offset in a topic counts as 33."),
         key("maxQueueLocks", number("locks", 10, INT), Fixed("100000"),
             "Queue locks of orderly consumers."),
-        key("maxOpenTransactions", number("transactions", 10, 250_000), Fixed("250000"),
+        key("maxOpenTransactions", number("transactions", 10, 275_000), Fixed("275000"),
             "Transactions that are neither committed nor rolled back."),
         key("maxPopInFlight", number("messages", 100, 180_000), Fixed("180000"),
             "Popped messages that are not acknowledged."),

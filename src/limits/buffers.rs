@@ -3,10 +3,10 @@
 //!
 //! Flow control keeps ordinary load below the limit. Large frames are received a few at a time, and
 //! a connection with many writes in progress waits while the node has too many. Each address keeps
-//! a part of both, so that it never waits for the requests of another address for long. A client can
-//! ignore flow control by not finishing its frames or not reading its responses. Whenever the total exceeds
-//! the limit, the node therefore closes one connection of the address that holds most: the
-//! connection that has held most for longest.
+//! a part of both, so that it never waits for the requests of another address for long. A client
+//! can ignore flow control by not finishing its frames or not reading its responses. Whenever the
+//! total exceeds the limit, the node therefore closes one connection of the address that holds
+//! most: the connection that has held most for longest.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

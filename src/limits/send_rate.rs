@@ -12,7 +12,7 @@ use crate::api::Owner;
 
 /// An owner may send this far ahead of its rate.
 const BURST: Duration = Duration::from_secs(1);
-/// The number of owners from which those with a full bucket are forgotten.
+/// The number of owners from which the entries of full buckets are removed.
 const OWNERS_KEPT: usize = 1024;
 
 /// The rate at which each owner may store messages.

@@ -1,10 +1,10 @@
 //! A quota for a part of the replicated state.
 //!
-//! The state does not record which client created an item. Each node therefore estimates the
-//! part of each owner in each *name*, such as a consumer group. A recount reads the real usage of
-//! those names from the state. Growth belongs to the owners that have written since the last recount,
-//! and a decrease to all owners of the name. Usage without a known owner counts only against the
-//! limit. Between recounts, every admitted write counts as stored.
+//! The state does not record which client created an item. Each node therefore estimates the part
+//! of each owner in each *name*, such as a consumer group. A recount reads the real usage of those
+//! names from the state. Growth belongs to the owners that have written since the last recount, and
+//! a decrease to all owners of the name. Usage without a known owner counts only against the limit.
+//! Between recounts, every admitted write counts as stored.
 
 use std::collections::BTreeMap;
 use std::mem::take;

@@ -150,16 +150,24 @@ impl Store {
 
     /// Returns all topics, sorted by name.
     pub fn topics(&self) -> Vec<TopicConfig> {
-        let state = self.shared.read();
-        let topics = state.topics.sorted().into_iter();
-        topics.map(|topic| topic.config.clone()).collect()
+        let mut topics =
+            Vec::from_iter(self.shared.read().topics.iter().map(|it| it.config.clone()));
+        // Sorting takes longest, so it must not block apply.
+        topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        topics
     }
 
     /// Returns the names of all topics, sorted.
     pub fn topic_names(&self) -> Vec<String> {
-        let state = self.shared.read();
-        let topics = state.topics.sorted().into_iter();
-        topics.map(|topic| topic.config.name.clone()).collect()
+        let mut names = Vec::from_iter(
+            self.shared
+                .read()
+                .topics
+                .iter()
+                .map(|it| it.config.name.clone()),
+        );
+        names.sort_unstable();
+        names
     }
 
     /// Returns the configuration of a subscription group, or `None` if the group does not exist.

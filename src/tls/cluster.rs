@@ -101,7 +101,7 @@ impl ClusterSecret {
             .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(
                 own.clone(),
             )));
-        // Every link proves the secret anew.
+        // Every link proves the secret with a full handshake.
         (client.resumption, server.send_tls13_tickets) = (Resumption::disabled(), 0);
         client.alpn_protocols = vec![PROTOCOL.to_vec()];
         server.alpn_protocols = vec![PROTOCOL.to_vec()];

@@ -99,8 +99,8 @@ pub(super) fn identity(
     Ok((certificates(&files.certificate)?, key))
 }
 
-/// Pairs a chain with its key. Unlike rustls' own check, this accepts an X.509 version 1 certificate,
-/// which `openssl x509 -req` creates by default.
+/// Pairs a chain with its key. Unlike rustls' own check, this accepts an X.509 version 1
+/// certificate, which `openssl x509 -req` creates by default.
 pub(super) fn certified(
     chain: Vec<CertificateDer<'static>>,
     key: &PrivateKeyDer<'_>,

@@ -16,8 +16,8 @@ use crate::protocol::message::{Properties, property};
 use crate::protocol::names::{TRANSACTION_HALF_TOPIC, is_pending_topic};
 use crate::store::TransactionScope;
 
-/// One client may use this multiple of the space that is still free for each kind of pending message.
-/// It can thus use 80 % of the limit.
+/// One client may use this multiple of the space that is still free for each kind of pending
+/// message. It can thus use 80 % of the limit.
 const BYTES_PER_FREE_BYTE: u64 = 4;
 /// The maximum number of open transactions of one producer group.
 const OPEN_OF_GROUP_MAX: usize = 50_000;
@@ -82,7 +82,7 @@ pub(crate) fn admit(
         .bytes
         .map_or(u64::MAX, |bytes| bytes / 2);
     let limit = by_size.min(node.pending_disk_limit.load(Relaxed));
-    // A cancellation frees space, so it may use the room that the timers have to leave.
+    // A cancellation frees space, so it may use the space that timers cannot.
     let is_cancellation = properties.value(property::TIMER_DEL_UNIQKEY).is_some();
     let quota = node.cluster.limits.stored(Resource::PendingBytes);
     let of_client = quota.held_at_most(request.caller.owner());

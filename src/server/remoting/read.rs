@@ -29,7 +29,8 @@ use crate::protocol::frame::{FRAME_BYTES_MAX, Frame, FrameError};
 const READ_BYTES_MIN: usize = 8 * 1024;
 const READ_BYTES_MAX: usize = 256 * 1024;
 /// An incomplete frame of this size moves to an allocation of `MAPPED_BYTES`. glibc maps such an
-/// allocation on demand and returns it when it is freed, whereas it keeps smaller ones in its arenas.
+/// allocation on demand and returns it when it is freed, whereas it keeps smaller ones in its
+/// arenas.
 const MAPPED_FROM_BYTES: usize = 2 * 1024 * 1024;
 const MAPPED_BYTES: usize = 32 * 1024 * 1024;
 /// The time for which a busy connection is still served during shutdown. An idle connection is

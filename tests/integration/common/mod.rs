@@ -87,7 +87,8 @@ fn done<T>(result: Result<T, ClusterError>) -> T {
     result.unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// Returns the program that `TEST_SERVER` names, such as a release build, to run in place of this build.
+/// Returns the program that `TEST_SERVER` names, such as a release build, to run in place of this
+/// build.
 pub fn other_server() -> Option<PathBuf> {
     std::env::var_os("TEST_SERVER").map(PathBuf::from)
 }

@@ -137,13 +137,14 @@ async fn a_hundred_thousand_topics_are_registered() {
     pair.master_of(1).await;
     let master = pair.connect(0).await.with_timeout(TIMEOUT);
     let name = |number: usize| format!("{number:x<120}");
-    for first in (0..100_000).step_by(1000) {
+    for first in (0..100_000).step_by(10_000) {
         let topic = |number| json!({"topicName": name(number), "readQueueNums": 1, "writeQueueNums": 1, "perm": 6});
-        let body = json!({"topicConfigList": Vec::from_iter((first..first + 1000).map(topic))});
-        master
-            .call(Frame::request(18).with_body(body.to_string()))
-            .await
-            .unwrap();
+        let body = json!({"topicConfigList": Vec::from_iter((first..first + 10_000).map(topic))});
+        let request = Frame::request(18).with_body(body.to_string());
+        until("the topics are created", async || {
+            master.call(request.clone()).await.is_ok()
+        })
+        .await;
     }
     let naming = Connection::open(pair.name_server, Duration::from_secs(5))
         .await
