@@ -121,8 +121,8 @@ impl Pacer {
     /// Runs `work` on this thread, while another thread takes over the runtime's other tasks. A
     /// single-threaded runtime waits for `work`.
     pub fn unblocking<T>(work: impl FnOnce() -> T) -> T {
-        match Handle::current().runtime_flavor() {
-            RuntimeFlavor::MultiThread => block_in_place(work),
+        match Handle::try_current().map(|it| it.runtime_flavor()) {
+            Ok(RuntimeFlavor::MultiThread) => block_in_place(work),
             _ => work(),
         }
     }

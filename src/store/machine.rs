@@ -11,6 +11,10 @@ use super::persist::checkpointer::{Checkpointer, Job};
 use super::persist::shared::Shared;
 use super::state::State;
 use super::state::apply::{EntryContext, GrownQueue};
+use crate::limits::Pacer;
+
+/// A larger entry is applied outside the runtime, so that it does not delay heartbeats.
+const INLINE_BYTES_MAX: usize = 1024 * 1024;
 
 /// Applies committed entries to the store, in log order.
 ///
@@ -34,18 +38,8 @@ impl Machine {
             grown: Vec::new(),
         }
     }
-}
 
-impl StateMachine for Machine {
-    fn restored(&self) -> Option<AppliedMark> {
-        self.restored.clone()
-    }
-
-    fn apply(&mut self, entry: &Committed) -> Bytes {
-        if entry.payload.is_empty() {
-            self.advance(entry);
-            return Bytes::new();
-        }
+    fn apply_payload(&mut self, entry: &Committed) -> Bytes {
         self.grown.clear();
         let counts = self.shared.counts.get().is_some_and(|counts| counts());
         let mut state = self.shared.write();
@@ -82,6 +76,23 @@ impl StateMachine for Machine {
             }
         }
         outcomes
+    }
+}
+
+impl StateMachine for Machine {
+    fn restored(&self) -> Option<AppliedMark> {
+        self.restored.clone()
+    }
+
+    fn apply(&mut self, entry: &Committed) -> Bytes {
+        match entry.payload.len() {
+            0 => {
+                self.advance(entry);
+                Bytes::new()
+            }
+            1..=INLINE_BYTES_MAX => self.apply_payload(entry),
+            _ => Pacer::unblocking(|| self.apply_payload(entry)),
+        }
     }
 
     fn advance(&mut self, entry: &Committed) {
