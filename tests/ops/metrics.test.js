@@ -99,7 +99,8 @@ test("Prometheus scrapes a group under load", async t => {
     const excused = [...missing.split("\n#")[0].matchAll(/^\| (`[^|]*`) \| \w.* \|$/gm)].flatMap(([, names]) => names.match(/\w+/g));
     assert.equal(GOLDEN.size, 44);
     assert.deepEqual([...GOLDEN.keys()].filter(name => !ours.has(name)).sort(), excused.sort());
-    assert.deepEqual([...ours.keys()], read("src/server/web/metrics.txt").match(/^\w+/gm));
+    // These nodes have no certificate. The integration tests check that metric.
+    assert.deepEqual([...ours.keys()], read("src/server/web/metrics.txt").match(/^(?!quorumlog_tls_)\w+/gm));
     for (const [name, shape] of ours) {
       if (!name.startsWith("quorumlog_")) assert.deepEqual({ name, ...shape }, { name, ...GOLDEN.get(name) });
     }

@@ -59,7 +59,9 @@ test("a node from before its start to the loss of its majority", async t => {
       ["GET /page/messages?q=%ff%00%zz HTTP/1.1", /^HTTP\/1.1 200.*"rows":\[\]/s],
       [`GET /page/messages?q=7F000001${node.port.toString(16).padStart(8, 0)}7${"F".repeat(15)} HTTP/1.1`, /"rows":\[\]/],
       [`GET / HTTP/1.1\r\nX: ${"x".repeat(1e6)}`, /^(HTTP\/1.1 431|$)/],
-      ["\x16\x03\x01", /^HTTP\/1.1 400/],
+      ["\x15\x03\x01", /^HTTP\/1.1 400/],
+      // An incomplete TLS handshake is closed without a response.
+      ["\x16\x03\x01", /^$/],
     ]) assert.match(await raw(node.web, `${request}\r\n\r\n`), answer);
 
     await t.test("meanwhile all commands report a healthy group", () => patiently(async () => {
