@@ -18,7 +18,7 @@ type Case = (String, Vec<u8>);
 /// Returns all cases in a fixed order. `rng` generates the random cases.
 pub fn all(rng: &mut Rng) -> Vec<Malformed> {
     let hopeless = [lengths(), header_kinds(), foreign()].concat();
-    let others = [headers(), fields(), every_cut(), noise(rng)].concat();
+    let others = [tls_hello(), headers(), fields(), every_cut(), noise(rng)].concat();
     let with = |hopeless| {
         move |(what, bytes)| Malformed {
             what,
@@ -70,11 +70,16 @@ fn header_kinds() -> Vec<Case> {
     (2..=255).map(case).collect()
 }
 
-/// Returns the first bytes of other protocols.
+/// Returns the first bytes of another protocol.
 fn foreign() -> Vec<Case> {
     let http = b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n".to_vec();
+    vec![("HTTP".to_owned(), http)]
+}
+
+/// Returns an invalid start of a TLS handshake, to which a server may respond with an alert.
+fn tls_hello() -> Vec<Case> {
     let hello = [&[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3][..], &[7; 512]].concat();
-    vec![("HTTP".to_owned(), http), ("a TLS hello".to_owned(), hello)]
+    vec![("a TLS hello".to_owned(), hello)]
 }
 
 fn headers() -> Vec<Case> {
