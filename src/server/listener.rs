@@ -10,7 +10,8 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use quorumlog_raft::env::real::bound_socket;
 use rustix::process::{Resource, getrlimit};
-use tokio::net::{TcpListener, TcpSocket};
+use socket2::SockRef;
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
@@ -29,6 +30,10 @@ use crate::limits::{self, LimitValues};
 use crate::protocol::frame::Frame;
 
 const BACKLOG: u32 = 1024;
+/// The bytes of a connection's responses that may wait in the kernel before they are transmitted.
+/// By default, the kernel takes 4 MiB from each connection, which no limit would count. Bytes in
+/// transit are not limited, so distant clients keep their throughput.
+const UNSENT_BYTES_MAX: u32 = 128 * 1024;
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The maximum number of file descriptors that clients may not use. A quarter of the process limit
 /// is reserved up to this number, because the node stops if the log cannot open a segment.
@@ -166,8 +171,7 @@ pub(super) async fn serve_with(
         let Ok(permit) = gateway.limits.connections.acquire(owner, 1) else {
             continue;
         };
-        // Replies are written in one piece, so Nagle's algorithm would only delay them.
-        if stream.set_nodelay(true).is_err() {
+        if configure(&stream).is_err() {
             continue;
         }
         let (handler, gateway, open) = (handler.clone(), gateway.clone(), open.clone());
@@ -178,6 +182,14 @@ pub(super) async fn serve_with(
     }
     drop((listener, open));
     all_closed.recv().await;
+}
+
+fn configure(stream: &TcpStream) -> io::Result<()> {
+    // Replies are written in one piece, so Nagle's algorithm would only delay them.
+    stream.set_nodelay(true)?;
+    // Some sandboxed kernels lack this option, and connections work without it.
+    let _is_supported = SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
+    Ok(())
 }
 
 /// Returns whether keeping this connection leaves the node its reserved file descriptors.

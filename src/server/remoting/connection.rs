@@ -52,8 +52,9 @@ pub(in crate::server) async fn run_connection(
     let _ = timeout(READY_TIMEOUT, handler.ready()).await;
     let connection = Arc::new(client);
     let activity = Arc::new(Activity::new(gateway.idle_max));
-    let writer = tokio::spawn(write_replies(write, connection.clone(), activity.clone()));
     let pacer = &gateway.limits.pacer;
+    let writer = write_replies(write, connection.clone(), activity.clone(), pacer.clone());
+    let writer = tokio::spawn(writer);
     tokio::select! {
         biased;
         () = read_requests(read, &connection, handler.as_ref(), &activity, pacer) => {}

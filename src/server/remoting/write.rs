@@ -11,9 +11,13 @@ use tokio::time::timeout;
 use super::activity::Activity;
 use super::client::{Client, Outgoing};
 use crate::api::ClientChannel;
+use crate::limits::Pacer;
 
 /// The maximum number of slices in one vectored write.
 const SLICES_MAX: usize = 64;
+/// Larger writes take their time from the budget of the [`Pacer`], because the kernel copies the
+/// bytes on the runtime's thread.
+const UNPACED_BYTES_MAX: usize = 256 * 1024;
 
 /// Writes queued data until the connection closes. A failed or timed-out write closes the
 /// connection.
@@ -21,16 +25,22 @@ pub(in crate::server) async fn write_replies(
     mut write: impl AsyncWrite + Unpin,
     connection: Arc<Client>,
     activity: Arc<Activity>,
+    pacer: Arc<Pacer>,
 ) {
     loop {
         match connection.take() {
             Outgoing::Closed => return,
             Outgoing::Nothing => connection.wait_queued().await,
             Outgoing::Chunks(chunks) => {
-                if write_chunks(&mut write, chunks, &connection, &activity)
-                    .await
-                    .is_err()
-                {
+                let is_large = chunks.iter().map(Bytes::len).sum::<usize>() > UNPACED_BYTES_MAX;
+                let writing = write_chunks(&mut write, chunks, &connection, &activity);
+                let written = if is_large {
+                    // The future is boxed to keep the task of an ordinary connection small.
+                    Box::pin(pacer.paced(writing)).await
+                } else {
+                    writing.await
+                };
+                if written.is_err() {
                     connection.close();
                     return;
                 }

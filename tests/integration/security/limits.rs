@@ -338,9 +338,6 @@ fn every_limit_has_a_row_in_the_documentation_and_an_attack() {
     assert_eq!(documented, attacked);
 }
 
-/// The index of the attack that still delays other clients (`docs/limitations.md`).
-const UNSOLVED: usize = 2;
-
 /// `ATTACKS=3,4` selects attacks by their index.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow; run by .ci/run"]
@@ -348,9 +345,7 @@ async fn a_hostile_client_does_not_harm_other_clients() {
     let selected = std::env::var("ATTACKS").ok();
     for (at, attack) in attacks().into_iter().enumerate() {
         let is_named = |list: &String| list.split(',').any(|it| it == at.to_string());
-        if selected.is_none() && at == UNSOLVED {
-            println!("NOT RUN: attack {at} is a known failure; run it with ATTACKS={at}");
-        } else if selected.as_ref().is_none_or(is_named) {
+        if selected.as_ref().is_none_or(is_named) {
             withstand(attack).await;
         }
     }
