@@ -488,10 +488,16 @@ impl NameServerConfig {
             Some(_) => source.number("listenPort")?,
             None => DEFAULT_PORT,
         };
+        let address = SocketAddr::new(network::bind_address(&source)?, port);
+        let security = security::read(&source, &mut warnings)?;
+        if !address.ip().is_loopback() && !security.requires_client_certificates() {
+            let text = "every machine that reaches this name server can list topics and brokers. Require client certificates, or restrict bindAddress (docs/security.md)";
+            warnings.push(text.to_string());
+        }
         Ok(NameServerConfig {
-            address: SocketAddr::new(network::bind_address(&source)?, port),
+            address,
             access: network::access(&source)?,
-            security: security::read(&source, &mut warnings)?,
+            security,
             limits: network::limits(&source)?,
             warnings,
         })

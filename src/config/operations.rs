@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use super::network::security::is_generated_secret;
 use super::read::{ConfigError, Source};
 use super::{keys, properties};
 
@@ -123,7 +124,7 @@ pub fn without_secrets(text: &str) -> (String, Vec<String>) {
     let (mut shown, mut hidden) = (String::new(), Vec::new());
     for property in properties::parse(text).unwrap_or_default() {
         let key = property.key.as_str();
-        if keys::is_public(key) {
+        if keys::is_public(key) && !is_generated_secret(&property.value) {
             shown.push_str(&format!("{key}={}\n", property.value));
         } else if keys::is_read(key) || keys::no_effect(key).is_some() {
             shown.push_str(&format!("{key}=(hidden)\n"));
@@ -167,6 +168,28 @@ mod tests {
         ] {
             assert!(parse(line).unwrap_err().starts_with("f:2: "), "{line}");
         }
+    }
+
+    #[test]
+    fn a_secret_in_place_of_its_path_is_rejected_and_not_shown() {
+        let secret = "c2VjcmV0LXNlY3JldC1zZWNyZXQtc2VjcmV0LXNlY3I=";
+        let line = format!("clusterSecretFile={secret}");
+        let shown = parse(&line).unwrap_err() + &super::without_secrets(&line).0;
+        assert!(
+            shown.contains("not a path") && !shown.contains(secret),
+            "{shown}"
+        );
+    }
+
+    #[test]
+    fn an_exposed_name_server_warns() {
+        let warnings = |text| {
+            crate::config::NameServerConfig::parse(text, "f")
+                .unwrap()
+                .warnings
+        };
+        assert!(warnings("").concat().contains("can list topics"));
+        assert_eq!(warnings("bindAddress=127.0.0.1"), [""; 0]);
     }
 
     #[test]

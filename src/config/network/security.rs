@@ -3,6 +3,9 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+
 use super::tls::{self, ClientTlsConfig, ServerTlsConfig, TlsMode};
 use crate::access::{Credentials, Secret, Users};
 use crate::config::keys::{ACCESS_CLASSES, is_read};
@@ -99,6 +102,16 @@ pub(in crate::config) fn read(
     let modes = [("enforcing", true), ("permissive", false)];
     let is_enforced = source.choice("clusterSecretMode", &modes)?;
     let covers_name_servers = source.flag("clusterSecretForNamesrv")?;
+    if source
+        .value("clusterSecretFile")
+        .is_some_and(is_generated_secret)
+    {
+        return Err(source.error(
+            "clusterSecretFile",
+            "clusterSecretFile holds a secret, not a path",
+            "Store the secret in a file, and set the key to the path of that file",
+        ));
+    }
     let secret = source.value("clusterSecretFile").map(|file| SecretConfig {
         file: file.into(),
         is_enforced,
@@ -127,6 +140,11 @@ pub(in crate::config) fn read(
         client_tls,
         auth,
     })
+}
+
+/// Returns whether `value` has the form of the secrets that `quorumlog secret` generates.
+pub(in crate::config) fn is_generated_secret(value: &str) -> bool {
+    STANDARD.decode(value).is_ok_and(|bytes| bytes.len() == 32)
 }
 
 fn auth(source: &Source<'_>) -> Result<AuthConfig, ConfigError> {
@@ -213,6 +231,10 @@ impl SecurityConfig {
         Ok(())
     }
 
+    pub(in crate::config) fn requires_client_certificates(&self) -> bool {
+        self.server_tls.mode == TlsMode::Enforcing && self.server_tls.requires_certificate
+    }
+
     /// Returns the warnings for a node whose ports listen on other addresses than loopback.
     pub(in crate::config) fn exposures(
         &self,
@@ -220,9 +242,8 @@ impl SecurityConfig {
         peers: bool,
         web: bool,
     ) -> Vec<String> {
-        let tls = &self.server_tls;
-        let enforces_tls = tls.mode == TlsMode::Enforcing;
-        let is_open = !(self.auth.authenticates || (enforces_tls && tls.requires_certificate));
+        let enforces_tls = self.server_tls.mode == TlsMode::Enforcing;
+        let is_open = !(self.auth.authenticates || self.requires_client_certificates());
         let warnings = [
             (
                 clients && is_open,
