@@ -131,8 +131,7 @@ impl Login {
 pub enum Listener {
     /// The broker port, `listenPort`.
     Broker,
-    /// The port of the write front, `writeFrontPort`. The front's single queue maps to a fixed
-    /// queue of the topic.
+    /// The port of the write front, `writeFrontPort`.
     WriteFront,
     /// The port of the built-in name server, `namesrvListenPort`.
     NameServer,

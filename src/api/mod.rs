@@ -10,6 +10,7 @@
 mod caller;
 mod channel;
 mod consume;
+mod membership;
 mod pop;
 mod produce;
 mod refusal;
@@ -22,6 +23,9 @@ pub use consume::{
     AssignmentResponse, CommitOffsetRequest, ConsumerListRequest, DeliveryRateRequest,
     HeartbeatResponse, LockRequest, OffsetResponse, PullRequest, PullResponse, PullStatus,
     QueryOffsetRequest, QueuePosition, QueuePositionRequest, UnlockRequest, UnregisterRequest,
+};
+pub use membership::{
+    MemberCursor, MemberRecord, MembersRequest, MembersResponse, Presence, Process,
 };
 pub use pop::{
     AckRequest, BatchAckRequest, ChangeInvisibleRequest, ChangeInvisibleResponse, MessageReceipt,

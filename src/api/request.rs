@@ -9,6 +9,7 @@ use super::consume::{
     CommitOffsetRequest, ConsumerListRequest, DeliveryRateRequest, LockRequest, PullRequest,
     QueryOffsetRequest, QueuePositionRequest, UnlockRequest, UnregisterRequest,
 };
+use super::membership::MembersRequest;
 use super::pop::{
     AckRequest, BatchAckRequest, ChangeInvisibleRequest, NotificationRequest, PeekRequest,
     PopRequest,
@@ -92,6 +93,7 @@ requests! {
     Unlock(UnlockRequest),
     DeliveryRate(DeliveryRateRequest),
     NodeReport(NodeReportRequest),
+    Members(MembersRequest),
 }
 
 impl RequestKind {

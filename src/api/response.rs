@@ -4,6 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::consume::{AssignmentResponse, HeartbeatResponse, OffsetResponse, PullResponse};
+use super::membership::MembersResponse;
 use super::pop::{ChangeInvisibleResponse, NotificationResponse, PeekResponse, PopResponse};
 use super::produce::{AckStatus, RecallResponse, SendResponse};
 use crate::protocol::body::{MessageQueue, TopicRoute};
@@ -49,6 +50,8 @@ pub enum ClientResponse {
     DeliveryRate(f64),
     /// A peer's status report, as JSON.
     NodeReport(String),
+    /// A peer's member records.
+    Members(MembersResponse),
     /// The response to an admin request, as a remoting reply.
     Admin(Box<Reply>),
 }

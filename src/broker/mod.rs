@@ -17,7 +17,7 @@ use std::sync::Arc;
 use quorumlog_raft::Group;
 
 pub(crate) use self::admin::ha::IDENTIFY;
-pub use self::consume::heartbeat::connection_closed;
+
 use self::context::long_poll::LongPolls;
 use self::context::node::Node;
 use crate::cluster::endpoint::Endpoints;
@@ -34,6 +34,7 @@ pub(crate) fn endpoints() -> Endpoints<Node> {
         consume::pull::ENDPOINTS,
         consume::offsets::ENDPOINTS,
         consume::heartbeat::ENDPOINTS,
+        consume::membership::ENDPOINTS,
         consume::consumer_list::ENDPOINTS,
         admin::client_calls::ENDPOINTS,
         admin::reset::ENDPOINTS,
@@ -60,6 +61,12 @@ pub(crate) fn endpoints() -> Endpoints<Node> {
     ];
     let name_server = [naming::common_endpoints(), naming::LOCAL_GROUP_ENDPOINTS];
     Endpoints::new(&broker, &name_server)
+}
+
+/// Removes everything that was registered over a connection that has closed.
+pub fn connection_closed(node: &Node, connection_id: u64) {
+    consume::heartbeat::unregister_connection(node, connection_id);
+    node.brokers.lock().connection_closed(connection_id);
 }
 
 /// Creates the broker on a running Raft group and spawns its background tasks on the current
@@ -93,5 +100,18 @@ pub(crate) fn start(
     tokio::spawn(consume::heartbeat::expire_clients(node.clone()));
     tokio::spawn(consume::heartbeat::remove_revoked_clients(node.clone()));
     tokio::spawn(admin::users::initialize(node.clone()));
-    Router::new(node, cluster, endpoints(), write_hold)
+    if node.config.group_address.is_some() {
+        tokio::spawn(consume::membership::run(node.clone()));
+    }
+    if node.config.namesrv_port != 0 {
+        let server = node.clone();
+        tokio::spawn(async move { naming::expire_brokers(&*server).await });
+    }
+    Router::new(
+        node,
+        cluster,
+        endpoints(),
+        consume::membership::identify,
+        write_hold,
+    )
 }

@@ -291,6 +291,19 @@ impl Cluster {
             .await
     }
 
+    /// Like [`Cluster::ask_peers`], for one peer. Returns `None` if the peer does not respond in time.
+    pub(crate) async fn ask_peer(
+        &self,
+        peer: NodeId,
+        body: ClientRequest,
+    ) -> Option<ClientResponse> {
+        let request = Request::new(body, Caller::NODE, Instant::now());
+        let call = self
+            .forwarding
+            .ask(peer, &request, request.arrived + PEER_QUERY_TIMEOUT);
+        call.await.ok()??.0.ok()
+    }
+
     /// Assigns a sequence number to a send whose response is due within `time_limit`.
     fn next_sequence_number(&self, time_limit: Duration) -> Option<OpenSequenceNumber> {
         self.session.number(self.clock.log_time_ms(), time_limit)

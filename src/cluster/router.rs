@@ -48,6 +48,8 @@ pub struct Router<N: 'static> {
     pub node: Arc<N>,
     cluster: Cluster,
     endpoints: Endpoints<N>,
+    /// Called with each admitted request of a local client, before the request is routed.
+    observe: fn(&N, &Request),
     /// The longest time that a write waits for a leader or a lease (`writeHoldTimeout`).
     write_hold: Duration,
     held_writes: Mutex<HeldWrites<N>>,
@@ -102,12 +104,14 @@ impl<N: Send + Sync> Router<N> {
         node: Arc<N>,
         cluster: Cluster,
         endpoints: Endpoints<N>,
+        observe: fn(&N, &Request),
         write_hold: Duration,
     ) -> Arc<Router<N>> {
         Arc::new(Router {
             node,
             cluster,
             endpoints,
+            observe,
             write_hold,
             held_writes: Mutex::new(HeldWrites {
                 waiting: VecDeque::new(),
@@ -142,6 +146,7 @@ impl<N: Send + Sync> Router<N> {
         };
         if request.forwarded_by.is_none() {
             request.deadline = request.arrived + endpoint.time_limit;
+            (self.observe)(&self.node, &request);
         }
         let poll_permit = self.admit_poll(&mut request);
         let mut pending = Box::new(Pending {

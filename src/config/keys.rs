@@ -112,14 +112,17 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
             "The local address of the client, name server and peer ports. The default means all \
              IPv4 and IPv6 addresses."),
         key("listenPort", PORT, Fixed("10911"), "The client port."),
+        key("brokerGroupAddress", Text("`host:port`"), Unset,
+            "The address of a TCP load balancer in front of all nodes. Routes then contain only \
+             this [group address](clients.md#group-address). Not supported in master/slave mode."),
         key("writeFronts", Flag, Fixed("true"),
             "Adds [write fronts](clients.md#write-fronts) to routes. No effect in master/slave \
-             mode."),
+             mode or with a group address. RocketMQ's name server gets them only if the key is set."),
         key("writeFrontPort", PORT, Derived("`listenPort` + 1"), "The port of the write front."),
         key("vipChannelEnabled", Flag, Fixed("true"),
             "Also serves clients at the [VIP ports](deployment.md#ports)."),
         key("namesrvAddr", ADDRESSES, Unset,
-            "The [standalone name servers](deployment.md#name-servers) to register with."),
+            "The [name servers](deployment.md#name-servers) to register with."),
         key("namesrvListenPort", number("port", 0, 65_535), Fixed("9876"),
             "The port of the built-in name server. 0 disables it. With `namesrvAddr`, it is \
              disabled unless this key is set."),

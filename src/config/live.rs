@@ -155,6 +155,10 @@ impl Config {
             ("brokerIP1", &self.broker_host),
             ("brokerId", &self.broker_id()),
             ("listenPort", &self.listen_port),
+            (
+                "brokerGroupAddress",
+                &self.group_address.as_deref().unwrap_or_default(),
+            ),
             ("writeFronts", &self.write_fronts),
             ("writeFrontPort", &self.front_port),
             ("vipChannelEnabled", &self.vip_channel),

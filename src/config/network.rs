@@ -8,6 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, ToSocketAddrs};
 use ipnet::IpNet;
 use quorumlog_raft::env::real::source_towards;
 
+use super::durability_settings::Shape;
 use super::group::check_address;
 use super::read::{ConfigError, Source};
 use crate::limits::{LimitValues, Resource};
@@ -77,6 +78,44 @@ fn networks(source: &Source<'_>, key: &str) -> Result<Vec<IpNet>, ConfigError> {
     };
     let list = source.text(key).split([';', ',', ' ']);
     list.filter(|text| !text.is_empty()).map(network).collect()
+}
+
+/// Reads `brokerGroupAddress`.
+pub(super) fn group_address(
+    source: &Source<'_>,
+    shape: Shape,
+    warnings: &mut Vec<String>,
+) -> Result<Option<String>, ConfigError> {
+    const KEY: &str = "brokerGroupAddress";
+    let Some(address) = source.value(KEY) else {
+        return Ok(None);
+    };
+    if shape == Shape::Pair {
+        let problem = "brokerGroupAddress is not supported in master/slave mode, where clients must be able to choose a slave";
+        return Err(source.error(
+            KEY,
+            problem,
+            "Remove the key, or use DLedger or controller mode",
+        ));
+    }
+    let name = address.rsplit_once(':').map_or(address, |(name, _)| name);
+    let unusable = || format!("clients cannot connect to {name}");
+    check_address(address)
+        .and_then(|()| host(name).ok_or_else(unusable))
+        .map_err(|why| {
+            let fix = "Use the address of the load balancer, for example mq.example.com:10911";
+            source.error(KEY, &format!("{KEY}={address}: {why}"), fix)
+        })?;
+    if source.boolean("writeFronts")? == Some(true) {
+        warnings.push(source.warn("writeFronts", "has no effect with brokerGroupAddress"));
+    }
+    let is_local = |ip: IpAddr| ip.is_loopback() || source_towards(ip) == Some(ip);
+    let is_here = name == "localhost" || name.trim_matches(['[', ']']).parse().is_ok_and(is_local);
+    if is_here && source.value("proxyProtocolFrom").is_none() {
+        let text = "is on this machine: make the load balancer send a PROXY header and set proxyProtocolFrom, or all its clients have admin rights";
+        warnings.push(source.warn(KEY, text));
+    }
+    Ok(Some(address.to_string()))
 }
 
 /// Reads `bindAddress`. The default is the unspecified address.
@@ -216,6 +255,38 @@ mod tests {
             assert_eq!(config.peer_listen(), peer_listen);
         }
         assert!(parse("bindAddress=eth0").is_err());
+    }
+
+    #[test]
+    fn the_group_address_is_validated() {
+        for (lines, wanted) in [
+            ("brokerGroupAddress=mq.example.com:1", ""),
+            (
+                "brokerGroupAddress=127.0.0.1:1\nproxyProtocolFrom=127.0.0.1",
+                "",
+            ),
+            (
+                "brokerGroupAddress=127.0.0.1:1",
+                "all its clients have admin rights",
+            ),
+            (
+                "brokerGroupAddress=mq:1\nwriteFronts=true",
+                "has no effect with",
+            ),
+            ("brokerGroupAddress=mq", "has no port"),
+            ("brokerGroupAddress=0.0.0.0:1", "cannot connect to 0.0.0.0"),
+            (
+                "brokerGroupAddress=mq:1\nbrokerRole=SYNC_MASTER\nnamesrvAddr=n:1",
+                "not supported in master/slave mode",
+            ),
+        ] {
+            let parsed = Config::parse(&format!("brokerIP1=10.0.0.1\n{lines}"), "b.conf");
+            let text = parsed.map_or_else(|error| error.to_string(), |it| it.warnings.concat());
+            assert!(
+                text.contains(wanted) && text.is_empty() == wanted.is_empty(),
+                "{lines}: {text}"
+            );
+        }
     }
 
     #[test]

@@ -50,7 +50,7 @@ pub struct Config {
     pub permission: u32,
     /// The port of the built-in name server (`namesrvListenPort`), or 0 if that server is disabled.
     pub namesrv_port: u16,
-    /// The standalone name servers that this node registers with, as `host:port` (`namesrvAddr`).
+    /// The name servers that this node registers with, as `host:port` (`namesrvAddr`).
     pub name_servers: Vec<String>,
     /// The data directory (`storePathRootDir`).
     pub dir: PathBuf,
@@ -80,6 +80,11 @@ pub struct Config {
     pub disk_reserve: u64,
     /// Whether routes contain write fronts (`writeFronts`). Always false if `role` is set.
     pub write_fronts: bool,
+    /// Whether the file itself sets `writeFronts=true`.
+    pub requests_write_fronts: bool,
+    /// The `host:port` of the load balancer that routes contain instead of the nodes' addresses
+    /// (`brokerGroupAddress`).
+    pub group_address: Option<String>,
     /// The time that a write waits for a leader before it is refused (`writeHoldTimeout`).
     pub write_hold: Duration,
     /// Whether a repeated send with the same unique key and body is dropped
@@ -259,6 +264,8 @@ impl Config {
             // Master/slave mode has no failover for a write front to hide, and uses the same
             // default port for replication.
             write_fronts: source.flag("writeFronts")? && role.is_none(),
+            requests_write_fronts: source.boolean("writeFronts")? == Some(true),
+            group_address: network::group_address(&source, shape, &mut warnings)?,
             write_hold: source.millis("writeHoldTimeout")?,
             deduplicate: source.flag("brokerDeduplication")?,
             slave_read: source.flag("slaveReadEnable")?,

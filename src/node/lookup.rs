@@ -14,7 +14,8 @@ use serde::Deserialize;
 use tokio::time::Instant;
 
 use crate::broker::IDENTIFY;
-use crate::client::{ClientError, Connection, Connector, Request};
+use crate::broker::naming::ALLOWS_PARTIAL;
+use crate::client::{ClientError, ClusterInfo, Connection, Connector, Request};
 use crate::config::Config;
 use crate::protocol::codes::request as code;
 
@@ -111,7 +112,9 @@ async fn list_at(
         Some((connection, since)) => (connection, Some(since)),
         None => (connector.connect(server).await?, None),
     };
-    let mut cluster = connection.cluster_info().await?;
+    // `SETTLED_AFTER` covers a name server that has just started.
+    let request = Request::new(code::GET_BROKER_CLUSTER_INFO).with(ALLOWS_PARTIAL, true);
+    let mut cluster: ClusterInfo = connection.call(&request).await?.json()?;
     let group = cluster.broker_addr_table.remove(&config.broker_name);
     let mut listing = Listing::new();
     for (id, address) in group.into_iter().flat_map(|group| group.broker_addrs) {

@@ -13,6 +13,7 @@
 //! Files, time and outgoing connections go through [`Env`]. Only the client ports and the HTTP port
 //! use the operating system directly; see [`StartOptions::open_ports`].
 
+mod controller_port;
 mod controller_voters;
 pub mod data_dir;
 mod error;
@@ -34,6 +35,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use self::controller_port::ControllerPort;
 pub use self::error::StartError;
 use self::listeners::BoundPorts;
 use self::raft_config::raft_config;
@@ -114,7 +116,12 @@ pub async fn start(
     env: Env,
     options: StartOptions,
 ) -> Result<RunningNode, StartError> {
-    let env = secured(env, &config)?;
+    let mut env = secured(env, &config)?;
+    let controller_port = (config.controllers.is_some() && config.security.secret.is_none())
+        .then(|| ControllerPort::new(env.net.clone()));
+    if let Some(port) = &controller_port {
+        env.net = port.clone();
+    }
     data_dir::prepare(&*env.files, &config)?;
     let ports = if options.open_ports {
         Some(BoundPorts::bind(&config).await?)
@@ -179,6 +186,9 @@ pub async fn start(
 
     let router = crate::broker::start(config, group, store, long_polls);
     slot.set(&router);
+    if let Some(port) = controller_port {
+        port.router.get_or_init(|| Arc::downgrade(&router));
+    }
     let mut node = RunningNode {
         router,
         listeners: JoinSet::new(),

@@ -1,9 +1,8 @@
-//! Registers this node with the external name servers in `namesrvAddr`.
+//! Registers this node with the name servers in `namesrvAddr`.
 //!
 //! A node registers its broker name and the name of its write front. Each name uses a separate
 //! connection, because RocketMQ's name server unregisters only one broker per closed connection.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,8 +12,8 @@ use tokio::time::{Instant, sleep};
 use super::lookup::version_request;
 use crate::broker::context::node::Node;
 use crate::broker::naming::{
-    ALL_TOPICS, BrokerName, LOST_MAJORITY, Registration, TOPICS_BEFORE, TOPICS_FROM,
-    WANTS_HEARTBEATS, registration,
+    ALL_TOPICS, BrokerName, GROUP_ADDRESS, IS_QUORUMLOG, LOST_MAJORITY, Registration, ServerKind,
+    TOPICS_BEFORE, TOPICS_FROM, registration,
 };
 use crate::client::{ClientError, Connection, Connector, Request};
 use crate::cluster::wait_for_change;
@@ -25,6 +24,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 /// Interval between checks for changed topics that must be registered with the name server. A
 /// change of leader is registered immediately.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Replaces [`POLL_INTERVAL`] where the loss of a peer can remove the group's route.
+const PEER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between heartbeats. Clients and `mqadmin` contact every broker in a route, so the name
 /// server must quickly drop an unreachable node.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
@@ -39,9 +40,13 @@ pub(super) async fn run(node: Arc<Node>, server: String, name: BrokerName) {
     let connector = Connector::new(group.env().net.clone(), REQUEST_TIMEOUT);
     let mut logged = None;
     while group.view().borrow().role != Role::Stopped {
-        let Err(error) = stay_registered(&node, &connector, &server, name, &mut logged).await;
-        warn_once(&server, error, &mut logged);
-        sleep(RETRY_INTERVAL).await;
+        match stay_registered(&node, &connector, &server, name, &mut logged).await {
+            Ok(()) => sleep(REFRESH_INTERVAL).await,
+            Err(error) => {
+                warn_once(&server, error, &mut logged);
+                sleep(RETRY_INTERVAL).await;
+            }
+        }
     }
 }
 
@@ -53,23 +58,32 @@ fn warn_once(server: &str, error: ClientError, logged: &mut Option<ClientError>)
 }
 
 /// Registers over one connection until that connection fails. The first successful registration
-/// clears `logged`, so that the next failure is logged again.
+/// clears `logged`, so that the next failure is logged again. Returns `Ok` if `name` is not to be
+/// registered with this kind of name server.
 async fn stay_registered(
     node: &Node,
     connector: &Connector,
     server: &str,
     name: BrokerName,
     logged: &mut Option<ClientError>,
-) -> Result<Infallible, ClientError> {
+) -> Result<(), ClientError> {
     let mut view = node.cluster.group.view();
     // RocketMQ's name server closes idle connections, so connect only with something to register.
-    while registration(node, name, None).is_none() {
+    while registration(node, name, ServerKind::Quorumlog, None).is_none() {
         wait_for_change(&mut view, POLL_INTERVAL).await;
     }
     let mut connection = connector.connect(server).await?;
     let mut last: Option<(Registration, Instant)> = None;
-    // Only quorumlog's name server asks for heartbeats.
-    let mut wants_heartbeats = false;
+    let kind = kind_of(node, &connection).await?;
+    if name == BrokerName::Front && registration(node, name, kind, None).is_none() {
+        return Ok(());
+    }
+    let shares_address = kind == ServerKind::RocketMq && node.config.group_address.is_some();
+    let poll_interval = if shares_address {
+        PEER_POLL_INTERVAL
+    } else {
+        POLL_INTERVAL
+    };
     let mut next_heartbeat = Instant::now();
     loop {
         view.borrow_and_update();
@@ -77,11 +91,10 @@ async fn stay_registered(
             let last = last.as_ref();
             last.is_some_and(|(last, at)| last == current && at.elapsed() < REFRESH_INTERVAL)
         };
-        let current = registration(node, name, last.as_ref().map(|(last, _)| last));
+        let current = registration(node, name, kind, last.as_ref().map(|(last, _)| last));
         if let Some(current) = current.filter(|current| !is_registered(current)) {
             match register(node, &connection, &current).await {
-                Ok(wants) => {
-                    wants_heartbeats = wants;
+                Ok(()) => {
                     if logged.take().is_some() || last.is_none() {
                         tracing::info!(broker = %current.broker, "registered with the name server");
                     }
@@ -95,7 +108,7 @@ async fn stay_registered(
             }
         }
         if let Some((registered, _)) = &last
-            && wants_heartbeats
+            && kind == ServerKind::Quorumlog
             && next_heartbeat <= Instant::now()
         {
             next_heartbeat = Instant::now() + HEARTBEAT_INTERVAL;
@@ -115,9 +128,18 @@ async fn stay_registered(
             biased;
             // A restarted name server has lost all registrations.
             error = connection.closed() => return Err(error),
-            _ = wait_for_change(&mut view, POLL_INTERVAL) => {}
+            _ = wait_for_change(&mut view, poll_interval) => {}
         }
     }
+}
+
+async fn kind_of(node: &Node, connection: &Connection) -> Result<ServerKind, ClientError> {
+    let request = version_request(&node.config, &node.config.address());
+    let response = connection.call(&request).await?;
+    Ok(match response.ext.text(IS_QUORUMLOG) {
+        Some(_) => ServerKind::Quorumlog,
+        None => ServerKind::RocketMq,
+    })
 }
 
 /// Returns a request with the fields that identify a broker to a name server.
@@ -128,13 +150,12 @@ fn broker_request(code: i32, node: &Node, registration: &Registration) -> Reques
         .with("clusterName", &node.config.cluster)
 }
 
-/// Sends all parts of a registration, and returns whether the name server wants heartbeats.
+/// Sends all parts of a registration.
 async fn register(
     node: &Node,
     connection: &Connection,
     registration: &Registration,
-) -> Result<bool, ClientError> {
-    let mut wants_heartbeats = false;
+) -> Result<(), ClientError> {
     // RocketMQ's name server skips a part whose data version equals that of the previous part.
     for (time_ms, (range, topics)) in (node.system_time_ms()..).zip(registration.parts()) {
         let mut request = broker_request(code::REGISTER_BROKER, node, registration)
@@ -147,13 +168,16 @@ async fn register(
             // A body checksum of 0 makes the name server skip its verification.
             .with("bodyCrc32", 0)
             .with_body(registration.body(topics, node.store.applied_index(), time_ms));
-        for (field, name) in [(TOPICS_FROM, range.from), (TOPICS_BEFORE, range.before)] {
-            if let Some(name) = name {
-                request = request.with(field, name);
+        for (field, value) in [
+            (TOPICS_FROM, range.from),
+            (TOPICS_BEFORE, range.before),
+            (GROUP_ADDRESS, node.config.group_address.clone()),
+        ] {
+            if let Some(value) = value {
+                request = request.with(field, value);
             }
         }
-        let response = connection.call(&request).await?;
-        wants_heartbeats = response.ext.text(WANTS_HEARTBEATS).is_some();
+        connection.call(&request).await?;
     }
-    Ok(wants_heartbeats)
+    Ok(())
 }

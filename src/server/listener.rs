@@ -62,6 +62,10 @@ impl Handler for Routed {
     }
 
     fn ready(&self) -> BoxFuture<'_, ()> {
+        // A client has other name servers to ask, if it does not spend its time here.
+        if self.listener == Listener::NameServer {
+            return Box::pin(async {});
+        }
         Box::pin(self.router.authorizer().loaded())
     }
 

@@ -6,11 +6,10 @@
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::FutureExt;
 use tokio::net::TcpListener;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::audit::{self, AdminRequest};
 use super::gateway::Gateway;
@@ -20,7 +19,7 @@ use super::remoting::connection::identified;
 use super::remoting::read;
 use super::remoting::{Encoder, Origin};
 use crate::api::{Listener, Login, Outcome};
-use crate::broker::naming::{NameServer, Standalone, common_endpoints, registration_endpoints};
+use crate::broker::naming::{NameServer, Standalone, common_endpoints, expire_brokers};
 use crate::cluster::endpoint::authorizer::Authorizer;
 use crate::cluster::endpoint::{Audience, Endpoints, Handler, Prepared};
 use crate::cluster::request::Request;
@@ -28,9 +27,6 @@ use crate::config::NameServerConfig;
 use crate::limits::Limits;
 use crate::protocol::frame::{Frame, Reply};
 use crate::tls::{Acceptor, TlsError};
-
-/// Interval between checks for brokers that have stopped registering or sending heartbeats.
-const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The state and the request table of a name server, independent of its listener. The simulation
 /// serves it on its own network.
@@ -52,8 +48,12 @@ impl Service {
         let limits = Arc::new(Limits::new(&config.limits));
         let tls = Arc::new(Acceptor::new(&config.security)?);
         Ok(Service {
-            server: Standalone { port, registry },
-            endpoints: Endpoints::new(&[], &[common_endpoints(), registration_endpoints()]),
+            server: Standalone {
+                port,
+                registry,
+                started: Instant::now(),
+            },
+            endpoints: Endpoints::new(&[], &[common_endpoints()]),
             gateway: Arc::new(Gateway::new(config.access.clone(), limits, tls)),
             authorizer: Authorizer::disabled(),
         })
@@ -70,11 +70,7 @@ impl Service {
 
     /// Removes the brokers that have stopped registering. Runs until it is cancelled.
     pub async fn expire_brokers(&self) -> Infallible {
-        loop {
-            sleep(EXPIRY_INTERVAL).await;
-            let server = &self.server;
-            server.with_registry(|registry| registry.expire(Instant::now()));
-        }
+        expire_brokers(&self.server).await
     }
 
     /// Returns the reply to a request from `peer`. `connection` is a number that identifies the
@@ -86,8 +82,7 @@ impl Service {
 
     /// Unregisters the brokers that registered on a connection that has closed.
     pub fn connection_closed(&self, connection: u64) {
-        let server = &self.server;
-        server.with_registry(|registry| registry.connection_closed(connection));
+        self.server.registry().connection_closed(connection);
     }
 
     fn answer(&self, origin: Origin, frame: Frame, arrived: Instant) -> Reply {
@@ -108,7 +103,8 @@ impl Service {
     }
 
     fn handle(&self, request: &Request) -> Outcome {
-        let outcome = match self.endpoints.admit(request, &self.authorizer)?.handler {
+        let endpoint = self.endpoints.admit(request, &self.authorizer)?;
+        let outcome = match endpoint.handler {
             Handler::Read(read) => read(&self.server, request).now_or_never(),
             Handler::Write(prepare, _) => match prepare(&self.server, request)? {
                 Prepared::Response(response) => Some(Ok(*response)),
@@ -116,7 +112,11 @@ impl Service {
             },
             Handler::ReadThenWrite(..) => None,
         };
-        outcome.expect("without a local group, no handler waits or writes to a log")
+        let outcome = outcome.expect("without a local group, no handler waits or writes to a log");
+        // The endpoint may close the connection instead of responding, which discards the reply.
+        outcome.or_else(|refusal| {
+            (endpoint.refuse)(&self.server, request, refusal.clone()).unwrap_or(Err(refusal))
+        })
     }
 }
 

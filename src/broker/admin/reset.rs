@@ -48,8 +48,10 @@ async fn prepare(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
         }
         _ => offsets_by_time(node, &asked, queues).await?,
     };
-    let by_pull = node.live().reset_by_pull;
-    if !by_pull && !asked.force {
+    let is_forced = node.live().reset_by_pull || asked.force;
+    // Behind a group address, most consumers have no connection over which the leader could call them.
+    let by_pull = node.live().reset_by_pull || node.config.group_address.is_some();
+    if !is_forced {
         for (queue, offset) in &mut offsets {
             let consumed = node.store.consumer_offset(asked.group, asked.topic, *queue);
             *offset = consumed.unwrap_or(*offset).min(*offset);

@@ -1,17 +1,20 @@
-//! Client heartbeats, unregistration, and rebalance notifications to consumer groups.
+//! Client heartbeats and unregistration.
 //!
-//! Membership is local to each node. `consumer_list` merges the members of all nodes.
+//! Membership is local to each node. `consumer_list` merges the members of all nodes. With a group
+//! address, `membership` also copies the members to the other nodes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
+use futures_util::FutureExt;
+use tokio::time::{Instant, MissedTickBehavior, interval};
 
+use super::membership;
+use super::notifications::{notify_again, notify_members_changed};
 use crate::access::{Actions, Grant};
 use crate::api::{
-    Caller, Cause, ClientChannel, ClientResponse, HeartbeatResponse, Language, Outcome,
-    RequestKind, Sdk, ServerCommand, UnregisterRequest,
+    Caller, Cause, ClientResponse, HeartbeatResponse, Outcome, RequestKind, UnregisterRequest,
 };
 use crate::broker::context::clients::ClientsError;
 use crate::broker::context::node::Node;
@@ -19,7 +22,7 @@ use crate::broker::context::subscription::compile;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, needs};
 use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::limits::Pacer;
-use crate::protocol::body::{CheckClientConfig, EXPRESSION_TAG, Heartbeat, MessageModel};
+use crate::protocol::body::{CheckClientConfig, EXPRESSION_TAG, Heartbeat};
 use crate::protocol::names;
 use crate::store::Command;
 
@@ -34,7 +37,7 @@ pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[
         RequestKind::Unregister,
         Placement::ThisNode,
         Audience::Client(needs::client),
-        |node, request| Box::pin(async { unregister(node, request, request.payload()) }),
+        |node, request| Box::pin(unregister(node, request, request.payload())),
     ),
     Endpoint::read(
         RequestKind::CheckSubscription,
@@ -46,15 +49,14 @@ pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[
 
 /// The interval between scans for expired clients. RocketMQ uses the same value.
 const SCAN_INTERVAL: Duration = Duration::from_secs(10);
-/// The delay of the second rebalance notification to a new C++ consumer. See [`notify_again`].
-const NOTIFY_AGAIN_AFTER: Duration = Duration::from_secs(1);
-
 /// The maximum number of queues in one command that releases the locks of a consumer.
 const UNLOCKS_PER_COMMAND: usize = 1_000;
 
 /// Registers the client, notifies the consumer groups that changed, and creates missing groups.
 async fn heartbeat(node: &Node, request: &Request, heartbeat: &Heartbeat) -> Outcome {
-    let needs_subscriptions = node.clients.needs_subscriptions(heartbeat);
+    // Behind a group address, the next heartbeat may reach a node that has just started.
+    let needs_subscriptions =
+        node.config.group_address.is_some() || node.clients.needs_subscriptions(heartbeat);
     let mut heartbeat = heartbeat.clone();
     heartbeat
         .consumers
@@ -72,6 +74,10 @@ async fn heartbeat(node: &Node, request: &Request, heartbeat: &Heartbeat) -> Out
         // RocketMQ also notifies the members before it responds to the heartbeat.
         notify_members_changed(node, &changed);
         notify_again(node, client, version, changed);
+        let records = membership::update(node, |shared| {
+            shared.heartbeat(client.id(), &request.caller, &heartbeat, node.log_time_ms())
+        });
+        membership::push(node, records.unwrap_or_default()).await;
     }
     let groups = heartbeat.consumers.into_iter().map(|data| data.group);
     let missing: Vec<String> = groups.filter(|group| is_incomplete(node, group)).collect();
@@ -99,7 +105,7 @@ pub(crate) async fn remove_revoked_clients(node: Arc<Node>) {
             authorizer.check(caller, rule).is_ok()
         };
         for connection in Pacer::unblocking(|| node.clients.disallowed(is_allowed)) {
-            connection_closed(&node, connection);
+            unregister_connection(&node, connection);
         }
     }
 }
@@ -113,66 +119,7 @@ fn is_incomplete(node: &Node, group: &str) -> bool {
     node.store.group(group).is_none() || node.store.topic(&names::retry_topic(group)).is_none()
 }
 
-/// Asks the members of each group to rebalance. Notifications to a large group are coalesced.
-fn notify_members_changed(node: &Node, groups: &[String]) {
-    for group in groups {
-        let due = node.clients.plan_notification(group);
-        let Some(due) = due.filter(|_| wants_notifications(node, group)) else {
-            continue;
-        };
-        let (clients, group) = (node.clients.clone(), group.clone());
-        let notify_all = move || {
-            for client in clients.connections(&group) {
-                notify(&*client, &group);
-            }
-        };
-        if due <= Instant::now() {
-            notify_all();
-        } else {
-            tokio::spawn(async move {
-                sleep_until(due).await;
-                notify_all();
-            });
-        }
-    }
-}
-
-/// Sends a second, delayed rebalance notification to a C++ consumer that has just joined.
-///
-/// The client's first rebalance races with its heartbeats, which open connections to all brokers
-/// and write fronts. If both need the same connection, the rebalance fails and the client consumes
-/// nothing for 10 s.
-fn notify_again(
-    node: &Node,
-    joined: &Arc<dyn ClientChannel>,
-    version: Sdk,
-    mut groups: Vec<String>,
-) {
-    groups.retain(|group| wants_notifications(node, group));
-    if version.language != Language::CPP || groups.is_empty() {
-        return;
-    }
-    let joined = joined.clone();
-    tokio::spawn(async move {
-        sleep(NOTIFY_AGAIN_AFTER).await;
-        groups.iter().for_each(|group| notify(&*joined, group));
-    });
-}
-
-/// Returns whether the group consumes in clustering mode and has rebalance notifications enabled.
-fn wants_notifications(node: &Node, group: &str) -> bool {
-    let consumer = node.clients.consumer(group);
-    let shares = consumer.is_some_and(|data| data.message_model != MessageModel::Broadcasting);
-    let config = node.store.group(group);
-    shares && config.is_none_or(|config| config.notify_changes)
-}
-
-fn notify(client: &dyn ClientChannel, group: &str) {
-    let group = group.to_string();
-    client.push(ServerCommand::ConsumersChanged { group });
-}
-
-fn unregister(node: &Node, request: &Request, leaving: &UnregisterRequest) -> Outcome {
+async fn unregister(node: &Node, request: &Request, leaving: &UnregisterRequest) -> Outcome {
     let Some(channel) = &request.channel else {
         return Ok(ClientResponse::Done);
     };
@@ -187,6 +134,8 @@ fn unregister(node: &Node, request: &Request, leaving: &UnregisterRequest) -> Ou
         if leave(group, true) {
             notify_members_changed(node, std::slice::from_ref(group));
         }
+        let record = membership::update(node, |shared| shared.leave(group, &leaving.client_id));
+        membership::push(node, Vec::from_iter(record.flatten())).await;
     }
     Ok(ClientResponse::Done)
 }
@@ -228,9 +177,14 @@ fn unlock_all(node: &Node, request: &Request, group: &str, client: &str) {
 }
 
 /// Removes the registrations of a closed connection and notifies the affected consumer groups.
-pub fn connection_closed(node: &Node, connection_id: u64) {
+pub(crate) fn unregister_connection(node: &Node, connection_id: u64) {
+    let consumers = node.clients.consumers_on(connection_id);
     let changed = node.clients.closed(connection_id);
     notify_members_changed(node, &changed);
+    // The clients of a node that stops are about to reconnect to another node.
+    if node.stopping().now_or_never().is_none() {
+        membership::update(node, |shared| shared.closed(connection_id, consumers));
+    }
 }
 
 fn check_client_config(node: &Node, check: &CheckClientConfig) -> Outcome {

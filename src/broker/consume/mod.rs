@@ -4,6 +4,8 @@ pub(super) mod assignment;
 pub(super) mod consumer_list;
 pub(super) mod heartbeat;
 pub(super) mod locks;
+pub(super) mod membership;
+mod notifications;
 pub(super) mod offsets;
 pub(super) mod pop;
 pub(super) mod pop_acks;

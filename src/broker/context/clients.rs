@@ -2,10 +2,12 @@
 //!
 //! The registry is local to each node and is not replicated, because clients send heartbeats to
 //! every node. A client is a member of a group while at least one of its connections is registered.
+//! With a group address, `shared` also registers the consumers of the other nodes.
 //! `bounds` limits the memory that clients can occupy.
 
 mod bounds;
 mod group;
+pub(crate) mod shared;
 mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -215,6 +217,30 @@ impl<C: Channel> Clients<C> {
             changed.extend(state.leave_all(connection_id, [registration]));
         }
         changed.into_iter().collect()
+    }
+
+    /// Returns whether a connection is registered in a consumer group, or else in a producer group.
+    pub fn is_registered(&self, connection_id: u64, group: &str, consumer: bool) -> bool {
+        let state = self.read();
+        let mut own = state
+            .registrations
+            .get(&connection_id)
+            .into_iter()
+            .flat_map(BTreeMap::keys);
+        own.any(|it| it.group == group && (it.kind == Kind::Consumer) == consumer)
+    }
+
+    /// Returns the group and the client id of each consumer that is registered on a connection.
+    pub fn consumers_on(&self, connection_id: u64) -> Vec<(String, String)> {
+        let state = self.read();
+        let own = state
+            .registrations
+            .get(&connection_id)
+            .into_iter()
+            .flat_map(BTreeMap::keys);
+        own.filter(|it| it.kind == Kind::Consumer)
+            .map(|it| (it.group.clone(), it.client.clone()))
+            .collect()
     }
 
     /// Returns the sorted client ids of a consumer group.

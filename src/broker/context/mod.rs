@@ -1,6 +1,7 @@
 //! State and helpers that all handlers share: the node, its clients, long polls and disk reads.
 
 pub(super) mod attributes;
+pub(crate) mod brokers;
 pub(crate) mod clients;
 pub(super) mod disk_reads;
 pub(super) mod errors;

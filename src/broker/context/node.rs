@@ -6,12 +6,14 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use quorumlog_raft::{NodeId, Role};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
+use super::brokers::Registry;
 use super::clients::Clients;
+use super::clients::shared::SharedMembers;
 use super::disk_reads::DiskReads;
 use super::errors::unreadable;
 use super::long_poll::LongPolls;
@@ -19,7 +21,7 @@ use super::offset_commits::OffsetCommits;
 use super::pop_claims::PopClaims;
 use super::traffic::Traffic;
 use crate::access::Actions;
-use crate::api::{Caller, Cause, Refusal};
+use crate::api::{Caller, Cause, Process, Refusal};
 use crate::cluster::Cluster;
 use crate::cluster::endpoint::Prepared;
 use crate::cluster::request::{REPLY_WITHIN, Request};
@@ -55,6 +57,10 @@ pub struct Node {
     /// The replicated state.
     pub(crate) store: Store,
     pub(crate) clients: Arc<Clients>,
+    /// The consumers of all nodes. It is used only with a group address.
+    pub(crate) shared_members: Mutex<SharedMembers>,
+    /// The other broker groups that have registered with the built-in name server.
+    pub(crate) brokers: Mutex<Registry>,
     pub(crate) long_polls: Arc<LongPolls>,
     pub(crate) pop_claims: PopClaims,
     pub(crate) disk_reads: DiskReads,
@@ -73,6 +79,7 @@ pub struct Node {
     pub(crate) expiry_requested: AtomicBool,
     /// The start time of this node, in ms since the Unix epoch.
     pub(crate) boot_ms: i64,
+    pub(crate) started: Instant,
     /// Becomes `true` when the node's shutdown begins.
     stops: watch::Sender<bool>,
     /// The round-robin counter for sends that let the broker choose the queue.
@@ -82,9 +89,18 @@ pub struct Node {
 impl Node {
     pub(crate) fn new(config: Config, cluster: Cluster, long_polls: Arc<LongPolls>) -> Node {
         let boot_ms = cluster.group.env().clock.wall_ms();
+        let (group, quota) = (&cluster.group, &cluster.limits.registrations);
+        let clients = Arc::new(Clients::new(quota.clone()));
+        let process = Process {
+            node: group.node(),
+            incarnation: group.incarnation(),
+        };
         Node {
             live: RwLock::new((Values::new(), Arc::new(config.clone()))),
-            clients: Arc::new(Clients::new(cluster.limits.registrations.clone())),
+            shared_members: Mutex::new(SharedMembers::new(process, clients.clone())),
+            clients,
+            brokers: Mutex::default(),
+            started: Instant::now(),
             blocking_threads: Semaphore::new(BLOCKING_THREADS_MAX),
             disk_reads: DiskReads::new(
                 cluster.group.env().writer,

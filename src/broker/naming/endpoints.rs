@@ -2,14 +2,16 @@
 //!
 //! Each request code has one row. The rows are grouped by what they require of the host.
 
+use std::collections::BTreeSet;
+
 use quorumlog_raft::WriteKind;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::registry::{Registrant, TopicRange};
 use super::server::NameServer;
 use super::{key_values, local_group};
 use crate::api::{Cause, ClientResponse, Listener, Outcome, Refusal, RequestKind, RouteRequest};
+use crate::broker::context::brokers::{Registrant, TopicRange, group_of};
 use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::node::Node;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin_read, needs};
@@ -19,7 +21,7 @@ use crate::protocol::body::{RegisteredTopics, cluster_info, topic_list, with_bar
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
 use crate::protocol::permission::{PERM_READ, PERM_READ_WRITE};
-use crate::protocol::unsupported;
+
 use crate::store::Command;
 
 /// Extension field of a registration that sets [`Registrant::lists_all_topics`].
@@ -29,8 +31,14 @@ pub(crate) const TOPICS_FROM: &str = "topicsFrom";
 pub(crate) const TOPICS_BEFORE: &str = "topicsBefore";
 /// Extension field of a registration that sets [`Registrant::lost_majority`].
 pub(crate) const LOST_MAJORITY: &str = "lostMajority";
-/// Extension field of the reply to a registration. It asks the broker to send heartbeats.
-pub(crate) const WANTS_HEARTBEATS: &str = "wantsHeartbeats";
+/// Extension field of a registration that sets [`Registrant::group_address`].
+pub(crate) const GROUP_ADDRESS: &str = "groupAddress";
+/// Extension field of the reply to `QUERY_DATA_VERSION`, which RocketMQ's name server does not send.
+pub(crate) const IS_QUORUMLOG: &str = "quorumlog";
+/// Extension field of a request for the cluster table. The caller accepts an incomplete table.
+pub(crate) const ALLOWS_PARTIAL: &str = "allowsPartial";
+/// Extension field of the cluster table that lists the lost broker groups, separated by commas.
+const LOST_BROKERS: &str = "lostBrokers";
 
 /// Builds the row of a request that does not write to the log.
 macro_rules! read {
@@ -72,13 +80,9 @@ pub(crate) fn common_endpoints<N: NameServer>() -> &'static [Endpoint<N>] {
         read!(DELETE_TOPIC_IN_NAMESRV, ThisNode, Admin(delete_topic), delete_topic),
         change!(WIPE_WRITE_PERM_OF_BROKER, set_permission, local_permission_set),
         change!(ADD_WRITE_PERM_OF_BROKER, set_permission, local_permission_set),
-    ] }
-}
-
-/// Returns the requests of remote brokers, for hosts that have a registry.
-#[rustfmt::skip]
-pub(crate) fn registration_endpoints<N: NameServer>() -> &'static [Endpoint<N>] {
-    const { &[
+    read!(GET_TOPICS_BY_CLUSTER, ThisNode, Observer(list_topics), topics_of_cluster)
+            .expensive().refusing(fail_over),
+        read!(GET_SYSTEM_TOPIC_LIST_FROM_NS, ThisNode, Observer(list_topics), system_topics),
         read!(REGISTER_BROKER, ThisNode, Peer, register),
         read!(UNREGISTER_BROKER, ThisNode, Peer, unregister),
         read!(BROKER_HEARTBEAT, ThisNode, Peer, heartbeat),
@@ -89,9 +93,6 @@ pub(crate) fn registration_endpoints<N: NameServer>() -> &'static [Endpoint<N>] 
 /// The requests that only a host with a local group answers.
 #[rustfmt::skip]
 pub(crate) const LOCAL_GROUP_ENDPOINTS: &[Endpoint<Node>] = &[
-    read!(GET_TOPICS_BY_CLUSTER, ThisNode, Observer(list_topics), topics_of_cluster)
-        .expensive().refusing(fail_over),
-    read!(GET_SYSTEM_TOPIC_LIST_FROM_NS, ThisNode, Observer(list_topics), system_topics),
     read!(GET_KV_CONFIG, FreshRead, Observer(get_cluster), key_values::get),
     read!(GET_KVLIST_BY_NAMESPACE, FreshRead, Observer(get_cluster), key_values::list),
     change!(PUT_KV_CONFIG, key_values::set, |_, _| success()),
@@ -126,9 +127,18 @@ fn fail_over<N>(_: &N, request: &Request, refusal: Refusal) -> Option<Outcome> {
     }
 }
 
+fn check_warm(server: &impl NameServer) -> Result<(), Refusal> {
+    let why = "this name server has just started, and brokers are still registering";
+    server
+        .is_warm()
+        .then_some(())
+        .ok_or_else(|| Refusal::NoQuorum(why.to_string()))
+}
+
 /// A missing route is never final, because this node may lag behind the leader. A client that gets
 /// `TOPIC_NOT_EXIST` waits 30 s before it asks again, and its queues are not consumed until then.
 fn topic_route(server: &impl NameServer, request: &RouteRequest) -> Outcome {
+    check_warm(server)?;
     let topic = request.topic.as_deref();
     if let Some(route) = topic.and_then(|topic| server.find_route(topic)) {
         return Ok(ClientResponse::Route(route));
@@ -138,34 +148,57 @@ fn topic_route(server: &impl NameServer, request: &RouteRequest) -> Outcome {
     Err(Cause::TopicNotFound.refusal(remark).not_here())
 }
 
-fn cluster_table(server: &impl NameServer, _: &Request) -> Result<Reply, Refusal> {
+fn cluster_table(server: &impl NameServer, request: &Request) -> Result<Reply, Refusal> {
+    if request.frame().header.ext.text(ALLOWS_PARTIAL).is_none() {
+        check_warm(server)?;
+    }
     let local = server.local_group();
     let is_final = local.is_none_or(local_group::knows_addresses);
     let brokers = server.brokers();
     // RocketMQ never quotes the broker ids in this reply.
     let body = with_bare_ids(cluster_info(&brokers), &brokers);
-    final_if(is_final, success().with_body(body))
+    let (mut reply, lost) = (success().with_body(body), server.registry().lost());
+    if !lost.is_empty() {
+        reply = reply.with(LOST_BROKERS, lost.join(","));
+    }
+    final_if(is_final, reply)
 }
 
 fn all_topics(server: &impl NameServer, _: &Request) -> Result<Reply, Refusal> {
-    let topics = server.topics();
-    // A group always has its system topics, so an empty list means that this node has no data yet.
-    let is_final = !topics.is_empty() || server.local_group().is_none();
-    final_if(is_final, success().with_body(topic_list(&topics)))
+    topics(server, None)
 }
 
-fn topics_of_cluster(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    if request.frame().header.ext.required("cluster")? == node.config.cluster {
-        return all_topics(node, request);
-    }
-    Ok(success().with_body(topic_list(&[])))
+fn topics_of_cluster(server: &impl NameServer, request: &Request) -> Result<Reply, Refusal> {
+    topics(
+        server,
+        Some(request.frame().header.ext.required("cluster")?),
+    )
 }
 
-/// Lists the cluster name and the broker name. Tools ask `brokerAddr` for the other system topics.
-fn system_topics(node: &Node, _: &Request) -> Result<Reply, Refusal> {
-    let config = &node.config;
-    let topics = [&config.cluster, &config.broker_name];
-    let body = json!({"brokerAddr": config.address(), "topicList": topics});
+fn topics(server: &impl NameServer, cluster: Option<&str>) -> Result<Reply, Refusal> {
+    check_warm(server)?;
+    // A group always has its system topics, so without them this node has no data yet.
+    let is_final = server.local_group().is_none_or(local_group::knows_topics);
+    final_if(
+        is_final,
+        success().with_body(topic_list(&server.topics(cluster))),
+    )
+}
+
+/// Lists the cluster names and the broker names. Tools ask `brokerAddr` for the other system topics.
+fn system_topics(server: &impl NameServer, _: &Request) -> Result<Reply, Refusal> {
+    let mut brokers = server.brokers();
+    brokers.retain(|it| group_of(&it.name) == it.name);
+    let topics = BTreeSet::from_iter(brokers.iter().flat_map(|it| [&it.cluster, &it.name]));
+    let own = server.local_group().map(|node| node.config.address());
+    let address = own.or_else(|| {
+        brokers
+            .iter()
+            .flat_map(|it| it.addresses.values())
+            .next()
+            .cloned()
+    });
+    let body = json!({"brokerAddr": address, "topicList": topics});
     Ok(success().with_body(body.to_string()))
 }
 
@@ -177,21 +210,33 @@ fn config(server: &impl NameServer, _: &Request) -> Result<Reply, Refusal> {
 /// Removes a topic from the routes of remote brokers only. The local group's route is removed with
 /// the topic itself.
 fn delete_topic(server: &impl NameServer, request: &Request) -> Result<Reply, Refusal> {
-    let topic = request.frame().header.ext.text("topic").unwrap_or_default();
-    server.with_registry(|registry| registry.delete_topic(topic));
+    let ext = &request.frame().header.ext;
+    let cluster = ext.text("clusterName").filter(|name| !name.is_empty());
+    server
+        .registry()
+        .delete_topic(ext.text("topic").unwrap_or_default(), cluster);
     Ok(success())
 }
 
 /// Removes or restores a broker's write permission. The local group stores the change in its log
-/// as `brokerPermission`. For a remote broker, only this name server's routes change.
+/// as `brokerPermission`. For a remote broker, only the routes of a standalone name server change.
 fn set_permission(server: &impl NameServer, request: &Request) -> Result<Prepared, Refusal> {
     let name = request.frame().header.ext.required("brokerName")?;
     let read_only = request.frame().header.code == code::WIPE_WRITE_PERM_OF_BROKER;
-    let local = server.local_group();
-    let Some(node) = local.filter(|node| node.config.broker_name == name) else {
-        let topics = server.with_registry(|registry| registry.set_read_only(name, read_only));
+    let Some(node) = server.local_group() else {
+        let topics = server.registry().set_read_only(name, read_only);
         return Ok(permission_set(request, topics).into());
     };
+    if node.config.broker_name != name {
+        if !server.brokers().iter().any(|it| it.name == name) {
+            return Ok(permission_set(request, 0).into());
+        }
+        let remark = format!(
+            "this name server belongs to {}. Send the request to a name server of {name}, which informs all others",
+            node.config.broker_name
+        );
+        return Err((response::SYSTEM_ERROR, remark).into());
+    }
     let value = if read_only {
         PERM_READ.to_string()
     } else if node.config.permission & PERM_READ_WRITE == PERM_READ_WRITE {
@@ -237,6 +282,7 @@ fn register(server: &impl NameServer, request: &Request) -> Result<Reply, Refusa
             before: text(TOPICS_BEFORE).ok(),
         },
         lost_majority: ext.bool(LOST_MAJORITY)?.unwrap_or(false),
+        group_address: text(GROUP_ADDRESS).ok(),
     };
     if let Ok(Some(true)) = ext.bool("compressed") {
         let why = "compressed registrations are not supported: set compressedRegister=false";
@@ -247,17 +293,24 @@ fn register(server: &impl NameServer, request: &Request) -> Result<Reply, Refusa
     if id < 0 {
         return Ok(success());
     }
+    // All groups can have the same `namesrvAddr`. The local group needs no registration.
+    let local = server.local_group();
+    if local.is_some_and(|node| node.config.broker_name == group_of(&broker.name)) {
+        return Ok(success());
+    }
     let topics = RegisteredTopics::parse(&request.frame().body)?;
-    let (Some(mut registry), Some(client)) = (server.registry(), &request.channel) else {
-        return Ok(unsupported::reply(request.frame().header.code));
+    let Some(client) = &request.channel else {
+        return Err(reject("a registration needs a connection".to_string()));
     };
     let label = format!("{} (brokerId {id}) at {}", broker.name, broker.address);
-    match registry.register(broker, topics, client.id(), Instant::now()) {
-        Ok(None) => Ok(success().with(WANTS_HEARTBEATS, true)),
+    match server
+        .registry()
+        .register(broker, topics, client.id(), Instant::now())
+    {
+        Ok(None) => Ok(success()),
         Ok(Some((address, ha_address))) => Ok(success()
             .with("masterAddr", address)
-            .with("haServerAddr", ha_address)
-            .with(WANTS_HEARTBEATS, true)),
+            .with("haServerAddr", ha_address)),
         Err(why) => {
             tracing::warn!("rejected the registration of broker {label}: {why}");
             Err(reject(why))
@@ -267,13 +320,15 @@ fn register(server: &impl NameServer, request: &Request) -> Result<Reply, Refusa
 
 fn unregister(server: &impl NameServer, request: &Request) -> Result<Reply, Refusal> {
     let text = |name| request.frame().header.ext.text(name).unwrap_or_default();
-    server.with_registry(|registry| registry.unregister(text("brokerName"), text("brokerAddr")));
+    server
+        .registry()
+        .unregister(text("brokerName"), text("brokerAddr"));
     Ok(success())
 }
 
 fn heartbeat(server: &impl NameServer, request: &Request) -> Result<Reply, Refusal> {
     if let Some(client) = &request.channel {
-        server.with_registry(|registry| registry.heartbeat(client.id(), Instant::now()));
+        server.registry().heartbeat(client.id(), Instant::now());
     }
     Ok(success())
 }
@@ -282,11 +337,13 @@ fn heartbeat(server: &impl NameServer, request: &Request) -> Result<Reply, Refus
 /// The body has the registered term, from which a replaced master learns of its successor.
 fn data_version(server: &impl NameServer, request: &Request) -> Result<Reply, Refusal> {
     let text = |name| request.frame().header.ext.text(name).unwrap_or_default();
-    let term =
-        server.with_registry(|registry| registry.term_of(text("brokerName"), text("brokerAddr")));
+    let term = server
+        .registry()
+        .term_of(text("brokerName"), text("brokerAddr"));
     let body =
         term.map(|term| json!({"counter": 0, "stateVersion": term, "timestamp": 0}).to_string());
     Ok(success()
         .with("changed", "true")
+        .with(IS_QUORUMLOG, true)
         .with_body(body.unwrap_or_default()))
 }

@@ -8,8 +8,9 @@ use std::sync::Arc;
 
 use quorumlog_raft::{NodeId, View};
 
-use super::route::{RouteInputs, UNREACHABLE_AFTER};
+use super::route::RouteInputs;
 use super::system_topics::node_info;
+use crate::broker::context::brokers::UNREACHABLE_AFTER;
 use crate::broker::context::node::Node;
 use crate::config::Config;
 use crate::protocol::body::{RouteBroker, TopicRoute};
@@ -30,15 +31,20 @@ pub(super) fn route(node: &Node, name: &str) -> Option<TopicRoute> {
     inputs.topic(name, topic.as_ref(), group_exists)
 }
 
-/// Returns the group's entry in the cluster table, with all reachable followers.
-pub(super) fn broker(node: &Node) -> RouteBroker {
-    ClusterSnapshot::of(node).route_inputs().cluster_entry()
+/// Returns the group's entries in the cluster table, with all reachable followers.
+pub(super) fn brokers(node: &Node) -> Vec<RouteBroker> {
+    ClusterSnapshot::of(node).route_inputs().cluster_entries()
 }
 
 /// Returns whether this node has the other nodes' addresses, or knows that the log holds none.
 pub(super) fn knows_addresses(node: &Node) -> bool {
     let snapshot = ClusterSnapshot::of(node);
     snapshot.view.replayed || snapshot.nodes.len() > 1
+}
+
+/// Returns whether this node has any topic, from its log or from the route cache.
+pub(super) fn knows_topics(node: &Node) -> bool {
+    node.store.has_topic(&node.config.broker_name) || !topics(node).is_empty()
 }
 
 /// Returns the group's topic names, possibly unsorted and with duplicates.

@@ -6,28 +6,28 @@
 //! - The local group (`local_group`, `route`) is the Raft group of the node that hosts the name
 //!   server. Its routes are computed from Raft's state on each request, so they are correct as soon
 //!   as a leader is elected, and it never sends a registration.
-//! - Remote brokers (`registry`) register over a connection, as they do with RocketMQ.
+//! - Remote brokers (`context::brokers`) register over a connection, as they do with RocketMQ.
 //!
-//! The built-in name server has only the local group, and `quorumlog namesrv` has only remote
-//! brokers. `endpoints` holds the request table for both. `registration` and `queues` are the
-//! broker's side of an external name server (`namesrvAddr`).
+//! The built-in name server has both kinds, and `quorumlog namesrv` has only remote brokers.
+//! `endpoints` holds the request table for both. `registration` and `queues` are the broker's side
+//! of the name servers in `namesrvAddr`.
 
 mod endpoints;
 mod key_values;
 mod local_group;
 mod queues;
 mod registration;
-mod registry;
+
 mod route;
 mod server;
 pub(super) mod system_topics;
 
 pub(crate) use self::endpoints::{
-    ALL_TOPICS, LOCAL_GROUP_ENDPOINTS, LOST_MAJORITY, TOPICS_BEFORE, TOPICS_FROM, WANTS_HEARTBEATS,
-    common_endpoints, registration_endpoints,
+    ALL_TOPICS, ALLOWS_PARTIAL, GROUP_ADDRESS, IS_QUORUMLOG, LOCAL_GROUP_ENDPOINTS, LOST_MAJORITY,
+    TOPICS_BEFORE, TOPICS_FROM, common_endpoints,
 };
 pub(crate) use self::queues::read_queues;
 pub use self::registration::BrokerName;
-pub(crate) use self::registration::{Registration, registration};
-pub(crate) use self::route::front_node;
-pub(crate) use self::server::{NameServer, Standalone};
+pub(crate) use self::registration::{Registration, ServerKind, registration};
+
+pub(crate) use self::server::{NameServer, Standalone, expire_brokers};

@@ -1,14 +1,19 @@
 //! Computes what a node registers with external name servers (`namesrvAddr`).
 //!
 //! A node registers two broker names: the group's name at its own address, and its write front.
+//!
+//! RocketMQ's name server has one table for routes and tools, and drops an address when the
+//! connection that last registered it closes. With a group address, every node therefore registers
+//! that address there as broker 0, and does so again whenever it loses a peer.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::local_group::ClusterSnapshot;
 use crate::broker::context::node::Node;
 use crate::broker::context::topic_settings::settings;
 
-use super::registry::TopicRange;
+use crate::broker::context::brokers::{TopicRange, UNREACHABLE_AFTER};
 use crate::limits::Pacer;
 use crate::protocol::body::{self, TopicSettings};
 use crate::protocol::permission::PERM_WRITE;
@@ -24,8 +29,12 @@ pub(crate) struct Registration {
     /// The `brokerId`: 0 for the leader and for a write front.
     pub id: u64,
     pub address: String,
-    /// Whether the node was the last leader, and has given up broker 0 for lack of a majority.
+    /// Whether the node was the last leader, and has given up broker 0 for lack of a majority. For a
+    /// write front, whether the node reaches no leader.
     pub lost_majority: bool,
+    /// The number of peers that have been unreachable for each of several times. A change causes a
+    /// new registration.
+    lost_peers: [usize; 3],
     term: u64,
     /// The topics, sorted by name.
     topics: Arc<[TopicSettings]>,
@@ -66,6 +75,13 @@ pub enum BrokerName {
     Front,
 }
 
+/// The implementation of a name server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ServerKind {
+    Quorumlog,
+    RocketMq,
+}
+
 /// Returns the registration to send now, or `None` if none should be sent.
 ///
 /// Nothing is sent before this node knows its topics, because a name server would remove the
@@ -74,6 +90,7 @@ pub enum BrokerName {
 pub(crate) fn registration(
     node: &Node,
     name: BrokerName,
+    server: ServerKind,
     previous: Option<&Registration>,
 ) -> Option<Registration> {
     let snapshot = ClusterSnapshot::of(node);
@@ -103,6 +120,32 @@ pub(crate) fn registration(
         perm: inputs.permitted(topic.perm),
         ..settings(topic)
     };
+    let of_group = |id, address: &String| Registration {
+        broker: node.config.broker_name.clone(),
+        id,
+        address: address.clone(),
+        lost_majority: false,
+        lost_peers: [0; 3],
+        term,
+        topics: list(&|topics| topics.iter().map(settings).collect()),
+        source,
+    };
+    if let (BrokerName::Group, ServerKind::RocketMq, Some(address)) =
+        (name, server, &node.config.group_address)
+    {
+        // A partitioned node could restore the settings that the majority has changed since.
+        let is_current = inputs.reaches_majority() || node.cluster.is_without_majority();
+        // The later repetitions cover a name server that notices the loss after this node.
+        let times = [
+            Duration::from_nanos(1),
+            Duration::from_secs(1),
+            UNREACHABLE_AFTER,
+        ];
+        return is_current.then(|| Registration {
+            lost_peers: times.map(|time| group.unreachable_peers(time).len()),
+            ..of_group(0, address)
+        });
+    }
     if name == BrokerName::Group {
         // During an election, the previous leader's registration stays in place. Without a
         // majority, no node claims broker 0.
@@ -117,16 +160,14 @@ pub(crate) fn registration(
             return None;
         }
         return Some(Registration {
-            broker: node.config.broker_name.clone(),
-            id: if leads { 0 } else { own.broker_id },
-            address: own.address.clone(),
             lost_majority: led && !has_majority,
-            term,
-            topics: list(&|topics| topics.iter().map(settings).collect()),
-            source,
+            ..of_group(if leads { 0 } else { own.broker_id }, &own.address)
         });
     }
-
+    // RocketMQ's name server keeps the fronts of a topic that several groups serve.
+    if server == ServerKind::RocketMq && !node.config.requests_write_fronts {
+        return None;
+    }
     let broker = inputs.front_name(own.node);
     // RocketMQ's proxy finds the front through a topic with the front's name. This topic also
     // ensures that there are two topics: a name server rejects a new broker that has only one.
@@ -134,8 +175,6 @@ pub(crate) fn registration(
     let of_front = |topic: &TopicConfig| {
         settings(&TopicConfig {
             perm: PERM_WRITE,
-            read_queues: 1,
-            write_queues: 1,
             ..topic.clone()
         })
     };
@@ -150,7 +189,8 @@ pub(crate) fn registration(
         broker,
         id: 0,
         address: own.front_address.clone(),
-        lost_majority: false,
+        lost_majority: inputs.is_cut_off(),
+        lost_peers: [0; 3],
         term,
         topics,
     })

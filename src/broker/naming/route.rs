@@ -4,12 +4,12 @@
 //! A write front is a write-only broker alias that forwards to the leader, so that a producer's
 //! retry reaches a live node.
 //!
-//! The broker names in a route never change with leadership, so a producer's queue selector maps a
-//! key to the same queue before, during and after a failover. Only addresses change: the address of
-//! the group's name, and the address of an unreachable node's write front.
+//! Each front offers all n write queues of the topic. A selector of the form `hash % routeSize`
+//! therefore chooses the queue `hash % n`, as on RocketMQ, whichever names the route has.
+//!
+//! With a group address (`brokerGroupAddress`), a route has only that address and never changes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use quorumlog_raft::{NodeId, View};
 
@@ -21,8 +21,6 @@ use crate::store::{NodeInfo, TopicConfig};
 
 /// The broker id that producers send to and consumers pull from.
 const LEADER_ID: u64 = 0;
-/// Time without contact after which routes avoid a node. It is longer than a restart takes.
-pub(super) const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
 
 /// The inputs of a route computation.
 #[derive(Clone, Copy)]
@@ -30,7 +28,7 @@ pub(super) struct RouteInputs<'a> {
     pub config: &'a Config,
     pub view: &'a View,
     pub nodes: &'a BTreeMap<NodeId, NodeInfo>,
-    /// Nodes that this node has not reached for [`UNREACHABLE_AFTER`].
+    /// Nodes that this node has not reached for three seconds.
     pub unreachable: &'a BTreeSet<NodeId>,
     /// The unreachable nodes that are known not to be running.
     pub stopped: &'a BTreeSet<NodeId>,
@@ -49,8 +47,13 @@ impl RouteInputs<'_> {
         group_known: bool,
     ) -> Option<TopicRoute> {
         // RocketMQ's proxy finds a broker's address in the route of the topic with the same name.
-        if known.is_none() && self.config.write_fronts && front_node(self.config, name).is_some() {
-            let front = self.fronts(0).find(|front| front.name == name)?;
+        if known.is_none()
+            && self.uses_fronts()
+            && name.contains(FRONT)
+            && let Some(front) = self
+                .fronts(&TopicConfig::plain(name, 1, PERM_WRITE))
+                .find(|front| front.name == name)
+        {
             return Some(TopicRoute {
                 brokers: vec![front],
             });
@@ -71,7 +74,7 @@ impl RouteInputs<'_> {
         group.topic_sys_flag = topic.sys_flag;
         let mut brokers = vec![group];
         if self.has_fronts(topic) {
-            brokers.extend(self.fronts(topic.sys_flag));
+            brokers.extend(self.fronts(topic));
         }
         brokers.sort_by(|a, b| a.name.cmp(&b.name));
         Some(TopicRoute { brokers })
@@ -104,6 +107,9 @@ impl RouteInputs<'_> {
     /// A leader that may have been replaced and has `slaveReadEnable` lists only itself, under its
     /// own id. Producers then use the write fronts, and consumers read committed messages here.
     fn group(&self) -> Option<RouteBroker> {
+        if let Some(address) = &self.config.group_address {
+            return Some(self.entry(BTreeMap::from([(LEADER_ID, address.clone())])));
+        }
         let own = self.nodes.get(&self.view.node);
         let replaced = self.may_be_replaced();
         let addresses = match own.filter(|own| replaced && own.slave_read) {
@@ -111,6 +117,16 @@ impl RouteInputs<'_> {
             None => self.leader_and_followers()?,
         };
         Some(self.entry(addresses))
+    }
+
+    /// Returns the entries of the cluster table. Tools look up every broker name of a route there, so
+    /// it includes the write fronts.
+    pub fn cluster_entries(&self) -> Vec<RouteBroker> {
+        let mut entries = vec![self.cluster_entry()];
+        if self.uses_fronts() && self.voters().len() > 1 {
+            entries.extend(self.fronts(&TopicConfig::plain("", 0, 0)));
+        }
+        entries
     }
 
     /// Returns the group's entry in the cluster table. Operators read broker 0 there as "this node
@@ -155,6 +171,16 @@ impl RouteInputs<'_> {
     pub fn reaches_majority(&self) -> bool {
         let voters = self.voters();
         voters.difference(self.unreachable).count() > voters.len() / 2
+    }
+
+    /// Returns whether this node has been unable to forward requests to a leader for some time.
+    pub fn is_cut_off(&self) -> bool {
+        let leader = self.view.leader.or(self.view.last_leader);
+        !self.reaches_majority() || leader.is_some_and(|id| self.unreachable.contains(&id))
+    }
+
+    fn uses_fronts(&self) -> bool {
+        self.config.write_fronts && self.config.group_address.is_none()
     }
 
     fn leader_and_followers(&self) -> Option<BTreeMap<u64, String>> {
@@ -211,8 +237,7 @@ impl RouteInputs<'_> {
     pub fn has_fronts(&self, topic: &TopicConfig) -> bool {
         let name = topic.name.as_str();
         let own = [&self.config.cluster, &self.config.broker_name];
-        self.config.write_fronts
-            && self.voters().len() > 1
+        self.uses_fronts() && self.voters().len() > 1
             && topic.perm & PERM_WRITE != 0
             && topic.write_queues > 0
             && !names::is_retry_topic(name)
@@ -222,15 +247,14 @@ impl RouteInputs<'_> {
             && !own.iter().any(|own| *own == name)
     }
 
-    /// Returns one write front per voter, each with a single queue.
+    /// Returns one write front per voter.
     ///
-    /// A front has no read permission, so no client consumes from it. It still has one read queue,
-    /// because the Java client uses the smaller of the two counts for a topic that does not exist
-    /// yet.
+    /// A front has no read permission, so no client consumes from it. It still has the topic's read
+    /// queues, because the Java client derives the queues of a new topic from the template's.
     ///
     /// The front of an unreachable node keeps its name but gets another node's address. Otherwise
     /// each send to a powered-off machine would use up its whole timeout.
-    fn fronts(&self, topic_sys_flag: i32) -> impl Iterator<Item = RouteBroker> {
+    fn fronts(&self, topic: &TopicConfig) -> impl Iterator<Item = RouteBroker> {
         let voters = self.voters().into_iter();
         let nodes = voters.filter_map(|voter| self.nodes.get(&voter));
         nodes.map(move |node| RouteBroker {
@@ -240,10 +264,10 @@ impl RouteInputs<'_> {
                 LEADER_ID,
                 self.substitute_for(node).front_address.clone(),
             )]),
-            read_queue_nums: 1,
-            write_queue_nums: 1,
+            read_queue_nums: queues(topic.read_queues),
+            write_queue_nums: queues(topic.write_queues),
             perm: self.permitted(PERM_WRITE) as i32,
-            topic_sys_flag,
+            topic_sys_flag: topic.sys_flag,
         })
     }
 
@@ -288,16 +312,6 @@ impl RouteInputs<'_> {
             None => format!("{broker}{FRONT}{node}"),
         }
     }
-}
-
-/// Returns the node whose write front has this broker name.
-pub(crate) fn front_node(config: &Config, broker_name: &str) -> Option<NodeId> {
-    let name = broker_name.strip_prefix(config.broker_name.as_str())?;
-    let name = name.strip_prefix(FRONT)?;
-    let mut names = config.group.names.iter();
-    names
-        .find(|(_, known)| *known == name)
-        .map(|(node, _)| *node)
 }
 
 fn queues(count: u32) -> i32 {

@@ -2,12 +2,23 @@
 //!
 //! Nothing here depends on a transport.
 
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::time::Duration;
+
 use parking_lot::{Mutex, MutexGuard};
+use tokio::time::{Instant, sleep};
 
 use super::local_group;
-use super::registry::Registry;
+use crate::broker::context::brokers::{Registry, group_of};
 use crate::broker::context::node::Node;
 use crate::protocol::body::{RouteBroker, TopicRoute};
+
+/// Time after a start in which running brokers are still registering. Clients would cache a partial
+/// route for 30 s.
+const WARM_UP: Duration = Duration::from_secs(2);
+/// Interval between checks for brokers that have stopped registering or sending heartbeats.
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A host of the name server: a broker node, or `quorumlog namesrv`.
 pub(crate) trait NameServer: Send + Sync + 'static {
@@ -19,16 +30,11 @@ pub(crate) trait NameServer: Send + Sync + 'static {
         None
     }
 
-    /// Locks the registry of remote brokers. Returns `None` if the host accepts no registrations.
-    fn registry(&self) -> Option<MutexGuard<'_, Registry>> {
-        None
-    }
+    /// Locks the registry of remote brokers.
+    fn registry(&self) -> MutexGuard<'_, Registry>;
 
-    /// Runs `work` on the locked registry. Returns the default value if the host has no registry.
-    fn with_registry<T: Default>(&self, work: impl FnOnce(&mut Registry) -> T) -> T {
-        self.registry()
-            .map_or_else(T::default, |mut registry| work(&mut registry))
-    }
+    /// Returns whether remote brokers have had time to register since the start.
+    fn is_warm(&self) -> bool;
 
     /// Returns the route of a topic over all registrants, or `None` if no registrant serves it.
     ///
@@ -38,22 +44,33 @@ pub(crate) trait NameServer: Send + Sync + 'static {
         let local = self.local_group();
         let local = local.and_then(|node| local_group::route(node, topic));
         let mut route = local.unwrap_or_default();
-        self.with_registry(|registry| route.brokers.extend(registry.route(topic)));
+        route.brokers.extend(self.registry().route(topic));
+        // A producer retries under another broker name, which must then belong to another group.
+        if BTreeSet::from_iter(route.brokers.iter().map(|it| group_of(&it.name))).len() > 1 {
+            route.brokers.retain(|it| group_of(&it.name) == it.name);
+        }
         (!route.brokers.is_empty()).then_some(route)
     }
 
     /// Returns the entries of the cluster table.
     fn brokers(&self) -> Vec<RouteBroker> {
-        let mut brokers = Vec::from_iter(self.local_group().map(local_group::broker));
-        self.with_registry(|registry| brokers.extend(registry.brokers()));
+        let mut brokers = self
+            .local_group()
+            .map(local_group::brokers)
+            .unwrap_or_default();
+        brokers.extend(self.registry().brokers());
         brokers
     }
 
-    /// Returns the names of all registrants' topics, sorted and without duplicates.
-    fn topics(&self) -> Vec<String> {
-        let local = self.local_group().map(local_group::topics);
+    /// Returns the names of the topics of one cluster or of all, sorted and without duplicates.
+    fn topics(&self, cluster: Option<&str>) -> Vec<String> {
+        let is_wanted = |node: &&Node| cluster.is_none_or(|it| it == node.config.cluster);
+        let local = self
+            .local_group()
+            .filter(is_wanted)
+            .map(local_group::topics);
         let mut topics = local.unwrap_or_default();
-        self.with_registry(|registry| topics.extend(registry.topics()));
+        topics.extend(self.registry().topics(cluster));
         topics.sort_unstable();
         topics.dedup();
         topics
@@ -68,6 +85,15 @@ impl NameServer for Node {
     fn local_group(&self) -> Option<&Node> {
         Some(self)
     }
+
+    fn registry(&self) -> MutexGuard<'_, Registry> {
+        self.brokers.lock()
+    }
+
+    fn is_warm(&self) -> bool {
+        // A node that registers nowhere is not part of a larger cluster.
+        self.config.name_servers.is_empty() || self.started.elapsed() >= WARM_UP
+    }
 }
 
 /// The state of `quorumlog namesrv`. It is held in memory only: brokers register again after a
@@ -75,6 +101,7 @@ impl NameServer for Node {
 pub(crate) struct Standalone {
     pub port: u16,
     pub registry: Mutex<Registry>,
+    pub started: Instant,
 }
 
 impl NameServer for Standalone {
@@ -82,7 +109,19 @@ impl NameServer for Standalone {
         self.port
     }
 
-    fn registry(&self) -> Option<MutexGuard<'_, Registry>> {
-        Some(self.registry.lock())
+    fn registry(&self) -> MutexGuard<'_, Registry> {
+        self.registry.lock()
+    }
+
+    fn is_warm(&self) -> bool {
+        self.started.elapsed() >= WARM_UP
+    }
+}
+
+/// Removes the brokers that have stopped registering. Runs until it is cancelled.
+pub(crate) async fn expire_brokers(server: &impl NameServer) -> Infallible {
+    loop {
+        sleep(EXPIRY_INTERVAL).await;
+        server.registry().expire(Instant::now());
     }
 }

@@ -6,18 +6,17 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use quorumlog_raft::{NodeId, WriteKind};
+use quorumlog_raft::WriteKind;
 use smallvec::SmallVec;
 
 use super::send_rules::{self as rules, Destination, Hold, QueueChoice};
 use crate::api::{
-    AckStatus, Cause, ClientResponse, Listener, Outcome, Refusal, RequestKind, SendRequest,
-    SendResponse,
+    AckStatus, Cause, ClientResponse, Outcome, Refusal, RequestKind, SendRequest, SendResponse,
 };
 use crate::broker::context::node::Node;
 use crate::broker::context::system_properties::{check_reserve, check_supported};
 use crate::broker::context::topic_settings::template;
-use crate::broker::naming::front_node;
+
 use crate::broker::naming::system_topics::delay_topic;
 use crate::broker::scheduled::capacity;
 use crate::cluster::endpoint::{Audience, Endpoint, Prepared, needs};
@@ -122,7 +121,7 @@ fn target<'a>(
             created
         }
     };
-    let queue = match rules::choose_queue(send.queue_id, front(node, send, request), &topic) {
+    let queue = match rules::choose_queue(send.queue_id, &topic) {
         QueueChoice::Queue(queue) => queue,
         QueueChoice::Any => match request.id {
             // Derive the queue from the sequence number, so every retry chooses the same queue.
@@ -155,14 +154,6 @@ fn target<'a>(
         dead_letter: false,
         ensure,
     })
-}
-
-/// Returns the node whose write front the client addressed, or `None` for the broker port. If the
-/// request has no broker name, this is the node that received the request.
-fn front(node: &Node, send: &SendRequest, request: &Request) -> Option<NodeId> {
-    let named = || front_node(&node.config, send.broker_name.as_deref()?);
-    let here = || request.forwarded_by.unwrap_or(node.id());
-    (request.caller.listener == Listener::WriteFront).then(|| named().unwrap_or_else(here))
 }
 
 /// Returns the consumer group if the send targets its retry topic. Adds a command to `ensure` if

@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorumlog_raft::NodeId;
 
 use crate::api::{Cause, Refusal, SendRequest};
 use crate::broker::context::system_properties::{check_reserve, check_supported, missing_feature};
@@ -91,22 +90,13 @@ pub(crate) enum QueueChoice {
     Closed,
 }
 
-/// Resolves the queue id of a send. A write front advertises only queue 0, which maps to a queue
-/// that depends on the front's node. The fronts of a group therefore write to different queues.
-pub(crate) fn choose_queue(
-    requested: i32,
-    front: Option<NodeId>,
-    topic: &TopicConfig,
-) -> QueueChoice {
+/// Resolves the queue id of a send.
+pub(crate) fn choose_queue(requested: i32, topic: &TopicConfig) -> QueueChoice {
     if topic.write_queues == 0 {
         return QueueChoice::Closed;
     }
     if requested < 0 {
         return QueueChoice::Any;
-    }
-    if let (0, Some(node)) = (requested, front) {
-        let queues = u64::from(topic.write_queues);
-        return QueueChoice::Queue((node.saturating_sub(1) % queues) as i32);
     }
     if requested as u32 >= topic.read_queues.max(topic.write_queues) {
         return QueueChoice::Illegal;

@@ -71,9 +71,10 @@ pub(crate) fn client(request: &Request, grant: &Grant<'_>) -> Verdict {
         ClientRequest::Lock(lock) => locks(&lock.0, grant),
         ClientRequest::Unlock(unlock) => locks(&unlock.0, grant),
         // These requests have other rules. No policy allows the empty set of actions.
-        ClientRequest::DeliveryRate(_) | ClientRequest::NodeReport(_) | ClientRequest::Admin(_) => {
-            grant.cluster(Actions::default())
-        }
+        ClientRequest::DeliveryRate(_)
+        | ClientRequest::NodeReport(_)
+        | ClientRequest::Members(_)
+        | ClientRequest::Admin(_) => grant.cluster(Actions::default()),
     }
 }
 

@@ -203,7 +203,9 @@ impl<N: Send + Sync> Pending<N> {
             if let Some(outcome) = others.into_iter().next() {
                 return Some(Served::Elsewhere(outcome));
             }
-            if Instant::now() >= self.request.deadline || cluster.has_no_leader() {
+            // A node outside the group expects no leader, and the client needs time to ask elsewhere.
+            let is_member = view.borrow().members.contains(&cluster.node());
+            if Instant::now() >= self.request.deadline || cluster.has_no_leader() || !is_member {
                 return Some(Served::Here(Err(self.router.no_leader())));
             }
             wait_for_change(&mut view, RETRY_INTERVAL).await;

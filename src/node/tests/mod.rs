@@ -629,7 +629,13 @@ async fn a_slow_read_is_rejected_if_the_node_is_no_longer_leader() {
     let server = Server::start().await;
     let cluster = server.node.cluster.clone();
     let routes = Endpoints::new(&[&SLOW_READ], &[]);
-    let router = Router::new(server.node.clone(), cluster, routes, Duration::ZERO);
+    let router = Router::new(
+        server.node.clone(),
+        cluster,
+        routes,
+        |_, _| {},
+        Duration::ZERO,
+    );
     let mut client = Client::connect(open_port(&router, Listener::Broker).await).await;
     let asked = client.ask(code::GET_TOPIC_CONFIG, &[], "").await;
     READ_STARTED.notified().await;

@@ -131,10 +131,11 @@ pub fn decode(frame: Frame) -> Result<ClientRequest, Refusal> {
         }),
         RequestKind::Lock => ClientRequest::Lock(LockRequest(LockBatch::parse(body)?)),
         RequestKind::Unlock => ClientRequest::Unlock(UnlockRequest(LockBatch::parse(body)?)),
-        // `DeliveryRate` and `NodeReport` have no request code, because only peers send them.
-        RequestKind::Admin(_) | RequestKind::DeliveryRate | RequestKind::NodeReport => {
-            ClientRequest::Admin(Box::new(frame))
-        }
+        // The last three kinds have no request code, because only peers send them.
+        RequestKind::Admin(_)
+        | RequestKind::DeliveryRate
+        | RequestKind::NodeReport
+        | RequestKind::Members => ClientRequest::Admin(Box::new(frame)),
     })
 }
 

@@ -98,11 +98,11 @@ impl Encoder {
             ClientResponse::Consumers(ids) => success.with_body(consumer_ids(&ids)),
             ClientResponse::Locked(queues) => success.with_body(locked_queues(&queues)),
             ClientResponse::Admin(reply) => *reply,
-            ClientResponse::DeliveryRate(_) | ClientResponse::NodeReport(_) => {
-                self.refusal(Cause::Failed.refusal(
-                    "internal error: the leader's response does not match the type of the request",
-                ))
-            }
+            ClientResponse::DeliveryRate(_)
+            | ClientResponse::NodeReport(_)
+            | ClientResponse::Members(_) => self.refusal(Cause::Failed.refusal(
+                "internal error: the leader's response does not match the type of the request",
+            )),
         }
     }
 

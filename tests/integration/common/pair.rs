@@ -7,6 +7,7 @@ use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use quorumlog_chaos::cluster::ServerProcess;
+use quorumlog_chaos::retry::retry;
 use quorumlog_chaos::wire::{Connection, Message, SendOptions, SendOutcome};
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -188,8 +189,14 @@ impl Pair {
 
     /// Returns the port of each `brokerId` that the name server lists.
     pub async fn ids(&self) -> BTreeMap<u64, u16> {
-        let naming = Connection::open(self.name_server, ANSWER_WITHIN).await;
-        let cluster = naming.expect("a name server").cluster().await;
+        // A name server that has just started closes the connection.
+        let cluster = retry(PATIENCE, Duration::from_millis(50), async || {
+            Connection::open(self.name_server, ANSWER_WITHIN)
+                .await?
+                .cluster()
+                .await
+        })
+        .await;
         let cluster = cluster.expect("its brokers");
         let brokers = cluster.broker_addr_table.get(BROKER).into_iter();
         let brokers = brokers.flat_map(|broker| &broker.broker_addrs);

@@ -1,7 +1,11 @@
 //! Topic routes from the name servers: new topics, and nodes that are unresponsive without closing
 //! their connections, as after a power cut.
 
-use std::time::Duration;
+mod group_address;
+mod several_groups;
+
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
 
 use quorumlog_chaos::wire::{Connection, Frame, Route, Topic, WireError, code};
 use tokio::time::sleep;
@@ -10,6 +14,12 @@ use crate::common::pair::{Pair, until};
 use crate::common::{BROKER, Cluster, Setup};
 
 const TOPIC: &str = "routes";
+const PATIENCE: Duration = Duration::from_secs(20);
+
+/// Asks a name server over a new connection, because one that has just started closes connections.
+async fn route_at(server: SocketAddr, topic: &str) -> Result<Route, WireError> {
+    Connection::open(server, PATIENCE).await?.route(topic).await
+}
 
 /// Returns the address that the route lists for a node's write front.
 fn front(route: &Route, node: usize) -> Option<&String> {
@@ -47,13 +57,12 @@ async fn a_standalone_name_server_moves_write_fronts_to_live_nodes() {
     let setup = Setup::default().with("namesrvAddr", &apart.name_server.to_string());
     let mut cluster = Cluster::start_with(setup).await;
     cluster.create_topic(TOPIC, 4).await;
-    let naming = Connection::open(apart.name_server, Duration::from_secs(20));
-    let naming = naming.await.expect("a name server");
+
     let own =
         Vec::from_iter((0..3).map(|at| format!("127.0.0.1:{}", cluster.address(at).port() + 1)));
     let served_by = async |nodes: [usize; 3]| {
         until(&format!("the fronts are at {nodes:?}"), async || {
-            let route = naming.route(TOPIC).await;
+            let route = route_at(apart.name_server, TOPIC).await;
             route.is_ok_and(|route| (0..3).all(|at| front(&route, at) == Some(&own[nodes[at]])))
         })
         .await;
@@ -64,6 +73,45 @@ async fn a_standalone_name_server_moves_write_fronts_to_live_nodes() {
     cluster.resume(2);
     cluster.kill(&[0]);
     served_by([1, 1, 2]).await;
+}
+
+/// A client has time for the next name server only if the first one fails quickly.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_outside_the_group_fails_a_route_request_quickly() {
+    let mut cluster = Cluster::prepare(Setup::default()).await;
+    cluster.spawn(0);
+    let is_listening = async || {
+        Connection::open(cluster.name_server(0), PATIENCE)
+            .await
+            .is_ok()
+    };
+    until("the name server listens", is_listening).await;
+    let (naming, begun) = (cluster.connect_name_server(0).await, Instant::now());
+    let route = naming.route(TOPIC).await;
+    assert!(route.is_err() && naming.closed().is_some(), "{route:?}");
+    assert!(begun.elapsed() < Duration::from_secs(2));
+}
+
+/// RocketMQ's tools look up each broker name of a route in the cluster table.
+#[tokio::test(flavor = "multi_thread")]
+async fn every_name_of_a_route_is_in_the_cluster_table_and_the_group_is_listed_once() {
+    let apart = Pair::of_files(Vec::new()).await;
+    let cluster =
+        Cluster::start_with(Setup::default().with("namesrvAddr", &apart.name_server.to_string()))
+            .await;
+    for server in [cluster.name_server(0), apart.name_server] {
+        let mut table = String::new();
+        until("the table has the group and three fronts", async || {
+            let Ok(naming) = Connection::open(server, PATIENCE).await else {
+                return false;
+            };
+            let reply = naming.call(Frame::request(code::CLUSTER_INFO)).await;
+            table = reply.map_or(String::new(), |it| String::from_utf8_lossy(&it.body).into());
+            table.matches("brokerAddrs").count() == 4
+        })
+        .await;
+        assert!(table.ends_with(&format!("[\"{BROKER}\"]}}}}")), "{table}");
+    }
 }
 
 /// A client that gets TOPIC_NOT_EXIST retries only after 30 s.

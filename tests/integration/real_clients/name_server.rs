@@ -73,7 +73,9 @@ async fn a_real_name_server_knows_the_leader_and_its_successor() {
         dir.path(),
     );
     let address = format!("127.0.0.1:{port}");
-    let setup = Setup::default().with("namesrvAddr", &address);
+    let setup = Setup::default()
+        .with("namesrvAddr", &address)
+        .with("writeFronts", "true");
     let mut cluster = Cluster::start_with(setup).await;
     cluster.create_topic(TOPIC, 4).await;
     let leader = cluster.leader().await;
@@ -129,6 +131,44 @@ async fn a_real_name_server_knows_the_leader_and_its_successor() {
     });
     client.finish();
     shares_a_topic_with_a_real_broker(&cluster, &name_server, dir.path()).await;
+}
+
+/// The name server drops the group address with the connection of the node that registered it last.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Java, Python and root; run by .ci/run"]
+async fn a_real_name_server_keeps_the_group_address_when_any_node_dies() {
+    const GROUP_ADDRESS: &str = "balancer.example:10911";
+    let (port, dir) = (free_port(), tempfile::tempdir().expect("a directory"));
+    let _name_server = start(
+        "namesrv.NamesrvStartup",
+        &format!("listenPort={port}\n"),
+        dir.path(),
+    );
+    let setup = Setup::default()
+        .with("namesrvAddr", &format!("127.0.0.1:{port}"))
+        .with("brokerGroupAddress", GROUP_ADDRESS);
+    let mut cluster = Cluster::start_with(setup).await;
+    cluster.create_topic(TOPIC, 4).await;
+    let open = async || Connection::open(([127, 0, 0, 1], port).into(), PATIENCE).await;
+    let name_server = retry(PATIENCE, Duration::from_millis(100), open)
+        .await
+        .unwrap();
+    for at in [0, 0, 1, 1] {
+        assert_eq!(
+            route_to(&name_server, GROUP_ADDRESS)
+                .await
+                .broker_datas
+                .len(),
+            1
+        );
+        cluster.kill(&[at]);
+        sleep(Duration::from_millis(200)).await;
+        let killed = Instant::now();
+        route_to(&name_server, GROUP_ADDRESS).await;
+        assert!(killed.elapsed() < Duration::from_secs(5));
+        cluster.restart_dead().await;
+        sleep(Duration::from_secs(1)).await;
+    }
 }
 
 async fn shares_a_topic_with_a_real_broker(

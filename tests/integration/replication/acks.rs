@@ -156,6 +156,14 @@ async fn brokers_find_their_own_address_in_controller_addr() {
     }
     let mut cluster = Cluster::start_with(setup).await;
     cluster.create_topic(TOPIC, 1).await;
+    // `mqadmin getSyncStateSet -a` takes an address from `controllerAddr`.
+    let controller = Connection::open(([127, 0, 0, 2], port).into(), Duration::from_secs(10)).await;
+    let reply = controller
+        .unwrap()
+        .call(Frame::request(1005))
+        .await
+        .unwrap();
+    assert!(reply.ext.contains_key("controllerLeaderAddress"));
     // A node is listed once it has announced its client address to the group.
     let metadata = async |cluster: &Cluster| {
         let begun = Instant::now();

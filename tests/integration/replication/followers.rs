@@ -231,7 +231,7 @@ async fn a_send_creates_its_topic_and_every_name_server_routes_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_write_front_in_the_route_accepts_sends() {
+async fn every_write_front_offers_all_queues_one_to_one() {
     let cluster = Cluster::start().await;
     cluster.create_topic("fronts", 4).await;
     let route = cluster
@@ -246,26 +246,29 @@ async fn every_write_front_in_the_route_accepts_sends() {
             continue;
         }
         let queues = route.queues(&front.broker_name).expect("its queues");
-        assert_eq!((queues.write_queue_nums, queues.perm), (1, 2));
+        assert_eq!((queues.write_queue_nums, queues.perm), (4, 2));
         let address = front.broker_addrs.get(&0).expect("its address");
         addresses.insert(address.clone());
         let address = address.parse().expect("an address");
         let node = Connection::open(address, PATIENCE).await.expect("a front");
-        let key = format!("front-{sent}");
+        // Only Java clients send the broker name.
         let options = SendOptions {
-            broker_name: Some(front.broker_name.clone()),
+            broker_name: (sent == 0).then(|| front.broker_name.clone()),
             ..SendOptions::default()
         };
-        let message = Message::new("fronts", 0, &key, key.clone());
-        let outcome = node.send(&message, &options).await;
-        assert!(outcome.stored().is_some(), "{outcome:?}");
+        for queue in 0..4 {
+            let key = format!("front-{sent}-{queue}");
+            let outcome = node
+                .send(&Message::new("fronts", queue, &key, key.clone()), &options)
+                .await;
+            assert!(outcome.stored().is_some(), "{outcome:?}");
+        }
         sent += 1;
     }
     assert_eq!(addresses.len(), cluster.len(), "one front a node");
     let leader = cluster.connect_leader().await;
-    let mut stored = 0;
     for queue in 0..4 {
-        stored += leader.max_offset("fronts", queue).await.expect("an offset");
+        let stored = leader.max_offset("fronts", queue).await.expect("an offset");
+        assert_eq!(stored, sent, "queue {queue}");
     }
-    assert_eq!(stored, sent);
 }

@@ -104,9 +104,9 @@ fn route(config: &Config, view: &View, nodes: &BTreeMap<NodeId, NodeInfo>, name:
     text(routing.topic(name, Some(&topic(name, 6)), false))
 }
 
-const FRONTS: &str = "b-front-n0 r1w1p2 0=10.0.0.1:30912\n\
-                      b-front-n1 r1w1p2 0=10.0.0.2:30912\n\
-                      b-front-n2 r1w1p2 0=10.0.0.3:30912";
+const FRONTS: &str = "b-front-n0 r4w2p2 0=10.0.0.1:30912\n\
+                      b-front-n1 r4w2p2 0=10.0.0.2:30912\n\
+                      b-front-n2 r4w2p2 0=10.0.0.3:30912";
 
 /// Returns the inputs for a group in which all nodes are reachable.
 fn inputs<'a>(
@@ -135,7 +135,8 @@ fn the_front_of_an_unreachable_node_gets_another_nodes_address() {
             unreachable: &unreachable.iter().copied().collect(),
             stopped: &stopped.iter().copied().collect(),
         };
-        let fronts = routing.fronts(0);
+        let topic = topic("t", 6);
+        let fronts = routing.fronts(&topic);
         let at = |front: RouteBroker| format!("{} {}", front.name, front.addresses[&LEADER_ID]);
         fronts.map(at).collect::<Vec<_>>()
     };
@@ -160,11 +161,21 @@ fn the_front_of_an_unreachable_node_gets_another_nodes_address() {
 }
 
 #[test]
-fn the_name_of_a_front_identifies_its_node() {
-    let config = config();
-    let names = ["b-front-n0", "b-front-n2", "b-front-n3", "b", "c-front-n0"];
-    let nodes = names.map(|name| front_node(&config, name));
-    assert_eq!(nodes, [Some(1), Some(3), None, None, None]);
+fn with_a_group_address_the_route_never_changes() {
+    let config = Config {
+        group_address: Some("lb:1".into()),
+        ..config()
+    };
+    let nodes = nodes(true);
+    for view in [
+        view(1, Some(1), Some(1)),
+        view(2, None, None),
+        view(2, Some(3), Some(3)),
+    ] {
+        assert_eq!(route(&config, &view, &nodes, "t"), "b r4w2p6 0=lb:1");
+        let table = inputs(&config, &view, &nodes).cluster_entries();
+        assert_eq!((table.len(), table[0].addresses.len()), (1, 3));
+    }
 }
 
 #[test]
@@ -307,7 +318,7 @@ fn a_topic_named_after_a_front_routes_to_that_front() {
     let config = config();
     let (view, nodes) = (view(1, Some(1), Some(1)), nodes(false));
     let route = |name| text(inputs(&config, &view, &nodes).topic(name, None, false));
-    assert_eq!(route("b-front-n1"), "b-front-n1 r1w1p2 0=10.0.0.2:30912");
+    assert_eq!(route("b-front-n1"), "b-front-n1 r4w2p2 0=10.0.0.2:30912");
     assert_eq!(route("b-front-n3"), "no route");
 }
 

@@ -83,37 +83,26 @@ fn a_retry_topic_is_created_without_a_template() {
 }
 
 #[test]
-fn queue_ids_are_resolved_for_the_broker_port_and_write_fronts() {
+fn queue_ids_are_resolved() {
     let mut topic = TopicConfig::plain("t", 4, 6);
     topic.read_queues = 6;
     let table = [
-        (0, None, QueueChoice::Queue(0)),
-        (5, None, QueueChoice::Queue(5)),
-        (6, None, QueueChoice::Illegal),
-        (i32::MAX, None, QueueChoice::Illegal),
-        (-1, None, QueueChoice::Any),
-        (i32::MIN, None, QueueChoice::Any),
-        // The write front of node n maps to queue n - 1, modulo the number of write queues.
-        (0, Some(1), QueueChoice::Queue(0)),
-        (0, Some(3), QueueChoice::Queue(2)),
-        (0, Some(5), QueueChoice::Queue(0)),
-        (2, Some(3), QueueChoice::Queue(2)),
-        (-1, Some(3), QueueChoice::Any),
-        (6, Some(3), QueueChoice::Illegal),
+        (0, QueueChoice::Queue(0)),
+        (5, QueueChoice::Queue(5)),
+        (6, QueueChoice::Illegal),
+        (i32::MAX, QueueChoice::Illegal),
+        (-1, QueueChoice::Any),
+        (i32::MIN, QueueChoice::Any),
     ];
-    for (requested, front, expected) in table {
-        assert_eq!(
-            choose_queue(requested, front, &topic),
-            expected,
-            "{requested} {front:?}"
-        );
+    for (requested, expected) in table {
+        assert_eq!(choose_queue(requested, &topic), expected, "{requested}");
     }
     let dry = TopicConfig {
         write_queues: 0,
         ..topic
     };
-    for (requested, front) in [(0, None), (-1, None), (0, Some(1)), (9, None)] {
-        assert_eq!(choose_queue(requested, front, &dry), QueueChoice::Closed);
+    for requested in [0, -1, 9] {
+        assert_eq!(choose_queue(requested, &dry), QueueChoice::Closed);
     }
 }
 

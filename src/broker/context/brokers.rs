@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::route::UNREACHABLE_AFTER;
 use crate::protocol::body::{RegisteredTopic, RegisteredTopics, RouteBroker};
 use crate::protocol::names::FRONT;
 use crate::protocol::permission::PERM_WRITE;
 
+/// Time without contact after which routes avoid a node. It is longer than a restart takes.
+pub(crate) const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
 /// Time without a registration or heartbeat after which a broker is removed, as in RocketMQ.
 const EXPIRES_AFTER: Duration = Duration::from_secs(120);
 /// Time without a heartbeat after which topic routes omit a broker that used to send heartbeats.
@@ -22,6 +23,8 @@ const SILENT_AFTER: Duration = Duration::from_secs(10);
 const MASTER: u64 = 0;
 /// Maximum number of topics over all brokers.
 const TOPICS_MAX: usize = 500_000;
+/// Maximum number of lost broker groups that are remembered.
+const LOST_MAX: usize = 1_000;
 
 /// The topic names that one part of a registration covers. The default covers all names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -46,7 +49,11 @@ pub(crate) struct Registrant {
     pub range: TopicRange,
     /// True for a leader that has given up broker 0 for lack of a majority. Until there is a new
     /// leader, routes still send producers to it, so that they receive a definite refusal.
+    ///
+    /// For a write front, true if its node reaches no leader. Another node then serves the front.
     pub lost_majority: bool,
+    /// The address that routes contain instead of the members' addresses (`brokerGroupAddress`).
+    pub group_address: Option<String>,
 }
 
 /// One master or slave of a broker name.
@@ -60,6 +67,7 @@ struct Member {
     is_unreachable: bool,
     /// See [`Registrant::lost_majority`].
     lost_majority: bool,
+    group_address: Option<String>,
     sends_heartbeats: bool,
     /// Whether the member's heartbeats stopped [`SILENT_AFTER`] ago, for example because its
     /// machine is off.
@@ -86,6 +94,8 @@ type Topics = BTreeMap<String, BTreeMap<String, RegisteredTopic>>;
 pub(crate) struct Registry {
     brokers: BTreeMap<String, Broker>,
     topics: Topics,
+    /// The cluster of each broker group whose last member has vanished without unregistering.
+    lost: BTreeMap<String, String>,
 }
 
 impl Registry {
@@ -126,6 +136,7 @@ impl Registry {
                 other.address, registrant.id, registrant.name, other.term
             ));
         }
+        self.lost.remove(&registrant.name);
         broker.cluster = registrant.cluster;
         // Remove the address's old entry if a master became a slave, or a slave became the master.
         broker
@@ -139,6 +150,7 @@ impl Registry {
             last_seen: now,
             is_unreachable: false,
             lost_majority: registrant.lost_majority,
+            group_address: registrant.group_address,
             // A quorumlog node sends heartbeats from its first registration on.
             sends_heartbeats: registrant.lists_all_topics,
             is_silent: false,
@@ -177,9 +189,18 @@ impl Registry {
         Some(members.find(|member| member.address == address)?.term)
     }
 
-    /// Removes a broker that reports its shutdown.
+    /// Removes a broker that reports its shutdown, or the record of a lost broker group.
     pub fn unregister(&mut self, name: &str, address: &str) {
         self.retain(|broker, member| broker != name || member.address != address);
+        self.lost.remove(name);
+    }
+
+    /// Returns the lost broker groups, each as `cluster/brokerName`. Tools must not mistake the
+    /// remaining groups for the whole cluster.
+    pub fn lost(&self) -> Vec<String> {
+        let lost = self.lost.iter();
+        lost.map(|(name, cluster)| format!("{cluster}/{name}"))
+            .collect()
     }
 
     /// Removes the brokers that registered on a connection that has closed.
@@ -225,13 +246,25 @@ impl Registry {
             .keys()
             .filter(|name| self.serving(name).is_none());
         for name in Vec::from_iter(gone.cloned()) {
-            self.brokers.remove(&name);
+            if let Some(broker) = self.brokers.remove(&name)
+                && group_of(&name) == name
+                && self.lost.len() < LOST_MAX
+            {
+                self.lost.insert(name.clone(), broker.cluster);
+            }
             remove_topics_of(&name, &TopicRange::default(), &mut self.topics);
         }
     }
 
-    pub fn delete_topic(&mut self, name: &str) {
-        self.topics.remove(name);
+    /// Removes a topic from the brokers of one cluster, or from all brokers.
+    pub fn delete_topic(&mut self, topic: &str, cluster: Option<&str>) {
+        let Some(brokers) = self.topics.get_mut(topic) else {
+            return;
+        };
+        brokers.retain(|name, _| cluster.is_some_and(|it| self.brokers[name].cluster != it));
+        if brokers.is_empty() {
+            self.topics.remove(topic);
+        }
     }
 
     /// Removes or restores the write permission of a broker and its write fronts, and returns the
@@ -246,17 +279,18 @@ impl Registry {
             .count()
     }
 
-    /// Returns the sorted names of all topics that have a route.
-    pub fn topics(&self) -> Vec<String> {
-        let has_route = |topic: &&String| !self.settings_by_broker(topic).is_empty();
+    /// Returns the sorted names of the topics that have a route in one cluster, or in any.
+    pub fn topics(&self, cluster: Option<&str>) -> Vec<String> {
+        let is_wanted = |name: &&String| cluster.is_none_or(|it| self.brokers[*name].cluster == it);
+        let has_route = |topic: &&String| self.settings_by_broker(topic).keys().any(is_wanted);
         self.topics.keys().filter(has_route).cloned().collect()
     }
 
     /// Returns a topic's settings for each broker name in its route.
     ///
-    /// The node behind a write front may lag or be down, but a queue selector needs a stable set of
-    /// queues. So if one front of a group has registered the topic, all its fronts are included,
-    /// provided that the group accepts writes to the topic.
+    /// The node behind a write front may lag or be down, but all names of a group must offer the same
+    /// queues. So if one front of a group has registered the topic, all its fronts are included with
+    /// the group's settings, provided that the group accepts writes to the topic.
     fn settings_by_broker(&self, topic: &str) -> BTreeMap<&String, &RegisteredTopic> {
         let mut settings_by_broker = BTreeMap::new();
         let Some(brokers) = self.topics.get(topic) else {
@@ -269,7 +303,7 @@ impl Registry {
             let group = group_of(name);
             if name == group || name == topic || !self.brokers.contains_key(group) {
                 settings_by_broker.insert(name, settings);
-            } else if brokers.get(group).is_some_and(accepts_writes) {
+            } else if let Some(settings) = brokers.get(group).filter(|it| accepts_writes(it)) {
                 settings_by_broker
                     .extend(self.fronts_of(group).map(|(front, _)| (front, settings)));
             }
@@ -297,9 +331,18 @@ impl Registry {
                     let master = broker.addresses.entry(MASTER);
                     master.or_insert_with(|| latest.address.clone());
                 }
+                let mut members = self.serving(name)?.members.values();
+                if let Some(address) = members.next().and_then(|it| it.group_address.clone()) {
+                    broker.addresses = BTreeMap::from([(MASTER, address)]);
+                }
                 broker.read_queue_nums = topic.read_queues;
                 broker.write_queue_nums = topic.write_queues;
-                broker.perm = topic.perm;
+                let is_front = group_of(name) != name;
+                broker.perm = if is_front {
+                    topic.perm & PERM_WRITE as i32
+                } else {
+                    topic.perm
+                };
                 if [name, group_of(name)].iter().any(|name| {
                     self.brokers
                         .get(*name)
@@ -328,8 +371,8 @@ impl Registry {
         names.filter_map(|name| self.broker(name)).collect()
     }
 
-    /// Returns the broker with this name. For a write front whose node is removed or unreachable,
-    /// returns another front of the same group.
+    /// Returns the broker with this name. For a write front whose node is removed, unreachable or
+    /// cut off from the leader, returns another front of the same group.
     fn serving(&self, name: &str) -> Option<&Broker> {
         let group = group_of(name);
         let fronts = self.fronts_of(group).filter(|_| name != group);
@@ -339,7 +382,12 @@ impl Registry {
             .into_iter()
             .chain(fronts.map(|(_, front)| front));
         all.filter(|broker| !broker.members.is_empty())
-            .min_by_key(|broker| broker.members.values().all(|member| member.is_unreachable))
+            .min_by_key(|broker| {
+                let members = broker.members.values();
+                members
+                    .map(|it| (it.is_unreachable, it.lost_majority))
+                    .min()
+            })
     }
 
     fn broker(&self, name: &str) -> Option<RouteBroker> {
@@ -371,7 +419,7 @@ fn remove_topics_of(broker: &str, range: &TopicRange, topics: &mut Topics) {
 }
 
 /// Returns the group's broker name for the name of a write front, and any other name unchanged.
-fn group_of(name: &str) -> &str {
+pub(crate) fn group_of(name: &str) -> &str {
     name.rsplit_once(FRONT).map_or(name, |(group, _)| group)
 }
 
@@ -389,6 +437,7 @@ mod tests {
             lists_all_topics: false,
             range: TopicRange::default(),
             lost_majority: false,
+            group_address: None,
         }
     }
 
@@ -444,7 +493,7 @@ mod tests {
                 Instant::now(),
             );
             assert_eq!(
-                registry.topics(),
+                registry.topics(None),
                 routed,
                 "{name} {id} in term {term}: {taken:?}"
             );
@@ -473,6 +522,62 @@ mod tests {
             assert_eq!(members(&registry), listed);
             assert_eq!(registry.route("A")[0].addresses[&MASTER], routed);
         }
+    }
+
+    /// Registers broker 0 of `name` in `cluster`, on the connection with the number `port`.
+    fn add(registry: &mut Registry, cluster: &str, name: &str, port: u16, lost_majority: bool) {
+        let registrant = Registrant {
+            cluster: cluster.into(),
+            name: name.into(),
+            lost_majority,
+            ..broker(0, port)
+        };
+        registry
+            .register(
+                registrant,
+                topics(1, &["A", "B"]),
+                port.into(),
+                Instant::now(),
+            )
+            .unwrap();
+    }
+
+    #[test]
+    fn a_front_that_is_cut_off_from_the_leader_is_served_by_another_node() {
+        let mut registry = Registry::default();
+        add(&mut registry, "c", "b", 9, false);
+        for (cut_off, wanted) in [
+            ([false, false], "h:0 h:1"),
+            ([true, false], "h:1 h:1"),
+            ([true, true], "h:0 h:1"),
+        ] {
+            for at in 0..2 {
+                add(
+                    &mut registry,
+                    "c",
+                    &format!("b{FRONT}n{at}"),
+                    at as u16,
+                    cut_off[at],
+                );
+            }
+            let route = registry.route("A");
+            let fronts = Vec::from_iter(route[1..].iter().map(|it| &*it.addresses[&MASTER]));
+            assert_eq!(fronts.join(" "), wanted);
+        }
+    }
+
+    #[test]
+    fn a_group_is_lost_until_it_returns_or_is_unregistered() {
+        let mut registry = Registry::default();
+        for (at, name) in ["a", "b", "c", "c-front-n0"].into_iter().enumerate() {
+            add(&mut registry, "x", name, at as u16, false);
+        }
+        registry.unregister("a", "h:0");
+        (0..4).for_each(|connection| registry.connection_closed(connection));
+        assert_eq!(registry.lost(), ["x/b", "x/c"]);
+        add(&mut registry, "x", "b", 1, false);
+        registry.unregister("c", "");
+        assert_eq!(registry.lost(), [""; 0]);
     }
 
     #[test]
@@ -565,9 +670,9 @@ mod tests {
         );
         assert_eq!(members(&registry), "0=h:1 1=h:11");
         // Only the master's topics are used, and it may later register a single topic.
-        assert_eq!(registry.topics(), ["A", "B"]);
+        assert_eq!(registry.topics(None), ["A", "B"]);
         register(&mut registry, broker(0, 1), topics(1, &["D"])).unwrap();
-        assert_eq!(registry.topics(), ["A", "B", "D"]);
+        assert_eq!(registry.topics(None), ["A", "B", "D"]);
         let route = registry.route("D");
         assert_eq!((route.len(), route[0].write_queue_nums), (1, 2));
         assert_eq!(registry.route("C"), []);
@@ -587,13 +692,13 @@ mod tests {
 
         registry.unregister("b", "h:1");
         assert_eq!(members(&registry), "0=h:11");
-        registry.delete_topic("A");
-        assert_eq!(registry.topics(), ["B", "D"]);
+        registry.delete_topic("A", None);
+        assert_eq!(registry.topics(None), ["B", "D"]);
         registry.expire(now + EXPIRES_AFTER / 2);
         assert_eq!(members(&registry), "0=h:11");
         registry.connection_closed(2);
         assert_eq!(
-            (members(&registry), registry.topics()),
+            (members(&registry), registry.topics(None)),
             (String::new(), Vec::new())
         );
         register(&mut registry, broker(0, 1), both()).unwrap();

@@ -1,0 +1,144 @@
+//! Shares consumers between the nodes behind a group address, and identifies clients that have
+//! reconnected without a heartbeat. `clients::shared` describes the protocol.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorumlog_raft::NodeId;
+use tokio::time::{Instant, sleep};
+
+use super::notifications::notify_members_changed;
+use crate::api::{
+    Cause, ClientChannel, ClientRequest, ClientResponse, MemberRecord, MembersRequest, Outcome,
+    RequestKind, SendRequest,
+};
+use crate::broker::context::clients::shared::SharedMembers;
+use crate::broker::context::node::Node;
+use crate::cluster::endpoint::{Audience, Endpoint, Placement};
+use crate::cluster::request::Request;
+use crate::protocol::body::Heartbeat;
+use crate::protocol::message::{Properties, property};
+
+pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
+    RequestKind::Members,
+    Placement::ThisNode,
+    Audience::Node,
+    |node, request| Box::pin(async { exchange(node, request.payload()) }),
+)];
+
+/// The interval between polls of the peers.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Changes the shared records, and notifies the groups that this affects. Returns `None` without a
+/// group address.
+pub(super) fn update<T>(node: &Node, change: impl FnOnce(&mut SharedMembers) -> T) -> Option<T> {
+    node.config.group_address.as_ref()?;
+    let mut shared = node.shared_members.lock();
+    let (result, groups) = (change(&mut shared), shared.take_changed());
+    drop(shared);
+    notify_members_changed(node, &groups);
+    Some(result)
+}
+
+/// Sends changed records to the peers, so that they know them before the client's next request.
+pub(super) async fn push(node: &Node, records: Vec<MemberRecord>) {
+    if !records.is_empty() {
+        node.cluster
+            .ask_peers(ClientRequest::Members(MembersRequest::Push(records)))
+            .await;
+    }
+}
+
+fn exchange(node: &Node, request: &MembersRequest) -> Outcome {
+    let response = update(node, |shared| match request {
+        MembersRequest::Push(records) => {
+            shared.merge(records.iter().cloned());
+            ClientResponse::Done
+        }
+        MembersRequest::Poll(cursor) => ClientResponse::Members(shared.changes_after(*cursor)),
+    });
+    response.ok_or_else(|| Cause::Disabled.refusal("this node has no brokerGroupAddress"))
+}
+
+/// Fetches the changes of the peers, and expires records. Never returns.
+pub(crate) async fn run(node: Arc<Node>) {
+    let mut next_expiry = Instant::now();
+    loop {
+        let peers = node.cluster.group.others().into_iter();
+        join_all(peers.map(|peer| poll(&node, peer))).await;
+        if Instant::now() >= next_expiry {
+            next_expiry = Instant::now() + EXPIRY_INTERVAL;
+            update(&node, SharedMembers::expire);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn poll(node: &Node, peer: NodeId) {
+    let cursor = node.shared_members.lock().cursor(peer);
+    let request = ClientRequest::Members(MembersRequest::Poll(cursor));
+    let response = match node.cluster.ask_peer(peer, request).await {
+        Some(ClientResponse::Members(response)) => Some(response),
+        _ => None,
+    };
+    update(node, |shared| shared.polled(peer, response));
+}
+
+/// Registers the connection of a request in the group that the request names, if no heartbeat has
+/// done so. Does nothing without a group address.
+pub(crate) fn identify(node: &Node, request: &Request) {
+    let (Some(_), Some(channel)) = (&node.config.group_address, &request.channel) else {
+        return;
+    };
+    let (group, client_id) = match &request.body {
+        ClientRequest::Send(send) => return identify_producer(node, request, channel, send),
+        ClientRequest::Pull(pull) => (&pull.group, None),
+        ClientRequest::Pop(pop) => (&pop.source.group, None),
+        ClientRequest::CommitOffset(commit) => (&commit.group, None),
+        ClientRequest::ConsumerList(list) => (&list.group, None),
+        ClientRequest::Lock(lock) => (&lock.0.consumer_group, Some(&*lock.0.client_id)),
+        ClientRequest::QueryAssignment(query) => (&query.consumer_group, Some(&*query.client_id)),
+        _ => return,
+    };
+    if !node.clients.is_registered(channel.id(), group, true) {
+        update(node, |shared| {
+            shared.reconnected(channel, &request.caller, group, client_id)
+        });
+    }
+}
+
+/// Registers a producer that expects a reply or a transaction check.
+fn identify_producer(
+    node: &Node,
+    request: &Request,
+    channel: &Arc<dyn ClientChannel>,
+    send: &SendRequest,
+) {
+    let properties = Properties(send.properties.as_bytes());
+    let (client_id, group) = match (
+        properties.value(property::REPLY_TO_CLIENT),
+        properties.value(property::PGROUP),
+    ) {
+        (Some(id), _) => {
+            let known = node.clients.producer(id, |_| true);
+            if known.is_some_and(|it| it.id() == channel.id()) {
+                return;
+            }
+            (id.to_string(), &*send.producer_group)
+        }
+        (None, Some(group)) if !node.clients.is_registered(channel.id(), group, false) => {
+            (channel.address().to_string(), group)
+        }
+        _ => return,
+    };
+    let heartbeat = Heartbeat {
+        client_id,
+        producer_groups: vec![group.to_string()],
+        ..Heartbeat::default()
+    };
+    if let Err(error) = node.clients.heartbeat(channel, &request.caller, &heartbeat) {
+        tracing::debug!(%error, "cannot register a producer before its heartbeat");
+    }
+}

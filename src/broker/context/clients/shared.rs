@@ -1,0 +1,434 @@
+//! The consumers of all nodes, for a group behind a group address. This module performs no I/O.
+//!
+//! Such a client is connected to one node only. If that node fails, the load balancer connects the
+//! client to another node, and Java 4.9 and Go clients send no heartbeat there for up to 30 s.
+//!
+//! Each node therefore keeps a record for each member of each consumer group, and the nodes exchange
+//! changed records. The record with the highest version wins, so the nodes converge in any order of
+//! delivery. Every record of a member is also registered in [`Clients`], without a connection.
+//!
+//! A member whose connection closes is removed at once, as in RocketMQ. A member whose node fails
+//! stays until its heartbeat is overdue. A new connection that consumes without a heartbeat is
+//! matched to the records of its group that have its address, user and client library, and have
+//! no connection. A wrong match lasts only until the next heartbeats.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry as Slot;
+use std::net::SocketAddr;
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use quorumlog_raft::NodeId;
+use tokio::time::Instant;
+
+use super::{Clients, EXPIRE_AFTER};
+use crate::api::{
+    Caller, ClientChannel, MemberCursor, MemberRecord, MembersResponse, Outcome, Presence, Process,
+    ServerCommand,
+};
+use crate::limits::Permit;
+use crate::protocol::body::Heartbeat;
+
+/// The age of the last heartbeat at which a member without a known connection is removed. Clients
+/// send a heartbeat every 30 s, and one may fail during a failover.
+const ORPHAN_AGE_MAX: Duration = Duration::from_secs(65);
+/// The size in bytes above which a response takes no further record.
+const RESPONSE_BYTES: u64 = 256 * 1024;
+/// The approximate memory of a record in bytes, beyond its encoded size.
+const ENTRY_BYTES: u64 = 512;
+
+/// A consumer group and a client id.
+type Key = (String, String);
+type Channel = Arc<dyn ClientChannel>;
+
+struct Entry {
+    /// The record. Its `age` is that at the time `received`.
+    record: MemberRecord,
+    received: Instant,
+    /// The number of the record's last change at this node.
+    change: u64,
+    /// The id of the record's registration in [`Clients`].
+    placeholder: u64,
+    /// The local connections that were matched to the record without a heartbeat.
+    matched: Vec<u64>,
+    permit: Permit,
+}
+
+impl Entry {
+    fn current(&self) -> MemberRecord {
+        MemberRecord {
+            age: self.age(),
+            ..self.record.clone()
+        }
+    }
+
+    fn age(&self) -> Duration {
+        self.record.age.saturating_add(self.received.elapsed())
+    }
+}
+
+/// This node's copy of the member records.
+pub(crate) struct SharedMembers {
+    own: Process,
+    clients: Arc<Clients>,
+    entries: BTreeMap<Key, Entry>,
+    /// The key of each entry, by the number of its last change.
+    changes: BTreeMap<u64, Key>,
+    last_change: u64,
+    /// The position up to which the records of each responding peer are merged.
+    cursors: BTreeMap<NodeId, MemberCursor>,
+    /// The groups whose members or topics have changed since the last [`Self::take_changed`].
+    changed: Vec<String>,
+}
+
+impl SharedMembers {
+    pub fn new(own: Process, clients: Arc<Clients>) -> SharedMembers {
+        SharedMembers {
+            own,
+            clients,
+            entries: BTreeMap::new(),
+            changes: BTreeMap::new(),
+            last_change: 0,
+            cursors: BTreeMap::new(),
+            changed: Vec::new(),
+        }
+    }
+
+    /// Records a heartbeat on a local connection, and returns the new records. `now_ms` is log time,
+    /// which orders heartbeats at nodes that have not heard of each other's.
+    pub fn heartbeat(
+        &mut self,
+        connection: u64,
+        caller: &Caller,
+        heartbeat: &Heartbeat,
+        now_ms: i64,
+    ) -> Vec<MemberRecord> {
+        let mut records = Vec::new();
+        for consumer in &heartbeat.consumers {
+            let known = self
+                .entries
+                .get(&(consumer.group.clone(), heartbeat.client_id.clone()));
+            let known = known.map(|entry| &entry.record);
+            let consumer = match known {
+                Some(known) if heartbeat.without_subscriptions => &known.consumer,
+                _ => consumer,
+            };
+            let next = known.map_or(0, |known| known.counter.saturating_add(1));
+            records.push(MemberRecord {
+                client_id: heartbeat.client_id.clone(),
+                consumer: consumer.clone(),
+                caller: *caller,
+                age: Duration::ZERO,
+                counter: next.max(now_ms.try_into().unwrap_or(0)),
+                presence: Presence::Connected(self.own, connection),
+            });
+        }
+        self.merge(records.clone());
+        records
+    }
+
+    /// Records that a consumer has unregistered, and returns its record.
+    pub fn leave(&mut self, group: &str, client_id: &str) -> Option<MemberRecord> {
+        self.advance(&(group.to_string(), client_id.to_string()), Presence::Left)
+    }
+
+    /// Records that a local connection has closed, given the client ids and groups that it had.
+    pub fn closed(&mut self, connection: u64, registrations: Vec<Key>) {
+        for key in registrations {
+            let Some(entry) = self.entries.get_mut(&key) else {
+                continue;
+            };
+            entry.matched.retain(|id| *id != connection);
+            if entry.record.presence == Presence::Connected(self.own, connection) {
+                // The counter stays, so that a concurrent reconnection at another node wins.
+                let record = MemberRecord {
+                    presence: Presence::Disconnected,
+                    ..entry.current()
+                };
+                self.merge([record]);
+            }
+        }
+    }
+
+    /// Matches a connection that consumes in `group` without a heartbeat to the members that it may
+    /// belong to. `client_id` is set if the request contains it.
+    pub fn reconnected(
+        &mut self,
+        channel: &Channel,
+        caller: &Caller,
+        group: &str,
+        client_id: Option<&str>,
+    ) {
+        let is_candidate = |entry: &Entry| {
+            let MemberRecord {
+                caller: known,
+                presence,
+                ..
+            } = &entry.record;
+            let is_same_client = match client_id {
+                Some(id) => id == entry.record.client_id,
+                None => known.address.ip() == caller.address.ip() && known.sdk == caller.sdk,
+            };
+            is_same_client
+                && known.login == caller.login
+                && *presence != Presence::Left
+                && !self.has_connection(*presence)
+                && entry.age() < ORPHAN_AGE_MAX
+        };
+        let of_group = self.entries.range((group.to_string(), String::new())..);
+        let of_group = of_group.take_while(|(key, _)| key.0 == group);
+        let keys = Vec::from_iter(
+            of_group
+                .filter(|(_, it)| is_candidate(it))
+                .map(|(key, _)| key.clone()),
+        );
+        let presence = match keys.len() {
+            1 => Presence::Connected(self.own, channel.id()),
+            _ => Presence::Detached,
+        };
+        for key in keys {
+            if let Some(record) = self.advance(&key, presence)
+                && let Some(entry) = self.entries.get_mut(&key)
+                && self
+                    .clients
+                    .heartbeat(channel, caller, &heartbeat_of(&record))
+                    .is_ok()
+            {
+                entry.matched.push(channel.id());
+            }
+        }
+    }
+
+    /// Returns the position up to which a peer's records are merged.
+    pub fn cursor(&self, peer: NodeId) -> Option<MemberCursor> {
+        self.cursors.get(&peer).copied()
+    }
+
+    /// Merges the response to a poll, or records that the peer has not responded.
+    pub fn polled(&mut self, peer: NodeId, response: Option<MembersResponse>) {
+        match response {
+            Some(response) => {
+                self.cursors.insert(peer, response.cursor);
+                self.merge(response.records);
+            }
+            // The next poll fetches all records, because this node may expire some of them meanwhile.
+            None => _ = self.cursors.remove(&peer),
+        }
+    }
+
+    /// Returns the next records that have changed after `cursor`.
+    pub fn changes_after(&self, cursor: Option<MemberCursor>) -> MembersResponse {
+        let mut change = cursor
+            .filter(|it| it.process == self.own)
+            .map_or(0, |it| it.change);
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        for (number, key) in self.changes.range((Excluded(change), Unbounded)) {
+            if bytes > RESPONSE_BYTES {
+                break;
+            }
+            let entry = &self.entries[key];
+            records.push(entry.current());
+            bytes += entry.permit.amount();
+            change = *number;
+        }
+        MembersResponse {
+            records,
+            cursor: MemberCursor {
+                process: self.own,
+                change,
+            },
+        }
+    }
+
+    /// Stores the records that are newer than this node's, unless they exceed their owner's share of
+    /// `maxRegistrationBytes`.
+    pub fn merge(&mut self, records: impl IntoIterator<Item = MemberRecord>) {
+        for record in records {
+            let key = (record.consumer.group.clone(), record.client_id.clone());
+            let version = |it: &MemberRecord| (it.counter, it.presence);
+            let is_newer = self
+                .entries
+                .get(&key)
+                .is_none_or(|it| version(&it.record) < version(&record));
+            if is_newer && !self.is_expired(record.presence, record.age) && self.store(&key, record)
+            {
+                self.register(&key);
+            }
+        }
+    }
+
+    /// Removes the records whose heartbeat is overdue.
+    pub fn expire(&mut self) {
+        let all = self.entries.iter();
+        let expired = all.filter(|(_, it)| self.is_expired(it.record.presence, it.age()));
+        for key in Vec::from_iter(expired.map(|(key, _)| key.clone())) {
+            if let Some(entry) = self.entries.remove(&key) {
+                self.changes.remove(&entry.change);
+                self.unregister(&key, entry.matched.into_iter().chain([entry.placeholder]));
+            }
+        }
+    }
+
+    /// Returns the groups whose members must rebalance, and clears that list.
+    pub fn take_changed(&mut self) -> Vec<String> {
+        let mut groups = std::mem::take(&mut self.changed);
+        groups.sort_unstable();
+        groups.dedup();
+        groups
+    }
+
+    /// Returns whether a running process reports a connection of the consumer.
+    fn has_connection(&self, presence: Presence) -> bool {
+        let Presence::Connected(process, _) = presence else {
+            return false;
+        };
+        process == self.own
+            || self
+                .cursor(process.node)
+                .is_some_and(|it| it.process == process)
+    }
+
+    /// Returns whether a record is too old to keep. The record of a former member is kept longest, so
+    /// that no older record can restore the member.
+    fn is_expired(&self, presence: Presence, age: Duration) -> bool {
+        let is_orphan = presence < Presence::Disconnected && !self.has_connection(presence);
+        age >= if is_orphan {
+            ORPHAN_AGE_MAX
+        } else {
+            EXPIRE_AFTER
+        }
+    }
+
+    /// Replaces a record by its next version with another presence, and returns that version.
+    fn advance(&mut self, key: &Key, presence: Presence) -> Option<MemberRecord> {
+        let known = self.entries.get(key)?.current();
+        let record = MemberRecord {
+            counter: known.counter.saturating_add(1),
+            presence,
+            ..known
+        };
+        self.merge([record.clone()]);
+        Some(record)
+    }
+
+    /// Returns `false` if the record exceeds its owner's share.
+    fn store(&mut self, key: &Key, record: MemberRecord) -> bool {
+        let bytes = ENTRY_BYTES + 2 * bincode::serialized_size(&record).unwrap_or(0);
+        let (received, change) = (Instant::now(), self.last_change + 1);
+        match self.entries.entry(key.clone()) {
+            Slot::Occupied(known) => {
+                let known = known.into_mut();
+                if known.permit.resize(bytes).is_err() {
+                    return false;
+                }
+                self.changes.remove(&known.change);
+                (known.record, known.received, known.change) = (record, received, change);
+            }
+            Slot::Vacant(slot) => {
+                let Ok(permit) = self.clients.quota.acquire(record.caller.owner(), bytes) else {
+                    return false;
+                };
+                // The ids of real connections count up from 1.
+                let (placeholder, matched) = (u64::MAX - change, Vec::new());
+                slot.insert(Entry {
+                    record,
+                    received,
+                    change,
+                    placeholder,
+                    matched,
+                    permit,
+                });
+            }
+        }
+        self.last_change = change;
+        self.changes.insert(change, key.clone());
+        true
+    }
+
+    /// Makes [`Clients`] agree with a record that has just changed.
+    fn register(&mut self, key: &Key) {
+        let Some(entry) = self.entries.get_mut(key) else {
+            return;
+        };
+        let (record, placeholder) = (&entry.record, entry.placeholder);
+        let (presence, mut obsolete) = (record.presence, Vec::new());
+        if presence != Presence::Detached {
+            obsolete = std::mem::take(&mut entry.matched);
+            obsolete.retain(|id| presence != Presence::Connected(self.own, *id));
+        }
+        if presence < Presence::Disconnected {
+            let channel: Channel = Arc::new(Placeholder(placeholder, record.caller.address));
+            let registered =
+                self.clients
+                    .heartbeat(&channel, &record.caller, &heartbeat_of(record));
+            self.changed.extend(registered.unwrap_or_default());
+        } else {
+            obsolete.push(placeholder);
+        }
+        self.unregister(key, obsolete);
+        // A client with two connections is still a member when one of them closes.
+        if presence == Presence::Disconnected
+            && let Some((other, _)) = self.clients.member(&key.0, &key.1)
+        {
+            self.advance(key, Presence::Connected(self.own, other.id()));
+        }
+    }
+
+    fn unregister(&mut self, (group, client): &Key, connections: impl IntoIterator<Item = u64>) {
+        for connection in connections {
+            if self.clients.unregister(connection, client, group, true) {
+                self.changed.push(group.clone());
+            }
+        }
+    }
+}
+
+fn heartbeat_of(record: &MemberRecord) -> Heartbeat {
+    Heartbeat {
+        client_id: record.client_id.clone(),
+        consumers: vec![record.consumer.clone()],
+        ..Heartbeat::default()
+    }
+}
+
+/// The connection under which a record is registered. It counts as closed, so it receives nothing.
+struct Placeholder(u64, SocketAddr);
+
+impl ClientChannel for Placeholder {
+    fn id(&self) -> u64 {
+        self.0
+    }
+
+    fn address(&self) -> SocketAddr {
+        self.1
+    }
+
+    fn close(&self) {}
+
+    fn is_closed(&self) -> bool {
+        true
+    }
+
+    fn closed(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+
+    fn is_backlogged(&self) -> bool {
+        false
+    }
+
+    fn drained(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+
+    fn push(&self, _: ServerCommand) {}
+
+    fn call(&self, _: ServerCommand) -> BoxFuture<'_, Option<Outcome>> {
+        Box::pin(async { None })
+    }
+}
+
+#[cfg(test)]
+mod tests;

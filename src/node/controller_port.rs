@@ -1,0 +1,113 @@
+//! Answers `mqadmin` on the peer port in controller mode.
+//!
+//! RocketMQ's documentation sends controller commands to an address from `controllerAddr`, which is
+//! the peer port here. Each command first asks for the controller's metadata, and then continues at
+//! the leader's address from the response. That first request is the only one served on this port.
+//! With a cluster secret, the port responds to no client.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::{Arc, OnceLock, Weak};
+
+use bytes::BytesMut;
+use futures_util::future::BoxFuture;
+use quorumlog_raft::env::{Net, PeerListener, PeerStream, Trust};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use crate::api::{Listener, Principal};
+use crate::broker::context::node::Node;
+use crate::cluster::router::Router;
+use crate::protocol::codes::request::CONTROLLER_GET_METADATA_INFO;
+use crate::protocol::frame::Frame;
+use crate::server::remoting::{Origin, dispatch};
+
+/// The maximum size of the request in bytes. It has no fields, and arrives in one packet.
+const REQUEST_BYTES_MAX: usize = 1024;
+
+type Stream = Box<dyn PeerStream>;
+
+/// A network whose accepted connections may come from `mqadmin`.
+pub(super) struct ControllerPort {
+    net: Arc<dyn Net>,
+    /// The router, once the node has started.
+    pub router: OnceLock<Weak<Router<Node>>>,
+}
+
+impl ControllerPort {
+    pub fn new(net: Arc<dyn Net>) -> Arc<ControllerPort> {
+        Arc::new(ControllerPort {
+            net,
+            router: OnceLock::new(),
+        })
+    }
+
+    async fn respond(
+        &self,
+        stream: &mut (impl AsyncWriteExt + Unpin),
+        request: Frame,
+    ) -> io::Result<()> {
+        let Some(router) = self.router.get().and_then(Weak::upgrade) else {
+            return Ok(());
+        };
+        let unknown = IpAddr::from(Ipv4Addr::UNSPECIFIED);
+        let origin = Origin {
+            principal: Principal::Anonymous(unknown),
+            is_peer: false,
+            address: (unknown, 0).into(),
+            listener: Listener::Broker,
+            channel: None,
+        };
+        let (sender, reply) = oneshot::channel();
+        dispatch(&router, origin, request, Instant::now(), |reply| {
+            drop(sender.send(reply))
+        });
+        let Ok(reply) = reply.await else {
+            return Ok(());
+        };
+        let mut bytes = BytesMut::new();
+        reply.encode_head(&mut bytes);
+        bytes.extend_from_slice(&reply.body);
+        stream.write_all(&bytes).await
+    }
+}
+
+impl Net for ControllerPort {
+    fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn PeerListener>>> {
+        self.net.listen(address)
+    }
+
+    fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
+        self.net.connect(address)
+    }
+
+    fn connect_from<'a>(
+        &'a self,
+        own: &'a str,
+        address: &'a str,
+    ) -> BoxFuture<'a, io::Result<Stream>> {
+        self.net.connect_from(own, address)
+    }
+
+    fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Vec<IpAddr>>> {
+        self.net.resolve(address)
+    }
+
+    fn is_local(&self, ip: IpAddr) -> bool {
+        self.net.is_local(ip)
+    }
+
+    fn authenticate(&self, stream: Stream) -> BoxFuture<'_, io::Result<(Stream, Trust)>> {
+        Box::pin(async move {
+            let mut stream = BufReader::with_capacity(REQUEST_BYTES_MAX, stream);
+            match Frame::decode(&mut BytesMut::from(stream.fill_buf().await?)) {
+                Ok(Some(request)) if request.header.code == CONTROLLER_GET_METADATA_INFO => {
+                    self.respond(&mut stream, request).await?;
+                    Err(io::ErrorKind::ConnectionAborted.into())
+                }
+                _ => self.net.authenticate(Box::new(stream)).await,
+            }
+        })
+    }
+}

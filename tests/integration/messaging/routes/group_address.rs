@@ -1,0 +1,140 @@
+//! A group behind a group address. The tests take the part of the load balancer: each client
+//! connects to one node, and to another one after a failure.
+
+use quorumlog_chaos::wire::{Connection, Consumer, Message, SendOptions, decode_records};
+
+use super::{PATIENCE, TOPIC, route_at};
+use crate::common::pair::{Pair, until};
+use crate::common::requests::{consumer_list, registered_pull, unregister};
+use crate::common::{BROKER, Cluster, Setup};
+
+const ADDRESS: &str = "balancer.example:10911";
+
+async fn start(setup: Setup) -> Cluster {
+    let cluster = Cluster::start_with(setup.with("brokerGroupAddress", ADDRESS)).await;
+    cluster.create_topic(TOPIC, 1).await;
+    cluster
+}
+
+async fn join(cluster: &Cluster, at: usize, client: &str) -> Connection {
+    let (connection, consumer) = (
+        cluster.connect(at).await,
+        [Consumer::new("g", TOPIC, "wanted", 1)],
+    );
+    connection
+        .heartbeat(client, &[], &consumer)
+        .await
+        .expect("a heartbeat");
+    connection
+}
+
+/// Waits until `to` lists the members.
+async fn until_members(to: &Connection, members: &[&str]) {
+    until(&format!("the members are {members:?}"), async || {
+        consumer_list(to, "g")
+            .await
+            .is_ok_and(|list| list == members)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn routes_have_only_the_group_address_and_the_cluster_table_has_the_nodes() {
+    let apart = Pair::of_files(Vec::new()).await;
+    let mut cluster =
+        start(Setup::default().with("namesrvAddr", &apart.name_server.to_string())).await;
+    let (leader, follower) = (cluster.leader().await, cluster.followers().await[0]);
+    let servers = [cluster.name_server(follower), apart.name_server];
+    for server in servers {
+        until("the topic has a route", async || {
+            route_at(server, TOPIC).await.is_ok()
+        })
+        .await;
+        let naming = Connection::open(server, PATIENCE).await.unwrap();
+        until("the table has all nodes", async || {
+            let table = naming.cluster().await.unwrap().broker_addr_table;
+            let addresses = &table[BROKER].broker_addrs;
+            (table.len(), addresses.len()) == (1, 3)
+                && addresses.get(&0) == Some(&cluster.address(leader).to_string())
+        })
+        .await;
+    }
+    cluster.kill(&[leader]);
+    for server in servers.repeat(20) {
+        let brokers = route_at(server, TOPIC).await.unwrap().broker_datas;
+        let addresses = brokers.into_iter().flat_map(|it| it.broker_addrs);
+        assert_eq!(Vec::from_iter(addresses), [(0, ADDRESS.to_string())]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_consumer_keeps_its_membership_and_its_filter_when_its_node_dies() {
+    let mut cluster = start(Setup::default()).await;
+    let (leader, others) = (cluster.leader().await, cluster.followers().await);
+    let (moved, stayed) = (
+        join(&cluster, leader, "moved").await,
+        join(&cluster, others[0], "stayed").await,
+    );
+    for tag in ["unwanted", "wanted"] {
+        let message = Message::new(TOPIC, 0, tag, tag).with_property("TAGS", tag);
+        assert!(
+            moved
+                .send(&message, &SendOptions::default())
+                .await
+                .stored()
+                .is_some()
+        );
+    }
+    // The client returns to the restarted node, which has to learn of it from its peers.
+    cluster.kill(&[leader]);
+    assert_eq!(
+        consumer_list(&stayed, "g").await.unwrap(),
+        ["moved", "stayed"]
+    );
+    cluster.restart_dead().await;
+    let moved = cluster.connect(leader).await;
+    let pulled = moved
+        .call(registered_pull("g", TOPIC, "TAG"))
+        .await
+        .unwrap();
+    assert_eq!(decode_records(&pulled.body).unwrap().len(), 1);
+
+    // The new connection is matched to its client: it is notified, and its end counts.
+    unregister(&stayed, "stayed", "g").await.unwrap();
+    until_members(&moved, &["moved"]).await;
+    let third = join(&cluster, others[1], "third").await;
+    assert_eq!(
+        moved
+            .server_request(PATIENCE)
+            .await
+            .expect("a notification")
+            .code,
+        40
+    );
+    drop(moved);
+    until_members(&third, &["third"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_producer_without_a_heartbeat_receives_transaction_checks() {
+    let cluster = start(Setup::default().with("transactionTimeOut", "100")).await;
+    let producer = cluster.connect(cluster.followers().await[0]).await;
+    let half = Message::new(TOPIC, 0, "k", "half")
+        .with_property("TRAN_MSG", "true")
+        .with_property("PGROUP", "p");
+    assert!(
+        producer
+            .send(&half, &SendOptions::default())
+            .await
+            .stored()
+            .is_some()
+    );
+    assert_eq!(
+        producer
+            .server_request(PATIENCE)
+            .await
+            .expect("a check")
+            .code,
+        39
+    );
+}

@@ -1,0 +1,99 @@
+//! Name servers with several broker groups.
+
+use std::net::SocketAddr;
+
+use quorumlog_chaos::wire::{Connection, Frame, Topic, code};
+
+use super::{PATIENCE, TOPIC, route_at};
+use crate::common::pair::{Pair, until};
+use crate::common::{BROKER, Cluster, Setup};
+
+fn single(cluster: &str, name: &str) -> String {
+    format!(
+        "brokerClusterName={cluster}\nbrokerName={name}\nbrokerIP1=127.0.0.1\nlistenPort=LISTEN\nvipChannelEnabled=false\nmetricsExporterType=DISABLE\nstorePathRootDir=STORE"
+    )
+}
+
+async fn create_topic(brokers: &Pair, at: usize) {
+    let topic = Topic::new(TOPIC, 4);
+    until("the topic is created", async || {
+        brokers.connect(at).await.create_topic(&topic).await.is_ok()
+    })
+    .await;
+}
+
+async fn names(server: SocketAddr) -> Option<Vec<String>> {
+    let brokers = route_at(server, TOPIC).await.ok()?.broker_datas;
+    Some(brokers.into_iter().map(|it| it.broker_name).collect())
+}
+
+async fn until_routed(server: SocketAddr, wanted: &[&str]) {
+    until(&format!("the route has {wanted:?}"), async || {
+        names(server).await.is_some_and(|it| it == wanted)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_built_in_name_server_routes_another_group_and_then_has_no_fronts() {
+    let mut cluster = Cluster::prepare(Setup::default()).await;
+    let server = cluster.name_server(0);
+    (0..3).for_each(|at| cluster.configure(at, &format!("namesrvAddr={server}")));
+    cluster.restart_dead().await;
+    cluster.create_topic(TOPIC, 4).await;
+    let mut other = Pair::of_files(Vec::new()).await;
+    other.name_server = server;
+    other.add(&single("DefaultCluster", "other")).await;
+    create_topic(&other, 0).await;
+    until_routed(server, &[BROKER, "other"]).await;
+
+    other.kill(0);
+    let fronts = [0, 1, 2].map(|at| format!("{BROKER}-front-n{at}"));
+    until_routed(server, &[BROKER, &fronts[0], &fronts[1], &fronts[2]]).await;
+    let naming = cluster.connect_name_server(0).await;
+    let table = naming
+        .call(Frame::request(code::CLUSTER_INFO))
+        .await
+        .unwrap();
+    assert_eq!(table.ext["lostBrokers"], "DefaultCluster/other");
+}
+
+async fn two_clusters() -> Pair {
+    let brokers = Pair::of_files(vec![single("A", "a"), single("B", "b")]).await;
+    for at in 0..2 {
+        create_topic(&brokers, at).await;
+    }
+    until_routed(brokers.name_server, &["a", "b"]).await;
+    brokers
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deleting_a_topic_in_one_cluster_keeps_the_route_of_another() {
+    let brokers = two_clusters().await;
+    let naming = Connection::open(brokers.name_server, PATIENCE)
+        .await
+        .unwrap();
+    let delete = Frame::request(216)
+        .with("topic", TOPIC)
+        .with("clusterName", "A");
+    naming.call(delete).await.unwrap();
+    assert_eq!(names(brokers.name_server).await.unwrap(), ["b"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restarted_name_server_returns_no_route_before_brokers_can_have_registered() {
+    let mut brokers = two_clusters().await;
+    (0..2).for_each(|at| brokers.pause(at));
+    brokers.stop_name_server();
+    brokers.start_name_server();
+    let server = brokers.name_server;
+    until("the name server listens", async || {
+        Connection::open(server, PATIENCE).await.is_ok()
+    })
+    .await;
+    let naming = Connection::open(server, PATIENCE).await.unwrap();
+    let route = naming.route(TOPIC).await;
+    assert!(route.is_err() && naming.closed().is_some(), "{route:?}");
+    (0..2).for_each(|at| brokers.resume(at));
+    until_routed(server, &["a", "b"]).await;
+}
