@@ -28,7 +28,7 @@ use super::serve::RESTART_SIGNAL;
 use quorumlog::broker::status::health::NodeReport;
 use quorumlog::broker::status::report;
 use quorumlog::client::{ClientError, Connector, Request};
-use quorumlog::config::{BrokerRole, Config, promoted};
+use quorumlog::config::{BrokerRole, Config, Variables, promoted};
 use quorumlog::node::StartError;
 use quorumlog::node::role::RoleFiles;
 use quorumlog::protocol::codes::request as code;
@@ -61,6 +61,15 @@ pub(super) fn run(args: &PromoteArgs) -> CliResult {
     ) {
         return Err(CliError::new(format!(
             "{} does not configure a master or a slave (brokerRole). Nothing was changed",
+            args.file.display()
+        )));
+    }
+    let variables = Variables::of_process();
+    let mut role_keys = ["brokerRole", "brokerId"].into_iter();
+    if let Some(name) = role_keys.find_map(|key| variables.overriding(key)) {
+        return Err(CliError::new(format!(
+            "{name} would override the new role in {}. Move the key to the file, and restart the \
+             broker without the variable. Nothing was changed",
             args.file.display()
         )));
     }
@@ -107,7 +116,8 @@ async fn promote(args: &PromoteArgs, config: &Config) -> Result<NodeReport, CliE
     let role = args.role.as_deref().or(is_slave.then_some("SYNC_MASTER"));
     let changed = role.map_or_else(|| original.clone(), |role| promoted(&original, role));
     // A broker that rejects its file exits, so check the file before the restart.
-    Config::parse(&String::from_utf8_lossy(&changed), &file.to_string())
+    let (text, variables) = (String::from_utf8_lossy(&changed), Variables::of_process());
+    Config::read_all(&text, &variables, &file.to_string(), &|_| None)
         .map_err(|error| CliError::new(format!("{error}. Nothing was changed")))?;
     let role_files = RoleFiles::new(&Env::real(), &config.dir);
     let unwritable = |error: StartError| CliError::new(error.to_string());

@@ -24,13 +24,14 @@ use tokio::sync::oneshot;
 use super::error::{CliError, CliResult, runtime};
 use super::logging;
 use quorumlog::broker::context::node::Node;
-use quorumlog::config::Config;
+use quorumlog::config::{Config, Variables};
 use quorumlog::node::{self, StartOptions};
 use quorumlog::server::listener::fit_to_descriptor_limit;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct ServeArgs {
-    /// RocketMQ configuration file (key=value); see conf/ for examples
+    /// RocketMQ configuration file (key=value); see conf/ for examples. Variables such as
+    /// QUORUMLOG_LISTEN_PORT override its keys
     #[arg(short = 'c', long = "config", value_name = "FILE")]
     config: PathBuf,
     /// Name servers to register with; overrides the key namesrvAddr
@@ -72,6 +73,9 @@ pub(super) fn run(args: &ServeArgs) -> CliResult {
         .collect();
     let mut config = Config::load(&args.config, &overrides, &owner_of).map_err(CliError::of)?;
     logging::start(&config.log, config.is_master_slave())?;
+    if let Some(names) = Variables::of_process().names() {
+        tracing::info!("environment variables override the configuration file: {names}");
+    }
     if config.security.secret.is_some() {
         make_private(&config.dir);
     }

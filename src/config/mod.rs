@@ -32,5 +32,6 @@ pub use node::{Config, NameServerConfig};
 pub use operations::{LoggingConfig, WebConfig, without_secrets};
 pub use pair::BrokerRole;
 pub use properties::promoted;
+pub use properties::variables::Variables;
 pub use read::{ConfigError, ConfigErrors};
 pub use retention::RetentionConfig;

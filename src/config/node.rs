@@ -14,6 +14,7 @@ use super::network::security::{self, SecurityConfig};
 use super::network::{self, Access};
 use super::operations::{self, LoggingConfig, WebConfig};
 use super::pair::{self, BrokerRole};
+use super::properties::{self, variables::Variables};
 use super::read::{ConfigError, ConfigErrors, Source, read_file};
 use super::retention::{self, RetentionConfig};
 use crate::limits::LimitValues;
@@ -150,8 +151,9 @@ const DELAY_SECONDS_MAX: u64 = 1_000 * 86_400;
 impl Config {
     /// Reads and validates a properties file.
     ///
-    /// `more` contains additional lines, which override the file. In controller mode, `owner_of`
-    /// identifies this node from its data directory. This function blocks on file I/O and DNS.
+    /// The [`Variables`] of this process override the file, and the lines in `more` override both.
+    /// In controller mode, `owner_of` identifies this node from its data directory. This function
+    /// blocks on file I/O and DNS.
     ///
     /// # Errors
     ///
@@ -160,12 +162,33 @@ impl Config {
         let file = path.display().to_string();
         let text = read_file(path).map_err(|error| ConfigErrors(vec![error]))?;
         let text = format!("{text}\n{more}");
-        let mut config = Config::read(&text, &file, owner_of)
-            .map_err(|first| ConfigErrors(all_errors(first, &text, &file, owner_of)))?;
+        let mut variables = Variables::of_process();
+        for line in properties::parse(more).unwrap_or_default() {
+            variables.0.retain(|variable| variable.key != line.key);
+        }
+        let mut config = Config::read_all(&text, &variables, &file, owner_of)?;
         config.file = std::path::absolute(path).ok();
         config.file_and_owner =
             durability_settings::file_and_owner(config.file.as_deref().unwrap_or(path));
+        if variables.names().is_some() {
+            config.file_and_owner.push_str(" or the environment");
+        }
         Ok(config)
+    }
+
+    /// Validates a configuration text with the `variables` that override it.
+    ///
+    /// # Errors
+    ///
+    /// Returns all errors that were found.
+    pub fn read_all(
+        text: &str,
+        variables: &Variables,
+        file: &str,
+        owner_of: OwnerOf<'_>,
+    ) -> Result<Config, ConfigErrors> {
+        Config::read(text, variables, file, owner_of)
+            .map_err(|first| ConfigErrors(all_errors(first, text, variables, file, owner_of)))
     }
 
     /// Validates a configuration text. `file` is the name that errors and warnings use.
@@ -174,16 +197,18 @@ impl Config {
     ///
     /// Returns the first error in the text.
     pub fn parse(text: &str, file: &str) -> Result<Config, ConfigError> {
-        Config::read(text, file, &|_| None)
+        Config::read(text, &Variables::default(), file, &|_| None)
     }
 
     pub(super) fn read(
         text: &str,
+        variables: &Variables,
         file: &str,
         owner_of: OwnerOf<'_>,
     ) -> Result<Config, ConfigError> {
         let mut warnings = Vec::new();
         let source = Source::parse(text, file, &mut warnings)?;
+        let source = source.with_variables(variables, &mut warnings)?;
         let broker_name = source.broker_name()?;
         let bind_address = network::bind_address(&source)?;
         let (broker_host, broker_ip) = network::broker_host(&source, bind_address, &mut warnings)?;
@@ -403,32 +428,40 @@ fn message_bytes_max(source: &Source<'_>, warnings: &mut Vec<String>) -> Result<
     Ok(configured.min(MESSAGE_BYTES_MAX))
 }
 
-/// Collects further errors after the first, by removing each invalid line and parsing again.
+/// Collects further errors after the first, by removing each invalid line or variable and parsing
+/// again.
 fn all_errors(
     first: ConfigError,
     text: &str,
+    variables: &Variables,
     file: &str,
     owner_of: OwnerOf<'_>,
 ) -> Vec<ConfigError> {
-    let mut lines: Vec<&str> = text.lines().collect();
-    let mut removed: Vec<&str> = Vec::new();
-    let mut wrong = first.line;
+    let (mut lines, mut variables) = (Vec::from_iter(text.lines()), variables.clone());
+    let mut removed: Vec<String> = Vec::new();
+    let mut wrong = first.clone();
     let mut errors = vec![first];
-    while let Some(line) = wrong.and_then(|line| lines.get_mut(line - 1))
-        && !line.is_empty()
-    {
-        removed.extend(line.split(['=', ':']).next().map(str::trim));
-        *line = "";
-        let Err(next) = Config::read(&lines.join("\n"), file, owner_of) else {
-            break;
-        };
-        wrong = next.line;
-        // Skip errors that the removal of an earlier line may have caused.
-        if wrong.is_some() && !removed.iter().any(|key| next.to_string().contains(key)) {
-            errors.push(next);
+    loop {
+        let variable = (variables.0.iter()).position(|it| it.origin(file).0 == wrong.file);
+        let line = wrong.line.and_then(|line| lines.get_mut(line - 1));
+        match (variable, line) {
+            (Some(at), _) => removed.push(variables.0.remove(at).key),
+            (None, Some(line)) if !line.is_empty() => {
+                let key = std::mem::take(line).split(['=', ':']).next();
+                removed.extend(key.map(|key| key.trim().to_string()));
+            }
+            _ => return errors,
         }
+        let Err(next) = Config::read(&lines.join("\n"), &variables, file, owner_of) else {
+            return errors;
+        };
+        // Skip errors that the removal of an earlier key may have caused.
+        let has_origin = next.line.is_some() || next.file != file;
+        if has_origin && !removed.iter().any(|key| next.to_string().contains(key)) {
+            errors.push(next.clone());
+        }
+        wrong = next;
     }
-    errors
 }
 
 /// The configuration of a standalone name server.
@@ -447,15 +480,17 @@ pub struct NameServerConfig {
 }
 
 impl NameServerConfig {
-    /// Reads RocketMQ's `namesrv.conf`. Returns the defaults if there is no file.
+    /// Reads RocketMQ's `namesrv.conf`. Returns the defaults if there is no file. The [`Variables`]
+    /// of this process override both.
     ///
     /// # Errors
     ///
     /// Fails if the file cannot be read or contains an invalid value.
     pub fn load(path: Option<&Path>) -> Result<NameServerConfig, ConfigError> {
+        let variables = Variables::of_process();
         match path {
-            Some(path) => Self::parse(&read_file(path)?, &path.display().to_string()),
-            None => Self::parse("", ""),
+            Some(path) => Self::read(&read_file(path)?, &variables, &path.display().to_string()),
+            None => Self::read("", &variables, "the configuration"),
         }
     }
 
@@ -465,6 +500,10 @@ impl NameServerConfig {
     ///
     /// Returns the first error in the text.
     pub fn parse(text: &str, file: &str) -> Result<NameServerConfig, ConfigError> {
+        Self::read(text, &Variables::default(), file)
+    }
+
+    fn read(text: &str, variables: &Variables, file: &str) -> Result<Self, ConfigError> {
         const DEFAULT_PORT: u16 = 9876;
         const READ: &[&str] = &[
             "listenPort",
@@ -479,6 +518,7 @@ impl NameServerConfig {
         ];
         let mut warnings = Vec::new();
         let source = Source::parse(text, file, &mut warnings)?;
+        let source = source.with_variables(variables, &mut warnings)?;
         for key in source.properties().map(|property| property.key.as_str()) {
             if !READ.contains(&key) && !key.starts_with("tls.") {
                 warnings.push(source.warn(key, "has no effect on a standalone name server"));

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use super::network::security::is_generated_secret;
+use super::properties::{Property, variables::Variables};
 use super::read::{ConfigError, Source};
 use super::{keys, properties};
 
@@ -124,7 +125,7 @@ pub fn without_secrets(text: &str) -> (String, Vec<String>) {
     let (mut shown, mut hidden) = (String::new(), Vec::new());
     for property in properties::parse(text).unwrap_or_default() {
         let key = property.key.as_str();
-        if keys::is_public(key) && !is_generated_secret(&property.value) {
+        if may_be_shown(&property) {
             shown.push_str(&format!("{key}={}\n", property.value));
         } else if keys::is_read(key) || keys::no_effect(key).is_some() {
             shown.push_str(&format!("{key}=(hidden)\n"));
@@ -135,6 +136,26 @@ pub fn without_secrets(text: &str) -> (String, Vec<String>) {
         }
     }
     (shown, hidden)
+}
+
+impl Variables {
+    /// Returns one `NAME=value` line per variable for a support bundle. The values of secrets, and
+    /// of ignored and unknown keys, are hidden.
+    pub fn without_secrets(&self) -> String {
+        let line = |it: &Property| {
+            let value = if may_be_shown(it) {
+                &it.value
+            } else {
+                "(hidden)"
+            };
+            Some(format!("{}={value}\n", it.variable.as_ref()?))
+        };
+        self.0.iter().filter_map(line).collect()
+    }
+}
+
+fn may_be_shown(property: &Property) -> bool {
+    keys::is_public(&property.key) && !is_generated_secret(&property.value)
 }
 
 #[cfg(test)]

@@ -3,6 +3,8 @@
 //! It differs from `java.util.Properties` in two ways: the text is UTF-8, and white space after a
 //! value is removed.
 
+pub(super) mod variables;
+
 /// A key and its value, with the 1-based number of the line on which the property starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Property {
@@ -11,6 +13,18 @@ pub(super) struct Property {
     last_line: usize,
     pub key: String,
     pub value: String,
+    /// The environment variable that sets the key. The line numbers are then 0.
+    pub variable: Option<String>,
+}
+
+impl Property {
+    /// Returns the origin for messages: the variable, or `file` and the line.
+    pub fn origin(&self, file: &str) -> (String, Option<usize>) {
+        match &self.variable {
+            Some(name) => (format!("environment variable {name}"), None),
+            None => (file.to_string(), Some(self.line)),
+        }
+    }
 }
 
 /// Returns all properties in file order, including duplicates. The error is the number of a line
@@ -43,6 +57,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Property>, usize> {
             last_line,
             key: unescape(key).ok_or(line)?,
             value: unescape(value.trim_end_matches(BLANKS)).ok_or(line)?,
+            variable: None,
         });
     }
     Ok(properties)

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::keys::{self, DefaultValue, Key, Kind, is_public};
+use super::properties::variables::Variables;
 use super::properties::{self, Property};
 use crate::protocol::names::FRONT;
 
@@ -15,7 +16,7 @@ use crate::protocol::names::FRONT;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{file}{}: {problem}. {fix}", line.map(|l| format!(":{l}")).unwrap_or_default())]
 pub struct ConfigError {
-    /// The path of the configuration file.
+    /// The path of the configuration file, or the environment variable that has the error.
     pub file: String,
     /// The 1-based line number, or `None` if the error is not about a line in the file.
     pub line: Option<usize>,
@@ -85,6 +86,32 @@ impl<'a> Source<'a> {
         Ok(Source { file, values })
     }
 
+    /// Overrides the file with environment variables. An empty variable is ignored with a warning,
+    /// so that a template with a missing value cannot remove a key of the file.
+    pub fn with_variables(
+        mut self,
+        variables: &Variables,
+        warnings: &mut Vec<String>,
+    ) -> Result<Source<'a>, ConfigError> {
+        for property in &variables.0 {
+            let key = &property.key;
+            if property.value.is_empty() {
+                let (origin, _) = property.origin(self.file);
+                warnings.push(format!("{origin} is empty and is ignored"));
+                continue;
+            }
+            let earlier = self.values.insert(key.clone(), property.clone());
+            if let Some((other, None)) = earlier.map(|it| it.origin(self.file)) {
+                let problem = format!("{key} is also set by {other}");
+                return Err(self.error(key, &problem, "Remove one of the two variables"));
+            }
+            if property.value.contains(char::REPLACEMENT_CHARACTER) {
+                return Err(self.error(key, "the value is not UTF-8", "Encode it as UTF-8"));
+            }
+        }
+        Ok(self)
+    }
+
     pub fn properties(&self) -> impl Iterator<Item = &Property> {
         self.values.values()
     }
@@ -98,9 +125,13 @@ impl<'a> Source<'a> {
     }
 
     pub fn error(&self, key: &str, problem: &str, fix: &str) -> ConfigError {
+        let (file, line) = match self.values.get(key) {
+            Some(property) => property.origin(self.file),
+            None => (self.file.to_string(), None),
+        };
         ConfigError {
-            file: self.file.to_string(),
-            line: self.values.get(key).map(|p| p.line),
+            file,
+            line,
             problem: problem.to_string(),
             fix: fix.to_string(),
         }
@@ -109,10 +140,17 @@ impl<'a> Source<'a> {
     /// Formats a warning about a key. The value is included only for public keys,
     /// because other values may be secrets.
     pub fn warn(&self, key: &str, text: &str) -> String {
-        match self.values.get(key) {
-            Some(p) if !is_public(key) => format!("{}:{}: {key} {text}", self.file, p.line),
-            Some(p) => format!("{}:{}: {key}={} {text}", self.file, p.line, p.value),
-            None => format!("{}: {key} {text}", self.file),
+        let Some(property) = self.values.get(key) else {
+            return format!("{}: {key} {text}", self.file);
+        };
+        let origin = match property.origin(self.file) {
+            (file, Some(line)) => format!("{file}:{line}"),
+            (variable, None) => variable,
+        };
+        if is_public(key) {
+            format!("{origin}: {key}={} {text}", property.value)
+        } else {
+            format!("{origin}: {key} {text}")
         }
     }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 
 use super::ClusterError;
-use super::host::process::ServerProcess;
+use super::host::process::{ServerProcess, without_inherited_keys};
 use super::network::site::{Placement, Site};
 use super::setup::BROKER;
 use super::view::{agreed_leader, views};
@@ -91,10 +91,13 @@ pub struct Deployment {
     dir: PathBuf,
     /// Address of the name server.
     pub name_server: SocketAddr,
+    /// The `brokerName` of the brokers.
+    pub broker_name: String,
     brokers: Vec<Broker>,
     /// Number of loopback addresses that were assigned.
     machines: u8,
-    _name_server_process: ServerProcess,
+    /// The name server, unless another deployment owns it.
+    _name_server_process: Option<ServerProcess>,
 }
 
 impl Deployment {
@@ -109,14 +112,29 @@ impl Deployment {
         fs_err::write(&file, format!("bindAddress=127.0.0.1\nlistenPort={port}\n"))?;
         let mut command = Command::new(server);
         command.args(["namesrv", "-c"]).arg(file);
+        let process = ServerProcess::spawn(&mut command, &dir.join("namesrv.log"))?;
         Ok(Deployment {
             server: server.to_owned(),
             dir: dir.to_owned(),
             name_server: SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
+            broker_name: BROKER.to_owned(),
             brokers: Vec::new(),
             machines: 0,
-            _name_server_process: ServerProcess::spawn(&mut command, &dir.join("namesrv.log"))?,
+            _name_server_process: Some(process),
         })
+    }
+
+    /// Returns an empty deployment for another broker group under the same name server.
+    pub fn beside(&self, broker_name: &str) -> Deployment {
+        Deployment {
+            server: self.server.clone(),
+            dir: self.dir.join(broker_name),
+            name_server: self.name_server,
+            broker_name: broker_name.to_owned(),
+            brokers: Vec::new(),
+            machines: 0,
+            _name_server_process: None,
+        }
     }
 
     /// Writes the file of one more broker with the additional `keys`, and returns the broker's
@@ -141,8 +159,9 @@ impl Deployment {
         };
         // The disk limits are disabled, because other programs may fill this machine's disk.
         let common = format!(
-            "brokerName={BROKER}\nnamesrvAddr={}\nstorePathRootDir={}\n\
+            "brokerName={}\nnamesrvAddr={}\nstorePathRootDir={}\n\
              cleanFileForciblyEnable=false\ndiskSpaceWarningLevelRatio=100\n",
+            self.broker_name,
             self.name_server,
             broker.store.display()
         );
@@ -186,10 +205,10 @@ impl Deployment {
         for _ in 0..count {
             self.add(keys)?;
         }
-        let peers = self.peers(0..count);
+        let (peers, group) = (self.peers(0..count), self.broker_name.clone());
         for at in 0..count {
             self[at].configure(&format!(
-                "enableDLegerCommitLog=true\ndLegerGroup={BROKER}\ndLegerPeers={peers}\n\
+                "enableDLegerCommitLog=true\ndLegerGroup={group}\ndLegerPeers={peers}\n\
                  dLegerSelfId=n{at}"
             ))?;
             self.start(at)?;
@@ -290,7 +309,9 @@ impl Deployment {
     ///
     /// Fails if the program cannot be started or exits with an error.
     pub async fn run(&self, arguments: &[&str]) -> Result<String, ClusterError> {
-        let output = tokio::process::Command::new(&self.server)
+        let mut command = Command::new(&self.server);
+        without_inherited_keys(&mut command);
+        let output = tokio::process::Command::from(command)
             .args(arguments)
             .env("NAMESRV_ADDR", self.name_server.to_string())
             .stdin(Stdio::null())
@@ -367,7 +388,7 @@ impl Deployment {
         if in_sync < Some(views.len()) {
             return Err(format!("{in_sync:?} of {} are in sync", views.len()));
         }
-        let registered = cluster.broker_addr_table.get(BROKER);
+        let registered = cluster.broker_addr_table.get(&self.broker_name);
         match registered.and_then(|broker| broker.broker_addrs.get(&0)) {
             Some(master) if *master == address.to_string() => Ok(leader),
             other => Err(format!("the name server lists {other:?}, not {address}")),

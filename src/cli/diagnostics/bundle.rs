@@ -16,7 +16,7 @@ use super::doctor::{Examined, examine};
 use crate::cli::client::Identity;
 use crate::cli::logging;
 use crate::cli::{CliError, CliResult, runtime};
-use quorumlog::config::without_secrets;
+use quorumlog::config::{Variables, without_secrets};
 
 #[derive(clap::Args, Debug)]
 pub(in crate::cli) struct BundleArgs {
@@ -62,6 +62,10 @@ pub(in crate::cli) fn run(args: &BundleArgs) -> CliResult {
         .map_err(unwritten)?;
     let (config, hidden) = without_secrets(&text);
     let mut files = vec![("broker.conf".to_string(), config)];
+    let variables = Variables::of_process().without_secrets();
+    if !variables.is_empty() {
+        files.push(("environment.txt".to_string(), variables));
+    }
     let mut notes = format!("quorumlog {}\n", env!("CARGO_PKG_VERSION"));
     for (name, part) in parts(args, &examine(&args.config)) {
         match part {

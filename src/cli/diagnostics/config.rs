@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use quorumlog_raft::log::identity_of;
 
 use crate::cli::{CliError, CliResult};
-use quorumlog::config::{BrokerRole, Config, Copies};
+use quorumlog::config::{BrokerRole, Config, Copies, Variables};
 use quorumlog::tls::Acceptor;
 
 #[derive(clap::Subcommand, Debug)]
@@ -26,6 +26,9 @@ pub(in crate::cli) fn run(command: &ConfigCommand) -> CliResult {
     let config = Config::load(file, "", &owner_of).map_err(CliError::of)?;
     for (what, meaning) in explain(&config) {
         println!("{what:<24}{meaning}");
+    }
+    if let Some(names) = Variables::of_process().names() {
+        println!("{:<24}{names}", "environment");
     }
     for warning in config.warnings.iter().chain(&config.exposures()) {
         println!("warning: {warning}");

@@ -2,6 +2,7 @@
 //! `conf/`.
 
 mod reference;
+mod variables;
 
 use std::path::Path;
 use std::time::Duration;
@@ -508,7 +509,12 @@ fn a_broker_finds_its_node_id_in_controller_addr() {
     assert_eq!(config.group.peers[&3], "10.0.0.7:9878");
     assert_eq!(config.warnings, Vec::<String>::new());
     // The id in the data directory takes precedence, because the address may have changed.
-    let known = Config::read(&text("10.0.0.6", addresses), "b.conf", &|_| Some(3));
+    let known = Config::read(
+        &text("10.0.0.6", addresses),
+        &Variables::default(),
+        "b.conf",
+        &|_| Some(3),
+    );
     let known = known.unwrap().group;
     assert_eq!((known.node, &*known.peers[&3]), (3, "10.0.0.6:9878"));
     // A list of another length is rejected, because it would change the majority.
@@ -523,7 +529,7 @@ fn a_broker_finds_its_node_id_in_controller_addr() {
         dir.path().display(),
         text("10.0.0.6", addresses)
     );
-    let read = |text: &str| Config::read(text, "b.conf", &|_| Some(1));
+    let read = |text: &str| Config::read(text, &Variables::default(), "b.conf", &|_| Some(1));
     assert_eq!(
         read(&in_dir).unwrap_err().problem,
         "controllerAddr names 3 nodes, but this group has 2 voters"

@@ -24,6 +24,22 @@ A configuration file is a Java properties file in UTF-8, like RocketMQ's `broker
 
 `quorumlog namesrv` reads only `listenPort` (default 9876), `bindAddress`, `adminWhitelist` and
 `proxyProtocolFrom`.
+
+## Environment variables
+
+Every key can be set by a variable named `QUORUMLOG_` and the key. Case, `_` and `.` do not matter in
+the key: `QUORUMLOG_DLEGER_PEERS` sets `dLegerPeers`, and `QUORUMLOG_TLS_SERVER_MODE` sets
+`tls.server.mode`.
+
+- A variable overrides the file, and `serve -n` overrides both. To use only variables, pass
+  `-c /dev/null`.
+- Values have no escapes. An empty or unknown variable is ignored with a warning.
+- `serve`, `namesrv`, `config check`, `doctor`, `bundle`, `promote` and `recover` read the variables.
+  Run these commands with the environment of the node. The temporary nodes of `cluster` and `drill`
+  do not inherit the variables.
+- Keep `brokerRole` and `brokerId` in the file, because `quorumlog promote` changes them there.
+- The variables that Kubernetes injects for a Service, such as `QUORUMLOG_PORT=tcp://...`, are
+  ignored.
 ";
 
 fn row(key: &Key) -> String {

@@ -3,6 +3,7 @@
 mod addresses;
 mod admin;
 mod drill;
+mod environment;
 mod listeners;
 mod monitoring;
 pub mod no_master;

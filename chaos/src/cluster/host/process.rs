@@ -15,6 +15,21 @@ pub(in crate::cluster) const OWNER: &str = "QUORUMLOG_CHAOS_OWNER";
 
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Keeps `command` from inheriting the variables that override configuration keys. In a broker's
+/// container, they would point a temporary node at the data directory of the real node.
+pub(in crate::cluster) fn without_inherited_keys(command: &mut Command) -> &mut Command {
+    for (name, _) in std::env::vars_os() {
+        let is_explicit = command.get_envs().any(|(set, _)| set == name);
+        // The mutation tests select a deliberate bug with `QUORUMLOG_SABOTAGE`.
+        let is_key =
+            name.as_encoded_bytes().starts_with(b"QUORUMLOG_") && name != "QUORUMLOG_SABOTAGE";
+        if is_key && !is_explicit {
+            command.env_remove(name);
+        }
+    }
+    command
+}
+
 /// A running broker or name server. Dropping it kills the process and waits for the exit.
 pub struct ServerProcess(Child);
 
@@ -30,7 +45,7 @@ impl ServerProcess {
     pub fn spawn(command: &mut Command, log: &Path) -> io::Result<ServerProcess> {
         let mut options = fs_err::OpenOptions::new();
         let log = options.create(true).append(true).open(log)?.into_file();
-        command
+        without_inherited_keys(command)
             .env(OWNER, owner::name("node"))
             .stdin(Stdio::piped())
             .stdout(log.try_clone()?)
