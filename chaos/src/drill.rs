@@ -5,12 +5,13 @@
 //! - `group` applies faults to a temporary group or to an `external_cluster`.
 //! - `phase` runs the clients and records their history.
 //! - `judge` runs the checker, and `expectations` checks the guarantees specific to one drill.
-//! - `watch` measures a group without injecting faults.
+//! - `watch` measures a cluster without injecting faults.
 //! - `procedures` runs the manual switch and the recovery from one survivor.
+//! - `applications` measures the pauses of models of RocketMQ's Java client.
 //! - `modes` compares the replication modes under the same faults.
 //! - `report` writes the results as JSON and HTML.
 
-mod claims;
+mod applications;
 mod error;
 mod expectations;
 mod external_cluster;
@@ -26,6 +27,7 @@ mod scripts;
 mod state;
 mod watch;
 
+pub use applications::Outage;
 pub use error::DrillError;
 pub use external_cluster::{ExternalCluster, ExternalClusterError};
 pub use group::Group;

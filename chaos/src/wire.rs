@@ -32,7 +32,7 @@ pub use outcome::{SendOutcome, Stored, classify};
 pub(crate) use raw::frame_bytes;
 pub use raw::{Reaction, poke};
 pub use record::{Record, RecordError, decode_records};
-pub use route::{BrokerData, Cluster, QueueData, Route, first_answer, resolve};
+pub use route::{BrokerData, Cluster, FRONT, QueueData, Route, first_answer, resolve};
 pub use send::{Message, SendForm, SendOptions, batch_body};
 
 /// The request and response codes that the tests use.

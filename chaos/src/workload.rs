@@ -14,6 +14,7 @@ mod running;
 mod tests;
 mod topic;
 
+pub(crate) use application::java::{JavaClients, Observations, Stream};
 pub use application::{Application, Audit, SendResult, Sent};
 pub(crate) use client::READERS;
 pub use client::{Client, Dial, Environment};

@@ -17,7 +17,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use quorumlog_chaos::drill::report::{Target, Verdict};
-use quorumlog_chaos::drill::{Kind, PROBE_TIMEOUT, Procedure, Settings};
+use quorumlog_chaos::drill::{Kind, Outage, PROBE_TIMEOUT, Procedure, Settings};
 use quorumlog_chaos::wire;
 
 use self::report::{Clock, create_output_dir, finish, places};
@@ -55,14 +55,25 @@ pub(super) enum DrillCommand {
     LastSurvivor(DrillArgs),
     /// Run all of the drills above and write one report
     All(DrillArgs),
+    /// Measure the pauses of Java producers and consumers (up to 35 s per repetition)
+    Applications(ApplicationArgs),
     /// Compare the replication modes under replica and leader failures (about five minutes)
     Modes,
     /// Measure any RocketMQ-compatible cluster while you inject the faults
     Watch(watching::WatchArgs),
 }
 
+#[derive(Args, Debug)]
+pub(super) struct ApplicationArgs {
+    /// The drills to run [default: all three]
+    #[arg(value_name = "DRILL")]
+    outages: Vec<Outage>,
+    #[command(flatten)]
+    run: RunArgs,
+}
+
 #[derive(Args, Debug, Clone)]
-pub(super) struct DrillArgs {
+struct RunArgs {
     /// Number of repetitions of each drill
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     repeat: u32,
@@ -72,6 +83,15 @@ pub(super) struct DrillArgs {
     /// Random seed for the timing of the faults and the message contents
     #[arg(long, default_value_t = 1)]
     seed: u64,
+    /// Also keep the operation histories and logs of drills that passed
+    #[arg(long)]
+    keep_histories: bool,
+}
+
+#[derive(Args, Debug, Clone)]
+pub(super) struct DrillArgs {
+    #[command(flatten)]
+    run: RunArgs,
     /// Probe messages per second, in total across all nodes
     #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u32).range(200..=5000))]
     rate: u32,
@@ -85,16 +105,13 @@ pub(super) struct DrillArgs {
     /// Use loopback and the regular file system even as root; skips the drills that require root
     #[arg(long, conflicts_with = "on")]
     loopback: bool,
-    /// Also keep the operation histories of drills that passed
-    #[arg(long)]
-    keep_histories: bool,
 }
 
-impl DrillArgs {
-    fn settings(&self) -> Settings {
+impl RunArgs {
+    fn settings(&self, rate: u32) -> Settings {
         Settings {
             repeat: self.repeat,
-            rate: self.rate,
+            rate,
             probe_timeout: PROBE_TIMEOUT,
             seed: self.seed,
             out: self.out.clone(),
@@ -140,6 +157,7 @@ fn perform(command: DrillCommand) -> CliResult {
         DrillCommand::Handover(args) => (&[], &[Procedure::Handover], args),
         DrillCommand::LastSurvivor(args) => (&[], &[Procedure::LastSurvivor], args),
         DrillCommand::All(args) => (Kind::all(), Procedure::all(), args),
+        DrillCommand::Applications(args) => return applications(&args),
         DrillCommand::Modes => return modes::run(),
         DrillCommand::Watch(args) => {
             use_identity();
@@ -152,8 +170,8 @@ fn perform(command: DrillCommand) -> CliResult {
              cluster, follow docs/runbooks.md while `quorumlog drill watch` is running",
         ));
     }
-    create_output_dir(&args.out)?;
-    let (clock, settings) = (Clock::start(), args.settings());
+    let (clock, settings) = (Clock::start(), args.run.settings(args.rate));
+    create_output_dir(&settings.out)?;
     let (mut drills, what, nodes) = match &args.on {
         Some(file) => match plan::confirm(file, kinds, args.yes_damage_this_group)? {
             Some(given) => {
@@ -185,7 +203,26 @@ fn perform(command: DrillCommand) -> CliResult {
         what,
         nodes,
         rate: args.rate,
-        seed: args.seed,
+        seed: settings.seed,
     };
-    finish(&clock, target, drills, &args.out)
+    finish(&clock, target, drills, &settings.out)
+}
+
+fn applications(args: &ApplicationArgs) -> CliResult {
+    /// The producer's sends per second without latency.
+    const RATE: u32 = 100;
+    let (clock, settings) = (Clock::start(), args.run.settings(RATE));
+    create_output_dir(&settings.out)?;
+    let outages = match args.outages.as_slice() {
+        [] => Outage::all(),
+        chosen => chosen,
+    };
+    let drills = stage::applications(outages, &settings)?;
+    let target = Target {
+        what: "temporary brokers on loopback, with models of RocketMQ's Java client".to_owned(),
+        nodes: Vec::new(),
+        rate: RATE,
+        seed: settings.seed,
+    };
+    finish(&clock, target, drills, &settings.out)
 }

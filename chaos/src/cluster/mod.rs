@@ -36,6 +36,7 @@ pub use host::tool::{Command, tool};
 pub use host::usage;
 pub use leading::wait_leader;
 pub use leftover::remove_leftovers;
+pub(crate) use network::balancer::Balancer;
 pub use network::netns::{Handle, Namespace, Network};
 #[cfg(feature = "harness")]
 pub(crate) use network::nfq::{Queued, Treatment};

@@ -51,9 +51,12 @@ pub enum DrillError {
     /// No name server responded.
     #[error("no name server responds: {0}")]
     Unreachable(WireError),
-    /// The broker to watch is ambiguous or unknown. Holds the registered broker names.
-    #[error("cannot choose a broker. The name servers list: {0}. Select one with --broker")]
+    /// No broker group matches the selection. Holds the registered broker names.
+    #[error("no such broker group; the name servers list [{0}]. Check --namesrv and --broker")]
     WhichBroker(String),
+    /// All nodes of the named broker group have vanished from the name server.
+    #[error("no node of broker {0} is registered, so its state is unknown; start its nodes")]
+    Lost(String),
     /// The route of the named broker has no master.
     #[error("the route of broker {0} has no master; check that the group is healthy")]
     NoMaster(String),

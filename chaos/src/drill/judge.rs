@@ -1,10 +1,12 @@
 //! Runs the checker on each phase of a drill, sums the results, and maps the violated invariants to
 //! the guarantees shown in the report.
 
+pub(super) mod claims;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::claims::Claims;
+use self::claims::Claims;
 use super::report::{Guarantee, Totals, Verdict};
 use crate::checker::{self, Invariant, Options};
 use crate::history::{Event, Reply, What};

@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::claims::Claims;
 use super::error::DrillError;
+use super::judge::claims::Claims;
 use super::judge::{Judged, judge};
 use crate::cluster::{Observed, observe_all};
 use crate::history::{HistoryError, Recorder, nanos};
@@ -61,8 +61,13 @@ pub struct Meter {
 impl Meter {
     /// Starts the clock. `is_local` states whether the group runs on this machine.
     pub fn start(is_local: bool) -> Meter {
+        Meter::since(Instant::now(), is_local)
+    }
+
+    /// Like [`Meter::start`], for meters that share the time axis that starts at `begun`.
+    pub fn since(begun: Instant, is_local: bool) -> Meter {
         Meter {
-            begun: Instant::now(),
+            begun,
             probe: Arc::new(Mutex::new(Measured::of_actors(PROBE))),
             all: Arc::default(),
             stalls: StallMonitor::start(is_local),

@@ -5,7 +5,7 @@
 //! sends and consumes through the name server. It measures the RTO up to the first `SEND_OK`, and
 //! the RPO by reading all messages back. The times exclude the reaction of a human operator.
 
-mod guarantees;
+pub(super) mod guarantees;
 pub(super) mod rig;
 
 use std::collections::BTreeMap;

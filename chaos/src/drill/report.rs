@@ -151,7 +151,7 @@ pub struct Drill {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Guarantee {
     /// Stable identifier: `rpo`, `rpo_survivor`, `copies`, `rto`, `in_sync`, `unnoticed`, `full`,
-    /// `refusals`, `duplicates`, `order`, `offsets`, `reads` or `delivery`.
+    /// `refusals`, `duplicates`, `order`, `offsets`, `reads`, `delivery` or `sends`.
     pub id: String,
     /// The statement of the guarantee.
     pub text: String,
@@ -221,8 +221,8 @@ pub struct Run {
     /// Time in milliseconds from the start of the fault until a master stored a write again, with
     /// or without `SEND_OK`. Only a manual switch measures it.
     pub first_stored_ms: Option<f64>,
-    /// Number of acknowledged messages that were lost. Only the drills of operator procedures count
-    /// them per repetition.
+    /// Number of acknowledged messages that were lost. Only the drills of operator procedures and
+    /// of applications count them per repetition.
     pub lost: Option<u64>,
     /// Time in milliseconds from the acknowledgement of the oldest lost message until the fault had
     /// taken effect, or 0 if no message was lost.
@@ -241,6 +241,14 @@ pub struct Run {
     /// Time in milliseconds from the start of the repair until all nodes have rejoined and caught
     /// up.
     pub rejoin_ms: Option<f64>,
+    /// Longest time in milliseconds without a successful send of an unordered producer.
+    pub producer_pause_ms: Option<f64>,
+    /// Longest time in milliseconds without a successful send of one key of an ordered producer.
+    pub ordered_pause_ms: Option<f64>,
+    /// Longest time in milliseconds without a delivery from one queue to a push consumer.
+    pub consumer_pause_ms: Option<f64>,
+    /// Number of sends for which an unordered producer returned an error after its retries.
+    pub failed_sends: Option<u64>,
     /// Numbers of the probe's sends by outcome.
     #[serde(flatten)]
     pub counts: Counts,
@@ -301,6 +309,8 @@ impl Report {
 /// long a leader waits for an unreachable majority, plus 100 ms.
 const REFUSAL_GOAL_MS: f64 = 1_100.0;
 
+type Field = fn(&Run) -> Option<f64>;
+
 /// Computes the percentiles of every time that at least one repetition measured. `write` is the
 /// label for `rto_write_ms`. The goals are p99 targets for `rto_write_ms` and `write_gap_ms`.
 pub fn figures(
@@ -309,7 +319,6 @@ pub fn figures(
     write_goal: Option<f64>,
     gap_goal: Option<f64>,
 ) -> Vec<Statistic> {
-    type Field = fn(&Run) -> Option<f64>;
     let all: [(&str, &str, Field, Option<f64>); 8] = [
         ("rto_write_ms", write, |run| run.rto_write_ms, write_goal),
         (
@@ -353,6 +362,33 @@ pub fn figures(
             "Repair until all nodes have caught up",
             |run| run.rejoin_ms,
             None,
+        ),
+    ];
+    let figure = |(id, text, field, goal)| figure(id, text, runs, field, goal);
+    all.into_iter().filter_map(figure).collect()
+}
+
+/// Computes the percentiles of the applications' pauses. The goals are p99 targets for the
+/// unordered producer, and for the other applications.
+pub fn pauses(runs: &[Run], producer_goal: f64, goal: Option<f64>) -> Vec<Statistic> {
+    let all: [(&str, &str, Field, Option<f64>); 3] = [
+        (
+            "producer_pause_ms",
+            "Pause of the producer",
+            |run| run.producer_pause_ms,
+            Some(producer_goal),
+        ),
+        (
+            "ordered_pause_ms",
+            "Pause of the ordered producer",
+            |run| run.ordered_pause_ms,
+            goal,
+        ),
+        (
+            "consumer_pause_ms",
+            "Pause of the consumer",
+            |run| run.consumer_pause_ms,
+            goal,
         ),
     ];
     let figure = |(id, text, field, goal)| figure(id, text, runs, field, goal);

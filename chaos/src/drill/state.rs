@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::claims::Claims;
 use super::error::DrillError;
 use super::group::Group;
 use super::judge::Judged;
+use super::judge::claims::Claims;
 use super::phase::{Meter, Phase, PhaseTarget, Settings, create_topic, new_topic};
 use crate::history::Recorder;
 use crate::measure::speed::Speed;

@@ -1,5 +1,6 @@
-//! Measures any RocketMQ-compatible group without injecting faults. The operator injects them,
-//! manually or with hook commands. At the end, all messages are read back and checked.
+//! Measures any RocketMQ-compatible cluster without injecting faults. The operator injects them,
+//! manually or with hook commands. Each broker group has its own probe and its own section of the
+//! report. At the end, all messages are read back and checked.
 
 mod discover;
 mod summary;
@@ -8,20 +9,22 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::discover::Found;
 use self::summary::Hooked;
-use super::claims::Claims;
 use super::error::DrillError;
 use super::external_cluster::commands::run_shell;
 use super::judge::Judged;
+use super::judge::claims::Claims;
 use super::phase::{Meter, Phase, PhaseTarget, Settings, create_topic, new_topic};
-use super::report::Drill;
+use super::report::{Drill, Verdict};
 use super::scripts::millis;
 use crate::history::Recorder;
+use crate::measure::speed::Speed;
 use crate::measure::{LABEL, ROLE};
 use crate::retry::retry;
 use crate::wire::resolve;
@@ -32,7 +35,7 @@ use crate::workload::Node;
 pub struct Watch {
     /// Name server addresses, as `HOST:PORT;HOST:PORT`.
     pub name_servers: String,
-    /// Name of the broker to watch. Required if the cluster has several brokers.
+    /// Name of the broker group to watch. `None` watches all groups.
     pub broker: Option<String>,
     /// Topic to create, which must not exist yet. `None` generates a name.
     pub topic: Option<String>,
@@ -46,11 +49,12 @@ pub struct Watch {
 
 /// The result of [`watch()`].
 pub struct Watched {
-    pub drill: Drill,
-    pub broker: String,
+    /// One section per broker group. A group that could not be probed is inconclusive.
+    pub drills: Vec<Drill>,
+    /// The name and the implementation of each probed group.
+    pub brokers: Vec<String>,
+    /// The nodes of all probed groups.
     pub nodes: Vec<Node>,
-    /// Whether the nodes run quorumlog, and were therefore checked against its guarantees.
-    pub quorumlog: bool,
 }
 
 const SERVICE_WITHIN: Duration = Duration::from_secs(60);
@@ -58,12 +62,13 @@ const SERVICE_WITHIN: Duration = Duration::from_secs(60);
 const LAST_WRITE_WITHIN: Duration = Duration::from_secs(3);
 const ROUTE_EVERY: Duration = Duration::from_millis(250);
 
-/// Probes a group for `what.length` or until `stop` completes. `progress` receives status lines for
-/// the operator.
+/// Probes the cluster for `what.length` or until `stop` completes. `progress` receives status lines
+/// for the operator.
 ///
 /// # Errors
 ///
-/// Fails if the broker cannot be found, the topic or the history cannot be created, or the group
+/// Fails if the name servers do not respond, the topic exists, or no group can be probed. A group
+/// cannot be probed if it has no master, the topic or the history cannot be created, or the group
 /// acknowledges no write within 60 s.
 pub async fn watch(
     what: &Watch,
@@ -71,15 +76,7 @@ pub async fn watch(
     mut progress: impl FnMut(&str),
 ) -> Result<Watched, DrillError> {
     let servers = resolve(&what.name_servers).map_err(DrillError::NameServer)?;
-    let found = discover::find(&servers, what.broker.as_deref()).await?;
-    let claims = Claims::of(&found.nodes).await;
-    let quorumlog = claims.quorumlog;
-    progress(&format!(
-        "broker {} with {} nodes, master {}",
-        found.broker,
-        found.nodes.len(),
-        found.nodes[found.master].name
-    ));
+    let groups = discover::find(&servers, what.broker.as_deref()).await?;
     let topic = match &what.topic {
         Some(topic) if discover::has_topic(&servers, topic).await? => {
             return Err(DrillError::TopicExists(topic.clone()));
@@ -87,70 +84,183 @@ pub async fn watch(
         Some(topic) => topic.clone(),
         None => new_topic("watch"),
     };
-    create_topic(&found.nodes[found.master..=found.master], &topic).await?;
-    let (masters, master) = watch::channel(found.master);
-    let target = PhaseTarget {
-        nodes: found.nodes.clone(),
-        master: (!quorumlog).then(|| master.clone()),
-        claims,
-        topic,
+    let (begun, is_single) = (std::time::Instant::now(), groups.len() == 1);
+    let name = |broker: &str| {
+        format!("watch {}", if is_single { "" } else { broker })
+            .trim_end()
+            .to_owned()
     };
-    let meter = Meter::start(false);
-    let mut phase = Phase::begin(target, "watch-1", &what.settings, &meter).await?;
-    let recorder = Arc::clone(&phase.recorder);
-    let unprobed_master = Arc::new(OnceLock::new());
-    let mut tasks = JoinSet::new();
-    tasks.spawn(follow(
-        servers,
-        found.clone(),
-        masters,
-        Arc::clone(&unprobed_master),
-        (!quorumlog).then(|| Arc::clone(&recorder)),
-    ));
-    let served = wait_service(&meter, 0, SERVICE_WITHIN).await;
-    let (calibrated, probe_timeout) = (phase.speed, phase.probe_timeout);
-    let speed = || calibrated.slowest(meter.stalls.speed());
-    let mut hooked = Vec::new();
-    if served {
-        tokio::select! {
-            () = run_hooks(what, &recorder, &mut hooked, &mut progress) => {}
-            () = stop => {}
+    let start = async |(number, (broker, found)): (u32, (String, Result<Found, DrillError>))| {
+        let meter = Meter::since(begun, false);
+        let started = async { Probe::start(what, &servers, found?, &topic, number, meter).await };
+        (broker, started.await)
+    };
+    let (mut probes, mut unprobed) = (Vec::new(), Vec::new());
+    for (broker, started) in join_all((1..).zip(groups).map(start)).await {
+        match started {
+            Ok(probe) => probes.push(probe),
+            Err(error) => unprobed.push((broker, error)),
         }
-        // A gap at the end of the watch period is a permanent outage only if it continues.
-        let within = LAST_WRITE_WITHIN.mul_f64(speed().slowdown());
-        wait_service(&meter, meter.now(), within.min(SERVICE_WITHIN)).await;
     }
-    // The ordinary clients may take seconds to stop, which must not count as an outage.
-    let until = meter.now();
-    phase.stop_clients().await;
-    if !served {
-        return Err(DrillError::NoService(SERVICE_WITHIN));
+    if probes.is_empty() {
+        return Err(unprobed.swap_remove(0).1);
     }
+    for Found {
+        broker,
+        nodes,
+        master,
+    } in probes.iter().map(|probe| &probe.found)
+    {
+        let (count, master) = (nodes.len(), &nodes[*master].name);
+        progress(&format!(
+            "broker {broker} with {count} nodes, master {master}"
+        ));
+    }
+    for (broker, error) in &unprobed {
+        progress(&format!("broker {broker} is not probed: {error}"));
+    }
+    let recorders = Vec::from_iter(probes.iter().map(|probe| &*probe.phase.recorder));
+    let mut hooked = Vec::new();
+    tokio::select! {
+        () = run_hooks(what, &recorders, &mut hooked, &mut progress) => {}
+        () = stop => {}
+    }
+    let outages = join_all(probes.iter_mut().map(Probe::stop)).await;
     progress("reading all messages back");
-    let mut judged = Judged::default();
-    let leader = *master.borrow();
-    let speed = speed();
-    let judgement = phase
-        .judge(leader, speed.slowdown(), &mut judged, true)
-        .await;
-    tasks.shutdown().await;
-    let judgement = summary::Judgement {
-        judged,
-        reason: judgement.err().map(|error| error.to_string()),
-        unprobed_master: unprobed_master.get().cloned(),
+    let brokers = probes.iter().map(Probe::describe).collect();
+    let nodes = probes
+        .iter()
+        .flat_map(|it| it.found.nodes.clone())
+        .collect();
+    let judge = async |probe: Probe| Drill {
+        name: name(&probe.found.broker),
+        ..probe.judge(&hooked, outages.contains(&true)).await
     };
-    let drill = meter.look(|measured| summary::report(&found, measured, &hooked, until, judgement));
+    let mut drills = join_all(probes.into_iter().map(judge)).await;
+    drills.extend(unprobed.iter().map(|(broker, error)| Drill {
+        name: name(broker),
+        what: "The group could not be probed.".to_owned(),
+        verdict: Verdict::Unjudged,
+        reason: Some(error.to_string()),
+        ..Drill::default()
+    }));
     Ok(Watched {
-        drill: Drill {
+        drills,
+        brokers,
+        nodes,
+    })
+}
+
+/// The clients that measure one broker group.
+struct Probe {
+    found: Found,
+    /// Whether the nodes run quorumlog, and are therefore checked against its guarantees.
+    quorumlog: bool,
+    meter: Meter,
+    phase: Phase,
+    /// Index of the current master.
+    master: watch::Receiver<usize>,
+    unprobed_master: Arc<OnceLock<String>>,
+    /// End of the measurement on the meter's time axis, once the clients have stopped.
+    until: u64,
+    _following: JoinSet<()>,
+}
+
+impl Probe {
+    /// Creates the topic, starts the clients, and waits for the first acknowledgement. `number`
+    /// names the history file.
+    async fn start(
+        what: &Watch,
+        servers: &[SocketAddr],
+        found: Found,
+        topic: &str,
+        number: u32,
+        meter: Meter,
+    ) -> Result<Probe, DrillError> {
+        let claims = Claims::of(&found.nodes).await;
+        let quorumlog = claims.quorumlog;
+        create_topic(&found.nodes[found.master..=found.master], topic).await?;
+        let (masters, master) = watch::channel(found.master);
+        let target = PhaseTarget {
+            nodes: found.nodes.clone(),
+            master: (!quorumlog).then(|| master.clone()),
+            claims,
+            topic: topic.to_owned(),
+        };
+        let history = format!("watch-{number}");
+        let mut phase = Phase::begin(target, &history, &what.settings, &meter).await?;
+        let unprobed_master = Arc::new(OnceLock::new());
+        let mut following = JoinSet::new();
+        following.spawn(follow(
+            servers.to_vec(),
+            found.clone(),
+            masters,
+            Arc::clone(&unprobed_master),
+            (!quorumlog).then(|| Arc::clone(&phase.recorder)),
+        ));
+        if !wait_service(&meter, 0, SERVICE_WITHIN).await {
+            phase.stop_clients().await;
+            return Err(DrillError::NoService(SERVICE_WITHIN));
+        }
+        Ok(Probe {
+            found,
+            quorumlog,
+            meter,
+            phase,
+            master,
+            unprobed_master,
+            until: 0,
+            _following: following,
+        })
+    }
+
+    fn describe(&self) -> String {
+        let kind = if self.quorumlog {
+            "quorumlog"
+        } else {
+            "RocketMQ protocol"
+        };
+        format!("broker {} ({kind})", self.found.broker)
+    }
+
+    fn speed(&self) -> Speed {
+        self.phase.speed.slowest(self.meter.stalls.speed())
+    }
+
+    /// Stops the clients, and returns whether the group had an outage.
+    async fn stop(&mut self) -> bool {
+        // A gap at the end of the watch period is a permanent outage only if it continues.
+        let within = LAST_WRITE_WITHIN.mul_f64(self.speed().slowdown());
+        wait_service(&self.meter, self.meter.now(), within.min(SERVICE_WITHIN)).await;
+        // The ordinary clients may take seconds to stop, which must not count as an outage.
+        self.until = self.meter.now();
+        self.phase.stop_clients().await;
+        (self.meter).look(|measured| summary::has_outage(measured, self.until))
+    }
+
+    /// Reads all messages back, and builds the group's section of the report.
+    async fn judge(self, hooked: &[Hooked], any_outage: bool) -> Drill {
+        let (speed, probe_timeout) = (self.speed(), self.phase.probe_timeout);
+        let (mut judged, leader) = (Judged::default(), *self.master.borrow());
+        let outcome = self
+            .phase
+            .judge(leader, speed.slowdown(), &mut judged, true)
+            .await;
+        let judgement = summary::Judgement {
+            judged,
+            reason: outcome.err().map(|error| error.to_string()),
+            unprobed_master: self.unprobed_master.get().cloned(),
+            any_outage,
+        };
+        let report =
+            |measured: &_| summary::report(&self.found, measured, hooked, self.until, judgement);
+        Drill {
             speed,
             warning: speed.warning(),
             probe_timeout_ms: millis(probe_timeout),
-            ..drill
-        },
-        broker: found.broker,
-        nodes: found.nodes,
-        quorumlog,
-    })
+            ..self.meter.look(report)
+        }
+    }
 }
 
 /// Polls the name servers for the current master. `unprobed_master` is set to the first master that is not
@@ -164,7 +274,8 @@ async fn follow(
     record: Option<Arc<Recorder>>,
 ) {
     loop {
-        if let Ok(now) = discover::find(&servers, Some(&found.broker)).await {
+        let groups = discover::find(&servers, Some(&found.broker)).await;
+        if let Some((_, Ok(now))) = groups.unwrap_or_default().pop() {
             let master = &now.nodes[now.master].name;
             match found.nodes.iter().position(|node| node.name == *master) {
                 Some(at) => {
@@ -198,7 +309,7 @@ async fn wait_service(meter: &Meter, since: u64, within: Duration) -> bool {
 /// keeps running.
 async fn run_hooks(
     what: &Watch,
-    recorder: &Recorder,
+    recorders: &[&Recorder],
     hooked: &mut Vec<Hooked>,
     progress: &mut impl FnMut(&str),
 ) {
@@ -210,15 +321,19 @@ async fn run_hooks(
         progress(&label);
         let at = hooked.len();
         hooked.push(Hooked {
-            start: recorder.now(),
+            start: recorders.first().map_or(0, |recorder| recorder.now()),
             failed: Some(format!(
                 "`{hook}` was still running at the end of the watch period"
             )),
             label: label.clone(),
         });
-        recorder.fault_start("hook", &[(LABEL, &label)]);
+        for recorder in recorders {
+            recorder.fault_start("hook", &[(LABEL, &label)]);
+        }
         let failed = run_shell(hook, None).await.err();
-        recorder.fault_end("hook");
+        for recorder in recorders {
+            recorder.fault_end("hook");
+        }
         let failed = failed.map(|error| error.to_string());
         if let Some(why) = &failed {
             progress(why);
@@ -251,10 +366,10 @@ mod tests {
                 keep_histories: true,
             },
         };
-        let recorder = Recorder::in_memory(|| 0);
+        let recorders = [&Recorder::in_memory(|| 0)];
         let mut hooked = Vec::new();
         let mut progress = |_: &str| ();
-        let hooks = run_hooks(&what, &recorder, &mut hooked, &mut progress);
+        let hooks = run_hooks(&what, &recorders, &mut hooked, &mut progress);
         let ended = tokio::time::timeout(Duration::from_secs(2), hooks).await;
         assert!(ended.is_err());
         let failed: Vec<bool> = hooked.iter().map(|hook| hook.failed.is_some()).collect();

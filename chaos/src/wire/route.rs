@@ -11,6 +11,9 @@ use super::code;
 use super::connection::{Connection, WireError};
 use super::frame::Frame;
 
+/// The infix of a write front's name, which is `BROKER-front-NODE`.
+pub const FRONT: &str = "-front-";
+
 /// The route of a topic (RocketMQ's `TopicRouteData`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -27,6 +30,10 @@ pub struct Route {
 pub struct Cluster {
     /// The brokers, by broker name.
     pub broker_addr_table: BTreeMap<String, BrokerData>,
+    /// The names of the broker groups that vanished without unregistering. Only quorumlog's name
+    /// servers report them.
+    #[serde(skip)]
+    pub lost: Vec<String>,
 }
 
 /// A broker name and the addresses of its nodes.
@@ -94,7 +101,14 @@ impl Connection {
     ///
     /// Fails on a transport error, an error code, or a malformed response.
     pub async fn cluster(&self) -> Result<Cluster, WireError> {
-        lenient(&self.call(Frame::request(code::CLUSTER_INFO)).await?)
+        let reply = self.call(Frame::request(code::CLUSTER_INFO)).await?;
+        let lost = reply.ext.get("lostBrokers").into_iter();
+        let lost = lost.flat_map(|list| list.split(','));
+        let names = lost.filter_map(|entry| Some(entry.split_once('/')?.1.to_owned()));
+        Ok(Cluster {
+            lost: names.collect(),
+            ..lenient(&reply)?
+        })
     }
 }
 

@@ -7,6 +7,7 @@
 //! stored messages.
 
 mod clients;
+pub(super) mod java;
 mod ledger;
 
 use std::net::SocketAddr;

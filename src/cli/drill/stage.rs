@@ -9,7 +9,8 @@ use std::sync::Arc;
 use quorumlog_chaos::cluster::{Placement, Site, disk, remove_leftovers};
 use quorumlog_chaos::drill::report::{Drill, Place, Run};
 use quorumlog_chaos::drill::{
-    DrillError, Drilled, ExternalCluster, Group, Kind, Procedure, Settings, aborted, drill, skipped,
+    DrillError, Drilled, ExternalCluster, Group, Kind, Outage, Procedure, Settings, aborted, drill,
+    skipped,
 };
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
@@ -67,6 +68,24 @@ pub(super) fn procedures(
         for procedure in procedures {
             print_line(format_args!("\n{procedure}: {}", procedure.what()));
             let drill = procedure.drill(&server, settings, |run| print_run(run, settings));
+            drills.push(print_verdict(drill.await));
+        }
+        Ok(drills)
+    };
+    runtime(&mut Builder::new_multi_thread())?.block_on(interruptible(work))
+}
+
+/// Runs the drills with applications, each on its own temporary brokers.
+pub(super) fn applications(
+    outages: &[Outage],
+    settings: &Settings,
+) -> Result<Vec<Drill>, CliError> {
+    let server = server()?;
+    let work = async {
+        let mut drills = Vec::new();
+        for outage in outages {
+            print_line(format_args!("\n{outage}: {}", outage.what()));
+            let drill = outage.drill(&server, settings, |run| print_run(run, settings));
             drills.push(print_verdict(drill.await));
         }
         Ok(drills)

@@ -32,12 +32,18 @@ pub(super) fn run_line(run: &Run, of: u32) -> String {
         ("first stored after", run.first_stored_ms),
         ("first write after", run.rto_write_ms),
         ("longest gap", run.write_gap_ms),
+        ("producer paused", run.producer_pause_ms),
+        ("ordered producer paused", run.ordered_pause_ms),
+        ("consumer paused", run.consumer_pause_ms),
         ("caught up after", run.rejoin_ms),
     ] {
         if let Some(value) = value {
             // Writing to a `String` cannot fail.
             let _ = write!(line, ", {name} {}", time(value));
         }
+    }
+    if let Some(failed) = run.failed_sends {
+        let _ = write!(line, ", {failed} unordered sends failed");
     }
     if let Some(lost) = run.lost {
         let _ = write!(line, ", {lost} acknowledged messages lost");
@@ -81,6 +87,7 @@ pub(super) fn summary(report: &Report) -> String {
     for drill in &report.drills {
         let figures = drill.figures.iter().filter(|figure| {
             figure.goal.is_some()
+                || figure.id.ends_with("_pause_ms")
                 || matches!(
                     figure.id.as_str(),
                     "rto_write_ms" | "rpo_ms" | "write_gap_ms"

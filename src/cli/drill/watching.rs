@@ -10,18 +10,15 @@ use tokio::runtime::Builder;
 
 use super::report::{Clock, create_output_dir, finish, places};
 use super::terminal::{self, print_line};
+use crate::cli::client::default_name_servers;
 use crate::cli::{CliError, CliResult, runtime};
 
 #[derive(Args, Debug)]
 pub(in crate::cli) struct WatchArgs {
-    /// Name server addresses of the cluster
-    #[arg(
-        long,
-        value_name = "HOST:PORT[;HOST:PORT]",
-        default_value = "127.0.0.1:9876"
-    )]
+    /// Name server addresses of the cluster; NAMESRV_ADDR sets the default
+    #[arg(long, value_name = "HOST:PORT[;HOST:PORT]", default_value_t = default_name_servers())]
     namesrv: String,
-    /// The brokerName to measure, if the cluster has several
+    /// Measure only the broker group with this brokerName [default: all groups]
     #[arg(long)]
     broker: Option<String>,
     /// The topic to create and use; it must not exist [default: a generated name]
@@ -36,7 +33,7 @@ pub(in crate::cli) struct WatchArgs {
     /// Output directory for report.json, report.html and the operation history
     #[arg(long, value_name = "DIR", default_value = "drill-report")]
     out: PathBuf,
-    /// Probe messages per second, in total across all nodes
+    /// Probe messages per second, in total across the nodes of each group
     #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u32).range(200..=5000))]
     rate: u32,
     /// Lowest timeout of each probe request, in milliseconds; raised if the cluster is slow
@@ -87,22 +84,21 @@ pub(super) fn run(args: &WatchArgs) -> CliResult {
             print_line(format_args!("  {line}"))
         }))
         .map_err(CliError::of)?;
-    print_line(format_args!("{}", terminal::drill_lines(&watched.drill)));
-    let kind = if watched.quorumlog {
-        "quorumlog"
-    } else {
-        "RocketMQ protocol"
-    };
+    for drill in &watched.drills {
+        let lines = terminal::drill_lines(drill);
+        print_line(format_args!("\n{}:\n{lines}", drill.name));
+    }
     let target = Target {
         what: format!(
-            "broker {} ({kind}), found through {}",
-            watched.broker, args.namesrv
+            "{}, found through {}",
+            watched.brokers.join(", "),
+            args.namesrv
         ),
         nodes: places(watched.nodes.iter().map(|node| (&node.name, node.address))),
         rate: args.rate,
         seed: args.seed,
     };
-    finish(&clock, target, vec![watched.drill], &args.out)
+    finish(&clock, target, watched.drills, &args.out)
 }
 
 /// Completes at the first Ctrl-C, which ends the measurement. A second Ctrl-C exits the process.

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod admin;
+mod applications;
 mod drill;
 mod environment;
 mod listeners;

@@ -1,5 +1,6 @@
 //! The network between the nodes (loopback or network namespaces) and its faults.
 
+pub mod balancer;
 mod links;
 pub mod netns;
 #[cfg(feature = "harness")]

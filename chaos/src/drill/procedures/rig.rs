@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tokio::time::sleep;
 
-use crate::cluster::{ClusterError, Deployment};
+use crate::cluster::{Broker, ClusterError, Deployment};
 use crate::drill::phase::{CALIBRATION, Meter};
 use crate::drill::scripts::{may_wait, millis};
 use crate::drill::state::HEALTHY_WITHIN;
 use crate::measure::speed::Speed;
 use crate::measure::{End, Sample};
-use crate::workload::{Application, Audit, SendResult, Sent};
+use crate::workload::{Application, Audit, Node, SendResult, Sent};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Time allowed for the first start. The machine's speed is not known yet, so it is generous.
@@ -26,6 +26,24 @@ pub enum Failover {
     Automatic,
     /// An operator promotes a slave.
     Manual,
+}
+
+/// Places a send to one of `nodes` on the meter's time axis. A message that is stored without
+/// `SEND_OK` has an unknown outcome, because a failover may lose it.
+pub fn sample(sent: &Sent, nodes: &[Node], meter: &Meter) -> Sample {
+    let (code, why) = (sent.code.unwrap_or(0), sent.result.to_string().into());
+    let to = nodes.iter().find(|node| Some(node.address) == sent.to);
+    Sample {
+        to: to.map_or("", |node| &node.name).into(),
+        begun: meter.at(sent.begun),
+        done: meter.at(sent.done),
+        end: match sent.result {
+            SendResult::Ok => End::Good,
+            SendResult::Refused => End::Refused { code, why },
+            SendResult::NoMaster => End::Unreachable,
+            _ => End::Unknown { code, why },
+        },
+    }
 }
 
 /// Running brokers and clients. Dropping the value stops them and deletes their files.
@@ -87,32 +105,11 @@ impl Rig {
         self.baseline.slowest(self.meter.stalls.speed())
     }
 
-    /// Returns the sends that completed since `since`, on the meter's time axis. A message that is
-    /// stored without `SEND_OK` has an unknown outcome, because a failover may lose it.
+    /// Returns the sends that completed since `since`, on the meter's time axis.
     pub fn samples(&self, since: Instant) -> Vec<Sample> {
-        let sample = |sent: Sent| {
-            let (code, why) = (sent.code.unwrap_or(0), sent.result.to_string().into());
-            let to = self
-                .brokers
-                .iter()
-                .find(|broker| Some(broker.address) == sent.to);
-            Sample {
-                to: to.map_or("", |broker| &broker.name).into(),
-                begun: self.meter.at(sent.begun),
-                done: self.meter.at(sent.done),
-                end: match sent.result {
-                    SendResult::Ok => End::Good,
-                    SendResult::Refused => End::Refused { code, why },
-                    SendResult::NoMaster => End::Unreachable,
-                    _ => End::Unknown { code, why },
-                },
-            }
-        };
-        self.application
-            .sends_since(since)
-            .into_iter()
-            .map(sample)
-            .collect()
+        let nodes = Vec::from_iter(self.brokers.iter().map(Broker::node));
+        let sends = self.application.sends_since(since);
+        Vec::from_iter(sends.iter().map(|sent| sample(sent, &nodes, &self.meter)))
     }
 
     /// Repeats `attempt`, which normally succeeds within `limit_ms`, for as long as the machine's

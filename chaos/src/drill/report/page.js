@@ -34,14 +34,15 @@ function tile(name, verdict, big, small) {
     `<div class="big">${big}</div><div class="small soft">${small}</div></div>`;
 }
 
-/* Selects the headline write outage: that of leader-kill, or else of any drill that has one. */
+const outageOf = (d) => figureOf(d, "rto_write_ms") || figureOf(d, "write_gap_ms");
+const longest = (all) => all.filter((x) => x.f).sort((a, b) => b.f.max_ms - a.f.max_ms)[0];
+/* Returns the watched broker group with the longest outage. */
+const watched = () => longest(R.drills.filter((d) => d.name.startsWith("watch")).map((d) => ({ d, f: outageOf(d) })))?.d;
+
+/* Selects the headline outage: that of leader-kill, of any other drill, or of the worst application. */
 function downtime() {
-  const order = ["leader-kill", "watch"].map(named).concat(R.drills).filter((d) => d && d.runs.length);
-  for (const d of order) {
-    const f = figureOf(d, "rto_write_ms") || figureOf(d, "write_gap_ms");
-    if (f) return { d, f };
-  }
-  return null;
+  const d = [named("leader-kill"), watched(), ...R.drills].find(outageOf);
+  return d ? { d, f: outageOf(d) } : longest(R.drills.flatMap((d) => d.figures.filter((f) => f.id.endsWith("_pause_ms")).map((f) => ({ d, f }))));
 }
 
 function tiles() {
@@ -75,8 +76,8 @@ function tiles() {
 }
 
 function checklist() {
-  const kill = named("leader-kill") || named("watch");
-  const f = figureOf(kill, "rto_write_ms") || figureOf(kill, "write_gap_ms");
+  const kill = named("leader-kill") || watched();
+  const f = outageOf(kill);
   const loss = named("majority-loss");
   const inSync = loss && loss.promises.find((p) => p.id === "in_sync");
   const refusal = figureOf(loss, "refusal_ms");
@@ -85,13 +86,20 @@ function checklist() {
     return all.length ? `checked after ${all.map(esc).join(", ")}${unchecked(id)}` : "not checked";
   };
   const procedure = (title, name) => {
-    const d = named(name), rto = figureOf(d, "rto_write_ms") || figureOf(d, "write_gap_ms"), rpo = figureOf(d, "rpo_ms");
+    const d = named(name), rto = outageOf(d), rpo = figureOf(d, "rpo_ms");
     if (!d || !rto || !rpo) return [title, d ? d.verdict : "skipped", d ? esc(d.reason || "not measured") : "no such drill in this report"];
     const lost = d.runs.reduce((a, r) => a + r.lost, 0);
     return [title, d.verdict, `${d.runs.length} × ${esc(name)}: <b>RPO</b> ${count(lost)} of ${count(d.totals.acknowledged)} acknowledged messages lost` +
       `${lost ? `, at most ${time(rpo.max_ms)} old` : ""}; <b>RTO</b> p50 ${time(rto.p50_ms)}, longest ${time(rto.max_ms)}`];
   };
+  const pauses = (title, name) => {
+    const d = named(name), all = d?.figures.map((f) => `${esc(f.text.replace("Pause of the ", ""))} ${time(f.max_ms)}`) ?? [];
+    return d ? [[title, d.verdict, all.length ? `longest pauses: ${all.join(", ")}` : esc(d.reason || "not measured")]] : [];
+  };
   const rows = [
+    ...pauses("Kill the leader of applications without a group address", "direct"),
+    ...pauses("Kill the leader of applications with a group address", "group-address"),
+    ...pauses("Kill one of two broker groups", "group-loss"),
     ["Kill the leader and measure the downtime", f ? kill.promises.find((p) => p.id === "rto").verdict : "skipped",
       f ? `${kill.runs.length} × ${esc(kill.name)}: p50 ${time(f.p50_ms)}, p99 ${time(f.p99_ms)}, longest ${time(f.max_ms)}` : "no such drill in this report"],
     ["Kill two of three nodes and get IN_SYNC_REPLICAS_NOT_ENOUGH", inSync ? inSync.verdict : "skipped",

@@ -20,15 +20,17 @@ function strip(d, f) {
 
 const RUN_COLUMNS = [["refusal_ms", "first refusal"], ["rpo_ms", "oldest lost (RPO)"], ["first_stored_ms", "first stored"],
   ["rto_write_ms", "first write (RTO)"], ["rto_openchaos_ms", "OpenChaos RTO"],
-  ["rto_read_ms", "first read"], ["write_gap_ms", "longest gap"], ["rejoin_ms", "all caught up"]];
+  ["rto_read_ms", "first read"], ["write_gap_ms", "longest gap"], ["rejoin_ms", "all caught up"],
+  ["producer_pause_ms", "producer"], ["ordered_pause_ms", "ordered producer"], ["consumer_pause_ms", "consumer"]];
 function runsHtml(d) {
   if (!d.runs.length) return "";
   const shown = RUN_COLUMNS.filter(([id]) => d.runs.some((r) => r[id] !== null && r[id] !== undefined));
-  const problem = d.runs.some((r) => r.problem), lost = d.runs.some((r) => r.lost !== null);
+  const problem = d.runs.some((r) => r.problem), lost = d.runs.some((r) => r.lost !== null), failed = d.runs.some((r) => r.failed_sends != null);
   return `<h3>Repetitions</h3><div class="scroll"><table><thead><tr><th class="n">#</th><th>affected nodes</th>` + shown.map(([, t]) => `<th class="n">${t}</th>`).join("") +
-    `${lost ? `<th class="n">lost</th>` : ""}<th class="n">acknowledged</th><th class="n">refused</th><th class="n">unknown</th><th class="n">unreachable</th>${problem ? "<th>problem</th>" : ""}</tr></thead><tbody>` +
+    `${failed ? `<th class="n">failed sends</th>` : ""}${lost ? `<th class="n">lost</th>` : ""}<th class="n">acknowledged</th><th class="n">refused</th><th class="n">unknown</th><th class="n">unreachable</th>${problem ? "<th>problem</th>" : ""}</tr></thead><tbody>` +
     d.runs.map((r, i) => `<tr data-run="${i}" tabindex="0"><td class="n">${r.number}</td><td>${esc(r.hit)}</td>` +
       shown.map(([id]) => `<td class="n">${time(r[id])}</td>`).join("") +
+      (failed ? `<td class="n">${count(r.failed_sends)}</td>` : "") +
       (lost ? `<td class="n">${r.lost === null ? "–" : count(r.lost)}</td>` : "") +
       `<td class="n">${count(r.acknowledged)}</td><td class="n">${count(r.refused)}</td><td class="n">${count(r.unknown)}</td><td class="n">${count(r.unreachable)}</td>` +
       (problem ? `<td class="${r.slow ? "slow" : "broken"}">${esc(r.problem || "")}</td>` : "") + `</tr>`).join("") + `</tbody></table></div>`;

@@ -1,11 +1,11 @@
-//! Finds the nodes and the master of a broker through its name servers. This works with any
-//! RocketMQ-compatible cluster.
+//! Finds the nodes and the master of each broker group through the name servers. This works with
+//! any RocketMQ-compatible cluster.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::drill::error::DrillError;
-use crate::wire::{Cluster, WireError, code, first_answer, resolve};
+use crate::wire::{Cluster, FRONT, WireError, code, first_answer, resolve};
 use crate::workload::Node;
 
 const WITHIN: Duration = Duration::from_millis(1500);
@@ -20,10 +20,13 @@ pub struct Found {
     pub master: usize,
 }
 
-/// Looks up the broker `wanted`, or the only broker, on the first name server that responds.
-pub async fn find(servers: &[SocketAddr], wanted: Option<&str>) -> Result<Found, DrillError> {
+/// The name of each broker group, with its nodes or the reason why it cannot be watched.
+pub type Groups = Vec<(String, Result<Found, DrillError>)>;
+
+/// Looks up the group `wanted`, or all groups, on the first name server that responds.
+pub async fn find(servers: &[SocketAddr], wanted: Option<&str>) -> Result<Groups, DrillError> {
     let cluster = first_answer(servers, WITHIN, async |server| server.cluster().await).await;
-    choose(cluster.map_err(DrillError::Unreachable)?, wanted)
+    choose(&cluster.map_err(DrillError::Unreachable)?, wanted)
 }
 
 /// Returns whether the topic exists, according to the first name server that responds.
@@ -35,15 +38,20 @@ pub async fn has_topic(servers: &[SocketAddr], topic: &str) -> Result<bool, Dril
     }
 }
 
-fn choose(cluster: Cluster, wanted: Option<&str>) -> Result<Found, DrillError> {
-    let names: Vec<String> = cluster.broker_addr_table.keys().cloned().collect();
-    let broker = match (wanted, names.as_slice()) {
-        (Some(wanted), _) => wanted.to_owned(),
-        (None, [only]) => only.clone(),
-        (None, _) => return Err(DrillError::WhichBroker(names.join(", "))),
-    };
-    let Some(data) = cluster.broker_addr_table.get(&broker) else {
+fn choose(cluster: &Cluster, wanted: Option<&str>) -> Result<Groups, DrillError> {
+    let names = cluster.broker_addr_table.keys().chain(&cluster.lost);
+    let names = Vec::from_iter(names.filter(|name| !name.contains(FRONT)).cloned());
+    let chosen = (names.iter()).filter(|name| wanted.is_none_or(|wanted| wanted == *name));
+    let groups = Vec::from_iter(chosen.map(|name| (name.clone(), group(cluster, name.clone()))));
+    if groups.is_empty() {
         return Err(DrillError::WhichBroker(names.join(", ")));
+    }
+    Ok(groups)
+}
+
+fn group(cluster: &Cluster, broker: String) -> Result<Found, DrillError> {
+    let Some(data) = cluster.broker_addr_table.get(&broker) else {
+        return Err(DrillError::Lost(broker));
     };
     let mut nodes: Vec<Node> = data
         .broker_addrs
@@ -74,28 +82,28 @@ mod tests {
     use crate::wire::BrokerData;
 
     #[test]
-    fn a_broker_must_be_named_unless_it_is_the_only_one() {
-        let cluster = |addresses: [(i64, &str); 2]| {
-            let addresses = addresses.map(|(id, address)| (id, address.to_owned()));
+    fn all_groups_are_chosen_with_lost_groups_and_without_fronts() {
+        let broker = |name: &str, id: i64| {
+            let addresses = [(3, "127.0.0.1:2"), (id, "127.0.0.1:1")];
             let data = BrokerData {
-                broker_addrs: addresses.into(),
+                broker_addrs: addresses.map(|(id, at)| (id, at.to_owned())).into(),
                 ..BrokerData::default()
             };
-            Cluster {
-                broker_addr_table: [("a".to_owned(), data)].into(),
-            }
+            (name.to_owned(), data)
         };
-        let one = cluster([(1, "127.0.0.1:2"), (0, "127.0.0.1:1")]);
-        let found = choose(one.clone(), None).unwrap();
-        assert_eq!(
-            (found.broker.as_str(), found.master, found.nodes.len()),
-            ("a", 0, 2)
-        );
+        let cluster = Cluster {
+            broker_addr_table: [broker("a", 0), broker("a-front-n0", 0), broker("b", 1)].into(),
+            lost: vec!["c".to_owned()],
+        };
         assert!(matches!(
-            choose(one, Some("b")),
-            Err(DrillError::WhichBroker(_))
+            &choose(&cluster, None).unwrap()[..],
+            [
+                (_, Ok(Found { master: 0, .. })),
+                (_, Err(DrillError::NoMaster(_))),
+                (_, Err(DrillError::Lost(_)))
+            ]
         ));
-        let none = cluster([(1, "127.0.0.1:2"), (2, "127.0.0.1:1")]);
-        assert!(matches!(choose(none, None), Err(DrillError::NoMaster(_))));
+        assert_eq!(choose(&cluster, Some("a")).unwrap().len(), 1);
+        assert!(choose(&cluster, Some("d")).is_err());
     }
 }

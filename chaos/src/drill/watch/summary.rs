@@ -28,6 +28,13 @@ pub(super) struct Judgement {
     pub reason: Option<String>,
     /// A master that was not probed, because no name server listed it at the start.
     pub unprobed_master: Option<String>,
+    /// Whether any group of the cluster had an outage. A group without an outage has then held.
+    pub any_outage: bool,
+}
+
+/// Returns whether the probe saw an outage before `until`.
+pub(super) fn has_outage(measured: &Measured, until: u64) -> bool {
+    !damages(measured, &[], until).is_empty()
 }
 
 pub(super) fn report(
@@ -41,15 +48,19 @@ pub(super) fn report(
         judged,
         reason,
         unprobed_master,
+        any_outage,
     } = judgement;
     let names: Vec<&str> = found.nodes.iter().map(|node| node.name.as_str()).collect();
     let damages = damages(measured, hooked, until);
     let mut promises = judged.promises();
-    promises.insert(1, service(&damages, unprobed_master.as_deref()));
+    let mut resumed = service(&damages, unprobed_master.as_deref());
+    if any_outage && damages.is_empty() && unprobed_master.is_none() {
+        resumed.verdict = Verdict::Held;
+    }
+    promises.insert(1, resumed);
     let runs: Vec<Run> = damages.into_iter().map(|damage| damage.run).collect();
     let write = "Fault to the first acknowledged write";
     Drill {
-        name: "watch".to_owned(),
         what: format!(
             "The group was probed while {}. A write succeeds if any node acknowledges it. Nodes \
              that do not accept writes are shown as refusing.",

@@ -1,0 +1,125 @@
+//! The drills that measure applications, and the watch of a cluster with several groups.
+
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use quorumlog_chaos::cluster::Deployment;
+use quorumlog_chaos::drill::report::{Report, Run, Verdict};
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_quorumlog");
+/// A seed that puts the route refresh 4.5 s after the fault.
+const EARLY_REFRESH: &str = "27";
+/// A seed that puts the route refresh 28 s after the fault.
+const LATE_REFRESH: &str = "20";
+
+fn report(out: &Path) -> Report {
+    let json = std::fs::read(out.join("report.json")).expect("a report");
+    serde_json::from_slice(&json).expect("a report")
+}
+
+/// Runs one repetition, and asserts that the guarantees about messages held.
+fn run(drill: &str, seed: &str) -> Run {
+    let out = tempfile::tempdir().expect("a directory");
+    let real_store = out.path().join("real");
+    let output = Command::new(PROGRAM)
+        .args(["drill", "applications", drill, "--repeat", "1"])
+        .args(["--seed", seed, "--out"])
+        .arg(out.path())
+        .env("QUORUMLOG_STORE_PATH_ROOT_DIR", &real_store)
+        .output()
+        .expect("the program");
+    let text = String::from_utf8_lossy(&output.stdout);
+    println!("{text}");
+    assert!(
+        !real_store.exists(),
+        "a temporary node inherited a variable"
+    );
+    let mut drill = report(out.path()).drills.remove(0);
+    for promise in &drill.promises {
+        let is_slow = promise.id == "rto" && promise.verdict == Verdict::Slow;
+        assert!(promise.verdict == Verdict::Held || is_slow, "{promise:?}");
+    }
+    assert!(text.contains("ordered producer paused"));
+    drill.runs.remove(0)
+}
+
+/// Returns the time in milliseconds from the fault to the route refresh, as the report states it.
+fn refresh_ms(run: &Run) -> f64 {
+    let (_, time) = run.hit.rsplit_once(", ").expect("a time");
+    let seconds = time.split(' ').next().and_then(|it| it.parse::<f64>().ok());
+    // On a very slow machine, the refresh precedes the fault.
+    seconds.unwrap_or(0.0) * 1000.0 - 100.0
+}
+
+#[test]
+#[ignore = "slow; run by .ci/run"]
+fn without_a_group_address_consumers_and_ordered_producers_wait_for_their_route() {
+    let run = run("direct", EARLY_REFRESH);
+    let refresh = Some(refresh_ms(&run));
+    assert!(run.ordered_pause_ms >= refresh && run.consumer_pause_ms >= refresh);
+    assert!(run.producer_pause_ms < run.consumer_pause_ms);
+}
+
+#[test]
+#[ignore = "slow; run by .ci/run"]
+fn with_a_group_address_no_application_waits_for_its_route() {
+    let run = run("group-address", LATE_REFRESH);
+    let refresh = Some(refresh_ms(&run));
+    assert!(run.ordered_pause_ms < refresh && run.consumer_pause_ms < refresh);
+    // The consumer lost its connection, and waited before it pulled again.
+    assert!(run.consumer_pause_ms >= Some(1000.0));
+}
+
+#[test]
+#[ignore = "slow; run by .ci/run"]
+fn the_loss_of_a_group_pauses_only_ordered_producers() {
+    let run = run("group-loss", EARLY_REFRESH);
+    assert!(run.ordered_pause_ms >= Some(refresh_ms(&run)));
+    assert!(run.producer_pause_ms < run.ordered_pause_ms);
+    assert!(run.consumer_pause_ms < run.ordered_pause_ms);
+}
+
+#[tokio::test]
+#[ignore = "slow; run by .ci/run"]
+async fn a_watch_covers_every_group_and_does_not_overlook_a_lost_group() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut first = Deployment::create(Path::new(PROGRAM), dir.path()).expect("a name server");
+    let mut second = first.beside("broker-b");
+    for group in [&mut first, &mut second] {
+        group.start_group(1, "").expect("a broker");
+        let started = group.wait_in_sync(Duration::from_secs(60)).await;
+        started.expect("a leader");
+    }
+    let watch = |length: &str| {
+        let mut command = Command::new(PROGRAM);
+        command.args(["drill", "watch", "--rate", "200", "--for", length, "--out"]);
+        command.arg(dir.path()).stdout(Stdio::piped());
+        command.env("NAMESRV_ADDR", first.name_server.to_string());
+        command
+    };
+    let mut running = watch("4s").spawn().expect("the program");
+    let output = BufReader::new(running.stdout.take().expect("a pipe"));
+    let mut lines = output.lines().map_while(Result::ok);
+    assert!(lines.any(|line| line.contains("broker broker-b with")));
+    second.kill(0);
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    second.start(0).expect("a restart");
+    lines.for_each(|line| println!("{line}"));
+    running.wait().expect("an exit status");
+    let both = report(dir.path());
+    let names = Vec::from_iter(both.drills.iter().map(|drill| drill.name.as_str()));
+    assert_eq!(names, ["watch broker-a", "watch broker-b"]);
+    assert_eq!(both.verdict, Verdict::Held);
+    let mut outages = both.drills[1].runs.iter();
+    assert!(outages.any(|run| run.write_gap_ms >= Some(500.0)));
+
+    second.kill(0);
+    let output = watch("1s").args(["--hook", "true"]).output();
+    assert_eq!(output.expect("the program").status.code(), Some(2));
+    let drills = report(dir.path()).drills;
+    assert_eq!(drills[0].verdict, Verdict::Held);
+    let reason = drills[1].reason.as_deref().unwrap_or_default();
+    assert!(reason.contains("unknown"), "{reason}");
+}
