@@ -253,7 +253,7 @@ fn is_own_name(host: &[u8], keys: &WebConfig) -> bool {
 }
 
 /// Answers `/readyz`: succeeds if this node or the leader would serve a request of the `wanted`
-/// kind (`write` or `read`).
+/// kind (`write` or `read`). For `replica`, it succeeds if this node has caught up since its start.
 fn ready(group: &GroupReport, wanted: &str) -> Answer {
     let reader = |name: &String| {
         group
@@ -264,6 +264,8 @@ fn ready(group: &GroupReport, wanted: &str) -> Answer {
         "" | "write" => {
             (group.health.state != State::Unavailable).then(|| group.health.summary.clone())
         }
+        "replica" => (group.own().filter(|own| own.ready))
+            .map(|own| format!("{} has caught up since its start", own.name)),
         "read" => [&group.seen_from]
             .into_iter()
             .chain(&group.leader)
@@ -272,7 +274,7 @@ fn ready(group: &GroupReport, wanted: &str) -> Answer {
         _ => {
             return Err((
                 StatusCode::BAD_REQUEST,
-                "invalid query: use for=write or for=read".into(),
+                "invalid query: use for=replica, for=write or for=read".into(),
             ));
         }
     };
@@ -280,6 +282,10 @@ fn ready(group: &GroupReport, wanted: &str) -> Answer {
         Some(why) => Ok((TEXT, format!("ready: {why}\n"))),
         None if wanted == "read" => Err(unavailable(format!(
             "not ready: neither this node nor a leader serves reads; {}",
+            group.health
+        ))),
+        None if wanted == "replica" => Err(unavailable(format!(
+            "not ready: this node has not caught up since its start; {}",
             group.health
         ))),
         None => Err(unavailable(&group.health)),
