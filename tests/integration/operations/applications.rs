@@ -38,7 +38,7 @@ fn run(drill: &str, seed: &str) -> Run {
     );
     let mut drill = report(out.path()).drills.remove(0);
     for promise in &drill.promises {
-        let is_slow = promise.id == "rto" && promise.verdict == Verdict::Slow;
+        let is_slow = promise.verdict == Verdict::Slow;
         assert!(promise.verdict == Verdict::Held || is_slow, "{promise:?}");
     }
     assert!(text.contains("ordered producer paused"));

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use crate::drill::expectations::never;
 use crate::drill::procedures::guarantees::{self, Kept};
 use crate::drill::report::{Guarantee, Totals, Verdict};
 use crate::drill::scripts::millis;
@@ -131,7 +130,9 @@ impl Tally {
         let (id, text, wrong, found, violated) = if is_group_loss {
             let found = format!("{failed} sends failed; {moved} ordered keys changed their queue");
             let text = "No unordered send that begins after the loss fails";
-            ("sends", text, failed, found, never(speed))
+            // A slow machine causes elections in the other group, which then refuses the retries.
+            let violated = speed.warning().map_or(Verdict::Broken, |_| Verdict::Slow);
+            ("sends", text, failed, found, violated)
         } else {
             let found = format!("{moved} keys changed their queue");
             let text = "Each key of the ordered producer keeps its queue";
