@@ -98,6 +98,8 @@ pub struct Cluster {
     barrier: Arc<Barrier>,
     /// Whether long polls must end because this node's state may no longer be current.
     outdated: watch::Receiver<bool>,
+    /// Becomes `true` when the node's shutdown begins.
+    pub(crate) stops: watch::Sender<bool>,
 }
 
 /// Whether this node's state is current enough to report that a queue has no new message.
@@ -154,12 +156,19 @@ impl Cluster {
             barrier: Arc::default(),
             store,
             outdated: receiver,
+            stops: watch::Sender::new(false),
             group,
         };
         tokio::spawn(watch_freshness(cluster.clone(), outdated));
         let (stats, view) = (cluster.stats.clone(), cluster.group.view());
         tokio::spawn(stats::count_leader_changes(stats, view));
         cluster
+    }
+
+    /// Resolves when shutdown has begun.
+    pub(crate) async fn stopping(&self) {
+        // The wait cannot fail, because `self` owns a sender.
+        let _ = self.stops.subscribe().wait_for(|stops| *stops).await;
     }
 
     /// Returns this node's id.

@@ -153,14 +153,17 @@ mod tests {
         "u":{"topicName":"u","readQueueNums":4,"writeQueueNums":4,"perm":6}}}}"#;
 
     fn service() -> Service {
-        Service::new(&NameServerConfig::parse("peerWhitelist=203.0.113.1", "test").unwrap())
-            .unwrap()
+        let config = NameServerConfig::parse("peerWhitelist=203.0.113.1", "test").unwrap();
+        let mut service = Service::new(&config).unwrap();
+        service.server.started -= std::time::Duration::from_secs(2);
+        service
     }
 
     /// Sends a request that has the fields and the body for any code.
     fn call(service: &Service, peer: &str, code: i32) -> Reply {
         let (mut ext, mut bytes) = (SentExt::new(), BytesMut::new());
         ext.push("clusterName", "c");
+        ext.push("cluster", "c");
         ext.push("brokerName", "b");
         ext.push("brokerId", 0);
         ext.push("brokerAddr", "h:1");

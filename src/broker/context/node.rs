@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use parking_lot::{Mutex, RwLock};
 use quorumlog_raft::{NodeId, Role};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::brokers::Registry;
@@ -80,8 +80,7 @@ pub struct Node {
     /// The start time of this node, in ms since the Unix epoch.
     pub(crate) boot_ms: i64,
     pub(crate) started: Instant,
-    /// Becomes `true` when the node's shutdown begins.
-    stops: watch::Sender<bool>,
+
     /// The round-robin counter for sends that let the broker choose the queue.
     round_robin: AtomicU32,
 }
@@ -114,7 +113,7 @@ impl Node {
             pending_in_flight: Arc::default(),
             expiry_requested: AtomicBool::new(false),
             boot_ms,
-            stops: watch::Sender::new(false),
+
             round_robin: AtomicU32::new(0),
             store: cluster.store.clone(),
             long_polls,
@@ -143,13 +142,12 @@ impl Node {
 
     /// Begins shutdown: long polls end, connections close and the listeners stop accepting.
     pub(crate) fn stop_serving(&self) {
-        self.stops.send_replace(true);
+        self.cluster.stops.send_replace(true);
     }
 
     /// Resolves when shutdown has begun.
     pub(crate) async fn stopping(&self) {
-        // The wait cannot fail, because `self` owns the sender.
-        let _ = self.stops.subscribe().wait_for(|stops| *stops).await;
+        self.cluster.stopping().await;
     }
 
     /// Returns the `suggestWhichBrokerId` that directs a consumer's next pull to the leader.
@@ -166,7 +164,7 @@ impl Node {
         {
             return 0;
         }
-        if *self.stops.borrow() {
+        if *self.cluster.stops.borrow() {
             view.leader.unwrap_or_default()
         } else {
             self.config.broker_id()

@@ -36,7 +36,7 @@ use tokio::time::Instant;
 use super::decision::Decision;
 use super::{Forwarded, Pending, Router, Served};
 use crate::access::Users;
-use crate::api::{ClientChannel, ClientResponse, Outcome, Refusal};
+use crate::api::{ClientChannel, ClientResponse, Language, Outcome, Refusal};
 use crate::cluster::endpoint::{Endpoint, Handler, Merge, Placement, Read};
 use crate::cluster::request::{ReplyTo, Request};
 use crate::cluster::{PEER_QUERY_TIMEOUT, wait_for_change};
@@ -47,8 +47,28 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 impl<N: Send + Sync> Pending<N> {
     pub(super) async fn serve_read(mut self: Box<Self>) {
-        let served = self.read().await;
+        let request = &self.request;
+        let is_go_poll = request.caller.sdk.language == Language::GO
+            && request.channel.is_some()
+            && !request.long_poll().is_zero();
+        let served = if is_go_poll {
+            // The future is boxed to keep the future of other reads small.
+            Box::pin(self.read_until_shutdown()).await
+        } else {
+            self.read().await
+        };
         self.end(served);
+    }
+
+    /// Serves a read, but fails it when this node stops. The Go client does not notice that the
+    /// connection of a pull has closed, and waits for 30 s. After an error it waits for 3 s.
+    async fn read_until_shutdown(&mut self) -> Served {
+        let router = self.router.clone();
+        tokio::select! {
+        biased;
+        () = router.cluster.stopping() => Served::Here(Err(Refusal::Busy("this node is stopping".into()))),
+        served = self.read() => served,
+        }
     }
 
     async fn read(&mut self) -> Served {

@@ -97,10 +97,11 @@ fn the_configuration_reference_is_up_to_date() {
 
 #[test]
 fn setting_a_key_to_its_documented_default_changes_nothing() {
-    // Warnings and the audit record show which keys the file contains.
+    // These fields show which keys the file contains.
     let parse = |text: &str| Config {
         warnings: Vec::new(),
         durability_settings: Vec::new(),
+        requests_write_fronts: false,
         ..Config::parse(text, "b.conf").unwrap()
     };
     for key in keys::all() {

@@ -603,7 +603,7 @@ async fn queue_offsets_timestamps_and_routes_can_be_queried() {
     assert_eq!(route("%RETRY%not-yet").await.0, 0);
     assert_eq!(route("TBW102").await.0, 0);
     assert_eq!(route("absent").await.0, 17);
-    let unknown = naming.call(103, &[], "").await;
+    let unknown = naming.call(code::PULL_MESSAGE, &[], "").await;
     assert_eq!(unknown.header.code, 3);
     server.node.cluster.group.shutdown().await;
 }

@@ -128,7 +128,19 @@ pub(super) fn valid(code: i32) -> Option<(Vec<(&'static str, &'static str)>, Str
         }
         307 | 309 => (vec![group, ("clientId", "c1"), ("msgId", "")], body("")),
         105 => (vec![("topic", "t")], body("")),
-        21 | 28 | 106 | 206 | 216 | 907 | 1005 | 1007 => (Vec::new(), body("")),
+        103 => {
+            let fields = [
+                ("clusterName", "c"),
+                ("brokerName", "other"),
+                ("brokerId", "0"),
+                ("brokerAddr", "h:1"),
+            ];
+            (
+                fields.to_vec(),
+                body(r#"{"topicConfigSerializeWrapper":{"topicConfigTable":{}}}"#),
+            )
+        }
+        21 | 28 | 104 | 106 | 206 | 216 | 322 | 904 | 907 | 1005 | 1007 => (Vec::new(), body("")),
         906 => {
             let fields = [("brokerName", "b"), ("slaveHaAddress", "h:1")];
             (fields.to_vec(), body(""))

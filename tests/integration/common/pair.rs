@@ -7,7 +7,7 @@ use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use quorumlog_chaos::cluster::ServerProcess;
-use quorumlog_chaos::retry::retry;
+
 use quorumlog_chaos::wire::{Connection, Message, SendOptions, SendOutcome};
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -190,13 +190,18 @@ impl Pair {
     /// Returns the port of each `brokerId` that the name server lists.
     pub async fn ids(&self) -> BTreeMap<u64, u16> {
         // A name server that has just started closes the connection.
-        let cluster = retry(PATIENCE, Duration::from_millis(50), async || {
-            Connection::open(self.name_server, ANSWER_WITHIN)
+        let server = self.name_server;
+        let ask = async move || {
+            Connection::open(server, ANSWER_WITHIN)
                 .await?
                 .cluster()
                 .await
-        })
-        .await;
+        };
+        let (begun, mut cluster) = (Instant::now(), ask().await);
+        while cluster.is_err() && begun.elapsed() < PATIENCE {
+            sleep(Duration::from_millis(50)).await;
+            cluster = ask().await;
+        }
         let cluster = cluster.expect("its brokers");
         let brokers = cluster.broker_addr_table.get(BROKER).into_iter();
         let brokers = brokers.flat_map(|broker| &broker.broker_addrs);

@@ -318,7 +318,7 @@ fn a_topic_named_after_a_front_routes_to_that_front() {
     let config = config();
     let (view, nodes) = (view(1, Some(1), Some(1)), nodes(false));
     let route = |name| text(inputs(&config, &view, &nodes).topic(name, None, false));
-    assert_eq!(route("b-front-n1"), "b-front-n1 r4w2p2 0=10.0.0.2:30912");
+    assert_eq!(route("b-front-n1"), "b-front-n1 r1w1p2 0=10.0.0.2:30912");
     assert_eq!(route("b-front-n3"), "no route");
 }
 

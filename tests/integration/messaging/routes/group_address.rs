@@ -1,7 +1,13 @@
 //! A group behind a group address. The tests take the part of the load balancer: each client
 //! connects to one node, and to another one after a failure.
 
-use quorumlog_chaos::wire::{Connection, Consumer, Message, SendOptions, decode_records};
+use bytes::BytesMut;
+use quorumlog::protocol::header::LANGUAGE_GO;
+use quorumlog_chaos::wire::{
+    self, Connection, Consumer, HeaderKind, Message, Pull, SendOptions, decode_records,
+};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use super::{PATIENCE, TOPIC, route_at};
 use crate::common::pair::{Pair, until};
@@ -97,7 +103,7 @@ async fn a_consumer_keeps_its_membership_and_its_filter_when_its_node_dies() {
         .call(registered_pull("g", TOPIC, "TAG"))
         .await
         .unwrap();
-    assert_eq!(decode_records(&pulled.body).unwrap().len(), 1);
+    assert_eq!(decode_records(pulled.body).unwrap().len(), 1);
 
     // The new connection is matched to its client: it is notified, and its end counts.
     unregister(&stayed, "stayed", "g").await.unwrap();
@@ -137,4 +143,27 @@ async fn a_producer_without_a_heartbeat_receives_transaction_checks() {
             .code,
         39
     );
+}
+
+/// The Go client waits 30 s for a pull whose connection closes, but only 3 s after an error.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_stops_fails_the_long_polls_of_go_clients() {
+    let mut cluster = start(Setup::default()).await;
+    let follower = cluster.followers().await[0];
+    let mut client = TcpStream::connect(cluster.address(follower)).await.unwrap();
+    let poll = Pull::new("g", TOPIC, 0, 0)
+        .request()
+        .with("sysFlag", 6)
+        .with("suspendTimeoutMillis", 20_000);
+    let mut poll = poll.encode(HeaderKind::Binary).to_vec();
+    // The language follows two lengths and the request code.
+    poll[10] = LANGUAGE_GO;
+    client.write_all(&poll).await.unwrap();
+    let other = cluster.connect(follower).await;
+    consumer_list(&other, "g").await.unwrap();
+    cluster.terminate(follower).await;
+    let mut received = BytesMut::new();
+    client.read_buf(&mut received).await.unwrap();
+    let reply = wire::split(&mut received).unwrap();
+    assert_eq!(reply.expect("a response").code, 2);
 }
