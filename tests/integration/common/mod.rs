@@ -169,6 +169,18 @@ impl Cluster {
     /// Starts every node that is not running and waits until the cluster serves.
     pub async fn restart_dead(&mut self) {
         done(self.processes.restart_dead().await);
+        // A name server that expects registrations closes connections for a while after its start.
+        for node in self
+            .iter()
+            .filter(|node| node.lines.contains_key("namesrvAddr"))
+        {
+            while let Ok(naming) = Connection::open(node.name_server, ROUTED_WITHIN).await
+                && naming.cluster().await.is_err()
+                && naming.closed().is_some()
+            {
+                tokio::time::sleep(POLL).await;
+            }
+        }
     }
 
     /// Kills a node and starts it again with one more line in its configuration.

@@ -162,7 +162,7 @@ async fn a_node_that_stops_fails_the_long_polls_of_go_clients() {
     let other = cluster.connect(follower).await;
     consumer_list(&other, "g").await.unwrap();
     cluster.terminate(follower).await;
-    let mut received = BytesMut::new();
+    let mut received = BytesMut::with_capacity(4096);
     client.read_buf(&mut received).await.unwrap();
     let reply = wire::split(&mut received).unwrap();
     assert_eq!(reply.expect("a response").code, 2);
