@@ -146,6 +146,16 @@ pub struct Sdk {
     pub version: i32,
 }
 
+impl Sdk {
+    /// Returns whether the library keeps waiting for a response after its connection has closed.
+    pub fn ignores_closed_connections(self) -> bool {
+        // The ordinal of `V5_0_0_SNAPSHOT`.
+        const VERSION_5: i32 = 412;
+        self.language == Language::GO
+            || (self.language == Language::JAVA && self.version < VERSION_5)
+    }
+}
+
 /// The programming language of a client library, numbered as in RocketMQ's `LanguageCode`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Language(pub u8);

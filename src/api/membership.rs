@@ -24,7 +24,7 @@ pub enum Presence {
     Connected(Process, u64),
     /// The consumer is a member, but its connection is unknown.
     Detached,
-    /// The consumer's connection has closed. It becomes a member again if it reconnects.
+    /// The consumer has not reconnected in time. It becomes a member again if it reconnects later.
     Disconnected,
     /// The consumer has unregistered.
     Left,

@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::BytesMut;
 use futures_util::future::BoxFuture;
-use quorumlog_raft::env::{Net, PeerListener, PeerStream, Trust};
+use quorumlog_raft::env::{Net, PeerListener, PeerStream, SERVED_ELSEWHERE, Trust};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -104,7 +104,7 @@ impl Net for ControllerPort {
             match Frame::decode(&mut BytesMut::from(stream.fill_buf().await?)) {
                 Ok(Some(request)) if request.header.code == CONTROLLER_GET_METADATA_INFO => {
                     self.respond(&mut stream, request).await?;
-                    Err(io::ErrorKind::ConnectionAborted.into())
+                    Err(SERVED_ELSEWHERE.into())
                 }
                 _ => self.net.authenticate(Box::new(stream)).await,
             }

@@ -203,6 +203,10 @@ pub(crate) const DEAD_AFTER: Duration = Duration::from_millis(2500);
 /// authenticated.
 pub const HANDSHAKE_FAILED: io::ErrorKind = io::ErrorKind::InvalidData;
 
+/// The kind of error with which [`Net::authenticate`] reports that the caller was no peer, and has
+/// been served by the network itself.
+pub const SERVED_ELSEWHERE: io::ErrorKind = io::ErrorKind::Unsupported;
+
 /// The basis on which a node trusts the other end of an accepted peer connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trust {

@@ -36,7 +36,7 @@ use tokio::time::Instant;
 use super::decision::Decision;
 use super::{Forwarded, Pending, Router, Served};
 use crate::access::Users;
-use crate::api::{ClientChannel, ClientResponse, Language, Outcome, Refusal};
+use crate::api::{ClientChannel, ClientResponse, Outcome, Refusal};
 use crate::cluster::endpoint::{Endpoint, Handler, Merge, Placement, Read};
 use crate::cluster::request::{ReplyTo, Request};
 use crate::cluster::{PEER_QUERY_TIMEOUT, wait_for_change};
@@ -48,10 +48,10 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 impl<N: Send + Sync> Pending<N> {
     pub(super) async fn serve_read(mut self: Box<Self>) {
         let request = &self.request;
-        let is_go_poll = request.caller.sdk.language == Language::GO
+        let ignores_close = request.caller.sdk.ignores_closed_connections()
             && request.channel.is_some()
             && !request.long_poll().is_zero();
-        let served = if is_go_poll {
+        let served = if ignores_close {
             // The future is boxed to keep the future of other reads small.
             Box::pin(self.read_until_shutdown()).await
         } else {
@@ -60,8 +60,8 @@ impl<N: Send + Sync> Pending<N> {
         self.end(served);
     }
 
-    /// Serves a read, but fails it when this node stops. The Go client does not notice that the
-    /// connection of a pull has closed, and waits for 30 s. After an error it waits for 3 s.
+    /// Serves a read, but fails it when this node stops. The client would otherwise wait for 30 s, and
+    /// after an error it waits for 3 s.
     async fn read_until_shutdown(&mut self) -> Served {
         let router = self.router.clone();
         tokio::select! {

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use super::address_filter::AddressFilter;
 use super::inbound::Inbound;
 use super::session;
-use crate::env::{PeerListener, PeerStream, Trust};
+use crate::env::{PeerListener, PeerStream, SERVED_ELSEWHERE, Trust};
 use crate::peer::client::links::Links;
 use crate::peer::roll_call;
 use crate::peer::wire::handshake::{self, Hello, Identity};
@@ -195,6 +195,7 @@ impl PeerAcceptor {
         let authenticated = timeout(handshake::HANDSHAKE_TIMEOUT, net.authenticate(stream)).await;
         let (stream, trust) = match authenticated.unwrap_or_else(|late| Err(late.into())) {
             Ok(authenticated) => authenticated,
+            Err(error) if error.kind() == SERVED_ELSEWHERE => return None,
             Err(error) => {
                 if self.filter.should_log(ip) {
                     tracing::warn!(

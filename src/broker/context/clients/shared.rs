@@ -7,10 +7,10 @@
 //! changed records. The record with the highest version wins, so the nodes converge in any order of
 //! delivery. Every record of a member is also registered in [`Clients`], without a connection.
 //!
-//! A member whose connection closes is removed at once, as in RocketMQ. A member whose node fails
-//! stays until its heartbeat is overdue. A new connection that consumes without a heartbeat is
-//! matched to the records of its group that have its address, user and client library, and have
-//! no connection. A wrong match lasts only until the next heartbeats.
+//! A member whose connection closes stays for a few seconds, because the load balancer may have
+//! closed it. A member whose node fails stays until its heartbeat is overdue. A new connection that
+//! consumes without a heartbeat is matched to the records of its group that have its address, user
+//! and client library, and have no connection. A wrong match lasts only until the next heartbeats.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry as Slot;
@@ -34,6 +34,9 @@ use crate::protocol::body::Heartbeat;
 /// The age of the last heartbeat at which a member without a known connection is removed. Clients
 /// send a heartbeat every 30 s, and one may fail during a failover.
 const ORPHAN_AGE_MAX: Duration = Duration::from_secs(65);
+/// The time for which a member stays after its connection has closed. Clients reconnect within 5 s,
+/// for their next offset commit.
+const RECONNECT_GRACE: Duration = Duration::from_secs(8);
 /// The size in bytes above which a response takes no further record.
 const RESPONSE_BYTES: u64 = 256 * 1024;
 /// The approximate memory of a record in bytes, beyond its encoded size.
@@ -53,6 +56,8 @@ struct Entry {
     placeholder: u64,
     /// The local connections that were matched to the record without a heartbeat.
     matched: Vec<u64>,
+    /// The end of the [`RECONNECT_GRACE`], if the record's connection to this node has closed.
+    grace_end: Option<Instant>,
     permit: Permit,
 }
 
@@ -142,12 +147,10 @@ impl SharedMembers {
             };
             entry.matched.retain(|id| *id != connection);
             if entry.record.presence == Presence::Connected(self.own, connection) {
-                // The counter stays, so that a concurrent reconnection at another node wins.
-                let record = MemberRecord {
-                    presence: Presence::Disconnected,
-                    ..entry.current()
-                };
-                self.merge([record]);
+                self.demote(&key, Presence::Detached);
+                self.entries
+                    .entry(key)
+                    .and_modify(|it| it.grace_end = Some(Instant::now() + RECONNECT_GRACE));
             }
         }
     }
@@ -259,8 +262,13 @@ impl SharedMembers {
         }
     }
 
-    /// Removes the records whose heartbeat is overdue.
+    /// Removes the members that have not reconnected, and the records whose heartbeat is overdue.
     pub fn expire(&mut self) {
+        let is_over = |it: &Entry| it.grace_end.is_some_and(|end| end <= Instant::now());
+        let gone = self.entries.iter().filter(|(_, it)| is_over(it));
+        for key in Vec::from_iter(gone.map(|(key, _)| key.clone())) {
+            self.demote(&key, Presence::Disconnected);
+        }
         let all = self.entries.iter();
         let expired = all.filter(|(_, it)| self.is_expired(it.record.presence, it.age()));
         for key in Vec::from_iter(expired.map(|(key, _)| key.clone())) {
@@ -313,6 +321,12 @@ impl SharedMembers {
         Some(record)
     }
 
+    /// Like [`Self::advance`], but a concurrent reconnection at another node wins.
+    fn demote(&mut self, key: &Key, presence: Presence) {
+        let known = self.entries.get(key).map(Entry::current);
+        self.merge(known.map(|known| MemberRecord { presence, ..known }));
+    }
+
     /// Returns `false` if the record exceeds its owner's share.
     fn store(&mut self, key: &Key, record: MemberRecord) -> bool {
         let bytes = ENTRY_BYTES + 2 * bincode::serialized_size(&record).unwrap_or(0);
@@ -325,6 +339,7 @@ impl SharedMembers {
                 }
                 self.changes.remove(&known.change);
                 (known.record, known.received, known.change) = (record, received, change);
+                known.grace_end = None;
             }
             Slot::Vacant(slot) => {
                 let Ok(permit) = self.clients.quota.acquire(record.caller.owner(), bytes) else {
@@ -338,6 +353,7 @@ impl SharedMembers {
                     change,
                     placeholder,
                     matched,
+                    grace_end: None,
                     permit,
                 });
             }

@@ -50,6 +50,12 @@ impl Nodes {
         self.0[at].heartbeat(connection, &caller(1), &heartbeat, 0);
     }
 
+    /// Closes a connection, and waits until its client should have reconnected.
+    async fn abandon(&mut self, at: usize, connection: u64) {
+        self.close(at, connection);
+        advance(RECONNECT_GRACE).await;
+    }
+
     fn close(&mut self, at: usize, connection: u64) {
         let consumers = self.0[at].clients.consumers_on(connection);
         self.0[at].clients.closed(connection);
@@ -94,12 +100,14 @@ async fn a_member_outlives_its_node_until_its_heartbeat_is_overdue() {
 async fn a_closed_connection_ends_the_membership_until_its_client_reconnects() {
     let mut nodes = Nodes::new();
     nodes.close(0, 1);
+    assert_eq!(nodes.exchange(&[0, 1, 2]), "a");
+    advance(RECONNECT_GRACE).await;
     assert_eq!(nodes.exchange(&[0, 1, 2]), "");
     nodes.pull(1, 2, 9);
     assert_eq!(nodes.exchange(&[0, 1, 2]), "", "another machine");
     nodes.pull(1, 3, 1);
     assert_eq!(nodes.exchange(&[0, 1, 2]), "a");
-    nodes.close(1, 3);
+    nodes.abandon(1, 3).await;
     assert_eq!(nodes.exchange(&[0, 1, 2]), "");
 }
 
@@ -108,7 +116,7 @@ async fn a_paused_node_does_not_remove_a_member_that_has_moved() {
     let mut nodes = Nodes::new();
     nodes.exchange(&[1, 2]);
     nodes.pull(1, 2, 1);
-    nodes.close(0, 1);
+    nodes.abandon(0, 1).await;
     assert_eq!(nodes.exchange(&[0, 1, 2]), "a");
 }
 
@@ -130,7 +138,7 @@ async fn an_ambiguous_match_is_corrected_by_the_next_heartbeats() {
         nodes.0[2].clients.consumers_on(4),
         [("g".into(), "b".into())]
     );
-    nodes.close(1, 3);
+    nodes.abandon(1, 3).await;
     assert_eq!(nodes.exchange(&[1, 2]), "b");
 }
 
@@ -139,7 +147,7 @@ async fn a_member_stays_while_it_has_a_connection_and_not_after_it_has_left() {
     let mut nodes = Nodes::new();
     nodes.heartbeat(1, 2, "a");
     nodes.exchange(&[0, 1, 2]);
-    nodes.close(1, 2);
+    nodes.abandon(1, 2).await;
     assert_eq!(nodes.exchange(&[0, 1, 2]), "a");
     nodes.exchange(&[1, 2]);
     nodes.0[2].leave("g", "a");
