@@ -21,7 +21,7 @@ fn main() -> ExitCode {
         Ok(code) => code,
         Err(error) => {
             eprintln!("quorumlog: {error}");
-            ExitCode::FAILURE
+            error.exit_code()
         }
     }
 }

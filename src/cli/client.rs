@@ -1,6 +1,8 @@
 //! Server selection (`--namesrv`, `--broker`), credentials, TLS and blocking requests for the
 //! commands.
 
+mod discovery;
+
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -8,14 +10,14 @@ use std::time::Duration;
 use quorumlog_raft::env::{Env, Net};
 use tokio_rustls::TlsConnector;
 
+pub(super) use self::discovery::{BrokerGroup, ServerArgs, concurrently, groups_of, only_group};
 use super::CliError;
 use quorumlog::access::{Credentials, Secret};
 use quorumlog::broker::status::health::GroupReport;
 use quorumlog::broker::status::report;
 use quorumlog::client::{ClientError, Connection, Connector, Request, split_addresses};
 use quorumlog::config::{ClientConfig, ClientTlsConfig, Config, TlsMode};
-use quorumlog::protocol::codes::{request as code, response};
-use quorumlog::protocol::names::FRONT;
+use quorumlog::protocol::codes::request as code;
 use quorumlog::tls::{self, SecureNet, TlsError};
 
 /// The name server addresses of `quorumlog cluster` with its default ports.
@@ -105,74 +107,6 @@ pub(super) fn default_name_servers() -> String {
     set.unwrap_or_else(|| NAMESRV.to_string())
 }
 
-/// The options that select the brokers to which a command connects.
-#[derive(clap::Args, Debug)]
-#[group(multiple = false)]
-pub(super) struct ServerArgs {
-    /// Name server addresses, tried in order; NAMESRV_ADDR sets the default
-    #[arg(long, value_name = "HOST:PORT[;HOST:PORT]", default_value_t = default_name_servers())]
-    pub namesrv: String,
-    /// Broker addresses (listenPort) to use instead of a name server
-    #[arg(long, value_name = "HOST:PORT,HOST:PORT", value_delimiter = ',')]
-    pub broker: Vec<String>,
-}
-
-impl ServerArgs {
-    /// Returns the addresses of all brokers in all groups. The list is never empty.
-    pub fn addresses(&self, timeout: Duration) -> Result<Vec<String>, CliError> {
-        Ok(self.groups(timeout)?.concat())
-    }
-
-    /// Returns the broker addresses of the only group, and fails if there are several groups.
-    /// Addresses from a name server are ordered by brokerId, so the leader is first.
-    pub fn nodes_of_one_group(&self, timeout: Duration) -> Result<Vec<String>, CliError> {
-        match &self.groups(timeout)?[..] {
-            [nodes] => Ok(nodes.clone()),
-            several => {
-                let choices =
-                    Vec::from_iter(several.iter().map(|nodes| nodes.join(","))).join(" or ");
-                Err(CliError::new(format!(
-                    "the name server lists several broker groups. Select one with --broker {choices}"
-                )))
-            }
-        }
-    }
-
-    /// Returns the broker addresses of each group, from `--broker` or from the first name server
-    /// that has any. Write fronts are skipped.
-    fn groups(&self, timeout: Duration) -> Result<Vec<Vec<String>>, CliError> {
-        if !self.broker.is_empty() {
-            return Ok(vec![self.broker.clone()]);
-        }
-        let mut why = "the address list is empty".to_string();
-        for server in split_addresses(&self.namesrv) {
-            match call_first(server, timeout, async |server| server.cluster_info().await) {
-                Ok(cluster) => {
-                    let brokers = cluster
-                        .broker_addr_table
-                        .into_values()
-                        .filter(|broker| !broker.broker_name.contains(FRONT));
-                    let groups: Vec<_> = brokers
-                        .map(|broker| broker.broker_addrs.into_values().collect())
-                        .collect();
-                    if !groups.is_empty() {
-                        return Ok(groups);
-                    }
-                    why = format!("no broker is registered with {server}");
-                }
-                Err(error) if error.code() == Some(response::NO_PERMISSION) => {
-                    return Err(CliError::new(format!("{error}. {CREDENTIALS_HINT}")));
-                }
-                Err(error) => why = error.source.to_string(),
-            }
-        }
-        Err(CliError::new(format!(
-            "cannot find a broker through the name servers {} ({why}). Start `quorumlog cluster`, or select your cluster with --namesrv or --broker. If it needs TLS, pass --client-config",
-            self.namesrv
-        )))
-    }
-}
-
 /// A failed request, with the list of servers that were tried.
 #[derive(Debug, thiserror::Error)]
 #[error("{servers}: {source}")]
@@ -199,7 +133,8 @@ pub(super) fn call_first<T>(
     call_with(&connector(timeout), servers, call)
 }
 
-fn call_with<T>(
+/// Like [`call_first`], with the identity and the timeout of `connector`.
+pub(super) fn call_with<T>(
     connector: &Connector,
     servers: &str,
     call: impl AsyncFn(&Connection) -> Result<T, ClientError>,

@@ -71,6 +71,9 @@ enum Command {
     Recover(recover::RecoverArgs),
     /// Add a voter to a running Raft group, or remove a voter
     Voter(admin::voter::VoterArgs),
+    /// Drain a broker group before its removal, or remove a lost group from the name servers
+    #[command(subcommand)]
+    BrokerGroup(admin::broker_group::BrokerGroupCommand),
     /// Create the cluster secret, or rotate it
     Secret(secret::SecretArgs),
     /// Not required: brokers with enableControllerMode=true elect a leader without a controller
@@ -177,6 +180,9 @@ impl Cli {
             Command::Backup(args) => recover::backup(&args),
             Command::Recover(args) => recover::recover(&args),
             Command::Voter(args) => admin::voter::run(&args),
+            Command::BrokerGroup(command) => {
+                admin::broker_group::run(command).map(|()| ExitCode::SUCCESS)
+            }
             Command::Controller { .. } => {
                 println!(
                     "no controller is required: brokers with enableControllerMode=true elect a leader without one (docs/modes.md)"

@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use super::broker::{Broker, Common};
+use super::broker::Broker;
+use super::cluster::{Cluster, Common};
 use super::{output, user};
 use crate::cli::CliError;
 use quorumlog::access::Pattern;
@@ -14,8 +15,8 @@ use quorumlog::client::Request;
 use quorumlog::protocol::body;
 use quorumlog::protocol::codes::request as code;
 
-const COLUMNS: [&str; 6] = [
-    "user", "policy", "resource", "decision", "actions", "sources",
+const COLUMNS: [&str; 7] = [
+    "broker", "user", "policy", "resource", "decision", "actions", "sources",
 ];
 
 #[derive(clap::Subcommand, Debug)]
@@ -70,14 +71,14 @@ pub(in crate::cli) struct EntryArgs {
 
 pub(in crate::cli) fn run(command: AclCommand) -> Result<(), CliError> {
     match command {
-        AclCommand::List { user, common } => list(&common.connect()?, user.as_deref()),
+        AclCommand::List { user, common } => common.run(|cluster| list(cluster, user.as_deref())),
         AclCommand::Allow(args) => put(&args, "Allow"),
         AclCommand::Deny(args) => put(&args, "Deny"),
         AclCommand::Remove {
             user,
             resource,
             common,
-        } => remove(&common.connect()?, &user, &resource.to_string()),
+        } => common.change(|cluster| remove(cluster, &user, &resource.to_string())),
         AclCommand::Import {
             file,
             dry_run,
@@ -111,22 +112,29 @@ fn entries(broker: &Broker, name: Option<&str>) -> Result<Vec<Value>, CliError> 
         let all: Option<Vec<_>> = user::fetch(broker, &Request::new(code::AUTH_LIST_ACL))?;
         return Ok(rows(&all.unwrap_or_default()));
     };
-    user::require(broker, name)?;
     let request = Request::new(code::AUTH_GET_ACL).with("subject", wire::subject(name));
     Ok(rows(user::fetch(broker, &request)?.as_slice()))
 }
 
-fn list(broker: &Broker, name: Option<&str>) -> Result<(), CliError> {
-    let rows = entries(broker, name)?;
-    broker.print(
+fn list(cluster: &Cluster, name: Option<&str>) -> Result<(), CliError> {
+    name.map(|name| user::find(cluster, name)).transpose()?;
+    print_entries(cluster, name)
+}
+
+fn print_entries(cluster: &Cluster, name: Option<&str>) -> Result<(), CliError> {
+    let mut rows = Vec::new();
+    for (broker, own) in cluster.apply(|broker| entries(broker, name))? {
+        rows.extend(own.into_iter().map(|row| cluster.row(broker, row)));
+    }
+    cluster.print(
         &json!(rows),
-        &output::table(&COLUMNS, &rows, "no policy entries"),
+        &cluster.table(&COLUMNS, &rows, "no policy entries"),
     )
 }
 
 fn add(broker: &Broker, acl: &AclInfo) -> Result<(), CliError> {
     let request = Request::new(code::AUTH_UPDATE_ACL).with("subject", &acl.subject);
-    user::change(broker, &request.with_body(body::json(acl)))
+    broker.submit(&request.with_body(body::json(acl)))
 }
 
 fn put(args: &EntryArgs, decision: &str) -> Result<(), CliError> {
@@ -143,27 +151,30 @@ fn put(args: &EntryArgs, decision: &str) -> Result<(), CliError> {
             entries: args.resources.iter().map(entry).collect(),
         }],
     };
-    let broker = args.common.connect()?;
-    add(&broker, &acl)?;
-    list(&broker, Some(&args.user))
+    args.common.change(|cluster| {
+        cluster.apply(|broker| add(broker, &acl))?;
+        print_entries(cluster, Some(&args.user))
+    })
 }
 
-fn remove(broker: &Broker, name: &str, resource: &str) -> Result<(), CliError> {
-    let mut found = entries(broker, Some(name))?;
-    found.retain(|row| row["resource"] == resource);
-    if found.is_empty() {
-        return Err(CliError::new(format!(
-            "{name} has no entry for {resource}. See `quorumlog acl list {name}`"
-        )));
-    }
-    for row in found {
-        let request = Request::new(code::AUTH_DELETE_ACL)
-            .with("subject", wire::subject(name))
-            .with("policyType", output::cell(&row["policy"]))
-            .with("resource", resource);
-        user::change(broker, &request)?;
-    }
-    list(broker, Some(name))
+fn remove(cluster: &Cluster, name: &str, resource: &str) -> Result<(), CliError> {
+    user::find(cluster, name)?;
+    let matching = |broker: &Broker| {
+        let mut rows = entries(broker, Some(name))?;
+        rows.retain(|row| row["resource"] == resource);
+        Ok(Some(rows).filter(|rows| !rows.is_empty()))
+    };
+    let absent = format!("{name} has no entry for {resource}. See `quorumlog acl list {name}`");
+    cluster.apply_to(&mut cluster.find(matching, absent)?, |broker, rows| {
+        rows.iter().try_for_each(|row| {
+            let request = Request::new(code::AUTH_DELETE_ACL)
+                .with("subject", wire::subject(name))
+                .with("policyType", output::cell(&row["policy"]))
+                .with("resource", resource);
+            broker.submit(&request)
+        })
+    })?;
+    print_entries(cluster, Some(name))
 }
 
 fn import(file: &Path, dry_run: bool, common: &Common) -> Result<(), CliError> {
@@ -181,18 +192,20 @@ fn import(file: &Path, dry_run: bool, common: &Common) -> Result<(), CliError> {
             .map(|it| AclInfo::of(&it.name, &it.policies, "")),
     );
     if !dry_run {
-        let broker = common.connect()?;
-        for (account, acl) in accounts.iter().zip(&acls) {
-            create(&broker, account, acl).map_err(|error| {
-                CliError::new(format!("{}: {error}. Then repeat the import", account.name))
-            })?;
-        }
+        let create_all = |broker: &Broker| {
+            accounts.iter().zip(&acls).try_for_each(|(account, acl)| {
+                create(broker, account, acl).map_err(|error| {
+                    error.reworded(|why| format!("{}: {why}. Then repeat the import", account.name))
+                })
+            })
+        };
+        common.change(|cluster| cluster.apply(create_all).map(drop))?;
     }
     let (rows, supers) = (rows(&acls), accounts.iter().filter(|it| it.is_super));
     let supers = json!(Vec::from_iter(supers.map(|it| &it.name)));
     let text = format!(
         "{}{} {}; Super users: {}",
-        output::table(&COLUMNS, &rows, "no policy entries"),
+        output::table(&COLUMNS[1..], &rows, "no policy entries"),
         if dry_run { "would import" } else { "imported" },
         output::counted(accounts.len() as i64, "user"),
         output::cell(&supers),
@@ -210,15 +223,9 @@ fn create(broker: &Broker, account: &Account, acl: &AclInfo) -> Result<(), CliEr
         user_type: account.is_super.then(|| "Super".into()),
         ..UserInfo::default()
     };
-    user::change(
-        broker,
-        &user::request(code::AUTH_CREATE_USER, &account.name, &info),
-    )?;
+    broker.submit(&user::request(code::AUTH_CREATE_USER, &account.name, &info))?;
     // The entries of an earlier import may allow more than the file does now.
-    user::change(
-        broker,
-        &Request::new(code::AUTH_DELETE_ACL).with("subject", &acl.subject),
-    )?;
+    broker.submit(&Request::new(code::AUTH_DELETE_ACL).with("subject", &acl.subject))?;
     if acl.policies.is_empty() {
         Ok(())
     } else {

@@ -1,49 +1,40 @@
-//! A blocking broker connection, with the requests that several admin commands share.
+//! A blocking connection to one broker group, with the requests that several admin commands share.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Once;
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
 
-use super::output;
-use crate::cli::client::{self, ServerArgs};
+use crate::cli::client::{self, BrokerGroup};
 use crate::cli::{CliError, runtime};
-use quorumlog::client::{ClientError, Connection, Request, Response, split_addresses};
+use quorumlog::client::{ClientError, Connection, Request, Response};
 use quorumlog::protocol::body::offsets::read_rows;
 use quorumlog::protocol::body::stats::{Progress, QueueEnds};
 use quorumlog::protocol::body::{MessageQueue, TopicSettings};
 use quorumlog::protocol::codes::{request as code, response};
 use quorumlog::protocol::names;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The request timeout. It exceeds the time for which a node waits for a leader.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-#[derive(clap::Args, Debug)]
-pub(in crate::cli) struct Common {
-    /// Print JSON instead of text
-    #[arg(long)]
-    pub(super) json: bool,
-    #[command(flatten)]
-    servers: ServerArgs,
-}
-
 pub(super) struct Broker {
+    pub group: BrokerGroup,
     connection: Connection,
     runtime: Runtime,
-    nodes: Vec<String>,
-    pub json: bool,
+    /// Limits the warning about stale values to one per group.
+    warned: Once,
 }
 
-impl Common {
-    /// Connects to the first node of the selected group that responds.
-    pub(super) fn connect(&self) -> Result<Broker, CliError> {
+impl Broker {
+    /// Connects to the first node of the group that responds.
+    pub fn connect(group: &BrokerGroup) -> Result<Broker, CliError> {
         let runtime = runtime(&mut Builder::new_current_thread())?;
-        let nodes = self.servers.nodes_of_one_group(CONNECT_TIMEOUT)?;
         let mut failures = Vec::new();
-        for address in split_addresses(&nodes.join(";")) {
+        for address in group.reachable_at().map_err(CliError::unknown)? {
             let opened = runtime.block_on(async {
                 let connection = client::connector(CONNECT_TIMEOUT).connect(address).await?;
                 // Any response shows that the node is alive. The user may lack this right.
@@ -62,25 +53,19 @@ impl Common {
             match opened {
                 Ok(connection) => {
                     return Ok(Broker {
+                        group: group.clone(),
                         connection,
                         runtime,
-                        nodes,
-                        json: self.json,
+                        warned: Once::new(),
                     });
                 }
                 Err(error) => failures.push(error.to_string()),
             }
         }
-        Err(CliError::new(format!(
+        Err(CliError::unknown(format!(
             "no broker responds: {}. Check that the brokers are running and that the addresses use their listenPort",
             failures.join("; ")
         )))
-    }
-}
-
-impl Broker {
-    pub fn print(&self, json: &Value, text: &str) -> Result<(), CliError> {
-        output::print(self.json, json, text)
     }
 
     pub fn execute<T>(
@@ -96,7 +81,7 @@ impl Broker {
                 ClientError::Code { remark, .. } if !remark.starts_with('[') => {
                     CliError::new(remark)
                 }
-                error => CliError::new(format!(
+                error => CliError::unknown(format!(
                     "{}: {error}. Check the cluster with `quorumlog status`",
                     self.connection.address()
                 )),
@@ -122,7 +107,7 @@ impl Broker {
         request: impl AsyncFn(&Connection) -> Result<T, ClientError>,
     ) -> Result<T, CliError> {
         let mut done = self.runtime.block_on(request(&self.connection));
-        for node in &self.nodes {
+        for node in &self.group.addresses {
             if let Err(ClientError::Code {
                 code: response::NO_PERMISSION,
                 ..
@@ -137,6 +122,11 @@ impl Broker {
             }
         }
         self.execute(async |_| done)
+    }
+
+    /// Like [`Broker::change`], for a request whose response has no content.
+    pub fn submit(&self, request: &Request) -> Result<(), CliError> {
+        self.change(async |node| node.call(request).await.map(drop))
     }
 
     /// Sends a request and decodes the field `name` of the JSON response body.
@@ -155,10 +145,11 @@ impl Broker {
             .transpose()
     }
 
-    pub fn topic(&self, name: &str) -> Result<TopicSettings, CliError> {
-        self.find_topic(name)?.ok_or_else(|| {
-            CliError::new(format!("topic {name} does not exist. See `quorumlog topic list`, or create it with `quorumlog topic create {name}`"))
-        })
+    /// Returns the sorted names of all topics.
+    pub fn topics(&self) -> Result<Vec<String>, CliError> {
+        let request = Request::new(code::GET_ALL_TOPIC_CONFIG);
+        let topics: BTreeMap<String, Value> = self.member(request, "topicConfigTable")?;
+        Ok(topics.into_keys().collect())
     }
 
     /// Returns the sorted names of all consumer groups, except RocketMQ's system groups.
@@ -198,14 +189,31 @@ impl Broker {
         self.rows(request.with("topic", topic.unwrap_or_default()))
     }
 
+    /// Returns a group's offsets in all topics that it consumes here, and also in `topics`. A
+    /// consumer group has no offsets in a broker group that was added while its consumers were down.
+    pub fn progress_with(
+        &self,
+        group: &str,
+        topics: &BTreeSet<String>,
+    ) -> Result<Vec<(MessageQueue, Progress)>, CliError> {
+        let mut queues = BTreeMap::from_iter(self.progress(group, None)?);
+        let known = BTreeSet::from_iter(queues.keys().map(|queue| queue.topic.clone()));
+        for topic in topics.difference(&known) {
+            queues.extend(self.progress(group, Some(topic))?);
+        }
+        let mut queues = Vec::from_iter(queues);
+        queues.sort_by(|(a, _), (b, _)| a.topic.cmp(&b.topic));
+        Ok(queues)
+    }
+
     fn rows<T: DeserializeOwned>(
         &self,
         request: Request,
     ) -> Result<Vec<(MessageQueue, T)>, CliError> {
         let reply = self.call(request)?;
         if !reply.remark.is_empty() {
-            static WARNED: std::sync::Once = std::sync::Once::new();
-            WARNED.call_once(|| eprintln!("warning: {}", reply.remark));
+            let warn = || eprintln!("warning: {}", self.group.label(&reply.remark));
+            self.warned.call_once(warn);
         }
         read_rows(&reply.body, "offsetTable")
             .ok_or_else(|| unreadable("offsetTable is missing or malformed"))
@@ -214,6 +222,18 @@ impl Broker {
 
 pub(super) fn lag(queues: &[(MessageQueue, Progress)]) -> i64 {
     queues.iter().map(|(_, progress)| progress.lag()).sum()
+}
+
+/// Returns the number of messages in a queue.
+pub(super) fn messages((_, ends): &(MessageQueue, QueueEnds)) -> i64 {
+    ends.messages.unwrap_or(ends.max_offset - ends.min_offset)
+}
+
+/// Returns the error message for a topic that no broker group has.
+pub(super) fn no_such_topic(name: &str) -> String {
+    format!(
+        "topic {name} does not exist. See `quorumlog topic list`, or create it with `quorumlog topic create {name}`"
+    )
 }
 
 fn unreadable(why: impl std::fmt::Display) -> CliError {

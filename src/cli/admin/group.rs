@@ -1,11 +1,12 @@
 //! `quorumlog group`: lists consumer groups, shows their lag, and resets their offsets.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::broker::{Broker, Common, lag};
-use super::output::{counted, table};
+use super::broker::{Broker, lag, no_such_topic};
+use super::cluster::{Cluster, Common, PerGroup};
+use super::output::counted;
 use super::when;
 use crate::cli::CliError;
 use quorumlog::client::Request;
@@ -15,6 +16,10 @@ use quorumlog::protocol::codes::request as code;
 use quorumlog::protocol::names::is_retry_topic;
 
 const GROUP_CREATION_HINT: &str = "A group is created when its first consumer starts, for example with `quorumlog read TOPIC --group NAME`";
+
+/// The topics that each consumer group consumes in any broker group, without retry topics.
+pub(super) type Subscriptions = BTreeMap<String, BTreeSet<String>>;
+type Queues = Vec<(MessageQueue, Progress)>;
 
 #[derive(clap::Subcommand, Debug)]
 #[command(after_help = GROUP_CREATION_HINT)]
@@ -48,142 +53,207 @@ pub(in crate::cli) struct Which {
 
 pub(in crate::cli) fn run(command: GroupCommand) -> Result<(), CliError> {
     match command {
-        GroupCommand::List(common) => list(&common.connect()?),
-        GroupCommand::Lag(which) => show_lag(&which.common.connect()?, &which),
+        GroupCommand::List(common) => common.run(list),
+        GroupCommand::Lag(which) => which.common.run(|cluster| show_lag(cluster, &which)),
         GroupCommand::Reset {
             to,
             to_offsets,
             which,
-        } => reset(&which.common.connect()?, &which, to, &to_offsets),
+        } => (which.common).change(|cluster| reset(cluster, &which, to, &to_offsets)),
     }
 }
 
-fn topics(queues: &[(MessageQueue, Progress)]) -> BTreeSet<&str> {
-    let all = queues.iter().map(|(queue, _)| queue.topic.as_str());
-    all.filter(|topic| !is_retry_topic(topic)).collect()
+/// Returns the subscriptions of all consumer groups, or of the group `only`.
+pub(super) fn subscriptions(
+    cluster: &Cluster,
+    only: Option<&str>,
+) -> Result<Subscriptions, CliError> {
+    let in_group = |broker: &Broker| {
+        let groups = broker.groups()?.into_iter();
+        let groups = groups.filter(|group| only.is_none_or(|only| only == group));
+        let offsets = groups.map(|group| broker.progress(&group, None).map(|it| (group, it)));
+        offsets.collect::<Result<Vec<_>, _>>()
+    };
+    let mut all = Subscriptions::new();
+    for (group, queues) in cluster.ask(in_group)?.into_iter().flat_map(|(_, it)| it) {
+        let topics = queues.into_iter().map(|(queue, _)| queue.topic);
+        let topics = topics.filter(|topic| !is_retry_topic(topic));
+        all.entry(group).or_default().extend(topics);
+    }
+    Ok(all)
 }
 
-fn list(broker: &Broker) -> Result<(), CliError> {
+/// Returns the number of connected consumers. A consumer connects to each broker group.
+fn consumers(cluster: &Cluster, group: &str) -> Result<usize, CliError> {
+    let counts = cluster.ask(|broker| broker.consumers(group))?.into_iter();
+    Ok(counts.map(|(_, (count, _))| count).max().unwrap_or(0))
+}
+
+fn total_lag(queues: &PerGroup<'_, Queues>) -> i64 {
+    queues.iter().map(|(_, queues)| lag(queues)).sum()
+}
+
+fn list(cluster: &Cluster) -> Result<(), CliError> {
     let mut rows = Vec::new();
-    for group in broker.groups()? {
-        let (queues, (consumers, _)) = (broker.progress(&group, None)?, broker.consumers(&group)?);
-        let lag = (!queues.is_empty()).then(|| lag(&queues));
-        rows.push(
-            json!({"group": group, "consumers": consumers, "lag": lag, "topics": topics(&queues)}),
-        );
+    for (group, topics) in subscriptions(cluster, None)? {
+        let queues = cluster.ask(|broker| broker.progress_with(&group, &topics))?;
+        let has_offsets = queues.iter().any(|(_, queues)| !queues.is_empty());
+        let lag = has_offsets.then(|| cluster.total(total_lag(&queues)));
+        let consumers = consumers(cluster, &group)?;
+        rows.push(json!({"group": group, "consumers": consumers, "lag": lag, "topics": topics}));
     }
     let empty = format!("no consumer groups yet. {GROUP_CREATION_HINT}");
-    broker.print(
-        &json!(rows),
-        &table(&["group", "consumers", "lag", "topics"], &rows, &empty),
-    )
+    let columns = ["group", "consumers", "lag", "topics"];
+    cluster.print(&json!(rows), &cluster.table(&columns, &rows, &empty))
 }
 
-/// Returns the group's offsets per queue. Fails if the group or topic does not exist, if the group
-/// uses broadcasting mode, or if no topic is given and the group has not consumed any.
-fn progress(
-    broker: &Broker,
+/// Returns the topics that a command covers. Fails if the group or topic does not exist, if the
+/// group uses broadcasting mode, or if no topic is given and the group has not consumed any.
+fn selected_topics(
+    cluster: &Cluster,
     Which { group, topic, .. }: &Which,
-) -> Result<Vec<(MessageQueue, Progress)>, CliError> {
-    if !broker.groups()?.contains(group) {
-        return Err(CliError::new(format!(
+) -> Result<BTreeSet<String>, CliError> {
+    let topics = match topic {
+        None => subscriptions(cluster, Some(group))?.remove(group),
+        Some(topic) => {
+            let exists = cluster.ask(|broker| Ok(broker.groups()?.contains(group)))?;
+            let exists = exists.iter().any(|(_, exists)| *exists);
+            exists.then(|| BTreeSet::from([topic.clone()]))
+        }
+    };
+    let Some(topics) = topics else {
+        return Err(cluster.absent(format!(
             "group {group} does not exist. See `quorumlog group list`. {GROUP_CREATION_HINT}"
         )));
-    }
-    if let (_, true) = broker.consumers(group)? {
+    };
+    let connected = cluster.ask(|broker| broker.consumers(group))?;
+    if connected.iter().any(|(_, (_, broadcasts))| *broadcasts) {
         return Err(CliError::new(format!(
             "group {group} uses broadcasting mode: each consumer stores its own offsets, so the broker cannot show or reset them"
         )));
     }
-    topic
-        .as_deref()
-        .map(|topic| broker.topic(topic))
-        .transpose()?;
-    let queues = broker.progress(group, topic.as_deref())?;
-    if topic.is_none() && topics(&queues).is_empty() {
-        Err(CliError::new(format!(
-            "group {group} has not consumed any topic yet. Specify a topic with --topic"
-        )))
-    } else {
-        Ok(queues)
+    if let Some(topic) = topic {
+        cluster.find(|broker| broker.find_topic(topic), no_such_topic(topic))?;
     }
+    if topics.is_empty() {
+        return Err(cluster.absent(format!(
+            "group {group} has not consumed any topic yet. Specify a topic with --topic"
+        )));
+    }
+    Ok(topics)
 }
 
-fn show_lag(broker: &Broker, which: &Which) -> Result<(), CliError> {
-    let (group, queues) = (&which.group, progress(broker, which)?);
-    let (lag, (consumers, _)) = (lag(&queues), broker.consumers(group)?);
-    let rows = Vec::from_iter(queues.iter().map(|(queue, at)| {
-        json!({"topic": queue.topic, "queue": queue.queue_id, "group_offset": at.consumer_offset, "end_offset": at.broker_offset, "lag": at.lag()})
-    }));
+fn show_lag(cluster: &Cluster, which: &Which) -> Result<(), CliError> {
+    let (group, topics) = (&which.group, selected_topics(cluster, which)?);
+    let queues = cluster.ask(|broker| match &which.topic {
+        Some(topic) => broker.progress(group, Some(topic)),
+        None => broker.progress_with(group, &topics),
+    })?;
+    let (lag, consumers) = (total_lag(&queues), consumers(cluster, group)?);
+    let mut rows = Vec::new();
+    for (broker, queues) in &queues {
+        rows.extend(queues.iter().map(|(queue, at)| {
+            let row = json!({
+                "topic": queue.topic, "queue": queue.queue_id, "group_offset": at.consumer_offset,
+                "end_offset": at.broker_offset, "lag": at.lag(),
+            });
+            cluster.row(broker, row)
+        }));
+    }
+    let columns = [
+        "topic",
+        "broker",
+        "queue",
+        "group_offset",
+        "end_offset",
+        "lag",
+    ];
     let text = format!(
         "group {group} is {} behind, with {} connected\n\n{}",
-        counted(lag, "message"),
+        cluster.counted(lag, "message"),
         counted(consumers as i64, "consumer"),
-        table(
-            &["topic", "queue", "group_offset", "end_offset", "lag"],
-            &rows,
-            "no queues"
-        ),
+        cluster.table(&columns, &rows, "no queues"),
     );
-    broker.print(
-        &json!({"group": group, "lag": lag, "consumers": consumers, "queues": rows}),
-        &text,
-    )
+    let lag = cluster.total(lag);
+    let json = json!({"group": group, "lag": lag, "consumers": consumers, "queues": rows});
+    cluster.print(&json, &text)
 }
 
 fn reset(
-    broker: &Broker,
+    cluster: &Cluster,
     which: &Which,
     to_ms: Option<i64>,
     to_offsets: &[i64],
 ) -> Result<(), CliError> {
-    let (group, queues) = (&which.group, progress(broker, which)?);
-    for topic in which
-        .topic
-        .as_deref()
-        .map_or_else(|| topics(&queues), |topic| [topic].into())
-    {
-        let (before, readable) = (
-            broker.progress(group, Some(topic))?,
-            broker.topic(topic)?.read_queue_nums as usize,
-        );
-        let request = Request::new(code::INVOKE_BROKER_TO_RESET_OFFSET)
-            .with("group", group)
-            .with("topic", topic)
-            .with("timestamp", to_ms.unwrap_or(0))
-            .with("isForce", true);
-        let of_queue = |(queue, offset)| {
-            request
-                .clone()
-                .with("queueId", queue)
-                .with("offset", offset)
-        };
-        let requests = match to_ms {
-            Some(_) => vec![request.clone()],
-            None => {
-                check_offsets(broker, topic, readable, to_offsets)?;
-                to_offsets.iter().enumerate().map(of_queue).collect()
+    if to_ms.is_none() {
+        cluster.require_one("--to-offsets")?;
+    }
+    let group = &which.group;
+    for topic in selected_topics(cluster, which)? {
+        let done = cluster.apply(|broker| reset_topic(broker, group, &topic, to_ms, to_offsets))?;
+        for (broker, json) in done {
+            let Some(json) = json else { continue };
+            let (mut on, mut option) = (String::new(), String::new());
+            if cluster.names_groups {
+                on = format!(" on {}", broker.group.name);
+                option = format!(" --broker-name {}", broker.group.name);
             }
-        };
-        for request in requests {
-            broker.change(async |node| node.call(&request).await.map(drop))?;
+            let (was, now) = (&json["lag_before"], &json["lag"]);
+            let list = json["offsets_before"].to_string();
+            let list = list.trim_matches(['[', ']']);
+            let text = format!(
+                "reset group {group} in {topic}{on}: lag changed from {was} to {now}\n\
+                 to undo: quorumlog group reset {group} --topic {topic}{option} --to-offsets {list}"
+            );
+            cluster.print(&cluster.row(broker, json), &text)?;
         }
-        let (was, now) = (lag(&before), lag(&broker.progress(group, Some(topic))?));
-        let offsets = Vec::from_iter(
-            before
-                .iter()
-                .take(readable)
-                .map(|(_, at)| at.consumer_offset),
-        );
-        let list = Vec::from_iter(offsets.iter().map(i64::to_string)).join(",");
-        let text = format!(
-            "reset group {group} in {topic}: lag changed from {was} to {now}\n\
-             to undo: quorumlog group reset {group} --topic {topic} --to-offsets {list}"
-        );
-        let json = json!({"group": group, "topic": topic, "lag": now, "lag_before": was, "offsets_before": offsets});
-        broker.print(&json, &text)?;
     }
     Ok(())
+}
+
+/// Resets the offsets in one broker group. Returns the object to print, or `None` if the broker
+/// group does not have the topic.
+fn reset_topic(
+    broker: &Broker,
+    group: &str,
+    topic: &str,
+    to_ms: Option<i64>,
+    to_offsets: &[i64],
+) -> Result<Option<Value>, CliError> {
+    let Some(settings) = broker.find_topic(topic)? else {
+        return Ok(None);
+    };
+    let (before, readable) = (
+        broker.progress(group, Some(topic))?,
+        settings.read_queue_nums as usize,
+    );
+    let request = Request::new(code::INVOKE_BROKER_TO_RESET_OFFSET)
+        .with("group", group)
+        .with("topic", topic)
+        .with("timestamp", to_ms.unwrap_or(0))
+        .with("isForce", true);
+    if to_ms.is_some() {
+        broker.submit(&request)?;
+    } else {
+        check_offsets(broker, topic, readable, to_offsets)?;
+        for (queue, offset) in to_offsets.iter().enumerate() {
+            broker.submit(
+                &request
+                    .clone()
+                    .with("queueId", queue)
+                    .with("offset", offset),
+            )?;
+        }
+    }
+    let now = lag(&broker.progress(group, Some(topic))?);
+    let offsets = before
+        .iter()
+        .take(readable)
+        .map(|(_, at)| at.consumer_offset);
+    Ok(Some(json!({
+        "group": group, "topic": topic, "lag": now, "lag_before": lag(&before),
+        "offsets_before": Vec::from_iter(offsets),
+    })))
 }
 
 /// Checks that there is one offset per queue and that each is in range, before any offset is reset.

@@ -1,8 +1,10 @@
-//! Commands that administer a running cluster: topics, consumer groups, messages, status, voters
-//! and users.
+//! Commands that administer a running cluster: topics, consumer groups, messages, status, voters,
+//! broker groups and users.
 
 pub(super) mod acl;
 mod broker;
+pub(super) mod broker_group;
+mod cluster;
 pub(super) mod group;
 mod output;
 pub(super) mod query;

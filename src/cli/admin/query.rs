@@ -1,18 +1,20 @@
 //! `quorumlog query`: finds a message by key or id, and reports whether and where it is stored.
 
+use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use chrono::{DateTime, SecondsFormat};
 
-use crate::cli::client::{self, ServerArgs};
+use crate::cli::client::{self, BrokerGroup, ServerArgs, concurrently};
+use crate::cli::error::UNKNOWN;
 use quorumlog::client::{ClientError, Connection, StoredMessage, resolves_to};
 use quorumlog::protocol::message::{Record, parse_offset_message_id, property};
 use quorumlog::protocol::names::is_pending_topic;
 
 #[derive(clap::Args, Debug)]
 #[command(
-    after_help = "Exit status: 0 stored, 1 not stored, 3 unknown (retry later).\n\
+    after_help = "Exit status: 0 stored, 1 not stored, 3 unknown (not found, and a broker group did not respond; retry later).\n\
     If the producer has already received an [UNKNOWN] response, \"not stored\" is final. If the producer received no response, the send may still be in progress."
 )]
 pub(in crate::cli) struct QueryArgs {
@@ -26,8 +28,6 @@ pub(in crate::cli) struct QueryArgs {
 }
 
 const NOT_STORED: u8 = 1;
-/// The exit status for an unknown result. Status 2 is taken: it indicates a usage error.
-const UNKNOWN: u8 = 3;
 
 /// The request timeout. It exceeds the 15 s for which a node waits for a quorum.
 const TIMEOUT: Duration = Duration::from_secs(17);
@@ -37,48 +37,85 @@ const FIND_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(in crate::cli) fn run(args: &QueryArgs) -> ExitCode {
-    match find(args) {
-        Ok(found) if found.is_empty() => {
-            println!("not stored");
-            ExitCode::from(NOT_STORED)
-        }
-        Ok(found) => {
-            for message in &found {
-                println!("{}", describe(&message.record()));
-            }
-            ExitCode::SUCCESS
-        }
-        Err(why) => {
-            println!("unknown: {why}");
-            ExitCode::from(UNKNOWN)
-        }
-    }
-}
-
-fn find(args: &QueryArgs) -> Answer {
     let started = Instant::now();
-    loop {
-        let answer = match args.servers.addresses(NAME_SERVER_TIMEOUT) {
-            Err(error) => Err(error.to_string()),
-            Ok(addresses) => {
-                let question = async |node: &Connection| look_up(node, args).await;
-                match client::call_first(&addresses.join(";"), TIMEOUT, question) {
-                    Ok(answer) => return answer,
-                    // The node has already waited for a quorum, so a retry would not help.
-                    Err(error) if error.code().is_some() => return Err(error.to_string()),
-                    Err(error) => Err(error.to_string()),
-                }
-            }
-        };
-        if started.elapsed() > FIND_TIMEOUT {
-            return answer;
-        }
+    let mut search = search(args);
+    while search.found.is_empty() && search.can_retry && started.elapsed() <= FIND_TIMEOUT {
         std::thread::sleep(RETRY_INTERVAL);
+        search = self::search(args);
+    }
+    search.found.iter().for_each(|line| println!("{line}"));
+    (search.unknown.iter()).for_each(|why| println!("unknown: {why}"));
+    if !search.found.is_empty() {
+        ExitCode::SUCCESS
+    } else if search.unknown.is_empty() {
+        println!("not stored");
+        ExitCode::from(NOT_STORED)
+    } else {
+        ExitCode::from(UNKNOWN)
     }
 }
 
-/// The matching messages (none means "not stored"), or the reason why the result is unknown.
-type Answer = Result<Vec<StoredMessage>, String>;
+/// The result of one search in all selected groups.
+#[derive(Default)]
+struct Search {
+    /// One line for each matching message.
+    found: Vec<String>,
+    /// The reasons why a message may exist although it was not found.
+    unknown: Vec<String>,
+    /// Whether a server did not respond at all. A node that responds with an error has already
+    /// waited for a quorum, so a retry would not help.
+    can_retry: bool,
+}
+
+/// The response of one group.
+enum Answer {
+    /// The matching messages, which may be none.
+    Messages(Vec<StoredMessage>),
+    /// No message matches, and the key is a message id that this other host has issued.
+    ForeignId(SocketAddr),
+    /// The group cannot be searched, for this reason.
+    Unknown(String),
+}
+
+fn search(args: &QueryArgs) -> Search {
+    let mut search = Search::default();
+    let groups = match args.servers.groups(NAME_SERVER_TIMEOUT) {
+        Ok(groups) => groups,
+        Err(error) => {
+            search.unknown.push(error.to_string());
+            search.can_retry = true;
+            return search;
+        }
+    };
+    let ask = |group: &BrokerGroup| match group.reachable_at() {
+        Ok(nodes) => client::call_first(&nodes.join(";"), TIMEOUT, async |it| {
+            look_up(it, args).await
+        }),
+        Err(why) => Ok(Answer::Unknown(why)),
+    };
+    let mut issuers = Vec::new();
+    for (group, answer) in groups.iter().zip(concurrently(&groups, ask)) {
+        match answer {
+            Ok(Answer::Messages(messages)) => search.found.extend(messages.iter().map(|it| {
+                let name = (groups.len() > 1).then(|| format!(", broker group {}", group.name));
+                describe(&it.record()) + &name.unwrap_or_default()
+            })),
+            Ok(Answer::ForeignId(host)) => issuers.push(host),
+            Ok(Answer::Unknown(why)) => search.unknown.push(group.label(why)),
+            Err(error) => {
+                search.can_retry |= error.code().is_none();
+                search.unknown.push(group.label(error));
+            }
+        }
+    }
+    if issuers.len() == groups.len() {
+        search.unknown.push(format!(
+            "the message id was issued by {}, which is not a node of a selected broker group",
+            issuers[0]
+        ));
+    }
+    search
+}
 
 async fn look_up(node: &Connection, args: &QueryArgs) -> Result<Answer, ClientError> {
     let info = node.runtime_info().await?;
@@ -87,7 +124,7 @@ async fn look_up(node: &Connection, args: &QueryArgs) -> Result<Answer, ClientEr
             "{} is not a quorumlog node. Use mqadmin to query it",
             node.address()
         );
-        return Ok(Err(why));
+        return Ok(Answer::Unknown(why));
     };
     // Unique ids of the Go and C++ clients parse as offset message ids with port 0.
     let id = parse_offset_message_id(&args.key).filter(|(host, _)| host.port() != 0);
@@ -101,15 +138,13 @@ async fn look_up(node: &Connection, args: &QueryArgs) -> Result<Answer, ClientEr
         && is_ours
         && let Some(message) = node.view_message(position).await?
     {
-        return current_location(node, message).await.map(Ok);
+        return current_location(node, message).await.map(Answer::Messages);
     }
     let topic = args.topic.as_deref().unwrap_or_default();
     let found = node.query_messages(topic, &args.key).await?;
     Ok(match id {
-        Some((host, _)) if found.is_empty() && !is_ours => Err(format!(
-            "the message id was issued by {host}, which is not a node of this group ({nodes})"
-        )),
-        _ => Ok(found),
+        Some((host, _)) if found.is_empty() && !is_ours => Answer::ForeignId(host.into()),
+        _ => Answer::Messages(found),
     })
 }
 

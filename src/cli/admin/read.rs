@@ -1,4 +1,6 @@
 //! `quorumlog read`: prints a topic's messages in commit log order, optionally as a consumer group.
+//!
+//! The messages of several broker groups are merged by their store time.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -7,7 +9,8 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use miniz_oxide::inflate::decompress_to_vec_zlib_with_limit as inflate;
 use serde_json::{Value, json};
 
-use super::broker::{Broker, Common, lag};
+use super::broker::{Broker, lag, no_such_topic};
+use super::cluster::{Cluster, Common, PerGroup};
 use super::output::{cell, counted, time};
 use super::when;
 use crate::cli::CliError;
@@ -36,7 +39,7 @@ pub(in crate::cli) struct ReadArgs {
     /// Keep waiting for new messages until Ctrl-C
     #[arg(short, long)]
     follow: bool,
-    /// Read only this queue
+    /// Read only this queue of one broker group
     #[arg(short, long)]
     queue: Option<u16>,
     #[command(flatten)]
@@ -56,47 +59,75 @@ struct Cursor {
 type Cursors = BTreeMap<i32, Cursor>;
 
 pub(in crate::cli) fn run(args: &ReadArgs) -> Result<(), CliError> {
-    let broker = args.common.connect()?;
-    let mut cursors = begin(&broker, args)?;
-    let mut printed = 0;
+    names::check_group(args.group.as_deref().unwrap_or(NO_GROUP)).map_err(CliError::of)?;
+    args.common.run(|cluster| read(cluster, args))
+}
+
+fn read(cluster: &Cluster, args: &ReadArgs) -> Result<(), CliError> {
+    if args.queue.is_some() {
+        cluster.require_one("--queue")?;
+    }
+    let mut readers = cluster.find(|broker| begin(broker, args), no_such_topic(&args.topic))?;
+    let (mut printed, mut warned) = (0, Vec::new());
     loop {
-        for (queue, ends) in broker.queues(&args.topic)? {
-            cursors
-                .entry(queue.queue_id)
-                .and_modify(|cursor| cursor.end = ends.max_offset);
-        }
-        while Some(printed) != args.count
-            && let Some(record) = oldest(&broker, &mut cursors)?
-        {
-            print(&broker, &record.record(), printed == 0)?;
+        advance(cluster, &mut readers, |broker, cursors| {
+            find_ends(broker, cursors, &args.topic)
+        });
+        while Some(printed) != args.count {
+            advance(cluster, &mut readers, fill);
+            let Some((broker, message)) = oldest(&mut readers) else {
+                break;
+            };
+            print(cluster, broker, &message.record(), printed == 0)?;
             printed += 1;
         }
         if args.group.is_some() {
-            cursors
-                .values_mut()
-                .try_for_each(|cursor| cursor.commit(&broker))?;
+            advance(cluster, &mut readers, |broker, cursors| {
+                cursors.values_mut().try_for_each(|it| it.commit(broker))
+            });
         }
-        if !args.follow || Some(printed) == args.count {
+        if !args.follow || Some(printed) == args.count || readers.is_empty() {
             break;
+        }
+        if warned != cluster.failed() {
+            warned = cluster.failed();
+            eprintln!("unknown: continuing without {}", warned.join(", "));
         }
         std::thread::sleep(POLL_INTERVAL);
     }
     let read = counted(printed as i64, "message");
     match &args.group {
-        _ if broker.json => {}
-        Some(group) => eprintln!(
-            "{read} read; the lag of group {group} is {}",
-            lag(&broker.progress(group, Some(&args.topic))?)
-        ),
+        _ if cluster.json => {}
+        Some(group) => {
+            let lags = cluster.ask(|it| Ok(lag(&it.progress(group, Some(&args.topic))?)))?;
+            let lag = cell(&cluster.total(lags.iter().map(|(_, lag)| lag).sum()));
+            eprintln!("{read} read; the lag of group {group} is {lag}");
+        }
         None => eprintln!("{read} read"),
     }
     Ok(())
 }
 
-fn begin(broker: &Broker, args: &ReadArgs) -> Result<Cursors, CliError> {
+/// Runs `step` on the cursors of each broker group, and drops the groups that fail.
+fn advance(
+    cluster: &Cluster,
+    readers: &mut PerGroup<'_, Cursors>,
+    step: impl Fn(&Broker, &mut Cursors) -> Result<(), CliError>,
+) {
+    readers.retain_mut(|(broker, cursors)| {
+        cluster
+            .record(&broker.group, step(broker, cursors))
+            .is_some()
+    });
+}
+
+/// Returns the cursors in one broker group, or `None` if the group does not have the topic.
+fn begin(broker: &Broker, args: &ReadArgs) -> Result<Option<Cursors>, CliError> {
     let (topic, group) = (&args.topic, args.group.as_deref().unwrap_or(NO_GROUP));
-    names::check_group(group).map_err(CliError::of)?;
-    let readable = broker.topic(topic)?.read_queue_nums as i32;
+    let Some(settings) = broker.find_topic(topic)? else {
+        return Ok(None);
+    };
+    let readable = settings.read_queue_nums as i32;
     let wanted = args
         .queue
         .map(i32::from)
@@ -142,10 +173,19 @@ fn begin(broker: &Broker, args: &ReadArgs) -> Result<Cursors, CliError> {
         while cursor.pull(broker)? == response::PULL_OFFSET_MOVED {}
         cursors.insert(queue.queue_id, cursor);
     }
-    Ok(cursors)
+    Ok(Some(cursors))
 }
 
-fn oldest(broker: &Broker, cursors: &mut Cursors) -> Result<Option<StoredMessage>, CliError> {
+fn find_ends(broker: &Broker, cursors: &mut Cursors, topic: &str) -> Result<(), CliError> {
+    for (queue, ends) in broker.queues(topic)? {
+        let cursor = cursors.entry(queue.queue_id);
+        cursor.and_modify(|cursor| cursor.end = ends.max_offset);
+    }
+    Ok(())
+}
+
+/// Pulls until each cursor has a buffered message or has reached the end of its queue.
+fn fill(broker: &Broker, cursors: &mut Cursors) -> Result<(), CliError> {
     for cursor in cursors.values_mut() {
         while cursor.records.is_empty() && cursor.pull.offset < cursor.end {
             // A follower may not have replicated the message yet.
@@ -154,11 +194,21 @@ fn oldest(broker: &Broker, cursors: &mut Cursors) -> Result<Option<StoredMessage
             }
         }
     }
-    let waiting = cursors.values_mut().map(|cursor| &mut cursor.records);
-    let waiting = waiting.filter(|records| !records.is_empty());
-    Ok(waiting
-        .min_by_key(|records| records[0].record().physical_offset())
-        .and_then(VecDeque::pop_front))
+    Ok(())
+}
+
+/// Removes the oldest buffered message: by log position within a group, then by store time.
+fn oldest<'a>(readers: &mut PerGroup<'a, Cursors>) -> Option<(&'a Broker, StoredMessage)> {
+    let heads = readers.iter_mut().filter_map(|(broker, cursors)| {
+        let waiting = cursors.values_mut().map(|cursor| &mut cursor.records);
+        let waiting = waiting.filter(|records| !records.is_empty());
+        Some((
+            *broker,
+            waiting.min_by_key(|it| it[0].record().physical_offset())?,
+        ))
+    });
+    let (broker, records) = heads.min_by_key(|(_, records)| records[0].record().store_ms())?;
+    Some((broker, records.pop_front()?))
 }
 
 impl Cursor {
@@ -180,7 +230,12 @@ impl Cursor {
     }
 }
 
-fn print(broker: &Broker, record: &Record<'_>, is_first: bool) -> Result<(), CliError> {
+fn print(
+    cluster: &Cluster,
+    broker: &Broker,
+    record: &Record<'_>,
+    is_first: bool,
+) -> Result<(), CliError> {
     let hot = record.properties().hot();
     let mut json = json!({
         "topic": record.topic(),
@@ -193,12 +248,15 @@ fn print(broker: &Broker, record: &Record<'_>, is_first: bool) -> Result<(), Cli
         "properties": BTreeMap::from_iter(record.properties().iter()),
     });
     let body = add_body(record, &mut json);
-    let line = |[stored, queue, offset, tag, key]: [String; 5], body: &str| {
-        format!("{stored:24}  {queue:5}  {offset:8}  {tag:8}  {key:12}  {body}\n")
+    let json = cluster.row(broker, json);
+    let line = |[stored, name, queue, offset, tag, key]: [String; 6], body: &str| {
+        let name = cluster.names_groups.then(|| format!("{name:12}  "));
+        let name = name.unwrap_or_default();
+        format!("{stored:24}  {name}{queue:5}  {offset:8}  {tag:8}  {key:12}  {body}\n")
     };
-    let columns = ["stored", "queue", "offset", "tag", "key"];
+    let columns = ["stored", "broker", "queue", "offset", "tag", "key"];
     let heading = is_first.then(|| line(columns.map(str::to_uppercase), "BODY"));
-    broker.print(
+    cluster.print(
         &json,
         &(heading.unwrap_or_default() + &line(columns.map(|name| cell(&json[name])), &body)),
     )

@@ -1,18 +1,25 @@
 //! `quorumlog send`: sends each argument, or each line of standard input, as a message.
 //!
-//! The command stops and fails at the first result other than `SEND_OK`.
+//! All messages go to one queue of one broker group, which preserves their order. The first message
+//! selects the group: if a group rejects it, the command tries the next group, as a producer does.
+//! After that, the command stops and fails at the first result other than `SEND_OK`.
 
 use std::io::{BufRead, IsTerminal, stdin};
 use std::net::{Ipv4Addr, SocketAddrV4};
+use std::time::Instant;
 
 use quorumlog_raft::env::Env;
 use serde_json::json;
 
-use super::broker::{Broker, Common};
+use super::broker::{Broker, CONNECT_TIMEOUT, no_such_topic};
+use super::cluster::Common;
+use super::output;
 use crate::cli::CliError;
+use crate::cli::client::{BrokerGroup, call_first, only_group};
 use quorumlog::api::AckStatus;
-use quorumlog::client::{NewMessage, SendError};
+use quorumlog::client::{Connection, NewMessage, SendError};
 use quorumlog::protocol::message::{new_unique_key, property};
+use quorumlog::protocol::permission::PERM_WRITE;
 
 #[derive(clap::Args, Debug)]
 pub(in crate::cli) struct SendArgs {
@@ -34,38 +41,123 @@ pub(in crate::cli) struct SendArgs {
     common: Common,
 }
 
+/// The queue that has stored the previous message.
+struct Destination {
+    broker: Broker,
+    /// The queue id, or -1 until the broker has chosen a queue.
+    queue: i32,
+    names_group: bool,
+}
+
 pub(in crate::cli) fn run(args: &SendArgs) -> Result<(), CliError> {
-    let mut broker = args.common.connect()?;
-    broker.topic(&args.topic)?;
-    let mut queue = args.queue.map_or(-1, i32::from);
-    if !args.messages.is_empty() {
-        return args
-            .messages
-            .iter()
-            .try_for_each(|body| send(&broker, args, &mut queue, body.clone().into()));
-    }
-    if stdin().is_terminal() {
-        eprintln!("enter one message per line; press Ctrl-D to finish");
-    }
-    let mut last_used = std::time::Instant::now();
-    for line in stdin().lock().split(b'\n') {
-        let line =
-            line.map_err(|error| CliError::new(format!("cannot read standard input: {error}")))?;
-        if line.is_empty() {
-            continue;
-        }
+    let groups = args.common.servers.groups(CONNECT_TIMEOUT)?;
+    let mut bodies = bodies(args);
+    let Some(first) = bodies.next().transpose()? else {
+        return open(args, groups, None).map(drop);
+    };
+    let mut to = open(args, groups, Some(&first))?;
+    let mut last_used = Instant::now();
+    for body in bodies {
+        let body = body?;
         // A node closes a connection after two idle minutes, so reconnect before that happens.
         if last_used.elapsed().as_secs() > 60 {
-            broker = args.common.connect()?;
+            let groups = args.common.servers.groups(CONNECT_TIMEOUT)?;
+            let current = groups.iter().find(|it| it.name == to.broker.group.name);
+            to.broker = Broker::connect(current.unwrap_or(&to.broker.group))?;
         }
-        send(&broker, args, &mut queue, line)?;
-        last_used = std::time::Instant::now();
+        send(&mut to, args, body)?.map_err(not_stored)?;
+        last_used = Instant::now();
     }
     Ok(())
 }
 
-/// Sends one message. If `queue` is negative, it is set to the queue that the broker chose.
-fn send(broker: &Broker, args: &SendArgs, queue: &mut i32, body: Vec<u8>) -> Result<(), CliError> {
+fn bodies(args: &SendArgs) -> Box<dyn Iterator<Item = Result<Vec<u8>, CliError>> + '_> {
+    if !args.messages.is_empty() {
+        return Box::new(args.messages.iter().map(|body| Ok(body.clone().into())));
+    }
+    if stdin().is_terminal() {
+        eprintln!("enter one message per line; press Ctrl-D to finish");
+    }
+    let unreadable = |error| CliError::new(format!("cannot read standard input: {error}"));
+    let lines = stdin().lock().split(b'\n');
+    let lines = lines.filter(|line| !line.as_ref().is_ok_and(Vec::is_empty));
+    Box::new(lines.map(move |line| line.map_err(unreadable)))
+}
+
+/// Returns the first group that has the topic and stores the message `first`, if there is one.
+fn open(
+    args: &SendArgs,
+    mut groups: Vec<BrokerGroup>,
+    first: Option<&[u8]>,
+) -> Result<Destination, CliError> {
+    let names_group = args.common.names_groups(&groups);
+    if args.queue.is_some() {
+        only_group(&groups, "--queue")?;
+    }
+    let mut errors = Vec::new();
+    if groups.len() > 1 {
+        errors.extend(order_by_route(args, &mut groups));
+    }
+    for group in &groups {
+        let has_topic = |broker: Broker| Ok(broker.find_topic(&args.topic)?.map(|_| broker));
+        let error = match Broker::connect(group).and_then(has_topic) {
+            Ok(None) => continue,
+            Ok(Some(broker)) => {
+                let queue = args.queue.map_or(-1, i32::from);
+                let mut to = Destination {
+                    broker,
+                    queue,
+                    names_group,
+                };
+                let sent = first.map(|body| send(&mut to, args, body.to_vec()));
+                match sent.transpose()? {
+                    Some(Err(remark)) => not_stored(remark),
+                    _ => return Ok(to),
+                }
+            }
+            Err(error) => error,
+        };
+        errors.push(if names_group {
+            error.in_group(&group.name)
+        } else {
+            error
+        });
+    }
+    Err(CliError::join(errors).unwrap_or_else(|| CliError::new(no_such_topic(&args.topic))))
+}
+
+/// Removes the groups that the topic's route lists as not writable, and returns an error for each.
+/// Moves the other groups of the route to the front, starting with a random group that has a leader.
+fn order_by_route(args: &SendArgs, groups: &mut Vec<BrokerGroup>) -> Vec<CliError> {
+    let route = async |server: &Connection| server.route(&args.topic).await;
+    // A new topic may have no route yet. The groups themselves know whether they have it.
+    let route = call_first(&args.common.servers.namesrv, CONNECT_TIMEOUT, route);
+    let listed = route.map(|route| route.queue_datas).unwrap_or_default();
+    let is_writable = |group: &BrokerGroup| {
+        let queues = listed.iter().find(|it| it.broker_name == group.name)?;
+        Some(queues.perm & PERM_WRITE != 0 && queues.write_queue_nums > 0)
+    };
+    let start = std::process::id() as usize % groups.len();
+    groups.rotate_left(start);
+    groups.sort_by_key(|group| (!group.has_leader, is_writable(group).is_none()));
+    let closed = groups.extract_if(.., |it| it.has_leader && is_writable(it) == Some(false));
+    let why = "the route has no writable queue. Check the permissions of the topic and of the broker group";
+    closed
+        .map(|group| CliError::new(group.label(why)))
+        .collect()
+}
+
+fn not_stored(remark: String) -> CliError {
+    CliError::new(format!("not stored: {remark}"))
+}
+
+/// Sends one message, and sets the queue of `to`. The inner error is the remark of a broker that
+/// has definitely not stored the message.
+fn send(
+    to: &mut Destination,
+    args: &SendArgs,
+    body: Vec<u8>,
+) -> Result<Result<(), String>, CliError> {
     // With port 0, `quorumlog query` does not mistake this unique id for an offset message id.
     let born_ms = Env::real().clock.wall_ms();
     let id = new_unique_key(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0), born_ms);
@@ -75,16 +167,17 @@ fn send(broker: &Broker, args: &SendArgs, queue: &mut i32, body: Vec<u8>) -> Res
     let message = NewMessage {
         group: "quorumlog_send",
         topic: &args.topic,
-        queue_id: *queue,
+        queue_id: to.queue,
         born_ms,
         properties,
         body: body.into(),
     };
-    let stored = match broker.execute(async |node| Ok(node.send(&message).await))? {
+    let stored = match to
+        .broker
+        .execute(async |node| Ok(node.send(&message).await))?
+    {
         Ok(stored) => stored,
-        Err(SendError::NotStored(remark)) => {
-            return Err(CliError::new(format!("not stored: {remark}")));
-        }
+        Err(SendError::NotStored(remark)) => return Ok(Err(remark)),
         Err(SendError::Unknown(why)) => {
             return Err(CliError::new(format!(
                 "{why}. Run `quorumlog query {id}` to check whether the message was stored"
@@ -103,11 +196,14 @@ fn send(broker: &Broker, args: &SendArgs, queue: &mut i32, body: Vec<u8>) -> Res
              replica, and `quorumlog query {id}` before you send the message again"
         )));
     }
-    *queue = stored.queue_id;
+    to.queue = stored.queue_id;
     let (topic, queue, offset) = (&args.topic, stored.queue_id, stored.queue_offset);
-    let text = format!("sent to {topic}: queue {queue}, offset {offset}, id {id}");
-    broker.print(
-        &json!({"topic": topic, "queue": queue, "offset": offset, "id": id}),
-        &text,
-    )
+    let mut json = json!({"topic": topic, "queue": queue, "offset": offset, "id": id});
+    let mut on = String::new();
+    if to.names_group {
+        json["broker"] = json!(to.broker.group.name);
+        on = format!(" on {}", to.broker.group.name);
+    }
+    let text = format!("sent to {topic}{on}: queue {queue}, offset {offset}, id {id}");
+    output::print(args.common.json, &json, &text).map(Ok)
 }

@@ -1,6 +1,7 @@
-//! `quorumlog status`: fetches the report of every node and prints the reports as one table.
+//! `quorumlog status`: fetches the report of every node and prints the reports as one table for
+//! each broker group.
 //!
-//! The exit status is 0 only if there is a leader or master with a valid lease.
+//! The exit status is 0 only if every group has a leader or master with a valid lease.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
@@ -8,14 +9,19 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::cli::client::{self, RequestError, ServerArgs, connector};
+use super::output;
+use crate::cli::client::{self, BrokerGroup, RequestError, ServerArgs, concurrently, connector};
+use crate::cli::error::UNKNOWN;
 use crate::cli::{CliResult, table};
-use quorumlog::broker::status::health::{GroupReport, Member, NodeReport, Replica};
+use quorumlog::broker::status::health::{GroupReport, Member, NodeReport, Replica, State};
 use quorumlog::broker::status::report;
 use quorumlog::client::{ClientError, Request};
 use quorumlog::protocol::codes::request as code;
 
 #[derive(clap::Args, Debug)]
+#[command(
+    after_help = "Exit status: 0 if every broker group has a leader or master, 1 if a group has none, 3 if the state of a group is unknown."
+)]
 pub(in crate::cli) struct StatusArgs {
     #[command(flatten)]
     servers: ServerArgs,
@@ -53,7 +59,7 @@ impl NodeStatus {
             "applied_position": node.applied_position, "lease_ms": node.lease_ms,
             "since_quorum_ms": node.since_quorum_ms, "in_sync": node.in_sync,
             "replicas": Value::from_iter(node.replicas.iter().map(replica)),
-            "mode": node.mode, "broker_id": node.broker_id, "epoch": node.epoch,
+            "role_name": role_name(node), "mode": node.mode, "broker_id": node.broker_id, "epoch": node.epoch,
             "seconds_without_writes": node.outages.map(|outages| outages.seconds()),
             "send_results": node.send_results, "setting_changes": node.setting_changes,
             "in_sync_changes": node.in_sync_changes, "addresses": node.addresses,
@@ -66,28 +72,127 @@ fn reports(nodes: &[NodeStatus]) -> impl Iterator<Item = &NodeReport> {
     nodes.iter().filter_map(|node| node.report.as_ref().ok())
 }
 
-pub(in crate::cli) fn run(args: &StatusArgs) -> CliResult {
-    let addresses = args.servers.addresses(TIMEOUT)?;
-    let mut nodes = fetch_reports(&addresses);
-    if args.servers.broker.is_empty() {
-        // A name server lists only the followers that serve reads.
-        let missing = missing(&nodes);
-        nodes.extend(fetch_reports(&missing));
-    }
-    if args.json {
-        println!("{}", Value::from_iter(nodes.iter().map(NodeStatus::json)));
-    } else {
-        let (summary, members) = match fetch_group_report(&nodes) {
-            Ok(group) => (group.health.to_string(), group.members),
-            Err(summary) => (summary, Vec::new()),
+/// The state of one broker group.
+struct GroupStatus {
+    name: String,
+    /// The health, or `None` if it is unknown.
+    state: Option<State>,
+    /// The first line of the group's output, which starts with the state.
+    summary: String,
+    nodes: Vec<NodeStatus>,
+    members: Vec<Member>,
+    /// The errors of the nodes whose reports came only through another node.
+    indirect: Vec<String>,
+}
+
+impl GroupStatus {
+    fn fetch(group: &BrokerGroup) -> GroupStatus {
+        let mut nodes = fetch_reports(&group.addresses);
+        // A name server lists only the followers that serve reads, or only the group address.
+        if !group.name.is_empty() {
+            let missing = missing(&nodes);
+            nodes.extend(fetch_reports(&missing));
+        }
+        let (state, summary, members) = match fetch_group_report(group, &nodes) {
+            Ok(it) => (Some(it.health.state), it.health.to_string(), it.members),
+            Err((state, summary)) => (state, summary, Vec::new()),
         };
-        print!("{summary}\n\n{}", render(&nodes, &members));
+        GroupStatus {
+            name: group.name.clone(),
+            indirect: complete(&mut nodes, &members),
+            state,
+            summary,
+            nodes,
+            members,
+        }
     }
-    Ok(if leader(&nodes).is_some_and(has_majority) {
+
+    fn state_name(&self) -> String {
+        let known = self.state.map(|state| format!("{state:?}").to_lowercase());
+        known.unwrap_or("unknown".to_string())
+    }
+
+    /// Returns one object per node. A lost group has one object without an address.
+    fn json(&self) -> Vec<Value> {
+        let mut objects = Vec::from_iter(self.nodes.iter().map(NodeStatus::json));
+        if objects.is_empty() {
+            objects.push(json!({"address": null, "unreachable": self.summary}));
+        }
+        for object in &mut objects {
+            object["broker"] = json!(Some(&self.name).filter(|name| !name.is_empty()));
+            object["health"] = json!(self.state_name());
+        }
+        objects
+    }
+
+    fn text(&self) -> String {
+        let mut text = format!("{}\n", self.summary);
+        if !self.nodes.is_empty() {
+            text += &format!("\n{}", render(&self.nodes, &self.members));
+        }
+        for why in &self.indirect {
+            text += &format!("unreachable from this machine: {why}\n");
+        }
+        text
+    }
+}
+
+pub(in crate::cli) fn run(args: &StatusArgs) -> CliResult {
+    let groups = concurrently(&args.servers.groups(TIMEOUT)?, GroupStatus::fetch);
+    let text = match &groups[..] {
+        [only] => only.text(),
+        several => {
+            let section = |it: &GroupStatus| format!("\n== {} ==\n{}", it.name, it.text());
+            cluster_summary(several) + &String::from_iter(several.iter().map(section))
+        }
+    };
+    let json = Value::from_iter(groups.iter().flat_map(GroupStatus::json));
+    output::print(args.json, &json, &text)?;
+    let has_leader = |group: &GroupStatus| leader(&group.nodes).is_some_and(has_majority);
+    Ok(if groups.iter().any(|group| group.state.is_none()) {
+        ExitCode::from(UNKNOWN)
+    } else if groups.iter().all(has_leader) {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
     })
+}
+
+/// Returns the first line for several groups. It starts with the worst state of any group.
+fn cluster_summary(groups: &[GroupStatus]) -> String {
+    let mut ill = Vec::from_iter(groups.iter().filter(|it| it.state != Some(State::Healthy)));
+    ill.sort_by_key(|it| (it.state.is_some(), it.state != Some(State::Unavailable)));
+    let worst = ill.first().map_or("healthy".into(), |it| it.state_name());
+    let problems = ill
+        .iter()
+        .map(|it| format!("; {} is {}", it.name, it.state_name()));
+    let (healthy, all) = (groups.len() - ill.len(), groups.len());
+    let problems = String::from_iter(problems);
+    format!("{worst}: {healthy} of {all} broker groups are healthy{problems}\n")
+}
+
+/// Lists each node once under its own address, even if it was reached through a group address, and
+/// adds the reports that only `members` has. Returns the errors that those reports replace.
+fn complete(nodes: &mut Vec<NodeStatus>, members: &[Member]) -> Vec<String> {
+    for node in nodes.iter_mut() {
+        if let Ok(report) = &node.report {
+            node.address.clone_from(&report.address);
+        }
+    }
+    nodes.sort_by_key(|node| (node.address.clone(), node.report.is_err()));
+    nodes.dedup_by(|a, b| a.address == b.address);
+    let mut replaced = Vec::new();
+    for report in members.iter().filter_map(|member| member.report.clone()) {
+        match nodes.iter_mut().find(|node| node.address == report.address) {
+            Some(NodeStatus { report: Ok(_), .. }) => {}
+            Some(node) => replaced.extend(std::mem::replace(&mut node.report, Ok(report)).err()),
+            None => nodes.push(NodeStatus {
+                address: report.address.clone(),
+                report: Ok(report),
+            }),
+        }
+    }
+    replaced
 }
 
 /// Returns the leader or, without a leader, the node with the highest term.
@@ -98,13 +203,25 @@ fn best_informed(nodes: &[NodeStatus]) -> Option<(&str, &NodeReport)> {
     answering.max_by_key(|(_, report)| (report.role == "leader", report.term))
 }
 
-/// Fetches the group's report from the best-informed node. The error is the health summary to print
-/// instead.
-fn fetch_group_report(nodes: &[NodeStatus]) -> Result<GroupReport, String> {
-    let (address, _) = best_informed(nodes)
-        .ok_or("unavailable: no node responds. Start the nodes, or check the addresses.")?;
-    client::group_report(&connector(TIMEOUT), address)
-        .map_err(|error| format!("unknown: {error}. Run the command again."))
+/// Fetches the group's report from the best-informed node. The error has the state and the summary
+/// to print instead.
+fn fetch_group_report(
+    group: &BrokerGroup,
+    nodes: &[NodeStatus],
+) -> Result<GroupReport, (Option<State>, String)> {
+    const NO_RESPONSE: &str = "no node responds. Start the nodes, or check the addresses";
+    let unknown = |why: String| (None, format!("unknown: {why}."));
+    group.reachable_at().map_err(unknown)?;
+    match best_informed(nodes) {
+        Some((address, _)) => client::group_report(&connector(TIMEOUT), address)
+            .map_err(|error| unknown(format!("{error}. Run the command again"))),
+        None if group.name.is_empty() => Err((
+            Some(State::Unavailable),
+            format!("unavailable: {NO_RESPONSE}."),
+        )),
+        // The group is registered, so it may work although this machine cannot reach it.
+        None => Err(unknown(NO_RESPONSE.to_string())),
+    }
 }
 
 /// Returns the sorted addresses that appear in the nodes' reports but have not been queried.
@@ -116,21 +233,9 @@ fn missing(nodes: &[NodeStatus]) -> Vec<String> {
 
 /// Queries all nodes in parallel, so that an unresponsive node does not delay the others.
 fn fetch_reports(addresses: &[String]) -> Vec<NodeStatus> {
-    std::thread::scope(|scope| {
-        let asked: Vec<_> = addresses
-            .iter()
-            .map(|address| (address, scope.spawn(move || fetch_report(address, TIMEOUT))))
-            .collect();
-        asked
-            .into_iter()
-            .map(|(address, thread)| {
-                let report = thread.join().expect("fetching a report does not panic");
-                NodeStatus {
-                    address: address.clone(),
-                    report: report.map_err(|error| error.to_string()),
-                }
-            })
-            .collect()
+    concurrently(addresses, |address| NodeStatus {
+        address: address.clone(),
+        report: fetch_report(address, TIMEOUT).map_err(|error| error.to_string()),
     })
 }
 
@@ -192,8 +297,12 @@ fn render(nodes: &[NodeStatus], members: &[Member]) -> String {
     rows.sort_by_key(|row| (row[0] == "-", row[0].len(), row.clone()));
     let mut text = table::render(&heading, &rows);
     text.push('\n');
+    if let (None, Some((_, best))) = (leader, best_informed(nodes)) {
+        text.push_str(&format!("group {}, mode {}\n", best.group, best.mode));
+    }
     match leader {
         Some(leader) => text.push_str(&leader_lines(leader)),
+        None if reports(nodes).next().is_none() => {}
         None if master_slave => {
             text.push_str("no master: writes fail until the master returns or a slave is promoted (docs/runbooks.md#promote-a-slave)\n")
         }
@@ -445,7 +554,7 @@ unreachable: h:3 cannot be reached: connection refused
     #[test]
     fn master_slave_mode_is_shown_in_its_own_terms() {
         let slave = r#"{"master_slave":true,"name":"n2","role":"learner","broker_id":1,
-            "term":9007199254740993,"epoch":2,"end_position":4900,
+            "term":9007199254740993,"epoch":2,"end_position":4900,"group":"G","mode":"master/slave",
             "outages":{"total_ms":1000,"last_ms":1000,"current_ms":6000}}"#;
         let nodes = [node("h:1", slave), unreachable("h:2")];
         assert_eq!(
@@ -455,6 +564,7 @@ brokerId  ADDRESS  ROLE    STATE        EPOCH  APPENDED  DURABLE  COMMITTED  APP
 0         h:2      master  unreachable  -      -         -        -          -        -     -
 1         h:1      slave   no master    2      -         -        -          -        4900  -
 
+group G, mode master/slave
 no master: writes fail until the master returns or a slave is promoted (docs/runbooks.md#promote-a-slave)
 time without writes: 7.0 s in total, 6.0 s in the current outage
 send results since the nodes started: none
@@ -489,6 +599,28 @@ unreachable: h:2 cannot be reached: connection refused
         let leader = LEADER.replace(r#""group":"G""#, addresses);
         assert_eq!(missing(&[node("h:2", &leader)]), ["h:1", "h:3"]);
         assert!(missing(&[node("h:2", LEADER)]).is_empty());
+    }
+
+    #[test]
+    fn a_node_behind_a_group_address_is_listed_once_under_its_own_address() {
+        let at =
+            |body: &str, address| body.replacen('{', &format!(r#"{{"address":"{address}","#), 1);
+        let (leading, following) = (at(LEADER, "h:2"), at(FOLLOWER, "h:1"));
+        let members = [Member {
+            report: decode(leading.as_bytes()).ok(),
+            ..member("n1", "h:2", 0, true)
+        }];
+        let mut nodes = vec![
+            node("balancer:1", &following),
+            node("h:1", &following),
+            unreachable("h:2"),
+        ];
+        assert_eq!(complete(&mut nodes, &members).len(), 1);
+        assert_eq!(
+            Vec::from_iter(nodes.iter().map(|it| &*it.address)),
+            ["h:1", "h:2"]
+        );
+        assert!(leader(&nodes).is_some());
     }
 
     #[test]

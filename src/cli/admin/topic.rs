@@ -2,16 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::broker::{Broker, Common, lag};
-use super::output::{counted, table, time};
+use super::broker::{Broker, lag, messages, no_such_topic};
+use super::cluster::{Cluster, Common, PerGroup};
+use super::output::{counted, time};
 use crate::cli::CliError;
 use quorumlog::client::Request;
 use quorumlog::protocol::body::stats::QueueEnds;
 use quorumlog::protocol::body::{MessageQueue, TopicSettings};
 use quorumlog::protocol::codes::request as code;
 use quorumlog::protocol::names;
+
+type Queues = Vec<(MessageQueue, QueueEnds)>;
 
 #[derive(clap::Subcommand, Debug)]
 pub(in crate::cli) enum TopicCommand {
@@ -27,8 +30,8 @@ pub(in crate::cli) enum TopicCommand {
     Create {
         /// The topic name: letters, digits, - and _
         topic: String,
-        /// The number of queues. It limits the parallel consumers of a group; messages are ordered
-        /// within a queue
+        /// The number of queues in each broker group. It limits the parallel consumers of a group;
+        /// messages are ordered within a queue
         #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(i32).range(1..))]
         queues: i32,
         #[command(flatten)]
@@ -55,138 +58,181 @@ pub(in crate::cli) enum TopicCommand {
 
 pub(in crate::cli) fn run(command: TopicCommand) -> Result<(), CliError> {
     match command {
-        TopicCommand::List { all, common } => list(&common.connect()?, all),
+        TopicCommand::List { all, common } => common.run(|cluster| list(cluster, all)),
         TopicCommand::Create {
             topic,
             queues,
             common,
-        } => create(&common.connect()?, &topic, queues),
-        TopicCommand::Show { topic, common } => show(&common.connect()?, &topic),
-        TopicCommand::Delete { topic, yes, common } => delete(&common.connect()?, &topic, yes),
+        } => common.change(|cluster| create(cluster, &topic, queues)),
+        TopicCommand::Show { topic, common } => common.run(|cluster| show(cluster, &topic)),
+        TopicCommand::Delete { topic, yes, common } => {
+            common.change(|cluster| delete(cluster, &topic, yes))
+        }
     }
 }
 
-fn messages((_, ends): &(MessageQueue, QueueEnds)) -> i64 {
-    ends.messages.unwrap_or(ends.max_offset - ends.min_offset)
+/// Returns the queues of each topic in one broker group.
+fn topics_of(broker: &Broker, all: bool) -> Result<Vec<(String, Queues)>, CliError> {
+    let request = Request::new(code::GET_SYSTEM_TOPIC_LIST_FROM_BROKER);
+    let own: BTreeSet<String> = broker.member(request, "topicList")?;
+    let names = broker.topics()?.into_iter();
+    names
+        .filter(|name| all || !(own.contains(name) || names::is_retry_topic(name)))
+        .map(|name| broker.queues(&name).map(|queues| (name, queues)))
+        .collect()
 }
 
-fn list(broker: &Broker, all: bool) -> Result<(), CliError> {
-    let topics: BTreeMap<String, TopicSettings> =
-        broker.member(Request::new(code::GET_ALL_TOPIC_CONFIG), "topicConfigTable")?;
-    let own: BTreeSet<String> = broker.member(
-        Request::new(code::GET_SYSTEM_TOPIC_LIST_FROM_BROKER),
-        "topicList",
-    )?;
-    let mut rows = Vec::new();
-    for name in topics
-        .keys()
-        .filter(|name| all || !(own.contains(*name) || names::is_retry_topic(name)))
-    {
-        let queues = broker.queues(name)?;
-        let last = queues
-            .iter()
-            .map(|(_, ends)| ends.last_update_timestamp)
-            .max();
-        let count: i64 = queues.iter().map(messages).sum();
-        rows.push(json!({"topic": name, "queues": queues.len(), "messages": count, "last_message": last.and_then(time)}));
+fn list(cluster: &Cluster, all: bool) -> Result<(), CliError> {
+    let mut topics = BTreeMap::<String, PerGroup<'_, Queues>>::new();
+    for (broker, listed) in cluster.ask(|broker| topics_of(broker, all))? {
+        for (name, queues) in listed {
+            topics.entry(name).or_default().push((broker, queues));
+        }
     }
+    let rows = Vec::from_iter(topics.iter().map(|(name, found)| {
+        let queues = || found.iter().flat_map(|(_, queues)| queues);
+        let last = queues().map(|(_, ends)| ends.last_update_timestamp).max();
+        let mut row = json!({
+            "topic": name,
+            "queues": cluster.total(queues().count() as i64),
+            "messages": cluster.total(queues().map(messages).sum()),
+            "last_message": last.and_then(time),
+        });
+        cluster.on(found, &mut row);
+        row
+    }));
+    let columns = ["topic", "queues", "messages", "last_message", "brokers"];
     let empty = "no topics yet. Create one with `quorumlog topic create NAME`";
-    broker.print(
-        &json!(rows),
-        &table(
-            &["topic", "queues", "messages", "last_message"],
-            &rows,
-            empty,
-        ),
-    )
+    cluster.print(&json!(rows), &cluster.table(&columns, &rows, empty))
 }
 
-fn create(broker: &Broker, name: &str, queues: i32) -> Result<(), CliError> {
-    if let Some(existing) = broker.find_topic(name)? {
+fn create(cluster: &Cluster, name: &str, queues: i32) -> Result<(), CliError> {
+    let found = cluster.ask(|broker| broker.find_topic(name))?;
+    // More groups would change the queue of each key, so a topic is never extended implicitly.
+    if let Some(existing) = found.iter().find_map(|(_, topic)| topic.as_ref()) {
         let queues = counted(existing.write_queue_nums.into(), "queue");
+        let lacking = found.iter().find(|(_, topic)| topic.is_none());
+        let extend = lacking.map_or(String::new(), |(broker, _)| {
+            let name = &broker.group.name;
+            format!(", or add --broker-name {name} to extend it to that broker group")
+        });
         return Err(CliError::new(format!(
-            "topic {name} already exists with {queues}. Use `mqadmin updateTopic` to change it"
+            "topic {name} already exists with {queues}. Use `mqadmin updateTopic` to change it{extend}"
         )));
     }
-    broker.change(async |node| node.create_topic(name, queues).await)?;
-    let text = format!(
-        "created topic {name} with {}",
-        counted(queues.into(), "queue")
+    let created = cluster
+        .apply(|broker| broker.change(async |node| node.create_topic(name, queues).await))?;
+    let mut json = json!({"topic": name, "queues": queues});
+    let (queues, on) = (
+        counted(queues.into(), "queue"),
+        cluster.on(&created, &mut json),
     );
-    broker.print(&json!({"topic": name, "queues": queues}), &text)
+    cluster.print(&json, &format!("created topic {name} with {queues}{on}"))
 }
 
-fn show(broker: &Broker, name: &str) -> Result<(), CliError> {
-    let (topic, queues) = (broker.topic(name)?, broker.queues(name)?);
-    let count = queues.iter().map(messages).sum();
-    let queues = Vec::from_iter(queues.iter().map(|row @ (queue, ends)| {
-        json!({
-            "queue": queue.queue_id,
-            "first_offset": ends.min_offset,
-            "end_offset": ends.max_offset,
-            "messages": messages(row),
-            "last_message": time(ends.last_update_timestamp),
-        })
-    }));
-    let request = Request::new(code::QUERY_TOPIC_CONSUME_BY_WHO).with("topic", name);
-    let mut groups = Vec::new();
-    for group in broker.member::<Vec<String>>(request, "groupList")? {
-        let (consumers, broadcast) = broker.consumers(&group)?;
-        let lag = (!broadcast).then_some(lag(&broker.progress(&group, Some(name))?));
-        groups.push(json!({"group": group, "consumers": consumers, "lag": lag}));
+/// Returns the settings and the queues of a topic in each broker group that has the topic.
+fn find<'a>(
+    cluster: &'a Cluster,
+    name: &str,
+    absent: String,
+) -> Result<PerGroup<'a, (TopicSettings, Queues)>, CliError> {
+    let in_group = |broker: &Broker| {
+        let with_queues = |topic| Ok((topic, broker.queues(name)?));
+        broker.find_topic(name)?.map(with_queues).transpose()
+    };
+    cluster.find(in_group, absent)
+}
+
+fn message_count(found: &PerGroup<'_, (TopicSettings, Queues)>) -> i64 {
+    let queues = found.iter().flat_map(|(_, (_, queues))| queues);
+    queues.map(messages).sum()
+}
+
+/// Returns one row for each consumer group of a topic.
+fn consumer_groups(cluster: &Cluster, topic: &str) -> Result<Vec<Value>, CliError> {
+    let request = Request::new(code::QUERY_TOPIC_CONSUME_BY_WHO).with("topic", topic);
+    let named = cluster.ask(|broker| broker.member::<Vec<String>>(request.clone(), "groupList"))?;
+    let mut rows = Vec::new();
+    for group in BTreeSet::from_iter(named.into_iter().flat_map(|(_, groups)| groups)) {
+        let (mut consumers, mut broadcast, mut sum) = (0, false, 0);
+        let state = |it: &Broker| Ok((it.consumers(&group)?, it.progress(&group, Some(topic))?));
+        for (_, ((connected, broadcasts), queues)) in cluster.ask(state)? {
+            consumers = consumers.max(connected);
+            broadcast |= broadcasts;
+            sum += lag(&queues);
+        }
+        let lag = (!broadcast).then(|| cluster.total(sum));
+        rows.push(json!({"group": group, "consumers": consumers, "lag": lag}));
     }
-    let permission =
-        ["closed", "write only", "read only", "read and write"][(topic.perm as usize >> 1) & 3];
-    let attributes = String::from_iter(
-        topic
-            .attributes
-            .iter()
-            .map(|(key, value)| format!(", {key}={value}")),
-    );
+    Ok(rows)
+}
+
+fn permission(topic: &TopicSettings) -> &'static str {
+    ["closed", "write only", "read only", "read and write"][(topic.perm as usize >> 1) & 3]
+}
+
+fn show(cluster: &Cluster, name: &str) -> Result<(), CliError> {
+    let found = find(cluster, name, no_such_topic(name))?;
+    let (groups, count) = (consumer_groups(cluster, name)?, message_count(&found));
+    let mut queues = Vec::new();
+    for (broker, (_, own)) in &found {
+        queues.extend(own.iter().map(|row @ (queue, ends)| {
+            let row = json!({
+                "queue": queue.queue_id,
+                "first_offset": ends.min_offset,
+                "end_offset": ends.max_offset,
+                "messages": messages(row),
+                "last_message": time(ends.last_update_timestamp),
+            });
+            cluster.row(broker, row)
+        }));
+    }
+    let settings = || found.iter().map(|(_, (topic, _))| topic);
+    let permissions = BTreeSet::from_iter(settings().map(permission));
+    let permission = Vec::from_iter(permissions).join(" or ");
+    let attributes = BTreeMap::from_iter(settings().flat_map(|topic| &topic.attributes));
+    let listed = attributes
+        .iter()
+        .map(|(key, value)| format!(", {key}={value}"));
+    let columns = [
+        "broker",
+        "queue",
+        "first_offset",
+        "end_offset",
+        "messages",
+        "last_message",
+    ];
     let text = format!(
-        "topic {name}: {}, {permission}{attributes}\n\n{}\n{}",
-        counted(count, "message"),
-        table(
-            &[
-                "queue",
-                "first_offset",
-                "end_offset",
-                "messages",
-                "last_message"
-            ],
-            &queues,
-            "no queues"
-        ),
-        table(
+        "topic {name}: {}, {permission}{}\n\n{}\n{}",
+        cluster.counted(count, "message"),
+        String::from_iter(listed),
+        cluster.table(&columns, &queues, "no queues"),
+        cluster.table(
             &["group", "consumers", "lag"],
             &groups,
             "no consumer groups"
         ),
     );
     let json = json!({
-        "topic": name, "messages": count, "permission": permission,
-        "attributes": topic.attributes, "queues": queues, "groups": groups,
+        "topic": name, "messages": cluster.total(count), "permission": permission,
+        "attributes": attributes, "queues": queues, "groups": groups,
     });
-    broker.print(&json, &text)
+    cluster.print(&json, &text)
 }
 
-fn delete(broker: &Broker, name: &str, yes: bool) -> Result<(), CliError> {
-    if broker.find_topic(name)?.is_none() {
-        return Err(CliError::new(format!(
-            "topic {name} does not exist. See `quorumlog topic list`"
-        )));
-    }
-    let count = broker.queues(name)?.iter().map(messages).sum();
-    let held = counted(count, "message");
-    if count > 0 && !yes {
+fn delete(cluster: &Cluster, name: &str, yes: bool) -> Result<(), CliError> {
+    let absent = format!("topic {name} does not exist. See `quorumlog topic list`");
+    let mut found = find(cluster, name, absent)?;
+    if message_count(&found) > 0 && !yes {
+        let held = cluster.counted(message_count(&found), "message");
         return Err(CliError::new(format!(
             "topic {name} contains {held}. Add --yes to delete it permanently"
         )));
     }
     let request = Request::new(code::DELETE_TOPIC_IN_BROKER).with("topic", name);
-    broker.change(async |node| node.call(&request).await.map(drop))?;
-    broker.print(
-        &json!({"topic": name, "messages": count}),
-        &format!("deleted topic {name} with {held}"),
-    )
+    cluster.apply_to(&mut found, |broker, _| broker.submit(&request))?;
+    let count = message_count(&found);
+    let mut json = json!({"topic": name, "messages": count});
+    let (held, on) = (counted(count, "message"), cluster.on(&found, &mut json));
+    cluster.print(&json, &format!("deleted topic {name} with {held}{on}"))
 }

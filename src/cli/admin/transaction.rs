@@ -5,8 +5,9 @@ use std::ops::Range;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::broker::{Broker, Common};
-use super::output::{counted, table, time};
+use super::broker::Broker;
+use super::cluster::{Cluster, Common};
+use super::output::{counted, time};
 use crate::cli::CliError;
 use quorumlog::client::Request;
 use quorumlog::protocol::codes::{request as code, response};
@@ -79,13 +80,15 @@ pub(in crate::cli) fn run(command: TransactionCommand) -> Result<(), CliError> {
             from,
             common,
         } => match group {
-            Some(group) => list_transactions(&common.connect()?, &group, from),
-            None => list_groups(&common.connect()?),
+            Some(group) => common.run(|cluster| list_transactions(cluster, &group, from)),
+            None => common.run(list_groups),
         },
         TransactionCommand::Commit(selection) => resolve(&selection, "commit", "committed"),
         TransactionCommand::Rollback(selection) => resolve(&selection, "rollback", "rolled back"),
         TransactionCommand::Abandon(selection) => resolve(&selection, "abandon", "abandoned"),
-        TransactionCommand::Resume { key, common } => resume(&common.connect()?, &key),
+        TransactionCommand::Resume { key, common } => {
+            common.change(|cluster| resume(cluster, &key))
+        }
     }
 }
 
@@ -98,60 +101,107 @@ fn of_group(code: i32, group: &str, ids: Range<i64>) -> Request {
     request.with("firstId", ids.start).with("endId", ids.end)
 }
 
-fn list_groups(broker: &Broker) -> Result<(), CliError> {
-    let Listing { open, groups, .. } = listing(broker, Request::new(code::LIST_TRANSACTIONS))?;
-    let mut text = table(&["group", "open"], &groups, "no open transactions");
-    let shown: i64 = groups
-        .iter()
-        .filter_map(|group| group["open"].as_i64())
-        .sum();
+fn list_groups(cluster: &Cluster) -> Result<(), CliError> {
+    let (mut open, mut rows) = (0, Vec::new());
+    for (broker, listed) in cluster.ask(|it| listing(it, Request::new(code::LIST_TRANSACTIONS)))? {
+        open += listed.open;
+        rows.extend(
+            listed
+                .groups
+                .into_iter()
+                .map(|row| cluster.row(broker, row)),
+        );
+    }
+    let mut text = cluster.table(&["group", "broker", "open"], &rows, "no open transactions");
+    let shown: i64 = rows.iter().filter_map(|row| row["open"].as_i64()).sum();
     if open > shown {
         text += &format!(
             "and {} in smaller groups",
             counted(open - shown, "transaction")
         );
     }
-    broker.print(&json!({"open": open, "groups": groups}), &text)
+    cluster.print(&json!({"open": cluster.total(open), "groups": rows}), &text)
 }
 
-fn list_transactions(broker: &Broker, group: &str, from: i64) -> Result<(), CliError> {
-    let listed = listing(
-        broker,
-        of_group(code::LIST_TRANSACTIONS, group, from..i64::MAX),
-    )?;
-    let rows = Vec::from_iter(listed.transactions.iter().map(|row| {
-        json!({
-            "id": row["id"],
-            "topic": row["topic"],
-            "stored": row["storeTimestamp"].as_i64().and_then(time),
-            "checks": row["checks"],
-            "unique_id": row["uniqueKey"],
-            "key": row["keys"],
-        })
-    }));
-    let columns = ["id", "topic", "stored", "checks", "unique_id", "key"];
-    let mut text = table(
-        &columns,
-        &rows,
-        &format!("no open transactions in group {group}"),
-    );
-    let more = listed.open - rows.len() as i64;
-    if let Some(last) = rows
-        .last()
-        .and_then(|row| row["id"].as_i64())
-        .filter(|_| more > 0)
-    {
-        text += &format!("and {more} more: continue with --from {}", last + 1);
+fn list_transactions(cluster: &Cluster, group: &str, from: i64) -> Result<(), CliError> {
+    if from != 0 {
+        cluster.require_one("--from")?;
     }
-    broker.print(
-        &json!({"group": group, "open": listed.open, "transactions": rows}),
-        &text,
+    let request = of_group(code::LIST_TRANSACTIONS, group, from..i64::MAX);
+    let (mut open, mut rows, mut hints) = (0, Vec::new(), String::new());
+    for (broker, listed) in cluster.ask(|broker| listing(broker, request.clone()))? {
+        open += listed.open;
+        rows.extend(listed.transactions.iter().map(|row| {
+            let row = json!({
+                "id": row["id"],
+                "topic": row["topic"],
+                "stored": row["storeTimestamp"].as_i64().and_then(time),
+                "checks": row["checks"],
+                "unique_id": row["uniqueKey"],
+                "key": row["keys"],
+            });
+            cluster.row(broker, row)
+        }));
+        let more = listed.open - listed.transactions.len() as i64;
+        let last = listed
+            .transactions
+            .last()
+            .and_then(|row| row["id"].as_i64());
+        if let Some(last) = last.filter(|_| more > 0) {
+            hints += &format!("and {more} more: continue with --from {}", last + 1);
+            if cluster.names_groups {
+                hints += &format!(" --broker-name {}\n", broker.group.name);
+            }
+        }
+    }
+    let columns = [
+        "broker",
+        "id",
+        "topic",
+        "stored",
+        "checks",
+        "unique_id",
+        "key",
+    ];
+    let empty = format!("no open transactions in group {group}");
+    cluster.print(
+        &json!({"group": group, "open": cluster.total(open), "transactions": rows}),
+        &(cluster.table(&columns, &rows, &empty) + &hints),
     )
 }
 
 /// Ends the selected transactions with `outcome`. Fails if a named transaction was not open.
 fn resolve(selection: &Selection, outcome: &str, participle: &str) -> Result<(), CliError> {
-    let (broker, group) = (selection.common.connect()?, selection.group.as_str());
+    let group = selection.group.as_str();
+    selection.common.change(|cluster| {
+        // Each broker group numbers its own transactions.
+        if !selection.all {
+            cluster.require_one("a transaction id")?;
+        }
+        let done = cluster.apply(|broker| resolve_in(broker, selection, outcome))?;
+        let resolved = done.iter().map(|(_, (resolved, _))| resolved).sum();
+        let mut json = json!({"group": group, "outcome": outcome, "resolved": resolved});
+        let (count, on) = (counted(resolved, "transaction"), cluster.on(&done, &mut json));
+        cluster.print(&json, &format!("{participle} {count} of group {group}{on}"))?;
+        let missing = Vec::from_iter(done.into_iter().flat_map(|(_, (_, missing))| missing));
+        if missing.is_empty() {
+            return Ok(());
+        }
+        Err(CliError::new(format!(
+            "group {group} has no open transaction with the id {}: it may have ended already. See `quorumlog transaction list {group}`",
+            missing.join(", ")
+        )))
+    })
+}
+
+/// Ends the selected transactions of one broker group. Returns their number, and the named ids that
+/// were not open.
+fn resolve_in(
+    broker: &Broker,
+    selection: &Selection,
+    outcome: &str,
+) -> Result<(i64, Vec<String>), CliError> {
+    let group = selection.group.as_str();
     let resolve_range = |ids: Range<i64>| {
         let request = of_group(code::RESOLVE_TRANSACTIONS, group, ids).with("outcome", outcome);
         let mut resolved = 0;
@@ -165,7 +215,7 @@ fn resolve(selection: &Selection, outcome: &str, participle: &str) -> Result<(),
     };
     let (mut resolved, mut missing) = (0, Vec::new());
     if selection.all {
-        let end_id = listing(&broker, of_group(code::LIST_TRANSACTIONS, group, 0..0))?.end_id;
+        let end_id = listing(broker, of_group(code::LIST_TRANSACTIONS, group, 0..0))?.end_id;
         resolved = resolve_range(0..end_id)?;
     }
     for &id in &selection.ids {
@@ -174,35 +224,23 @@ fn resolve(selection: &Selection, outcome: &str, participle: &str) -> Result<(),
             count => resolved += count,
         }
     }
-    let text = format!(
-        "{participle} {} of group {group}",
-        counted(resolved, "transaction")
-    );
-    broker.print(
-        &json!({"group": group, "outcome": outcome, "resolved": resolved}),
-        &text,
-    )?;
-    if missing.is_empty() {
-        return Ok(());
-    }
-    Err(CliError::new(format!(
-        "group {group} has no open transaction with the id {}: it may have ended already. See `quorumlog transaction list {group}`",
-        missing.join(", ")
-    )))
+    Ok((resolved, missing))
 }
 
 /// Resumes the most recently abandoned transaction whose message has `key`.
-fn resume(broker: &Broker, key: &str) -> Result<(), CliError> {
+fn resume(cluster: &Cluster, key: &str) -> Result<(), CliError> {
     let query = Request::new(code::QUERY_MESSAGE)
         .with("topic", TRANSACTION_GIVEN_UP_TOPIC)
         .with("key", key)
         .with("maxNum", 1)
         .with("beginTimestamp", 0)
         .with("endTimestamp", i64::MAX);
-    let found = broker.find(query, response::QUERY_NOT_FOUND)?;
-    let body = found.map(|reply| reply.body).unwrap_or_default();
-    let Some(Ok(record)) = records(&body).pop() else {
-        return Err(CliError::new(format!(
+    let found = cluster.ask(|broker| broker.find(query.clone(), response::QUERY_NOT_FOUND))?;
+    let found = found
+        .iter()
+        .filter_map(|(broker, reply)| Some((broker, records(&reply.as_ref()?.body).pop()?.ok()?)));
+    let Some((broker, record)) = found.max_by_key(|(_, record)| record.store_ms()) else {
+        return Err(cluster.absent(format!(
             "no abandoned transaction has the key or unique id {key}. See `quorumlog read {TRANSACTION_GIVEN_UP_TOPIC}`"
         )));
     };
@@ -210,8 +248,8 @@ fn resume(broker: &Broker, key: &str) -> Result<(), CliError> {
     let request = Request::new(code::RESUME_CHECK_HALF_MESSAGE)
         .with("topic", TRANSACTION_GIVEN_UP_TOPIC)
         .with("msgId", id);
-    broker.change(async |node| node.call(&request).await.map(drop))?;
+    broker.submit(&request)?;
     let unique_id = record.properties().hot().unique_key.unwrap_or(key);
     let text = format!("resumed the transaction of message {unique_id}");
-    broker.print(&json!({"unique_id": unique_id}), &text)
+    cluster.print(&cluster.row(broker, json!({"unique_id": unique_id})), &text)
 }

@@ -6,8 +6,8 @@
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use super::broker::{Broker, Common};
-use super::output;
+use super::broker::Broker;
+use super::cluster::{Cluster, Common, PerGroup};
 use crate::cli::CliError;
 use quorumlog::access::Secret;
 use quorumlog::access::wire::UserInfo;
@@ -58,7 +58,7 @@ pub(in crate::cli) struct UserArgs {
 
 pub(in crate::cli) fn run(command: UserCommand) -> Result<(), CliError> {
     match command {
-        UserCommand::List(common) => list(&common.connect()?),
+        UserCommand::List(common) => common.run(list),
         UserCommand::Create(user) => put(code::AUTH_CREATE_USER, !user.password_stdin, &user),
         UserCommand::Update { user, new_password } => {
             if !(new_password || user.password_stdin)
@@ -71,20 +71,17 @@ pub(in crate::cli) fn run(command: UserCommand) -> Result<(), CliError> {
             }
             put(code::AUTH_UPDATE_USER, new_password, &user)
         }
-        UserCommand::Delete { name, common } => {
-            let broker = common.connect()?;
-            require(&broker, &name)?;
-            change(
-                &broker,
-                &Request::new(code::AUTH_DELETE_USER).with("username", &name),
-            )?;
-            broker.print(&json!({"user": name}), &format!("deleted the user {name}"))
-        }
+        UserCommand::Delete { name, common } => common.change(|cluster| delete(cluster, &name)),
     }
 }
 
-pub(super) fn change(broker: &Broker, request: &Request) -> Result<(), CliError> {
-    broker.change(async |node| node.call(request).await.map(drop))
+fn delete(cluster: &Cluster, name: &str) -> Result<(), CliError> {
+    let request = Request::new(code::AUTH_DELETE_USER).with("username", name);
+    let mut found = find(cluster, name)?;
+    cluster.apply_to(&mut found, |broker, _| broker.submit(&request))?;
+    let mut json = json!({"user": name});
+    let on = cluster.on(&found, &mut json);
+    cluster.print(&json, &format!("deleted the user {name}{on}"))
 }
 
 /// Returns the body of a response, or `None` if the broker has found nothing.
@@ -100,18 +97,15 @@ pub(super) fn fetch<T: DeserializeOwned>(
     })
 }
 
-/// Fails unless the user exists. The broker accepts the removal of an absent user or policy, which
-/// would hide a misspelt name.
-pub(super) fn require(broker: &Broker, name: &str) -> Result<(), CliError> {
+/// Returns the broker groups that have the user, and fails if there is none. The broker accepts the
+/// removal of an absent user or policy, which would hide a misspelt name.
+pub(super) fn find<'a>(
+    cluster: &'a Cluster,
+    name: &str,
+) -> Result<PerGroup<'a, UserInfo>, CliError> {
     let request = Request::new(code::AUTH_GET_USER).with("username", name);
-    let missing = || {
-        CliError::new(format!(
-            "the user {name} does not exist. See `quorumlog user list`"
-        ))
-    };
-    fetch::<UserInfo>(broker, &request)?
-        .map(drop)
-        .ok_or_else(missing)
+    let absent = format!("the user {name} does not exist. See `quorumlog user list`");
+    cluster.find(|broker| fetch(broker, &request), absent)
 }
 
 /// Returns the request that creates or updates a user.
@@ -121,16 +115,17 @@ pub(super) fn request(code: i32, name: &str, user: &UserInfo) -> Request {
         .with_body(body::json(user))
 }
 
-fn list(broker: &Broker) -> Result<(), CliError> {
-    let users: Vec<UserInfo> =
-        fetch(broker, &Request::new(code::AUTH_LIST_USER))?.unwrap_or_default();
-    let row =
-        |it: UserInfo| json!({"user": it.username, "type": it.user_type, "status": it.user_status});
-    let rows = Vec::from_iter(users.into_iter().map(row));
-    broker.print(
-        &json!(rows),
-        &output::table(&["user", "type", "status"], &rows, "no users"),
-    )
+fn list(cluster: &Cluster) -> Result<(), CliError> {
+    let request = Request::new(code::AUTH_LIST_USER);
+    let mut rows = Vec::new();
+    for (broker, users) in cluster.ask(|broker| fetch::<Vec<UserInfo>>(broker, &request))? {
+        rows.extend(users.into_iter().flatten().map(|it| {
+            let row = json!({"user": it.username, "type": it.user_type, "status": it.user_status});
+            cluster.row(broker, row)
+        }));
+    }
+    let columns = ["broker", "user", "type", "status"];
+    cluster.print(&json!(rows), &cluster.table(&columns, &rows, "no users"))
 }
 
 fn put(code: i32, generates: bool, args: &UserArgs) -> Result<(), CliError> {
@@ -145,13 +140,17 @@ fn put(code: i32, generates: bool, args: &UserArgs) -> Result<(), CliError> {
         user_type: args.user_type.clone(),
         user_status: args.status.clone(),
     };
-    let (broker, name) = (args.common.connect()?, &args.name);
-    change(&broker, &request(code, name, &user))?;
-    let text = match &generated {
-        Some(password) => format!("accessKey={name}\nsecretKey={password}"),
-        None => format!("saved the user {name}"),
-    };
-    broker.print(&json!({"user": name, "password": generated}), &text)
+    let (name, request) = (&args.name, request(code, &args.name, &user));
+    args.common.change(|cluster| {
+        let saved = cluster.apply(|broker| broker.submit(&request))?;
+        let mut json = json!({"user": name, "password": generated});
+        let on = cluster.on(&saved, &mut json);
+        let text = match &generated {
+            Some(password) => format!("accessKey={name}\nsecretKey={password}"),
+            None => format!("saved the user {name}{on}"),
+        };
+        cluster.print(&json, &text)
+    })
 }
 
 fn read_password() -> Result<String, CliError> {

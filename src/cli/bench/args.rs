@@ -4,26 +4,27 @@ use std::path::PathBuf;
 
 use clap::Args;
 
+use crate::cli::client::default_name_servers;
+
 /// The options that `produce` and `consume` share.
 #[derive(Args, Debug)]
 pub(super) struct Common {
-    /// Name server addresses
-    #[arg(
-        long,
-        value_name = "HOST:PORT[;HOST:PORT]",
-        default_value = "127.0.0.1:9876"
-    )]
+    /// Name server addresses; NAMESRV_ADDR sets the default
+    #[arg(long, value_name = "HOST:PORT[;HOST:PORT]", default_value_t = default_name_servers())]
     pub(super) namesrv: String,
     /// Connect to this broker instead of using a name server
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "namesrv")]
     pub(super) broker: Option<String>,
+    /// Use only the broker group with this brokerName [default: all groups that have the topic]
+    #[arg(long, value_name = "NAME", conflicts_with = "broker")]
+    pub(super) broker_name: Option<String>,
     /// The topic; `produce` creates it if it does not exist
     #[arg(long, default_value = "BenchTopic")]
     pub(super) topic: String,
     /// Number of queues of a new topic; also assumed if --broker cannot report the topic's route
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub(super) queues: u32,
-    /// Number of connections
+    /// Number of connections; each broker group gets at least one
     #[arg(long, short = 'c', default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=4096))]
     pub(super) connections: u32,
     /// Process ids of the brokers, to report their CPU time and memory

@@ -50,7 +50,8 @@ struct Tally {
 
 pub(super) fn run(args: &ConsumeArgs) -> CliResult {
     let common = &args.common;
-    let targets = Finder::new(common).find_some()?;
+    let finder = Finder::new(common)?;
+    let targets = finder.find_some()?;
     let lanes = lanes(&targets, common.connections as usize);
     let tally = Rc::new(RefCell::new(Tally {
         messages: 0,
@@ -104,6 +105,7 @@ pub(super) fn run(args: &ConsumeArgs) -> CliResult {
             tally.gap_count
         )));
     }
+    finder.check_complete()?;
     // A connection error fails the run, because the connection's queues were not fully read.
     Ok(if report.messages > 0 && report.errors.is_empty() {
         ExitCode::SUCCESS

@@ -19,7 +19,7 @@ const DRAIN: Duration = Duration::from_secs(3);
 
 pub(super) fn run(args: &ProduceArgs) -> CliResult {
     let common = &args.common;
-    let finder = Finder::new(common);
+    let finder = Finder::new(common)?;
     let targets = finder.find_or_create()?;
     let wall = SystemTime::now()
         .duration_since(UNIX_EPOCH)
@@ -42,7 +42,7 @@ pub(super) fn run(args: &ProduceArgs) -> CliResult {
     let run = (wall.as_nanos() as u64) ^ (u64::from(std::process::id()) << 48);
     let threads: Vec<JoinHandle<Result<Tally, CliError>>> = (0..args.threads)
         .map(|thread| {
-            let numbers = (thread..common.connections).step_by(args.threads as usize);
+            let numbers = (thread..connection_count(args, &targets)).step_by(args.threads as usize);
             let (plan, targets) = (Arc::clone(&plan), targets.clone());
             let numbers: Vec<usize> = numbers.map(|n| n as usize).collect();
             std::thread::spawn(move || connections(plan, &targets, &numbers, run))
@@ -58,10 +58,16 @@ pub(super) fn run(args: &ProduceArgs) -> CliResult {
     }
     let report = report(args, &targets, &tally, &window);
     report.print(common.json);
+    plan.finder.check_complete()?;
     Ok(match report.messages {
         0 => ExitCode::FAILURE,
         _ => ExitCode::SUCCESS,
     })
+}
+
+/// Returns the number of connections. A connection sends to one target, so each target needs one.
+fn connection_count(args: &ProduceArgs, targets: &[Target]) -> u32 {
+    args.common.connections.max(targets.len() as u32)
 }
 
 /// Runs the connections of one thread until they finish or [`DRAIN`] expires.
@@ -149,7 +155,7 @@ fn report(args: &ProduceArgs, targets: &[Target], tally: &Tally, window: &Window
         what: "produce",
         topic: args.common.topic.clone(),
         brokers: targets.iter().map(|t| t.address.clone()).collect(),
-        connections: args.common.connections,
+        connections: connection_count(args, targets),
         in_flight: args.in_flight,
         messages_a_request: args.batch,
         body_bytes: u64::from(args.size),

@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use super::args::Common;
 use crate::cli::CliError;
-use crate::cli::client::{RequestError, call_first};
-use quorumlog::client::{BrokerData, QueueData, TopicRoute};
-use quorumlog::protocol::codes::response;
+use crate::cli::client::{BrokerGroup, RequestError, ServerArgs, call_first, concurrently};
+use quorumlog::client::{QueueData, Request, TopicRoute};
+use quorumlog::protocol::codes::{request, response};
 
 /// A master or leader that accepts writes for the topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,6 +22,8 @@ pub(super) struct Target {
 pub(super) struct Finder {
     namesrv: Option<String>,
     broker: Option<String>,
+    /// The selected broker groups at the start of the run. The list is empty with `--broker`.
+    groups: Vec<BrokerGroup>,
     topic: String,
     queues: u32,
 }
@@ -31,17 +33,38 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 const ROUTE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Finder {
-    pub fn new(common: &Common) -> Finder {
-        let namesrv = match common.broker {
-            Some(_) => None,
-            None => Some(common.namesrv.clone()),
-        };
-        Finder {
+    /// Lists the selected broker groups. Blocks.
+    pub fn new(common: &Common) -> Result<Finder, CliError> {
+        let namesrv = common.broker.is_none().then(|| common.namesrv.clone());
+        let servers = namesrv.as_deref().map(|namesrv| ServerArgs {
+            broker_name: common.broker_name.clone(),
+            ..ServerArgs::all_of(namesrv)
+        });
+        let groups = servers.map(|servers| servers.groups(TIMEOUT)).transpose()?;
+        let finder = Finder {
             namesrv,
             broker: common.broker.clone(),
+            groups: groups.unwrap_or_default(),
             topic: common.topic.clone(),
             queues: common.queues,
+        };
+        if finder.leaders().next().is_none() {
+            finder.check_complete()?;
         }
+        Ok(finder)
+    }
+
+    /// Fails if a selected group had no leader at the start, so that the result does not cover it.
+    pub fn check_complete(&self) -> Result<(), CliError> {
+        let why = "the broker group has no leader or master, and was not measured. Check it with `quorumlog status`";
+        let skipped = self.groups.iter().filter(|group| !group.has_leader);
+        CliError::join(skipped.map(|group| CliError::unknown(group.label(why)))).map_or(Ok(()), Err)
+    }
+
+    fn leaders(&self) -> impl Iterator<Item = &String> {
+        let led = self.groups.iter().filter(|group| group.has_leader);
+        let listed = led.filter_map(|group| group.addresses.first());
+        self.broker.iter().chain(listed)
     }
 
     /// Returns the topic's current targets. Fails if the topic does not exist or has no target.
@@ -68,11 +91,11 @@ impl Finder {
         let deadline = Instant::now() + ROUTE_TIMEOUT;
         loop {
             match self.find() {
-                Ok(Some(found)) if !found.is_empty() => return Ok(found),
+                Ok(Some(found)) if found.len() >= self.leaders().count() => return Ok(found),
                 Err(error) if Instant::now() > deadline => return Err(self.explain(&error)),
                 Ok(_) if Instant::now() > deadline => {
                     return Err(CliError::new(format!(
-                        "topic {} was created, but no writable broker appeared in its route within {ROUTE_TIMEOUT:?}",
+                        "topic {} was created, but its route did not list every broker group as writable within {ROUTE_TIMEOUT:?}. Select a group with --broker-name",
                         self.topic
                     )));
                 }
@@ -97,13 +120,15 @@ impl Finder {
             Err(error) if error.code() == Some(response::TOPIC_NOT_EXIST) => return Ok(None),
             Err(error) => return Err(error),
         };
-        let targets = targets(route);
+        let mut targets = targets(route);
         if self.broker.is_some() {
             let queues = targets.first().map(|target| target.queues);
             return Ok(Some(
                 queues.map_or_else(Vec::new, |queues| self.named_broker(queues)),
             ));
         }
+        let led = |name| (self.groups.iter()).any(|it| it.has_leader && it.name == name);
+        targets.retain(|target| led(target.broker.clone()));
         Ok(Some(targets))
     }
 
@@ -117,28 +142,18 @@ impl Finder {
     }
 
     fn create_topic(&self) -> Result<(), RequestError> {
-        let brokers: Vec<String> = match (&self.broker, &self.namesrv) {
-            (Some(broker), _) => vec![broker.clone()],
-            (None, Some(namesrv)) => {
-                let cluster =
-                    call_first(namesrv, TIMEOUT, async |server| server.cluster_info().await)?;
-                let brokers = cluster.broker_addr_table.into_values();
-                let master = |mut broker: BrokerData| broker.broker_addrs.remove(&0);
-                brokers.filter_map(master).collect()
-            }
-            (None, None) => Vec::new(),
-        };
         let queues = i32::try_from(self.queues).unwrap_or(i32::MAX);
-        for broker in brokers {
-            call_first(&broker, TIMEOUT, async |broker| {
+        let settings = Request::new(request::GET_TOPIC_CONFIG).with("topic", &self.topic);
+        let create = |leader: &String| {
+            call_first(leader, TIMEOUT, async |broker| {
                 // The name server of a lagging node may not know the topic yet, so ask the master.
-                match broker.route(&self.topic).await {
+                match broker.call(&settings).await {
                     Ok(_) => Ok(()),
                     Err(_) => broker.create_topic(&self.topic, queues).await,
                 }
-            })?;
-        }
-        Ok(())
+            })
+        };
+        concurrently(self.leaders(), create).into_iter().collect()
     }
 
     fn explain(&self, error: &RequestError) -> CliError {

@@ -14,6 +14,7 @@ use tokio::time::sleep;
 
 use super::plan::Node;
 use crate::cli::CliError;
+use crate::cli::client::{self, groups_of};
 
 const MESSAGES: u64 = 1000;
 const CONNECTIONS: u64 = 8;
@@ -40,8 +41,49 @@ impl Checked {
     }
 }
 
-/// Waits until the cluster is ready, sends messages, and reads them back from every node.
-pub(super) async fn check(nodes: &[Node], topic: &str) -> Result<Checked, CliError> {
+/// Tests each broker group, and then waits until every name server lists all groups.
+pub(super) async fn check(nodes: &[Node], topic: &str) -> Result<Vec<Checked>, CliError> {
+    let mut results = Vec::new();
+    for group in nodes.chunk_by(|a, b| a.group == b.group) {
+        results.push(check_group(group, topic).await?);
+    }
+    if results.len() > 1 {
+        for node in nodes {
+            wait_registered(node, results.len()).await?;
+        }
+    }
+    Ok(results)
+}
+
+/// Waits until the name server of `node` lists the leaders of `count` groups.
+async fn wait_registered(node: &Node, count: usize) -> Result<(), CliError> {
+    let (started, connector) = (Instant::now(), client::connector(Duration::from_secs(1)));
+    loop {
+        let listed = async {
+            connector
+                .connect(&node.namesrv())
+                .await?
+                .cluster_info()
+                .await
+        };
+        let groups = listed.await.map(groups_of).unwrap_or_default();
+        let listed = groups.iter().filter(|group| group.has_leader).count();
+        if listed >= count {
+            return Ok(());
+        }
+        if started.elapsed() > READY_TIMEOUT {
+            return Err(CliError::new(format!(
+                "the name server {} lists {listed} of {count} broker groups after {READY_TIMEOUT:?}. Check its log: {}",
+                node.namesrv(),
+                node.log_file().display()
+            )));
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+/// Waits until a group is ready, sends messages, and reads them back from every node.
+async fn check_group(nodes: &[Node], topic: &str) -> Result<Checked, CliError> {
     wait_serving(nodes).await?;
     let servers: Vec<workload::Node> = nodes.iter().map(Node::server).collect();
     let made = create_topic(&servers, &Topic::new(topic, QUEUES), READY_TIMEOUT).await;

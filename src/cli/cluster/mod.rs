@@ -1,4 +1,4 @@
-//! `quorumlog cluster`: starts a Raft group of node processes on this machine and tests it.
+//! `quorumlog cluster`: starts Raft groups of node processes on this machine and tests them.
 //!
 //! The nodes never outlive this command.
 
@@ -31,7 +31,10 @@ pub(super) struct ClusterArgs {
     /// Client port of the first node. All other ports are derived from it
     #[arg(long, value_name = "P", default_value_t = plan::BASE_PORT, value_parser = clap::value_parser!(u16).range(1024..))]
     base_port: u16,
-    /// Number of nodes
+    /// Number of broker groups. They find each other through their built-in name servers
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=16))]
+    groups: u16,
+    /// Number of nodes in each broker group
     #[arg(long, default_value = "3", value_parser = ["1", "3", "5"])]
     nodes: String,
     /// Exit after the self-test, with status 0 only if it passed
@@ -44,7 +47,7 @@ pub(super) fn run(args: &ClusterArgs) -> CliResult {
     let count = args.nodes.parse().unwrap_or(3);
     // A temporary directory is removed when it is dropped, after the nodes have stopped.
     let (dir, _temporary) = directory(args.dir.as_deref())?;
-    let planned = plan::plan(count, args.base_port, &dir)?;
+    let planned = plan::plan(args.groups, count, args.base_port, &dir)?;
     nodes::check_ports(&planned)?;
     runtime.block_on(async {
         // Install the signal handlers first, so that a signal cannot leave a node running.
@@ -93,8 +96,8 @@ async fn supervise(
         }
     };
     print!("{}", render(&nodes, &checked));
-    if !checked.passed() {
-        print!("{}", checked.report);
+    if let Some(failed) = checked.iter().find(|group| !group.passed()) {
+        print!("{}", failed.report);
         return Ok(ExitCode::FAILURE);
     }
     if check_only {
@@ -147,21 +150,29 @@ fn topic_name() -> String {
 }
 
 /// Renders the table of nodes with their roles and self-test results.
-fn render(nodes: &[Node], checked: &Checked) -> String {
-    let row = |(node, (view, read)): (&Node, &(View, u64))| {
+fn render(nodes: &[Node], checked: &[Checked]) -> String {
+    // The first column appears only with several groups.
+    let first = usize::from(checked.len() == 1);
+    let row = |(node, (sent, (view, read))): (&Node, (u64, &(View, u64)))| {
         let role = if view.leads { "leader" } else { "follower" };
-        let [sent, read] = [checked.sent, *read].map(table::thousands);
-        vec![
+        let [sent, read] = [sent, *read].map(table::thousands);
+        let cells = [
+            node.group.clone(),
             node.name.clone(),
             role.to_owned(),
             view.term.to_string(),
             node.address(),
             node.namesrv(),
             format!("{sent} / {read}"),
-        ]
+        ];
+        cells[first..].to_vec()
     };
-    let rows: Vec<Vec<String>> = nodes.iter().zip(&checked.nodes).map(row).collect();
+    let results = checked
+        .iter()
+        .flat_map(|group| group.nodes.iter().map(|it| (group.sent, it)));
+    let rows: Vec<Vec<String>> = nodes.iter().zip(results).map(row).collect();
     let heading = [
+        "BROKER GROUP",
         "NODE",
         "ROLE",
         "TERM",
@@ -169,7 +180,7 @@ fn render(nodes: &[Node], checked: &Checked) -> String {
         "NAME SERVER",
         "SENT / READ BACK",
     ];
-    table::render(&heading, &rows)
+    table::render(&heading[first..], &rows)
 }
 
 /// Lists the URL of each node's web page. The ports must be queried: each node picks a free port.
@@ -183,7 +194,7 @@ fn web_pages(address: &str) -> Option<String> {
 
 /// Returns connection snippets for the common clients, and commands to try next.
 fn how_to_connect(nodes: &[Node]) -> String {
-    let servers: Vec<String> = nodes.iter().map(Node::namesrv).collect();
+    let servers = plan::name_servers(nodes);
     let list = servers.join(";");
     let quoted: Vec<String> = servers.iter().map(|s| format!("\"{s}\"")).collect();
     let option = if list == super::client::default_name_servers() {
@@ -199,10 +210,9 @@ fn how_to_connect(nodes: &[Node]) -> String {
          Python   producer.set_name_server_address(\"{list}\")\n\
          status:        quorumlog status{option}\n\
          topics:        quorumlog topic list{option}\n\
-         benchmark:     quorumlog bench produce --namesrv {} -c 64 -i 16\n\
+         benchmark:     quorumlog bench produce{option} -c 64 -i 16\n\
          Press Ctrl-C to stop the cluster.",
         quoted.join(", "),
-        servers[0],
     )
 }
 
@@ -237,7 +247,7 @@ mod tests {
 
     #[test]
     fn the_table_shows_each_node_and_its_message_counts() {
-        let nodes = plan::plan(1, plan::BASE_PORT, Path::new("/d")).unwrap();
+        let nodes = plan::plan(1, 1, plan::BASE_PORT, Path::new("/d")).unwrap();
         let table = [
             ("raftRole", "LEADER"),
             ("raftTerm", "3"),
@@ -251,7 +261,7 @@ mod tests {
         };
         assert!(!checked.passed());
         assert_eq!(
-            render(&nodes, &checked),
+            render(&nodes, &[checked]),
             "NODE  ROLE    TERM  ADDRESS          NAME SERVER     SENT / READ BACK\n\
              n0    leader  3     127.0.0.1:30911  127.0.0.1:9876  1,000 / 999\n"
         );
@@ -259,7 +269,7 @@ mod tests {
 
     #[test]
     fn the_client_snippets_list_all_name_servers() {
-        let nodes = plan::plan(3, plan::BASE_PORT, Path::new("/d")).unwrap();
+        let nodes = plan::plan(1, 3, plan::BASE_PORT, Path::new("/d")).unwrap();
         let text = how_to_connect(&nodes);
         assert!(text.contains("setNamesrvAddr(\"127.0.0.1:9876;127.0.0.1:9877;127.0.0.1:9878\")"));
         assert!(

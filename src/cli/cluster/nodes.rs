@@ -68,8 +68,9 @@ impl Nodes {
                 let log = std::fs::read_to_string(node.log_file()).unwrap_or_default();
                 let last = log.lines().rev().find(|l| !l.trim().is_empty());
                 lines.push(format!(
-                    "node {} exited ({exit}): {}",
+                    "node {} of {} exited ({exit}): {}",
                     node.name,
+                    node.group,
                     last.unwrap_or("its log is empty")
                 ));
             }
@@ -129,7 +130,7 @@ mod tests {
         let taken = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
         let port = taken.local_addr().unwrap().port();
         let dir = tempfile::tempdir().unwrap();
-        let mut nodes = plan(1, 5000, dir.path()).unwrap();
+        let mut nodes = plan(1, 1, 5000, dir.path()).unwrap();
         nodes[0].client_port = port;
         let error = check_ports(&nodes).unwrap_err().to_string();
         assert!(

@@ -18,11 +18,11 @@ const NAMESRV_PORT: u32 = 9876;
 /// The distance from any other base port to the first name server port.
 const NAMESRV_DISTANCE: u32 = 20_000;
 
-const GROUP: &str = "RaftNode00";
-
 /// The name, ports and directory of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Node {
+    /// The node's `brokerName`: `RaftNode00`, `RaftNode01`, etc.
+    pub group: String,
     /// The node's `dLegerSelfId`: `n0`, `n1`, etc.
     pub name: String,
     pub client_port: u16,
@@ -67,12 +67,16 @@ impl Node {
     }
 }
 
-/// Assigns ports and directories under `dir` to `count` nodes. Fails if a port exceeds 65535.
+/// Assigns ports and directories under `dir` to `groups` groups of `count` nodes. Fails if a port
+/// exceeds 65535.
+///
+/// The nodes are numbered across the groups. The files of the first group are directly in `dir`, so
+/// a later start with more groups finds its data.
 ///
 /// With base port P, node n uses client port P + 10n and peer port P + 10000 + n. Its name server
 /// port is 9876 + n for the default base port, P + 20000 + n if P is below 21024, and P - 20000 + n
 /// otherwise.
-pub(super) fn plan(count: u16, base: u16, dir: &Path) -> Result<Vec<Node>, CliError> {
+pub(super) fn plan(groups: u16, count: u16, base: u16, dir: &Path) -> Result<Vec<Node>, CliError> {
     let wide = u32::from(base);
     let namesrv = match base {
         BASE_PORT => NAMESRV_PORT,
@@ -86,14 +90,25 @@ pub(super) fn plan(count: u16, base: u16, dir: &Path) -> Result<Vec<Node>, CliEr
             ))
         })
     };
-    (0..u32::from(count))
+    let count = u32::from(count);
+    (0..u32::from(groups) * count)
         .map(|n| {
+            let (group, name) = (
+                format!("RaftNode{:02}", n / count),
+                format!("n{}", n % count),
+            );
+            let folder = if n < count {
+                name.clone()
+            } else {
+                format!("{group}-{name}")
+            };
             Ok(Node {
-                name: format!("n{n}"),
+                group,
+                name,
                 client_port: port(wide + STEP * n)?,
                 peer_port: port(wide + PEER_DISTANCE + n)?,
                 namesrv_port: port(namesrv + n)?,
-                dir: dir.join(format!("n{n}")),
+                dir: dir.join(folder),
             })
         })
         .collect()
@@ -101,21 +116,30 @@ pub(super) fn plan(count: u16, base: u16, dir: &Path) -> Result<Vec<Node>, CliEr
 
 /// Returns the contents of the configuration file of `node`.
 pub(super) fn config_text(node: &Node, nodes: &[Node]) -> String {
+    let group = &node.group;
     let peers: Vec<String> = nodes
         .iter()
+        .filter(|n| n.group == *group)
         .map(|n| format!("{}-127.0.0.1:{}", n.name, n.peer_port))
         .collect();
+    // With several groups, each node registers with the built-in name servers of all groups.
+    let registration = if peers.len() < nodes.len() {
+        format!("namesrvAddr={}\n", name_servers(nodes).join(";"))
+    } else {
+        String::new()
+    };
     format!(
         "# Written by `quorumlog cluster`.\n\
          brokerClusterName=RaftCluster\n\
-         brokerName={GROUP}\n\
+         brokerName={group}\n\
          brokerIP1=127.0.0.1\n\
          bindAddress=127.0.0.1\n\
          listenPort={}\n\
          namesrvListenPort={}\n\
+         {registration}\
          storePathRootDir={}\n\
          enableDLegerCommitLog=true\n\
-         dLegerGroup={GROUP}\n\
+         dLegerGroup={group}\n\
          dLegerPeers={}\n\
          dLegerSelfId={}\n\
          slaveReadEnable=true\n\
@@ -128,6 +152,11 @@ pub(super) fn config_text(node: &Node, nodes: &[Node]) -> String {
         peers.join(";"),
         node.name,
     )
+}
+
+/// Returns the addresses of the nodes' built-in name servers.
+pub(super) fn name_servers(nodes: &[Node]) -> Vec<String> {
+    nodes.iter().map(Node::namesrv).collect()
 }
 
 /// Escapes a path for use as a value in a Java properties file.
@@ -149,7 +178,7 @@ mod tests {
 
     #[test]
     fn the_default_ports_match_the_rocketmq_quick_start() {
-        let nodes = plan(3, BASE_PORT, Path::new("/d")).unwrap();
+        let nodes = plan(1, 3, BASE_PORT, Path::new("/d")).unwrap();
         assert_eq!(
             ports(&nodes),
             [
@@ -163,15 +192,15 @@ mod tests {
 
     #[test]
     fn all_ports_are_derived_from_the_base_port() {
-        let high = plan(2, 31000, Path::new("/d")).unwrap();
+        let high = plan(1, 2, 31000, Path::new("/d")).unwrap();
         assert_eq!(ports(&high), [(31000, 41000, 11000), (31010, 41001, 11001)]);
-        let low = plan(1, 12000, Path::new("/d")).unwrap();
+        let low = plan(1, 1, 12000, Path::new("/d")).unwrap();
         assert_eq!(ports(&low), [(12000, 22000, 32000)]);
     }
 
     #[test]
     fn a_base_port_that_is_too_high_is_rejected() {
-        let error = plan(3, 60000, Path::new("/d")).unwrap_err().to_string();
+        let error = plan(1, 3, 60000, Path::new("/d")).unwrap_err().to_string();
         assert!(
             error.starts_with("--base-port 60000 requires port 70000"),
             "{error}"
@@ -179,9 +208,9 @@ mod tests {
     }
 
     #[test]
-    fn no_two_ports_of_a_group_are_the_same() {
+    fn no_two_ports_of_a_cluster_are_the_same() {
         for base in [BASE_PORT, 1024, 5000, 12000, 21024, 30000, 50000] {
-            let nodes = plan(5, base, Path::new("/d")).unwrap();
+            let nodes = plan(16, 5, base, Path::new("/d")).unwrap();
             let mut all: Vec<u16> = nodes
                 .iter()
                 .flat_map(|n| n.ports().map(|(_, p)| p))
@@ -195,7 +224,7 @@ mod tests {
 
     #[test]
     fn the_written_configuration_is_read_back_without_a_warning() {
-        let nodes = plan(3, BASE_PORT, Path::new("/d e")).unwrap();
+        let nodes = plan(1, 3, BASE_PORT, Path::new("/d e")).unwrap();
         let config = Config::parse(&config_text(&nodes[1], &nodes), "n1").unwrap();
         assert_eq!(config.warnings, Vec::<String>::new());
         assert_eq!((config.listen_port, config.namesrv_port), (30921, 9877));

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod admin;
+mod broker_groups;
 mod drill;
 mod listeners;
 mod monitoring;

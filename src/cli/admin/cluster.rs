@@ -1,0 +1,250 @@
+//! Connections to all selected broker groups, and the record of the groups that have failed.
+//!
+//! A command continues with the groups that respond and prints their results. It then fails with
+//! one line for each other group, so that a partial result never looks complete.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+
+use super::broker::{Broker, CONNECT_TIMEOUT};
+use super::output;
+use crate::cli::CliError;
+use crate::cli::client::{BrokerGroup, ServerArgs, concurrently, only_group};
+
+#[derive(clap::Args, Debug)]
+pub(in crate::cli) struct Common {
+    /// Print JSON instead of text
+    #[arg(long)]
+    pub(super) json: bool,
+    #[command(flatten)]
+    pub(super) servers: ServerArgs,
+}
+
+/// The result of a request in each group that has responded, in the order of the group names.
+pub(super) type PerGroup<'a, T> = Vec<(&'a Broker, T)>;
+
+pub(super) struct Cluster {
+    groups: Vec<BrokerGroup>,
+    brokers: Vec<Broker>,
+    /// The first error of each group, by group name. Such a group receives no further requests.
+    failures: RefCell<BTreeMap<String, CliError>>,
+    /// Whether the output must name the groups, because there are or may be several.
+    pub names_groups: bool,
+    pub json: bool,
+}
+
+impl Common {
+    /// Connects to the selected groups and runs `command`. Fails if any group has failed.
+    pub(super) fn run(
+        &self,
+        command: impl FnOnce(&Cluster) -> Result<(), CliError>,
+    ) -> Result<(), CliError> {
+        let groups = self.servers.groups(CONNECT_TIMEOUT)?;
+        let mut cluster = Cluster {
+            brokers: Vec::new(),
+            failures: RefCell::default(),
+            names_groups: self.names_groups(&groups),
+            json: self.json,
+            groups,
+        };
+        let opened = concurrently(&cluster.groups, Broker::connect);
+        let opened = cluster.groups.iter().zip(opened);
+        let brokers = Vec::from_iter(opened.filter_map(|(group, it)| cluster.record(group, it)));
+        cluster.brokers = brokers;
+        let outcome = cluster.require_any().and_then(|()| command(&cluster));
+        let failures = cluster.failures.take().into_values();
+        CliError::join(outcome.err().into_iter().chain(failures)).map_or(Ok(()), Err)
+    }
+
+    /// Like [`Common::run`], for a command that changes the groups. Fails if the selected groups
+    /// belong to several clusters.
+    pub(super) fn change(
+        &self,
+        command: impl FnOnce(&Cluster) -> Result<(), CliError>,
+    ) -> Result<(), CliError> {
+        self.run(|cluster| {
+            let names = BTreeSet::from_iter(cluster.groups.iter().map(|it| it.cluster.as_str()));
+            if names.len() > 1 {
+                return Err(CliError::new(format!(
+                    "the name servers list several clusters. Select one with --cluster {}",
+                    Vec::from_iter(names).join(" or ")
+                )));
+            }
+            command(cluster)
+        })
+    }
+
+    pub(super) fn names_groups(&self, selected: &[BrokerGroup]) -> bool {
+        selected.len() > 1 || self.servers.broker_name.is_some() || self.servers.cluster.is_some()
+    }
+}
+
+impl Cluster {
+    /// Runs `request` on all groups concurrently, and leaves out the groups whose result is
+    /// unknown. Fails if a group rejects the request, or if no group responds.
+    pub fn ask<T: Send>(
+        &self,
+        request: impl Fn(&Broker) -> Result<T, CliError> + Sync,
+    ) -> Result<PerGroup<'_, T>, CliError> {
+        let results = self.apply(request)?;
+        if self.failures.borrow().values().all(CliError::is_unknown) {
+            return Ok(results);
+        }
+        Err(self.take_failures())
+    }
+
+    /// Like [`Cluster::ask`], but also continues after a rejection, so that the command can print
+    /// what it has changed in the other groups.
+    pub fn apply<T: Send>(
+        &self,
+        request: impl Fn(&Broker) -> Result<T, CliError> + Sync,
+    ) -> Result<PerGroup<'_, T>, CliError> {
+        let results = concurrently(self.responding(), |broker| (broker, request(broker)));
+        let results = results
+            .into_iter()
+            .filter_map(|(broker, result)| Some((broker, self.record(&broker.group, result)?)));
+        let results = Vec::from_iter(results);
+        self.require_any().map(|()| results)
+    }
+
+    /// Runs `request` on the groups in `found`, and removes the groups that fail from that list.
+    /// Fails if no group remains.
+    pub fn apply_to<T: Sync>(
+        &self,
+        found: &mut PerGroup<'_, T>,
+        request: impl Fn(&Broker, &T) -> Result<(), CliError> + Sync,
+    ) -> Result<(), CliError> {
+        let mut results = concurrently(&*found, |(broker, it)| request(broker, it)).into_iter();
+        found.retain(|(broker, _)| {
+            let result = results.next();
+            result.is_some_and(|result| self.record(&broker.group, result).is_some())
+        });
+        if found.is_empty() {
+            return Err(self.take_failures());
+        }
+        Ok(())
+    }
+
+    /// Like [`Cluster::ask`], and keeps only the groups that return a value. Fails with `absent` if
+    /// all groups have responded and none has a value.
+    pub fn find<T: Send>(
+        &self,
+        request: impl Fn(&Broker) -> Result<Option<T>, CliError> + Sync,
+        absent: String,
+    ) -> Result<PerGroup<'_, T>, CliError> {
+        let results = self.ask(request)?.into_iter();
+        let found = Vec::from_iter(results.filter_map(|(broker, it)| Some((broker, it?))));
+        if found.is_empty() {
+            return Err(self.absent(absent));
+        }
+        Ok(found)
+    }
+
+    /// Returns the error `text` for something that no group has, unless a group has not responded.
+    pub fn absent(&self, text: String) -> CliError {
+        if self.is_complete() {
+            CliError::new(text)
+        } else {
+            CliError::unknown("not found in the broker groups that responded")
+        }
+    }
+
+    /// Returns the value of `result`, or records its error as the failure of `group`.
+    pub fn record<T>(&self, group: &BrokerGroup, result: Result<T, CliError>) -> Option<T> {
+        let record = |error: CliError| {
+            let error = if self.names_groups {
+                error.in_group(&group.name)
+            } else {
+                error
+            };
+            let mut failures = self.failures.borrow_mut();
+            failures.entry(group.name.clone()).or_insert(error);
+        };
+        result.map_err(record).ok()
+    }
+
+    /// Fails unless exactly one group is selected. `what` names the option that requires this.
+    pub fn require_one(&self, what: &str) -> Result<(), CliError> {
+        only_group(&self.groups, what).map(drop)
+    }
+
+    /// Returns the groups that have not failed.
+    pub fn responding(&self) -> Vec<&Broker> {
+        let failures = self.failures.borrow();
+        let has_not_failed = |broker: &&Broker| !failures.contains_key(&broker.group.name);
+        self.brokers.iter().filter(has_not_failed).collect()
+    }
+
+    /// Returns the names of the groups that have failed.
+    pub fn failed(&self) -> Vec<String> {
+        self.failures.borrow().keys().cloned().collect()
+    }
+
+    fn is_complete(&self) -> bool {
+        self.failures.borrow().is_empty()
+    }
+
+    fn require_any(&self) -> Result<(), CliError> {
+        if self.responding().is_empty() {
+            return Err(self.take_failures());
+        }
+        Ok(())
+    }
+
+    fn take_failures(&self) -> CliError {
+        let joined = CliError::join(self.failures.take().into_values());
+        joined.unwrap_or_else(|| CliError::unknown("no broker group responds"))
+    }
+
+    /// Returns a sum over all groups, or the string `unknown` if a group has failed.
+    pub fn total(&self, sum: i64) -> Value {
+        if self.is_complete() {
+            json!(sum)
+        } else {
+            json!("unknown")
+        }
+    }
+
+    /// Formats a sum over all groups with its noun, as a lower bound if a group has failed.
+    pub fn counted(&self, sum: i64, what: &str) -> String {
+        let bound = if self.is_complete() { "" } else { "at least " };
+        format!("{bound}{}", output::counted(sum, what))
+    }
+
+    /// Adds the field `broker` to an object, if the output names the groups.
+    pub fn row(&self, broker: &Broker, mut row: Value) -> Value {
+        if self.names_groups {
+            row["broker"] = json!(broker.group.name);
+        }
+        row
+    }
+
+    /// Adds the field `brokers` to an object, and returns a suffix such as ` on a, b`. Does neither
+    /// unless the output names the groups.
+    pub fn on<T>(&self, results: &PerGroup<'_, T>, object: &mut Value) -> String {
+        if !self.names_groups {
+            return String::new();
+        }
+        let names = Vec::from_iter(results.iter().map(|(it, _)| it.group.name.as_str()));
+        object["brokers"] = json!(names);
+        format!(" on {}", names.join(", "))
+    }
+
+    /// Renders a table. The columns `broker` and `brokers` appear only if the output names the
+    /// groups.
+    pub fn table(&self, columns: &[&str], rows: &[Value], empty: &str) -> String {
+        let mut columns = columns.to_vec();
+        columns.retain(|name| self.names_groups || !name.starts_with("broker"));
+        if self.is_complete() {
+            output::table(&columns, rows, empty)
+        } else {
+            output::table(&columns, rows, "none in the broker groups that responded")
+        }
+    }
+
+    pub fn print(&self, json: &Value, text: &str) -> Result<(), CliError> {
+        output::print(self.json, json, text)
+    }
+}

@@ -1,0 +1,257 @@
+//! Finds the broker groups of a cluster, and runs a request on all of them concurrently.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
+
+use super::{CREDENTIALS_HINT, RequestError, call_first, default_name_servers};
+use crate::cli::CliError;
+use quorumlog::client::{ClusterInfo, split_addresses};
+use quorumlog::protocol::codes::response;
+use quorumlog::protocol::names::FRONT;
+
+/// The time to wait for the other name servers after the first name server has listed a group.
+const GRACE: Duration = Duration::from_millis(300);
+
+/// The options that select the brokers to which a command connects.
+#[derive(clap::Args, Clone, Debug)]
+pub(in crate::cli) struct ServerArgs {
+    /// Name server addresses; NAMESRV_ADDR sets the default
+    #[arg(long, value_name = "HOST:PORT[;HOST:PORT]", default_value_t = default_name_servers())]
+    pub namesrv: String,
+    /// Addresses (listenPort) of one broker group, to use instead of a name server
+    #[arg(long, value_name = "HOST:PORT,HOST:PORT", value_delimiter = ',', conflicts_with_all = ["namesrv", "broker_name", "cluster"])]
+    pub broker: Vec<String>,
+    /// Select the broker group with this brokerName [default: all broker groups]
+    #[arg(long, value_name = "NAME")]
+    pub broker_name: Option<String>,
+    /// Select the broker groups with this brokerClusterName
+    #[arg(long, value_name = "NAME")]
+    pub cluster: Option<String>,
+}
+
+/// A broker group as the name servers list it, or as `--broker` names it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::cli) struct BrokerGroup {
+    /// The `brokerName`. It is empty with `--broker`.
+    pub name: String,
+    /// The `brokerClusterName`. It is empty with `--broker`.
+    pub cluster: String,
+    /// The client addresses in the order of `brokerId`. A lost group has no address.
+    pub addresses: Vec<String>,
+    /// Whether a name server lists a leader or master.
+    pub has_leader: bool,
+}
+
+impl BrokerGroup {
+    /// Returns the addresses, or the reason why a lost group has none.
+    pub fn reachable_at(&self) -> Result<&[String], String> {
+        if self.addresses.is_empty() {
+            return Err(format!(
+                "the name servers have lost all nodes of this broker group. Start the nodes, or run `quorumlog broker-group forget {}` if the group was removed",
+                self.name
+            ));
+        }
+        Ok(&self.addresses)
+    }
+
+    /// Prefixes `text` with the group's name, if the name is known.
+    pub fn label(&self, text: impl std::fmt::Display) -> String {
+        match self.name.as_str() {
+            "" => text.to_string(),
+            name => format!("{name}: {text}"),
+        }
+    }
+}
+
+impl ServerArgs {
+    /// Selects all broker groups that the name servers in `namesrv` list.
+    pub fn all_of(namesrv: &str) -> ServerArgs {
+        ServerArgs {
+            namesrv: namesrv.to_string(),
+            broker: Vec::new(),
+            broker_name: None,
+            cluster: None,
+        }
+    }
+
+    /// Returns the selected groups, including lost groups, sorted by name. The list is never empty.
+    /// Blocks.
+    pub fn groups(&self, timeout: Duration) -> Result<Vec<BrokerGroup>, CliError> {
+        if !self.broker.is_empty() {
+            let addresses = self.broker.iter().flat_map(|list| split_addresses(list));
+            let addresses = Vec::from_iter(addresses.map(String::from));
+            if addresses.is_empty() {
+                return Err(CliError::new("--broker has no address. Pass HOST:PORT"));
+            }
+            return Ok(vec![BrokerGroup {
+                addresses,
+                ..BrokerGroup::default()
+            }]);
+        }
+        let all = self.ask_name_servers(timeout)?;
+        let allows = |wanted: &Option<String>, name| wanted.as_ref().is_none_or(|it| it == name);
+        let selected = all
+            .iter()
+            .filter(|it| allows(&self.broker_name, &it.name) && allows(&self.cluster, &it.cluster));
+        let selected = Vec::from_iter(selected.cloned());
+        if selected.is_empty() {
+            let known = all.iter().map(|it| format!("{} ({})", it.name, it.cluster));
+            return Err(CliError::new(format!(
+                "the name servers list no such broker group or cluster. Select one of {}",
+                Vec::from_iter(known).join(", ")
+            )));
+        }
+        Ok(selected)
+    }
+
+    /// Returns the addresses of the only selected group, with the leader first. Fails if several
+    /// groups are selected, or if the group is lost.
+    pub fn nodes_of_one_group(&self, timeout: Duration) -> Result<Vec<String>, CliError> {
+        let groups = self.groups(timeout)?;
+        let group = only_group(&groups, "this command")?;
+        let addresses = group.reachable_at().map(<[String]>::to_vec);
+        addresses.map_err(|why| CliError::unknown(group.label(why)))
+    }
+
+    /// Merges the lists of all name servers. One list is not enough, because a name server that has
+    /// restarted does not know the lost groups.
+    fn ask_name_servers(&self, timeout: Duration) -> Result<Vec<BrokerGroup>, CliError> {
+        let (sender, receiver) = mpsc::channel();
+        for (at, server) in split_addresses(&self.namesrv).enumerate() {
+            let (sender, server) = (sender.clone(), server.to_string());
+            // The thread is detached, so that a paused name server does not delay the command.
+            std::thread::spawn(move || {
+                let listed = call_first(&server, timeout, async |it| it.cluster_info().await);
+                let _ = sender.send((at, listed.map(groups_of)));
+            });
+        }
+        drop(sender);
+        let (mut lists, mut errors) = (BTreeMap::new(), Vec::new());
+        let mut deadline: Option<Instant> = None;
+        while let Some((at, listed)) = match deadline {
+            None => receiver.recv().ok(),
+            Some(end) => {
+                (receiver.recv_timeout(end.saturating_duration_since(Instant::now()))).ok()
+            }
+        } {
+            match listed {
+                Ok(groups) => {
+                    deadline = deadline.or((!groups.is_empty()).then(|| Instant::now() + GRACE));
+                    lists.insert(at, groups);
+                }
+                Err(error) => errors.push(error),
+            }
+        }
+        if deadline.is_none() {
+            return Err(self.no_group_found(&errors, !lists.is_empty()));
+        }
+        Ok(merge(lists.into_values().flatten()))
+    }
+
+    fn no_group_found(&self, errors: &[RequestError], any_responded: bool) -> CliError {
+        let is_denial = |error: &&RequestError| error.code() == Some(response::NO_PERMISSION);
+        if let Some(error) = errors.iter().find(is_denial) {
+            return CliError::new(format!("{error}. {CREDENTIALS_HINT}"));
+        }
+        let why = match errors.last() {
+            _ if any_responded => "no broker is registered".to_string(),
+            Some(error) => error.source.to_string(),
+            None => "the address list is empty".to_string(),
+        };
+        CliError::new(format!(
+            "cannot find a broker through the name servers {} ({why}). Start `quorumlog cluster`, or select your cluster with --namesrv or --broker. If it needs TLS, pass --client-config",
+            self.namesrv
+        ))
+    }
+}
+
+/// Returns the only element of `groups`. The error states that `what` needs one group.
+pub(in crate::cli) fn only_group<'a>(
+    groups: &'a [BrokerGroup],
+    what: &str,
+) -> Result<&'a BrokerGroup, CliError> {
+    let [group] = groups else {
+        let names = Vec::from_iter(groups.iter().map(|group| group.name.as_str()));
+        return Err(CliError::new(format!(
+            "{what} applies to one broker group, and the name servers list several. Select one with --broker-name {}",
+            names.join(" or ")
+        )));
+    };
+    Ok(group)
+}
+
+/// Returns the registered and the lost groups of one name server. Write fronts are skipped.
+pub(in crate::cli) fn groups_of(info: ClusterInfo) -> Vec<BrokerGroup> {
+    let registered = info.broker_addr_table.into_values().map(|it| BrokerGroup {
+        name: it.broker_name,
+        cluster: it.cluster,
+        has_leader: it.broker_addrs.contains_key(&0),
+        addresses: it.broker_addrs.into_values().collect(),
+    });
+    let lost = info.lost_brokers.into_iter();
+    let lost = lost.map(|(cluster, name)| BrokerGroup {
+        name,
+        cluster,
+        ..BrokerGroup::default()
+    });
+    let all = registered.chain(lost);
+    all.filter(|group| !group.name.contains(FRONT)).collect()
+}
+
+/// Keeps one entry per name: the first with a leader, or else the first with an address.
+fn merge(listed: impl Iterator<Item = BrokerGroup>) -> Vec<BrokerGroup> {
+    let rank = |group: &BrokerGroup| (group.has_leader, !group.addresses.is_empty());
+    let mut groups = BTreeMap::new();
+    for group in listed {
+        match groups.entry(group.name.clone()) {
+            Entry::Vacant(entry) => drop(entry.insert(group)),
+            Entry::Occupied(mut entry) if rank(&group) > rank(entry.get()) => {
+                entry.insert(group);
+            }
+            Entry::Occupied(_) => {}
+        }
+    }
+    groups.into_values().collect()
+}
+
+/// Runs the blocking function `work` on each item in its own thread, so that an unresponsive server
+/// does not delay the others. Returns the results in the order of the items.
+pub(in crate::cli) fn concurrently<I: Send, T: Send>(
+    items: impl IntoIterator<Item = I>,
+    work: impl Fn(I) -> T + Sync,
+) -> Vec<T> {
+    let work = &work;
+    std::thread::scope(|scope| {
+        let threads = items.into_iter().map(|it| scope.spawn(move || work(it)));
+        let results = Vec::from_iter(threads).into_iter().map(|it| it.join());
+        let results = results.map(|it| it.unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+        results.collect()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_group_is_lost_only_if_no_name_server_has_its_address() {
+        let group = |name: &str, address: &str, has_leader| BrokerGroup {
+            name: name.into(),
+            addresses: split_addresses(address).map(String::from).collect(),
+            has_leader,
+            ..BrokerGroup::default()
+        };
+        let listed = [
+            group("c", "", false),
+            group("b", "", false),
+            group("a", "h:1", false),
+            group("a", "h:2", true),
+            group("b", "h:3", false),
+            group("a", "h:4", true),
+        ];
+        let expected = [3, 4, 0].map(|at| listed[at].clone());
+        assert_eq!(merge(listed.into_iter()), expected);
+    }
+}

@@ -1,0 +1,161 @@
+//! Follows `docs/broker-groups.md` with the page's own commands and keys, and with authentication.
+
+use quorumlog_chaos::cluster::Deployment;
+use serde_json::json;
+
+use super::{Shell, UNKNOWN, deployment};
+use crate::common::CLUSTERS;
+
+const PAGE: &str = include_str!("../../../../docs/broker-groups.md");
+const PASSWORD: &str = "password-of-root";
+
+/// Returns the arguments of the page's first command line that contains `part`.
+fn command(part: &str) -> &'static str {
+    let lines = PAGE.lines().map(str::trim);
+    let mut commands = lines.filter_map(|line| line.strip_prefix("quorumlog "));
+    let found = commands.find(|command| command.contains(part));
+    found.unwrap_or_else(|| panic!("the page has no command with `{part}`"))
+}
+
+/// Returns the page's configuration keys.
+fn keys() -> String {
+    let (_, rest) = PAGE.split_once("```properties").unwrap();
+    let lines = rest.split_once("```").unwrap().0.trim().lines();
+    Vec::from_iter(lines.map(str::trim)).join("\n")
+}
+
+/// Configures three groups of one node. The first two are the name servers, which it returns.
+fn configure(brokers: &mut Deployment, secret: &str) -> String {
+    (0..3).for_each(|at| assert_eq!(brokers.add("").unwrap(), at));
+    let port = |at: usize| brokers[at].address.port() + 5;
+    let servers = [0, 1].map(|at| format!("{}:{}", brokers[at].address.ip(), port(at)));
+    let (servers, root) = (
+        servers.join(";"),
+        json!({"username": "root", "password": PASSWORD}),
+    );
+    for (at, name) in ["broker-a", "broker-b", "broker-c"].into_iter().enumerate() {
+        let own_port = if at < 2 {
+            port(at).to_string()
+        } else {
+            String::new()
+        };
+        let keys = keys()
+            .replace("broker-a", name)
+            .replace("/etc/quorumlog/cluster.secret", secret)
+            .replace("a1:9876;a2:9876;a3:9876;b1:9876;b2:9876;b3:9876", &servers)
+            .replace("= 9876", &format!("= {own_port}"));
+        let security = format!("authenticationEnabled=true\ninitAuthenticationUser={root}");
+        brokers[at]
+            .configure(&format!("{keys}\n{security}"))
+            .unwrap();
+    }
+    servers
+}
+
+#[tokio::test]
+async fn a_cluster_is_set_up_and_a_group_is_added_drained_and_removed() {
+    let _permit = CLUSTERS.acquire().await;
+    let (dir, mut brokers) = deployment();
+    let secret = dir.path().join("cluster.secret").display().to_string();
+    let mut shell = Shell::of(configure(&mut brokers, &secret));
+    shell.run(&format!("secret {secret}"), 0, &[]).await;
+    shell.0.push(("QUORUMLOG_ACCESS_KEY", "root".into()));
+    shell.0.push(("QUORUMLOG_SECRET_KEY", PASSWORD.into()));
+
+    // Set up a cluster.
+    (0..2).for_each(|at| brokers.start(at).unwrap());
+    shell
+        .until(command("status"), 0, &["healthy: 2 of 2 broker groups"])
+        .await;
+    shell
+        .run(command("topic create"), 0, &["on broker-a, broker-b"])
+        .await;
+    shell.run("user create shop", 0, &["secretKey="]).await;
+    let allow = "acl allow shop Pub Topic:orders";
+    assert_eq!(shell.json(allow, 0, "/1/broker").await, json!(["broker-b"]));
+    shell.run("read orders --group billing", 0, &[]).await;
+
+    // Add a group.
+    brokers.start(2).unwrap();
+    shell
+        .until("status", 0, &["healthy: 3 of 3 broker groups"])
+        .await;
+    shell
+        .run("topic create orders", 1, &["--broker-name broker-c"])
+        .await;
+    shell
+        .run(command("orders --broker-name"), 0, &["on broker-c"])
+        .await;
+    shell
+        .run("user delete shop", 0, &["on broker-a, broker-b\n"])
+        .await;
+    for words in [
+        "send orders one two",
+        "topic create untracked",
+        "send untracked three",
+    ] {
+        shell
+            .run(&format!("{words} --broker-name broker-c"), 0, &[])
+            .await;
+    }
+
+    // Drain and remove it.
+    let backlog = command("backlog");
+    shell.run(backlog, 1, &["producers can still send"]).await;
+    shell.run(command("drain"), 0, &[]).await;
+    shell
+        .run(
+            "status",
+            0,
+            &["broker-c is unavailable", "brokerPermission"],
+        )
+        .await;
+    // No other group has this topic, so the send fails as soon as the route has changed.
+    shell
+        .until(
+            "send untracked x",
+            1,
+            &["broker-c: the route has no writable queue"],
+        )
+        .await;
+    shell.run("broker-group resume broker-c", 0, &[]).await;
+    shell.until("send untracked x", 0, &["on broker-c"]).await;
+    shell.run(command("drain"), 0, &[]).await;
+    shell
+        .run(backlog, 1, &["billing  2", "no consumer group  untracked"])
+        .await;
+    let bodies = shell.json("read orders --group billing", 0, "/body").await;
+    assert_eq!(bodies, json!(["one", "two"]));
+    shell.run(backlog, 1, &["still has a backlog"]).await;
+    shell
+        .run(
+            "topic delete untracked --broker-name broker-c --yes",
+            0,
+            &[],
+        )
+        .await;
+    shell.run(backlog, 0, &["no backlog"]).await;
+    brokers.stop(2).await.unwrap();
+    shell
+        .until("status", 0, &["healthy: 2 of 2 broker groups"])
+        .await;
+
+    // Remove a lost group. The remaining name server must have known it.
+    let (both, file) = (shell.0[0].1.clone(), brokers[0].file.display().to_string());
+    let first = format!("status --namesrv {}", both.split(';').next().unwrap());
+    shell.until(&first, 0, &["healthy: 2 of 2"]).await;
+    brokers.kill(1);
+    shell
+        .until(
+            "status",
+            UNKNOWN,
+            &["broker-b is unknown", "forget broker-b"],
+        )
+        .await;
+    shell
+        .run("broker-group forget broker-b", 1, &["--config FILE"])
+        .await;
+    let forget = command("forget").replace("/etc/quorumlog/broker.conf", &file);
+    shell.run(&forget, 0, &["removed broker-b"]).await;
+    shell.run("status", 0, &["healthy: n0 leads"]).await;
+}
