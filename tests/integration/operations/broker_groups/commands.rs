@@ -3,6 +3,7 @@
 use quorumlog_chaos::cluster::Deployment;
 use rustix::process::Signal;
 use serde_json::json;
+use tokio::net::{TcpListener, TcpStream};
 
 use super::{Shell, UNKNOWN, deployment};
 use crate::common::CLUSTERS;
@@ -220,4 +221,39 @@ async fn the_cluster_command_starts_several_groups_and_bench_loads_all_of_them()
     }
     let stored = shell.json("topic show BenchTopic", 0, "/messages").await;
     assert_eq!(shell.json("bench consume", 0, "/messages").await, stored);
+}
+
+#[tokio::test]
+async fn commands_work_with_a_group_address() {
+    let _permit = CLUSTERS.acquire().await;
+    let (_dir, mut brokers) = deployment();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let balancer = listener.local_addr().unwrap();
+    let keys = format!("{SINGLE_B}\nbrokerGroupAddress={balancer}");
+    let shell = start(&mut brokers, &[SINGLE_A, &keys]);
+    let node = brokers[1].address;
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            let mut server = TcpStream::connect(node).await.unwrap();
+            tokio::spawn(
+                async move { tokio::io::copy_bidirectional(&mut client, &mut server).await },
+            );
+        }
+    });
+    let (node, balancer) = (node.to_string(), balancer.to_string());
+    shell.until("status", 0, &["healthy: 2 of 2", &node]).await;
+    let text = shell
+        .run(&format!("status --broker {balancer}"), 0, &[&node])
+        .await;
+    assert!(!text.contains(&balancer), "{text}");
+    shell
+        .run(
+            "bench produce --warm-up 0 --duration 1 --json",
+            0,
+            &[&balancer],
+        )
+        .await;
+    let send = format!("send BenchTopic body --key k --broker {balancer}");
+    shell.run(&send, 0, &[]).await;
+    shell.run("query k", 0, &["broker group b"]).await;
 }
