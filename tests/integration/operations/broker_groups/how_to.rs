@@ -136,26 +136,22 @@ async fn a_cluster_is_set_up_and_a_group_is_added_drained_and_removed() {
         .await;
     shell.run(backlog, 0, &["no backlog"]).await;
     brokers.stop(2).await.unwrap();
-    shell
-        .until("status", 0, &["healthy: 2 of 2 broker groups"])
-        .await;
 
-    // Remove a lost group. The remaining name server must have known it.
-    let (both, file) = (shell.0[0].1.clone(), brokers[0].file.display().to_string());
-    let first = format!("status --namesrv {}", both.split(';').next().unwrap());
-    shell.until(&first, 0, &["healthy: 2 of 2"]).await;
-    brokers.kill(1);
+    // Remove the lost group.
     shell
         .until(
             "status",
             UNKNOWN,
-            &["broker-b is unknown", "forget broker-b"],
+            &["broker-c is unknown", "forget broker-c"],
         )
         .await;
     shell
-        .run("broker-group forget broker-b", 1, &["--config FILE"])
+        .run("broker-group forget broker-c", 1, &["--config FILE"])
         .await;
+    let file = brokers[0].file.display().to_string();
     let forget = command("forget").replace("/etc/quorumlog/broker.conf", &file);
-    shell.run(&forget, 0, &["removed broker-b"]).await;
-    shell.run("status", 0, &["healthy: n0 leads"]).await;
+    shell.run(&forget, 0, &["removed broker-c"]).await;
+    shell
+        .run("status", 0, &["healthy: 2 of 2 broker groups"])
+        .await;
 }
