@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 
 use super::connection::Connection;
 use super::error::ClientError;
-use super::exchange::Request;
+use super::exchange::{Request, Response};
 use crate::protocol::codes::request as code;
 
 /// The brokers and queues of a topic (RocketMQ's `TopicRouteData`).
@@ -26,12 +26,18 @@ pub struct TopicRoute {
 pub struct ClusterInfo {
     /// The brokers, keyed by broker name.
     pub broker_addr_table: BTreeMap<String, BrokerData>,
+    /// The cluster name and broker name of each group whose last node vanished without
+    /// unregistering. RocketMQ's name server does not report such groups.
+    #[serde(skip)]
+    pub lost_brokers: Vec<(String, String)>,
 }
 
 /// The brokers that share one broker name.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct BrokerData {
+    /// The `brokerClusterName`.
+    pub cluster: String,
     /// The shared `brokerName`.
     pub broker_name: String,
     /// The `host:port` of each brokerId. Id 0 is the master or leader.
@@ -72,7 +78,19 @@ impl Connection {
     /// Fails like [`Connection::call`].
     pub async fn cluster_info(&self) -> Result<ClusterInfo, ClientError> {
         let request = Request::new(code::GET_BROKER_CLUSTER_INFO);
-        decode(&self.call(&request).await?.body)
+        ClusterInfo::of(&self.call(&request).await?)
+    }
+}
+
+impl ClusterInfo {
+    /// Decodes the response to `GET_BROKER_CLUSTER_INFO`, whose body is not standard JSON.
+    pub(crate) fn of(reply: &Response) -> Result<ClusterInfo, ClientError> {
+        let lost = reply.ext.text("lostBrokers").unwrap_or_default().split(',');
+        let lost = lost.filter_map(|entry| entry.rsplit_once('/'));
+        Ok(ClusterInfo {
+            lost_brokers: Vec::from_iter(lost.map(|(cluster, name)| (cluster.into(), name.into()))),
+            ..decode(&reply.body)?
+        })
     }
 }
 
