@@ -19,6 +19,7 @@ use crate::cluster::endpoint::{Audience, Endpoint, Placement};
 use crate::cluster::request::Request;
 use crate::protocol::body::Heartbeat;
 use crate::protocol::message::{Properties, property};
+use crate::protocol::names;
 
 pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
     RequestKind::Members,
@@ -116,6 +117,10 @@ fn identify_producer(
     channel: &Arc<dyn ClientChannel>,
     send: &SendRequest,
 ) {
+    // A consumer that sends a message back copies the properties of its producer.
+    if names::group_of(&send.topic).is_some() {
+        return;
+    }
     let properties = Properties(send.properties.as_bytes());
     let (client_id, group) = match (
         properties.value(property::REPLY_TO_CLIENT),

@@ -10,7 +10,8 @@
 //! A member whose connection closes stays for a few seconds, because the load balancer may have
 //! closed it. A member whose node fails stays until its heartbeat is overdue. A new connection that
 //! consumes without a heartbeat is matched to the records of its group that have its address, user
-//! and client library, and have no connection. A wrong match lasts only until the next heartbeats.
+//! and client library, and have no connection. A wrong match lasts until the next heartbeat of
+//! the connection or, if several records match, until their heartbeats are overdue.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry as Slot;
@@ -110,8 +111,20 @@ impl SharedMembers {
         heartbeat: &Heartbeat,
         now_ms: i64,
     ) -> Vec<MemberRecord> {
+        // The heartbeat identifies the connection, so a match to another client was wrong.
+        for key in self.clients.consumers_on(connection) {
+            let is_matched = |it: &Entry| {
+                it.matched.contains(&connection)
+                    && it.record.presence == Presence::Connected(self.own, connection)
+            };
+            if key.1 != heartbeat.client_id && self.entries.get(&key).is_some_and(is_matched) {
+                self.demote(&key, Presence::Disconnected);
+            }
+        }
+        // A heartbeat may name a group many times, and each would copy the known subscriptions.
+        let consumers = BTreeMap::from_iter(heartbeat.consumers.iter().map(|it| (&it.group, it)));
         let mut records = Vec::new();
-        for consumer in &heartbeat.consumers {
+        for consumer in consumers.into_values() {
             let known = self
                 .entries
                 .get(&(consumer.group.clone(), heartbeat.client_id.clone()));
@@ -334,7 +347,16 @@ impl SharedMembers {
         match self.entries.entry(key.clone()) {
             Slot::Occupied(known) => {
                 let known = known.into_mut();
-                if known.permit.resize(bytes).is_err() {
+                let owner = record.caller.owner();
+                let charged = if owner == known.record.caller.owner() {
+                    known.permit.resize(bytes)
+                } else {
+                    self.clients
+                        .quota
+                        .acquire(owner, bytes)
+                        .map(|permit| known.permit = permit)
+                };
+                if charged.is_err() {
                     return false;
                 }
                 self.changes.remove(&known.change);

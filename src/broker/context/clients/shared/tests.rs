@@ -112,6 +112,29 @@ async fn a_closed_connection_ends_the_membership_until_its_client_reconnects() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_successor_of_a_crashed_client_does_not_keep_it_in_the_group() {
+    let mut nodes = Nodes::new();
+    nodes.abandon(0, 1).await;
+    nodes.exchange(&[0, 1, 2]);
+    nodes.pull(1, 2, 1);
+    nodes.heartbeat(1, 2, "successor");
+    assert_eq!(nodes.exchange(&[0, 1, 2]), "successor");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_that_a_heartbeat_repeats_yields_one_record() {
+    let consumer = ConsumerData {
+        group: "g".into(),
+        ..Default::default()
+    };
+    let heartbeat = Heartbeat {
+        consumers: vec![consumer; 1000],
+        ..Default::default()
+    };
+    assert_eq!(node(0, 1).heartbeat(1, &caller(1), &heartbeat, 0).len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_paused_node_does_not_remove_a_member_that_has_moved() {
     let mut nodes = Nodes::new();
     nodes.exchange(&[1, 2]);
