@@ -26,6 +26,12 @@ pub struct TopicRoute {
 pub struct ClusterInfo {
     /// The brokers, keyed by broker name.
     pub broker_addr_table: BTreeMap<String, BrokerData>,
+    /// The broker names of each cluster.
+    #[serde(default)]
+    pub cluster_addr_table: BTreeMap<String, Vec<String>>,
+    /// The cluster and the name of each group whose last node vanished without unregistering.
+    #[serde(skip)]
+    pub lost: Vec<(String, String)>,
 }
 
 /// The brokers that share one broker name.
@@ -72,7 +78,13 @@ impl Connection {
     /// Fails like [`Connection::call`].
     pub async fn cluster_info(&self) -> Result<ClusterInfo, ClientError> {
         let request = Request::new(code::GET_BROKER_CLUSTER_INFO);
-        decode(&self.call(&request).await?.body)
+        let reply = self.call(&request).await?;
+        let lost = reply.ext.text("lostBrokers").unwrap_or_default().split(',');
+        let lost = lost.filter_map(|it| it.split_once('/'));
+        Ok(ClusterInfo {
+            lost: Vec::from_iter(lost.map(|(cluster, name)| (cluster.into(), name.into()))),
+            ..decode(&reply.body)?
+        })
     }
 }
 

@@ -295,6 +295,9 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
              group."),
         key("webHostNames", Text("host names, separated by `,`"), Unset,
             "The DNS names under which browsers may open the web page."),
+        key("webShowMessages", Flag, Fixed("false"),
+            "Without authentication, lets every visitor of the web page [browse the content of \
+             messages](monitoring.md#browse-messages)."),
         key("drillReportDir", PATH, Fixed("drill-report"),
             "The directory of the drill report that the web page shows, if it is at most 8 MiB."),
     ]),

@@ -21,6 +21,8 @@ pub struct WebConfig {
     pub host_names: Vec<String>,
     /// Whether visitors must log in (`authenticationEnabled`).
     pub needs_login: bool,
+    /// Whether the content of messages can be browsed without a login (`webShowMessages`).
+    pub shows_messages: bool,
     /// The directory of the drill report that the web page shows (`drillReportDir`).
     pub drill_dir: PathBuf,
 }
@@ -62,6 +64,7 @@ pub(super) fn web(
         topics_max: source.number("metricsTopicsMax")?,
         host_names: names.collect(),
         needs_login: source.flag("authenticationEnabled")?,
+        shows_messages: source.flag("webShowMessages")?,
         drill_dir: source.text("drillReportDir").into(),
     };
     match source.text(TYPE) {

@@ -1,6 +1,7 @@
 // Test fixture: a group of three nodes, and a minimal client that generates traffic.
 
 import { execFile, spawn } from "node:child_process";
+import { createHmac } from "node:crypto";
 import { once } from "node:events";
 import fs from "node:fs";
 import net from "node:net";
@@ -49,10 +50,15 @@ export async function freePort() {
   return once(probe, "listening").then(() => once(probe.close(), "close").then(() => port), freePort);
 }
 
-function encode(code, fields, body) {
+function encode(code, fields, body, user) {
   const extFields = Object.fromEntries(Object.entries(fields).map(([name, value]) => [name, String(value)]));
+  if (user) {
+    extFields.AccessKey = user.username;
+    const values = Object.keys(extFields).sort().map(name => extFields[name]);
+    extFields.Signature = createHmac("sha1", user.password).update(values.join("")).update(body).digest("base64");
+  }
   const header = JSON.stringify({ code, language: "JAVA", version: 513, opaque: 1, extFields });
-  const frame = Buffer.from(" ".repeat(8) + header + body);
+  const frame = Buffer.concat([" ".repeat(8), header, body].map(part => Buffer.from(part)));
   frame.writeUInt32BE(frame.length - 4);
   frame.writeUInt32BE(Buffer.byteLength(header), 4);
   return frame;
@@ -67,15 +73,15 @@ export class Node {
     if (this.process.kill("SIGKILL")) await once(this.process, "exit");
   }
 
-  async get(where) {
-    const reply = await fetch(this.url + where);
+  async get(where, user = this.user) {
+    const reply = await fetch(this.url + where, { headers: user ? { authorization: `Basic ${btoa(`${user.username}:${user.password}`)}` } : {} });
     return { status: reply.status, text: await reply.text() };
   }
 
-  // One request; throws unless it succeeds.
+  // Sends one request, signed by `this.user` if it is set. Throws unless the request succeeds.
   async call(code, fields, body = "") {
     const socket = net.connect(this.port, "127.0.0.1");
-    socket.write(encode(code, fields, body));
+    socket.write(encode(code, fields, body, this.user));
     let got = Buffer.alloc(0);
     for await (const part of socket) {
       got = Buffer.concat([got, part]);
@@ -103,6 +109,14 @@ export class Node {
     return nextBeginOffset;
   }
 
+  // Joins a consumer group until the returned socket is closed.
+  join(clientID, groupName, topic, subString) {
+    const consumer = { groupName, consumeType: "CONSUME_PASSIVELY", messageModel: "CLUSTERING", subscriptionDataSet: [{ topic, subString, subVersion: 1 }] };
+    const socket = net.connect(this.port, "127.0.0.1").on("error", () => {}).resume().unref();
+    socket.write(encode(34, {}, JSON.stringify({ clientID, consumerDataSet: [consumer] })));
+    return socket;
+  }
+
   bench = (...args) => run(PROGRAM, ["bench", "produce", "--broker", `127.0.0.1:${this.port}`, "--warm-up", 0, "--json", ...args]);
 
   // A message into each of the topics device-0 to device-9999.
@@ -114,6 +128,18 @@ export class Node {
     });
   }
 }
+
+// Starts `quorumlog namesrv` with additional lines of configuration, and returns it.
+export async function nameServer(name, more = "") {
+  const [port, file] = [await freePort(), path.join(OUT, `${name}.conf`)];
+  fs.mkdirSync(OUT, { recursive: true });
+  fs.writeFileSync(file, `listenPort=${port}\n${more}`);
+  return { address: `127.0.0.1:${port}`, process: start(PROGRAM, ["namesrv", "-c", file], `${file}.log`) };
+}
+
+// The keys that make a node a single broker, and that make n0 a master and the others its slaves.
+export const SINGLE = { enableDLegerCommitLog: null, dLegerGroup: null, dLegerPeers: null, dLegerSelfId: null };
+export const masterSlave = store => ({ ...SINGLE, ...(store.endsWith("n0") ? { brokerRole: "SYNC_MASTER" } : { brokerRole: "SLAVE", brokerId: 1 }) });
 
 export class Group {
   // Writes the nodes' files. A key without a value is left out.

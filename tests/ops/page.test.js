@@ -1,37 +1,25 @@
-// Tests the web page in Chromium while the group takes traffic and loses nodes. The page is loaded
-// once and must update itself.
+// Tests the web page in Chromium while the group takes traffic and loses nodes. The page must
+// update itself.
 
 import assert from "node:assert/strict";
-import fs from "node:fs";
 import test from "node:test";
-import { launch } from "./browser.js";
-import { Group, PROGRAM, freePort, patiently, run, shop, start, stopAll } from "./group.js";
+import { deflateSync } from "node:zlib";
+import { LOOKS, open } from "./browser.js";
+import { Group, PROGRAM, masterSlave, nameServer, patiently, run, shop, stopAll } from "./group.js";
 
-const LOOKS = [[1280, "dark"], [360, "dark"], [360, "light"], [1280, "light"]];
 const MARKUP = "<img/src=x/onerror=alert(1)></pre><script>alert(2)</script>";
 
 test("the page", async t => {
   t.after(stopAll);
-  const group = await Group.prepare("page");
-  const [[leader, own, other], browser] = await Promise.all([group.start(), launch()]);
-  t.after(() => browser.close());
-  const page = await browser.newPage();
-  const errors = [];
-  page.on("console", line => ["error", "warning"].includes(line.type()) && errors.push(line.text()));
-  page.on("pageerror", error => errors.push(error.message));
-  page.on("request", request => (request.url().startsWith(own.url) && request.method() === "GET") || errors.push(request.url()));
-  await page.goto(own.url);
-
-  const says = (where, pattern) => patiently(async () => assert.match(await page.locator(where).first().innerText(), new RegExp(pattern, "s")));
-  const pictures = async (name, looks = LOOKS) => {
-    for (const [width, colorScheme] of looks) {
-      await page.setViewportSize({ width, height: 800 });
-      await page.emulateMedia({ colorScheme });
-      await page.screenshot({ path: `${group.dir}/${name}-${width}-${colorScheme}.png`, fullPage: true });
-      const tooWide = await page.$$eval("html, section, .scroll, .node", all => all.filter(one => one.scrollWidth > one.clientWidth).map(one => one.innerText));
-      assert.deepEqual(tooWide, []);
-    }
-    assert.deepEqual(errors, []);
+  const group = await Group.prepare("page", () => ({ webShowMessages: true }));
+  const [leader, own, other] = await group.start();
+  const { page, errors, says, pictures, click } = await open(t, own.url, group.dir);
+  // Checks the current view, and that its URL alone leads to the same view.
+  const hasUrl = async (query, pattern) => {
+    await says("#view", pattern);
+    assert.equal(page.url(), own.url + query);
+    await page.reload();
+    await says("#view", pattern);
   };
   const find = async key => {
     await page.keyboard.press("/");
@@ -42,24 +30,88 @@ test("the page", async t => {
 
   await t.test("empty", async () => {
     await says("#health", `Healthy.*${leader.name} leads, 3 of 3 in sync`);
-    await says("main", "None since.*No consumer group yet.*No topic yet.*None yet");
-    await pictures("empty");
+    await says("main", "None since.*median no sends.*None yet");
+    await pictures("empty", LOOKS.slice(2));
+    await click("Topics");
+    await says("#view", "No topic yet");
+    await click("Consumer groups");
+    await says("#view", "No consumer group yet");
+    await click("Overview");
   });
 
   t.after(await shop(own));
   await t.test("healthy", async () => {
     await says(".node.leader", `^${leader.name}`);
-    await says("#groups tbody", "^invoicing.*no consumer.*analytics.*1 consumer.*shipping");
     await says("#worst", "^invoicing is [0-9,]+ messages behind");
-    await says("#topics tbody", "^orders.*payments.*emails");
     await says("#rates", "Messages in\\s+[1-9].*Messages out\\s+[1-9].*Failed writes\\s+0");
+    await says("#latency", "\\d m?s\\s.*\\s0 ms\\s+(\\d\\d:\\d\\d:\\d\\d\\s+){3}median [\\d.]+ m?s\\s+99th percentile [\\d.]+ m?s");
+    await says("#lag .legend", [own, other].map(({ name }) => `${name} [\\d.]+ (Ki)?B`).sort().join("\\s+"));
     await pictures("healthy");
+  });
+
+  await t.test("a topic opens to its queues and messages", async () => {
+    for (let n = 0; n < 44; n++) await own.send("parcels", `parcel ${n}`, { KEYS: `parcel-${n}` });
+    await own.send("parcels", deflateSync("large ".repeat(1000)), {}, 1);
+    await click("Topics");
+    await hasUrl("?view=topics", "orders.*payments.*emails");
+    await click("parcels");
+    await hasUrl("?topic=parcels", "Queue 0\\s+0\\s+45\\s+45\\s.*Queue 3\\s+0\\s+0\\s+0");
+    await pictures("topic", LOOKS.slice(2));
+    const offsets = (first, last) => patiently(async () =>
+      assert.deepEqual(await page.locator("summary b").allInnerTexts(), Array.from({ length: last - first + 1 }, (_, at) => String(first + at))));
+    await click("Queue 0");
+    await hasUrl("?topic=parcels&queue=0", "parcel 43.*large large");
+    await offsets(25, 44);
+    await click("Older");
+    await offsets(5, 24);
+    await click("Older");
+    await hasUrl("?topic=parcels&queue=0&offset=0", "parcel 0");
+    await click("Newer");
+    await offsets(20, 39);
+    await page.goBack();
+    await offsets(0, 19);
+    await page.getByLabel("Offset").fill("40");
+    await page.keyboard.press("Enter");
+    await offsets(40, 44);
+    await page.click("summary");
+    await says("details[open]", "keys\\s+parcel-40.*KEYS = parcel-40.*body, 9 B\\s+parcel 40");
+    await pictures("messages", LOOKS.slice(2));
+    for (const [time, pattern] of [["2000-01-01T00:00", "parcel 0"], ["2999-01-01T00:00", "no message at or after"]]) {
+      await page.getByLabel("Time").fill(time);
+      await page.getByText("Go to time").click();
+      await says("#view", pattern);
+    }
+    await page.goto(`${own.url}?topic=nothing`);
+    await says("#problem", "this node has no topic nothing");
+    assert.deepEqual(errors.splice(0).filter(error => !error.includes("404")), []);
+    assert.equal((await own.get("page/queue?topic=parcels&offset=x")).status, 400);
+  });
+
+  await t.test("a consumer group opens to its members, lag, retries and dead letters", async () => {
+    const sockets = [own.join("packer-1", "packing", "parcels", "*"), other.join(MARKUP, "packing", "parcels", "*")];
+    await patiently(() => own.consume("packing", "parcels", 0, 5));
+    const { msgId } = await own.send("parcels", "damaged");
+    for (const delayLevel of [1, -1]) await own.call(36, { group: "packing", offset: BigInt(`0x${msgId.slice(16)}`), delayLevel, maxReconsumeTimes: 16 });
+    await click("Consumer groups");
+    await hasUrl("?view=groups", "invoicing.*no consumer.*analytics.*1 consumer.*shipping");
+    await pictures("consumer-groups", LOOKS.slice(2));
+    await click("packing");
+    await hasUrl("?group=packing", "parcels \\(\\*\\).*Members.*<script>.*packer-1\\s+127.0.0.1:\\d+\\s+JAVA");
+    await says(".queues tbody", "^parcels, queue 0\\s+5\\s+46\\s+0\\s+41\\s");
+    await says(".retries tbody", "^%RETRY%packing\\s+1\\s+1");
+    await says(".dead", "1 dead letter in %DLQ%packing");
+    await pictures("consumer-group", LOOKS.slice(2));
+    await click("%DLQ%packing");
+    await click("Queue 0");
+    await says("summary", "damaged");
+    sockets.forEach(socket => socket.destroy());
   });
 
   await t.test("a message is found by keyboard, by key and by id, and its markup stays text", async () => {
     const { msgId } = await own.send("odd", MARKUP, { KEYS: MARKUP, TAGS: MARKUP });
     await own.send("odd", "later", { KEYS: "tomorrow", TIMER_DELAY_SEC: 86400 });
     await assert.rejects(own.send(MARKUP, "x"));
+    await click("Overview");
     await says("#refusals", "invalid.*<img");
     for (const [key, answer] of [
       ["nowhere", "No message for “nowhere”"],
@@ -69,20 +121,35 @@ test("the page", async t => {
       ["order-1002", "Topic orders, queue 0.*n0, n1, n2.*skipped by\\s+analytics, shipping.*not yet consumed by\\s+invoicing"],
     ]) {
       await find(key);
-      await says("#found", answer);
+      await says("#view", answer);
       assert.equal(await page.locator("main img, main script").count(), 0);
     }
     await pictures("found", LOOKS.slice(2));
-    await page.fill("#key", "");
+    await hasUrl("?key=order-1002", "Topic orders");
+    await page.goto(`${own.url}?topic=odd&queue=0`);
+    await page.click("summary");
+    await says("details[open]", "TAGS = <img");
+    assert.equal(await page.locator("main img, main script").count(), 0);
   });
 
   await t.test("10,000 topics, and no more series for them than for 200", async () => {
     await leader.makeManyTopics();
-    await says("#topics-count", "^10,0\\d\\d topics; the first 50");
-    await pictures("many-topics");
-    await page.fill("#topics-filter", "DEVICE-9999");
-    await says("#topics-count", "^1 topic$");
-    await page.fill("#topics-filter", "");
+    await click("Topics");
+    await says(".pager", "^10,0\\d\\d topics.*Page 1 of 201");
+    assert.equal(await page.locator("tbody tr").count(), 50);
+    await pictures("many-topics", LOOKS.slice(2));
+    await click("by name");
+    await page.locator("#filter").pressSequentially("DEVICE-");
+    await says(".pager", "^10,000 topics.*Page 1 of 200");
+    await click("Last");
+    await hasUrl("?view=topics&sort=name&q=DEVICE-&page=200", "device-9999\\s.*Page 200 of 200");
+    assert.equal(await page.inputValue("#filter"), "DEVICE-");
+    await page.fill("#filter", "DEVICE-9999");
+    await says(".pager", "^1 topic$");
+    const began = performance.now();
+    await own.get("page/topics?page=100");
+    t.diagnostic(`a page of 10,000 topics took ${Math.round(performance.now() - began)} ms`);
+    await click("Overview");
     const { text } = await leader.get("metrics");
     assert.equal(text.match(/^rocketmq_messages_in_total/gm).length, 201);
     assert.ok(text.match(/^rocketmq_messages_in_total.*"\(other\)"} (\d+)/m)[1] >= 9800 && text.split("\n").length < 3000);
@@ -126,18 +193,10 @@ test("the page", async t => {
 
 test("the page of a master and a slave", async t => {
   t.after(stopAll);
-  const nameServer = await freePort();
-  const { dir, nodes: [master, slave] } = await Group.prepare("pair", store => ({
-    enableDLegerCommitLog: null, dLegerGroup: null, dLegerPeers: null, dLegerSelfId: null, brokerName: "broker-a", namesrvAddr: `127.0.0.1:${nameServer}`,
-    ...(store.endsWith("n0") ? { brokerRole: "SYNC_MASTER" } : { brokerRole: "SLAVE", brokerId: 1 }),
-  }));
-  fs.writeFileSync(`${dir}/namesrv.conf`, `listenPort=${nameServer}\n`);
-  start(PROGRAM, ["namesrv", "-c", `${dir}/namesrv.conf`], `${dir}/namesrv.log`);
+  const { address } = await nameServer("pair-namesrv");
+  const { dir, nodes: [master, slave] } = await Group.prepare("pair", store => ({ ...masterSlave(store), brokerName: "broker-a", namesrvAddr: address }));
   [master, slave].forEach(node => node.start());
-  const browser = await launch();
-  t.after(() => browser.close());
-  const page = await browser.newPage({ viewport: { width: 1280, height: 800 } });
-  await patiently(() => page.goto(slave.url));
+  const { page } = await open(t, slave.url, dir, { viewport: { width: 1280, height: 800 } });
   const shows = async (name, pattern) => {
     const text = await patiently(async () => {
       const text = await page.locator("body").innerText();

@@ -104,6 +104,9 @@ pub struct NodeReport {
     pub in_sync: Option<usize>,
     /// The number of sends of this node's producers since its start, by result (such as `SEND_OK`).
     pub send_results: BTreeMap<String, u64>,
+    /// The same sends by latency. The key is the upper bound of a bucket, in microseconds. The map
+    /// is empty if the node has no HTTP port.
+    pub send_latency_us: BTreeMap<u64, u64>,
     /// Descriptions of the most recent changes to durability settings.
     pub setting_changes: Vec<String>,
     /// Descriptions of the most recent changes to the in-sync set.

@@ -141,6 +141,7 @@ pub async fn of_node(node: &Node) -> NodeReport {
         send_results: send_results
             .map(|(name, count)| (name.into(), count))
             .collect(),
+        send_latency_us: metrics.map(|it| it.send_latencies()).unwrap_or_default(),
         setting_changes: node.store.setting_changes(),
         in_sync_changes: cluster.acks.changes(),
         addresses: Vec::from_iter(node.store.nodes().into_iter().map(|node| node.address)),

@@ -1,10 +1,11 @@
-//! Histograms that only `/metrics` uses: request latencies, and rare events by topic. Recording a
-//! value takes no lock.
+//! Histograms that only the HTTP port uses: request latencies, and rare events by topic. Recording
+//! a value takes no lock.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::hash::{BuildHasher, Hash};
 use std::net::SocketAddr;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use foldhash::fast::FixedState;
@@ -39,6 +40,10 @@ const CALLS_MAX: usize = 2048;
 /// The maximum number of slots that linear probing tries for one key.
 const PROBES: usize = 32;
 const ENDS_MAX: usize = 1024;
+/// The number of send latency buckets for each doubling of the latency. A bucket is 19 % wide.
+const SEND_BUCKETS_PER_DOUBLING: f64 = 4.0;
+/// The number of send latency buckets. The last bucket ends at 67 s, and includes longer sends.
+const SEND_BUCKETS: usize = 105;
 
 /// The labels of a request latency: the remoting codes and the type of request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -72,6 +77,8 @@ pub(crate) struct Metrics {
     /// The latency from the proposal of an entry to its result, in seconds.
     pub commits: Histogram,
     pub calls: Histograms<Call>,
+    /// The number of sends in each latency bucket. The buckets of `calls` are too wide for a chart.
+    sends: [AtomicU64; SEND_BUCKETS],
     /// The latency of topic and group creation, by request code and success.
     pub creations: Histograms<(i32, bool)>,
     events: Histograms<EventLabels>,
@@ -117,6 +124,7 @@ impl Metrics {
             syncs: histogram(DISK_SECONDS),
             commits: histogram(DISK_SECONDS),
             calls: Histograms::new(CALLS_MAX),
+            sends: std::array::from_fn(|_| AtomicU64::new(0)),
             creations: Histograms::new(PROBES),
             events: Histograms::new(topics_max),
             other_events: Histograms::new(PROBES),
@@ -129,6 +137,24 @@ impl Metrics {
     pub fn answered(&self, call: Call, took: Duration) {
         self.calls
             .observe(&call, CALL_MS, took.as_secs_f64() * 1000.0);
+        if let request::SEND_MESSAGE | request::SEND_MESSAGE_V2 | request::SEND_BATCH_MESSAGE =
+            call.request
+        {
+            let bucket = ((took.as_secs_f64() * 1e6).log2() * SEND_BUCKETS_PER_DOUBLING).ceil();
+            self.sends[(bucket as usize).min(SEND_BUCKETS - 1)].fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the number of sends in each latency bucket that is not empty. The key is the upper
+    /// bound of the bucket, in microseconds.
+    pub fn send_latencies(&self) -> BTreeMap<u64, u64> {
+        let mut latencies = BTreeMap::new();
+        for (bucket, count) in self.sends.iter().enumerate() {
+            let bound = (bucket as f64 / SEND_BUCKETS_PER_DOUBLING).exp2().ceil();
+            *latencies.entry(bound as u64).or_default() += count.load(Ordering::Relaxed);
+        }
+        latencies.retain(|_, count| *count > 0);
+        latencies
     }
 
     /// Records the duration of a topic or group creation, on the node that served the request.
@@ -249,6 +275,22 @@ mod tests {
                 .collect();
             assert_eq!((counts.len(), counts.iter().sum()), (topics_max + 1, 200));
         }
+    }
+
+    #[test]
+    fn only_sends_are_counted_in_the_bucket_above_their_latency() {
+        let metrics = metrics(0);
+        for (request, us) in [(10, 0), (310, 1000), (320, 1020), (11, 5), (310, u64::MAX)] {
+            let call = Call {
+                request,
+                response: 0,
+                long_polling: false,
+                one_way: false,
+            };
+            metrics.answered(call, Duration::from_micros(us));
+        }
+        let expected = [(1, 1), (1024, 2), (1 << 26, 1)];
+        assert_eq!(metrics.send_latencies(), expected.into());
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,4 +1,4 @@
-//! Recent message rates and health changes of the group, for the web page.
+//! Recent message rates, send latencies, replica lag and health changes of the group.
 //!
 //! Every node samples the whole group, so the history survives the loss of the leader.
 
@@ -16,15 +16,35 @@ use crate::broker::status::health::{GroupReport, Health, NodeReport, State};
 use crate::broker::status::report;
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(2);
-/// Number of rate samples to keep, which covers five minutes.
+/// Number of samples to keep, which covers five minutes.
 const SAMPLES_MAX: usize = 150;
 const CHANGES_MAX: usize = 12;
 /// Time for which a group report is reused. This limits how often HTTP clients can make this node
 /// query its peers.
 const REPORT_MAX_AGE: Duration = Duration::from_millis(200);
 
-/// A node's counters: messages stored, messages delivered, and failed sends.
-type Counts = [u64; 3];
+/// The counters of one node at the previous sample.
+struct Counted {
+    at: Instant,
+    /// The start time of the node's process. The counters of a restarted node begin at 0.
+    started_ms: i64,
+    /// Messages stored, messages delivered, and failed sends.
+    counts: [u64; 3],
+    latencies: BTreeMap<u64, u64>,
+}
+
+/// The activity of the group since the previous sample.
+#[derive(Serialize)]
+struct Sample {
+    /// The wall-clock time, in ms since the Unix epoch.
+    at_ms: i64,
+    /// The per-second rates of [`Counted::counts`].
+    rates: [f64; 3],
+    /// The median and the 99th percentile of the send latency, or `None` if there was no send.
+    latency_us: [Option<u64>; 2],
+    /// The lag of each replica by its label, as far as a leader knows it.
+    lag_bytes: BTreeMap<String, Option<u64>>,
+}
 
 #[derive(Default)]
 pub(super) struct History(Mutex<Samples>);
@@ -32,10 +52,9 @@ pub(super) struct History(Mutex<Samples>);
 #[derive(Default)]
 struct Samples {
     last: Option<(Instant, Arc<GroupReport>)>,
-    /// The time and the counters of the previous sample, keyed by node name.
-    counted: BTreeMap<String, (Instant, Counts)>,
-    /// Samples of wall-clock time (ms since the Unix epoch) and the per-second rates of [`Counts`].
-    rates: VecDeque<(i64, [f64; 3])>,
+    /// The counters of each node, keyed by node name.
+    counted: BTreeMap<String, Counted>,
+    recent: VecDeque<Sample>,
     changes: VecDeque<Change>,
 }
 
@@ -52,7 +71,8 @@ impl History {
             sleep(SAMPLE_EVERY).await;
             let mut samples = self.0.lock().await;
             let (at, group) = samples.refresh(&node).await;
-            samples.sample(group.reports(), at, node.system_time_ms());
+            let reports = Vec::from_iter(group.reports());
+            samples.sample(&reports, group.leader.as_ref(), at, node.system_time_ms());
         }
     }
 
@@ -61,11 +81,11 @@ impl History {
         self.0.lock().await.refresh(node).await.1
     }
 
-    /// Returns a recent group report together with the rates and health changes, as JSON.
+    /// Returns a recent group report together with the samples and health changes, as JSON.
     pub async fn with_group(&self, node: &Node) -> Value {
         let mut samples = self.0.lock().await;
         let (_, group) = samples.refresh(node).await;
-        json!({"now_ms": node.system_time_ms(), "group": *group, "rates": samples.rates, "changes": samples.changes})
+        json!({"now_ms": node.system_time_ms(), "group": *group, "samples": samples.recent, "changes": samples.changes})
     }
 }
 
@@ -97,32 +117,75 @@ impl Samples {
         self.last.insert((Instant::now(), Arc::new(group))).clone()
     }
 
-    fn sample<'a>(
+    fn sample(
         &mut self,
-        reports: impl Iterator<Item = &'a NodeReport>,
+        reports: &[&NodeReport],
+        leader: Option<&String>,
         at: Instant,
-        wall_ms: i64,
+        at_ms: i64,
     ) {
         let is_first = self.counted.is_empty();
-        let mut rates = [0.0; 3];
+        let (mut rates, mut latencies) = ([0.0; 3], BTreeMap::new());
         for report in reports {
-            let failed = report.refused.iter().map(|refused| refused.count).sum();
-            let now = [report.messages_in, report.messages_out, failed];
-            let Some((then, before)) = self.counted.insert(report.name.clone(), (at, now)) else {
-                continue;
-            };
-            for (rate, (now, before)) in rates.iter_mut().zip(now.into_iter().zip(before)) {
-                // The counters of a restarted node begin at 0.
-                *rate += now.checked_sub(before).unwrap_or(now) as f64 / (at - then).as_secs_f64();
+            let now = Counted::of(report, at);
+            if let Some(before) = self.counted.get(&report.name) {
+                now.add_increase(before, &mut rates, &mut latencies);
             }
+            self.counted.insert(report.name.clone(), now);
         }
-        if !is_first {
-            self.rates
-                .push_back((wall_ms, rates.map(|rate| (rate * 10.0).round() / 10.0)));
-            self.rates
-                .drain(..self.rates.len().saturating_sub(SAMPLES_MAX));
+        if is_first {
+            return;
+        }
+        let leader = reports.iter().filter(|it| Some(&it.name) == leader);
+        let replicas = leader.flat_map(|leader| &leader.replicas);
+        if self.recent.len() == SAMPLES_MAX {
+            self.recent.pop_front();
+        }
+        self.recent.push_back(Sample {
+            at_ms,
+            rates: rates.map(|rate| (rate * 10.0).round() / 10.0),
+            latency_us: [50, 99].map(|percent| percentile(&latencies, percent)),
+            lag_bytes: replicas
+                .map(|it| (it.label.clone(), it.lag_bytes))
+                .collect(),
+        });
+    }
+}
+
+impl Counted {
+    fn of(report: &NodeReport, at: Instant) -> Counted {
+        let failed = report.refused.iter().map(|refused| refused.count).sum();
+        Counted {
+            at,
+            started_ms: report.started_ms,
+            counts: [report.messages_in, report.messages_out, failed],
+            latencies: report.send_latency_us.clone(),
         }
     }
+
+    /// Adds the node's activity since `before` to the group's rates and latency histogram.
+    fn add_increase(&self, before: &Counted, rates: &mut [f64; 3], sends: &mut BTreeMap<u64, u64>) {
+        let has_restarted = self.started_ms != before.started_ms;
+        let increase = |now: u64, then| now.saturating_sub(if has_restarted { 0 } else { then });
+        let seconds = (self.at - before.at).as_secs_f64();
+        for (at, rate) in rates.iter_mut().enumerate() {
+            *rate += increase(self.counts[at], before.counts[at]) as f64 / seconds;
+        }
+        for (bound, count) in &self.latencies {
+            let then = before.latencies.get(bound).copied().unwrap_or(0);
+            *sends.entry(*bound).or_default() += increase(*count, then);
+        }
+    }
+}
+
+/// Returns the upper bound of the bucket that holds a percentile, or `None` without any value.
+fn percentile(histogram: &BTreeMap<u64, u64>, percent: u64) -> Option<u64> {
+    let rank = (histogram.values().sum::<u64>() * percent).div_ceil(100);
+    let mut seen = 0;
+    histogram.iter().find_map(|(bound, count)| {
+        seen += count;
+        (seen >= rank.max(1)).then_some(*bound)
+    })
 }
 
 #[cfg(test)]
@@ -130,19 +193,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rates_are_summed_over_nodes_that_join_leave_and_restart() {
+    fn samples_are_summed_over_nodes_that_join_leave_and_restart() {
         let (mut samples, mut at) = (Samples::default(), Instant::now());
         for counts in [&[1000][..], &[1020, 500], &[1040, 540], &[1040], &[1040, 8]] {
-            let report = |(node, count): (usize, &u64)| NodeReport {
+            // The sends of node 0 take 100 µs, and those of node 1 take 200 µs.
+            let report = |(node, count): (u64, &u64)| NodeReport {
                 name: node.to_string(),
+                started_ms: i64::from(*count == 8),
                 messages_in: *count,
+                send_latency_us: [(100 * (node + 1), *count)].into(),
                 ..NodeReport::default()
             };
-            let reports: Vec<_> = counts.iter().enumerate().map(report).collect();
+            let reports: Vec<_> = (0..).zip(counts).map(report).collect();
             at += SAMPLE_EVERY;
-            samples.sample(reports.iter(), at, 0);
+            samples.sample(&Vec::from_iter(&reports), None, at, 0);
         }
-        let rates: Vec<f64> = samples.rates.iter().map(|(_, rates)| rates[0]).collect();
-        assert_eq!(rates, [10.0, 30.0, 0.0, 2.0]);
+        let found = samples.recent.iter().map(|it| (it.rates[0], it.latency_us));
+        let expected = [
+            (10.0, [Some(100); 2]),
+            (30.0, [Some(200); 2]),
+            (0.0, [None; 2]),
+            (2.0, [Some(200); 2]),
+        ];
+        assert_eq!(Vec::from_iter(found), expected);
+    }
+
+    #[test]
+    fn one_slow_send_in_fifty_is_in_the_99th_percentile_only() {
+        let histogram = [(1, 0), (100, 49), (9000, 1)].into();
+        let found = [50, 99].map(|percent| percentile(&histogram, percent));
+        assert_eq!(found, [Some(100), Some(9000)]);
     }
 }

@@ -7,6 +7,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hyper::{Request, StatusCode, header};
 
+use super::query::Query;
 use crate::access::{Actions, Denied, Grant, Kind, Secret};
 use crate::api::Caller;
 use crate::cluster::endpoint::authorizer::Authorizer;
@@ -28,16 +29,33 @@ pub(super) struct Visitor {
 }
 
 /// Checks the rights for a path. Every path shows the state of the cluster.
-fn rule(path: &str, grant: &Grant<'_>) -> Result<(), Denied> {
+fn rule(path: &str, query: &Query, grant: &Grant<'_>) -> Result<(), Denied> {
     grant.cluster(Actions::GET)?;
     match path {
         "/page/topics" => grant.all(Kind::Topic, Actions::LIST),
         "/page/groups" => grant.all(Kind::Group, Actions::LIST),
+        "/page/topic" => grant.topic(query.text("topic"), Actions::GET),
+        "/page/queue" => grant.topic(query.text("topic"), needs::READ),
+        "/page/group" => grant.group(query.text("group"), Actions::GET),
         "/page/messages" => {
             grant.all(Kind::Topic, needs::READ)?;
             grant.all(Kind::Group, needs::READ)
         }
+        // This includes `/page/cluster`, which omits the details of other broker groups.
         _ => Ok(()),
+    }
+}
+
+/// The rights of a visitor, for the parts of a response that the rule of its path does not cover.
+pub(super) struct Rights<'a>(pub &'a Authorizer, pub &'a Caller);
+
+impl Rights<'_> {
+    pub fn on_topic(&self, name: &str, actions: Actions) -> bool {
+        (self.0.check(self.1, |grant| grant.topic(name, actions))).is_ok()
+    }
+
+    pub fn on_group(&self, name: &str, actions: Actions) -> bool {
+        (self.0.check(self.1, |grant| grant.group(name, actions))).is_ok()
     }
 }
 
@@ -53,12 +71,12 @@ fn credentials(request: &Request<()>) -> Option<(String, Secret)> {
     (scheme.eq_ignore_ascii_case("Basic")).then(|| (name.to_string(), Secret::new(password)))
 }
 
-/// Checks that the visitor has logged in and may see the requested path.
+/// Checks that the visitor has logged in and may see the requested path, and returns its identity.
 pub(super) async fn check(
     authorizer: &Authorizer,
     request: &Request<()>,
     visitor: Visitor,
-) -> Result<(), (StatusCode, String)> {
+) -> Result<Caller, (StatusCode, String)> {
     // A browser always asks without credentials first, so that is not a failed login.
     let Some((name, password)) = credentials(request) else {
         return Err((
@@ -82,8 +100,9 @@ pub(super) async fn check(
         address: visitor.address,
         ..Caller::NODE
     };
-    let checked = authorizer.check(&caller, |grant| rule(request.uri().path(), grant));
-    checked.map_err(|refusal| {
+    let (path, query) = (request.uri().path(), Query::of(request));
+    let checked = authorizer.check(&caller, |grant| rule(path, &query, grant));
+    checked.map(|()| caller).map_err(|refusal| {
         audit::DENIALS.record(visitor.address, REQUEST, &refusal.to_string());
         (StatusCode::FORBIDDEN, refusal.to_string())
     })

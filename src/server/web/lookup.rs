@@ -1,18 +1,25 @@
-//! Message search for the web page.
+//! Message search and the message browser of the web page.
 //!
-//! The search reads this node's applied state without a read barrier, so it may miss a message that
-//! was committed recently.
+//! Both read this node's applied state without a read barrier, so they may miss a message that was
+//! committed recently.
 
 use std::net::ToSocketAddrs;
 
 use bytes::Bytes;
+use miniz_oxide::inflate::{TINFLStatus, decompress_to_vec_zlib_with_limit};
 use serde_json::{Value, json};
 
+use super::login::Rights;
+use super::query::{Query, QueryError};
 use crate::broker::context::node::Node;
+use crate::cluster::endpoint::needs;
+use crate::protocol::filter::Filter;
 use crate::protocol::message::{
-    Record, SYS_FLAG_COMPRESSED, offset_message_id, parse_offset_message_id,
+    Record, SYS_FLAG_COMPRESSED, offset_message_id, parse_offset_message_id, split_records,
 };
-use crate::store::{KeyKind, KeyQuery, PendingMessage, ReadLimits, StoreError};
+use crate::store::{
+    KeyKind, KeyQuery, PendingMessage, QueueLag, ReadLimits, ReadOutcome, StoreError, Wait,
+};
 
 const LIMITS: ReadLimits = ReadLimits {
     messages_max: 20,
@@ -22,7 +29,7 @@ const BODY_BYTES_SHOWN: usize = 1024;
 const GROUPS_SHOWN: usize = 20;
 
 /// Finds messages by key, unique id or offset message id, newest first. Blocks on disk reads.
-pub(super) fn messages(node: &Node, asked: &str) -> Result<Value, StoreError> {
+pub(super) fn messages(node: &Node, asked: &str, rights: &Rights<'_>) -> Result<Value, QueryError> {
     let found = match by_id(node, asked)? {
         Some(message) => all_copies(node, message)?,
         None => by_key(node, asked)?,
@@ -30,8 +37,77 @@ pub(super) fn messages(node: &Node, asked: &str) -> Result<Value, StoreError> {
     let rows = found
         .iter()
         .rev()
-        .map(|message| describe(node, &Record::stored(message)));
+        .map(|message| describe(node, &Record::stored(message), rights));
     Ok(json!({"rows": Value::from_iter(rows), "rows_max": LIMITS.messages_max}))
+}
+
+/// Returns consecutive messages of a queue: from `offset`, from `time`, or else the newest messages.
+/// Blocks on disk reads.
+///
+/// Without `has_content`, the rows omit everything that a producer has written. They also omit the
+/// ids, because the search returns the body of a message to any visitor who knows its id.
+pub(super) fn queue(
+    node: &Node,
+    query: &Query,
+    rights: &Rights<'_>,
+    has_content: bool,
+) -> Result<Value, QueryError> {
+    let (store, topic) = (&node.store, query.text("topic"));
+    let id = query.number("queue")?.unwrap_or(0);
+    let queue = store.lag("", topic).into_iter().find(|it| it.queue == id);
+    let queue =
+        queue.ok_or_else(|| QueryError::NotFound(format!("queue {id} of topic {topic}")))?;
+    let from = match (query.number::<i64>("offset")?, query.number("time")?) {
+        (Some(offset), _) => offset,
+        (None, Some(ms)) => store.offset_by_time(topic, id, ms, false)?,
+        (None, None) => page_before(node, &queue, queue.end),
+    };
+    let from = from.clamp(queue.min, queue.end);
+    let read = store.read(
+        topic,
+        id,
+        from,
+        LIMITS,
+        &Filter::All,
+        node.address(),
+        Wait::Yes,
+    )?;
+    let (records, next) = match read {
+        ReadOutcome::Found { records, next, .. } => (records, next),
+        _ => (Bytes::new(), from),
+    };
+    let rows = split_records(records).map(|message| match Record::stored(&message) {
+        record if has_content => describe_content(node, &record, rights),
+        record => outline(&record),
+    });
+    let (older, left) = (page_before(node, &queue, from), |at| {
+        store.messages_from(topic, id, at)
+    });
+    Ok(json!({
+        "rows": Value::from_iter(rows),
+        "has_content": has_content,
+        "min": queue.min.to_string(),
+        "end": queue.end.to_string(),
+        "older": (left(older) > left(from)).then(|| older.to_string()),
+        "newer": (left(next) > 0).then(|| next.to_string()),
+    }))
+}
+
+/// Returns the offset that is one page of messages before `offset`. A subtraction would be wrong,
+/// because a queue skips offsets at the start of an epoch.
+fn page_before(node: &Node, queue: &QueueLag, offset: i64) -> i64 {
+    let left = |at| node.store.messages_from(&queue.topic, queue.queue, at);
+    let (mut low, mut high) = (queue.min, offset);
+    let wanted = left(offset) + LIMITS.messages_max as i64;
+    while low < high {
+        let middle = low + (high - low) / 2;
+        if left(middle) > wanted {
+            low = middle + 1;
+        } else {
+            high = middle;
+        }
+    }
+    low
 }
 
 fn by_id(node: &Node, id: &str) -> Result<Option<Bytes>, StoreError> {
@@ -76,17 +152,46 @@ fn all_copies(node: &Node, message: Bytes) -> Result<Vec<Bytes>, StoreError> {
     Ok(if now.is_empty() { vec![message] } else { now })
 }
 
-fn describe(node: &Node, record: &Record<'_>) -> Value {
+/// Returns the place, the time and the size of a message.
+fn outline(record: &Record<'_>) -> Value {
+    json!({
+        "offset": record.queue_offset().to_string(),
+        "stored_ms": record.store_ms(),
+        "body_bytes": record.body().len(),
+    })
+}
+
+/// Extends [`describe`] by the properties, and by the start of a body that is compressed with zlib.
+fn describe_content(node: &Node, record: &Record<'_>, rights: &Rights<'_>) -> Value {
+    let mut row = describe(node, record, rights);
+    row["properties"] = Value::from_iter(record.properties().iter().map(|(k, v)| json!([k, v])));
+    row["retries"] = record.reconsume_times().into();
+    if record.sys_flag() & SYS_FLAG_COMPRESSED != 0 {
+        let (body, is_cut) =
+            match decompress_to_vec_zlib_with_limit(record.body(), BODY_BYTES_SHOWN) {
+                Ok(body) => (body, false),
+                Err(error) if error.status == TINFLStatus::HasMoreOutput => (error.output, true),
+                Err(_) => return row,
+            };
+        row["body"] = String::from_utf8_lossy(&body).into();
+        row["is_cut"] = is_cut.into();
+    }
+    row
+}
+
+fn describe(node: &Node, record: &Record<'_>, rights: &Rights<'_>) -> Value {
     let held = PendingMessage::of(record).map(|waiting| match waiting {
         _ if !node.store.is_pending(waiting) => "recalled, rolled back or discarded",
         PendingMessage::Half(_) => "waiting for its transaction to commit",
         _ => "waiting for its delivery time",
     });
-    let groups = node.store.groups().into_iter().filter_map(|group| {
+    let groups = node.store.groups_in(record.topic()).into_iter();
+    let groups = groups.filter(|group| rights.on_group(group, needs::READ));
+    let groups = groups.filter_map(|group| {
         let offset = node
             .store
-            .consumer_offset(&group.name, record.topic(), record.queue_id())?;
-        Some(json!({"name": group.name, "passed": offset > record.queue_offset()}))
+            .consumer_offset(&group, record.topic(), record.queue_id())?;
+        Some(json!({"name": group, "passed": offset > record.queue_offset()}))
     });
     let (body, hot) = (record.body(), record.properties().hot());
     let is_plain = record.sys_flag() & SYS_FLAG_COMPRESSED == 0;

@@ -3,10 +3,13 @@
 //! Every path is read-only. This file holds the listener and its limits.
 
 mod bounded;
+mod cluster;
+mod details;
 mod history;
 mod login;
 mod lookup;
 mod paths;
+mod query;
 mod scrape;
 mod series;
 mod tables;

@@ -16,10 +16,13 @@ use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 
+use super::cluster::OtherGroups;
 use super::history::History;
-use super::login::{self, Visitor};
+use super::login::{self, Rights, Visitor};
+use super::query::{Query, QueryError};
 use super::scrape::Scraper;
-use super::{lookup, tables};
+use super::{details, lookup, tables};
+use crate::api::Caller;
 use crate::broker::context::node::Node;
 use crate::broker::status::health::{GroupReport, State};
 use crate::broker::status::report;
@@ -29,7 +32,7 @@ use crate::tls::{Accepted, Acceptor, Transport};
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
-const FILES: [(&str, &str, &str); 6] = [
+const FILES: [(&str, &str, &str); 10] = [
     (
         "/",
         "text/html; charset=utf-8",
@@ -37,6 +40,10 @@ const FILES: [(&str, &str, &str); 6] = [
     ),
     ("/page.css", "text/css", include_str!("page/page.css")),
     ("/page.js", SCRIPT, include_str!("page/page.js")),
+    ("/overview.js", SCRIPT, include_str!("page/overview.js")),
+    ("/tables.js", SCRIPT, include_str!("page/tables.js")),
+    ("/messages.js", SCRIPT, include_str!("page/messages.js")),
+    ("/charts.js", SCRIPT, include_str!("page/charts.js")),
     ("/parts.js", SCRIPT, include_str!("page/parts.js")),
     ("/pictures.js", SCRIPT, include_str!("page/pictures.js")),
     ("/icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
@@ -60,6 +67,7 @@ pub struct Site {
     tls: Arc<Acceptor>,
     node: OnceLock<Arc<Node>>,
     history: Arc<History>,
+    other_groups: Arc<OtherGroups>,
     scraper: Arc<Mutex<Scraper>>,
     /// A lock that lets only one table query or message search run at a time.
     reader: Arc<Mutex<()>>,
@@ -74,6 +82,7 @@ impl Site {
             tls,
             node: OnceLock::new(),
             history: Arc::default(),
+            other_groups: Arc::default(),
             reader: Arc::default(),
         }
     }
@@ -144,7 +153,7 @@ impl Site {
         let lacks_tls = visitor.transport == Transport::Plain && !self.tls.accepts_plain();
         let needs_login = self.keys.needs_login && !visitor.is_node;
         if PROBE_PATHS.contains(&request.uri().path()) && (lacks_tls || needs_login) {
-            return match self.route(request).await {
+            return match self.route(request, Caller::NODE).await {
                 Ok(_) => Ok((TEXT, "ok\n".into())),
                 Err((status, _)) => Err((status, "not ok".into())),
             };
@@ -153,14 +162,15 @@ impl Site {
             let why = "tls.server.mode is enforcing: use https";
             return Err((StatusCode::FORBIDDEN, why.into()));
         }
-        if needs_login {
-            let node = self.node.get().ok_or_else(|| unavailable("starting"))?;
-            login::check(&node.cluster.authorizer, request, visitor).await?;
+        if !needs_login {
+            return self.route(request, Caller::NODE).await;
         }
-        self.route(request).await
+        let node = self.node.get().ok_or_else(|| unavailable("starting"))?;
+        let caller = login::check(&node.cluster.authorizer, request, visitor).await?;
+        self.route(request, caller).await
     }
 
-    async fn route(&self, request: &Request<()>) -> Answer {
+    async fn route(&self, request: &Request<()>, caller: Caller) -> Answer {
         let path = request.uri().path();
         if let Some((_, kind, text)) = FILES.iter().find(|file| file.0 == path) {
             return Ok((kind, text.to_string()));
@@ -172,12 +182,7 @@ impl Site {
         let node = node.ok_or_else(|| {
             unavailable("starting: this node is reading its log or waiting for its peers")
         })?;
-        let query = form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes());
-        let field = |name: &str| {
-            let found = query.into_iter().find(|(key, _)| key == name);
-            found.map_or_else(String::new, |(_, value)| value.trim().to_string())
-        };
-        let (asked, dir) = (field("q"), self.keys.drill_dir.clone());
+        let query = Query::of(request);
         match path {
             "/metrics" => {
                 let report = report::of_node(&node).await;
@@ -189,22 +194,26 @@ impl Site {
                 };
                 run_exclusive(&self.scraper, scrape).await
             }
-            "/readyz" => ready(&*self.history.group(&node).await, &field("for")),
+            "/readyz" => ready(&*self.history.group(&node).await, query.text("for")),
             "/status.json" => as_json(&*self.history.group(&node).await),
             "/page/now" => as_json(&self.history.with_group(&node).await),
-            "/page/topics" => {
-                self.read(move || as_json(&tables::topics(&node, &asked)))
-                    .await
+            "/page/cluster" => as_json(&self.other_groups.get(node).await.map_err(unavailable)?),
+            "/page/topics" => self.read(move || tables::topics(&node, &query)).await,
+            "/page/groups" => self.read(move || tables::groups(&node, &query)).await,
+            "/page/topic" => self.read(move || details::topic(&node, &query, &rights(&node, &caller))).await,
+            "/page/group" => {
+                let members = details::members(&node, query.text("group")).await;
+                self.read(move || details::group(&node, &query, &rights(&node, &caller), members)).await
             }
-            "/page/groups" => {
-                self.read(move || as_json(&tables::groups(&node, &asked)))
-                    .await
+            "/page/queue" => {
+                let has_content = self.keys.needs_login || self.keys.shows_messages;
+                self.read(move || lookup::queue(&node, &query, &rights(&node, &caller), has_content)).await
             }
-            "/page/messages" => {
-                self.read(move || as_json(&lookup::messages(&node, &asked).map_err(unavailable)?))
-                    .await
+            "/page/messages" => self.read(move || lookup::messages(&node, query.text("q"), &rights(&node, &caller))).await,
+            "/page/drill" => {
+                let dir = self.keys.drill_dir.clone();
+                self.read(move || Ok(drill(&dir, query.text("q")))).await
             }
-            "/page/drill" => self.read(move || as_json(&drill(&dir, &asked))).await,
             _ => Err((
                 StatusCode::NOT_FOUND,
                 "not found: the paths are /, /metrics, /livez, /readyz?for=write|read and /status.json".into(),
@@ -212,9 +221,17 @@ impl Site {
         }
     }
 
-    async fn read(&self, work: impl FnOnce() -> Answer + Send + 'static) -> Answer {
-        run_exclusive(&self.reader, |()| work()).await
+    async fn read(
+        &self,
+        work: impl FnOnce() -> Result<Value, QueryError> + Send + 'static,
+    ) -> Answer {
+        let failed = |error: QueryError| (error.status(), error.to_string());
+        run_exclusive(&self.reader, move |()| as_json(&work().map_err(failed)?)).await
     }
+}
+
+fn rights<'a>(node: &'a Node, caller: &'a Caller) -> Rights<'a> {
+    Rights(&node.cluster.authorizer, caller)
 }
 
 /// Runs `work` on a blocking thread while holding `lock`. The lock is held until the work ends,

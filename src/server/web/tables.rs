@@ -7,12 +7,11 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
+use super::query::{Query, QueryError};
 use crate::broker::context::node::Node;
 use crate::protocol::names;
 use crate::store::QueueLag;
 
-/// Maximum number of rows in a table. The page's filter finds the remaining rows.
-const ROWS_MAX: usize = 50;
 /// Maximum number of queues per topic that are read to find the oldest or newest message.
 const QUEUES_READ_MAX: usize = 16;
 
@@ -84,13 +83,20 @@ pub(super) fn lags(node: &Node) -> Vec<Lag> {
     lags
 }
 
+/// Returns the number of messages that a topic retains.
+pub(super) fn stored(node: &Node, topic: &str) -> i64 {
+    let queues = node.store.lag("", topic);
+    queues.iter().map(|queue| queue.lag).sum()
+}
+
 fn matches(name: &str, filter: &str) -> bool {
     name.to_ascii_lowercase()
         .contains(&filter.to_ascii_lowercase())
 }
 
-/// Returns the consumer groups whose name contains `filter`, largest lag first.
-pub(super) fn groups(node: &Node, filter: &str) -> Value {
+/// Returns a page of the consumer groups whose name contains `q`, by lag or by name.
+pub(super) fn groups(node: &Node, query: &Query) -> Result<Value, QueryError> {
+    let filter = query.text("q");
     let total = |lags: &[Lag]| lags.iter().map(|lag| lag.messages).sum::<i64>();
     let groups = node
         .store
@@ -101,7 +107,9 @@ pub(super) fn groups(node: &Node, filter: &str) -> Value {
         .map(|group| (lags_of(node, &group.name), group.name))
         .collect();
     groups.retain(|(lags, name)| !lags.is_empty() || !names::is_system_group(name));
-    groups.sort_by_cached_key(|(lags, _)| Reverse(total(lags)));
+    if query.text("sort") != "name" {
+        groups.sort_by_cached_key(|(lags, _)| Reverse(total(lags)));
+    }
     let row = |(lags, name): &(Vec<Lag>, String)| {
         let worst = lags
             .iter()
@@ -113,14 +121,15 @@ pub(super) fn groups(node: &Node, filter: &str) -> Value {
             "topics": lags.iter().filter(|lag| lag.messages > 0 || !names::is_retry_topic(&lag.topic)).count(),
             "age_ms": worst.and_then(|lag| lag.age_ms(node, |queue| queue.next)),
             "consumers": node.clients.members(name).len(),
-            "dead_letters": node.store.lag("", &names::dlq_topic(name)).iter().map(|queue| queue.lag).sum::<i64>(),
+            "dead_letters": stored(node, &names::dlq_topic(name)),
         })
     };
-    json!({"count": groups.len(), "rows": Value::from_iter(groups.iter().take(ROWS_MAX).map(row))})
+    query.page(&groups, row)
 }
 
-/// Returns the topics whose name contains `filter`, largest first.
-pub(super) fn topics(node: &Node, filter: &str) -> Value {
+/// Returns a page of the topics whose name contains `q`, by size or by name.
+pub(super) fn topics(node: &Node, query: &Query) -> Result<Value, QueryError> {
+    let filter = query.text("q");
     let is_own = |name: &str| {
         names::is_system_topic(name)
             || names::group_of(name).is_some()
@@ -133,7 +142,10 @@ pub(super) fn topics(node: &Node, filter: &str) -> Value {
     topics.retain(|(name, messages)| {
         matches(name, filter) && (*messages > 0 || !filter.is_empty() || !is_own(name))
     });
-    topics.sort_unstable_by(|a, b| (b.1, &a.0).cmp(&(a.1, &b.0)));
+    match query.text("sort") {
+        "name" => topics.sort_unstable(),
+        _ => topics.sort_unstable_by(|a, b| (b.1, &a.0).cmp(&(a.1, &b.0))),
+    }
     let row = |(name, messages): &(Arc<str>, i64)| {
         let queues = node.store.lag("", name);
         let mut filled: Vec<_> = queues.iter().filter(|queue| queue.lag > 0).collect();
@@ -151,5 +163,5 @@ pub(super) fn topics(node: &Node, filter: &str) -> Value {
             .max();
         json!({"name": **name, "queues": queues.len(), "messages": messages, "age_ms": newest.map(|ms| (node.wall_time_ms() - ms).max(0))})
     };
-    json!({"count": topics.len(), "rows": Value::from_iter(topics.iter().take(ROWS_MAX).map(row))})
+    query.page(&topics, row)
 }

@@ -89,6 +89,7 @@ async fn no_secret_appears_in_any_output() {
         "/metrics",
         "/status.json",
         "/page/now",
+        "/page/cluster",
         "/page/topics",
         "/page/groups",
     ] {

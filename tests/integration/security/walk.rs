@@ -11,6 +11,7 @@ use futures_util::{StreamExt, stream};
 use quorumlog::protocol::codes::request::ALL;
 use quorumlog_chaos::cluster::peer_handshake::{self, Answer, Hello};
 use quorumlog_chaos::wire::{Connection, Frame, Identity, Signer, Subject};
+use serde_json::json;
 
 use super::fixture::*;
 use crate::common::{BROKER, Cluster, Setup};
@@ -63,15 +64,23 @@ const OF_TOPIC: [i32; 12] = [10, 12, 29, 30, 31, 32, 46, 105, 310, 320, 351, 370
 const OF_GROUP: [i32; 3] = [35, 38, 352];
 /// The requests that name a message by its position or by a handle.
 const BY_POSITION: [i32; 5] = [33, 36, 37, 309, 370];
-const PAGES: [&str; 10] = [
+const PAGES: [&str; 18] = [
     "/",
     "/page.js",
+    "/overview.js",
+    "/tables.js",
+    "/messages.js",
+    "/charts.js",
     "/metrics",
     "/status.json",
     "/page/now",
     "/page/topics",
     "/page/groups",
     "/page/messages?q=k&topic=classified",
+    "/page/cluster",
+    "/page/topic?topic=classified",
+    "/page/queue?topic=classified&queue=0",
+    "/page/group?group=classified",
     "/page/drill",
     "/no-such-path",
 ];
@@ -261,6 +270,21 @@ async fn walk_http_and_peer_port(cluster: &Cluster, at: usize) {
             );
         }
     }
+    // The right to see the cluster does not include its topics and groups.
+    for path in PAGES {
+        let (status, text) = http(web(cluster, at), path, Some("observer")).await;
+        let is_denied = path.contains(FOREIGN) || ["/page/topics", "/page/groups"].contains(&path);
+        assert_eq!(status == 403, is_denied, "{path}: {text}");
+        assert!(is_denied || !text.contains(FOREIGN), "{path}: {text}");
+        assert!(!text.contains(CONTENT), "{path}: {text}");
+    }
+    let browsed = http(
+        web(cluster, at),
+        "/page/queue?topic=classified",
+        Some("root"),
+    )
+    .await;
+    assert!(browsed.1.contains(CONTENT), "{browsed:?}");
     assert!(
         http(web(cluster, at), "/page/topics", Some("root"))
             .await
@@ -295,6 +319,11 @@ async fn nothing_outside_a_grant_is_read_or_changed() {
     let root = cluster.connect(leader).await;
     add_user(&root, "nobody", None).await;
     add_user(&root, "tenant", Some("own")).await;
+    add_user(&root, "observer", None).await;
+    let entry = json!({"resource": "Cluster:*", "actions": ["Get"], "decision": "Allow"});
+    let policies = json!({"policies": [{"entries": [entry]}]}).to_string();
+    let allow = Frame::request(3006).with("subject", "User:observer");
+    root.call(allow.with_body(policies)).await.unwrap();
     let subjects = plant(&cluster, &root).await;
     let before = foreign_state(&root, &subjects).await;
     for at in [leader, follower] {

@@ -1,34 +1,43 @@
-// Polls the node and renders the page.
+// Selects the view from the URL, and polls the node for its data.
 
-import { byId, bytes, count, date, facts, h, meter, note, number, prose, show, span, table, time } from "./parts.js";
-import * as pictures from "./pictures.js";
+import * as messages from "./messages.js";
+import { STATES, drawCluster, drawDrill, drawOverview, drawWorst, drillStamp, pageOf, pageOfGroup } from "./overview.js";
+import { byId, h, note, prose, show, time, urlOf } from "./parts.js";
+import { ownLabel } from "./pictures.js";
+import * as tables from "./tables.js";
 
-const STATES = { healthy: "✓ Healthy", degraded: "▲ Degraded", unavailable: "✕ Unavailable" };
-const REASONS = {
-  in_sync_replicas_not_enough: "Refused: too few replicas in sync",
-  disk_full: "Refused: disk full",
-  busy: "Refused: overloaded",
-  invalid: "Refused: invalid or not permitted",
-  unknown: "Outcome unknown",
-  slave_not_available: "SLAVE_NOT_AVAILABLE",
-  flush_slave_timeout: "FLUSH_SLAVE_TIMEOUT",
-};
-const RECENT_MS = 60e3;
+// The first view that matches the URL's parameters is shown, or else the overview. A list of
+// messages is loaded once, so that it does not move while it is read.
+const VIEWS = [
+  { matches: it => it.key, path: "messages", query: it => ({ q: it.key }), draw: messages.search, isStatic: true },
+  { matches: it => it.topic && it.queue, path: "queue", tab: "topics", query: withTime, draw: messages.queue, isStatic: true },
+  { matches: it => it.topic, path: "topic", tab: "topics", draw: tables.topic },
+  { matches: it => it.group, path: "group", tab: "groups", draw: tables.group },
+  { matches: it => it.view === "topics", path: "topics", tab: "topics", draw: tables.topics },
+  { matches: it => it.view === "groups", path: "groups", tab: "groups", draw: tables.groups },
+];
+const TABS = { "": "Overview", topics: "Topics", groups: "Consumer groups" };
 
-// The latest responses about the group and about the drill.
-let last, lastDrill;
-const ownLabel = () => (last ? pictures.ownLabel(last.group) : "this node");
+// The URL's parameters and their view, and the latest responses about this and the other groups.
+let params, view, last, listing = {};
+const ownName = () => (last ? ownLabel(last.group) : "this node");
 
-// Returns a function that fetches and renders. Only the latest request's response is used.
-function fetcher(path, question, draw, failed) {
+function withTime({ time, ...rest }) {
+  return { ...rest, time: time && Date.parse(time) };
+}
+
+// Returns a function that fetches and renders. `request` returns the path and its parameters, or
+// nothing if no request is needed. Only the latest request's response is used.
+function fetcher(request, draw, failed) {
   let turns = 0;
   return async () => {
-    const [turn, asked] = [++turns, question()];
+    const [turn, [path, query = {}]] = [++turns, request() || []];
+    if (!path) return;
     try {
-      const reply = await fetch(`page/${path}?${new URLSearchParams({ q: asked })}`, { signal: AbortSignal.timeout(path === "now" ? 4000 : 20000) });
+      const reply = await fetch(`page/${path}${urlOf(query).replace("./", "")}`, { signal: AbortSignal.timeout(path === "now" ? 4000 : 20000) });
       if (!reply.ok) throw new Error((await reply.text()).trim(), { cause: "response" });
       const answer = await reply.json();
-      if (turn === turns) draw(answer, asked);
+      if (turn === turns) draw(answer);
     } catch (error) {
       if (turn === turns) failed(error);
     }
@@ -37,8 +46,8 @@ function fetcher(path, question, draw, failed) {
 
 async function every(ms, ask) {
   for (;;) {
-    await ask();
     await new Promise(done => setTimeout(done, document.hidden ? 10 * ms : ms));
+    await ask();
   }
 }
 
@@ -46,160 +55,115 @@ const banner = (tone, word, first, ...more) => h(`div.banner.${tone}`, h("strong
 
 function drawNow(now) {
   last = now;
-  const { group, health, cluster, mode, members } = now.group;
+  const { group, health, cluster, mode } = now.group;
+  const others = listing.groups ?? [];
+  const troubled = others.filter(other => other.state !== "healthy").map(other => `${other.group} ${other.state ?? "unknown"}`);
   document.body.classList.remove("stale");
-  document.title = `${STATES[health.state]} · ${group}`;
-  show("title", h("h1", `Broker ${group}`), note(`cluster ${cluster} · mode ${mode} · ${time(now.now_ms)}, reported by ${ownLabel()}`));
-  show("health", banner(health.state, STATES[health.state], health.summary.replace(/^[wt]/, letter => letter.toUpperCase()), prose(health.advice)));
-  show("nodes", pictures.nodes(now.group));
-  show("refusals", refusals(members, health));
-  show("rates", pictures.rates(now.rates));
-  show("changes", changes(now));
-  const { report } = members.find(member => member.name === (now.group.leader ?? now.group.seen_from));
-  show("outages", outages(report.outages));
-  show("audit", report.setting_changes.length ? h("ol.records", report.setting_changes.toReversed().map(line => h("li", line))) : note("No durability setting has changed."));
+  document.title = [STATES[health.state], group, ...troubled].join(" · ");
+  show("title", h("h1", `Broker ${group}`), note(`cluster ${cluster} · mode ${mode} · ${time(now.now_ms)}, reported by ${ownName()}`));
+  const summary = others.length ? `${group}: ${health.summary}` : health.summary.replace(/^[wt]/, letter => letter.toUpperCase());
+  show("health", (!view || health.state !== "healthy") && banner(health.state, STATES[health.state], summary, prose(health.advice)));
+  if (view) return drawScope();
+  drawCluster(now.group, listing);
+  drawOverview(now);
 }
 
-function outages(known) {
-  if (!known) return note("Unknown: this node has not seen the group accept writes.");
-  const { total_ms, last_ms, current_ms } = known;
-  const length = ms => (ms < 120e3 ? `${(ms / 1000).toFixed(1)} s` : span(ms));
-  return h("p", h("b", length(total_ms + current_ms)), " in total, ",
-    current_ms > 0 ? h("b.bad.toned", `${length(current_ms)} in the current outage`) : `${length(last_ms)} in the latest outage`);
-}
-
-function changes({ now_ms, changes, group }) {
-  const starts = group.members.filter(member => member.report).map(({ label, report }) => [report.started_ms, "plain", `${label} started`]);
-  const all = [...changes.map(({ at_ms, health }) => [at_ms, health.state, health.summary]), ...starts].sort(([a], [b]) => b - a);
-  const when = ms => (now_ms - ms > 86400e3 ? `${span(now_ms - ms)} ago` : time(ms));
-  return h("ol", all.map(([ms, tone, text]) => h("li", h("small", when(ms)), h(`i.dot.${tone}`), text)));
-}
-
-// Returns a link to another node's page, or null if this browser cannot reach that page.
-function pageOf({ name, label, address, report }) {
-  if (!report?.web || !address || name === last.group.seen_from) return null;
-  const [page, { hostname }] = [new URL(`http://${report.web}/`), new URL(`http://${address}/`)];
-  if (["0.0.0.0", "[::]"].includes(page.hostname)) page.hostname = hostname;
-  return page.hostname.startsWith("127.") && !hostname.startsWith("127.") ? null : h("a", { href: page }, label);
+// States that a view covers one broker group, and links to the same view in the other groups.
+function drawScope() {
+  const others = (listing.groups ?? []).map((other, at) => [at > 0 && ", ", pageOfGroup(other), other.state !== "healthy" && ` (${other.state ?? "unknown"})`]);
+  const isIncomplete = listing.error || listing.silent_name_servers?.length > 0;
+  show("cluster", (others.length > 0 || isIncomplete) && h("p.note", `This view covers only ${last.group.group}. `,
+    others.length > 0 && ["Open it in another broker group: ", others, ". "], isIncomplete && "The list of broker groups may be incomplete."));
 }
 
 function drawUnreachable(error) {
   document.body.classList.add("stale");
   document.title = `Unreachable · ${last?.group.group ?? "quorumlog"}`;
-  const what = error.cause ? error.message : `${ownLabel()}, which serves this page, is unreachable`;
-  const more = last && [`The data shown is from ${time(last.now_ms)}. The other nodes may be healthy: open the page of another node.`, last.group.members.map(pageOf)];
+  const what = error.cause ? error.message : `${ownName()}, which serves this page, is unreachable`;
+  const pages = last?.group.members.filter(({ name }) => name !== last.group.seen_from).map(({ address, report, label }) => pageOf(address, report?.web, label));
+  const more = last && [`The data shown is from ${time(last.now_ms)}. The other nodes may be healthy: open the page of another node.`, pages];
   show("health", banner("warn", "? Unreachable", what, more));
 }
 
-function refusals(members, health) {
-  const all = members.flatMap(member => member.report?.refused ?? []).filter(refused => refused.count > 0).sort((a, b) => a.age_ms - b.age_ms);
-  if (!all.length) return note(health.state === "unavailable" ? "None so far on the reachable nodes." : "None since the nodes started.");
-  return [...new Set(all.map(refused => refused.reason))].map(reason => {
-    const same = all.filter(refused => refused.reason === reason);
-    const { age_ms, why, may_be_stored } = same[0];
-    return h(`div.refusal.${age_ms < RECENT_MS ? "bad" : "plain"}`,
-      h("div.head", h("b.toned", REASONS[reason] ?? reason), h("b", number(same.reduce((sum, refused) => sum + refused.count, 0)))),
-      h("p.note", `${age_ms < 2000 ? "Just now" : `Last seen ${span(age_ms)} ago`}: ${why}`),
-      may_be_stored && note("These messages may be delivered or lost. Check with `quorumlog query` before resending."));
-  });
+function drawView(answer) {
+  show("problem");
+  byId("view").classList.remove("outdated");
+  show("view", view.draw(answer, params, ownName(), last?.group.members ?? []));
+  const filter = byId("filter");
+  if (filter && filter !== document.activeElement) filter.value = params.q ?? "";
 }
 
-function groupRow({ name, lag, topic, topics, age_ms, consumers, dead_letters }, _, [first]) {
-  const reads = topic ? `consumes ${topic}${topics > 1 ? ` and ${number(topics - 1)} more` : ""}` : "has not consumed yet";
-  return [
-    [name, h("small", `${reads} · ${consumers ? count(consumers, "consumer") : "no consumer"} at ${ownLabel()}`,
-      dead_letters > 0 && [" · ", h("span.bad.toned", count(dead_letters, "dead letter"))])],
-    lag > 0 ? [h("b", number(lag)), meter(lag / first.lag, "warn")] : topic ? "0" : "–",
-    lag > 0 && age_ms != null ? span(age_ms) : "–",
-  ];
+function drawProblem(error) {
+  byId("view").classList.add("outdated");
+  show("problem", h("section.warn", h("b.toned", "This view cannot be loaded: "), error.message));
 }
 
-function drawWorst([first], asked) {
-  const among = asked && ` (matching “${asked}”)`;
-  show("worst", first?.lag > 0 ? h("p", h("b", first.name), `${among} is ${count(first.lag, "message")} behind`) : h("p.note", `No group${among} is behind.`));
+const askNow = fetcher(() => ["now"], drawNow, drawUnreachable);
+const askCluster = fetcher(() => ["cluster"], answer => (listing = answer), error => (listing = { error: error.message }));
+const askView = fetcher(() => view && [view.path, view.query?.(params) ?? params], drawView, drawProblem);
+const askWorst = fetcher(() => !view && ["groups"], drawWorst, error => show("worst", note(`Unknown: ${error.message}`)));
+const askDrill = fetcher(() => !view && ["drill", { q: drillStamp() }], answer => drawDrill(answer, params.drill),
+  error => show("drill", note(`The report cannot be shown: ${error.message}`)));
+
+function readUrl() {
+  params = Object.fromEntries(new URLSearchParams(location.search));
+  view = VIEWS.find(one => one.matches(params));
 }
 
-const topicRow = ({ name, queues, messages, age_ms }) => [name, queues, number(messages), age_ms == null ? "–" : `${span(age_ms)} ago`];
-
-function list(id, thing, heads, row, empty, drawMore) {
-  const filter = byId(`${id}-filter`);
-  const draw = (answer, asked) => {
-    drawMore?.(answer.rows, asked);
-    const shown = answer.rows.length;
-    show(id, shown ? table(heads, answer.rows.map(row)) : note(asked ? `No ${thing} matches the filter.` : empty));
-    show(`${id}-count`, shown > 0 && count(answer.count, thing), answer.count > shown && `; the first ${shown} are shown. Use the filter to find others.`);
-  };
-  const ask = fetcher(id, () => filter.value.trim(), draw, error => show(`${id}-count`, `Not up to date: ${error.message}`));
-  filter.addEventListener("input", ask);
-  every(3000, ask);
+// Shows the view that the URL names. With `keeps`, the old content remains until the new arrives.
+function route(keeps) {
+  readUrl();
+  byId("key").value = params.key ?? "";
+  byId("overview").hidden = Boolean(view);
+  const tab = ([name, text]) => h("a", { href: urlOf({ view: name }), "aria-current": name === (view ? view.tab : "") && "page" }, text);
+  show("tabs", Object.entries(TABS).map(tab));
+  show("problem");
+  if (!keeps) show("view", view && note("Loading …"));
+  if (last && !document.body.classList.contains("stale")) drawNow(last);
+  askWorst();
+  askDrill();
+  askView();
 }
 
-function message(found) {
-  const groups = passed => found.groups.filter(group => group.passed === passed).map(group => group.name).join(", ");
-  return h("div.message",
-    h("h3", `Topic ${found.topic}`, found.held ? `: ${found.held}` : `, queue ${found.queue}, offset ${found.offset}`),
-    facts({
-      stored: `${date(found.stored_ms)}, from ${found.sender}`,
-      "seen on nodes": last?.group.members.filter(({ report }) => report?.applied_position > found.position).map(({ label }) => label).join(", "),
-      "consumed or skipped by": groups(true),
-      "not yet consumed by": groups(false),
-      keys: found.keys,
-      tag: found.tag,
-      "unique id (msgId)": found.unique_id,
-      "offset id (offsetMsgId)": found.id,
-      [`body, ${bytes(found.body_bytes)}`]: found.body == null ? "compressed by the producer" : h("pre", found.body, found.is_cut && " …"),
-    }));
+function go(url) {
+  history.pushState(null, "", url);
+  scrollTo(0, 0);
+  route();
 }
 
-const showFound = (title, ...content) => show("found", byId("key").value.trim() !== "" && h("section", h("h2", title), content));
-
-function drawFound({ rows, rows_max }, asked) {
-  const none = `Enter a complete key, msgId or offsetMsgId. This search covers only the messages that ${ownLabel()} has applied; \`quorumlog query\` gives a definitive answer.`;
-  if (!rows.length) return showFound(`No message for “${asked}”`, note(none));
-  showFound(`${rows.length === rows_max ? "The newest " : ""}${count(rows.length, "message")} for “${asked}”`, rows.map(message));
+function change(changes) {
+  history.replaceState(null, "", urlOf({ ...params, ...changes }));
+  route(true);
 }
 
-function search() {
-  const key = byId("key");
-  const ask = fetcher("messages", () => key.value.trim(), drawFound, error => showFound("The search failed", note(error.message)));
-  const find = () => {
-    const asked = key.value.trim();
-    history.replaceState(null, "", asked ? `?${new URLSearchParams({ key: asked })}` : location.pathname);
-    showFound("Searching …");
-    if (asked) askNow().then(ask);
-  };
-  byId("find").addEventListener("submit", event => {
-    event.preventDefault();
-    find();
-  });
-  key.addEventListener("input", () => key.value || find());
-  document.addEventListener("keydown", event => {
-    if (event.key !== "/" || event.target.matches("input")) return;
-    event.preventDefault();
-    key.focus();
-    key.select();
-  });
-  key.value = new URLSearchParams(location.search).get("key") ?? "";
-  find();
-}
+addEventListener("popstate", () => route());
+addEventListener("click", event => {
+  const target = event.target.closest("a");
+  if (!target || target.origin !== location.origin || target.pathname !== location.pathname) return;
+  if (event.ctrlKey || event.metaKey || event.shiftKey || event.altKey) return;
+  event.preventDefault();
+  go(target.href);
+});
+addEventListener("submit", event => {
+  event.preventDefault();
+  go(urlOf(Object.fromEntries([...new FormData(event.target)].map(([name, value]) => [name, value.trim()]))));
+});
+addEventListener("input", ({ target }) => {
+  if (target.id === "filter") change({ q: target.value.trim(), page: null });
+  if (target.id === "drills") change({ drill: target.selectedIndex });
+});
+addEventListener("keydown", event => {
+  if (event.key !== "/" || event.target.matches("input")) return;
+  event.preventDefault();
+  byId("key").focus();
+  byId("key").select();
+});
 
-function drawDrill(answer) {
-  const isNew = answer.report && answer !== lastDrill;
-  if (answer.report || !answer.stamp) lastDrill = answer;
-  const { report, dir, problem } = lastDrill;
-  const drills = report?.drills ?? [];
-  show("drills", drills.map(drill => h("option", `${drill.name}: ${drill.verdict}`)));
-  if (isNew && report) byId("drills").selectedIndex = report.focus ?? 0;
-  byId("drills").hidden = drills.length < 2;
-  const none = problem ? `The report in ${dir} cannot be read: ${problem}`
-    : `None yet. \`quorumlog drill leader-kill --out ${dir}\` kills the leader of a temporary group; its timeline appears here.`;
-  show("drill", drills.length ? pictures.drill(report, drills[byId("drills").selectedIndex]) : note(none));
-}
-
-const askNow = fetcher("now", () => "", drawNow, drawUnreachable);
+// The views name the nodes, so the first of them waits for the group report.
+readUrl();
+askCluster().then(() => every(2000, askCluster));
+await askNow();
+route();
 every(1000, askNow);
-every(5000, fetcher("drill", () => lastDrill?.stamp ?? "", drawDrill, error => show("drill", note(`The report cannot be shown: ${error.message}`))));
-byId("drills").addEventListener("change", () => drawDrill(lastDrill));
-list("groups", "group", ["Group", "Lag, messages", "Lag, time"], groupRow, "No consumer group yet. A group appears when its first consumer connects.", drawWorst);
-list("topics", "topic", ["Topic", "Queues", "Messages", "Newest"], topicRow, "No topic yet. `quorumlog topic create NAME` creates one.");
-search();
+every(3000, () => (view ? view.isStatic || askView() : askWorst()));
+every(5000, askDrill);

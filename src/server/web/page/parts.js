@@ -56,7 +56,28 @@ export const meter = (share, tone) => h(`svg.meter.${tone}`, { "aria-hidden": tr
 // Renders a definition list, omitting rows without a value.
 export const facts = rows => h("dl", Object.entries(rows).map(([name, value]) => (value ? [h("dt", name), h("dd", value)] : null)));
 
-export function table(heads, rows) {
-  const row = (cell, cells) => h("tr", cells.map(content => h(cell, content)));
+// Renders a table. A narrow screen omits the columns whose indexes are in `optional`.
+export function table(heads, rows, optional = []) {
+  const row = (cell, cells) => h("tr", cells.map((content, at) => h(optional.includes(at) ? `${cell}.optional` : cell, content)));
   return h("table", h("thead", row("th", heads)), h("tbody", rows.map(cells => row("td", cells))));
 }
+
+// Returns the URL of a view, omitting empty parameters.
+export function urlOf(params) {
+  const query = String(new URLSearchParams(Object.entries(params).filter(([, value]) => value != null && value !== "")));
+  return query ? `?${query}` : "./";
+}
+
+export const link = (params, ...text) => h("a", { href: urlOf(params) }, text);
+
+// Renders a link to the current view with some parameters changed, or plain text if it is disabled.
+export const step = (text, params, isEnabled, changes) => (isEnabled ? link({ ...params, ...changes }, text) : h("span", text));
+
+// Renders the size of a table, with links to its other pages.
+export function pager({ count: rows, page, pages }, thing, params) {
+  const to = (text, target) => step(text, params, target !== page, { page: target });
+  return h("div.pager", h("span.total", count(rows, thing)), pages > 1 && h("nav", { "aria-label": "Pages" },
+    to("First", 1), to("Previous", Math.max(1, page - 1)), h("b", `Page ${page} of ${pages}`), to("Next", Math.min(pages, page + 1)), to("Last", pages)));
+}
+
+export const ago = ms => (ms == null ? "–" : `${span(ms)} ago`);

@@ -1,6 +1,6 @@
-// Renders the node diagram, the rate charts and a drill's timeline.
+// Renders the node diagram and a drill's timeline.
 
-import { bytes, date, facts, h, meter, note, number, span, time } from "./parts.js";
+import { bytes, date, facts, h, meter, note, number, span } from "./parts.js";
 
 export function nodes(group) {
   const leader = group.members.find(member => member.name === group.leader);
@@ -43,34 +43,16 @@ function edge(member, leader) {
   return h(`div.edge.${tone}`, h("b", replica.in_sync ? "in sync" : "not in sync"), h("i"), h("small", lag));
 }
 
-const canvas = (kind, label, ...shapes) =>
+export const canvas = (kind, label, ...shapes) =>
   h(`svg.${kind}`, { viewBox: "0 0 1 1", preserveAspectRatio: "none", role: "img", "aria-label": label }, shapes);
-const block = (kind, from, to, label) => h(`rect.${kind}`, { x: from, width: Math.max(0.001, to - from), height: 1 }, h("title", label));
-const axis = (...labels) => h("div.axis", labels.map(label => h("small", label)));
+export const block = (kind, from, to, label) => h(`rect.${kind}`, { x: from, width: Math.max(0.001, to - from), height: 1 }, h("title", label));
+export const axis = (...labels) => h("div.axis", labels.map(label => h("small", label)));
 
 // Points are [x, y], both from 0 to 1.
 function curve(points, tone) {
   if (!points.length) return null;
   const line = `M${points.map(([x, y]) => `${x.toFixed(4)},${(1 - y).toFixed(3)}`).join("L")}`;
   return [h(`path.area.${tone}`, { d: `${line}V1H${points[0][0]}Z` }), h(`path.line.${tone}`, { d: line })];
-}
-
-export function rates(all) {
-  const end = all.at(-1)?.[0] ?? 0;
-  const minutes = Math.min(5, Math.max(1, Math.ceil((end - (all[0]?.[0] ?? 0)) / 60e3)));
-  const x = ms => 1 - (end - ms) / (minutes * 60e3);
-  const samples = all.filter(([ms]) => x(ms) >= 0 && x(ms) <= 1);
-  return [["Messages in", "ok"], ["Messages out", "leader"], ["Failed writes", "bad"]].map(([name, colour], at) => {
-    const values = samples.map(([, rates]) => rates[at]);
-    const peak = Math.max(0, ...values);
-    const tone = peak ? colour : "plain";
-    return h(`section.${tone}`,
-      h("div.head", h("h2", name), h("span", h("b", values.length ? number(values.at(-1)) : "–"), h("small", " /s"))),
-      canvas("chart", `${name}: at most ${number(peak)} per second`,
-        curve(samples.map(([ms], n) => [x(ms), values[n] / (peak || 1)]), tone),
-        samples.map(([ms], n) => block("spot", x(ms - 1000), x(ms + 1000), `${time(ms)}: ${number(values[n])} per second`))),
-      axis(`${minutes} min ago`, `peak ${number(peak)} /s`, "now"));
-  });
 }
 
 const VERDICTS = { held: "guarantees held", broken: "a guarantee was violated", slow: "the machine was too slow", unjudged: "inconclusive", skipped: "skipped" };

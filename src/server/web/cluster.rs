@@ -1,0 +1,223 @@
+//! The other broker groups of the cluster, for the web page.
+//!
+//! The node reads the cluster table of every name server in `namesrvAddr`, and then requests the
+//! status report of each group in its own cluster.
+//!
+//! The node sends these requests with the cluster secret, which bypasses the users of the other
+//! group. A visitor has rights only in this node's group. The page therefore receives a [`Summary`],
+//! and never the report or the text of a refusal. It links to the other group's page for the rest.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use serde::Serialize;
+use tokio::sync::Mutex;
+use tokio::task::JoinError;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::broker::context::node::Node;
+use crate::broker::status::health::{GroupReport, Member, State};
+use crate::broker::status::report;
+use crate::client::{ClientError, Connector, Request};
+use crate::protocol::codes::{request as code, response};
+use crate::protocol::names::FRONT;
+
+/// The time limit for one server, including the connect. A group report can take 500 ms.
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+/// The delay after which the next node of a group is asked too.
+const NEXT_NODE_AFTER: Duration = Duration::from_millis(300);
+/// Time for which a result is reused. This limits the load that visitors cause in other groups.
+const MAX_AGE: Duration = Duration::from_secs(2);
+
+/// The addresses of each group by its name, in the order in which they are asked.
+type Addresses = BTreeMap<String, Vec<String>>;
+
+/// A cache of the other groups. It is refreshed only while a page is open.
+#[derive(Default)]
+pub(super) struct OtherGroups(Mutex<Cache>);
+
+#[derive(Default)]
+struct Cache {
+    /// The groups in the last cluster table. They remain listed while no name server responds.
+    addresses: Addresses,
+    last: Option<(Instant, Listing)>,
+}
+
+/// The response of `/page/cluster`.
+#[derive(Clone, Serialize)]
+pub(super) struct Listing {
+    /// The name servers that did not respond. The list of groups may then be incomplete.
+    silent_name_servers: Vec<String>,
+    name_server_count: usize,
+    groups: Vec<Summary>,
+}
+
+/// The part of another group's status that any visitor of this node may see.
+#[derive(Clone, Default, Serialize)]
+struct Summary {
+    group: String,
+    /// The group's health, or `None` if it is unknown.
+    state: Option<State>,
+    /// The reason why the health is unknown.
+    problem: Option<&'static str>,
+    mode: Option<String>,
+    master_slave: bool,
+    members: Vec<MemberSummary>,
+}
+
+#[derive(Clone, Serialize)]
+struct MemberSummary {
+    name: String,
+    broker_id: Option<u64>,
+    address: Option<String>,
+    leads: bool,
+    /// The Raft role, or `None` if the member did not respond.
+    role: Option<String>,
+    /// The address of the HTTP port.
+    web: Option<String>,
+}
+
+impl OtherGroups {
+    /// Returns a recent listing. A refresh runs to its end even if the visitor disconnects.
+    pub async fn get(self: &Arc<Self>, node: Arc<Node>) -> Result<Listing, JoinError> {
+        let asked = Instant::now();
+        let cache = self.clone();
+        let work = async move {
+            let mut cache = cache.0.lock().await;
+            match &cache.last {
+                Some((at, listing)) if asked < *at + MAX_AGE => listing.clone(),
+                _ => cache.refresh(&node).await,
+            }
+        };
+        tokio::spawn(work).await
+    }
+}
+
+impl Cache {
+    async fn refresh(&mut self, node: &Node) -> Listing {
+        let connector = Connector::new(node.cluster.group.env().net.clone(), ANSWER_WITHIN);
+        let (servers, cluster) = (&node.config.name_servers, &node.config.cluster);
+        let tables = servers.iter().map(|it| groups_at(&connector, it, cluster));
+        let tables = join_all(tables).await;
+        let silent = servers.iter().zip(&tables).filter(|it| it.1.is_none());
+        let silent_name_servers = Vec::from_iter(silent.map(|(server, _)| server.clone()));
+        if silent_name_servers.len() < servers.len() {
+            self.addresses = merge(tables.into_iter().flatten());
+            self.addresses.remove(&node.config.broker_name);
+        }
+        let groups = self.addresses.iter();
+        let groups = groups.map(|(name, addresses)| summary(&connector, name, addresses));
+        let listing = Listing {
+            silent_name_servers,
+            name_server_count: servers.len(),
+            groups: join_all(groups).await,
+        };
+        self.last = Some((Instant::now(), listing.clone()));
+        listing
+    }
+}
+
+/// Returns the groups of `cluster` that a name server knows. A lost group has no addresses.
+async fn groups_at(connector: &Connector, server: &str, cluster: &str) -> Option<Addresses> {
+    let exchange = async { connector.connect(server).await?.cluster_info().await };
+    let table = timeout(ANSWER_WITHIN, exchange).await.ok()?.ok()?;
+    let lost = table.lost.into_iter().filter(|it| it.0 == cluster);
+    let mut groups = Addresses::from_iter(lost.map(|(_, name)| (name, Vec::new())));
+    for name in table.cluster_addr_table.get(cluster).into_iter().flatten() {
+        let brokers = table.broker_addr_table.get(name).into_iter();
+        let addresses = brokers.flat_map(|it| it.broker_addrs.values().cloned());
+        // RocketMQ's name server lists write fronts as groups.
+        if !name.contains(FRONT) {
+            groups.insert(name.clone(), addresses.collect());
+        }
+    }
+    Some(groups)
+}
+
+/// Returns the union of several name servers' tables.
+fn merge(tables: impl Iterator<Item = Addresses>) -> Addresses {
+    let mut all = Addresses::new();
+    for (name, addresses) in tables.flatten() {
+        all.entry(name).or_default().extend(addresses);
+    }
+    for addresses in all.values_mut() {
+        let mut seen = BTreeSet::new();
+        addresses.retain(|address| seen.insert(address.clone()));
+    }
+    all
+}
+
+async fn report_at(connector: &Connector, address: &str) -> Result<GroupReport, ClientError> {
+    let request = Request::new(code::GET_BROKER_RUNTIME_INFO).with(report::FIELD, "group");
+    let exchange = async { connector.connect(address).await?.call(&request).await };
+    let response = timeout(ANSWER_WITHIN, exchange).await;
+    response
+        .map_err(|_| ClientError::Timeout(ANSWER_WITHIN))??
+        .json()
+}
+
+/// Asks the nodes of a group, starting with the leader. A partitioned node reports `unavailable`
+/// while the majority works, so such a report counts only if no node has a better report.
+async fn summary(connector: &Connector, name: &str, addresses: &[String]) -> Summary {
+    let mut reports = FuturesUnordered::new();
+    for (turn, address) in (0..).zip(addresses) {
+        reports.push(async move {
+            sleep(NEXT_NODE_AFTER * turn).await;
+            report_at(connector, address).await
+        });
+    }
+    let mut problem = match addresses {
+        [] => "The name servers have lost all of its nodes. Start them, or check the network.",
+        _ => "No node responds. Check the nodes, the network and the cluster secret.",
+    };
+    let mut found = None;
+    while let Some(result) = reports.next().await {
+        match result {
+            // Another group may have taken over the address.
+            Ok(report) if report.group != name => {}
+            Ok(report) if report.health.state == State::Unavailable => found = Some(report),
+            Ok(report) => return Summary::of(&report),
+            Err(ClientError::Code {
+                code: response::NO_PERMISSION,
+                ..
+            }) => {
+                problem = "It rejects this node. Give both groups the same clusterSecretFile.";
+            }
+            Err(ClientError::Malformed(_)) => {
+                problem = "It sends no status report. It may be a RocketMQ broker.";
+            }
+            Err(_) => {}
+        }
+    }
+    let unknown = || Summary {
+        group: name.to_string(),
+        problem: Some(problem),
+        ..Summary::default()
+    };
+    found.as_ref().map_or_else(unknown, Summary::of)
+}
+
+impl Summary {
+    fn of(report: &GroupReport) -> Summary {
+        let member = |member: &Member| MemberSummary {
+            name: member.name.clone(),
+            broker_id: member.broker_id,
+            address: member.address.clone(),
+            leads: report.leader.as_ref() == Some(&member.name),
+            role: member.report.as_ref().map(|it| it.role.clone()),
+            web: member.report.as_ref().and_then(|it| it.web.clone()),
+        };
+        Summary {
+            group: report.group.clone(),
+            state: Some(report.health.state),
+            problem: None,
+            mode: Some(report.mode.clone()),
+            master_slave: report.reports().any(|it| it.master_slave),
+            members: report.members.iter().map(member).collect(),
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! The web page's views of one topic and of one consumer group.
+//!
+//! All values except the members come from this node's applied state. Offsets are strings, because
+//! they can exceed the integers of JavaScript.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use bytes::BytesMut;
+use serde_json::{Value, json};
+
+use super::login::Rights;
+use super::query::{PAGE_ROWS, Query, QueryError};
+use super::tables;
+use crate::access::Actions;
+use crate::api::{ClientRequest, ClientResponse};
+use crate::broker::context::node::Node;
+use crate::protocol::body::connections::{self, Connection};
+use crate::protocol::codes::request as code;
+use crate::protocol::frame::{Frame, encode_request};
+use crate::protocol::header::{SentExt, language_name};
+use crate::protocol::names;
+use crate::store::QueueLag;
+
+/// Maximum number of members that the view of a consumer group lists.
+const MEMBERS_MAX: usize = 200;
+
+/// Returns the settings of a topic, a page of its queues, and its consumer groups with the largest
+/// lag. Blocks on disk reads.
+pub(super) fn topic(node: &Node, query: &Query, rights: &Rights<'_>) -> Result<Value, QueryError> {
+    let name = query.text("topic");
+    let config = node.store.topic(name);
+    let config = config.ok_or_else(|| QueryError::NotFound(format!("topic {name}")))?;
+    let queue = |queue: &QueueLag| {
+        let newest = node.store.store_time_before(name, queue.queue, queue.end);
+        json!({
+            "queue": queue.queue,
+            "min": queue.min.to_string(),
+            "end": queue.end.to_string(),
+            "messages": queue.lag,
+            "age_ms": age_ms(node, newest.ok().flatten()),
+        })
+    };
+    let mut groups = node.store.groups_in(name);
+    groups.extend(node.clients.subscribers(name));
+    groups.retain(|group| rights.on_group(group, Actions::GET));
+    let mut groups = Vec::from_iter(groups.iter().map(|group| (group, lag(node, group, name))));
+    groups.sort_by_key(|(_, lag)| Reverse(*lag));
+    Ok(json!({
+        "read_queues": config.read_queues,
+        "write_queues": config.write_queues,
+        "perm": config.perm,
+        "attributes": config.attributes,
+        "messages": tables::stored(node, name),
+        "queues": query.page(&node.store.lag("", name), queue)?,
+        "group_count": groups.len(),
+        "groups": groups[..groups.len().min(PAGE_ROWS)],
+    }))
+}
+
+/// Returns the lag of a group in a topic, or `None` if its consumers store their own offsets.
+fn lag(node: &Node, group: &str, topic: &str) -> Option<i64> {
+    let queues = node.store.lag(group, topic);
+    let is_known = !node.clients.registered(group, topic).broadcasting;
+    is_known.then(|| queues.iter().map(|queue| queue.lag).sum())
+}
+
+fn age_ms(node: &Node, stored_ms: Option<i64>) -> Option<i64> {
+    stored_ms.map(|ms| (node.wall_time_ms() - ms).max(0))
+}
+
+/// Returns a consumer group with its retries, its dead letters and a page of its queues, largest
+/// lag first. `members` is the result of [`members`]. Blocks on disk reads.
+pub(super) fn group(
+    node: &Node,
+    query: &Query,
+    rights: &Rights<'_>,
+    members: Value,
+) -> Result<Value, QueryError> {
+    let name = query.text("group");
+    let config = node.store.group(name);
+    let config = config.ok_or_else(|| QueryError::NotFound(format!("consumer group {name}")))?;
+    let mut queues = node.lag_of(name);
+    queues.sort_by_key(|queue| Reverse(queue.lag));
+    let queue = |queue: &QueueLag| {
+        let oldest = node.store.store_time(&queue.topic, queue.queue, queue.next);
+        json!({
+            "topic": *queue.topic,
+            "queue": queue.queue,
+            "committed": queue.offset.map(|offset| offset.to_string()),
+            "next": queue.next.to_string(),
+            "end": queue.end.to_string(),
+            "lag": queue.lag,
+            "in_flight": queue.in_flight,
+            "age_ms": age_ms(node, oldest.ok().flatten()),
+        })
+    };
+    // The dead-letter topic is an ordinary topic, which the right on the group does not cover.
+    let dead = names::dlq_topic(name);
+    let is_visible = rights.on_topic(&dead, Actions::GET);
+    Ok(json!({
+        "members": members,
+        "consume_enable": config.consume_enable,
+        "retries_max": config.retry_max_times,
+        "lag": queues.iter().map(|queue| queue.lag).sum::<i64>(),
+        "queues": query.page(&queues, queue)?,
+        "retries": retries(node, name),
+        "dead_letters": {"topic": dead, "messages": is_visible.then(|| tables::stored(node, &dead))},
+    }))
+}
+
+/// Returns the retry topics of a group that hold messages.
+fn retries(node: &Node, group: &str) -> Value {
+    let mut topics = node.store.topic_sizes();
+    topics.retain(|(topic, messages)| {
+        *messages > 0 && names::retry_owner(topic).is_some_and(|(owner, _)| owner == group)
+    });
+    topics.sort_unstable();
+    Value::from_iter(topics.iter().map(|(topic, messages)| {
+        json!({"topic": **topic, "messages": messages, "lag": lag(node, group, topic)})
+    }))
+}
+
+/// Returns the members of a consumer group on all nodes that respond, with their subscriptions.
+pub(super) async fn members(node: &Node, group: &str) -> Value {
+    let responses = node.cluster.ask_peers(connection_list(group)).await;
+    let replies = responses.into_iter().filter_map(ClientResponse::into_reply);
+    let others = replies.filter_map(|reply| serde_json::from_slice(&reply.body).ok());
+    let lists: Vec<Value> = own_members(node, group).into_iter().chain(others).collect();
+    let clients = lists.iter().filter_map(|it| it["connectionSet"].as_array());
+    // A client can be connected to several nodes.
+    let by_id = clients.flatten().map(|it| (it["clientId"].as_str(), it));
+    let by_id = BTreeMap::from_iter(by_id);
+    let topics = (lists.iter()).filter_map(|it| it["subscriptionTable"].as_object());
+    let topics = topics
+        .flatten()
+        .map(|(topic, it)| (topic, &it["subString"]));
+    json!({
+        "count": by_id.len(),
+        "rows": Vec::from_iter(by_id.values().take(MEMBERS_MAX)),
+        "model": lists.first().map(|list| &list["messageModel"]),
+        "subscriptions": BTreeMap::from_iter(topics),
+    })
+}
+
+fn connection_list(group: &str) -> ClientRequest {
+    let (mut ext, mut bytes) = (SentExt::new(), BytesMut::new());
+    ext.push("consumerGroup", group);
+    encode_request(
+        code::GET_CONSUMER_CONNECTION_LIST,
+        0,
+        0,
+        &ext,
+        &[],
+        &mut bytes,
+    );
+    let frame = Frame::decode_whole(bytes.freeze()).expect("an encoded request can be decoded");
+    ClientRequest::Admin(Box::new(frame))
+}
+
+/// Returns the members on this node, in the format of the other nodes' responses.
+fn own_members(node: &Node, group: &str) -> Option<Value> {
+    let members = node.clients.connected_consumers(group).into_iter();
+    let members = Vec::from_iter(members.map(|member| Connection {
+        client_addr: member.caller.address.to_string(),
+        client_id: member.id,
+        language: language_name(member.caller.sdk.language.0).to_string(),
+        version: member.caller.sdk.version,
+    }));
+    Some(connections::of_consumers(
+        &node.clients.consumer(group)?,
+        &members,
+    ))
+}

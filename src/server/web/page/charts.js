@@ -1,0 +1,66 @@
+// Renders the charts of the last five minutes.
+
+import { bytes, h, note, number, time } from "./parts.js";
+import { axis, block, canvas } from "./pictures.js";
+
+const TONES = ["leader", "candidate", "ok", "warn", "plain"];
+// Samples are 2 s apart. A line is interrupted where samples are missing.
+const GAP_MS = 10e3;
+
+// Returns a round number that is at least `peak`, and whose half is round too.
+function decimalTop(peak) {
+  const power = 10 ** Math.floor(Math.log10(peak));
+  return [1, 2, 4, 6, 8, 10].map(factor => factor * power).find(top => top >= peak);
+}
+
+const UNITS = {
+  rate: { text: value => `${number(value)} /s`, top: peak => decimalTop(Math.max(2, peak)) },
+  ms: { text: value => (value < 1000 ? `${number(value)} ms` : `${number(value / 1000)} s`), top: peak => decimalTop(Math.max(1, peak)) },
+  bytes: { text: bytes, top: peak => 2 ** Math.ceil(Math.log2(Math.max(1024, peak))) },
+};
+
+// Renders a line chart. Each series has a name, a tone, and a function that returns its value in a
+// sample. A missing value is drawn as a gap and described as `missing`, never as 0.
+function chart({ title, detail, unit, series, missing, empty }, all, end) {
+  const length = 60e3 * Math.min(5, Math.max(1, Math.ceil((end - (all[0]?.at_ms ?? end)) / 60e3)));
+  const x = ms => 1 - (end - ms) / length;
+  const samples = all.filter(({ at_ms }) => x(at_ms) >= 0 && x(at_ms) <= 1);
+  const peak = Math.max(0, ...series.flatMap(({ of }) => samples.map(sample => of(sample) ?? 0)));
+  const top = unit.top(peak);
+  const text = (one, sample) => (sample && one.of(sample) != null ? unit.text(one.of(sample)) : missing);
+  const line = ({ of, tone }) => h(`path.line.${tone}`, { d: samples.map((sample, at) => {
+    const before = samples[at - 1];
+    const continues = before && of(before) != null && sample.at_ms - before.at_ms < GAP_MS;
+    return of(sample) == null ? "" : `${continues ? "L" : "M"}${x(sample.at_ms).toFixed(4)},${(1 - of(sample) / top).toFixed(3)}h0`;
+  }).join("") });
+  const spot = sample => block("spot", x(sample.at_ms - 1000), Math.min(1, x(sample.at_ms + 1000)),
+    [time(sample.at_ms), ...series.map(one => `${one.name}: ${text(one, sample)}`)].join("\n"));
+  const latest = one => h("b", text(one, samples.at(-1)));
+  return h("section.graph",
+    h("div.head", h("h2", title, detail && [" ", h("small", detail)]), !detail && latest(series[0])),
+    h("div.plot",
+      h("div.scale", [top, top / 2, 0].map(value => h("small", unit.text(value)))),
+      canvas("chart", `${title}: at most ${unit.text(peak)}`, h("path.grid", { d: "M0,0H1M0,.5H1M0,1H1M0,0V1" }), series.map(line), samples.map(spot)),
+      h("span"),
+      axis(...[1, 0.5, 0].map(part => time(end - part * length)))),
+    detail && (series.length ? h("div.legend", series.map(one => h("small", h(`i.dot.${one.tone}`), ` ${one.name} `, latest(one)))) : note(empty)));
+}
+
+export const rates = ({ samples, now_ms }) => [["Messages in", "ok"], ["Messages out", "leader"], ["Failed writes", "bad"]].map(([title, tone], at) => {
+  const of = sample => sample.rates[at];
+  return chart({ title, unit: UNITS.rate, missing: "–", series: [{ name: title, tone: samples.some(of) ? tone : "plain", of }] }, samples, now_ms);
+});
+
+export function latency({ samples, now_ms }) {
+  const series = [["median", "leader"], ["99th percentile", "candidate"]]
+    .map(([name, tone], at) => ({ name, tone, of: ({ latency_us }) => latency_us[at] && latency_us[at] / 1000 }));
+  return chart({ title: "Send latency", detail: "from request to response", unit: UNITS.ms, missing: "no sends", series }, samples, now_ms);
+}
+
+export function lag({ samples, now_ms, group }) {
+  const leader = group.members.find(member => member.name === group.leader);
+  const series = [...new Set(samples.flatMap(sample => Object.keys(sample.lag_bytes)))].sort()
+    .map((name, at) => ({ name: name === leader?.label ? `${name} (leads now)` : name, tone: TONES[at % TONES.length], of: sample => sample.lag_bytes[name] }));
+  const empty = group.members.length > 1 ? "The lag is not known yet." : "This group has no replicas.";
+  return chart({ title: "Replica lag", detail: "log bytes not stored yet", unit: UNITS.bytes, missing: "–", empty, series }, samples, now_ms);
+}

@@ -1,0 +1,54 @@
+// Renders the results of a search, and the message browser.
+
+import { bytes, count, date, facts, h, link, note, step } from "./parts.js";
+
+const PREVIEW_CHARS = 160;
+
+function details(found, members) {
+  const groups = passed => found.groups.filter(group => group.passed === passed).map(group => group.name).join(", ");
+  return facts({
+    stored: `${date(found.stored_ms)}, from ${found.sender}`,
+    "seen on nodes": members.filter(({ report }) => report?.applied_position > found.position).map(({ label }) => label).join(", "),
+    "consumed or skipped by": groups(true),
+    "not yet consumed by": groups(false),
+    retries: found.retries,
+    keys: found.keys,
+    tag: found.tag,
+    "unique id (msgId)": found.unique_id,
+    "offset id (offsetMsgId)": link({ key: found.id }, found.id),
+    properties: found.properties?.length > 0 && h("pre", found.properties.map(pair => pair.join(" = ")).join("\n")),
+    [`body, ${bytes(found.body_bytes)}`]: found.body == null ? "compressed by the producer" : h("pre", found.body, found.is_cut && " …"),
+  });
+}
+
+export function search({ rows, rows_max }, { key }, node, members) {
+  const none = `Enter a complete key, msgId or offsetMsgId. This search covers only the messages that ${node} has applied; \`quorumlog query\` gives a definitive answer.`;
+  if (!rows.length) return h("section", h("h2", `No message for “${key}” on this node`), note(none));
+  const message = found => {
+    const { topic, queue, offset, held } = found;
+    const place = held ? `: ${held}` : [", ", link({ topic, queue, offset }, `queue ${queue}, offset ${offset}`)];
+    return h("div.message", h("h3", "Topic ", link({ topic }, topic), place), details(found, members));
+  };
+  return h("section", h("h2", `${rows.length === rows_max ? "The newest " : ""}${count(rows.length, "message")} for “${key}”`), rows.map(message));
+}
+
+function jump({ topic, queue }, name, label, attributes) {
+  return h("form", Object.entries({ topic, queue }).map(([name, value]) => h("input", { type: "hidden", name, value })),
+    h("input", { name, "aria-label": label, placeholder: label, required: "", ...attributes }), h("button", `Go to ${name}`));
+}
+
+export function queue({ rows, has_content, min, end, older, newer }, params, _, members) {
+  const { topic, queue } = params;
+  const to = (text, isEnabled, offset) => step(text, { topic, queue }, isEnabled, { offset });
+  const cells = found => [h("b", found.offset), h("span", date(found.stored_ms)), h("small", bytes(found.body_bytes))];
+  const row = found => (has_content
+    ? h("details.message", h("summary.entry", cells(found), h("code", found.body?.slice(0, PREVIEW_CHARS) ?? "compressed")), details(found, members))
+    : h("div.entry", cells(found)));
+  return h("section",
+    h("h3", "Topic ", link({ topic }, topic), `, queue ${queue}`),
+    h("div.jumps", jump(params, "offset", "Offset", { inputmode: "numeric", pattern: "[0-9]{1,19}" }), jump(params, "time", "Time", { type: "datetime-local", step: 1 })),
+    !has_content && h("div.withheld", note("The content is hidden, because this page has no login. To browse it, enable authentication or set `webShowMessages=true`.")),
+    rows.length ? rows.map(row) : note(older ? "There is no message at or after this position." : "The queue holds no messages."),
+    h("div.pager", h("span.total", `First offset ${min}, next offset ${end}`),
+      h("nav", { "aria-label": "Pages" }, to("Oldest", older, min), to("Older", older, older), to("Newer", newer, newer), to("Newest", true))));
+}
