@@ -26,18 +26,18 @@ pub struct TopicRoute {
 pub struct ClusterInfo {
     /// The brokers, keyed by broker name.
     pub broker_addr_table: BTreeMap<String, BrokerData>,
-    /// The broker names of each cluster.
-    #[serde(default)]
-    pub cluster_addr_table: BTreeMap<String, Vec<String>>,
-    /// The cluster and the name of each group whose last node vanished without unregistering.
+    /// The cluster name and broker name of each group whose last node vanished without
+    /// unregistering. RocketMQ's name server does not report such groups.
     #[serde(skip)]
-    pub lost: Vec<(String, String)>,
+    pub lost_brokers: Vec<(String, String)>,
 }
 
 /// The brokers that share one broker name.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct BrokerData {
+    /// The `brokerClusterName`.
+    pub cluster: String,
     /// The shared `brokerName`.
     pub broker_name: String,
     /// The `host:port` of each brokerId. Id 0 is the master or leader.
@@ -80,9 +80,9 @@ impl Connection {
         let request = Request::new(code::GET_BROKER_CLUSTER_INFO);
         let reply = self.call(&request).await?;
         let lost = reply.ext.text("lostBrokers").unwrap_or_default().split(',');
-        let lost = lost.filter_map(|it| it.split_once('/'));
+        let lost = lost.filter_map(|entry| entry.rsplit_once('/'));
         Ok(ClusterInfo {
-            lost: Vec::from_iter(lost.map(|(cluster, name)| (cluster.into(), name.into()))),
+            lost_brokers: Vec::from_iter(lost.map(|(cluster, name)| (cluster.into(), name.into()))),
             ..decode(&reply.body)?
         })
     }

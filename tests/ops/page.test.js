@@ -97,7 +97,7 @@ test("the page", async t => {
     await pictures("consumer-groups", LOOKS.slice(2));
     await click("packing");
     await hasUrl("?group=packing", "parcels \\(\\*\\).*Members.*<script>.*packer-1\\s+127.0.0.1:\\d+\\s+JAVA");
-    await says(".queues tbody", "^parcels, queue 0\\s+5\\s+46\\s+0\\s+41\\s");
+    await says(".queues tbody", "^parcels, queue\\s0\\s+5\\s+46\\s+0\\s+41\\s");
     await says(".retries tbody", "^%RETRY%packing\\s+1\\s+1");
     await says(".dead", "1 dead letter in %DLQ%packing");
     await pictures("consumer-group", LOOKS.slice(2));

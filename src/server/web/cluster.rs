@@ -121,18 +121,16 @@ impl Cache {
     }
 }
 
-/// Returns the groups of `cluster` that a name server knows. A lost group has no addresses.
+/// Returns the groups of `cluster` that a name server knows, without their write fronts. A lost
+/// group has no addresses.
 async fn groups_at(connector: &Connector, server: &str, cluster: &str) -> Option<Addresses> {
     let exchange = async { connector.connect(server).await?.cluster_info().await };
     let table = timeout(ANSWER_WITHIN, exchange).await.ok()?.ok()?;
-    let lost = table.lost.into_iter().filter(|it| it.0 == cluster);
+    let lost = table.lost_brokers.into_iter().filter(|it| it.0 == cluster);
     let mut groups = Addresses::from_iter(lost.map(|(_, name)| (name, Vec::new())));
-    for name in table.cluster_addr_table.get(cluster).into_iter().flatten() {
-        let brokers = table.broker_addr_table.get(name).into_iter();
-        let addresses = brokers.flat_map(|it| it.broker_addrs.values().cloned());
-        // RocketMQ's name server lists write fronts as groups.
-        if !name.contains(FRONT) {
-            groups.insert(name.clone(), addresses.collect());
+    for (name, brokers) in table.broker_addr_table {
+        if brokers.cluster == cluster && !name.contains(FRONT) {
+            groups.insert(name, brokers.broker_addrs.into_values().collect());
         }
     }
     Some(groups)

@@ -20,21 +20,21 @@ const UNITS = {
 };
 
 // Renders a line chart. Each series has a name, a tone, and a function that returns its value in a
-// sample. A missing value is drawn as a gap and described as `missing`, never as 0.
-function chart({ title, detail, unit, series, missing, empty }, all, end) {
+// sample. An absent value is drawn as a gap and described by the series' text `missing`, never as 0.
+function chart({ title, detail, unit, series, empty }, all, end) {
   const length = 60e3 * Math.min(5, Math.max(1, Math.ceil((end - (all[0]?.at_ms ?? end)) / 60e3)));
   const x = ms => 1 - (end - ms) / length;
   const samples = all.filter(({ at_ms }) => x(at_ms) >= 0 && x(at_ms) <= 1);
   const peak = Math.max(0, ...series.flatMap(({ of }) => samples.map(sample => of(sample) ?? 0)));
   const top = unit.top(peak);
-  const text = (one, sample) => (sample && one.of(sample) != null ? unit.text(one.of(sample)) : missing);
+  const text = (one, sample) => (sample && one.of(sample) != null ? unit.text(one.of(sample)) : one.missing);
   const line = ({ of, tone }) => h(`path.line.${tone}`, { d: samples.map((sample, at) => {
     const before = samples[at - 1];
     const continues = before && of(before) != null && sample.at_ms - before.at_ms < GAP_MS;
     return of(sample) == null ? "" : `${continues ? "L" : "M"}${x(sample.at_ms).toFixed(4)},${(1 - of(sample) / top).toFixed(3)}h0`;
   }).join("") });
   const spot = sample => block("spot", x(sample.at_ms - 1000), Math.min(1, x(sample.at_ms + 1000)),
-    [time(sample.at_ms), ...series.map(one => `${one.name}: ${text(one, sample)}`)].join("\n"));
+    [time(sample.at_ms), ...series.filter(({ of }) => of(sample) != null).map(one => `${one.name}: ${text(one, sample)}`)].join("\n"));
   const latest = one => h("b", text(one, samples.at(-1)));
   return h("section.graph",
     h("div.head", h("h2", title, detail && [" ", h("small", detail)]), !detail && latest(series[0])),
@@ -48,19 +48,19 @@ function chart({ title, detail, unit, series, missing, empty }, all, end) {
 
 export const rates = ({ samples, now_ms }) => [["Messages in", "ok"], ["Messages out", "leader"], ["Failed writes", "bad"]].map(([title, tone], at) => {
   const of = sample => sample.rates[at];
-  return chart({ title, unit: UNITS.rate, missing: "–", series: [{ name: title, tone: samples.some(of) ? tone : "plain", of }] }, samples, now_ms);
+  return chart({ title, unit: UNITS.rate, series: [{ name: title, missing: "–", tone: samples.some(of) ? tone : "plain", of }] }, samples, now_ms);
 });
 
 export function latency({ samples, now_ms }) {
   const series = [["median", "leader"], ["99th percentile", "candidate"]]
-    .map(([name, tone], at) => ({ name, tone, of: ({ latency_us }) => latency_us[at] && latency_us[at] / 1000 }));
-  return chart({ title: "Send latency", detail: "from request to response", unit: UNITS.ms, missing: "no sends", series }, samples, now_ms);
+    .map(([name, tone], at) => ({ name, tone, missing: "no sends", of: ({ latency_us }) => latency_us[at] && latency_us[at] / 1000 }));
+  return chart({ title: "Send latency", detail: "from request to response", unit: UNITS.ms, series }, samples, now_ms);
 }
 
 export function lag({ samples, now_ms, group }) {
   const leader = group.members.find(member => member.name === group.leader);
   const series = [...new Set(samples.flatMap(sample => Object.keys(sample.lag_bytes)))].sort()
-    .map((name, at) => ({ name: name === leader?.label ? `${name} (leads now)` : name, tone: TONES[at % TONES.length], of: sample => sample.lag_bytes[name] }));
+    .map((name, at) => ({ name, missing: name === leader?.label ? "leads now" : "unknown", tone: TONES[at % TONES.length], of: sample => sample.lag_bytes[name] }));
   const empty = group.members.length > 1 ? "The lag is not known yet." : "This group has no replicas.";
-  return chart({ title: "Replica lag", detail: "log bytes not stored yet", unit: UNITS.bytes, missing: "–", empty, series }, samples, now_ms);
+  return chart({ title: "Replica lag", detail: "log bytes not stored yet", unit: UNITS.bytes, empty, series }, samples, now_ms);
 }

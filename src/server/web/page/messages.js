@@ -48,7 +48,8 @@ export function queue({ rows, has_content, min, end, older, newer }, params, _, 
     h("h3", "Topic ", link({ topic }, topic), `, queue ${queue}`),
     h("div.jumps", jump(params, "offset", "Offset", { inputmode: "numeric", pattern: "[0-9]{1,19}" }), jump(params, "time", "Time", { type: "datetime-local", step: 1 })),
     !has_content && h("div.withheld", note("The content is hidden, because this page has no login. To browse it, enable authentication or set `webShowMessages=true`.")),
-    rows.length ? rows.map(row) : note(older ? "There is no message at or after this position." : "The queue holds no messages."),
+    rows.length ? [h("div.entry.heads", ["Offset", "Stored", "Size", has_content && "Body"].map(text => h("small", text))), rows.map(row)]
+      : note(older ? "There is no message at or after this position." : "The queue holds no messages."),
     h("div.pager", h("span.total", `First offset ${min}, next offset ${end}`),
       h("nav", { "aria-label": "Pages" }, to("Oldest", older, min), to("Older", older, older), to("Newer", newer, newer), to("Newest", true))));
 }

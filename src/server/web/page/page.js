@@ -85,6 +85,15 @@ function drawUnreachable(error) {
   show("health", banner("warn", "? Unreachable", what, more));
 }
 
+function redraw() {
+  if (last && !document.body.classList.contains("stale")) drawNow(last);
+}
+
+function drawListing(answer) {
+  listing = answer;
+  redraw();
+}
+
 function drawView(answer) {
   show("problem");
   byId("view").classList.remove("outdated");
@@ -99,7 +108,7 @@ function drawProblem(error) {
 }
 
 const askNow = fetcher(() => ["now"], drawNow, drawUnreachable);
-const askCluster = fetcher(() => ["cluster"], answer => (listing = answer), error => (listing = { error: error.message }));
+const askCluster = fetcher(() => ["cluster"], drawListing, error => drawListing({ error: error.message }));
 const askView = fetcher(() => view && [view.path, view.query?.(params) ?? params], drawView, drawProblem);
 const askWorst = fetcher(() => !view && ["groups"], drawWorst, error => show("worst", note(`Unknown: ${error.message}`)));
 const askDrill = fetcher(() => !view && ["drill", { q: drillStamp() }], answer => drawDrill(answer, params.drill),
@@ -119,7 +128,7 @@ function route(keeps) {
   show("tabs", Object.entries(TABS).map(tab));
   show("problem");
   if (!keeps) show("view", view && note("Loading …"));
-  if (last && !document.body.classList.contains("stale")) drawNow(last);
+  redraw();
   askWorst();
   askDrill();
   askView();

@@ -77,7 +77,7 @@ export function group(answer, params) {
   const { queues, members: { model, subscriptions } } = answer;
   const isBroadcast = model === "BROADCASTING";
   const row = ({ topic, queue, committed, next, end, lag, in_flight, age_ms }) => [
-    link({ topic, queue, offset: lag > 0 ? next : null }, `${topic}, queue ${queue}`),
+    link({ topic, queue, offset: lag > 0 ? next : null }, `${topic}, queue\u00a0${queue}`),
     committed ?? "none", end, number(in_flight), lagCell(lag, largestLag(queues.rows)), ageCell(lag, age_ms),
   ];
   return [
