@@ -149,13 +149,13 @@ test("the page", async t => {
     const began = performance.now();
     await own.get("page/topics?page=100");
     t.diagnostic(`a page of 10,000 topics took ${Math.round(performance.now() - began)} ms`);
-    await click("Overview");
     const { text } = await leader.get("metrics");
     assert.equal(text.match(/^rocketmq_messages_in_total/gm).length, 201);
     assert.ok(text.match(/^rocketmq_messages_in_total.*"\(other\)"} (\d+)/m)[1] >= 9800 && text.split("\n").length < 3000);
   });
 
   await t.test("the leader is killed", async () => {
+    await click("Overview");
     await leader.kill();
     await says("#health", `${leader.name} is unreachable`);
     await pictures("election", LOOKS.slice(3));
