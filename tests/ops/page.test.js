@@ -83,6 +83,7 @@ test("the page", async t => {
     }
     await page.goto(`${own.url}?topic=nothing`);
     await says("#problem", "this node has no topic nothing");
+    await page.goto(own.url);
     assert.deepEqual(errors.splice(0).filter(error => !error.includes("404")), []);
     assert.equal((await own.get("page/queue?topic=parcels&offset=x")).status, 400);
   });
