@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 
 use super::connection::Connection;
 use super::error::ClientError;
-use super::exchange::Request;
+use super::exchange::{Request, Response};
 use crate::protocol::codes::request as code;
 
 /// The brokers and queues of a topic (RocketMQ's `TopicRouteData`).
@@ -78,7 +78,13 @@ impl Connection {
     /// Fails like [`Connection::call`].
     pub async fn cluster_info(&self) -> Result<ClusterInfo, ClientError> {
         let request = Request::new(code::GET_BROKER_CLUSTER_INFO);
-        let reply = self.call(&request).await?;
+        ClusterInfo::of(&self.call(&request).await?)
+    }
+}
+
+impl ClusterInfo {
+    /// Decodes the response to `GET_BROKER_CLUSTER_INFO`, whose body is not standard JSON.
+    pub(crate) fn of(reply: &Response) -> Result<ClusterInfo, ClientError> {
         let lost = reply.ext.text("lostBrokers").unwrap_or_default().split(',');
         let lost = lost.filter_map(|entry| entry.rsplit_once('/'));
         Ok(ClusterInfo {

@@ -114,7 +114,7 @@ async fn list_at(
     };
     // `SETTLED_AFTER` covers a name server that has just started.
     let request = Request::new(code::GET_BROKER_CLUSTER_INFO).with(ALLOWS_PARTIAL, true);
-    let mut cluster: ClusterInfo = connection.call(&request).await?.json()?;
+    let mut cluster = ClusterInfo::of(&connection.call(&request).await?)?;
     let group = cluster.broker_addr_table.remove(&config.broker_name);
     let mut listing = Listing::new();
     for (id, address) in group.into_iter().flat_map(|group| group.broker_addrs) {
