@@ -275,7 +275,9 @@ async fn walk_http_and_peer_port(cluster: &Cluster, at: usize) {
         let (status, text) = http(web(cluster, at), path, Some("observer")).await;
         let is_denied = path.contains(FOREIGN) || ["/page/topics", "/page/groups"].contains(&path);
         assert_eq!(status == 403, is_denied, "{path}: {text}");
-        assert!(is_denied || !text.contains(FOREIGN), "{path}: {text}");
+        // A refusal repeats the requested name, and the metrics are labelled by topic and group.
+        let may_name = is_denied || path == "/metrics";
+        assert!(may_name || !text.contains(FOREIGN), "{path}: {text}");
         assert!(!text.contains(CONTENT), "{path}: {text}");
     }
     let browsed = http(
