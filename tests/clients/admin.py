@@ -8,6 +8,7 @@ import hmac
 import json
 import os
 import socket
+import ssl
 import struct
 import sys
 import time
@@ -15,8 +16,18 @@ import time
 CREATE_TOPIC, GET_ROUTE, CREATE_GROUP = 17, 105, 200
 
 
-def call(address, code, body=b"", **fields):
-    """Sends one request and returns the response body. Raises OSError if the request fails."""
+def connect(address):
+    """Opens a connection. With CLIENT_TLS in the environment, it uses TLS and accepts any certificate."""
+    connection = socket.create_connection(tuple(address.rsplit(":", 1)), timeout=30)
+    if "CLIENT_TLS" not in os.environ:
+        return connection
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    return context.wrap_socket(connection)
+
+
+def exchange(connection, code, body=b"", **fields):
+    """Sends one request, and returns the header and the body of the response."""
     fields = {name: str(value) for name, value in fields.items()}
     if "QUORUMLOG_ACCESS_KEY" in os.environ:
         fields["AccessKey"] = os.environ["QUORUMLOG_ACCESS_KEY"]
@@ -24,17 +35,22 @@ def call(address, code, body=b"", **fields):
         signature = hmac.digest(os.environ["QUORUMLOG_SECRET_KEY"].encode(), text, "sha1")
         fields["Signature"] = base64.b64encode(signature).decode()
     header = json.dumps({"code": code, "language": "JAVA", "version": 513, "opaque": 1, "extFields": fields}).encode()
-    with socket.create_connection(tuple(address.rsplit(":", 1)), timeout=30) as connection:
-        connection.sendall(struct.pack(">II", 4 + len(header) + len(body), len(header)) + header + body)
-        with connection.makefile("rb") as stream:
-            frame = stream.read(int.from_bytes(stream.read(4), "big"))
+    connection.sendall(struct.pack(">II", 4 + len(header) + len(body), len(header)) + header + body)
+    with connection.makefile("rb") as stream:
+        frame = stream.read(int.from_bytes(stream.read(4), "big"))
     if not frame:
-        raise OSError(f"{address} closed the connection after request {code}")
+        raise OSError(f"the connection was closed after request {code}")
     end = 4 + int.from_bytes(frame[1:4], "big")
-    reply = json.loads(frame[4:end])
+    return json.loads(frame[4:end]), frame[end:]
+
+
+def call(address, code, body=b"", **fields):
+    """Sends one request and returns the response body. Raises OSError if the request fails."""
+    with connect(address) as connection:
+        reply, body = exchange(connection, code, body, **fields)
     if reply["code"] != 0:
         raise OSError(f"{address} answered request {code} with {reply['code']}: {reply.get('remark')}")
-    return frame[end:]
+    return body
 
 
 def patiently(attempt, seconds=60):
@@ -62,6 +78,12 @@ def master(topic="TBW102", fronts=0):
     return broker["cluster"], broker["brokerAddrs"]["0"]
 
 
+def create_topic(address, topic, queues=4, attributes=""):
+    """Creates a topic on the broker at `address`."""
+    call(address, CREATE_TOPIC, topic=topic, defaultTopic="TBW102", readQueueNums=queues, writeQueueNums=queues,
+         perm=6, topicFilterType="SINGLE_TAG", order="false", attributes=attributes)
+
+
 def make(name, message_type="NORMAL"):
     """Creates a topic with four queues, and a group of the same name that retries a message once."""
     _, address = master()
@@ -69,8 +91,7 @@ def make(name, message_type="NORMAL"):
     call(address, CREATE_GROUP, json.dumps(group).encode())
     topics = [(name, 4, f"+message.type={message_type}"), (f"%RETRY%{name}", 1, ""), (f"%DLQ%{name}", 1, "")]
     for topic, queues, attributes in topics:
-        call(address, CREATE_TOPIC, topic=topic, defaultTopic="TBW102", readQueueNums=queues, writeQueueNums=queues,
-             perm=6, topicFilterType="SINGLE_TAG", order="false", attributes=attributes)
+        create_topic(address, topic, queues, attributes)
         patiently(lambda: master(topic))
     return name
 

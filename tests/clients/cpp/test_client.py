@@ -13,7 +13,7 @@ from rocketmq.exceptions import ffi_check
 from rocketmq.ffi import SEND_EXCEPTION_CALLBACK, SEND_SUCCESS_CALLBACK, MessageModel, _CConsumeStatus, _CSendResult, dll
 
 # Number of round-robin sends that reaches every queue and every write front.
-ROUND = 14
+ROUND = 16
 Delivery = namedtuple("Delivery", "text times at")
 # Clients live as long as the process: the library takes seconds to shut one down.
 clients = []
@@ -117,10 +117,25 @@ class ClientTest(unittest.TestCase):
         self.await_stored(round_of("m"))
 
     def test_batch(self):
-        messages = [self.message(text) for text in round_of("m")]
-        for n in range(0, ROUND, 2):
-            self.assertEqual(SendStatus.OK, self.producer.send_batch(messages[n:n + 2]).status)
-        self.await_stored(round_of("m"))
+        for texts in zip(round_of("first"), round_of("second")):
+            self.assertEqual(SendStatus.OK, self.producer.send_batch([self.message(text) for text in texts]).status)
+        self.await_stored(round_of("first") + round_of("second"))
+
+    def queues(self):
+        """Returns the queue in which each message of the topic is stored."""
+        return {message.body.decode(): message.queue_id for message in self.reader.pull(self.topic)}
+
+    def test_even_load(self):
+        self.send_round("m")
+        stored = {}
+        self.eventually(ROUND, lambda: stored.update(self.queues()) or len(stored))
+        self.assertEqual(sorted([*range(4)] * (ROUND // 4)), sorted(stored.values()))
+
+    def test_a_key_selects_the_same_queue_at_every_broker_name(self):
+        for key in range(2 * ROUND):
+            self.producer.send_orderly(self.message(str(key)), key)
+        stored = {}
+        self.eventually({str(key): key % 4 for key in range(2 * ROUND)}, lambda: stored.update(self.queues()) or stored)
 
     def test_compressed(self):
         text = "much of the same " * 1000

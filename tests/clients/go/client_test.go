@@ -4,7 +4,10 @@ package clients
 
 import (
 	"context"
+	"fmt"
+	"reflect"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -34,6 +37,68 @@ func TestSends(t *testing.T) {
 		f.send(first, f.messages("second")[n])
 	}
 	f.await(f.listen(everything, succeed), "sync", "async", "one-way", "first", "second")
+}
+
+// queuesByTag waits for count messages, and returns how many of each tag are in each queue.
+func queuesByTag(f *fixture, count int) map[string]map[int]int {
+	var lock sync.Mutex
+	queues, seen := map[string]map[int]int{}, map[string]bool{}
+	done := f.listen(everything, func(m *primitive.MessageExt) consumer.ConsumeResult {
+		lock.Lock()
+		defer lock.Unlock()
+		if queues[m.GetTags()] == nil {
+			queues[m.GetTags()] = map[int]int{}
+		}
+		if !seen[string(m.Body)] {
+			seen[string(m.Body)] = true
+			queues[m.GetTags()][m.Queue.QueueId]++
+		}
+		return consumer.ConsumeSuccess
+	})
+	f.eventually(count, func() any { return len(setOf(done.with(""))) })
+	return queues
+}
+
+func TestEvenLoad(t *testing.T) {
+	f := setUp(t)
+	f.sendRound("m")
+	const each = roundSize / 4
+	if got := queuesByTag(f, roundSize)["m"]; !reflect.DeepEqual(got, map[int]int{0: each, 1: each, 2: each, 3: each}) {
+		t.Errorf("the messages per queue are %v", got)
+	}
+}
+
+// shrinkingRoute is the hash selector on a route that lacks its first broker names, as during a failover.
+type shrinkingRoute struct{ removed int }
+
+func (s *shrinkingRoute) Select(m *primitive.Message, queues []*primitive.MessageQueue, last string) *primitive.MessageQueue {
+	for n := 0; n < s.removed; n++ {
+		var rest []*primitive.MessageQueue
+		for _, queue := range queues {
+			if queue.BrokerName != queues[0].BrokerName {
+				rest = append(rest, queue)
+			}
+		}
+		if rest != nil {
+			queues = rest
+		}
+	}
+	return producer.NewHashQueueSelector().Select(m, queues, last)
+}
+
+func TestAKeyKeepsItsQueueWhicheverNamesTheRouteHas(t *testing.T) {
+	route := new(shrinkingRoute)
+	f := setUp(t, producer.WithQueueSelector(route))
+	for ; route.removed < 4; route.removed++ {
+		for _, key := range round("key") {
+			f.send(primitive.NewMessage(f.topic, []byte(fmt.Sprint(key, "/", route.removed))).WithTag(key).WithShardingKey(key))
+		}
+	}
+	for key, queues := range queuesByTag(f, 4*roundSize) {
+		if len(queues) != 1 {
+			t.Errorf("the messages of %s per queue are %v", key, queues)
+		}
+	}
 }
 
 func TestCompressed(t *testing.T) {
@@ -123,7 +188,7 @@ func TestRetriesAndDeadLetters(t *testing.T) {
 
 func TestOrderlyAndDeadLetters(t *testing.T) {
 	f := setUp(t, producer.WithQueueSelector(producer.NewHashQueueSelector()))
-	keys := append([]string{"bad"}, round("key")...)
+	keys := append([]string{"bad"}, round("key")[:7]...)
 	for _, key := range keys {
 		f.sendRound(key, func(m *primitive.Message) { m.WithShardingKey(key) })
 	}

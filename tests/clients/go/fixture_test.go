@@ -22,7 +22,7 @@ import (
 
 const (
 	// Number of round-robin sends that reaches every queue and every write front.
-	roundSize = 7
+	roundSize = 16
 	timeout   = 30 * time.Second
 	patience  = 90 * time.Second
 )

@@ -13,7 +13,7 @@ os.environ["HOME"] = os.environ["CLIENT_HOME"]
 from rocketmq import ClientConfiguration, Credentials, FilterExpression, Message, Producer, SimpleConsumer
 
 # Number of round-robin sends that reaches every queue and every write front.
-ROUND = 7
+ROUND = 16
 # The shortest time that the proxy allows.
 INVISIBLE_SECONDS = 10
 

@@ -10,7 +10,7 @@ const execFile = promisify(require('node:child_process').execFile);
 const { Consumer, Message, Producer } = require('ali-ons');
 
 // Enough bodies for round-robin sends to reach every queue and every write front.
-const round = prefix => Array.from({ length: 7 }, (_, n) => `${prefix}-${n}`);
+const round = prefix => Array.from({ length: 16 }, (_, n) => `${prefix}-${n}`);
 
 function client(Kind, options) {
   const made = new Kind({

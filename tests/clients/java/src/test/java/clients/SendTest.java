@@ -1,6 +1,8 @@
 package clients;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
+import static java.util.stream.Collectors.counting;
+import static java.util.stream.Collectors.groupingBy;
 import static java.util.stream.Collectors.toSet;
 import static org.apache.rocketmq.client.producer.LocalTransactionState.COMMIT_MESSAGE;
 import static org.apache.rocketmq.client.producer.LocalTransactionState.ROLLBACK_MESSAGE;
@@ -86,11 +88,37 @@ class SendTest extends Fixture {
     @Test
     void batch() throws Exception {
         var producer = producer();
-        var messages = round("m").stream().map(this::message).toList();
-        for (int n = 0; n < ROUND; n += 2) {
-            assertEquals(SendStatus.SEND_OK, producer.send(messages.subList(n, n + 2)).getSendStatus());
+        for (int n = 0; n < ROUND; n++) {
+            var batch = List.of(message(round("first").get(n)), message(round("second").get(n)));
+            assertEquals(SendStatus.SEND_OK, producer.send(batch).getSendStatus());
         }
+        awaitStored("first", "second");
+    }
+
+    @Test
+    void evenLoad() throws Exception {
+        sendRound(producer(), "m");
         awaitStored("m");
+        var counts = stored(topic).stream().collect(groupingBy(MessageExt::getQueueId, counting()));
+        assertEquals(Collections.nCopies(QUEUES, (long) ROUND / QUEUES), List.copyOf(counts.values()));
+    }
+
+    /** Removes one broker name after another from the selector's list, as a failover can remove it from the route. */
+    @Test
+    void aKeyKeepsItsQueueWhicheverNamesTheRouteHas() throws Exception {
+        var producer = producer();
+        var names = producer.fetchPublishMessageQueues(topic).stream().map(MessageQueue::getBrokerName).distinct().toList();
+        for (int removed = 0; removed < names.size(); removed++) {
+            var remaining = names.subList(removed, names.size());
+            for (int key = 0; key < ROUND; key++) {
+                producer.send(message(Integer.toString(key)), (all, message, hash) -> {
+                    var queues = all.stream().filter(queue -> remaining.contains(queue.getBrokerName())).toList();
+                    return queues.get((int) hash % queues.size());
+                }, key);
+            }
+        }
+        eventually(() -> assertEquals(names.size() * ROUND, stored(topic).size()));
+        stored(topic).forEach(message -> assertEquals(Integer.parseInt(text(message)) % QUEUES, message.getQueueId()));
     }
 
     @Test

@@ -1,0 +1,121 @@
+"""Machines and broker groups in network namespaces.
+
+A suite runs in private network, mount and process namespaces, so the addresses are always free and
+nothing outlives the suite. The suite and its clients have the address CLIENTS.
+"""
+
+import atexit
+import json
+import os
+import shutil
+import subprocess
+import sys
+import time
+
+import admin
+
+CLIENTS = "10.0.0.100"
+GET_RUNTIME_INFO = 28
+PATIENCE = 120
+
+
+def shell(script):
+    return subprocess.check_output(["sh", "-ec", script], text=True)
+
+
+def enter(out):
+    """Restarts this program in private namespaces, creates the network, and empties the folder `out`."""
+    if os.getpid() != 1:
+        if os.geteuid() != 0:
+            sys.exit("error: this suite creates network namespaces: run it as root")
+        os.execvp("unshare", ["unshare", "--net", "--pid", "--mount-proc", "--kill-child", sys.executable, "-u", *sys.argv])
+    shutil.rmtree(out, ignore_errors=True)
+    out.mkdir(parents=True)
+    atexit.register(shutil.rmtree, out / "store", ignore_errors=True)
+    shell(f"""mkdir -p /run/netns; mount -t tmpfs tmpfs /run/netns; ip link set lo up
+              ip link add name switch address 02:00:00:00:00:01 type bridge
+              ip address add {CLIENTS}/24 dev switch; ip link set switch up""")
+
+
+def wait_until(missing):
+    """Waits until `missing` returns nothing. Otherwise its result describes the failure.
+
+    A request that fails with OSError is repeated.
+    """
+    deadline = time.monotonic() + PATIENCE
+    while problem := admin.patiently(missing):
+        if time.monotonic() > deadline:
+            sys.exit(f"error: after {PATIENCE} s, {problem}")
+        time.sleep(0.2)
+
+
+class Machine:
+    """A network namespace that runs one server."""
+
+    def __init__(self, address, command, log):
+        self.address, self.command, self.log = address, command, log
+        shell(f"""ip netns add {address}; ip link add name to-{address} type veth peer name eth0 netns {address}
+                  ip link set to-{address} master switch up; ip -n {address} address add {address}/24 dev eth0
+                  ip -n {address} link set eth0 up; ip -n {address} link set lo up""")
+        self.inside = f"nsenter --net=/run/netns/{address}"
+        self.start()
+        atexit.register(self.kill)
+
+    def start(self):
+        with open(self.log, "ab") as log:
+            self.process = subprocess.Popen([*self.inside.split(), *self.command], stdout=log, stderr=log)
+
+    def kill(self):
+        self.process.kill()
+        self.process.wait()
+
+    def drop_packets(self, peers):
+        """Drops all packets from and to the addresses `peers`."""
+        shell(f"""{self.inside} nft 'table ip fault {{
+            chain in {{ type filter hook input priority 0; ip saddr {{ {", ".join(peers)} }} drop; }}
+            chain out {{ type filter hook output priority 0; ip daddr {{ {", ".join(peers)} }} drop; }}; }}'""")
+
+    def accept_packets(self):
+        shell(f"{self.inside} nft delete table ip fault")
+
+    def connections_to(self, node):
+        """Returns the number of connections to the broker port of `node`."""
+        return len(shell(f"{self.inside} ss -Htn state established dst {node.address}:10911").splitlines())
+
+
+class Group:
+    """Three nodes with default ports and timeouts. The data is in the folder `out`/store/`name`."""
+
+    def __init__(self, binary, out, name, addresses, **settings):
+        self.name, self.nodes = name, []
+        peers = ";".join(f"n{n}-{address}:40911" for n, address in enumerate(addresses))
+        for n, address in enumerate(addresses):
+            keys = dict(brokerName=name, brokerIP1=address, storePathRootDir=out / "store" / name / f"n{n}",
+                        enableDLegerCommitLog="true", dLegerGroup=name, dLegerPeers=peers, dLegerSelfId=f"n{n}",
+                        adminWhitelist="10.0.0.0/24", **settings)
+            file = out / f"{name}-n{n}.conf"
+            file.write_text("".join(f"{key}={value}\n" for key, value in keys.items()))
+            self.nodes.append(Machine(address, [binary, "serve", "-c", file], file.with_suffix(".log")))
+
+    def report(self):
+        """Returns the group's status from the first running node."""
+        node = next((node for node in self.nodes if node.process.poll() is None), None)
+        if not node:
+            sys.exit(f"error: no node of {self.name} is running: see {self.nodes[0].log}")
+        return json.loads(admin.call(f"{node.address}:10911", GET_RUNTIME_INFO, report="group"))
+
+    def wait_for(self, state):
+        """Waits for a health state, and returns the status."""
+        report = {}
+
+        def differs():
+            report.update(self.report())
+            return report["health"]["state"] != state and f"{self.name} is not {state}: {report['health']['summary']}"
+
+        wait_until(differs)
+        return report
+
+    def roles(self):
+        """Waits until the group is healthy, and returns the leader and the followers."""
+        leader = self.nodes[int(self.wait_for("healthy")["leader"][1:])]
+        return leader, [node for node in self.nodes if node is not leader]
