@@ -6,12 +6,14 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use quorumlog_raft::{NodeId, Role};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use super::brokers::Registry;
 use super::clients::Clients;
+use super::clients::shared::SharedMembers;
 use super::disk_reads::DiskReads;
 use super::errors::unreadable;
 use super::long_poll::LongPolls;
@@ -19,7 +21,7 @@ use super::offset_commits::OffsetCommits;
 use super::pop_claims::PopClaims;
 use super::traffic::Traffic;
 use crate::access::Actions;
-use crate::api::{Caller, Cause, Refusal};
+use crate::api::{Caller, Cause, Process, Refusal};
 use crate::cluster::Cluster;
 use crate::cluster::endpoint::Prepared;
 use crate::cluster::request::{REPLY_WITHIN, Request};
@@ -55,6 +57,10 @@ pub struct Node {
     /// The replicated state.
     pub(crate) store: Store,
     pub(crate) clients: Arc<Clients>,
+    /// The consumers of all nodes. It is used only with a group address.
+    pub(crate) shared_members: Mutex<SharedMembers>,
+    /// The other broker groups that have registered with the built-in name server.
+    pub(crate) brokers: Mutex<Registry>,
     pub(crate) long_polls: Arc<LongPolls>,
     pub(crate) pop_claims: PopClaims,
     pub(crate) disk_reads: DiskReads,
@@ -73,8 +79,8 @@ pub struct Node {
     pub(crate) expiry_requested: AtomicBool,
     /// The start time of this node, in ms since the Unix epoch.
     pub(crate) boot_ms: i64,
-    /// Becomes `true` when the node's shutdown begins.
-    stops: watch::Sender<bool>,
+    pub(crate) started: Instant,
+
     /// The round-robin counter for sends that let the broker choose the queue.
     round_robin: AtomicU32,
 }
@@ -82,9 +88,18 @@ pub struct Node {
 impl Node {
     pub(crate) fn new(config: Config, cluster: Cluster, long_polls: Arc<LongPolls>) -> Node {
         let boot_ms = cluster.group.env().clock.wall_ms();
+        let (group, quota) = (&cluster.group, &cluster.limits.registrations);
+        let clients = Arc::new(Clients::new(quota.clone()));
+        let process = Process {
+            node: group.node(),
+            incarnation: group.incarnation(),
+        };
         Node {
             live: RwLock::new((Values::new(), Arc::new(config.clone()))),
-            clients: Arc::new(Clients::new(cluster.limits.registrations.clone())),
+            shared_members: Mutex::new(SharedMembers::new(process, clients.clone())),
+            clients,
+            brokers: Mutex::default(),
+            started: Instant::now(),
             blocking_threads: Semaphore::new(BLOCKING_THREADS_MAX),
             disk_reads: DiskReads::new(
                 cluster.group.env().writer,
@@ -98,7 +113,7 @@ impl Node {
             pending_in_flight: Arc::default(),
             expiry_requested: AtomicBool::new(false),
             boot_ms,
-            stops: watch::Sender::new(false),
+
             round_robin: AtomicU32::new(0),
             store: cluster.store.clone(),
             long_polls,
@@ -127,13 +142,12 @@ impl Node {
 
     /// Begins shutdown: long polls end, connections close and the listeners stop accepting.
     pub(crate) fn stop_serving(&self) {
-        self.stops.send_replace(true);
+        self.cluster.stops.send_replace(true);
     }
 
     /// Resolves when shutdown has begun.
     pub(crate) async fn stopping(&self) {
-        // The wait cannot fail, because `self` owns the sender.
-        let _ = self.stops.subscribe().wait_for(|stops| *stops).await;
+        self.cluster.stopping().await;
     }
 
     /// Returns the `suggestWhichBrokerId` that directs a consumer's next pull to the leader.
@@ -150,7 +164,7 @@ impl Node {
         {
             return 0;
         }
-        if *self.stops.borrow() {
+        if *self.cluster.stops.borrow() {
             view.leader.unwrap_or_default()
         } else {
             self.config.broker_id()

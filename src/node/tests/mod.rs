@@ -603,7 +603,7 @@ async fn queue_offsets_timestamps_and_routes_can_be_queried() {
     assert_eq!(route("%RETRY%not-yet").await.0, 0);
     assert_eq!(route("TBW102").await.0, 0);
     assert_eq!(route("absent").await.0, 17);
-    let unknown = naming.call(103, &[], "").await;
+    let unknown = naming.call(code::PULL_MESSAGE, &[], "").await;
     assert_eq!(unknown.header.code, 3);
     server.node.cluster.group.shutdown().await;
 }
@@ -629,7 +629,13 @@ async fn a_slow_read_is_rejected_if_the_node_is_no_longer_leader() {
     let server = Server::start().await;
     let cluster = server.node.cluster.clone();
     let routes = Endpoints::new(&[&SLOW_READ], &[]);
-    let router = Router::new(server.node.clone(), cluster, routes, Duration::ZERO);
+    let router = Router::new(
+        server.node.clone(),
+        cluster,
+        routes,
+        |_, _| {},
+        Duration::ZERO,
+    );
     let mut client = Client::connect(open_port(&router, Listener::Broker).await).await;
     let asked = client.ask(code::GET_TOPIC_CONFIG, &[], "").await;
     READ_STARTED.notified().await;
