@@ -35,8 +35,7 @@ class Traffic:
                        "-cp", f"{BUILD / JARS[name]}/classes:{BUILD / JARS[name]}/lib/*", "clients.Traffic"]
         self.log, path = out / f"{name}.log", out / f"{name}.events"
         with open(path, "wb") as events, open(self.log, "wb") as log:
-            # A JVM that is starting must not take the CPU from the nodes.
-            self.process = subprocess.Popen(["nice", *command, name, roles], stdout=events, stderr=log)
+            self.process = subprocess.Popen([*command, name, roles], stdout=events, stderr=log)
         self.events, self.unread = open(path, errors="replace"), ""
 
     def read(self):
