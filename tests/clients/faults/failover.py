@@ -19,8 +19,8 @@ from network import wait_until
 from traffic import BUILD, KEYS, TOPICS, Traffic
 
 OUT = BUILD / "last-run/failover"
-HAPROXY_CFG = Path(__file__).resolve().parents[3] / "conf/haproxy.cfg"
-# The addresses in conf/haproxy.cfg.
+CONF = Path(__file__).resolve().parents[3] / "conf"
+# The addresses in conf/haproxy.cfg and conf/haproxy.nft.
 NODES, BALANCER = ["10.0.0.1", "10.0.0.2", "10.0.0.3"], "10.0.0.10"
 CLIENTS = ["java-5", "java-4", "go"]
 CONSUMERS = ["push-consumer", "orderly-consumer"]
@@ -62,7 +62,8 @@ class Run:
             metricsPromExporterHost="0.0.0.0", metricsPromExporterPort=5557, transactionTimeOut=500,
             transactionCheckInterval=500, transactionCheckMax=1000, **(secure(args.binary) if args.secure else {}))
         self.group.wait_for("healthy")
-        self.balancer = network.Machine(BALANCER, ["haproxy", "-f", HAPROXY_CFG], OUT / "haproxy.log")
+        self.balancer = network.Machine(BALANCER, ["haproxy", "-f", CONF / "haproxy.cfg"], OUT / "haproxy.log")
+        network.shell(f"{self.balancer.inside} nft -f '{CONF}/haproxy.nft'")
         os.environ["NAMESRV_ADDR"] = f"{BALANCER}:9876"
         for name in [f"{client}-{topic}" for client in args.clients for topic in TOPICS] + ["probe"]:
             admin.patiently(lambda: admin.create_topic(f"{BALANCER}:10911", name))

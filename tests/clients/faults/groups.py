@@ -15,6 +15,8 @@ ADDRESSES = {"broker-a": ["10.0.0.1", "10.0.0.2", "10.0.0.3"], "broker-b": ["10.
 NAME_SERVERS = [f"{address}:9876" for addresses in ADDRESSES.values() for address in addresses]
 # The number of sends during each fault. They select every queue of both groups several times.
 SENDS = 32
+# A leader accepts sends until its lease expires, so these sends are also in flight when it loses its majority.
+LEASE_SECONDS = 0.3
 DISK = OUT / "store/broker-b"
 
 
@@ -74,7 +76,7 @@ def failures(name, clients, begun, injected):
     for client in clients:
         wait_until(lambda: len(sends(client, injected)) < SENDS and f"{client.name} makes no progress")
         failed = [event for event in client.failed["producer"] if event.ended > begun]
-        late = [event for event in failed if event.begun > injected]
+        late = [event for event in failed if event.begun > injected + LEASE_SECONDS]
         print(f"{name}: {client.name} had {len(sends(client, begun))} successful sends, "
               f"{len(failed) - len(late)} failed in flight, and {len(late)} other failures")
         if late:

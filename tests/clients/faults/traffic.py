@@ -11,6 +11,7 @@ prints one line for each attempt to send and for each delivery, with times in ms
 PLACE is BROKER/QUEUE for a send, QUEUE for a consumer, and "-" otherwise.
 """
 
+import atexit
 import subprocess
 import sys
 from collections import defaultdict, namedtuple
@@ -36,6 +37,7 @@ class Traffic:
         self.log, path = out / f"{name}.log", out / f"{name}.events"
         with open(path, "wb") as events, open(self.log, "wb") as log:
             self.process = subprocess.Popen([*command, name, roles], stdout=events, stderr=log)
+        atexit.register(self.process.kill)
         self.events, self.unread = open(path, errors="replace"), ""
 
     def read(self):
