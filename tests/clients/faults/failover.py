@@ -80,7 +80,7 @@ class Run:
         consumers = [dict(groupName=group, consumeType="CONSUME_PASSIVELY", messageModel="CLUSTERING",
                           consumeFromWhere="CONSUME_FROM_LAST_OFFSET", subscriptionDataSet=[
                               dict(topic=group, subString="*", expressionType="TAG", subVersion=1)]) for group in groups]
-        with admin.connect(f"{BALANCER}:10911") as placeholder:
+        with admin.connect(f"{NODES[0]}:10911") as placeholder:
             admin.exchange(placeholder, HEARTBEAT, json.dumps(dict(clientID="placeholder", consumerDataSet=consumers)).encode())
             self.clients = [Traffic(name, "all", OUT) for name in names]
             for group in groups:

@@ -63,7 +63,9 @@ class Machine:
 
     def start(self):
         with open(self.log, "ab") as log:
-            self.process = subprocess.Popen([*self.inside.split(), *self.command], stdout=log, stderr=log)
+            # A JVM that is starting must not take the CPU from the servers.
+            command = ["nice", "-n", "-5", *self.inside.split(), *self.command]
+            self.process = subprocess.Popen(command, stdout=log, stderr=log)
 
     def kill(self):
         self.process.kill()
