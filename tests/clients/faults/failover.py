@@ -224,7 +224,9 @@ class Run:
                 longest[n] = max(longest[n], after - max(before, self.faults[n].since))
         by_name = defaultdict(list)
         for fault, seconds in zip(self.faults, longest):
-            by_name[fault.name].append(seconds)
+            # With --overlap, an earlier pause can outlast this fault, which then has no measurement.
+            if seconds:
+                by_name[fault.name].append(seconds)
         return by_name
 
 
@@ -254,7 +256,8 @@ def report(run, max_pause):
     for client in run.clients:
         for role in ROLES:
             pauses = run.pauses(client, role)
-            cells = [f"{statistics.median(pauses[name]):.1f}/{max(pauses[name]):.1f}" for name in names]
+            cells = [f"{statistics.median(pauses[name]):.1f}/{max(pauses[name]):.1f}" if pauses[name] else "-"
+                     for name in names]
             print(f"{client.name:8}{role:20}" + "".join(f"{cell:>17}" for cell in cells))
             limit = max_pause + extra_seconds(client, role)
             problems += [f"{client.name} {role} paused for {seconds:.1f} s after {name}; the limit is {limit} s"
