@@ -183,7 +183,7 @@ class ProxyTest {
 
     /** Returns enough bodies for round-robin sends to reach every queue and every write front. */
     private static List<String> round(String prefix) {
-        return IntStream.range(0, 16).mapToObj(n -> prefix + "-" + n).toList();
+        return IntStream.range(0, 16).mapToObj(n -> "%s-%02d".formatted(prefix, n)).toList();
     }
 
     private MessageBuilder message(String text) {
