@@ -2,8 +2,10 @@
 
 mod addresses;
 mod admin;
+mod applications;
 mod broker_groups;
 mod drill;
+mod environment;
 mod listeners;
 mod monitoring;
 pub mod no_master;
