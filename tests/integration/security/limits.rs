@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
@@ -16,6 +16,7 @@ use quorumlog_chaos::wire::{self, Frame, HeaderKind, Subject};
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
+use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -27,6 +28,16 @@ const RESIDENT_MAX: u64 = 300 << 20;
 const SUSTAINED: Duration = Duration::from_millis(1500);
 const REACHED_WITHIN: Duration = Duration::from_secs(60);
 const MIB: usize = 1 << 20;
+
+/// The attacker's own runtime. On the test's runtime, hundreds of tasks that encode requests would
+/// delay the well-behaved client before it reaches the server.
+static ATTACKER: LazyLock<Runtime> = LazyLock::new(|| {
+    Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .unwrap()
+});
 
 /// The way in which each connection of an attack behaves.
 #[derive(Clone, Copy, PartialEq)]
@@ -273,12 +284,15 @@ async fn withstand(attack: Attack) {
         .map(|at| cluster.address(at))
     {
         let (attack, progress) = (attack.clone(), progress.clone());
-        attackers.spawn(async move {
-            loop {
-                let _closed = misbehave(&attack, to, &progress).await;
-                sleep(Duration::from_millis(100)).await;
-            }
-        });
+        attackers.spawn_on(
+            async move {
+                loop {
+                    let _closed = misbehave(&attack, to, &progress).await;
+                    sleep(Duration::from_millis(100)).await;
+                }
+            },
+            ATTACKER.handle(),
+        );
     }
     let observe = async {
         let begun = Instant::now();
