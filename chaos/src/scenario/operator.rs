@@ -162,8 +162,8 @@ async fn routes_converge(
         // A name server closes connections for a while after its start.
         let is_warm = async || {
             let server = run.cluster.connect_name_server(at).await?;
-            server.cluster().await.map_err(invalid)?;
-            Ok(server)
+            let table = server.cluster().await.map_err(invalid);
+            table.map(|_| server)
         };
         servers.push(wait_until(RECOVERS_WITHIN, is_warm).await?);
     }

@@ -116,7 +116,7 @@ impl Registry {
         let is_known = self.brokers.contains_key(&registrant.name);
         // As in RocketMQ, a single topic means an incremental registration, which must not be
         // mistaken for the broker's full list.
-        if !is_known && topics.topics.len() == 1 {
+        if !is_known && topics.topics.len() == 1 && !registrant.lists_all_topics {
             return Err("the first registration of a broker must list all its topics".to_string());
         }
         let listed = topics.topics.iter();
@@ -551,13 +551,13 @@ mod tests {
             ([true, false], "h:1 h:1"),
             ([true, true], "h:0 h:1"),
         ] {
-            for at in 0..2 {
+            for (at, is_cut_off) in cut_off.into_iter().enumerate() {
                 add(
                     &mut registry,
                     "c",
                     &format!("b{FRONT}n{at}"),
                     at as u16,
-                    cut_off[at],
+                    is_cut_off,
                 );
             }
             let route = registry.route("A");
