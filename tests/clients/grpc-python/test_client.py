@@ -29,7 +29,7 @@ class ProxyTest(unittest.TestCase):
             self.addCleanup(client.shutdown)
 
     def send_round(self, prefix):
-        bodies = [f"{prefix}-{n}".encode() for n in range(ROUND)]
+        bodies = [f"{prefix}-{n:02}".encode() for n in range(ROUND)]
         for body in bodies:
             message = Message()
             message.topic, message.body = self.topic, body
