@@ -11,6 +11,7 @@ import java.util.Arrays;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.TreeMap;
 import java.util.TreeSet;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CountDownLatch;
@@ -54,7 +55,8 @@ public class Mqadmin {
         var admin = new DefaultMQAdminExt(PATIENCE_MS);
         admin.start();
         patiently(admin::examineBrokerClusterInfo);
-        var broker = admin.examineBrokerClusterInfo().getBrokerAddrTable().values().iterator().next();
+        // The table also has the write fronts, whose names are the broker name plus a suffix.
+        var broker = new TreeMap<>(admin.examineBrokerClusterInfo().getBrokerAddrTable()).firstEntry().getValue();
         String topic = "adm" + System.currentTimeMillis(), master = broker.getBrokerAddrs().get(0L);
         isRocketMq = !admin.fetchBrokerRuntimeStats(master).getTable().containsKey("quorumlogVersion");
         String server = System.getenv("NAMESRV_ADDR").split(";")[0];
