@@ -159,7 +159,13 @@ async fn routes_converge(
     let mut servers = Vec::new();
     for at in 0..3 {
         run.catches_up(at, PROGRESS_TIMEOUT).await?;
-        servers.push(run.cluster.connect_name_server(at).await?);
+        // A name server closes connections for a while after its start.
+        let is_warm = async || {
+            let server = run.cluster.connect_name_server(at).await?;
+            let table = server.cluster().await.map_err(invalid);
+            table.map(|_| server)
+        };
+        servers.push(wait_until(RECOVERS_WITHIN, is_warm).await?);
     }
     servers.push(
         Connection::open(apart, CLIENT_LIMIT)

@@ -47,8 +47,28 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 impl<N: Send + Sync> Pending<N> {
     pub(super) async fn serve_read(mut self: Box<Self>) {
-        let served = self.read().await;
+        let request = &self.request;
+        let ignores_close = request.caller.sdk.ignores_closed_connections()
+            && request.channel.is_some()
+            && !request.long_poll().is_zero();
+        let served = if ignores_close {
+            // The future is boxed to keep the future of other reads small.
+            Box::pin(self.read_until_shutdown()).await
+        } else {
+            self.read().await
+        };
         self.end(served);
+    }
+
+    /// Serves a read, but fails it when this node stops. The client would otherwise wait for 30 s, and
+    /// after an error it waits for 3 s.
+    async fn read_until_shutdown(&mut self) -> Served {
+        let router = self.router.clone();
+        tokio::select! {
+        biased;
+        () = router.cluster.stopping() => Served::Here(Err(Refusal::Busy("this node is stopping".into()))),
+        served = self.read() => served,
+        }
     }
 
     async fn read(&mut self) -> Served {

@@ -13,7 +13,7 @@ os.environ["HOME"] = os.environ["CLIENT_HOME"]
 from rocketmq import ClientConfiguration, Credentials, FilterExpression, Message, Producer, SimpleConsumer
 
 # Number of round-robin sends that reaches every queue and every write front.
-ROUND = 7
+ROUND = 16
 # The shortest time that the proxy allows.
 INVISIBLE_SECONDS = 10
 
@@ -29,7 +29,7 @@ class ProxyTest(unittest.TestCase):
             self.addCleanup(client.shutdown)
 
     def send_round(self, prefix):
-        bodies = [f"{prefix}-{n}".encode() for n in range(ROUND)]
+        bodies = [f"{prefix}-{n:02}".encode() for n in range(ROUND)]
         for body in bodies:
             message = Message()
             message.topic, message.body = self.topic, body

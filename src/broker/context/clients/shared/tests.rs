@@ -50,6 +50,12 @@ impl Nodes {
         self.0[at].heartbeat(connection, &caller(1), &heartbeat, 0);
     }
 
+    /// Closes a connection, and waits until its client should have reconnected.
+    async fn abandon(&mut self, at: usize, connection: u64) {
+        self.close(at, connection);
+        advance(RECONNECT_GRACE).await;
+    }
+
     fn close(&mut self, at: usize, connection: u64) {
         let consumers = self.0[at].clients.consumers_on(connection);
         self.0[at].clients.closed(connection);
@@ -94,13 +100,38 @@ async fn a_member_outlives_its_node_until_its_heartbeat_is_overdue() {
 async fn a_closed_connection_ends_the_membership_until_its_client_reconnects() {
     let mut nodes = Nodes::new();
     nodes.close(0, 1);
+    assert_eq!(nodes.exchange(&[0, 1, 2]), "a");
+    advance(RECONNECT_GRACE).await;
     assert_eq!(nodes.exchange(&[0, 1, 2]), "");
     nodes.pull(1, 2, 9);
     assert_eq!(nodes.exchange(&[0, 1, 2]), "", "another machine");
     nodes.pull(1, 3, 1);
     assert_eq!(nodes.exchange(&[0, 1, 2]), "a");
-    nodes.close(1, 3);
+    nodes.abandon(1, 3).await;
     assert_eq!(nodes.exchange(&[0, 1, 2]), "");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_successor_of_a_crashed_client_does_not_keep_it_in_the_group() {
+    let mut nodes = Nodes::new();
+    nodes.abandon(0, 1).await;
+    nodes.exchange(&[0, 1, 2]);
+    nodes.pull(1, 2, 1);
+    nodes.heartbeat(1, 2, "successor");
+    assert_eq!(nodes.exchange(&[0, 1, 2]), "successor");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_that_a_heartbeat_repeats_yields_one_record() {
+    let consumer = ConsumerData {
+        group: "g".into(),
+        ..Default::default()
+    };
+    let heartbeat = Heartbeat {
+        consumers: vec![consumer; 1000],
+        ..Default::default()
+    };
+    assert_eq!(node(0, 1).heartbeat(1, &caller(1), &heartbeat, 0).len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -108,7 +139,7 @@ async fn a_paused_node_does_not_remove_a_member_that_has_moved() {
     let mut nodes = Nodes::new();
     nodes.exchange(&[1, 2]);
     nodes.pull(1, 2, 1);
-    nodes.close(0, 1);
+    nodes.abandon(0, 1).await;
     assert_eq!(nodes.exchange(&[0, 1, 2]), "a");
 }
 
@@ -130,7 +161,7 @@ async fn an_ambiguous_match_is_corrected_by_the_next_heartbeats() {
         nodes.0[2].clients.consumers_on(4),
         [("g".into(), "b".into())]
     );
-    nodes.close(1, 3);
+    nodes.abandon(1, 3).await;
     assert_eq!(nodes.exchange(&[1, 2]), "b");
 }
 
@@ -139,7 +170,7 @@ async fn a_member_stays_while_it_has_a_connection_and_not_after_it_has_left() {
     let mut nodes = Nodes::new();
     nodes.heartbeat(1, 2, "a");
     nodes.exchange(&[0, 1, 2]);
-    nodes.close(1, 2);
+    nodes.abandon(1, 2).await;
     assert_eq!(nodes.exchange(&[0, 1, 2]), "a");
     nodes.exchange(&[1, 2]);
     nodes.0[2].leave("g", "a");
