@@ -73,9 +73,11 @@ pub(in crate::cli) fn run(command: TopicCommand) -> Result<(), CliError> {
 
 /// Returns the queues of each topic in one broker group.
 fn topics_of(broker: &Broker, all: bool) -> Result<Vec<(String, Queues)>, CliError> {
+    // In this order, a system topic that a new group is just creating is not listed by mistake.
+    let names = broker.topics()?.into_iter();
     let request = Request::new(code::GET_SYSTEM_TOPIC_LIST_FROM_BROKER);
     let own: BTreeSet<String> = broker.member(request, "topicList")?;
-    let names = broker.topics()?.into_iter();
+
     names
         .filter(|name| all || !(own.contains(name) || names::is_retry_topic(name)))
         .map(|name| broker.queues(&name).map(|queues| (name, queues)))

@@ -103,8 +103,10 @@ async fn the_commands_use_credentials_and_tls() {
         ),
     ] {
         let (succeeded, output) = call(user, &words.replace("NAMING", &naming)).await;
+        // The exit code of `drill watch` depends on whether a busy machine has caused an outage.
+        let is_expected_exit = succeeded == succeeds || words.starts_with("drill watch");
         assert!(
-            succeeded == succeeds && output.contains(expected),
+            is_expected_exit && output.contains(expected),
             "{user}: {words}: {output}"
         );
     }

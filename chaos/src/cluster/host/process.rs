@@ -21,8 +21,8 @@ pub(in crate::cluster) fn without_inherited_keys(command: &mut Command) -> &mut 
     for (name, _) in std::env::vars_os() {
         let is_explicit = command.get_envs().any(|(set, _)| set == name);
         // The mutation tests select a deliberate bug with `QUORUMLOG_SABOTAGE`.
-        let is_key =
-            name.as_encoded_bytes().starts_with(b"QUORUMLOG_") && name != "QUORUMLOG_SABOTAGE";
+        let bytes = name.as_encoded_bytes();
+        let is_key = bytes.starts_with(b"QUORUMLOG_") && !bytes.ends_with(b"_SABOTAGE");
         if is_key && !is_explicit {
             command.env_remove(name);
         }
