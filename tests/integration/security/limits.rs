@@ -62,6 +62,12 @@ struct Attack {
     request: fn(usize) -> Frame,
 }
 
+/// Returns whether the server is a debug build, which needs more than ten times as long for the same
+/// work. It gets longer election timeouts and smaller batches.
+fn is_debug_server() -> bool {
+    cfg!(debug_assertions) && other_server().is_none()
+}
+
 fn about(topic: &str, group: &str, number: usize) -> Subject {
     Subject {
         topic: topic.into(),
@@ -137,7 +143,7 @@ fn attacks() -> Vec<Attack> {
         attack("maxOpenTransactions", Some(2000), 2, Pipelines(32), half_message),
         attack("maxPopInFlight", Some(1000), 2, Pipelines(2), |at| about("many", &format!("g{}", at % 20), 0).request(200_050).with("maxMsgNums", 32)),
         attack("maxPendingBytes", Some(8 << 20), 2, Pipelines(2), |_| Subject { properties: vec![("DELAY".into(), "18".into())], ..named("many") }.request(310).with_body(vec![0; MIB / 8])),
-        attack("", None, 2, Pipelines(2), |_| named("many").request(320).with_body(wire::batch_body(&[wire::Message::new("many", 0, "", "x")]).repeat(32_768))),
+        attack("", None, 2, Pipelines(2), |_| named("many").request(320).with_body(wire::batch_body(&[wire::Message::new("many", 0, "", "x")]).repeat(if is_debug_server() { 4_096 } else { 32_768 }))),
         attack("", None, 4, Pipelines(2), |_| Frame::request(34).with_body(format!(r#"{{"consumerDataSet":[{}{{}}]}}"#, "{},".repeat(MIB)))),
         attack("", None, 4, Pipelines(100), costly_filter),
     ]
@@ -205,8 +211,7 @@ async fn populated(attack: &Attack) -> Cluster {
     if let Some(limit) = attack.limit {
         setup = setup.with(attack.key, &limit.to_string());
     }
-    // A debug build needs more than ten times as long for the same work.
-    if cfg!(debug_assertions) && other_server().is_none() {
+    if is_debug_server() {
         setup = (setup.with("raftHeartbeatInterval", "250"))
             .with("raftElectionTimeoutMin", "750")
             .with("raftElectionTimeoutMax", "1500");
