@@ -50,6 +50,14 @@ pub fn sign(ext: &mut SentExt, body: &[u8], credentials: &Credentials) {
     ext.push(SIGNATURE, of_text(&credentials.password, pieces));
 }
 
+/// Returns whether `hex` is the signature of a gRPC call: the HMAC-SHA1 of its `x-mq-date-time`.
+/// The comparison takes constant time.
+pub fn verify_date(date: &str, hex: &str, password: &Secret) -> bool {
+    let byte = |at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
+    let signature: Option<Vec<u8>> = (0..hex.len()).step_by(2).map(byte).collect();
+    signature.is_some_and(|it| mac(password, [date.as_bytes()]).verify_slice(&it).is_ok())
+}
+
 /// Returns whether a request was signed with `password`. The comparison takes constant time.
 pub fn verify(ext: &Ext, body: &[u8], password: &Secret) -> bool {
     let mut signature = [0; 21];

@@ -135,6 +135,8 @@ pub enum Listener {
     WriteFront,
     /// The port of the built-in name server, `namesrvListenPort`.
     NameServer,
+    /// The gRPC port, `grpcServerPort`.
+    Grpc,
 }
 
 /// A client library and its version. Handlers use both to work around client defects.

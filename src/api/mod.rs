@@ -10,6 +10,7 @@
 mod caller;
 mod channel;
 mod consume;
+mod layout;
 mod membership;
 mod pop;
 mod produce;
@@ -24,17 +25,18 @@ pub use consume::{
     HeartbeatResponse, LockRequest, OffsetResponse, PullRequest, PullResponse, PullStatus,
     QueryOffsetRequest, QueuePosition, QueuePositionRequest, UnlockRequest, UnregisterRequest,
 };
+pub use layout::{GroupLayout, LayoutRequest, LayoutResponse};
 pub use membership::{
     MemberCursor, MemberRecord, MembersRequest, MembersResponse, Presence, Process,
 };
 pub use pop::{
-    AckRequest, BatchAckRequest, ChangeInvisibleRequest, ChangeInvisibleResponse, MessageReceipt,
-    NotificationRequest, NotificationResponse, PeekRequest, PeekResponse, PopRequest, PopResponse,
-    PopSource, QueueAck,
+    AckRequest, BatchAckRequest, ChangeInvisibleRequest, ChangeInvisibleResponse,
+    DeadLetterRequest, MessageReceipt, NotificationRequest, NotificationResponse, PeekRequest,
+    PeekResponse, PopRequest, PopResponse, PopSource, QueueAck, ReleaseRequest, RenewRequest,
 };
 pub use produce::{
-    AckStatus, EndTransactionRequest, HalfMessageRef, RecallRequest, RecallResponse, ReplyRequest,
-    SendBackRequest, SendRequest, SendResponse,
+    AckStatus, EndTransactionRequest, HalfMessageRef, MessageType, RecallRequest, RecallResponse,
+    ReplyRequest, SendBackRequest, SendRequest, SendResponse, TypedSend,
 };
 pub use refusal::{Cause, Outcome, Refusal};
 pub use request::{ClientRequest, NodeReportRequest, Payload, RequestKind, RouteRequest};

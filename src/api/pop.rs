@@ -37,6 +37,10 @@ pub struct PopRequest {
     pub expression_type: String,
     /// Whether a new group starts at the first message instead of the last.
     pub start_at_first: bool,
+    /// Whether the pop is also orderly if its group has `consumeMessageOrderly`.
+    pub follows_group_order: bool,
+    /// The id of the client that may hold the messages with a [`RenewRequest`].
+    pub holder: Option<String>,
 }
 
 /// The messages that a pop took. There may be none.
@@ -155,3 +159,22 @@ pub struct ChangeInvisibleResponse {
     /// The end of the invisible time minus the time in the receipt, in ms.
     pub invisible_ms: i64,
 }
+
+/// Keeps popped messages invisible for as long as their [holder](PopRequest::holder) is a member of
+/// the group, for three hours at most. Has no effect on a message whose invisible time the client
+/// has changed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RenewRequest(pub Vec<QueueAck>);
+
+/// Makes the messages visible that a client holds. Their deliveries do not count as failed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleaseRequest {
+    /// The consumer group.
+    pub group: String,
+    /// The [holder](PopRequest::holder) of the messages.
+    pub client_id: String,
+}
+
+/// Moves a popped message to its group's dead-letter topic. Has no effect if the delivery has ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeadLetterRequest(pub AckRequest);

@@ -37,9 +37,52 @@ pub struct SendRequest {
     pub batch: bool,
     /// The broker name that the client selected from the route, if the client reports it.
     pub broker_name: Option<CompactString>,
+    /// The additional fields of a send whose producer follows RocketMQ 5's message model.
+    pub typed: Option<Box<TypedSend>>,
     /// The message body. Forwarding carries the body separately from the other fields.
     #[serde(skip)]
     pub body: Bytes,
+}
+
+/// The fields of a send in RocketMQ 5's message model, in which the broker selects the queue and
+/// checks the message against its topic.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TypedSend {
+    /// The type that the topic must accept.
+    pub message_type: MessageType,
+    /// Java's `String.hashCode` of the message group, which selects the queue.
+    pub group_hash: Option<i32>,
+    /// A value that is equal on all attempts of one send, and differs between sends. Only the first
+    /// attempt within the deduplication window is stored.
+    pub idempotency_key: Option<[u8; 16]>,
+}
+
+/// The type of a message, as in the topic attribute `message.type`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MessageType {
+    /// A message without any of the other types.
+    Normal,
+    /// A message with a message group.
+    Fifo,
+    /// A message with a delivery time.
+    Delay,
+    /// The half message of a transaction.
+    Transaction,
+}
+
+impl MessageType {
+    /// All types.
+    pub const ALL: [MessageType; 4] = [Self::Normal, Self::Fifo, Self::Delay, Self::Transaction];
+
+    /// Returns the value of `message.type` that accepts only this type.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Normal => "NORMAL",
+            Self::Fifo => "FIFO",
+            Self::Delay => "DELAY",
+            Self::Transaction => "TRANSACTION",
+        }
+    }
 }
 
 /// The location of the messages that a send stored.

@@ -126,6 +126,8 @@ pub enum Cause {
     Failed,
     /// An admin request failed with this remoting response code.
     Admin(i32),
+    /// The topic does not accept the type of the message.
+    WrongMessageType,
 }
 
 impl Cause {

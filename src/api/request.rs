@@ -9,10 +9,11 @@ use super::consume::{
     CommitOffsetRequest, ConsumerListRequest, DeliveryRateRequest, LockRequest, PullRequest,
     QueryOffsetRequest, QueuePositionRequest, UnlockRequest, UnregisterRequest,
 };
+use super::layout::LayoutRequest;
 use super::membership::MembersRequest;
 use super::pop::{
-    AckRequest, BatchAckRequest, ChangeInvisibleRequest, NotificationRequest, PeekRequest,
-    PopRequest,
+    AckRequest, BatchAckRequest, ChangeInvisibleRequest, DeadLetterRequest, NotificationRequest,
+    PeekRequest, PopRequest, ReleaseRequest, RenewRequest,
 };
 use super::produce::{
     EndTransactionRequest, RecallRequest, ReplyRequest, SendBackRequest, SendRequest,
@@ -94,6 +95,10 @@ requests! {
     DeliveryRate(DeliveryRateRequest),
     NodeReport(NodeReportRequest),
     Members(MembersRequest),
+    Layout(LayoutRequest),
+    Renew(RenewRequest),
+    Release(ReleaseRequest),
+    DeadLetter(DeadLetterRequest),
 }
 
 impl RequestKind {
@@ -111,6 +116,9 @@ impl RequestKind {
                 | CommitOffset
                 | Lock
                 | Unlock
+                | Renew
+                | Release
+                | DeadLetter
         )
     }
 

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::consume::{AssignmentResponse, HeartbeatResponse, OffsetResponse, PullResponse};
+use super::layout::LayoutResponse;
 use super::membership::MembersResponse;
 use super::pop::{ChangeInvisibleResponse, NotificationResponse, PeekResponse, PopResponse};
 use super::produce::{AckStatus, RecallResponse, SendResponse};
@@ -52,6 +53,8 @@ pub enum ClientResponse {
     NodeReport(String),
     /// A peer's member records.
     Members(MembersResponse),
+    /// The broker groups that serve a topic to gRPC clients.
+    Layout(LayoutResponse),
     /// The response to an admin request, as a remoting reply.
     Admin(Box<Reply>),
 }

@@ -46,6 +46,9 @@ pub(crate) fn endpoints() -> Endpoints<Node> {
         consume::assignment::ENDPOINTS,
         consume::pop::ENDPOINTS,
         consume::pop_acks::ENDPOINTS,
+        consume::renewal::ENDPOINTS,
+        scheduled::retries::ENDPOINTS,
+        naming::LAYOUT_ENDPOINTS,
         admin::topics::ENDPOINTS,
         admin::groups::ENDPOINTS,
         admin::transactions::ENDPOINTS,
@@ -97,6 +100,7 @@ pub(crate) fn start(
     tokio::spawn(scheduled::retries::run(node.clone()));
     tokio::spawn(scheduled::timers::run(node.clone()));
     tokio::spawn(scheduled::transaction_checks::run(node.clone()));
+    tokio::spawn(consume::renewal::run(node.clone()));
     tokio::spawn(consume::heartbeat::expire_clients(node.clone()));
     tokio::spawn(consume::heartbeat::remove_revoked_clients(node.clone()));
     tokio::spawn(admin::users::initialize(node.clone()));

@@ -297,7 +297,7 @@ impl<N> Endpoints<N> {
     /// Returns the endpoint that serves `kind` on `listener`.
     pub fn find(&self, listener: Listener, kind: RequestKind) -> Option<&'static Endpoint<N>> {
         let table = match listener {
-            Listener::Broker | Listener::WriteFront => &self.broker,
+            Listener::Broker | Listener::WriteFront | Listener::Grpc => &self.broker,
             Listener::NameServer => &self.name_server,
         };
         table.get(&kind).copied()

@@ -9,7 +9,7 @@ use quorumlog_raft::WriteKind;
 use crate::protocol::message::{NewRecord, Record};
 use crate::protocol::names;
 use crate::store::format::pop::Requeue;
-use crate::store::{Command, EntryBuilder, PendingMessage, SendId};
+use crate::store::{Command, Deduplication, EntryBuilder, PendingMessage, SendId};
 
 /// A prepared write. It is kept until its outcome is known, because the response depends on both
 /// the write and the outcome.
@@ -58,8 +58,8 @@ pub(crate) struct Messages {
     pub common: NewRecord<'static>,
     /// The individual messages of the send.
     pub each: SmallVec<[Message; 1]>,
-    /// Whether apply treats a repeated `UNIQ_KEY` as a retry and skips the duplicate.
-    pub deduplicate: bool,
+    /// The way in which apply recognizes a retry and skips the duplicate.
+    pub deduplicate: Deduplication,
     /// Whether the acknowledgement policy applies (the `WAIT` property).
     pub waits: bool,
     /// The queue id to report to the client. For a pending message this is its target queue.
@@ -174,7 +174,7 @@ impl Messages {
                 properties: properties.into(),
                 body: message.slice_ref(record.body()),
             }]),
-            deduplicate: false,
+            deduplicate: Deduplication::Off,
             waits: false,
             queue,
             transaction_id: None,

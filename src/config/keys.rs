@@ -121,6 +121,16 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
         key("writeFrontPort", PORT, Derived("`listenPort` + 1"), "The port of the write front."),
         key("vipChannelEnabled", Flag, Fixed("true"),
             "Also serves clients at the [VIP ports](deployment.md#ports)."),
+        key("grpcServerPort", number("port", 0, 65_535), Fixed("8081"),
+            "The port for [gRPC clients](grpc.md). 0 disables it. A configured port must be free. \
+             Without the key, a node runs without gRPC if the port is taken."),
+        key("grpcRouteToAccessPoint", Flag, Fixed("false"),
+            "gRPC [routes](grpc.md#routes) contain the address that the client has used, instead \
+             of the nodes' addresses. Set it behind NAT."),
+        key("enableTopicMessageTypeCheck", Flag, Fixed("true"),
+            "Rejects a gRPC message whose type differs from the topic's `message.type`."),
+        key("maxDelayTimeMills", number("ms", 1, 31_536_000_000), Fixed("86400000"),
+            "The longest delay of a gRPC message. `timerMaxDelaySec` also applies."),
         key("namesrvAddr", ADDRESSES, Unset,
             "The [name servers](deployment.md#name-servers) to register with."),
         key("namesrvListenPort", number("port", 0, 65_535), Fixed("9876"),

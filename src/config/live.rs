@@ -162,6 +162,13 @@ impl Config {
             ("writeFronts", &self.write_fronts),
             ("writeFrontPort", &self.front_port),
             ("vipChannelEnabled", &self.vip_channel),
+            ("grpcServerPort", &self.grpc.port),
+            ("grpcRouteToAccessPoint", &self.grpc.routes_to_access_point),
+            (
+                "enableTopicMessageTypeCheck",
+                &self.grpc.checks_message_type,
+            ),
+            ("maxDelayTimeMills", &self.grpc.delay_max_ms),
             ("namesrvListenPort", &self.namesrv_port),
             ("namesrvAddr", &self.name_servers.join(";")),
             ("bindAddress", &self.bind_address),

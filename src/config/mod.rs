@@ -26,6 +26,7 @@ pub use controller::{CONTROLLERS_FILE, OwnerOf, assign_voters, voters as control
 pub use group::{MembershipConfig, check_address, node_id};
 pub use kinds::{TimerConfig, TransactionConfig};
 pub use network::Access;
+pub use network::grpc::GrpcConfig;
 pub use network::security::{AuthConfig, ClientConfig, SecretConfig, SecurityConfig};
 pub use network::tls::{ClientTlsConfig, IdentityFiles, ServerTlsConfig, TlsMode};
 pub use node::{Config, NameServerConfig};

@@ -1,5 +1,6 @@
 //! Network settings: the node's addresses, the trusted source addresses, and the limits on clients.
 
+pub(super) mod grpc;
 pub(super) mod security;
 pub(super) mod tls;
 

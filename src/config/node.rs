@@ -10,6 +10,7 @@ use super::durability_settings::{self, Shape};
 use super::group::{self, MembershipConfig};
 use super::keys;
 use super::kinds::{self, TimerConfig, TransactionConfig};
+use super::network::grpc::{self, GrpcConfig};
 use super::network::security::{self, SecurityConfig};
 use super::network::{self, Access};
 use super::operations::{self, LoggingConfig, WebConfig};
@@ -44,6 +45,8 @@ pub struct Config {
     /// Whether the node also listens on RocketMQ's VIP ports, which are the client port and the
     /// write front port minus 2 (`vipChannelEnabled`).
     pub vip_channel: bool,
+    /// The settings of the gRPC port.
+    pub grpc: GrpcConfig,
     /// The source addresses that have admin, peer or proxy rights.
     pub access: Access,
     /// The broker's permission bits (`brokerPermission`). Without the write bit, routes contain no
@@ -265,6 +268,7 @@ impl Config {
             listen_port: source.number("listenPort")?,
             front_port: 0,
             vip_channel: source.flag("vipChannelEnabled")?,
+            grpc: grpc::read(&source)?,
             access: network::access(&source)?,
             permission: source.number("brokerPermission")?,
             namesrv_port: if name_servers.is_empty() || source.value("namesrvListenPort").is_some()
@@ -684,6 +688,11 @@ fn with_front_port(source: &Source<'_>, mut config: Config) -> Result<Config, Co
     ];
     if config.write_fronts {
         ports.insert(1, ("writeFrontPort", config.front_port));
+    }
+    if config.grpc.is_required {
+        ports.push(("grpcServerPort", config.grpc.port));
+    } else if ports.iter().any(|(_, port)| *port == config.grpc.port) {
+        config.grpc.port = 0;
     }
     for (at, (key, port)) in ports.iter().enumerate() {
         let clash = ports[..at]

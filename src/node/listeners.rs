@@ -14,6 +14,7 @@ use crate::broker::context::node::Node;
 use crate::cluster::router::Router;
 use crate::config::Config;
 use crate::server::gateway::Gateway;
+use crate::server::grpc;
 use crate::server::listener::{self, BoundPort};
 use crate::server::web::{self, Site};
 use crate::tls::Acceptor;
@@ -35,17 +36,36 @@ fn bind(config: &Config, port: u16, key: &'static str) -> Result<BoundPort, Stri
     listener::bind(SocketAddr::new(config.bind_address, port), key)
 }
 
+/// Listens on the gRPC port. Only listening shows whether the port is free, and the node must know
+/// that before it announces its addresses.
+fn open_grpc(config: &mut Config) -> Result<Option<grpc::Port>, StartError> {
+    if config.grpc.port == 0 {
+        return Ok(None);
+    }
+    match bind(config, config.grpc.port, "grpcServerPort").and_then(BoundPort::listen) {
+        Ok(socket) => Ok(Some(grpc::Port::new(socket))),
+        Err(why) if config.grpc.is_required => Err(StartError::Listen(why)),
+        Err(why) => {
+            tracing::warn!("this node serves no gRPC clients: {why}, or set it to 0");
+            config.grpc.port = 0;
+            Ok(None)
+        }
+    }
+}
+
 /// The ports of a node that is still starting.
 pub(super) struct BoundPorts {
     clients: Vec<(BoundPort, Listener)>,
     /// The HTTP port, which already reports that the node is starting.
     site: Option<Arc<Site>>,
+    grpc: Option<grpc::Port>,
     pub tls: Arc<Acceptor>,
 }
 
 impl BoundPorts {
-    /// Binds the client ports and opens the HTTP port.
-    pub(super) async fn bind(config: &Config) -> Result<BoundPorts, StartError> {
+    /// Binds the client ports and opens the HTTP port. Removes the default gRPC port from `config` if
+    /// the port is taken.
+    pub(super) async fn bind(config: &mut Config) -> Result<BoundPorts, StartError> {
         let tls = Arc::new(Acceptor::new(&config.security)?);
         let mut clients = Vec::new();
         for (key, port, kind) in client_ports(config) {
@@ -55,7 +75,13 @@ impl BoundPorts {
             Some(keys) => web::open(keys, &tls).await.map_err(StartError::Listen)?,
             None => None,
         };
-        Ok(BoundPorts { clients, site, tls })
+        let grpc = open_grpc(config)?;
+        Ok(BoundPorts {
+            clients,
+            site,
+            grpc,
+            tls,
+        })
     }
 
     /// Starts to listen, and adds the accept loops to `loops`.
@@ -75,6 +101,9 @@ impl BoundPorts {
         for (port, kind) in self.clients {
             let socket = port.listen().map_err(StartError::Listen)?;
             loops.spawn(serve(socket, kind));
+        }
+        if let Some(port) = self.grpc {
+            loops.spawn(port.serve(router.clone(), gateway.clone()));
         }
         // RocketMQ's VIP channel is the port two below a broker port. Few clients use it, so the
         // node runs without it if that port is taken.

@@ -124,7 +124,7 @@ pub async fn start(
     }
     data_dir::prepare(&*env.files, &config)?;
     let ports = if options.open_ports {
-        Some(BoundPorts::bind(&config).await?)
+        Some(BoundPorts::bind(&mut config).await?)
     } else {
         None
     };

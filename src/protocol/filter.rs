@@ -29,6 +29,11 @@ pub enum Filter {
 #[error("the tag expression contains only separators")]
 pub struct TagFilterError;
 
+/// Returns whether a tag expression selects a message with this tag, comparing texts and not hashes.
+pub fn lists_tag(expression: &str, tag: Option<&str>) -> bool {
+    matches!(expression, "" | "*") || expression.split(SEPARATOR).any(|it| Some(it.trim()) == tag)
+}
+
 impl Filter {
     /// Compiles a tag expression. `*` and the empty string match every message. Otherwise the
     /// expression is split at `||`, each tag is trimmed, and blank tags are dropped.

@@ -5,11 +5,13 @@
 //! at fixed offsets.
 
 mod batch;
+mod compression;
 mod ids;
 mod properties;
 mod record;
 
 pub use batch::{BatchItem, push_batch_item, split_batch};
+pub use compression::decompress;
 pub use ids::{new_unique_key, offset_message_id, parse_offset_message_id, unique_key_of};
 pub use properties::{HotProperties, Properties, push_property, tags_code};
 pub use record::{

@@ -7,6 +7,7 @@ pub mod body;
 pub mod codes;
 pub mod filter;
 pub mod frame;
+pub mod grpc;
 pub mod header;
 pub mod message;
 pub mod names;

@@ -1,4 +1,4 @@
-//! TCP listeners for the remoting protocol: binding, connection limits and the accept loop.
+//! TCP listeners of the client ports: binding, connection limits and the accept loop.
 
 use std::io;
 use std::net::SocketAddr;
@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quorumlog_raft::env::real::bound_socket;
 use rustix::process::{Resource, getrlimit};
@@ -26,7 +27,7 @@ use crate::broker::connection_closed;
 use crate::broker::context::node::Node;
 use crate::cluster::router::Router;
 use crate::limits::LogRateLimit;
-use crate::limits::{self, LimitValues};
+use crate::limits::{self, LimitValues, Permit};
 use crate::protocol::frame::Frame;
 
 const BACKLOG: u32 = 1024;
@@ -135,15 +136,30 @@ fn cannot_listen(address: SocketAddr, key: &str, error: &io::Error) -> String {
     format!("cannot listen on {address} ({key}): {error}: {cause}; change {key}")
 }
 
-/// Accepts connections until the node stops, and then waits for all connections to close.
+/// Serves remoting connections with `handler` until it stops.
 pub(super) async fn serve_with(
     listener: TcpListener,
     handler: Arc<dyn Handler>,
     gateway: Arc<Gateway>,
 ) {
+    let run = |stream, peer, permit| {
+        let (handler, gateway) = (handler.clone(), gateway.clone());
+        async move { run_connection(stream, peer, handler, &gateway, permit).await }
+    };
+    accept(listener, &gateway, handler.stopping(), run).await;
+}
+
+/// Spawns `run` for each new connection until `stopping` resolves, and then waits for all
+/// connections to close.
+pub(super) async fn accept<F: Future<Output = ()> + Send + 'static>(
+    listener: TcpListener,
+    gateway: &Gateway,
+    mut stopping: BoxFuture<'_, ()>,
+    run: impl Fn(TcpStream, SocketAddr, Permit) -> F,
+) {
     // Each connection holds a sender, so the channel closes with the last connection.
     let (open, mut all_closed) = mpsc::channel::<()>(1);
-    let mut stopping = handler.stopping();
+
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -178,11 +194,8 @@ pub(super) async fn serve_with(
         if configure(&stream).is_err() {
             continue;
         }
-        let (handler, gateway, open) = (handler.clone(), gateway.clone(), open.clone());
-        tokio::spawn(async move {
-            run_connection(stream, peer, handler, &gateway, permit).await;
-            drop(open);
-        });
+        let open = open.clone();
+        tokio::spawn(run(stream, peer, permit).map(|()| drop(open)));
     }
     drop((listener, open));
     all_closed.recv().await;

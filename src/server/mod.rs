@@ -7,6 +7,8 @@
 
 mod audit;
 pub mod gateway;
+pub mod grpc;
+mod handshake;
 pub mod listener;
 
 pub mod name_server;

@@ -13,9 +13,9 @@ use tokio::time::Instant;
 
 use super::audit::{self, AdminRequest};
 use super::gateway::Gateway;
+use super::handshake::identified;
 use super::listener::serve_with;
 use super::remoting::client::{Client, ReplySlot};
-use super::remoting::connection::identified;
 use super::remoting::read;
 use super::remoting::{Encoder, Origin};
 use crate::api::{Listener, Login, Outcome};
@@ -76,7 +76,8 @@ impl Service {
     /// Returns the reply to a request from `peer`. `connection` is a number that identifies the
     /// connection in [`Service::connection_closed`].
     pub fn answer_on(&self, connection: u64, peer: SocketAddr, frame: Frame) -> Reply {
-        let client = Arc::new(identified(connection, peer, None, &self.gateway));
+        let identity = identified(connection, peer, None, &self.gateway);
+        let client = Arc::new(Client::of(identity, &self.gateway.limits.buffers));
         self.answer(client.origin(Listener::NameServer), frame, Instant::now())
     }
 

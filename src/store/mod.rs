@@ -47,7 +47,7 @@ use crate::protocol::message::Record;
 pub use self::format::command::{
     Command, CommandOutcome, NodeInfo, SettingsSource, SubscriptionGroupConfig, TopicConfig,
 };
-pub use self::format::entry::{EntryBuilder, WriteOutcome, begin_epoch_payload};
+pub use self::format::entry::{Deduplication, EntryBuilder, WriteOutcome, begin_epoch_payload};
 pub use self::format::pending::{PendingMessage, TimerKind};
 pub use self::format::send_id::SendId;
 pub use self::index::key_item::KeyKind;

@@ -47,6 +47,8 @@ pub struct Accepted {
 /// The certificate in use.
 struct Loaded {
     config: Arc<ServerConfig>,
+    /// The same settings with the ALPN protocol `h2`, which gRPC clients require.
+    http2: Arc<ServerConfig>,
     /// The end of its validity, unless it is self-signed at startup.
     expiry: Option<SystemTime>,
 }
@@ -114,6 +116,23 @@ impl Acceptor {
     ///
     /// Fails if the handshake fails or times out, or if this kind of TLS is disabled.
     pub async fn accept(&self, stream: TcpStream) -> io::Result<Accepted> {
+        self.handshake(stream, |loaded| &loaded.config).await
+    }
+
+    /// Like [`Acceptor::accept`], but negotiates HTTP/2.
+    ///
+    /// # Errors
+    ///
+    /// Also fails if the client offers only other protocols.
+    pub async fn accept_http2(&self, stream: TcpStream) -> io::Result<Accepted> {
+        self.handshake(stream, |loaded| &loaded.http2).await
+    }
+
+    async fn handshake(
+        &self,
+        stream: TcpStream,
+        select: fn(&Loaded) -> &Arc<ServerConfig>,
+    ) -> io::Result<Accepted> {
         let handshake = async {
             let begun = LazyConfigAcceptor::new(Default::default(), stream).await?;
             let is_node =
@@ -122,7 +141,7 @@ impl Acceptor {
                 let config = self.secret.as_ref().map(|it| it.server.clone());
                 config.ok_or("the caller has a cluster secret, but clusterSecretFile is not set")
             } else {
-                let config = self.loaded.read().as_ref().map(|it| it.config.clone());
+                let config = self.loaded.read().as_ref().map(|it| select(it).clone());
                 config.ok_or("tls.server.mode is disabled")
             };
             let mut stream = begun.into_stream(config.map_err(io::Error::other)?).await?;
@@ -208,8 +227,11 @@ fn load(settings: &ServerTlsConfig) -> Result<Loaded, TlsError> {
     if expiry.is_some_and(|at| at < SystemTime::now()) {
         tracing::warn!("the certificate in tls.server.certPath has expired; replace it");
     }
+    let mut http2 = config.clone();
+    http2.alpn_protocols = vec![b"h2".to_vec()];
     Ok(Loaded {
         config: Arc::new(config),
+        http2: Arc::new(http2),
         expiry,
     })
 }

@@ -17,7 +17,7 @@ use crate::requests;
 
 const STEPS_MAX: usize = 24;
 const CALL: u8 = 32;
-const FORWARDING_VERSION: u8 = 11;
+const FORWARDING_VERSION: u8 = 12;
 
 /// The routing state of a forwarded request: caller, send id, two flags, time budget, poll number.
 type Forwarded = (Caller, Option<SendId>, bool, bool, u32, Option<u64>);

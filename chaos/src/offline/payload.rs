@@ -20,6 +20,8 @@ pub enum Unit {
     Send {
         id: Option<SendId>,
         deduplicate: bool,
+        /// The idempotency key of a gRPC send.
+        key: Option<[u64; 2]>,
         records: Vec<Placed>,
     },
     Delivery {
@@ -77,7 +79,7 @@ pub enum Command {
     CommitOffset(String, String, i64, i64),
     Lock(String, String, Vec<(String, i64)>),
     Unlock(String, String, Vec<(String, i64)>),
-    AnnounceNode(u64, u64, [String; 3], bool, NodeSettings),
+    AnnounceNode(u64, u64, [String; 4], bool, NodeSettings),
     /// Resumes log time. Holds the offset of group wall time.
     ResumeClock(i64),
     /// Opens a send session. Holds the node id, the session id, and the id of the replaced session.
@@ -89,7 +91,13 @@ pub enum Command {
     RollBack(i64, u64),
     CheckHalves(u64, Vec<(i64, u64)>),
     EnsureOffsets(String, String, Vec<(i64, i64)>),
-    Pop([String; 2], [i64; 5], Option<i64>, Option<u64>, Vec<Take>),
+    Pop(
+        [String; 2],
+        [i64; 5],
+        Option<i64>,
+        [Option<u64>; 2],
+        Vec<Take>,
+    ),
     Acknowledge(Vec<Receipt>),
     ChangeInvisibleTime(Receipt, i64, bool),
     SetRequestMode(String, String, u64, i64),
@@ -104,6 +112,10 @@ pub enum Command {
     /// Steps group wall time. Holds its new offset.
     StepClock(i64),
     SwitchToPull(String, String),
+    /// Changes a user. The scenarios have no users, so the fields are not decoded.
+    ChangeUser,
+    Renew(Vec<Receipt>, i64),
+    Release(String, u64, i64, bool),
 }
 
 type Group = (String, bool, bool, u64, i64, bool, [u64; 2], GroupExtras);
@@ -164,7 +176,7 @@ pub fn units(payload: &Bytes) -> Result<Units, String> {
         return Ok(Units::default());
     }
     let mut fields = Fields(payload);
-    if fields.u8() != Some(4) {
+    if fields.u8() != Some(5) {
         return Err("unknown payload version".to_owned());
     }
     let count = fields.u32().ok_or("truncated unit count")?;
@@ -202,11 +214,21 @@ fn send(content: &Bytes, start: usize) -> Result<Unit, String> {
     let mut fields = Fields(content);
     let flags = fields
         .u8()
-        .filter(|flags| *flags <= 3)
+        .filter(|flags| *flags <= 7)
         .ok_or("invalid flags")?;
     let id = match flags & 2 {
         0 => None,
         _ => Some(send_id(&mut fields).ok_or("truncated send id")?),
+    };
+    let key = match flags & 4 {
+        0 => None,
+        _ => Some(
+            fields
+                .u64()
+                .zip(fields.u64())
+                .ok_or("truncated key")?
+                .into(),
+        ),
     };
     let count = fields
         .u32()
@@ -222,6 +244,7 @@ fn send(content: &Bytes, start: usize) -> Result<Unit, String> {
     Ok(Unit::Send {
         id,
         deduplicate: flags & 1 == 1,
+        key,
         records,
     })
 }
@@ -288,7 +311,7 @@ fn record(content: &Bytes, start: usize, fields: &mut Fields<'_>) -> Result<Plac
 /// Decodes a value that follows the version of the commands.
 fn versioned<T: DeserializeOwned>(content: &[u8]) -> Option<T> {
     let (version, command) = content.split_first()?;
-    decode(command).filter(|_| *version == 4)
+    decode(command).filter(|_| *version == 5)
 }
 
 /// A membership entry: its version, the sets of voters, and the address of each member.

@@ -20,10 +20,9 @@ use crate::history::Got;
 use crate::wire::Record;
 use crate::workload::got_of;
 
-/// Maximum number of keys in the deduplication window.
-const WINDOW_KEYS: usize = 131_072;
-/// Time in milliseconds after which a key leaves the deduplication window.
-const WINDOW_MS: i64 = 60_000;
+/// The bounds of the deduplication window. The oldest key is evicted if the window has more keys
+/// than one bound, and the key is older than that bound's time in milliseconds.
+const WINDOW_BOUNDS: [(usize, i64); 3] = [(0, 60_000), (131_072, 10_000), (1_000_000, -1)];
 /// Number of deleted topics whose end offsets are retained.
 const ENDED_TOPICS: usize = 10_000;
 const STEP_MS: i64 = 15_000;
@@ -72,9 +71,16 @@ struct Live {
     next: BTreeMap<i32, i64>,
 }
 
-/// Deduplication key of a send: topic, incarnation, and for each message its unique id, two CRCs of
-/// its body and, for the Go client, the sender's IP address.
-type SendKey = (Arc<str>, u64, Vec<(String, (u32, u32), Option<IpAddr>)>);
+/// Deduplication key of a send.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+enum SendKey {
+    /// The topic, its incarnation and the messages.
+    Content(Arc<str>, u64, Vec<MessageKey>),
+    Given([u64; 2]),
+}
+
+/// A message's unique id, two CRCs of its body and, for the Go client, the sender's IP address.
+type MessageKey = (String, (u32, u32), Option<IpAddr>);
 
 /// The deduplication window: the keys of recent sends.
 #[derive(Debug, Default)]
@@ -91,24 +97,23 @@ impl Window {
         let now_ms = self.seen_ms.max(time_ms);
         self.clock_ms += (now_ms - self.seen_ms).min(STEP_MS);
         self.seen_ms = now_ms;
-        while let Some((at, _)) = self.order.front()
-            && self.clock_ms - at > WINDOW_MS
-        {
-            self.forget_oldest();
-        }
+        self.evict();
     }
 
     fn insert(&mut self, key: SendKey) {
-        if self.order.len() == WINDOW_KEYS {
-            self.forget_oldest();
-        }
         self.order.push_back((self.clock_ms, key.clone()));
         self.known.insert(key, ());
+        self.evict();
     }
 
-    fn forget_oldest(&mut self) {
-        if let Some((_, key)) = self.order.pop_front() {
-            self.known.remove(&key);
+    fn evict(&mut self) {
+        while let Some((at, key)) = self.order.front()
+            && WINDOW_BOUNDS
+                .iter()
+                .any(|(keys, ms)| self.order.len() > *keys && self.clock_ms - at > *ms)
+        {
+            self.known.remove(key);
+            self.order.pop_front();
         }
     }
 }
@@ -163,10 +168,11 @@ impl Replay {
                 Unit::Send {
                     id,
                     deduplicate,
+                    key,
                     records,
                 } => {
                     if id.is_none_or(|id| self.is_first(&id)) {
-                        self.send(entry, deduplicate, records);
+                        self.send(entry, (deduplicate, key), records);
                     }
                 }
                 Unit::Delivery {
@@ -193,7 +199,7 @@ impl Replay {
             entry,
             Command::EnsureTopic(Topic::plain(&copy.record.topic)),
         );
-        if self.send(entry, false, vec![copy]) {
+        if self.send(entry, (false, None), vec![copy]) {
             self.deliveries.insert(delivery, None);
         }
     }
@@ -229,7 +235,8 @@ impl Replay {
         };
         let waiting = self.waiting(from);
         let is_next = from.0 != DELAY_TOPIC || waiting.first() == Some(&offset);
-        if !(is_next && waiting.contains(&offset) && self.send(entry, false, vec![record])) {
+        if !(is_next && waiting.contains(&offset) && self.send(entry, (false, None), vec![record]))
+        {
             return;
         }
         self.waiting(from).remove(&offset);
@@ -347,7 +354,12 @@ impl Replay {
     }
 
     /// Applies a send, and returns whether its messages were stored.
-    fn send(&mut self, entry: &Entry, deduplicate: bool, records: Vec<Placed>) -> bool {
+    fn send(
+        &mut self,
+        entry: &Entry,
+        (deduplicate, given): (bool, Option<[u64; 2]>),
+        records: Vec<Placed>,
+    ) -> bool {
         for placed in &records {
             let record = &placed.record;
             let got = got_of(record, &record.topic, record.queue);
@@ -368,8 +380,8 @@ impl Replay {
             .iter()
             .any(|prefix| topic.name.starts_with(prefix))
             && waits_in.is_none();
-        let mut key = None;
-        if recognised {
+        let mut key = given.map(SendKey::Given);
+        if recognised && key.is_none() {
             let known_by = |placed: &Placed| {
                 let body = &placed.record.body;
                 let crc = (crc32fast::hash(body) & 0x7fff_ffff, crc32c::crc32c(body));
@@ -381,7 +393,7 @@ impl Replay {
             let messages = records.iter().map(known_by).collect::<Option<_>>();
             key = messages
                 .filter(|_| deduplicate)
-                .map(|messages| (topic.name.clone(), topic.incarnation, messages));
+                .map(|messages| SendKey::Content(topic.name.clone(), topic.incarnation, messages));
         }
         if key
             .as_ref()

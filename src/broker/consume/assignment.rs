@@ -53,7 +53,7 @@ async fn queues_of(
         "AVG_BY_CIRCLE" => Strategy::Circle,
         _ => return Err("strategyName must be AVG or AVG_BY_CIRCLE"),
     };
-    let members = all_members(node, request, &query.consumer_group).await;
+    let members = all_members(node, request.caller, &query.consumer_group).await;
     if members.is_empty() {
         return Err("no member of the group has sent a heartbeat");
     }

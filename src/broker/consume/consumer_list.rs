@@ -4,7 +4,11 @@
 //! whichever node they ask. Each node knows only the clients that send it heartbeats, so the lists
 //! of all nodes are merged.
 
-use crate::api::{Cause, ClientRequest, ClientResponse, ConsumerListRequest, Outcome, RequestKind};
+use tokio::time::Instant;
+
+use crate::api::{
+    Caller, Cause, ClientRequest, ClientResponse, ConsumerListRequest, Outcome, RequestKind,
+};
 use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::node::Node;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, needs};
@@ -38,12 +42,12 @@ fn union(responses: Vec<ClientResponse>) -> Vec<String> {
 }
 
 /// Returns the sorted client ids of a group's members on all reachable nodes. The calls to the
-/// peers count against the forwarding limit on behalf of the caller of `request`.
-pub(crate) async fn all_members(node: &Node, request: &Request, group: &str) -> Vec<String> {
+/// peers count against the forwarding limit on behalf of `caller`.
+pub(crate) async fn all_members(node: &Node, caller: Caller, group: &str) -> Vec<String> {
     let body = ClientRequest::ConsumerList(ConsumerListRequest {
         group: truncate_for_remark(group).to_string(),
     });
-    let list = Request::new(body, request.caller, request.arrived);
+    let list = Request::new(body, caller, Instant::now());
     let mut responses = node.cluster.ask_others(&list).await;
     responses.push(ClientResponse::Consumers(node.clients.members(group)));
     union(responses)

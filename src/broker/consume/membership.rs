@@ -10,8 +10,8 @@ use tokio::time::{Instant, sleep};
 
 use super::notifications::notify_members_changed;
 use crate::api::{
-    Cause, ClientChannel, ClientRequest, ClientResponse, MemberRecord, MembersRequest, Outcome,
-    RequestKind, SendRequest,
+    Cause, ClientChannel, ClientRequest, ClientResponse, Listener, MemberRecord, MembersRequest,
+    Outcome, RequestKind, SendRequest,
 };
 use crate::broker::context::clients::shared::SharedMembers;
 use crate::broker::context::node::Node;
@@ -93,6 +93,10 @@ pub(crate) fn identify(node: &Node, request: &Request) {
     let (Some(_), Some(channel)) = (&node.config.group_address, &request.channel) else {
         return;
     };
+    // gRPC requests name their client, so the transport registers it.
+    if request.caller.listener == Listener::Grpc {
+        return;
+    }
     let (group, client_id) = match &request.body {
         ClientRequest::Send(send) => return identify_producer(node, request, channel, send),
         ClientRequest::Pull(pull) => (&pull.group, None),

@@ -12,3 +12,4 @@ pub(super) mod pop_acks;
 pub(super) mod pop_rules;
 pub(super) mod pull;
 pub(super) mod pull_rules;
+pub(super) mod renewal;

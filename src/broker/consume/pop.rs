@@ -18,6 +18,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::pop_rules::{self as rules, PoppedMessage};
 use super::pull::TIME_LIMIT;
 use super::pull_rules::{check_access, check_queue};
+use super::renewal::holder_of;
 use crate::api::{
     ClientRequest, ClientResponse, NotificationRequest, NotificationResponse, Outcome, PeekRequest,
     PeekResponse, PopRequest, PopSource, Refusal, RequestKind,
@@ -80,7 +81,16 @@ type LongPolls = [LongPoll; 2];
 
 async fn pop(node: &Node, request: &Request, args: &PopRequest) -> Outcome {
     let limits = rules::limits(args.max_messages)?;
-    let plan = Plan::check(node, request, &args.source).await?;
+    let is_orderly_group = || {
+        node.store
+            .group(&args.source.group)
+            .is_some_and(|it| it.orderly)
+    };
+    let source = PopSource {
+        orderly: args.source.orderly || (args.follows_group_order && is_orderly_group()),
+        ..args.source.clone()
+    };
+    let plan = Plan::check(node, request, &source).await?;
     let invisible_ms = rules::invisible_ms(args.invisible_ms)?;
     let filter = filter_of(node, args)?;
     plan.ensure_offsets(args.start_at_first).await?;
@@ -92,7 +102,10 @@ async fn pop(node: &Node, request: &Request, args: &PopRequest) -> Outcome {
             break;
         };
         let (selections, messages) = read?;
-        let pop = plan.pop_now(invisible_ms);
+        let pop = Pop {
+            holder: args.holder.as_deref().map(holder_of),
+            ..plan.pop_now(invisible_ms)
+        };
         let count = messages.len() as u64;
         let _counted = node.charge(Resource::PopInFlight, request, &pop.group, count)?;
         let popped = match propose_pop(node, &pop, selections, messages).await {
@@ -270,6 +283,7 @@ impl<'a> Plan<'a> {
             invisible_ms,
             orderly: source.orderly.then_some(self.retries_max),
             attempt: source.attempt.as_ref().map(|id| xxh3_64(id.as_bytes())),
+            holder: None,
         }
     }
 

@@ -7,7 +7,7 @@ use super::pop_rules::invisible_ms;
 use super::pull_rules::check_queue;
 use crate::api::{
     AckRequest, BatchAckRequest, Cause, ChangeInvisibleRequest, ChangeInvisibleResponse,
-    ClientResponse, MessageReceipt, Outcome, Refusal, RequestKind,
+    ClientResponse, MessageReceipt, Outcome, QueueAck, Refusal, RequestKind,
 };
 use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::node::Node;
@@ -49,14 +49,7 @@ fn acknowledge_batch(
     request: &Request,
     batch: &BatchAckRequest,
 ) -> Result<Prepared, Refusal> {
-    let receipts = batch.0.iter().cloned().map(|ack| Receipt {
-        group: ack.group,
-        topic: ack.topic,
-        queue: ack.queue,
-        offsets: ack.offsets,
-        pop_ms: ack.pop_ms,
-    });
-    let receipts: Vec<Receipt> = receipts.collect();
+    let receipts = Vec::from_iter(batch.0.iter().cloned().map(Receipt::from));
     let mut refusal =
         Cause::InvalidReceipt.refusal("the batch of acknowledgements (acks) is empty");
     for receipt in &receipts {
@@ -156,4 +149,16 @@ fn finish(node: &Node, request: &Request, write: &Write, outcome: WriteOutcome) 
         receipt,
         invisible_ms: until_ms.saturating_sub(receipt.pop_ms),
     }))
+}
+
+impl From<QueueAck> for Receipt {
+    fn from(ack: QueueAck) -> Receipt {
+        Receipt {
+            group: ack.group,
+            topic: ack.topic,
+            queue: ack.queue,
+            offsets: ack.offsets,
+            pop_ms: ack.pop_ms,
+        }
+    }
 }

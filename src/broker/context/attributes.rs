@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::api::MessageType;
+
 const MESSAGE_TYPES: &[&str] = &[
     "UNSPECIFIED",
     "NORMAL",
@@ -22,6 +24,15 @@ pub(crate) fn read(kept: &str) -> BTreeMap<&str, &str> {
     kept.split(',')
         .filter_map(|part| part.strip_prefix('+')?.split_once('='))
         .collect()
+}
+
+/// Returns the message types that a topic with the stored attributes `kept` accepts. A topic without
+/// a type accepts all.
+pub(crate) fn message_types(kept: &str) -> Vec<MessageType> {
+    let wanted = read(kept).get("message.type").copied();
+    let wanted = wanted.filter(|name| !matches!(*name, "MIXED" | "UNSPECIFIED"));
+    let is_accepted = |it: &MessageType| wanted.is_none_or(|name| name == it.name());
+    MessageType::ALL.into_iter().filter(is_accepted).collect()
 }
 
 /// Applies the requested `+key=value` and `-key` changes, and returns the attributes to store.

@@ -1,5 +1,6 @@
 //! The context of all handlers: configuration, replicated state, cluster access and clients.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -61,6 +62,8 @@ pub struct Node {
     pub(crate) shared_members: Mutex<SharedMembers>,
     /// The other broker groups that have registered with the built-in name server.
     pub(crate) brokers: Mutex<Registry>,
+    /// The gRPC addresses of other broker groups by name, each with the time of the last query.
+    pub(crate) grpc_addresses: Mutex<BTreeMap<String, (Instant, Vec<String>)>>,
     pub(crate) long_polls: Arc<LongPolls>,
     pub(crate) pop_claims: PopClaims,
     pub(crate) disk_reads: DiskReads,
@@ -99,6 +102,7 @@ impl Node {
             shared_members: Mutex::new(SharedMembers::new(process, clients.clone())),
             clients,
             brokers: Mutex::default(),
+            grpc_addresses: Mutex::default(),
             started: Instant::now(),
             blocking_threads: Semaphore::new(BLOCKING_THREADS_MAX),
             disk_reads: DiskReads::new(

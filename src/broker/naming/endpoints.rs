@@ -37,6 +37,9 @@ pub(crate) const GROUP_ADDRESS: &str = "groupAddress";
 pub(crate) const IS_QUORUMLOG: &str = "quorumlog";
 /// Extension field of a request for the cluster table. The caller accepts an incomplete table.
 pub(crate) const ALLOWS_PARTIAL: &str = "allowsPartial";
+/// Extension field of the cluster table with the local group's gRPC addresses, separated by commas.
+/// The reply has the field only if the request has it.
+pub(super) const GRPC_ADDRESSES: &str = "grpcAddresses";
 /// Extension field of the cluster table that lists the lost broker groups, separated by commas.
 const LOST_BROKERS: &str = "lostBrokers";
 
@@ -160,6 +163,10 @@ fn cluster_table(server: &impl NameServer, request: &Request) -> Result<Reply, R
     let (mut reply, lost) = (success().with_body(body), server.registry().lost());
     if !lost.is_empty() {
         reply = reply.with(LOST_BROKERS, lost.join(","));
+    }
+    let wants_grpc = request.frame().header.ext.text(GRPC_ADDRESSES).is_some();
+    if let Some(node) = local.filter(|_| wants_grpc) {
+        reply = reply.with(GRPC_ADDRESSES, local_group::grpc_addresses(node).join(","));
     }
     final_if(is_final, reply)
 }

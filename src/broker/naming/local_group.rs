@@ -36,6 +36,11 @@ pub(super) fn brokers(node: &Node) -> Vec<RouteBroker> {
     ClusterSnapshot::of(node).route_inputs().cluster_entries()
 }
 
+/// Returns the gRPC addresses of the group.
+pub(super) fn grpc_addresses(node: &Node) -> Vec<String> {
+    ClusterSnapshot::of(node).route_inputs().grpc_addresses()
+}
+
 /// Returns whether this node has the other nodes' addresses, or knows that the log holds none.
 pub(super) fn knows_addresses(node: &Node) -> bool {
     let snapshot = ClusterSnapshot::of(node);

@@ -14,6 +14,7 @@
 
 mod endpoints;
 mod key_values;
+mod layout;
 mod local_group;
 mod queues;
 mod registration;
@@ -26,6 +27,7 @@ pub(crate) use self::endpoints::{
     ALL_TOPICS, ALLOWS_PARTIAL, GROUP_ADDRESS, IS_QUORUMLOG, LOCAL_GROUP_ENDPOINTS, LOST_MAJORITY,
     TOPICS_BEFORE, TOPICS_FROM, common_endpoints,
 };
+pub(crate) use self::layout::{ENDPOINTS as LAYOUT_ENDPOINTS, relay_recall};
 pub(crate) use self::queues::read_queues;
 pub use self::registration::BrokerName;
 pub(crate) use self::registration::{Registration, ServerKind, registration};

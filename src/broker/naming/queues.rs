@@ -1,48 +1,40 @@
-//! Lists the readable queues of a topic, for server-side queue assignment.
-//!
-//! With external name servers (`namesrvAddr`), the list includes the queues of other brokers.
+//! Looks up the queues of a topic in the whole cluster, for server-side queue assignment and for
+//! gRPC routes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::select_ok;
 use tokio::time::timeout;
 
+use crate::broker::context::brokers::group_of;
 use crate::broker::context::node::Node;
-
-use crate::client::{Connector, TopicRoute};
-use crate::protocol::body::MessageQueue;
+use crate::client::{ClientError, Connector, TopicRoute};
+use crate::protocol::body::{MessageQueue, RouteBroker};
+use crate::protocol::codes::response;
 use crate::protocol::names::QUEUES_MAX;
 use crate::protocol::permission::PERM_READ;
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
 /// Returns the readable queues of a topic on all brokers, or `None` if this node does not know the
 /// topic or no external name server responds in time.
 pub(crate) async fn read_queues(node: &Node, topic: &str) -> Option<BTreeSet<MessageQueue>> {
     let own = node.store.topic(topic)?;
-    let mut brokers = vec![(
+    let own = (
         node.config.broker_name.clone(),
         own.perm,
         own.read_queues as i32,
-    )];
-    if !node.config.name_servers.is_empty() {
-        let servers = node.config.name_servers.iter();
-        let first = select_ok(
-            servers.map(|server| Box::pin(async { route(node, server, topic).await.ok_or(()) })),
-        );
-        let (route, _) = timeout(ANSWER_WITHIN, first).await.ok()?.ok()?;
-        let others = route
-            .queue_datas
-            .into_iter()
-            .filter(|data| data.broker_name != node.config.broker_name);
-        brokers.extend(others.map(|data| (data.broker_name, data.perm, data.read_queue_nums)));
-    }
-    let readable = brokers.iter().filter(|(_, perm, _)| perm & PERM_READ != 0);
+    );
+    let others = other_groups(node, topic).await?.into_iter();
+    let brokers = others
+        .map(|it| (it.name, it.perm as u32, it.read_queue_nums))
+        .chain([own]);
+    let readable = brokers.filter(|(_, perm, _)| perm & PERM_READ != 0);
     let queues = readable.flat_map(|(name, _, count)| {
-        (0..*count)
+        (0..count)
             .take(QUEUES_MAX as usize)
-            .map(|queue_id| MessageQueue {
+            .map(move |queue_id| MessageQueue {
                 broker_name: name.clone(),
                 queue_id,
                 topic: topic.to_string(),
@@ -51,11 +43,52 @@ pub(crate) async fn read_queues(node: &Node, topic: &str) -> Option<BTreeSet<Mes
     Some(queues.collect())
 }
 
-async fn route(node: &Node, server: &str, topic: &str) -> Option<TopicRoute> {
-    let net = node.cluster.group.env().net.clone();
-    let connection = Connector::new(net, ANSWER_WITHIN)
-        .connect(server)
-        .await
-        .ok()?;
-    connection.route(topic).await.ok()
+/// Returns the other broker groups that serve a topic, or `None` if no external name server
+/// responds in time.
+pub(super) async fn other_groups(node: &Node, topic: &str) -> Option<Vec<RouteBroker>> {
+    let mut brokers = if node.config.name_servers.is_empty() {
+        node.brokers.lock().route(topic)
+    } else {
+        let servers = node.config.name_servers.iter();
+        let first = select_ok(servers.map(|server| Box::pin(route(node, server, topic))));
+        timeout(ANSWER_WITHIN, first).await.ok()?.ok()?.0
+    };
+    brokers.retain(|it| group_of(&it.name) == it.name && it.name != node.config.broker_name);
+    Some(brokers)
+}
+
+/// Returns a connector for requests to name servers and other broker groups.
+pub(super) fn connector(node: &Node) -> Connector {
+    Connector::new(node.cluster.group.env().net.clone(), ANSWER_WITHIN)
+}
+
+async fn route(node: &Node, server: &str, topic: &str) -> Result<Vec<RouteBroker>, ClientError> {
+    match connector(node).connect(server).await?.route(topic).await {
+        Err(error) if error.code() == Some(response::TOPIC_NOT_EXIST) => Ok(Vec::new()),
+        route => route.map(brokers_of),
+    }
+}
+
+fn brokers_of(route: TopicRoute) -> Vec<RouteBroker> {
+    let by_name = route
+        .broker_datas
+        .into_iter()
+        .map(|it| (it.broker_name.clone(), it));
+    let mut by_name = BTreeMap::from_iter(by_name);
+    let brokers = route.queue_datas.into_iter().map(|queues| {
+        let broker = by_name.remove(&queues.broker_name).unwrap_or_default();
+        let addresses = broker.broker_addrs.into_iter();
+        RouteBroker {
+            name: queues.broker_name,
+            cluster: broker.cluster,
+            addresses: addresses
+                .map(|(id, address)| (id.unsigned_abs(), address))
+                .collect(),
+            read_queue_nums: queues.read_queue_nums,
+            write_queue_nums: queues.write_queue_nums,
+            perm: queues.perm as i32,
+            topic_sys_flag: 0,
+        }
+    });
+    brokers.collect()
 }

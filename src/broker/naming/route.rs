@@ -158,6 +158,28 @@ impl RouteInputs<'_> {
         }
     }
 
+    /// Returns the gRPC addresses of the group. The list does not depend on which nodes are running,
+    /// because a client opens new connections and drops its queues whenever the list changes.
+    pub fn grpc_addresses(&self) -> Vec<String> {
+        let nodes = self
+            .members()
+            .into_iter()
+            .filter_map(|id| self.nodes.get(&id));
+        let addresses = nodes
+            .map(|node| node.grpc_address.clone())
+            .filter(|it| !it.is_empty());
+        let group_host = self
+            .config
+            .group_address
+            .as_ref()
+            .and_then(|it| it.rsplit_once(':'));
+        match (group_host, self.config.grpc.port) {
+            (None, _) => addresses.collect(),
+            (Some(_), 0) => Vec::new(),
+            (Some((host, _)), port) => vec![format!("{host}:{port}")],
+        }
+    }
+
     /// Returns the members of the group, or the voters until the membership is known.
     fn members(&self) -> BTreeSet<NodeId> {
         if self.view.members.is_empty() {

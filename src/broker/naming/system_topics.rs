@@ -3,6 +3,7 @@
 //! It also logs a warning for each setting that overrides the configuration file, and for duplicate
 //! broker ids.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -166,6 +167,7 @@ pub(crate) fn node_info(config: &Config) -> NodeInfo {
         address: at(config.listen_port),
         front_address: at(config.front_port),
         namesrv_address: at(config.namesrv_port),
+        grpc_address: grpc_address(config).map_or_else(String::new, |it| it.to_string()),
         slave_read: config.slave_read,
         settings: config.durability_settings.clone(),
         settings_source: SettingsSource {
@@ -173,6 +175,13 @@ pub(crate) fn node_info(config: &Config) -> NodeInfo {
             note: config.change_note.clone(),
         },
     }
+}
+
+/// Returns the address of this node's gRPC port. gRPC routes with several nodes cannot have names.
+fn grpc_address(config: &Config) -> Option<SocketAddr> {
+    let literal = config.broker_host.trim_matches(['[', ']']).parse();
+    let ip = literal.unwrap_or(config.broker_ip.into());
+    (config.grpc.port != 0).then_some(SocketAddr::new(ip, config.grpc.port))
 }
 
 #[cfg(test)]

@@ -30,7 +30,7 @@ use crate::protocol::names;
 use crate::protocol::permission::PERM_READ_WRITE;
 use crate::protocol::recall::RecallHandle;
 use crate::store::format::entry::RECORD_PREFIX_BYTES;
-use crate::store::{Command, SubscriptionGroupConfig, TopicConfig, WriteOutcome};
+use crate::store::{Command, Deduplication, SubscriptionGroupConfig, TopicConfig, WriteOutcome};
 
 pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::write(
     RequestKind::Send,
@@ -121,7 +121,11 @@ fn target<'a>(
             created
         }
     };
-    let queue = match rules::choose_queue(send.queue_id, &topic) {
+    let requested = match &send.typed {
+        Some(typed) => rules::typed_queue(typed, &topic, &node.live())?,
+        None => send.queue_id,
+    };
+    let queue = match rules::choose_queue(requested, &topic) {
         QueueChoice::Queue(queue) => queue,
         QueueChoice::Any => match request.id {
             // Derive the queue from the sequence number, so every retry chooses the same queue.
@@ -261,7 +265,10 @@ fn single(
             properties: Bytes::from(properties),
             body: body.clone(),
         }]),
-        deduplicate: rules::deduplicates(&destination, found.pulled, &node.config),
+        deduplicate: deduplication(
+            send,
+            rules::deduplicates(&destination, found.pulled, &node.config),
+        ),
         waits: found.waits,
         queue: target.queue,
         transaction_id: Some(unique_key),
@@ -304,13 +311,26 @@ fn batch(
             ..common(node, send, request)
         },
         each: each.collect(),
-        deduplicate: rules::deduplicates(&destination, pulled, &node.config),
+        deduplicate: deduplication(
+            send,
+            rules::deduplicates(&destination, pulled, &node.config),
+        ),
         waits: found.waits,
         queue: target.queue,
         transaction_id: found.unique_key.map(str::to_string),
     };
     rules::check_stored_bytes(messages.records())?;
     Ok(messages)
+}
+
+/// Returns the way in which retries of a send are recognized. The content of a typed send never
+/// identifies it, because its client may reuse a message id.
+fn deduplication(send: &SendRequest, by_content: bool) -> Deduplication {
+    match &send.typed {
+        Some(typed) => (typed.idempotency_key).map_or(Deduplication::Off, Deduplication::ByKey),
+        None if by_content => Deduplication::ByContent,
+        None => Deduplication::Off,
+    }
 }
 
 /// Returns the record fields that all messages of a send share.

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::api::{Cause, Refusal, SendRequest};
+use crate::api::{Cause, Refusal, SendRequest, TypedSend};
+use crate::broker::context::attributes::message_types;
 use crate::broker::context::system_properties::{check_reserve, check_supported, missing_feature};
 use crate::cluster::proposer::WRITE_BYTES_MAX;
 use crate::config::{Config, TimerConfig};
@@ -15,7 +16,7 @@ use crate::protocol::message::{
 };
 use crate::protocol::names;
 use crate::protocol::names::REGION;
-use crate::protocol::permission::{PERM_INHERIT, PERM_READ_WRITE};
+use crate::protocol::permission::{PERM_INHERIT, PERM_READ_WRITE, PERM_WRITE};
 use crate::store::format::entry::RECORD_PREFIX_BYTES;
 use crate::store::{SubscriptionGroupConfig, TopicConfig};
 
@@ -102,6 +103,48 @@ pub(crate) fn choose_queue(requested: i32, topic: &TopicConfig) -> QueueChoice {
         return QueueChoice::Illegal;
     }
     QueueChoice::Queue(requested)
+}
+
+/// Checks a typed send against its topic, and returns its queue id, or -1 for any queue.
+pub(crate) fn typed_queue(
+    typed: &TypedSend,
+    topic: &TopicConfig,
+    config: &Config,
+) -> Result<i32, Refusal> {
+    if topic.perm & config.permission & PERM_WRITE == 0 {
+        let remark = format!(
+            "topic {} has no writable queue: check perm and brokerPermission",
+            topic.name
+        );
+        return Err(Cause::Forbidden.refusal(remark));
+    }
+    if config.grpc.checks_message_type
+        && !message_types(&topic.attributes).contains(&typed.message_type)
+    {
+        return Err(Cause::WrongMessageType.refusal(format!(
+            "message_type {} does not match the attribute message.type of topic {}",
+            typed.message_type.name(),
+            topic.name
+        )));
+    }
+    let queue = |hash: i32| consistent_hash(hash.into(), topic.write_queues);
+    Ok(typed.group_hash.map_or(-1, queue))
+}
+
+/// Maps `hash` to one of `buckets` buckets with the jump consistent hash of Lamping and Veach. The
+/// rounding equals that of Guava's `Hashing.consistentHash`, which RocketMQ's proxy uses.
+fn consistent_hash(hash: i64, buckets: u32) -> i32 {
+    let (mut state, mut bucket) = (hash as u64, 0);
+    loop {
+        state = state
+            .wrapping_mul(2_862_933_555_777_941_757)
+            .wrapping_add(1);
+        let random = f64::from(((state >> 33) as i32).wrapping_add(1)) / 2f64.powi(31);
+        match (f64::from(bucket + 1) / random) as i32 {
+            next if u32::try_from(next).is_ok_and(|next| next < buckets) => bucket = next,
+            _ => return bucket,
+        }
+    }
 }
 
 /// Returns whether a message for a retry topic has exhausted its retries and must go to the

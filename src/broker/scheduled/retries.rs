@@ -12,18 +12,27 @@ use quorumlog_raft::WriteKind;
 use tokio::time::{Instant, sleep};
 
 use super::delivery::{self, PIPELINE, POLL_INTERVAL, RETRY_DELAY};
-use crate::api::Refusal;
+use crate::api::{Cause, ClientResponse, DeadLetterRequest, Outcome, Refusal, RequestKind};
 use crate::broker::context::errors::unreadable;
 use crate::broker::context::node::Node;
 use crate::broker::context::system_properties::reserved_value;
-use crate::cluster::request::REPLY_WITHIN;
+use crate::cluster::endpoint::{Audience, Endpoint, Prepared, needs};
+use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::cluster::wait_for_change;
 use crate::cluster::write::{Change, Messages, Write};
 use crate::protocol::message::{Record, offset_message_id, property, push_property};
 use crate::protocol::names;
 use crate::store::format::pop::{EVICTED, Expected, Receipt, Requeue};
 use crate::store::state::popped::{IN_FLIGHT_MAX, InFlight};
-use crate::store::{Command, DueRetries, SubscriptionGroupConfig};
+use crate::store::{Command, DueRetries, SubscriptionGroupConfig, WriteOutcome};
+
+pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
+    RequestKind::DeadLetter,
+    WriteKind::Messages,
+    Audience::Client(needs::client),
+    |node, request| Box::pin(dead_letter(node, request.payload())),
+    dead_lettered,
+)];
 
 /// Minimum time between two warnings about groups that have too many messages in flight.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -155,6 +164,51 @@ async fn discard_purged(node: &Node, due: &DueRetries) -> Result<(), Refusal> {
     let deadline = Instant::now() + REPLY_WITHIN;
     let written = node.cluster.proposer.command(deadline, &command);
     written.await.map(drop)
+}
+
+/// Requeues a message whose consumer has used up all attempts in its own memory.
+async fn dead_letter(
+    node: &Node,
+    DeadLetterRequest(popped): &DeadLetterRequest,
+) -> Result<Prepared, Refusal> {
+    let receipt = popped
+        .receipt
+        .clone()
+        .map_err(|why| Cause::Malformed.refusal(why))?;
+    let delivery = node
+        .store
+        .in_flight(&popped.group, &popped.topic, popped.queue, popped.offset);
+    let Some(delivery) = delivery.filter(|it| it.pop_ms == receipt.pop_ms) else {
+        return Ok(ClientResponse::Done.into());
+    };
+    let due = DueRetries {
+        group: popped.group.clone(),
+        topic: popped.topic.clone(),
+        queue: popped.queue,
+        messages: vec![(popped.offset, Some(delivery))],
+    };
+    let group = SubscriptionGroupConfig {
+        retry_max_times: -1,
+        ..SubscriptionGroupConfig::new(&popped.group)
+    };
+    let mut failed = delivery;
+    failed.suspended = false;
+    let message = read(node, &due).await?.pop();
+    let write = message.and_then(|message| requeue(node, &group, &message, Some(failed)));
+    write.map(Prepared::Write).ok_or_else(not_requeued)
+}
+
+fn dead_lettered(node: &Node, request: &Request, _: &Write, outcome: WriteOutcome) -> Outcome {
+    let DeadLetterRequest(popped) = request.payload();
+    node.long_polls.wake(&popped.topic, popped.queue);
+    match outcome {
+        WriteOutcome::Stored { .. } => Ok(ClientResponse::Done),
+        _ => Err(not_requeued()),
+    }
+}
+
+fn not_requeued() -> Refusal {
+    Refusal::Busy("the message or its dead-letter topic changed concurrently: retry".to_string())
 }
 
 /// Requeue operations that are proposed together.

@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use miniz_oxide::inflate::decompress_to_vec_zlib_with_limit as inflate;
 use serde_json::{Value, json};
 
 use super::broker::{Broker, lag, no_such_topic};
@@ -16,7 +15,7 @@ use super::when;
 use crate::cli::CliError;
 use quorumlog::client::{Pull, Request, StoredMessage};
 use quorumlog::protocol::codes::{request as code, response};
-use quorumlog::protocol::message::{BODY_BYTES_MAX, Record, SYS_FLAG_COMPRESSED};
+use quorumlog::protocol::message::{BODY_BYTES_MAX, Record, SYS_FLAG_COMPRESSED, decompress};
 use quorumlog::protocol::names;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -267,7 +266,9 @@ fn print(
 fn add_body(record: &Record<'_>, json: &mut Value) -> String {
     let plain = match record.sys_flag() & SYS_FLAG_COMPRESSED {
         0 => Some(record.body().to_vec()),
-        _ => inflate(record.body(), BODY_BYTES_MAX).ok(),
+        _ => decompress(record.body(), BODY_BYTES_MAX)
+            .ok()
+            .filter(|it| it.len() <= BODY_BYTES_MAX),
     };
     if let Some(Ok(text)) = plain.as_deref().map(str::from_utf8) {
         json["body"] = text.into();

@@ -207,12 +207,14 @@ fn how_to_connect(nodes: &[Node]) -> String {
          Java     producer.setNamesrvAddr(\"{list}\");\n  \
          Go       producer.WithNsResolver(primitive.NewPassthroughResolver([]string{{{}}}))\n  \
          C++      producer.setNamesrvAddr(\"{list}\");\n  \
-         Python   producer.set_name_server_address(\"{list}\")\n\
+         Python   producer.set_name_server_address(\"{list}\")\n  \
+         gRPC     endpoints \"{}\"\n\
          status:        quorumlog status{option}\n\
          topics:        quorumlog topic list{option}\n\
          benchmark:     quorumlog bench produce{option} -c 64 -i 16\n\
          Press Ctrl-C to stop the cluster.",
         quoted.join(", "),
+        Vec::from_iter(nodes.iter().map(|it| format!("127.0.0.1:{}", it.grpc_port))).join(";"),
     )
 }
 

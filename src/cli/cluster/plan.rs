@@ -15,6 +15,10 @@ const STEP: u32 = 10;
 const PEER_DISTANCE: u32 = 10_000;
 /// The first name server port when the base port is the default.
 const NAMESRV_PORT: u32 = 9876;
+/// The first gRPC port when the base port is the default.
+const GRPC_PORT: u32 = 8081;
+/// The distance from the client port to the gRPC port with any other base port.
+const GRPC_DISTANCE: u32 = 2;
 /// The distance from any other base port to the first name server port.
 const NAMESRV_DISTANCE: u32 = 20_000;
 
@@ -28,6 +32,7 @@ pub(super) struct Node {
     pub client_port: u16,
     pub peer_port: u16,
     pub namesrv_port: u16,
+    pub grpc_port: u16,
     pub dir: PathBuf,
 }
 
@@ -57,12 +62,13 @@ impl Node {
     }
 
     /// Returns the ports that the node listens on, each with its configuration key.
-    pub fn ports(&self) -> [(&'static str, u16); 4] {
+    pub fn ports(&self) -> [(&'static str, u16); 5] {
         [
             ("listenPort", self.client_port),
             ("writeFrontPort", self.client_port + 1),
             ("namesrvListenPort", self.namesrv_port),
             ("dLegerPeers", self.peer_port),
+            ("grpcServerPort", self.grpc_port),
         ]
     }
 }
@@ -75,7 +81,7 @@ impl Node {
 ///
 /// With base port P, node n uses client port P + 10n and peer port P + 10000 + n. Its name server
 /// port is 9876 + n for the default base port, P + 20000 + n if P is below 21024, and P - 20000 + n
-/// otherwise.
+/// otherwise. Its gRPC port is 8081 + n for the default base port, and P + 10n + 2 otherwise.
 pub(super) fn plan(groups: u16, count: u16, base: u16, dir: &Path) -> Result<Vec<Node>, CliError> {
     let wide = u32::from(base);
     let namesrv = match base {
@@ -108,6 +114,10 @@ pub(super) fn plan(groups: u16, count: u16, base: u16, dir: &Path) -> Result<Vec
                 client_port: port(wide + STEP * n)?,
                 peer_port: port(wide + PEER_DISTANCE + n)?,
                 namesrv_port: port(namesrv + n)?,
+                grpc_port: port(match base {
+                    BASE_PORT => GRPC_PORT + n,
+                    _ => wide + STEP * n + GRPC_DISTANCE,
+                })?,
                 dir: dir.join(folder),
             })
         })
@@ -136,6 +146,7 @@ pub(super) fn config_text(node: &Node, nodes: &[Node]) -> String {
          bindAddress=127.0.0.1\n\
          listenPort={}\n\
          namesrvListenPort={}\n\
+         grpcServerPort={}\n\
          {registration}\
          storePathRootDir={}\n\
          enableDLegerCommitLog=true\n\
@@ -148,6 +159,7 @@ pub(super) fn config_text(node: &Node, nodes: &[Node]) -> String {
          diskSpaceWarningLevelRatio=100\n",
         node.client_port,
         node.namesrv_port,
+        node.grpc_port,
         escaped(&node.dir.join("store")),
         peers.join(";"),
         node.name,

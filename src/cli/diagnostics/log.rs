@@ -192,6 +192,8 @@ fn command_text(command: &Command) -> String {
         Command::ChangeInvisibleTime { receipt, .. } => {
             format!("change invisible time {} {}", receipt.group, receipt.topic)
         }
+        Command::Renew { receipts, .. } => format!("renew {} receipts", receipts.len()),
+        Command::Release { group, .. } => format!("release the messages of a member of {group}"),
         Command::SwitchToPull { group, topic } => format!("switch to pull {group} {topic}"),
         Command::SetRequestMode { group, topic, .. } => format!("request mode {group} {topic}"),
         Command::Trim { position, mins } => {

@@ -7,7 +7,9 @@
 use serde::Deserialize;
 
 use crate::access::{Actions, Denied, Grant, Kind};
-use crate::api::{ClientRequest, PopSource, RouteRequest};
+use crate::api::{
+    BatchAckRequest, ClientRequest, DeadLetterRequest, PopSource, RenewRequest, RouteRequest,
+};
 use crate::cluster::request::Request;
 use crate::protocol::body::{LockBatch, TopicSettings, from_json};
 use crate::protocol::names;
@@ -44,16 +46,24 @@ pub(crate) fn client(request: &Request, grant: &Grant<'_>) -> Verdict {
         ClientRequest::Pop(pop) => pops(&pop.source),
         ClientRequest::Peek(peek) => pops(&peek.source),
         ClientRequest::Notification(notification) => pops(&notification.0),
-        ClientRequest::Ack(ack) => consumes(&ack.group, &ack.topic),
-        ClientRequest::BatchAck(batch) => {
+        ClientRequest::Ack(ack) | ClientRequest::DeadLetter(DeadLetterRequest(ack)) => {
+            consumes(&ack.group, &ack.topic)
+        }
+        ClientRequest::BatchAck(BatchAckRequest(acks))
+        | ClientRequest::Renew(RenewRequest(acks)) => {
             grant.some_topic(Actions::SUB)?;
-            (batch.0.iter()).try_for_each(|ack| consumes(&ack.group, &ack.topic))
+            (acks.iter()).try_for_each(|ack| consumes(&ack.group, &ack.topic))
         }
         ClientRequest::ChangeInvisible(it) => consumes(&it.message.group, &it.message.topic),
         ClientRequest::CommitOffset(it) => both(grant, &it.group, &it.topic, COMMIT),
         ClientRequest::QueryOffset(it) => both(grant, &it.group, &it.topic, READ),
         ClientRequest::QueuePosition(it) => grant.topic(&it.topic, READ),
         ClientRequest::QueryRoute(route) => self::route(route, grant),
+        ClientRequest::Layout(it) => match &it.consumer_group {
+            Some(group) => consumes(group, &it.topic),
+            None => grant.topic(&it.topic, USE),
+        },
+        ClientRequest::Release(release) => grant.group(&release.group, Actions::SUB),
         ClientRequest::QueryAssignment(it) => consumes(&it.consumer_group, &it.topic),
         ClientRequest::Heartbeat(heartbeat) => heartbeat.consumers.iter().try_for_each(|data| {
             grant.group(&data.group, Actions::SUB)?;

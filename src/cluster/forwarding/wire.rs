@@ -12,7 +12,7 @@ use crate::cluster::clock::PeerTime;
 use crate::cluster::stats::downtime::Ledger;
 use crate::store::{Command, SendId};
 
-const VERSION: u8 = 11;
+const VERSION: u8 = 12;
 /// The length in bytes of a peer message's prefix: the version byte and the header's length
 /// (`u64`).
 const PREFIX_BYTES: usize = 9;

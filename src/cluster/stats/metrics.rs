@@ -52,6 +52,9 @@ pub(crate) struct Call {
     pub response: i32,
     pub long_polling: bool,
     pub one_way: bool,
+    /// The method of a gRPC call. `request` is then the corresponding remoting code, and `response`
+    /// the code in the response's status.
+    pub grpc_method: Option<&'static str>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -286,6 +289,7 @@ mod tests {
                 response: 0,
                 long_polling: false,
                 one_way: false,
+                grpc_method: None,
             };
             metrics.answered(call, Duration::from_micros(us));
         }

@@ -23,6 +23,7 @@ use crate::limits::{Account, Buffers};
 use crate::protocol::codes::response;
 use crate::protocol::frame::{Frame, Reply, encode_request};
 use crate::protocol::header::FLAG_ONEWAY;
+use crate::server::handshake::Identity;
 
 /// Reading from a client's connection pauses while the send buffer holds more bytes than this.
 pub(crate) const QUEUED_BYTES_PAUSE: usize = 1024 * 1024;
@@ -132,6 +133,14 @@ impl Client {
             reader: Notify::new(),
             drained: Notify::new(),
             calls: Calls::default(),
+        }
+    }
+
+    /// Creates the state of a new connection.
+    pub(crate) fn of(identity: Identity, buffers: &Arc<Buffers>) -> Client {
+        Client {
+            is_peer: identity.is_peer,
+            ..Client::new(identity.id, identity.peer, identity.principal, buffers)
         }
     }
 

@@ -131,8 +131,12 @@ pub fn decode(frame: Frame) -> Result<ClientRequest, Refusal> {
         }),
         RequestKind::Lock => ClientRequest::Lock(LockRequest(LockBatch::parse(body)?)),
         RequestKind::Unlock => ClientRequest::Unlock(UnlockRequest(LockBatch::parse(body)?)),
-        // The last three kinds have no request code, because only peers send them.
+        // The other kinds have no request code, because only peers or gRPC clients send them.
         RequestKind::Admin(_)
+        | RequestKind::Layout
+        | RequestKind::Renew
+        | RequestKind::Release
+        | RequestKind::DeadLetter
         | RequestKind::DeliveryRate
         | RequestKind::NodeReport
         | RequestKind::Members => ClientRequest::Admin(Box::new(frame)),
@@ -211,6 +215,8 @@ fn pull(ext: &Ext) -> Result<PullRequest, FieldError> {
 
 fn pop(ext: &Ext) -> Result<PopRequest, FieldError> {
     Ok(PopRequest {
+        follows_group_order: false,
+        holder: None,
         max_messages: ext.required_i32("maxMsgNums")?,
         source: pop_source(ext)?,
         invisible_ms: ext.required_i64("invisibleTime")?,

@@ -204,6 +204,7 @@ impl<F: FnOnce(Reply) + Send + Sync> Responder for FrameResponder<F> {
                 response: reply.code,
                 long_polling: timing.long_polling,
                 one_way: timing.one_way,
+                grpc_method: None,
             };
             metrics.answered(call, timing.arrived.elapsed());
         }

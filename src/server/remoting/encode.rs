@@ -100,6 +100,7 @@ impl Encoder {
             ClientResponse::Admin(reply) => *reply,
             ClientResponse::DeliveryRate(_)
             | ClientResponse::NodeReport(_)
+            | ClientResponse::Layout(_)
             | ClientResponse::Members(_) => self.refusal(Cause::Failed.refusal(
                 "internal error: the leader's response does not match the type of the request",
             )),
@@ -173,7 +174,7 @@ pub(crate) fn response_code(cause: Cause) -> i32 {
         | Cause::ClientNotFound
         | Cause::Failed => response::SYSTEM_ERROR,
         Cause::InvalidParameter | Cause::IllegalQueue => response::INVALID_PARAMETER,
-        Cause::IllegalMessage => response::MESSAGE_ILLEGAL,
+        Cause::IllegalMessage | Cause::WrongMessageType => response::MESSAGE_ILLEGAL,
         Cause::IllegalOperation => response::ILLEGAL_OPERATION,
         Cause::InvalidFilter => response::SUBSCRIPTION_PARSE_FAILED,
         Cause::InvalidReceipt => response::NO_MESSAGE,

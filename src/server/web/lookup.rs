@@ -6,7 +6,6 @@
 use std::net::ToSocketAddrs;
 
 use bytes::Bytes;
-use miniz_oxide::inflate::{TINFLStatus, decompress_to_vec_zlib_with_limit};
 use serde_json::{Value, json};
 
 use super::login::Rights;
@@ -15,7 +14,8 @@ use crate::broker::context::node::Node;
 use crate::cluster::endpoint::needs;
 use crate::protocol::filter::Filter;
 use crate::protocol::message::{
-    Record, SYS_FLAG_COMPRESSED, offset_message_id, parse_offset_message_id, split_records,
+    Record, SYS_FLAG_COMPRESSED, decompress, offset_message_id, parse_offset_message_id,
+    split_records,
 };
 use crate::store::{
     KeyKind, KeyQuery, PendingMessage, QueueLag, ReadLimits, ReadOutcome, StoreError, Wait,
@@ -161,18 +161,17 @@ fn outline(record: &Record<'_>) -> Value {
     })
 }
 
-/// Extends [`describe`] by the properties, and by the start of a body that is compressed with zlib.
+/// Extends [`describe`] by the properties, and by the start of a compressed body.
 fn describe_content(node: &Node, record: &Record<'_>, rights: &Rights<'_>) -> Value {
     let mut row = describe(node, record, rights);
     row["properties"] = Value::from_iter(record.properties().iter().map(|(k, v)| json!([k, v])));
     row["retries"] = record.reconsume_times().into();
     if record.sys_flag() & SYS_FLAG_COMPRESSED != 0 {
-        let (body, is_cut) =
-            match decompress_to_vec_zlib_with_limit(record.body(), BODY_BYTES_SHOWN) {
-                Ok(body) => (body, false),
-                Err(error) if error.status == TINFLStatus::HasMoreOutput => (error.output, true),
-                Err(_) => return row,
-            };
+        let Ok(mut body) = decompress(record.body(), BODY_BYTES_SHOWN) else {
+            return row;
+        };
+        let is_cut = body.len() > BODY_BYTES_SHOWN;
+        body.truncate(BODY_BYTES_SHOWN);
         row["body"] = String::from_utf8_lossy(&body).into();
         row["is_cut"] = is_cut.into();
     }

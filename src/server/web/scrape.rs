@@ -17,6 +17,7 @@ use crate::cluster::stats::metrics::{Event, Metrics, OTHER};
 use crate::config::WebConfig;
 use crate::limits::Resource;
 use crate::protocol::codes::{request, response};
+use crate::protocol::grpc;
 use crate::protocol::names;
 use crate::server::audit;
 use crate::store::TransactionScope;
@@ -182,14 +183,25 @@ impl Scraper {
         out.put_histogram("quorumlog_fsync_duration_seconds", &[], &metrics.syncs);
         out.put_histogram("quorumlog_commit_duration_seconds", &[], &metrics.commits);
         for (call, times) in metrics.calls.iter() {
-            let response = response::name(call.response)
-                .map_or_else(|| call.response.to_string(), str::to_lowercase);
-            let labels = [
-                ("protocol_type", "remoting"),
-                (
-                    "request_code",
-                    self.requests.get(&call.request).map_or(OTHER, |name| name),
+            let (protocol, request, response) = match call.grpc_method {
+                Some(method) => (
+                    "grpc",
+                    method.to_lowercase(),
+                    grpc::Code::name_of(call.response),
                 ),
+                None => (
+                    "remoting",
+                    self.requests
+                        .get(&call.request)
+                        .map_or(OTHER, |name| name)
+                        .to_string(),
+                    response::name(call.response)
+                        .map_or_else(|| call.response.to_string(), str::to_lowercase),
+                ),
+            };
+            let labels = [
+                ("protocol_type", protocol),
+                ("request_code", &request),
                 ("response_code", &response),
                 ("is_long_polling", flag(call.long_polling)),
                 ("result", if call.one_way { "oneway" } else { "success" }),

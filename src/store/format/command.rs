@@ -112,6 +112,8 @@ pub struct NodeInfo {
     pub front_address: String,
     /// `host:port` of the built-in name server.
     pub namesrv_address: String,
+    /// `address:port` of the gRPC port, or an empty string if the node has none.
+    pub grpc_address: String,
     /// Whether the node serves reads as a follower (`slaveReadEnable`).
     pub slave_read: bool,
     /// The node's durability settings, as keys and values.
@@ -340,6 +342,24 @@ pub enum Command {
         change: Change,
         /// Whether the author of the change has the rights of a Super user.
         by_super: bool,
+    },
+    /// Extends the invisible time of the popped messages that still have a holder.
+    Renew {
+        /// The receipts of the messages.
+        receipts: Vec<Receipt>,
+        /// Log time, in milliseconds, until which the messages stay invisible.
+        until_ms: i64,
+    },
+    /// Shortens the invisible time of all messages of a holder, and removes their holder.
+    Release {
+        /// Consumer group.
+        group: String,
+        /// The [`Pop::holder`] of the messages.
+        holder: u64,
+        /// Log time, in milliseconds, after which the messages are visible at the latest.
+        until_ms: i64,
+        /// If set, the next delivery does not count as a retry.
+        suspend: bool,
     },
 }
 

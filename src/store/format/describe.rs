@@ -92,7 +92,11 @@ mod tests {
             properties: b"",
         };
         let mut builder = EntryBuilder::new();
-        builder.push_send(&[record.clone(), record.clone()], false, None);
+        builder.push_send(
+            &[record.clone(), record.clone()],
+            crate::store::Deduplication::Off,
+            None,
+        );
         builder.push_delivery(
             PendingMessage::Delayed {
                 level: 3,

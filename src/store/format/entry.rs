@@ -15,7 +15,7 @@ use super::send_id::SendId;
 use crate::protocol::message::NewRecord;
 
 /// Version of the payload layout.
-pub(crate) const PAYLOAD_VERSION: u8 = 4;
+pub(crate) const PAYLOAD_VERSION: u8 = 5;
 /// Length in bytes of an entry payload's header: version (u8), number of operations (u32) and
 /// timestamp (i64).
 pub(crate) const PAYLOAD_HEADER_BYTES: usize = 13;
@@ -32,6 +32,8 @@ pub(crate) const KIND_REQUEUE: u8 = 7;
 pub(crate) const SEND_DEDUPLICATE: u8 = 1;
 /// Send flag: a [`SendId`] follows the flags.
 pub(crate) const SEND_NUMBERED: u8 = 2;
+/// Send flag: an idempotency key follows the flags and the [`SendId`].
+pub(crate) const SEND_KEYED: u8 = 4;
 const SEND_ID_BYTES: usize = 32;
 
 /// Minimum size in bytes of a buffer allocation. Consecutive small entries share one allocation.
@@ -39,6 +41,17 @@ const ALLOCATION_BYTES: usize = 64 * 1024;
 /// Maximum size in bytes of a speculative allocation, which is 1.25 times the size of the previous
 /// entry.
 const ALLOCATION_BYTES_MAX: usize = 512 * 1024;
+
+/// The way in which apply recognizes a client's retry of a send.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Deduplication {
+    /// Every attempt is stored.
+    Off,
+    /// By the topic, and by the `UNIQ_KEY` and the body of each message.
+    ByContent,
+    /// By an idempotency key that the receiving node has computed.
+    ByKey([u8; 16]),
+}
 
 /// Builds the payload of one log entry from a sequence of operations.
 pub struct EntryBuilder {
@@ -110,21 +123,30 @@ impl EntryBuilder {
 
     /// Adds the messages of one send request, which get consecutive offsets in one queue.
     ///
-    /// With `deduplicate`, apply stores nothing if the same send is in the deduplication window.
+    /// Apply stores nothing if `deduplicate` finds the same send in the deduplication window.
     /// With `id`, apply stores at most one copy per [`SendId`].
     ///
     /// # Panics
     ///
     /// Panics if `records` is empty or spans several queues, because apply could not decode the
     /// operation. Also panics if [`NewRecord::encode`] does.
-    pub fn push_send(&mut self, records: &[NewRecord<'_>], deduplicate: bool, id: Option<&SendId>) {
+    pub fn push_send(
+        &mut self,
+        records: &[NewRecord<'_>],
+        deduplicate: Deduplication,
+        id: Option<&SendId>,
+    ) {
         let first = records.first().expect("a send has at least one record");
         let content = records
             .iter()
             .map(|record| RECORD_PREFIX_BYTES + record.encoded_len())
             .sum::<usize>();
-        let start = self.begin(KIND_SEND, 1 + SEND_ID_BYTES + 4 + content);
-        let flags = if deduplicate { SEND_DEDUPLICATE } else { 0 };
+        let start = self.begin(KIND_SEND, 1 + SEND_ID_BYTES + 16 + 4 + content);
+        let flags = match deduplicate {
+            Deduplication::Off => 0,
+            Deduplication::ByContent => SEND_DEDUPLICATE,
+            Deduplication::ByKey(_) => SEND_KEYED,
+        };
         match id {
             Some(id) => {
                 self.buffer.put_u8(flags | SEND_NUMBERED);
@@ -134,6 +156,9 @@ impl EntryBuilder {
                 self.buffer.put_i64_le(id.latest_ms);
             }
             None => self.buffer.put_u8(flags),
+        }
+        if let Deduplication::ByKey(key) = deduplicate {
+            self.buffer.put_slice(&key);
         }
         self.buffer.put_u32_le(records.len() as u32);
         for record in records {

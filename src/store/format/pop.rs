@@ -26,6 +26,8 @@ pub struct Pop {
     pub orderly: Option<i32>,
     /// Hash of the client's `attemptId`. A pop that repeats the id gets the same messages again.
     pub attempt: Option<u64>,
+    /// Hash of the id of the client for which the broker renews the invisible time.
+    pub holder: Option<u64>,
 }
 
 impl Pop {

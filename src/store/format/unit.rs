@@ -6,9 +6,9 @@
 use crate::protocol::message::{Record, RecordError};
 
 use super::entry::{
-    KIND_COMMAND, KIND_DELIVERY, KIND_HALF_DELIVERY, KIND_REQUEUE, KIND_SEND, KIND_TIMER_DELIVERY,
-    PAYLOAD_HEADER_BYTES, PAYLOAD_VERSION, RECORD_PREFIX_BYTES, SEND_DEDUPLICATE, SEND_NUMBERED,
-    UNIT_HEADER_BYTES,
+    Deduplication, KIND_COMMAND, KIND_DELIVERY, KIND_HALF_DELIVERY, KIND_REQUEUE, KIND_SEND,
+    KIND_TIMER_DELIVERY, PAYLOAD_HEADER_BYTES, PAYLOAD_VERSION, RECORD_PREFIX_BYTES,
+    SEND_DEDUPLICATE, SEND_KEYED, SEND_NUMBERED, UNIT_HEADER_BYTES,
 };
 use super::pending::PendingMessage;
 use super::pop::Requeue;
@@ -49,7 +49,7 @@ pub(crate) enum EntryOpErrorKind {
 pub(crate) enum EntryOp<'a> {
     Send {
         id: Option<SendId>,
-        deduplicate: bool,
+        deduplicate: Deduplication,
         records: Records<'a>,
     },
     Delivery {
@@ -123,12 +123,19 @@ impl<'a> EntryOps<'a> {
         match kind {
             KIND_SEND => {
                 let flags = inner.u8()?;
-                if flags & !(SEND_DEDUPLICATE | SEND_NUMBERED) != 0 {
+                if flags & !(SEND_DEDUPLICATE | SEND_NUMBERED | SEND_KEYED) != 0 {
                     return Err(inner.error_at(at, EntryOpErrorKind::Flags(flags)));
                 }
                 let id = match flags & SEND_NUMBERED {
                     0 => None,
                     _ => Some(inner.send_id()?),
+                };
+                let deduplicate = if flags & SEND_KEYED != 0 {
+                    Deduplication::ByKey(inner.take(16)?.try_into().expect("16 bytes were taken"))
+                } else if flags & SEND_DEDUPLICATE != 0 {
+                    Deduplication::ByContent
+                } else {
+                    Deduplication::Off
                 };
                 let left = inner.u32()?;
                 if left == 0 {
@@ -136,7 +143,7 @@ impl<'a> EntryOps<'a> {
                 }
                 Ok(EntryOp::Send {
                     id,
-                    deduplicate: flags & SEND_DEDUPLICATE != 0,
+                    deduplicate,
                     records: Records {
                         cursor: inner,
                         left,

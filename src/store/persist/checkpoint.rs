@@ -26,7 +26,7 @@ pub(crate) const SUFFIX: &str = ".ckpt";
 const MAGIC: [u8; 8] = *b"QLCHECK\n";
 /// Format version. A checkpoint cannot be rebuilt once the log before it is purged, so after a
 /// release every new version must still read the previous one.
-const VERSION: u32 = 26;
+const VERSION: u32 = 27;
 
 #[derive(Serialize, Deserialize)]
 struct TopicRow<'a> {
@@ -58,7 +58,7 @@ pub(crate) fn encode(state: &State) -> Bytes {
     if sabotage::on(Sabotage::WindowNotKept) {
         // Fault injection: loses the deduplication window, so a retry after a restart is stored
         // twice.
-        Window::new().encode(&mut bytes)
+        Window::default().encode(&mut bytes)
     } else {
         state.window.encode(&mut bytes)
     }

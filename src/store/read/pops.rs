@@ -1,5 +1,7 @@
 //! Queries about POP consumption: available messages, and messages that must be requeued.
 
+use std::collections::BTreeSet;
+
 use crate::protocol::names::pop_retry_topic;
 use crate::store::Store;
 use crate::store::format::command::{Command, RequestMode};
@@ -62,6 +64,44 @@ impl Store {
     /// Returns whether any group has a popped message in flight.
     pub fn has_in_flight(&self) -> bool {
         self.shared.read().metadata.popped.iter().next().is_some()
+    }
+
+    /// Returns the delivery of a message, if the message is in flight.
+    pub fn in_flight(&self, group: &str, topic: &str, queue: i32, offset: i64) -> Option<InFlight> {
+        self.shared
+            .read()
+            .metadata
+            .popped
+            .get(group, topic, queue)?
+            .get(offset)
+    }
+
+    /// Returns the group and the [`Pop::holder`] of all clients that hold messages. The cost is
+    /// proportional to the number of batches in flight.
+    pub fn holders(&self) -> BTreeSet<(String, u64)> {
+        let state = self.shared.read();
+        let mut all = BTreeSet::new();
+        for (group, _, _, popped) in state.metadata.popped.iter() {
+            all.extend(popped.holders().map(|holder| (group, holder)));
+        }
+        all.into_iter()
+            .map(|(group, holder)| (group.to_string(), holder))
+            .collect()
+    }
+
+    /// Returns the topic and the id of each queue in which `group` has messages in flight.
+    pub fn queues_in_flight(&self, group: &str) -> Vec<(String, i32)> {
+        let state = self.shared.read();
+        let own = state.metadata.popped.iter().filter(|it| it.0 == group);
+        own.map(|(_, topic, queue, _)| (topic.to_string(), queue))
+            .collect()
+    }
+
+    /// Returns whether a client holds messages of `group`.
+    pub fn is_holder(&self, group: &str, holder: u64) -> bool {
+        let state = self.shared.read();
+        let mut own = state.metadata.popped.iter().filter(|it| it.0 == group);
+        own.any(|(.., popped)| popped.holders().any(|it| it == holder))
     }
 
     /// Returns the messages that must be requeued at log time `now_ms`, at most `limit` of each

@@ -23,7 +23,7 @@ use crate::protocol::names::{
 use crate::protocol::permission::PERM_READ_WRITE;
 use crate::store::format::codec;
 use crate::store::format::command::{Command, TopicConfig};
-use crate::store::format::entry::{OutcomeWriter, WriteOutcome};
+use crate::store::format::entry::{Deduplication, OutcomeWriter, WriteOutcome};
 use crate::store::format::pending::{PendingMessage, TimerKind};
 use crate::store::format::pop::Requeue;
 use crate::store::format::send_id::SendId;
@@ -112,7 +112,7 @@ impl State {
         if !is_next {
             return Ok(WriteOutcome::NotNext);
         }
-        let outcome = self.send(false, std::iter::once(Ok(record)), context)?;
+        let outcome = self.send(Deduplication::Off, std::iter::once(Ok(record)), context)?;
         if let (PendingMessage::Half(from), TRANSACTION_HALF_TOPIC) = (pending, topic)
             && let WriteOutcome::Stored { queue_offset, .. } = outcome
         {
@@ -172,7 +172,7 @@ impl State {
         let topic = copy.record.topic();
         let config = TopicConfig::plain(topic, 1, PERM_READ_WRITE);
         self.command(Command::EnsureTopic(config));
-        let outcome = self.send(false, std::iter::once(Ok(copy)), context)?;
+        let outcome = self.send(Deduplication::Off, std::iter::once(Ok(copy)), context)?;
         if let WriteOutcome::Stored { queue_offset, .. } = outcome {
             self.end_requeue(from, is_retry_topic(topic).then_some((topic, queue_offset)));
         }
@@ -184,7 +184,7 @@ impl State {
     fn send_once<'a>(
         &mut self,
         id: Option<SendId>,
-        deduplicate: bool,
+        deduplicate: Deduplication,
         records: impl Iterator<Item = Result<PlacedRecord<'a>, EntryOpError>>,
         context: &mut EntryContext<'_>,
     ) -> Result<WriteOutcome, EntryOpError> {
@@ -206,7 +206,7 @@ impl State {
     /// Assigns consecutive offsets in one queue to the records of a send.
     fn send<'a>(
         &mut self,
-        deduplicate: bool,
+        deduplicate: Deduplication,
         mut records: impl Iterator<Item = Result<PlacedRecord<'a>, EntryOpError>>,
         context: &mut EntryContext<'_>,
     ) -> Result<WriteOutcome, EntryOpError> {
@@ -219,18 +219,22 @@ impl State {
         if !topic.has_queue(queue_id) {
             return Ok(WriteOutcome::NoSuchQueue);
         }
-        let deduplicate = deduplicate && topic.deduplicates;
+        let by_content = deduplicate == Deduplication::ByContent && topic.deduplicates;
         let records = std::iter::once(Ok(first)).chain(records);
         let payload = context.payload_position;
         self.keys.begin_operation();
         let (items, key) = index_records(
             topic,
             queue_id,
-            deduplicate,
+            by_content,
             records,
             payload,
             &mut self.keys,
         )?;
+        let key = match deduplicate {
+            Deduplication::ByKey(key) => Some(Key::from(key)),
+            _ => key,
+        };
         // Fault injection: ignores the deduplication key, so a retry is stored twice.
         let key = key.filter(|_| !sabotage::on(Sabotage::NoDeduplication));
         if let Some(place) = key.and_then(|key| self.window.find(&key)) {

@@ -130,6 +130,23 @@ impl State {
             } => self.change_each(&[receipt], |popped, offset, pop_ms| {
                 popped.hide_until(offset, pop_ms, until_ms, suspend)
             }),
+            Command::Renew { receipts, until_ms } => self
+                .change_each(&receipts, |popped, offset, pop_ms| {
+                    popped.renew(offset, pop_ms, until_ms)
+                }),
+            Command::Release {
+                group,
+                holder,
+                until_ms,
+                suspend,
+            } => {
+                let release =
+                    |_: &str, _, popped: &mut Popped| popped.release(holder, until_ms, suspend);
+                self.metadata
+                    .popped
+                    .update_where(|name, _| name == group, release);
+                CommandOutcome::Done
+            }
             Command::SwitchToPull { group, topic } => self.switch_to_pull(&group, &topic),
             Command::SetRequestMode { group, topic, mode } => {
                 if mode.mode == Mode::Pull {

@@ -1,10 +1,11 @@
-//! Deduplication of producer retries (`brokerDeduplication`).
+//! Deduplication of producer retries.
 //!
-//! 1. Apply computes a key for each send that asks for deduplication. The key hashes the topic and
-//!    its incarnation, and each message's `UNIQ_KEY` and body.
+//! 1. A send that asks for deduplication has a key. A gRPC send brings its idempotency key. With
+//!    `brokerDeduplication`, apply hashes the topic and its incarnation, and each message's
+//!    `UNIQ_KEY` and body.
 //! 2. If the key is in the window, apply stores nothing and returns the offsets of the first copy.
-//! 3. Otherwise apply stores the send and inserts the key. A key is evicted after `WINDOW_MS`, or
-//!    earlier if the window holds [`WINDOW_KEYS`] newer keys.
+//! 3. Otherwise apply stores the send and inserts the key. [`is_expired`] decides when a key is
+//!    evicted.
 //!
 //! The window depends only on the entries and their timestamps, and checkpoints include it. Every
 //! replica therefore makes the same decision, also after a restart or a leader change. Eviction can
@@ -12,16 +13,20 @@
 //! same send: a producer that deliberately repeats a `UNIQ_KEY` and body within the window has one
 //! copy stored. The hashes are not cryptographic.
 
+use std::collections::VecDeque;
 use std::net::Ipv4Addr;
 
 use hashbrown::HashTable;
 use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};
 
-/// Maximum number of keys in the deduplication window.
-pub(crate) const WINDOW_KEYS: usize = 131_072;
 /// Time in milliseconds after which a key is evicted from the deduplication window.
-pub(crate) const WINDOW_MS: i64 = 60_000;
-
+const WINDOW_MS: i64 = 60_000;
+/// Number of keys above which the window shrinks to [`BUSY_WINDOW_MS`].
+const BUSY_KEYS: usize = 131_072;
+/// The length of the window under load, in milliseconds. It covers three attempts of 3 s each.
+const BUSY_WINDOW_MS: i64 = 10_000;
+/// Maximum number of keys, which is [`BUSY_WINDOW_MS`] at 100,000 sends per second.
+const KEYS_MAX: usize = 1_000_000;
 /// Maximum time in milliseconds by which one log entry advances the deduplication window's clock.
 /// Log time can continue through an outage, after which clients are still retrying.
 const STEP_MS: i64 = 15_000;
@@ -31,6 +36,17 @@ const STEP_MS: i64 = 15_000;
 /// again in a different batch with the same `UNIQ_KEY`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Key([u64; 2]);
+
+impl From<[u8; 16]> for Key {
+    fn from(bytes: [u8; 16]) -> Key {
+        KeyHasher(u128::from_le_bytes(bytes)).finish()
+    }
+}
+
+/// Returns whether the oldest key, of age `age_ms`, leaves a window of `keys` keys.
+fn is_expired(age_ms: i64, keys: usize) -> bool {
+    age_ms > WINDOW_MS || (keys > BUSY_KEYS && age_ms > BUSY_WINDOW_MS) || keys > KEYS_MAX
+}
 
 /// Computes a [`Key`] incrementally, one message at a time.
 pub(crate) struct KeyHasher(u128);
@@ -95,108 +111,81 @@ struct Slot {
 /// Length in bytes of one encoded slot of the deduplication window in a checkpoint.
 const SLOT_BYTES: usize = 48;
 
-/// The keys of recent sends, in insertion order. A full window takes 7.6 MiB, and an empty window
-/// allocates nothing.
+/// The keys of recent sends, in insertion order. Each key takes about 60 bytes.
+#[derive(Default)]
 pub(crate) struct Window {
-    /// Ring buffer of the deduplication keys. Sequence number `n` is in slot `n % WINDOW_KEYS`.
-    slots: Vec<Slot>,
-    oldest: u64,
-    next: u64,
+    slots: VecDeque<Slot>,
+    /// The sequence number of the first slot. Sequence numbers wrap around.
+    oldest: u32,
     /// The deduplication window's monotonic clock in milliseconds, which advances by at most
     /// [`STEP_MS`] per entry.
     clock_ms: i64,
     /// The log time, in milliseconds, at the last call of [`Window::advance`].
     seen_ms: i64,
+    /// The sequence number of each key.
     by_key: HashTable<u32>,
 }
 
-impl Default for Window {
-    fn default() -> Window {
-        Window::new()
-    }
-}
-
 impl Window {
-    pub(crate) fn new() -> Window {
-        Window {
-            slots: Vec::new(),
-            oldest: 0,
-            next: 0,
-            clock_ms: 0,
-            seen_ms: 0,
-            by_key: HashTable::new(),
-        }
-    }
-
     pub(crate) fn find(&self, key: &Key) -> Option<StoredAt> {
-        let slot = self
-            .by_key
-            .find(key.0[0], |&slot| self.slots[slot as usize].key == *key)?;
-        Some(self.slots[*slot as usize].place)
+        let slot = |number: &u32| &self.slots[number.wrapping_sub(self.oldest) as usize];
+        let number = self.by_key.find(key.0[0], |it| slot(it).key == *key)?;
+        Some(slot(number).place)
     }
 
     /// Advances the window's clock with log time, and evicts expired keys.
     pub(crate) fn advance(&mut self, now_ms: i64) {
         self.clock_ms += now_ms.saturating_sub(self.seen_ms).min(STEP_MS);
         self.seen_ms = now_ms;
-        while self.oldest < self.next {
-            let slot = &self.slots[Self::slot(self.oldest)];
-            if self.clock_ms - slot.at_ms <= WINDOW_MS {
-                break;
-            }
-            self.evict_oldest();
+        self.evict();
+        if self.slots.capacity() > BUSY_KEYS.max(4 * self.slots.len()) {
+            self.slots.shrink_to_fit();
+            self.by_key.shrink_to_fit(hasher(&self.slots, self.oldest));
         }
     }
 
     /// Inserts a key that is not in the deduplication window yet.
     pub(crate) fn insert(&mut self, key: Key, place: StoredAt) {
-        if self.next - self.oldest == WINDOW_KEYS as u64 {
-            self.evict_oldest();
-        }
-        let index = Self::slot(self.next);
-        let slot = Slot {
+        self.push(Slot {
             key,
             at_ms: self.clock_ms,
             place,
-        };
-        if index == self.slots.len() {
-            self.slots.push(slot);
-        } else {
-            self.slots[index] = slot;
-        }
-        self.next += 1;
-        let slots = &self.slots;
-        self.by_key.insert_unique(key.0[0], index as u32, |&slot| {
-            slots[slot as usize].key.0[0]
         });
+        self.evict();
     }
 
-    fn evict_oldest(&mut self) {
-        let index = Self::slot(self.oldest) as u32;
-        let hash = self.slots[index as usize].key.0[0];
-        if let Ok(found) = self.by_key.find_entry(hash, |&slot| slot == index) {
-            found.remove();
+    fn push(&mut self, slot: Slot) {
+        let number = self.oldest.wrapping_add(self.slots.len() as u32);
+        self.slots.push_back(slot);
+        (self.by_key).insert_unique(slot.key.0[0], number, hasher(&self.slots, self.oldest));
+    }
+
+    fn evict(&mut self) {
+        while let Some(slot) = self.slots.front()
+            && is_expired(self.clock_ms - slot.at_ms, self.slots.len())
+        {
+            if let Ok(found) = self
+                .by_key
+                .find_entry(slot.key.0[0], |it| *it == self.oldest)
+            {
+                found.remove();
+            }
+            self.slots.pop_front();
+            self.oldest = self.oldest.wrapping_add(1);
         }
-        self.oldest += 1;
-    }
-
-    fn slot(sequence: u64) -> usize {
-        (sequence % WINDOW_KEYS as u64) as usize
     }
 
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
-        (self.next - self.oldest) as usize
+        self.slots.len()
     }
 
-    /// Encodes the clocks and the slots, oldest first. Equal contents give equal bytes, whatever
-    /// the position of the ring.
+    /// Encodes the clocks and the slots, oldest first. Equal contents give equal bytes.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        out.reserve(16 + (self.next - self.oldest) as usize * SLOT_BYTES);
+        out.reserve(16 + self.slots.len() * SLOT_BYTES);
         out.extend_from_slice(&self.clock_ms.to_le_bytes());
         out.extend_from_slice(&self.seen_ms.to_le_bytes());
-        for sequence in self.oldest..self.next {
-            let slot = &self.slots[Self::slot(sequence)];
+        for slot in &self.slots {
             out.extend_from_slice(&slot.key.0[0].to_le_bytes());
             out.extend_from_slice(&slot.key.0[1].to_le_bytes());
             out.extend_from_slice(&slot.at_ms.to_le_bytes());
@@ -209,7 +198,7 @@ impl Window {
     /// Decodes the output of [`Window::encode`]. Returns `None` if the length is invalid.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Window> {
         let (clocks, slots) = bytes.split_at_checked(16)?;
-        if slots.len() % SLOT_BYTES != 0 || slots.len() / SLOT_BYTES > WINDOW_KEYS {
+        if slots.len() % SLOT_BYTES != 0 || slots.len() / SLOT_BYTES > KEYS_MAX {
             return None;
         }
         let word = |bytes: &[u8], index: usize| {
@@ -217,20 +206,25 @@ impl Window {
             array.copy_from_slice(&bytes[index * 8..index * 8 + 8]);
             u64::from_le_bytes(array)
         };
-        let mut window = Window::new();
+        let mut window = Window::default();
         for slot in slots.chunks_exact(SLOT_BYTES) {
-            window.clock_ms = word(slot, 2) as i64;
             let place = StoredAt {
                 queue: word(slot, 5) as i32,
                 queue_offset: word(slot, 3) as i64,
                 position: word(slot, 4),
             };
-            window.insert(Key([word(slot, 0), word(slot, 1)]), place);
+            let (key, at_ms) = (Key([word(slot, 0), word(slot, 1)]), word(slot, 2) as i64);
+            window.push(Slot { key, at_ms, place });
         }
         window.clock_ms = word(clocks, 0) as i64;
         window.seen_ms = word(clocks, 1) as i64;
         Some(window)
     }
+}
+
+/// Returns the function that maps a sequence number to the hash of its key.
+fn hasher(slots: &VecDeque<Slot>, oldest: u32) -> impl Fn(&u32) -> u64 {
+    move |number| slots[number.wrapping_sub(oldest) as usize].key.0[0]
 }
 
 #[cfg(test)]
@@ -260,7 +254,7 @@ mod tests {
 
     #[test]
     fn a_key_is_found_until_it_is_a_minute_old() {
-        let mut window = Window::new();
+        let mut window = Window::default();
         window.advance(1_000);
         window.insert(key(1), place(1));
         pass(&mut window, 1_000, 61_000);
@@ -281,7 +275,7 @@ mod tests {
 
     #[test]
     fn time_does_not_run_backwards() {
-        let mut window = Window::new();
+        let mut window = Window::default();
         window.advance(100_000);
         window.insert(key(1), place(1));
         // Concurrent writes may be stored out of timestamp order.
@@ -299,7 +293,7 @@ mod tests {
     #[test]
     fn a_clock_jump_does_not_evict_recent_keys() {
         const DAY_MS: i64 = 86_400_000;
-        let mut window = Window::new();
+        let mut window = Window::default();
         window.advance(10 * DAY_MS);
         window.insert(key(1), place(1));
         // All nodes restart with clocks that are far ahead, and clients keep retrying.
@@ -312,22 +306,41 @@ mod tests {
     }
 
     #[test]
-    fn a_full_window_evicts_the_oldest_key() {
-        let mut window = Window::new();
-        for number in 0..WINDOW_KEYS as u64 + 10 {
-            window.insert(key(number), place(number));
+    fn the_window_shrinks_under_load_but_covers_the_default_retries() {
+        for (age_ms, keys, expected) in [
+            (60_000, BUSY_KEYS, false),
+            (60_001, 1, true),
+            (10_000, KEYS_MAX, false),
+            (10_001, BUSY_KEYS + 1, true),
+            (0, KEYS_MAX + 1, true),
+        ] {
+            assert_eq!(
+                is_expired(age_ms, keys),
+                expected,
+                "{age_ms} ms, {keys} keys"
+            );
         }
-        assert_eq!(window.len(), WINDOW_KEYS);
+        let mut window = Window {
+            oldest: u32::MAX - 5,
+            ..Window::default()
+        };
+        let count = BUSY_KEYS as u64 + 10;
+        (0..count).for_each(|number| window.insert(key(number), place(number)));
+        window.advance(10_000);
+        assert_eq!(window.find(&key(0)), Some(place(0)));
+        window.advance(10_001);
         assert_eq!(window.find(&key(9)), None);
-        for number in [10, 11, 77_777, WINDOW_KEYS as u64 + 9] {
+        for number in [10, 11, 77_777, count - 1] {
             assert_eq!(window.find(&key(number)), Some(place(number)));
         }
+        pass(&mut window, 10_001, 61_000);
+        assert_eq!(window.slots.capacity(), 0, "the memory is released");
     }
 
     #[test]
-    fn a_window_round_trips_after_the_ring_wraps() {
-        let mut window = Window::new();
-        for number in 0..WINDOW_KEYS as u64 + 1_000 {
+    fn a_window_round_trips_after_evictions() {
+        let mut window = Window::default();
+        for number in 0..BUSY_KEYS as u64 + 1_000 {
             window.advance(number as i64 / 4);
             window.insert(key(number), place(number));
         }

@@ -76,6 +76,8 @@ pub struct InFlight {
     /// If set, the delivery does not count as a failed attempt.
     pub suspended: bool,
     attempt: Option<u64>,
+    /// See [`Pop::holder`]. It is removed when the client changes the invisible time.
+    holder: Option<u64>,
 }
 
 impl InFlight {
@@ -229,6 +231,7 @@ impl Popped {
                 retries,
                 suspended: false,
                 attempt: pop.attempt,
+                holder: pop.holder,
             };
             self.put(offset, delivery);
         }
@@ -264,8 +267,47 @@ impl Popped {
         }
         // The client has received the message, so a repeated attempt must not cut the time short.
         delivery.attempt = delivery.attempt.filter(|_| self.is_orderly());
+        delivery.holder = None;
         self.put(offset, delivery);
         true
+    }
+
+    /// Extends the invisible time of a message that has a holder. Returns `false` if the message is
+    /// not in flight with this receipt, has no holder, or is evicted.
+    pub(crate) fn renew(&mut self, offset: i64, pop_ms: i64, until_ms: i64) -> bool {
+        let is_held =
+            |it: &InFlight| it.pop_ms == pop_ms && it.holder.is_some() && it.until_ms != EVICTED;
+        let Some(delivery) = self.get(offset).filter(is_held) else {
+            return false;
+        };
+        self.put(
+            offset,
+            InFlight {
+                until_ms,
+                ..delivery
+            },
+        );
+        true
+    }
+
+    /// Ends the invisible time of a holder's messages at `until_ms`, unless it ends earlier.
+    pub(crate) fn release(&mut self, holder: u64, until_ms: i64, suspend: bool) {
+        let held = self
+            .batches
+            .iter()
+            .filter(|(_, it)| it.delivery.holder == Some(holder));
+        for (first, mut batch) in Vec::from_iter(held.map(|(first, batch)| (*first, *batch))) {
+            self.remove_batch(first);
+            batch.delivery.until_ms = batch.delivery.until_ms.min(until_ms);
+            batch.delivery.suspended |= suspend;
+            batch.delivery.holder = None;
+            self.insert_batch(first, batch);
+        }
+    }
+
+    /// Iterates over the holders of the messages, with repetitions.
+    pub(crate) fn holders(&self) -> impl Iterator<Item = u64> {
+        self.batches.values().filter_map(|it| it.delivery.holder)
     }
 
     /// Returns up to `limit` messages that must be requeued at log time `now_ms`, by ascending
@@ -318,6 +360,7 @@ impl Popped {
             retries: 0,
             suspended: true,
             attempt: None,
+            holder: None,
         };
         offsets
             .iter()

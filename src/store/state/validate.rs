@@ -78,7 +78,9 @@ impl State {
             Command::ResumeClock { wall_offset_ms } | Command::StepClock { wall_offset_ms } => {
                 check_time(*wall_offset_ms)
             }
-            Command::ChangeInvisibleTime { until_ms, .. } => check_time(*until_ms),
+            Command::ChangeInvisibleTime { until_ms, .. }
+            | Command::Renew { until_ms, .. }
+            | Command::Release { until_ms, .. } => check_time(*until_ms),
             Command::Pop(pop, selections) => check_pop(pop, selections),
             Command::CommitOffset { offset, .. } => require(*offset >= 0, Violation::Offset),
             Command::EnsureOffsets { offsets, .. } | Command::ResetOffsets { offsets, .. } => {

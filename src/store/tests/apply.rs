@@ -128,7 +128,7 @@ fn a_retry_gets_the_offsets_of_the_first_copy() {
         assert!(!stored(node.send(&other)).2, "{other:?}");
     }
     let mut unchecked = message.clone();
-    unchecked.deduplicate = false;
+    unchecked.deduplicate = crate::store::Deduplication::Off;
     assert!(!stored(node.send(&unchecked)).2);
     for _ in 0..4 {
         node.now_ms += 15_000;
@@ -417,6 +417,7 @@ fn groups_and_nodes_are_kept() {
         node,
         broker_id: node,
         address: address.to_string(),
+        grpc_address: String::new(),
         front_address: String::new(),
         namesrv_address: String::new(),
         slave_read: false,
@@ -437,6 +438,7 @@ fn an_audit_record_names_its_source_and_repeats_no_old_reason() {
             node: 1,
             broker_id: 1,
             address: "h:1".into(),
+            grpc_address: String::new(),
             front_address: String::new(),
             namesrv_address: String::new(),
             slave_read: false,

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::world::{Message, topic};
+use crate::store::Deduplication;
 use crate::store::format::codec;
 use crate::store::format::command;
 use crate::store::format::entry::{OutcomeWriter, decode_outcomes};
@@ -40,7 +41,10 @@ fn describe(payload: &[u8]) -> Result<Vec<String>, unit::EntryOpError> {
                 records,
             } => {
                 let number = id.map(|id| (id.session, id.number, id.lowest, id.latest_ms));
-                let mut text = format!("send {number:?} {deduplicate}");
+                let mut text = format!(
+                    "send {number:?} {}",
+                    deduplicate == Deduplication::ByContent
+                );
                 for placed in records {
                     let record = placed?.record;
                     let body = String::from_utf8_lossy(record.body());
@@ -151,7 +155,7 @@ fn records_of_two_queues_never_make_one_unit() {
         body: b"",
         properties: b"",
     };
-    EntryBuilder::new().push_send(&[record(3), record(4)], true, None);
+    EntryBuilder::new().push_send(&[record(3), record(4)], Deduplication::ByContent, None);
 }
 
 #[test]

@@ -39,6 +39,7 @@ fn pop(node: &Node, group: &str) -> Pop {
         invisible_ms: INVISIBLE_MS,
         orderly: None,
         attempt: None,
+        holder: None,
     }
 }
 

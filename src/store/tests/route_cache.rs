@@ -22,6 +22,7 @@ fn node_with_everything() -> Node {
         node: 1,
         broker_id: 1,
         address: "a:1".to_string(),
+        grpc_address: String::new(),
         front_address: String::new(),
         namesrv_address: String::new(),
         slave_read: true,

@@ -12,6 +12,7 @@ use quorumlog_raft::env::{Env, Files, WriterMode};
 use super::fake_log::FakeLog;
 use crate::protocol::filter::Filter;
 use crate::protocol::message::{NewRecord, push_property};
+use crate::store::Deduplication;
 use crate::store::format::entry;
 use crate::store::persist::checkpoint;
 use crate::store::*;
@@ -186,7 +187,7 @@ pub struct Message {
     pub store_ms: i64,
     /// Number of records in the send. They differ only in a number appended to the body.
     pub records: usize,
-    pub deduplicate: bool,
+    pub deduplicate: Deduplication,
     pub id: Option<SendId>,
 }
 
@@ -203,7 +204,7 @@ impl Message {
             body: body.as_bytes().to_vec(),
             store_ms: 1_000,
             records: 1,
-            deduplicate: true,
+            deduplicate: Deduplication::ByContent,
             id: None,
         }
     }

@@ -30,6 +30,7 @@ fn nodes(slave_read: bool) -> BTreeMap<NodeId, NodeInfo> {
         node,
         broker_id: node,
         address: format!("10.0.0.{node}:30911"),
+        grpc_address: String::new(),
         front_address: format!("10.0.0.{node}:30912"),
         namesrv_address: format!("10.0.0.{node}:9876"),
         slave_read,

@@ -64,8 +64,13 @@ async fn written_log(dir: &Path) {
         properties: &properties,
     };
     let (done, outcome) = mpsc::channel();
-    let encode =
-        |(): &(), entry: &mut EntryBuilder| entry.push_send(&[record.clone(), record], false, None);
+    let encode = |(): &(), entry: &mut EntryBuilder| {
+        entry.push_send(
+            &[record.clone(), record],
+            quorumlog::store::Deduplication::Off,
+            None,
+        )
+    };
     let done = move |(), result| done.send(result).unwrap();
     let write_kind = quorumlog_raft::WriteKind::Messages;
     cluster.proposer.put(write_kind, deadline, (), encode, done);

@@ -16,6 +16,7 @@ pub(super) fn decode(header: &Header, body: Bytes) -> Result<SendRequest, FieldE
     let born_ms = fields.0[index::BORN_TIMESTAMP].ok_or(FieldError::Missing("bornTimestamp"))?;
     let batch = fields.0[index::BATCH].map_or(Ok(false), |value| value.bool("batch"))?;
     Ok(SendRequest {
+        typed: None,
         producer_group: text(index::PRODUCER_GROUP).into(),
         topic: text(index::TOPIC).into(),
         default_topic: text(index::DEFAULT_TOPIC).into(),

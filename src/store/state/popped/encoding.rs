@@ -15,6 +15,7 @@ struct Row {
     retries: i32,
     suspended: bool,
     attempt: Option<u64>,
+    holder: Option<u64>,
 }
 
 impl Serialize for Popped {
@@ -30,6 +31,7 @@ impl Serialize for Popped {
                 retries: delivery.retries,
                 suspended: delivery.suspended,
                 attempt: delivery.attempt,
+                holder: delivery.holder,
             }
         };
         (self.orderly, Vec::from_iter(self.batches.iter().map(row))).serialize(to)
@@ -53,6 +55,7 @@ impl<'de> Deserialize<'de> for Popped {
                 retries: row.retries,
                 suspended: row.suspended,
                 attempt: row.attempt,
+                holder: row.holder,
             };
             let members = row.members;
             popped.insert_batch(first, Batch { members, delivery });

@@ -18,6 +18,7 @@ fn pop(now_ms: i64) -> Pop {
         invisible_ms: 100,
         orderly: None,
         attempt: Some(now_ms as u64),
+        holder: None,
     }
 }
 

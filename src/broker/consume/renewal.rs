@@ -1,0 +1,146 @@
+//! Automatic renewal of the invisible time, for consumers that do not manage it themselves.
+//!
+//! 1. A pop names its client as the *holder*, and takes the messages for a short invisible time.
+//! 2. The node that has delivered the messages renews them once, for three hours. If that node
+//!    fails first, the client may never have received them, and the short time applies.
+//! 3. The messages are released when the holder leaves its group. They are also released when the
+//!    leader has not found the holder among the members on any node for [`ABSENCE_MAX`].
+//!
+//! Holders are replicated state, so messages that are being processed stay invisible through a
+//! leader change. A wrong decision can only cause an early redelivery.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorumlog_raft::WriteKind;
+use tokio::time::{Instant, sleep};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::consumer_list::all_members;
+use crate::api::{
+    Caller, ClientResponse, Outcome, Refusal, ReleaseRequest, RenewRequest, RequestKind,
+};
+use crate::broker::context::node::Node;
+use crate::cluster::endpoint::{Audience, Endpoint, Prepared, done, needs};
+use crate::cluster::request::{REPLY_WITHIN, Request};
+use crate::cluster::write::Write;
+use crate::store::format::pop::Receipt;
+use crate::store::{Command, WriteOutcome};
+
+pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[
+    Endpoint::write(
+        RequestKind::Renew,
+        WriteKind::State,
+        Audience::Client(needs::client),
+        |node, request| renew(node, request.payload()),
+        done,
+    ),
+    Endpoint::write(
+        RequestKind::Release,
+        WriteKind::State,
+        Audience::Client(needs::client),
+        |node, request| release(node, request.payload()),
+        released,
+    ),
+];
+
+/// The time for which a message is renewed, in ms (`renewMaxTimeMillis` of RocketMQ's proxy).
+const RENEWAL_MS: i64 = 3 * 3_600_000;
+/// The time in ms that a leaving consumer has for its last acknowledgements.
+const RELEASE_DELAY_MS: i64 = 1_000;
+/// The time without a connection after which a holder has failed. It spans three heartbeats.
+const ABSENCE_MAX: Duration = Duration::from_secs(30);
+const SCAN_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Returns the value that stands for a client in the replicated state.
+pub(super) fn holder_of(client_id: &str) -> u64 {
+    xxh3_64(client_id.as_bytes())
+}
+
+/// Proposes the renewal of the messages that are still in flight. Usually there are none.
+fn renew(node: &Node, RenewRequest(popped): &RenewRequest) -> Result<Prepared, Refusal> {
+    let mut receipts = Vec::from_iter(popped.iter().cloned().map(Receipt::from));
+    receipts.retain(|it| {
+        let find = |offset: &i64| {
+            node.store
+                .in_flight(&it.group, &it.topic, it.queue, *offset)
+        };
+        it.offsets.iter().find_map(find).is_some()
+    });
+    if receipts.is_empty() {
+        return Ok(ClientResponse::Done.into());
+    }
+    let until_ms = node.log_time_ms() + RENEWAL_MS;
+    Ok(Command::Renew { receipts, until_ms }.into())
+}
+
+fn release(node: &Node, request: &ReleaseRequest) -> Result<Prepared, Refusal> {
+    let holder = holder_of(&request.client_id);
+    if !node.store.is_holder(&request.group, holder) {
+        return Ok(ClientResponse::Done.into());
+    }
+    Ok(release_command(node, &request.group, holder, true).into())
+}
+
+fn release_command(node: &Node, group: &str, holder: u64, suspend: bool) -> Command {
+    Command::Release {
+        group: group.to_string(),
+        holder,
+        until_ms: node.log_time_ms() + RELEASE_DELAY_MS,
+        suspend,
+    }
+}
+
+fn released(node: &Node, request: &Request, _: &Write, _: WriteOutcome) -> Outcome {
+    wake_polls(node, &request.payload::<ReleaseRequest>().group);
+    Ok(ClientResponse::Done)
+}
+
+/// Wakes the orderly pops that wait for the previous end of an invisible time.
+fn wake_polls(node: &Node, group: &str) {
+    for (topic, queue) in node.store.queues_in_flight(group) {
+        node.long_polls.wake(&topic, queue);
+    }
+}
+
+/// Releases the messages of failed holders while this node is the leader. Never returns.
+pub(crate) async fn run(node: Arc<Node>) {
+    let mut absent_since = BTreeMap::new();
+    loop {
+        sleep(SCAN_INTERVAL).await;
+        let since = |key| {
+            let known = absent_since.get(&key).copied();
+            (key, known.unwrap_or_else(Instant::now))
+        };
+        absent_since = absent_holders(&node).await.into_iter().map(since).collect();
+        for ((group, holder), since) in &absent_since {
+            if since.elapsed() >= ABSENCE_MAX {
+                let command = release_command(&node, group, *holder, false);
+                let written = node
+                    .cluster
+                    .proposer
+                    .command(Instant::now() + REPLY_WITHIN, &command);
+                // After a failure, the next scan finds the holder again.
+                if written.await.is_ok() {
+                    wake_polls(&node, group);
+                }
+            }
+        }
+    }
+}
+
+/// Returns the holders that are not members of their groups. Only the leader finds any, so a new
+/// leader starts every absence anew.
+async fn absent_holders(node: &Node) -> BTreeSet<(String, u64)> {
+    if !node.cluster.accepts(WriteKind::State) {
+        return BTreeSet::new();
+    }
+    let mut holders = node.store.holders();
+    for group in BTreeSet::from_iter(holders.iter().map(|(group, _)| group.clone())) {
+        for member in all_members(node, Caller::NODE, &group).await {
+            holders.remove(&(group.clone(), holder_of(&member)));
+        }
+    }
+    holders
+}

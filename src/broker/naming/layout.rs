@@ -1,0 +1,193 @@
+//! The layout of a topic for gRPC clients, over all broker groups.
+//!
+//! A name server knows only remoting addresses. This node therefore asks each other group for its
+//! gRPC addresses, and keeps the last answer while that group does not respond. A group without a
+//! gRPC port, such as a RocketMQ broker, is omitted.
+
+use std::time::Duration;
+
+use futures_util::future::{join_all, select_ok};
+use tokio::time::{Instant, timeout};
+
+use super::endpoints::{ALLOWS_PARTIAL, GRPC_ADDRESSES};
+use super::local_group;
+use super::queues::{ANSWER_WITHIN, connector, other_groups};
+use crate::api::{
+    Cause, ClientResponse, GroupLayout, LayoutRequest, LayoutResponse, Outcome, RecallRequest,
+    Refusal, RequestKind,
+};
+use crate::broker::context::attributes::message_types;
+use crate::broker::context::node::Node;
+use crate::client::{ClientError, Request as Remote};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, needs};
+use crate::cluster::request::Request;
+use crate::protocol::body::RouteBroker;
+use crate::protocol::codes::request as code;
+use crate::protocol::names::QUEUES_MAX;
+use crate::protocol::permission::{PERM_READ, PERM_WRITE};
+
+pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
+    RequestKind::Layout,
+    Placement::StaleRead,
+    Audience::Client(needs::client),
+    |node, request| Box::pin(layout(node, request, request.payload())),
+)];
+
+/// The time for which the addresses of another group are used without a new query.
+const CACHE_TIME: Duration = Duration::from_secs(5);
+
+async fn layout(node: &Node, request: &Request, asked: &LayoutRequest) -> Outcome {
+    let mut groups = remote_layouts(node, request, &asked.topic).await?;
+    let topic = node.store.topic(&asked.topic);
+    if let Some(topic) = &topic {
+        groups.push(group_layout(
+            &node.config.broker_name,
+            local_group::grpc_addresses(node),
+            topic.perm & node.live().permission,
+            [topic.read_queues, topic.write_queues],
+        ));
+    }
+    if groups.is_empty() {
+        let remark = format!(
+            "topic {} does not exist: create it with `quorumlog topic create`",
+            asked.topic
+        );
+        return Err(Cause::TopicNotFound.refusal(remark).not_here());
+    }
+    groups.sort_by(|a, b| a.name.cmp(&b.name));
+    let group = asked
+        .consumer_group
+        .as_deref()
+        .and_then(|name| node.store.group(name));
+    Ok(ClientResponse::Layout(LayoutResponse {
+        groups,
+        message_types: message_types(topic.as_ref().map_or("", |it| &it.attributes)),
+        orderly: group.is_some_and(|it| it.orderly),
+    }))
+}
+
+fn group_layout(
+    name: &str,
+    addresses: Vec<String>,
+    perm: u32,
+    [read, write]: [u32; 2],
+) -> GroupLayout {
+    let permitted = |count: u32, bit| {
+        if perm & bit == 0 {
+            0
+        } else {
+            count.min(QUEUES_MAX as u32)
+        }
+    };
+    GroupLayout {
+        name: name.to_string(),
+        addresses,
+        read_queues: permitted(read, PERM_READ),
+        write_queues: permitted(write, PERM_WRITE),
+    }
+}
+
+async fn remote_layouts(
+    node: &Node,
+    request: &Request,
+    topic: &str,
+) -> Result<Vec<GroupLayout>, Refusal> {
+    // A lookup opens a connection to each name server.
+    let weight = 1 + 4 * node.config.name_servers.len() as u64;
+    let _waits = (node.cluster.limits.queued_reads).acquire(request.caller.owner(), weight)?;
+    let others = other_groups(node, topic).await.ok_or_else(no_name_server)?;
+    let layouts = others.iter().map(async |group| {
+        let queues = [group.read_queue_nums, group.write_queue_nums].map(|it| it.max(0) as u32);
+        group_layout(
+            &group.name,
+            addresses_of(node, group).await,
+            group.perm as u32,
+            queues,
+        )
+    });
+    let mut layouts = join_all(layouts).await;
+    layouts.retain(|it| !it.addresses.is_empty());
+    Ok(layouts)
+}
+
+fn no_name_server() -> Refusal {
+    Refusal::Unavailable("no name server in namesrvAddr has responded".to_string())
+}
+
+async fn addresses_of(node: &Node, group: &RouteBroker) -> Vec<String> {
+    let known = node.grpc_addresses.lock().get(&group.name).cloned();
+    if let Some((_, addresses)) = known.as_ref().filter(|(at, _)| at.elapsed() < CACHE_TIME) {
+        return addresses.clone();
+    }
+    let known = known.map(|(_, addresses)| addresses);
+    let Some(addresses) = query_addresses(node, group).await.or(known) else {
+        return Vec::new();
+    };
+    let entry = (Instant::now(), addresses.clone());
+    node.grpc_addresses.lock().insert(group.name.clone(), entry);
+    addresses
+}
+
+/// Asks all nodes of a group for its gRPC addresses, and returns the first answer.
+async fn query_addresses(node: &Node, group: &RouteBroker) -> Option<Vec<String>> {
+    let query = Remote::new(code::GET_BROKER_CLUSTER_INFO)
+        .with(ALLOWS_PARTIAL, true)
+        .with(GRPC_ADDRESSES, true);
+    let ask = async |address: &String| -> Result<Vec<String>, ClientError> {
+        let response = connector(node).connect(address).await?.call(&query).await?;
+        let list = response.ext.text(GRPC_ADDRESSES).unwrap_or_default();
+        Ok(list.split_terminator(',').map(str::to_string).collect())
+    };
+    let queries = Vec::from_iter(group.addresses.values().map(|it| Box::pin(ask(it))));
+    if queries.is_empty() {
+        return None;
+    }
+    Some(
+        timeout(ANSWER_WITHIN, select_ok(queries))
+            .await
+            .ok()?
+            .ok()?
+            .0,
+    )
+}
+
+/// Sends a recall to the broker group `name`, on behalf of a client that this node has authorized.
+///
+/// # Errors
+///
+/// Returns [`Refusal::Unknown`] if the group does not respond, or the group's own error.
+pub(crate) async fn relay_recall(
+    node: &Node,
+    name: &str,
+    recall: &RecallRequest,
+) -> Result<(), Refusal> {
+    let others = other_groups(node, &recall.topic)
+        .await
+        .ok_or_else(no_name_server)?;
+    let Some(group) = others.into_iter().find(|it| it.name == name) else {
+        let remark =
+            format!("recall_handle names the broker {name}, which is not in the topic's route");
+        return Err(Cause::IllegalOperation.refusal(remark));
+    };
+    let request = Remote::new(code::RECALL_MESSAGE)
+        .with("topic", &recall.topic)
+        .with("recallHandle", &recall.handle);
+    let mut outcome = Err(Refusal::Unavailable(format!(
+        "no node of {name} is reachable"
+    )));
+    for address in group.addresses.values() {
+        let Ok(connection) = connector(node).connect(address).await else {
+            continue;
+        };
+        outcome = connection
+            .call(&request)
+            .await
+            .map(drop)
+            .map_err(|error| match error.code() {
+                Some(_) => Cause::IllegalOperation.refusal(format!("{name}: {error}")),
+                None => Refusal::Unknown(format!("{name} did not answer: {error}")),
+            });
+        break;
+    }
+    outcome
+}

@@ -1,0 +1,357 @@
+//! One gRPC call: its metadata, its authentication, and its way to the router.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chrono::{DateTime, NaiveDateTime};
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use hyper::HeaderMap;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep};
+
+use super::connection::Connection;
+use super::framing::{Charge, Memory, Use};
+use super::session::{Registration, Session};
+use super::status::require;
+use crate::access::{Secret, signature};
+use crate::api::{
+    Caller, Cause, ClientChannel, ClientRequest, Language, Listener, Login, Outcome, Refusal,
+    Responder, Sdk, ServerCommand,
+};
+use crate::broker::context::node::Node;
+use crate::cluster::request::{ReplyTo, Request};
+use crate::limits::Turn;
+use crate::protocol::grpc::{Code, Status};
+use crate::protocol::header::language_number;
+use crate::server::audit::{self, DENIALS};
+
+const CLIENT_ID_BYTES_MAX: usize = 255;
+/// The ordinal of `V5_0_0`, which tools show as the version of every gRPC client.
+const VERSION_5: i32 = 413;
+/// The memory of a typed request in progress beyond its message, in bytes.
+const REQUEST_BYTES: usize = 2 * 1024;
+const FAILED_LOGIN_PAUSE: Duration = Duration::from_millis(50);
+/// The largest difference between the signed date and this machine's clock, in ms. Several clients
+/// sign their local time as if it were UTC.
+const DATE_SKEW_MAX_MS: u64 = 24 * 3_600_000;
+
+/// An authenticated call.
+pub(super) struct Call {
+    pub connection: Arc<Connection>,
+    pub method: &'static str,
+    pub caller: Caller,
+    pub client_id: String,
+    pub headers: HeaderMap,
+    pub arrived: Instant,
+    /// The memory of the request. Typed requests keep it, because they can outlive the call.
+    pub input: Arc<(Charge, Option<Turn>)>,
+}
+
+/// Returns the value of a header, or an empty string.
+pub(super) fn header<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
+    headers
+        .get(name)
+        .and_then(|it| it.to_str().ok())
+        .unwrap_or_default()
+}
+
+impl Call {
+    /// Identifies and authenticates the client of a call.
+    pub async fn begin(
+        connection: &Arc<Connection>,
+        method: &'static str,
+        headers: HeaderMap,
+        input: (Charge, Option<Turn>),
+    ) -> Result<Call, Status> {
+        let client_id = header(&headers, "x-mq-client-id").to_string();
+        require(
+            (1..=CLIENT_ID_BYTES_MAX).contains(&client_id.len()),
+            Code::ClientIdRequired,
+            "the header x-mq-client-id must have 1 to 255 ASCII characters",
+        )?;
+        let identity = connection.identity;
+        let caller = Caller {
+            principal: identity.principal,
+            is_peer: identity.is_peer,
+            login: authenticate(connection, method, &headers).await?,
+            address: identity.peer,
+            listener: Listener::Grpc,
+            sdk: Sdk {
+                language: language(&headers),
+                version: VERSION_5,
+            },
+        };
+        Ok(Call {
+            connection: connection.clone(),
+            method,
+            caller,
+            client_id,
+            headers,
+            arrived: Instant::now(),
+            input: Arc::new(input),
+        })
+    }
+
+    pub fn node(&self) -> &Node {
+        &self.connection.service.router.node
+    }
+
+    pub fn session(&self) -> Arc<Session> {
+        self.connection.session(&self.client_id)
+    }
+
+    /// Returns the time after which the client stops waiting (`grpc-timeout`), if it has a limit.
+    pub fn timeout(&self) -> Option<Duration> {
+        let text = header(&self.headers, "grpc-timeout");
+        let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+        let unit = match unit {
+            "H" => Duration::from_secs(3600),
+            "M" => Duration::from_secs(60),
+            "S" => Duration::from_secs(1),
+            "m" => Duration::from_millis(1),
+            "u" => Duration::from_micros(1),
+            "n" => Duration::from_nanos(1),
+            _ => return None,
+        };
+        unit.checked_mul(number.parse().ok()?)
+    }
+
+    /// Waits until flow control permits a write of `bytes` bytes.
+    pub async fn write_turn(&self, bytes: usize) {
+        let account = &self.connection.memory.account;
+        if !account.may_write(bytes + REQUEST_BYTES) {
+            account.write_turn().await;
+        }
+    }
+
+    /// Starts a typed request immediately, and returns the future of its outcome. Dropping the future
+    /// cancels a long poll.
+    pub fn request(&self, body: ClientRequest) -> BoxFuture<'static, Outcome> {
+        let (waiting, cancelled) = tokio::sync::watch::channel(());
+        let channel = body.kind().is_poll().then(|| {
+            Arc::new(PollChannel {
+                address: self.caller.address,
+                memory: self.connection.memory.clone(),
+                cancelled,
+            }) as _
+        });
+        let outcome = self.request_on(body, channel);
+        outcome.inspect(|_| drop(waiting)).boxed()
+    }
+
+    fn request_on(
+        &self,
+        body: ClientRequest,
+        channel: Option<Arc<dyn ClientChannel>>,
+    ) -> BoxFuture<'static, Outcome> {
+        let (kind, mut request) = (body.kind(), Request::new(body, self.caller, Instant::now()));
+        (request.channel, request.wire_bytes) = (channel, request.memory_bytes());
+        let (sender, outcome) = oneshot::channel();
+        let memory = &self.connection.memory;
+        let responder = CallResponder {
+            sender,
+            client: self.caller.address,
+            method: self.method,
+            _input: self.input.clone(),
+            _charge: memory.charge(
+                if kind.is_write() {
+                    Use::Write
+                } else {
+                    Use::Request
+                },
+                REQUEST_BYTES + request.wire_bytes,
+            ),
+        };
+        (self.connection.service.router).handle(request, ReplyTo::Client(Box::new(responder)));
+        let dropped = |_| {
+            Err(Refusal::Unknown(
+                "the request ended without a result".into(),
+            ))
+        };
+        outcome.map(move |it| it.unwrap_or_else(dropped)).boxed()
+    }
+
+    /// Renews the client's registration with the result of `change`, and then keeps that result.
+    pub async fn register(&self, change: impl Fn(&mut Registration)) -> Result<(), Status> {
+        let session = self.session();
+        let mut registration = session.registration();
+        change(&mut registration);
+        let heartbeat = ClientRequest::Heartbeat(registration.heartbeat(&self.client_id));
+        let outcome = self.request_on(heartbeat, Some(session.clone())).await;
+        // The connection may have closed before the registration.
+        if session.is_closed() {
+            self.connection.unregister(&session);
+        }
+        outcome?;
+        session.update(change);
+        Ok(())
+    }
+
+    /// Sends a typed request on behalf of the client's registration.
+    pub async fn request_as_member(&self, body: ClientRequest) -> Outcome {
+        self.request_on(body, Some(self.session())).await
+    }
+}
+
+fn language(headers: &HeaderMap) -> Language {
+    Language(language_number(match header(headers, "x-mq-language") {
+        // The Node client reports the language HTTP.
+        _ if header(headers, "user-agent").contains("grpc-node-js") => "NODE_JS",
+        "GOLANG" => "GO",
+        "DOT_NET" => "DOTNET",
+        other => other,
+    }))
+}
+
+async fn authenticate(
+    connection: &Connection,
+    method: &str,
+    headers: &HeaderMap,
+) -> Result<Login, Refusal> {
+    let router = &connection.service.router;
+    let authorizer = router.authorizer();
+    if !authorizer.config.authenticates {
+        return Ok(Login::Exempt);
+    }
+    let _only = connection.logins.lock().await;
+    let (name, hex) = credentials(header(headers, "authorization"));
+    let date = header(headers, "x-mq-date-time");
+    let login = if name.is_empty() || is_recent(date, router.node.system_time_ms()) {
+        authorizer.login(name, |password: &Secret| {
+            signature::verify_date(date, hex, password)
+        })
+    } else {
+        Err(Cause::Denied.refusal("authentication failed: x-mq-date-time is not a time within 24 hours of the broker's clock"))
+    };
+    if login.as_ref().is_err_and(|it| !it.is_retryable()) {
+        audit::failed_login(authorizer, connection.identity.peer, method, name);
+        sleep(FAILED_LOGIN_PAUSE).await;
+    }
+    login
+}
+
+/// Returns the user and the signature from `MQv2-HMAC-SHA1 Credential=USER, ..., Signature=HEX`.
+fn credentials(authorization: &str) -> (&str, &str) {
+    let (_, fields) = authorization.split_once(' ').unwrap_or_default();
+    let field = |name| {
+        fields
+            .split(',')
+            .find_map(|it| it.trim().strip_prefix(name))
+    };
+    // The Go client appends a region and a service to the user.
+    let user = field("Credential=").and_then(|it| it.split('/').next());
+    (
+        user.unwrap_or_default(),
+        field("Signature=").unwrap_or_default(),
+    )
+}
+
+/// Returns whether the signed text is a date near `now_ms`. Without this check, the signature of any
+/// remoting request would also be valid here.
+fn is_recent(date: &str, now_ms: i64) -> bool {
+    let compact = NaiveDateTime::parse_from_str(date, "%Y%m%dT%H%M%SZ").map(|it| it.and_utc());
+    let parsed = compact.or_else(|_| DateTime::parse_from_rfc3339(date).map(|it| it.to_utc()));
+    parsed.is_ok_and(|it| it.timestamp_millis().abs_diff(now_ms) <= DATE_SKEW_MAX_MS)
+}
+
+struct CallResponder {
+    sender: oneshot::Sender<Outcome>,
+    client: SocketAddr,
+    method: &'static str,
+    _input: Arc<(Charge, Option<Turn>)>,
+    _charge: Charge,
+}
+
+impl Responder for CallResponder {
+    fn respond(self: Box<Self>, outcome: Outcome) {
+        if let Err(refusal) = &outcome
+            && refusal.cause() == Some(Cause::Denied)
+        {
+            DENIALS.record(self.client, self.method, &refusal.to_string());
+        }
+        // The client may have cancelled the call.
+        let _ = self.sender.send(outcome);
+    }
+}
+
+/// The view that a long poll has of its client. It closes with the call, not with the connection.
+struct PollChannel {
+    address: SocketAddr,
+    memory: Arc<Memory>,
+    /// The call holds the sender.
+    cancelled: tokio::sync::watch::Receiver<()>,
+}
+
+impl ClientChannel for PollChannel {
+    fn id(&self) -> u64 {
+        0
+    }
+
+    fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    fn close(&self) {}
+
+    fn is_closed(&self) -> bool {
+        self.cancelled.has_changed().is_err()
+    }
+
+    fn closed(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async { _ = self.cancelled.clone().changed().await })
+    }
+
+    fn is_backlogged(&self) -> bool {
+        *self.memory.is_backlogged.borrow()
+    }
+
+    fn drained(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            _ = self
+                .memory
+                .is_backlogged
+                .subscribe()
+                .wait_for(|it| !it)
+                .await
+        })
+    }
+
+    fn push(&self, _: ServerCommand) {}
+
+    fn call(&self, _: ServerCommand) -> BoxFuture<'_, Option<Outcome>> {
+        Box::pin(async { None })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_credentials_of_each_client_are_parsed() {
+        for user in ["app", "app//Rocketmq"] {
+            let text = format!(
+                "MQv2-HMAC-SHA1 Credential={user}, SignedHeaders=x-mq-date-time, Signature=0aF1"
+            );
+            assert_eq!(credentials(&text), ("app", "0aF1"));
+        }
+        assert_eq!(credentials("Basic"), ("", ""));
+    }
+
+    #[test]
+    fn only_a_recent_date_can_be_signed() {
+        // 2026-12-25T18:27:30Z
+        let now_ms = 1_798_223_250_000;
+        for (date, expected) in [
+            ("20261225T182730Z", true),
+            ("20261226T082730Z", true),
+            ("2026-12-25T18:27:30.123456789+08:00", true),
+            ("20261223T182730Z", false),
+            ("appTBW102", false),
+        ] {
+            assert_eq!(is_recent(date, now_ms), expected, "{date}");
+        }
+    }
+}

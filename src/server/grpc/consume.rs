@@ -1,0 +1,453 @@
+//! The calls of consumers: receiving, acknowledging, postponing and dead-lettering messages.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use futures_util::stream::{self, BoxStream, StreamExt};
+use tokio::time::{Instant, sleep};
+
+use super::call::Call;
+use super::framing::Use;
+use super::handles::ReceiptHandle;
+use super::message::{from_record, is_expensive};
+use super::status::{self, combined, require};
+use super::telemetry::{POLL_MAX, subscription};
+use crate::api::{
+    AckRequest, BatchAckRequest, Cause, ChangeInvisibleRequest, ClientRequest, ClientResponse,
+    DeadLetterRequest, Outcome, PopRequest, PopResponse, PopSource, QueueAck, Refusal,
+    RenewRequest,
+};
+use crate::limits::Pacer;
+use crate::protocol::body::{EXPRESSION_TAG, Subscription};
+use crate::protocol::filter::lists_tag;
+use crate::protocol::grpc::{self, Code, Content, Resource, Status, Timestamp};
+use crate::protocol::message::{Record, split_records};
+use crate::server::handshake::next_id;
+use crate::store::state::popped::POP_MESSAGES_MAX;
+
+/// The shortest long poll and the bounds of an invisible time, as in RocketMQ's proxy.
+const POLL_MIN: Duration = Duration::from_secs(5);
+
+const INVISIBLE_MIN_MS: i64 = 10_000;
+const INVISIBLE_MAX_MS: i64 = 12 * 3_600_000;
+/// The time between the end of a long poll and the client's deadline.
+const POLL_MARGIN: Duration = Duration::from_millis(500);
+/// The invisible time in ms of a message with automatic renewal, until it is renewed.
+const UNRENEWED_MS: i64 = 15_000;
+/// The time for which a connection must outlast a response, before its messages count as received.
+const RENEWAL_DELAY: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const ACK_ENTRIES_MAX: usize = 1024;
+
+/// Pops messages from all queues, whichever queue the request names. Some clients name only queue 0.
+pub(super) async fn receive(
+    call: &Arc<Call>,
+    request: grpc::ReceiveMessageRequest,
+) -> Result<BoxStream<'static, Content>, Status> {
+    let (pop, filter) = pop_request(call, &request)?;
+    join(call, &pop.source.group, request.auto_renew, &filter).await;
+    let until = call.arrived + poll_time(request.long_polling_timeout.as_ref(), call.timeout())?;
+    loop {
+        let popped = poll(call, &pop, until).await?;
+        let expires_ms = call.node().log_time_ms() + popped.invisible_ms;
+        let delivery = |record: Bytes| {
+            Delivery::new(call, &pop.source.topic, record, popped.pop_ms, expires_ms)
+        };
+        let deliveries = split_records(popped.records.clone()).map(delivery);
+        let (wanted, colliding): (Vec<_>, Vec<_>) = deliveries.partition(|it| it.matches(&filter));
+        if !colliding.is_empty() {
+            let acks = BatchAckRequest(by_queue(&pop.source, &colliding));
+            acknowledged(call.request(ClientRequest::BatchAck(acks)).await)?;
+        }
+        if !wanted.is_empty() {
+            return Ok(deliver(call.clone(), pop, wanted));
+        }
+    }
+}
+
+fn pop_request(
+    call: &Call,
+    request: &grpc::ReceiveMessageRequest,
+) -> Result<(PopRequest, Subscription), Status> {
+    let topic = status::topic(
+        request
+            .message_queue
+            .as_ref()
+            .and_then(|it| it.topic.as_ref()),
+    )?;
+    let group = status::group(request.group.as_ref())?;
+    require(
+        request.batch_size > 0,
+        Code::BadRequest,
+        "batch_size must be positive",
+    )?;
+    let invisible_ms = match request.auto_renew {
+        true => UNRENEWED_MS,
+        false => invisible_ms(request.invisible_duration.as_ref(), INVISIBLE_MIN_MS)?,
+    };
+    let filter = subscription(
+        topic.clone(),
+        request.filter_expression.as_ref(),
+        call.node(),
+    );
+    // With an attempt id, the next leader returns the messages of a response that was lost.
+    let own_attempt = || format!("{}-{}", call.node().cluster.group.incarnation(), next_id());
+    let attempt = request
+        .attempt_id
+        .clone()
+        .filter(|it| !it.is_empty())
+        .unwrap_or_else(own_attempt);
+    let pop = PopRequest {
+        source: PopSource {
+            group,
+            topic,
+            queue: -1,
+            attempt: Some(format!("{} {attempt}", call.client_id)),
+            ..PopSource::default()
+        },
+        max_messages: request.batch_size.min(POP_MESSAGES_MAX as i32),
+        invisible_ms,
+        expression: filter.expression.clone(),
+        expression_type: filter.expression_type.clone(),
+        start_at_first: false,
+        follows_group_order: true,
+        holder: request.auto_renew.then(|| call.client_id.clone()),
+    };
+    Ok((pop, filter))
+}
+
+fn invisible_ms(requested: Option<&grpc::Duration>, min_ms: i64) -> Result<i64, Status> {
+    let ms = requested.map_or(0, grpc::Duration::ms);
+    if !(min_ms..=INVISIBLE_MAX_MS).contains(&ms) {
+        return Err(Code::IllegalInvisibleTime.because(format!(
+            "invisible_duration must be from {min_ms} ms to 12 hours, but is {ms} ms"
+        )));
+    }
+    Ok(ms)
+}
+
+/// Returns the length of a long poll, given the client's wish and its deadline.
+fn poll_time(
+    requested: Option<&grpc::Duration>,
+    timeout: Option<Duration>,
+) -> Result<Duration, Status> {
+    let requested = requested.map_or(POLL_MAX, |it| Duration::from_millis(it.ms().max(0) as u64));
+    let timeout = timeout.unwrap_or(Duration::MAX);
+    require(
+        timeout >= POLL_MIN - POLL_MARGIN,
+        Code::IllegalPollingTime,
+        "long_polling_timeout and the request timeout together must be at least 5 s",
+    )?;
+    Ok(requested
+        .clamp(POLL_MIN, POLL_MAX)
+        .min(timeout - POLL_MARGIN))
+}
+
+/// Registers a consumer that has not sent its settings to this node, or has changed its filter.
+async fn join(call: &Call, group: &str, is_push: bool, filter: &Subscription) {
+    let is_same =
+        |it: &Subscription| (&it.topic, &it.expression) == (&filter.topic, &filter.expression);
+    if !call.session().has(|it| {
+        it.consumer
+            .as_ref()
+            .is_some_and(|it| it.subscriptions.iter().any(is_same))
+    }) {
+        // The pop reports a missing right, and needs no registration.
+        let _ = call
+            .register(|registration| {
+                let subscriptions = registration.join(group, is_push);
+                subscriptions.retain(|it| it.topic != filter.topic);
+                subscriptions.push(filter.clone());
+            })
+            .await;
+    }
+}
+
+/// Pops until there are messages. A leader change ends a pop early, so the pop is repeated.
+async fn poll(call: &Call, pop: &PopRequest, until: Instant) -> Result<PopResponse, Status> {
+    let nothing = || Code::MessageNotFound.because("no new message");
+    loop {
+        let mut pop = pop.clone();
+        pop.source.long_poll = until.saturating_duration_since(Instant::now());
+        let outcome = tokio::select! {
+            biased;
+            () = call.connection.draining() => return Err(nothing()),
+            outcome = async { call.request(ClientRequest::Pop(pop)).await } => outcome,
+        };
+        let has_time = Instant::now() + RETRY_PAUSE < until;
+        match outcome {
+            Ok(ClientResponse::Pop(popped)) if !popped.records.is_empty() => return Ok(popped),
+            Ok(_) if has_time => {}
+            Ok(_) => return Err(nothing()),
+            Err(refusal) if has_time && is_election(call, &refusal) => {}
+            Err(refusal) => return Err(refusal.into()),
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+fn is_election(call: &Call, refusal: &Refusal) -> bool {
+    refusal.is_retryable()
+        && !matches!(refusal, Refusal::Busy(_))
+        && !call.node().cluster.has_no_leader()
+}
+
+/// A popped message.
+struct Delivery {
+    record: Bytes,
+    handle: ReceiptHandle,
+}
+
+impl Delivery {
+    fn new(call: &Call, topic: &str, record: Bytes, pop_ms: i64, expires_ms: i64) -> Delivery {
+        let stored = Record::stored(&record);
+        let handle = ReceiptHandle {
+            is_retry: stored.topic() != topic,
+            queue: stored.queue_id(),
+            offset: stored.queue_offset(),
+            pop_ms,
+            expires_ms,
+            broker_name: call.node().config.broker_name.clone(),
+        };
+        Delivery { record, handle }
+    }
+
+    /// Returns `false` if only the hash of the tag matches. gRPC clients do not compare tags.
+    fn matches(&self, filter: &Subscription) -> bool {
+        let tag = Record::stored(&self.record).properties().hot().tags;
+        self.handle.is_retry
+            || filter.expression_type != EXPRESSION_TAG
+            || lists_tag(&filter.expression, tag)
+    }
+
+    fn into_message(self, topic: &str, invisible_ms: i64) -> Content {
+        let convert = || from_record(&self.record, topic);
+        let mut message = if is_expensive(&Record::stored(&self.record)) {
+            Pacer::unblocking(convert)
+        } else {
+            convert()
+        };
+        let system = message.system_properties.get_or_insert_default();
+        system.receipt_handle = Some(self.handle.to_string());
+        system.invisible_duration = Some(grpc::Duration::from_ms(invisible_ms));
+        Content::Message(Box::new(message))
+    }
+}
+
+fn by_queue(source: &PopSource, deliveries: &[Delivery]) -> Vec<QueueAck> {
+    let mut acks = BTreeMap::new();
+    for Delivery { handle, .. } in deliveries {
+        let ack = acks
+            .entry((handle.is_retry, handle.queue))
+            .or_insert_with(|| QueueAck {
+                group: source.group.clone(),
+                topic: handle.message(&source.group, &source.topic).topic,
+                queue: handle.queue,
+                offsets: Vec::new(),
+                pop_ms: handle.pop_ms,
+            });
+        ack.offsets.push(handle.offset);
+    }
+    acks.into_values().collect()
+}
+
+/// Returns the items of a response. A message is converted only when the client can take it, because
+/// decompression can make it a thousand times as large.
+fn deliver(
+    call: Arc<Call>,
+    pop: PopRequest,
+    deliveries: Vec<Delivery>,
+) -> BoxStream<'static, Content> {
+    let bytes = deliveries.iter().map(|it| it.record.len()).sum();
+    let charge = call.connection.memory.charge(Use::Response, bytes);
+    let renewal = pop
+        .holder
+        .is_some()
+        .then(|| RenewRequest(by_queue(&pop.source, &deliveries)));
+    let messages = stream::iter(deliveries)
+        .map(move |it| it.into_message(&pop.source.topic, pop.invisible_ms));
+    let end = stream::once(async move {
+        drop(charge);
+        let now = Timestamp::from_ms(call.node().wall_time_ms());
+        if let Some(renewal) = renewal {
+            tokio::spawn(renew(call, renewal));
+        }
+        Content::DeliveryTimestamp(now)
+    });
+    stream::iter([Content::Status(Status::ok())])
+        .chain(messages)
+        .chain(end)
+        .boxed()
+}
+
+/// Renews delivered messages, unless their connection closes first.
+async fn renew(call: Arc<Call>, renewal: RenewRequest) {
+    let until = Instant::now() + Duration::from_millis(UNRENEWED_MS as u64);
+    let _counted = call.connection.memory.charge(Use::Request, 2048);
+    while Instant::now() < until {
+        tokio::select! {
+            () = call.connection.draining() => return,
+            () = sleep(RENEWAL_DELAY) => {}
+        }
+        let outcome = call.request(ClientRequest::Renew(renewal.clone())).await;
+        if outcome.map_or_else(|it| it.cause().is_some(), |_| true) {
+            return;
+        }
+    }
+}
+
+/// The group and the topic of a call about popped messages.
+struct Names(String, String);
+
+impl Names {
+    fn of(group: Option<&Resource>, topic: Option<&Resource>) -> Result<Names, Status> {
+        Ok(Names(status::group(group)?, status::topic(topic)?))
+    }
+
+    fn message(&self, handle: &ReceiptHandle) -> AckRequest {
+        handle.message(&self.0, &self.1)
+    }
+}
+
+fn parse_handle(call: &Call, text: &str) -> Result<ReceiptHandle, Status> {
+    let handle =
+        ReceiptHandle::parse(text).filter(|it| it.broker_name == call.node().config.broker_name);
+    handle.ok_or_else(|| {
+        Code::InvalidReceiptHandle.because("receipt_handle is not a handle of this broker")
+    })
+}
+
+/// Converts the outcome of a request with a receipt. The Java client repeats such a call forever
+/// after any error but INVALID_RECEIPT_HANDLE, so every permanent error about the message has that code.
+fn acknowledged(outcome: Outcome) -> Result<(), Status> {
+    outcome.map(drop).map_err(|refusal| match refusal.cause() {
+        Some(Cause::TopicNotFound | Cause::IllegalQueue | Cause::InvalidReceipt) => {
+            Code::InvalidReceiptHandle.because(format!("receipt_handle: {refusal}"))
+        }
+        _ => refusal.into(),
+    })
+}
+
+pub(super) async fn acknowledge(
+    call: &Call,
+    request: grpc::AckMessageRequest,
+) -> Result<grpc::AckMessageResponse, Status> {
+    let names = Names::of(request.group.as_ref(), request.topic.as_ref())?;
+    require(
+        (1..=ACK_ENTRIES_MAX).contains(&request.entries.len()),
+        Code::BadRequest,
+        "entries must have 1 to 1024 entries",
+    )?;
+    call.write_turn(0).await;
+    let entries = request.entries.into_iter().map(async |entry| {
+        let result = acknowledge_one(call, &names, &entry.receipt_handle).await;
+        grpc::AckMessageResultEntry {
+            message_id: entry.message_id,
+            receipt_handle: entry.receipt_handle,
+            status: Some(result.err().unwrap_or_else(Status::ok)),
+        }
+    });
+    let entries = join_all(entries).await;
+    Ok(grpc::AckMessageResponse {
+        status: Some(combined(entries.iter().filter_map(|it| it.status.as_ref()))),
+        entries,
+    })
+}
+
+async fn acknowledge_one(call: &Call, names: &Names, handle: &str) -> Result<(), Status> {
+    let handle = parse_handle(call, handle)?;
+    // An acknowledgement also succeeds after its message was requeued. The client must learn of
+    // that, so a handle that may have expired is tested first.
+    if handle.expires_ms < call.node().log_time_ms() {
+        hide(call, names.message(&handle), INVISIBLE_MIN_MS, false).await?;
+    }
+    acknowledged(
+        call.request(ClientRequest::Ack(names.message(&handle)))
+            .await,
+    )
+}
+
+async fn hide(
+    call: &Call,
+    message: AckRequest,
+    invisible_ms: i64,
+    suspend: bool,
+) -> Result<(), Status> {
+    let change = ChangeInvisibleRequest {
+        message,
+        invisible_ms,
+        suspend,
+    };
+    acknowledged(call.request(ClientRequest::ChangeInvisible(change)).await)
+}
+
+/// Returns a handle even after an error, because the Java client always replaces its own.
+pub(super) async fn change_invisible_duration(
+    call: &Call,
+    request: grpc::ChangeInvisibleDurationRequest,
+) -> Result<grpc::ChangeInvisibleDurationResponse, Status> {
+    let change = async {
+        let names = Names::of(request.group.as_ref(), request.topic.as_ref())?;
+        let ms = invisible_ms(request.invisible_duration.as_ref(), 0)?;
+        let mut handle = parse_handle(call, &request.receipt_handle)?;
+        handle.expires_ms = call.node().log_time_ms() + ms;
+        call.write_turn(0).await;
+        hide(call, names.message(&handle), ms, request.suspend()).await?;
+        Ok(handle.to_string())
+    };
+    let (status, receipt_handle) = match change.await {
+        Ok(handle) => (Status::ok(), handle),
+        Err(status) => (status, request.receipt_handle),
+    };
+    Ok(grpc::ChangeInvisibleDurationResponse {
+        status: Some(status),
+        receipt_handle,
+    })
+}
+
+pub(super) async fn dead_letter(
+    call: &Call,
+    request: grpc::ForwardMessageToDeadLetterQueueRequest,
+) -> Result<grpc::ForwardMessageToDeadLetterQueueResponse, Status> {
+    let names = Names::of(request.group.as_ref(), request.topic.as_ref())?;
+    let message = names.message(&parse_handle(call, &request.receipt_handle)?);
+    call.write_turn(0).await;
+    acknowledged(
+        call.request(ClientRequest::DeadLetter(DeadLetterRequest(message)))
+            .await,
+    )?;
+    Ok(grpc::ForwardMessageToDeadLetterQueueResponse {
+        status: Some(Status::ok()),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_poll_ends_before_the_deadline() {
+        for (requested_ms, timeout_ms, expected_ms) in [
+            (10_000, 13_000, Some(10_000)),
+            (30_000, 33_000, Some(20_000)),
+            (15_000, 15_000, Some(14_500)),
+            (-1, 30_000, Some(5_000)),
+            (1_000, 4_000, None),
+        ] {
+            let (requested, timeout) = (
+                grpc::Duration::from_ms(requested_ms),
+                Duration::from_millis(timeout_ms),
+            );
+            let time = poll_time(Some(&requested), Some(timeout)).ok();
+            assert_eq!(
+                time,
+                expected_ms.map(Duration::from_millis),
+                "{requested_ms}"
+            );
+        }
+        assert_eq!(poll_time(None, None), Ok(POLL_MAX));
+    }
+}

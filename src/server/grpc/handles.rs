@@ -1,0 +1,81 @@
+//! Receipt handles and transaction ids. Clients treat both as opaque text.
+
+use std::fmt;
+
+use crate::api::{AckRequest, HalfMessageRef, MessageReceipt};
+use crate::protocol::names::pop_retry_topic;
+
+/// Identifies one delivery of a message, given the group and the topic of the call.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct ReceiptHandle {
+    /// Whether the message is in the retry queue of the group and topic.
+    pub is_retry: bool,
+    pub queue: i32,
+    pub offset: i64,
+    pub pop_ms: i64,
+    /// The end of the invisible time when the handle was issued, in log time.
+    pub expires_ms: i64,
+    pub broker_name: String,
+}
+
+impl ReceiptHandle {
+    pub fn parse(text: &str) -> Option<ReceiptHandle> {
+        let mut words = text.splitn(6, ' ');
+        Some(ReceiptHandle {
+            is_retry: words.next()?.parse().ok()?,
+            queue: words.next()?.parse().ok()?,
+            offset: words.next()?.parse().ok()?,
+            pop_ms: words.next()?.parse().ok()?,
+            expires_ms: words.next()?.parse().ok()?,
+            broker_name: words.next()?.to_string(),
+        })
+    }
+
+    /// Returns the popped message as typed requests name it.
+    pub fn message(&self, group: &str, topic: &str) -> AckRequest {
+        AckRequest {
+            group: group.to_string(),
+            topic: if self.is_retry {
+                pop_retry_topic(group, topic)
+            } else {
+                topic.to_string()
+            },
+            queue: self.queue,
+            offset: self.offset,
+            receipt: Ok(MessageReceipt {
+                pop_ms: self.pop_ms,
+                revive_queue: 0,
+            }),
+        }
+    }
+}
+
+impl fmt::Display for ReceiptHandle {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ReceiptHandle {
+            is_retry,
+            queue,
+            offset,
+            pop_ms,
+            expires_ms,
+            broker_name,
+        } = self;
+        write!(
+            out,
+            "{is_retry} {queue} {offset} {pop_ms} {expires_ms} {broker_name}"
+        )
+    }
+}
+
+pub(super) fn transaction_id(half: &HalfMessageRef) -> String {
+    format!("{}-{}-{}", half.offset, half.position, half.producer_group)
+}
+
+pub(super) fn parse_transaction_id(text: &str) -> Option<HalfMessageRef> {
+    let mut parts = text.splitn(3, '-');
+    Some(HalfMessageRef {
+        offset: parts.next()?.parse().ok()?,
+        position: parts.next()?.parse().ok()?,
+        producer_group: parts.next()?.to_string(),
+    })
+}

@@ -1,0 +1,348 @@
+//! Conversion between gRPC messages and stored records. Pure functions, without I/O.
+//!
+//! The checks and the property names are those of `SendMessageActivity` and `GrpcConverter` in
+//! RocketMQ's proxy, so remoting clients see the same messages as with that proxy.
+
+use bytes::Bytes;
+use md5::{Digest as _, Md5};
+
+use super::status::{self, require};
+use crate::api::{MessageType, SendRequest, TypedSend};
+use crate::protocol::grpc::{
+    self, Code, Encoding, Message, Resource, Status, SystemProperties, Timestamp,
+};
+use crate::protocol::message::{
+    BODY_BYTES_MAX, Properties, Record, SYS_FLAG_COMPRESSED, SYS_FLAG_PREPARED, decompress,
+    offset_message_id, property, push_property, tags_code,
+};
+use crate::protocol::names::is_dlq_topic;
+
+const USER_PROPERTIES_MAX: usize = 128;
+/// The limit for the user properties, the tag and the keys together, in bytes.
+const PROPERTY_BYTES_MAX: usize = 16 * 1024;
+const MESSAGE_GROUP_BYTES_MAX: usize = 63;
+const RECOVERY_MAX_MS: i64 = 3_600_000;
+const MESSAGE_GROUP: &str = "__SHARDINGKEY";
+const TRACE_CONTEXT: &str = "TRACE_CONTEXT";
+const BORN_HOST: &str = "__BORNHOST";
+
+/// Returns whether a property is reserved: producers may not set it, and consumers do not see it.
+#[rustfmt::skip]
+fn is_reserved(name: &str) -> bool {
+    matches!(
+        name,
+        "UNIQ_KEY" | "TAGS" | "KEYS" | "TRAN_MSG" | "PGROUP" | "RECONSUME_TIME" | "__BORNHOST"
+            | "BORN_TIMESTAMP" | "DLQ_ORIGIN_TOPIC" | "DLQ_ORIGIN_MESSAGE_ID" | "TRACE_ON"
+            | "MSG_REGION" | "WAIT" | "DELAY" | "DELAY_START_MS" | "RETRY_TOPIC" | "REAL_TOPIC"
+            | "REAL_QID" | "MIN_OFFSET" | "MAX_OFFSET" | "BUYER_ID" | "ORIGIN_MESSAGE_ID"
+            | "TRANSFER_FLAG" | "CORRECTION_FLAG" | "MQ2_FLAG" | "MAX_RECONSUME_TIMES"
+            | "CONSUME_START_TIME" | "POP_CK" | "POP_CK_OFFSET" | "1ST_POP_TIME"
+            | "TRAN_PREPARED_QUEUE_OFFSET" | "DUP_INFO" | "EXTEND_UNIQ_INFO" | "INSTANCE_ID"
+            | "CORRELATION_ID" | "REPLY_TO_CLIENT" | "TTL" | "ARRIVE_TIME" | "PUSH_REPLY_TIME"
+            | "CLUSTER" | "MSG_TYPE" | "INNER_MULTI_QUEUE_OFFSET" | "__CRC32#"
+            | "TIMER_DELIVER_MS" | "TIMER_DELAY_MS" | "TIMER_DELAY_SEC" | "TIMER_ENQUEUE_MS"
+            | "TIMER_DEQUEUE_MS" | "TIMER_ROLL_TIMES" | "TIMER_OUT_MS" | "TIMER_DEL_UNIQKEY"
+            | "TIMER_DELAY_LEVEL"
+    )
+}
+
+/// The values that the conversion of a send depends on.
+pub(super) struct SendContext {
+    /// Group wall time, in ms since the Unix epoch.
+    pub now_ms: i64,
+    /// `maxDelayTimeMills`.
+    pub delay_max_ms: i64,
+    /// `maxMessageSize`.
+    pub body_bytes_max: usize,
+    /// The born host of a message that has none.
+    pub peer: String,
+}
+
+/// Checks a message, and converts it to a send without an idempotency key.
+pub(super) fn to_send(message: &Message, context: &SendContext) -> Result<SendRequest, Status> {
+    let topic = status::topic(message.topic.as_ref())?;
+    let none = SystemProperties::default();
+    let system = message.system_properties.as_ref().unwrap_or(&none);
+    let body = plain_body(
+        &message.body,
+        system.body_encoding(),
+        context.body_bytes_max,
+    )?;
+    check_user_fields(message, system)?;
+    check_system_fields(system, context)?;
+    let born_ms = (system.born_timestamp.as_ref()).map_or(context.now_ms, Timestamp::ms);
+    let properties = properties(message, system, &topic, born_ms, context);
+    let stored = Properties(properties.as_bytes());
+    let message_type = type_of(stored);
+    Ok(SendRequest {
+        producer_group: topic.as_str().into(),
+        topic: topic.into(),
+        queue_id: -1,
+        sys_flag: if message_type == MessageType::Transaction {
+            SYS_FLAG_PREPARED
+        } else {
+            0
+        },
+        born_ms,
+        typed: Some(Box::new(TypedSend {
+            message_type,
+            group_hash: stored
+                .value(MESSAGE_GROUP)
+                .map(|it| tags_code(Some(it)) as i32),
+            idempotency_key: None,
+        })),
+        properties,
+        body,
+        ..SendRequest::default()
+    })
+}
+
+/// Returns a body without compression. Remoting consumers cannot read gzip.
+fn plain_body(body: &Bytes, encoding: Encoding, bytes_max: usize) -> Result<Bytes, Status> {
+    let corrupted = |why| {
+        Code::MessageCorrupted.because(format!("body is not valid for body_encoding GZIP: {why}"))
+    };
+    let body = match encoding {
+        Encoding::Gzip => decompress(body, bytes_max).map_err(corrupted)?.into(),
+        _ => body.clone(),
+    };
+    require(!body.is_empty(), Code::MessageBodyEmpty, "body is empty")?;
+    if body.len() > bytes_max {
+        return Err(Code::MessageBodyTooLarge.because(format!(
+            "body has more than {bytes_max} bytes (maxMessageSize)"
+        )));
+    }
+    Ok(body)
+}
+
+fn is_printable(text: &str) -> bool {
+    !text.contains(char::is_control)
+}
+
+fn is_name(text: &str) -> bool {
+    !text.trim().is_empty() && is_printable(text)
+}
+
+fn check_user_fields(message: &Message, system: &SystemProperties) -> Result<(), Status> {
+    let (user, too_large) = (&message.user_properties, Code::MessagePropertiesTooLarge);
+    require(
+        user.len() <= USER_PROPERTIES_MAX,
+        too_large,
+        "user_properties has more than 128 entries",
+    )?;
+    for (name, value) in user {
+        let why = if is_reserved(name) {
+            "is the name of a system property"
+        } else if !is_printable(name) || !is_printable(value) {
+            "has a control character in its name or value"
+        } else {
+            continue;
+        };
+        return Err(
+            Code::IllegalMessagePropertyKey.because(format!("user_properties: {name:?} {why}"))
+        );
+    }
+    let tag = system.tag();
+    require(
+        tag.is_empty() || (is_name(tag) && !tag.contains('|')),
+        Code::IllegalMessageTag,
+        "tag is blank, or has `|` or a control character",
+    )?;
+    require(
+        system.keys.iter().all(|key| is_name(key)),
+        Code::IllegalMessageKey,
+        "keys has an entry that is blank or has a control character",
+    )?;
+    let texts = user.keys().chain(user.values()).chain(&system.keys);
+    let bytes = texts.map(String::len).sum::<usize>() + tag.len();
+    require(
+        bytes <= PROPERTY_BYTES_MAX,
+        too_large,
+        "user_properties, tag and keys together have more than 16 KiB",
+    )
+}
+
+fn check_system_fields(system: &SystemProperties, context: &SendContext) -> Result<(), Status> {
+    let group = system.message_group();
+    require(
+        group.is_empty() || (is_name(group) && group.len() <= MESSAGE_GROUP_BYTES_MAX),
+        Code::IllegalMessageGroup,
+        "message_group is blank, has a control character, or has more than 63 bytes",
+    )?;
+    require(
+        is_name(&system.message_id),
+        Code::IllegalMessageId,
+        "message_id is blank or has a control character",
+    )?;
+    if (system.delivery_timestamp.as_ref())
+        .is_some_and(|at| at.ms() > context.now_ms + context.delay_max_ms)
+    {
+        return Err(Code::IllegalDeliveryTime.because(format!(
+            "delivery_timestamp is more than {} ms ahead (maxDelayTimeMills)",
+            context.delay_max_ms
+        )));
+    }
+    let recovery = system.orphaned_transaction_recovery_duration.as_ref();
+    require(
+        recovery.is_none_or(|it| (0..=RECOVERY_MAX_MS).contains(&it.ms())),
+        Code::BadRequest,
+        "orphaned_transaction_recovery_duration must be from 0 to 1 hour",
+    )?;
+    require(
+        system.lite_topic().is_empty() && system.priority.is_none(),
+        Code::NotImplemented,
+        "lite_topic and priority are not supported",
+    )
+}
+
+fn properties(
+    message: &Message,
+    system: &SystemProperties,
+    topic: &str,
+    born_ms: i64,
+    context: &SendContext,
+) -> String {
+    let mut out = Vec::with_capacity(256);
+    let mut push = |name: &str, value: &str| {
+        if !value.is_empty() {
+            push_property(&mut out, name, value);
+        }
+    };
+    for (name, value) in &message.user_properties {
+        push(name, value);
+    }
+    push(property::TAGS, system.tag());
+    push(property::KEYS, &system.keys.join(" "));
+    push(property::UNIQ_KEY, &system.message_id);
+    push(property::PGROUP, topic);
+    push(MESSAGE_GROUP, system.message_group());
+    push(TRACE_CONTEXT, system.trace_context());
+    push(
+        BORN_HOST,
+        if system.born_host.trim().is_empty() {
+            &context.peer
+        } else {
+            &system.born_host
+        },
+    );
+    push("BORN_TIMESTAMP", &born_ms.to_string());
+    if let Some(at) = &system.delivery_timestamp {
+        push(property::TIMER_DELIVER_MS, &at.ms().to_string());
+    }
+    if system.message_type() == grpc::MessageType::Transaction {
+        push(property::TRAN_MSG, "true");
+        if let Some(recovery) = &system.orphaned_transaction_recovery_duration {
+            push(
+                property::CHECK_IMMUNITY_TIME_IN_SECONDS,
+                &recovery.seconds.to_string(),
+            );
+        }
+    }
+    String::from_utf8_lossy(&out).into_owned()
+}
+
+fn type_of(properties: Properties<'_>) -> MessageType {
+    let has = |name| properties.value(name).is_some();
+    let delays = [
+        property::TIMER_DELIVER_MS,
+        property::DELAY,
+        property::TIMER_DELAY_SEC,
+        property::TIMER_DELAY_MS,
+    ];
+    if properties.value(property::TRAN_MSG) == Some("true") {
+        MessageType::Transaction
+    } else if delays.into_iter().any(has) {
+        MessageType::Delay
+    } else if has(MESSAGE_GROUP) {
+        MessageType::Fifo
+    } else {
+        MessageType::Normal
+    }
+}
+
+impl From<MessageType> for grpc::MessageType {
+    fn from(message_type: MessageType) -> grpc::MessageType {
+        match message_type {
+            MessageType::Normal => grpc::MessageType::Normal,
+            MessageType::Fifo => grpc::MessageType::Fifo,
+            MessageType::Delay => grpc::MessageType::Delay,
+            MessageType::Transaction => grpc::MessageType::Transaction,
+        }
+    }
+}
+
+/// Returns whether [`from_record`] takes too long for a thread of the runtime.
+pub(super) fn is_expensive(record: &Record<'_>) -> bool {
+    record.len() > 256 * 1024 || record.sys_flag() & SYS_FLAG_COMPRESSED != 0
+}
+
+/// Converts a stored record to a message of `topic`, without a receipt handle.
+///
+/// A compressed body is decompressed, because no format is readable by all clients. If that fails,
+/// the body keeps the encoding GZIP, so the client reports the message as corrupted.
+pub(super) fn from_record(stored: &Bytes, topic: &str) -> Message {
+    let record = Record::stored(stored);
+    let (properties, raw) = (record.properties(), stored.slice_ref(record.body()));
+    let is_compressed = record.sys_flag() & SYS_FLAG_COMPRESSED != 0;
+    let (body, encoding) = match is_compressed.then(|| decompress(&raw, BODY_BYTES_MAX)) {
+        None => (raw, Encoding::Identity),
+        Some(Ok(plain)) if plain.len() <= BODY_BYTES_MAX => (plain.into(), Encoding::Identity),
+        Some(_) => (raw, Encoding::Gzip),
+    };
+    let user = properties.iter().filter(|(name, _)| !is_reserved(name));
+    Message {
+        topic: Some(Resource::named(topic)),
+        user_properties: user
+            .map(|(name, value)| (name.into(), value.into()))
+            .collect(),
+        system_properties: Some(SystemProperties {
+            body_digest: Some(grpc::Digest {
+                r#type: grpc::DigestType::Md5.into(),
+                checksum: format!("{:X}", Md5::digest(&body)),
+            }),
+            body_encoding: encoding.into(),
+            ..system_properties(&record, topic)
+        }),
+        body,
+    }
+}
+
+fn system_properties(record: &Record<'_>, topic: &str) -> SystemProperties {
+    let properties = record.properties();
+    let text = |name| properties.value(name).map(str::to_string);
+    let by_position = || offset_message_id(record.store_host(), record.physical_offset() as u64);
+    let message_id = text(property::UNIQ_KEY).unwrap_or_else(by_position);
+    let keys = properties
+        .value(property::KEYS)
+        .unwrap_or_default()
+        .split(' ');
+    let due_ms = (properties.number(property::TIMER_DELIVER_MS))
+        .or_else(|| properties.number(property::TIMER_OUT_MS));
+    let origin = text(property::DLQ_ORIGIN_TOPIC).or_else(|| text(property::RETRY_TOPIC));
+    SystemProperties {
+        tag: text(property::TAGS),
+        keys: keys
+            .filter(|key| !key.is_empty())
+            .map(str::to_string)
+            .collect(),
+        message_type: grpc::MessageType::from(type_of(properties)).into(),
+        born_timestamp: Some(Timestamp::from_ms(record.born_ms())),
+        born_host: text(BORN_HOST).unwrap_or_else(|| record.born_host().ip().to_string()),
+        store_timestamp: Some(Timestamp::from_ms(record.store_ms())),
+        store_host: record.store_host().to_string(),
+        delivery_timestamp: due_ms.map(Timestamp::from_ms),
+        queue_id: record.queue_id(),
+        queue_offset: Some(record.queue_offset()),
+        delivery_attempt: Some(record.reconsume_times().saturating_add(1)),
+        message_group: text(MESSAGE_GROUP),
+        trace_context: text(TRACE_CONTEXT),
+        dead_letter_queue: origin.filter(|_| is_dlq_topic(topic)).map(|topic| {
+            grpc::DeadLetterQueue {
+                topic,
+                message_id: message_id.clone(),
+            }
+        }),
+        message_id,
+        ..SystemProperties::default()
+    }
+}

@@ -1,0 +1,307 @@
+//! The table of gRPC methods, and the steps that all calls share.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::stream::{self, StreamExt};
+use http_body_util::BodyExt;
+use hyper::{HeaderMap, Request, Response};
+use prost::Message;
+use tokio::time::Instant;
+use tonic::body::Body;
+
+use super::call::Call;
+use super::connection::Connection;
+use super::framing::{Reader, STREAM_WINDOW_BYTES, Use, count_fields, respond};
+use super::{consume, produce, routes, telemetry};
+use crate::cluster::stats::metrics;
+use crate::protocol::codes::request as code;
+use crate::protocol::frame::FRAME_BYTES_MAX;
+use crate::protocol::grpc::{self, Code, Content, PATH_PREFIX, Status};
+
+/// The memory of a call beyond its messages and headers, in bytes.
+const CALL_BYTES: usize = 4 * 1024;
+/// The size limit of a request that has no message bodies, in bytes.
+const SMALL_REQUEST_BYTES_MAX: usize = 128 * 1024;
+/// The size limit of a telemetry command, in bytes. A command can hold stack traces.
+const COMMAND_BYTES_MAX: usize = 1024 * 1024;
+/// The most fields in a send, and in any other request.
+const SEND_FIELDS_MAX: usize = 65_536;
+const FIELDS_MAX: usize = 4096;
+
+/// Serves one call. The future must be dropped if the client cancels the call.
+pub async fn serve_call(connection: Arc<Connection>, request: Request<Body>) -> Response<Body> {
+    let (head, body) = request.into_parts();
+    let header_bytes = head
+        .headers
+        .iter()
+        .map(|(name, value)| 64 + name.as_str().len() + value.len());
+    let charge = connection
+        .memory
+        .charge(Use::Request, CALL_BYTES + header_bytes.sum::<usize>());
+    let incoming = Incoming {
+        connection,
+        headers: head.headers,
+        body,
+        arrived: Instant::now(),
+    };
+    incoming.connection.note_call(incoming.arrived);
+    let method = head
+        .uri
+        .path()
+        .strip_prefix(PATH_PREFIX)
+        .unwrap_or_default();
+    let response = dispatch(method, incoming)
+        .await
+        .unwrap_or_else(tonic::Status::into_http);
+    // The call counts until its response has ended.
+    response.map(|body| {
+        Body::new(body.map_frame(move |frame| {
+            let _held = &charge;
+            frame
+        }))
+    })
+}
+
+type Served = Result<Response<Body>, tonic::Status>;
+
+async fn dispatch(method: &str, incoming: Incoming) -> Served {
+    /// Serves a call with one response. The code is that of the corresponding remoting request.
+    macro_rules! unary {
+        ($name:literal, $code:ident, $handler:path, $response:ident) => {
+            Box::pin(async {
+                let (memory, timer) = (
+                    incoming.connection.memory.clone(),
+                    incoming.timer($name, code::$code),
+                );
+                let result = match incoming.read($name).await? {
+                    Ok((call, request)) => $handler(&call, request).await,
+                    Err(status) => Err(status),
+                };
+                let response = result.unwrap_or_else(|status| {
+                    let mut response = grpc::$response::default();
+                    response.status = Some(status);
+                    response
+                });
+                timer(response.status.as_ref().map_or(0, |it| it.code));
+                Ok(respond(&memory, stream::iter([Ok(response)]).boxed()))
+            })
+            .await
+        };
+    }
+    match method {
+        "SendMessage" => unary!(
+            "SendMessage",
+            SEND_MESSAGE_V2,
+            produce::send,
+            SendMessageResponse
+        ),
+        "EndTransaction" => unary!(
+            "EndTransaction",
+            END_TRANSACTION,
+            produce::end_transaction,
+            EndTransactionResponse
+        ),
+        "RecallMessage" => unary!(
+            "RecallMessage",
+            RECALL_MESSAGE,
+            produce::recall,
+            RecallMessageResponse
+        ),
+        "QueryRoute" => unary!(
+            "QueryRoute",
+            GET_ROUTEINFO_BY_TOPIC,
+            routes::query_route,
+            QueryRouteResponse
+        ),
+        "QueryAssignment" => unary!(
+            "QueryAssignment",
+            QUERY_ASSIGNMENT,
+            routes::query_assignment,
+            QueryAssignmentResponse
+        ),
+        "AckMessage" => unary!(
+            "AckMessage",
+            ACK_MESSAGE,
+            consume::acknowledge,
+            AckMessageResponse
+        ),
+        "ChangeInvisibleDuration" => unary!(
+            "ChangeInvisibleDuration",
+            CHANGE_MESSAGE_INVISIBLETIME,
+            consume::change_invisible_duration,
+            ChangeInvisibleDurationResponse
+        ),
+        "ForwardMessageToDeadLetterQueue" => unary!(
+            "ForwardMessageToDeadLetterQueue",
+            CONSUMER_SEND_MSG_BACK,
+            consume::dead_letter,
+            ForwardMessageToDeadLetterQueueResponse
+        ),
+        "Heartbeat" => unary!(
+            "Heartbeat",
+            HEART_BEAT,
+            telemetry::heartbeat,
+            HeartbeatResponse
+        ),
+        "NotifyClientTermination" => unary!(
+            "NotifyClientTermination",
+            UNREGISTER_CLIENT,
+            telemetry::terminate,
+            NotifyClientTerminationResponse
+        ),
+        "SyncLiteSubscription" => unary!(
+            "SyncLiteSubscription",
+            HEART_BEAT,
+            refuse_lite_topics,
+            SyncLiteSubscriptionResponse
+        ),
+        "ReceiveMessage" => Box::pin(receive(incoming)).await,
+        "Telemetry" => Box::pin(open_telemetry(incoming)).await,
+        _ => Err(tonic::Status::unimplemented(
+            "the broker does not serve this method",
+        )),
+    }
+}
+
+async fn refuse_lite_topics(
+    _: &Call,
+    (): (),
+) -> Result<grpc::SyncLiteSubscriptionResponse, Status> {
+    Err(Code::NotImplemented.because("lite topics are not supported"))
+}
+
+async fn receive(incoming: Incoming) -> Served {
+    let (connection, timer) = (
+        incoming.connection.clone(),
+        incoming.timer("ReceiveMessage", code::POP_MESSAGE),
+    );
+    let result = match incoming.read("ReceiveMessage").await? {
+        Ok((call, request)) => consume::receive(&Arc::new(call), request).await,
+        Err(status) => Err(status),
+    };
+    timer(
+        result
+            .as_ref()
+            .map_or_else(|it| it.code, |_| Code::Ok.into()),
+    );
+    let items = result.unwrap_or_else(|status| {
+        let now = grpc::Timestamp::from_ms(connection.service.router.node.wall_time_ms());
+        stream::iter([Content::Status(status), Content::DeliveryTimestamp(now)]).boxed()
+    });
+    let items = items.map(|content| {
+        Ok(grpc::ReceiveMessageResponse {
+            content: Some(content),
+        })
+    });
+    Ok(respond(&connection.memory, items.boxed()))
+}
+
+async fn open_telemetry(
+    Incoming {
+        connection,
+        headers,
+        body,
+        ..
+    }: Incoming,
+) -> Served {
+    let memory = &connection.memory;
+    let unread = memory.charge(Use::Request, STREAM_WINDOW_BYTES);
+    let call = Call::begin(&connection, "Telemetry", headers, (unread, None))
+        .await
+        .map_err(telemetry::stream_error)?;
+    call.input.0.set(0);
+    Ok(respond(
+        memory,
+        telemetry::open(call, Reader::new(body, COMMAND_BYTES_MAX, memory)),
+    ))
+}
+
+/// A call whose request has not been read.
+struct Incoming {
+    connection: Arc<Connection>,
+    headers: HeaderMap,
+    body: Body,
+    arrived: Instant,
+}
+
+impl Incoming {
+    /// Returns the function that records the latency of the call with its status code.
+    fn timer(&self, method: &'static str, request: i32) -> impl FnOnce(i32) + use<> {
+        let (stats, arrived) = (self.connection.service.router.stats().clone(), self.arrived);
+        move |response| {
+            if let Some(metrics) = stats.metrics.get() {
+                let call = metrics::Call {
+                    request,
+                    response,
+                    long_polling: request == code::POP_MESSAGE,
+                    one_way: false,
+                    grpc_method: Some(method),
+                };
+                metrics.answered(call, arrived.elapsed());
+            }
+        }
+    }
+
+    /// Reads, authenticates and decodes a request with one message. The outer error ends the call,
+    /// and the inner error is the status of its response.
+    async fn read<M: Message + Default>(
+        self,
+        method: &'static str,
+    ) -> Result<Result<(Call, M), Status>, tonic::Status> {
+        let (call, bytes) = match self.read_bytes(method).await? {
+            Ok(read) => read,
+            Err(status) => return Ok(Err(status)),
+        };
+        let decoded = if bytes.len() > SMALL_REQUEST_BYTES_MAX {
+            call.node()
+                .cluster
+                .limits
+                .pacer
+                .large_request(|| decode(method, bytes))
+                .await
+        } else {
+            decode(method, bytes)
+        };
+        Ok(decoded.map(|request| (call, request)))
+    }
+
+    async fn read_bytes(
+        self,
+        method: &'static str,
+    ) -> Result<Result<(Call, Bytes), Status>, tonic::Status> {
+        let bytes_max = if method == "SendMessage" {
+            FRAME_BYTES_MAX
+        } else {
+            SMALL_REQUEST_BYTES_MAX
+        };
+        let mut reader = Reader::new(self.body, bytes_max, &self.connection.memory);
+        let bytes = reader
+            .next()
+            .await?
+            .ok_or_else(|| tonic::Status::invalid_argument("the request has no message"))?;
+        let input = reader.finish();
+        // hyper notices a cancellation only while the call waits. A node that was paused must not
+        // store the sends that their clients have long since repeated elsewhere.
+        tokio::task::yield_now().await;
+        let call = Call::begin(&self.connection, method, self.headers, input).await;
+        Ok(call.map(|call| (call, bytes)))
+    }
+}
+
+fn decode<M: Message + Default>(method: &str, bytes: Bytes) -> Result<M, Status> {
+    let (is_nested, max): (fn(u32, u64) -> bool, _) = match method {
+        "SendMessage" => (
+            |depth, number| matches!((depth, number), (0, 1) | (1, 3)),
+            SEND_FIELDS_MAX,
+        ),
+        _ => (|_, _| false, FIELDS_MAX),
+    };
+    let too_many = || {
+        Code::BadRequest.because(format!(
+            "the request is malformed, or has more than {max} fields"
+        ))
+    };
+    count_fields(&bytes, 0, is_nested, max).ok_or_else(too_many)?;
+    M::decode(bytes).map_err(|error| Code::BadRequest.because(error.to_string()))
+}

@@ -1,0 +1,216 @@
+//! The gRPC port: its HTTP/2 connections, and the times at which it turns clients away.
+//!
+//! A client stays with the first address that accepts its connection. A node that is of no use to
+//! clients must therefore close their connections and reject new ones, so that they move on.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use hyper::server::conn::http2::Builder;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::body::Body;
+
+use super::connection::{Connection, Service};
+use super::framing::STREAM_WINDOW_BYTES;
+use super::methods::serve_call;
+use crate::broker::context::node::Node;
+use crate::cluster::router::Router;
+use crate::cluster::wait_for_change;
+use crate::limits::{Pacer, Permit};
+use crate::server::gateway::Gateway;
+use crate::server::handshake::{Protocol, open};
+use crate::server::listener::{ACCEPT_PAUSE, accept};
+
+/// The most calls in progress on one connection. A push consumer has one for each queue.
+const STREAMS_MAX: u32 = 4096;
+/// The flow control window of a connection. It is large, so that calls which wait for their turn do
+/// not block the others. Their windows count against `maxClientBufferBytes`.
+const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;
+/// The interval of HTTP/2 pings on a silent connection, and the time limit for the answer.
+const PING_INTERVAL: Duration = Duration::from_secs(20);
+/// The time that calls in progress get before their connection is closed.
+const DRAIN_TIME: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// The time for which a node rejects connections after its start, unless it has replayed its log.
+const START_TIME: Duration = Duration::from_secs(3);
+
+/// A port that listens while its node is starting, and closes every connection.
+pub(crate) struct Port {
+    /// Dropping the sender makes the task return the socket.
+    is_starting: oneshot::Sender<()>,
+    rejecting: JoinHandle<TcpListener>,
+}
+
+impl Port {
+    pub(crate) fn new(socket: TcpListener) -> Port {
+        let (is_starting, mut started) = oneshot::channel();
+        let rejecting = tokio::spawn(async move {
+            loop {
+                tokio::select! {
+                    _ = &mut started => return socket,
+                    accepted = socket.accept() => if accepted.is_err() {
+                        sleep(ACCEPT_PAUSE).await;
+                    },
+                }
+            }
+        });
+        Port {
+            is_starting,
+            rejecting,
+        }
+    }
+
+    /// Serves clients until the node stops.
+    pub(crate) async fn serve(self, router: Arc<Router<Node>>, gateway: Arc<Gateway>) {
+        drop(self.is_starting);
+        let Ok(socket) = self.rejecting.await else {
+            return;
+        };
+        let (node, service) = (router.node.clone(), Service::new(router));
+        let is_open = watch::Sender::new(false);
+        let run = |stream, peer, permit| {
+            let (service, is_open) = (service.clone(), is_open.subscribe());
+            run_connection(stream, peer, permit, service, gateway.clone(), is_open)
+        };
+        tokio::select! {
+            biased;
+            never = track_usefulness(&node, &is_open) => match never {},
+            () = accept(socket, &gateway, node.stopping().boxed(), run) => {}
+        }
+    }
+}
+
+/// Keeps `is_open` up to date. Never returns.
+async fn track_usefulness(node: &Node, is_open: &watch::Sender<bool>) -> Infallible {
+    let (cluster, mut view) = (&node.cluster, node.cluster.group.view());
+    let (mut had_leader, mut was_connected) = (Instant::now(), Instant::now());
+    loop {
+        let has_leader = cluster.reachable_leader().is_some();
+        if has_leader {
+            had_leader = Instant::now();
+        }
+        let misses_leader =
+            cluster.has_no_leader() || had_leader.elapsed() > 3 * node.config.election_max;
+        // No other node can do better if the majority is stopped, and a load balancer has probes.
+        if !misses_leader || cluster.is_without_majority() || node.config.group_address.is_some() {
+            was_connected = Instant::now();
+        }
+        let is_replaying = !view.borrow_and_update().replayed
+            && (has_leader || node.started.elapsed() < START_TIME);
+        let is_useful = !is_replaying && !turns_clients_away(was_connected.elapsed());
+        is_open.send_if_modified(|it| std::mem::replace(it, is_useful) != is_useful);
+        wait_for_change(&mut view, CHECK_INTERVAL).await;
+    }
+}
+
+/// Returns whether a node that has been cut off from the leader for this long rejects clients.
+///
+/// The node cannot know whether any other node is better off. It rejects clients for 3 s out of 15,
+/// and returns the reason for its refusals during the rest of the time.
+fn turns_clients_away(cut_off_for: Duration) -> bool {
+    (1..4).contains(&(cut_off_for.as_secs() % 15))
+}
+
+/// Runs the tasks of hyper within the budget of the [`Pacer`].
+#[derive(Clone)]
+struct Paced(Arc<Pacer>);
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Paced {
+    fn execute(&self, work: F) {
+        let (pacer, work) = (self.0.clone(), Box::pin(work));
+        tokio::spawn(async move { pacer.paced(work).await });
+    }
+}
+
+async fn run_connection(
+    stream: TcpStream,
+    peer: SocketAddr,
+    mut permit: Permit,
+    service: Arc<Service>,
+    gateway: Arc<Gateway>,
+    mut is_open: watch::Receiver<bool>,
+) {
+    let node = service.router.node.clone();
+    let mut must_close = pin!(async {
+        tokio::select! {
+            _ = is_open.wait_for(|it| !it) => {}
+            () = node.stopping() => {}
+        }
+    });
+    let opening = open(stream, peer, Protocol::Grpc, &gateway, &mut permit);
+    let opened = tokio::select! {
+        biased;
+        () = &mut must_close => return,
+        opened = timeout(gateway.idle_max, opening) => opened,
+    };
+    let Ok(Some((identity, read, write))) = opened else {
+        return;
+    };
+    let (connection, pacer) = (Connection::of(service, identity), &gateway.limits.pacer);
+    let calls = service_fn(|request: hyper::Request<_>| {
+        serve_call(connection.clone(), request.map(Body::new))
+            .map(Ok::<_, Infallible>)
+            .boxed()
+    });
+    let io = TokioIo::new(tokio::io::join(read, write));
+    let mut serving = Box::pin(http2(pacer).serve_connection(io, calls));
+    let drains = tokio::select! {
+        _ = pacer.paced(serving.as_mut()) => false,
+        () = connection.memory.account.evicted() => false,
+        () = connection.becomes_idle(gateway.idle_max) => true,
+        () = must_close => true,
+    };
+    connection.drain();
+    if drains {
+        serving.as_mut().graceful_shutdown();
+        let _ = timeout(DRAIN_TIME, pacer.paced(serving.as_mut())).await;
+    }
+    connection.close();
+}
+
+fn http2(pacer: &Arc<Pacer>) -> Builder<Paced> {
+    let mut builder = Builder::new(Paced(pacer.clone()));
+    builder
+        .timer(TokioTimer::new())
+        .auto_date_header(false)
+        .max_concurrent_streams(STREAMS_MAX)
+        .max_header_list_size(4096)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES as u32)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PING_INTERVAL);
+    builder
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_isolated_node_turns_clients_away_periodically() {
+        for (ms, expected) in [
+            (0, false),
+            (999, false),
+            (1_000, true),
+            (3_999, true),
+            (4_000, false),
+            (15_999, false),
+            (16_000, true),
+        ] {
+            assert_eq!(
+                turns_clients_away(Duration::from_millis(ms)),
+                expected,
+                "{ms}"
+            );
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! The status codes of refusals and invalid names. They follow RocketMQ's proxy.
+
+use crate::api::{AckStatus, Cause, Refusal};
+use crate::protocol::grpc::{Code, Resource, Status};
+use crate::protocol::names;
+
+impl From<Refusal> for Status {
+    fn from(refusal: Refusal) -> Status {
+        let (code, prefix) = match refusal {
+            Refusal::Invalid { cause, message } => return code_of(cause).because(message),
+            Refusal::NotHere(outcome) => {
+                return outcome.map_or_else(Status::from, |_| unexpected());
+            }
+            Refusal::NoQuorum(_) | Refusal::NotLeader { .. } => (
+                Code::HaNotAvailable,
+                "[REFUSED] in-sync replicas not enough:",
+            ),
+            Refusal::Unavailable(_) => (Code::HaNotAvailable, "[REFUSED]"),
+            Refusal::DiskFull { .. } | Refusal::ReplicasFull => (
+                Code::InternalServerError,
+                "[REFUSED] service not available now:",
+            ),
+            Refusal::TooLarge { .. } => (Code::MessageBodyTooLarge, "[REFUSED]"),
+            Refusal::Busy(_) => (Code::TooManyRequests, "[REFUSED] broker busy:"),
+            Refusal::Unknown(_) => (Code::ProxyTimeout, "[UNKNOWN]"),
+        };
+        code.because(format!("{prefix} {refusal}"))
+    }
+}
+
+fn code_of(cause: Cause) -> Code {
+    match cause {
+        Cause::Malformed
+        | Cause::InvalidParameter
+        | Cause::IllegalQueue
+        | Cause::IllegalMessage
+        | Cause::IllegalOperation => Code::BadRequest,
+        Cause::WrongMessageType => Code::MessagePropertyConflictWithType,
+        Cause::InvalidFilter => Code::IllegalFilterExpression,
+        Cause::InvalidReceipt => Code::InvalidReceiptHandle,
+        Cause::Unsupported => Code::NotImplemented,
+        Cause::Denied => Code::Unauthorized,
+        Cause::Disabled
+        | Cause::Forbidden
+        | Cause::GroupForbidden
+        | Cause::TopicForbidden
+        | Cause::BroadcastForbidden => Code::Forbidden,
+        Cause::TopicNotFound => Code::TopicNotFound,
+        Cause::GroupNotFound => Code::ConsumerGroupNotFound,
+        Cause::MessageNotFound => Code::MessageNotFound,
+        Cause::TooManyPolls => Code::TooManyRequests,
+        Cause::OffsetNotFound
+        | Cause::ClientNotFound
+        | Cause::SubscriptionNotFound
+        | Cause::SubscriptionOutdated
+        | Cause::Failed
+        | Cause::Admin(_) => Code::InternalServerError,
+    }
+}
+
+/// Returns the status of a response that does not match the type of its request.
+pub(super) fn unexpected() -> Status {
+    Code::InternalServerError.because("internal error: the response does not match the request")
+}
+
+/// Returns the status of a stored write. HA_NOT_AVAILABLE is not used, because it means "refused".
+pub(super) fn of_replication(status: AckStatus) -> Status {
+    match status {
+        AckStatus::Replicated => Status::ok(),
+        AckStatus::SlaveTimeout | AckStatus::NoSlave => Code::SlavePersistenceTimeout
+            .because("the write is stored, but on fewer replicas than required"),
+    }
+}
+
+/// Returns the status of a call from the statuses of its entries.
+pub(super) fn combined<'a>(mut entries: impl Iterator<Item = &'a Status>) -> Status {
+    let first = entries.next().cloned().unwrap_or_else(Status::ok);
+    if entries.all(|it| it.code == first.code) {
+        first
+    } else {
+        Code::MultipleResults.because("the entries have different results")
+    }
+}
+
+/// Returns `Ok` if `condition` holds, and otherwise a status with `code` and the message `why`.
+pub(super) fn require(condition: bool, code: Code, why: &str) -> Result<(), Status> {
+    if condition {
+        Ok(())
+    } else {
+        Err(code.because(why))
+    }
+}
+
+/// Returns the name in the field `topic`, if clients may use it.
+pub(super) fn topic(resource: Option<&Resource>) -> Result<String, Status> {
+    let name = resource.map_or("", |it| &it.name);
+    names::check_topic(name).map_err(|why| Code::IllegalTopic.because(format!("topic: {why}")))?;
+    require(
+        !names::is_system_topic(name),
+        Code::IllegalTopic,
+        "topic: a system topic cannot be used",
+    )?;
+    Ok(name.to_string())
+}
+
+/// Returns the name in the field `group`, if clients may use it.
+pub(super) fn group(resource: Option<&Resource>) -> Result<String, Status> {
+    let (name, code) = (
+        resource.map_or("", |it| &it.name),
+        Code::IllegalConsumerGroup,
+    );
+    names::check_group(name).map_err(|why| code.because(format!("group: {why}")))?;
+    require(
+        !name.starts_with("CID_RMQ_SYS_"),
+        code,
+        "group: a system group cannot be used",
+    )?;
+    Ok(name.to_string())
+}

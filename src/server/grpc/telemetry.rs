@@ -1,0 +1,297 @@
+//! The calls that register clients: the telemetry stream, heartbeats and termination.
+
+use futures_util::stream::{self, BoxStream, StreamExt};
+use prost::Message as _;
+use serde_json::Value;
+use tokio::sync::mpsc;
+
+use super::call::Call;
+
+use super::framing::{Reader, STREAM_WINDOW_BYTES, Use, count_fields};
+use super::session::Outgoing;
+use super::status::{self, require};
+use crate::api::{ClientRequest, ReleaseRequest, UnregisterRequest};
+use crate::broker::context::node::Node;
+use crate::protocol::body::{EXPRESSION_TAG, Subscription};
+use crate::protocol::grpc::{
+    self, ClientType, Code, Command, Duration, FilterExpression, FilterType, PubSub, RetryPolicy,
+    Settings, Status, Strategy, TelemetryCommand,
+};
+use crate::store::SubscriptionGroupConfig;
+use crate::store::state::popped::POP_MESSAGES_MAX;
+
+/// The length of a push consumer's long polls, which is also the longest long poll.
+pub(super) const POLL_MAX: std::time::Duration = std::time::Duration::from_secs(20);
+/// The most fields in a client's settings. Each topic is one field.
+const SETTINGS_FIELDS_MAX: usize = 4096;
+/// The delays between the deliveries of a message in RocketMQ's default retry policy, in seconds.
+const RETRY_SECONDS: [i64; 18] = [
+    1, 5, 10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1200, 1800, 3600, 7200,
+];
+
+/// Serves a telemetry stream, and returns the broker's side of it.
+pub(super) fn open(
+    call: Call,
+    reader: Reader,
+) -> BoxStream<'static, Result<TelemetryCommand, tonic::Status>> {
+    let (sender, mut receiver) = mpsc::unbounded_channel::<Outgoing>();
+    let (session, pacer) = (call.session(), call.node().cluster.limits.pacer.clone());
+    session.attach(sender.clone());
+    let reading = async move {
+        let result = tokio::select! {
+            result = read(&call, reader, &sender) => result,
+            () = sender.closed() => Ok(()),
+            () = call.connection.draining() => Ok(()),
+        };
+        let end = result.err().unwrap_or_else(|| tonic::Status::ok(""));
+        // The client may have cancelled the stream.
+        let _ = sender.send((Err(end), call.connection.memory.charge(Use::Response, 0)));
+    };
+    tokio::spawn(async move { pacer.paced(Box::pin(reading)).await });
+    stream::poll_fn(move |task| receiver.poll_recv(task))
+        .map(|(item, _)| item)
+        .boxed()
+}
+
+async fn read(
+    call: &Call,
+    mut reader: Reader,
+    replies: &mpsc::UnboundedSender<Outgoing>,
+) -> Result<(), tonic::Status> {
+    let is_nested = |depth, number| matches!((depth, number), (0, 2) | (1, 2 | 3 | 5 | 6));
+    while let Some(bytes) = reader.next().await? {
+        let _unread = call
+            .connection
+            .memory
+            .charge(Use::Request, STREAM_WINDOW_BYTES);
+        let counted = count_fields(&bytes, 0, is_nested, SETTINGS_FIELDS_MAX);
+        let received = counted.and_then(|_| TelemetryCommand::decode(bytes).ok());
+        let received = received.ok_or_else(|| {
+            tonic::Status::invalid_argument("the command is malformed, or has too many topics")
+        })?;
+        match received.command.clone() {
+            Some(Command::Settings(settings)) => {
+                let settings = complete(call, settings).await.map_err(stream_error)?;
+                let _ = replies.send(call.session().outgoing(Command::Settings(settings)));
+            }
+            Some(Command::ThreadStackTrace(it)) => call.session().answered(&it.nonce, received),
+            Some(Command::VerifyMessageResult(it)) => call.session().answered(&it.nonce, received),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Converts a status to the gRPC error with which a telemetry stream ends.
+pub(super) fn stream_error(status: Status) -> tonic::Status {
+    let message = format!("{}: {}", status.code, status.message);
+    if status.code < Code::InternalServerError as i32 {
+        tonic::Status::invalid_argument(message)
+    } else {
+        tonic::Status::internal(message)
+    }
+}
+
+/// Registers a client by its settings, and fills in the settings that the broker decides.
+async fn complete(call: &Call, mut settings: Settings) -> Result<Settings, Status> {
+    let (node, client_type) = (call.node(), settings.client_type());
+    settings.backoff_policy = Some(match &mut settings.pub_sub {
+        Some(PubSub::Publishing(publishing)) => {
+            let topics = publishing.topics.iter().map(|it| status::topic(Some(it)));
+            let topics: Vec<_> = topics.collect::<Result<_, _>>()?;
+            call.register(|it| it.topics.extend(topics.iter().cloned()))
+                .await?;
+            publishing.max_body_size = node.config.message_bytes_max as i32;
+            publishing.validate_message_type = node.config.grpc.checks_message_type;
+            RetryPolicy {
+                max_attempts: 3,
+                strategy: Some(exponential(10, 1_000, 2.0)),
+            }
+        }
+        Some(PubSub::Subscription(wanted)) => {
+            let group = subscribe(call, wanted, is_push(client_type)?).await?;
+            wanted.fifo = Some(group.orderly);
+            wanted.receive_batch_size = Some(POP_MESSAGES_MAX as i32);
+            wanted.long_polling_timeout = Some(Duration::from_ms(POLL_MAX.as_millis() as i64));
+            retry_policy(&group)
+        }
+        None => {
+            return Err(
+                Code::BadRequest.because("settings has neither publishing nor subscription")
+            );
+        }
+    });
+    settings.metric = Some(grpc::Metric { on: false });
+    Ok(settings)
+}
+
+fn is_push(client_type: ClientType) -> Result<bool, Status> {
+    let is_served = matches!(
+        client_type,
+        ClientType::PushConsumer | ClientType::SimpleConsumer
+    );
+    require(
+        is_served,
+        Code::UnrecognizedClientType,
+        "client_type must be PRODUCER, PUSH_CONSUMER or SIMPLE_CONSUMER",
+    )?;
+    Ok(client_type == ClientType::PushConsumer)
+}
+
+/// Registers a consumer, and returns the configuration of its group.
+async fn subscribe(
+    call: &Call,
+    wanted: &grpc::Subscription,
+    is_push: bool,
+) -> Result<SubscriptionGroupConfig, Status> {
+    let (node, group) = (call.node(), status::group(wanted.group.as_ref())?);
+    let mut subscriptions = Vec::new();
+    for entry in &wanted.subscriptions {
+        subscriptions.push(subscription(
+            status::topic(entry.topic.as_ref())?,
+            entry.expression.as_ref(),
+            node,
+        ));
+    }
+    call.register(|it| it.join(&group, is_push).clone_from(&subscriptions))
+        .await?;
+    Ok(node.group_or_new(&group)?)
+}
+
+/// Converts a filter to a subscription that supersedes all earlier ones.
+pub(super) fn subscription(
+    topic: String,
+    filter: Option<&FilterExpression>,
+    node: &Node,
+) -> Subscription {
+    let is_sql = filter.is_some_and(|it| it.r#type() == FilterType::Sql);
+    Subscription {
+        topic,
+        expression: filter.map_or("*", |it| it.expression.trim()).to_string(),
+        expression_type: if is_sql { "SQL92" } else { EXPRESSION_TAG }.to_string(),
+        version: node.wall_time_ms(),
+    }
+}
+
+fn exponential(initial_ms: i64, max_ms: i64, multiplier: f32) -> Strategy {
+    Strategy::ExponentialBackoff(grpc::ExponentialBackoff {
+        initial: Some(Duration::from_ms(initial_ms)),
+        max: Some(Duration::from_ms(max_ms)),
+        multiplier,
+    })
+}
+
+/// Converts a group's `groupRetryPolicy`. Missing values have RocketMQ's defaults.
+fn retry_policy(group: &SubscriptionGroupConfig) -> RetryPolicy {
+    let policy: Value = group
+        .retry_policy
+        .as_deref()
+        .and_then(|it| it.parse().ok())
+        .unwrap_or_default();
+    let strategy = if policy["type"] == "EXPONENTIAL" {
+        let number = |name, default| {
+            policy["exponentialRetryPolicy"][name]
+                .as_i64()
+                .unwrap_or(default)
+        };
+        exponential(
+            number("initial", 5_000),
+            number("max", 7_200_000),
+            number("multiplier", 2) as f32,
+        )
+    } else {
+        let listed = policy["customizedRetryPolicy"]["next"]
+            .as_array()
+            .into_iter()
+            .flatten();
+        let mut delays_ms = Vec::from_iter(listed.filter_map(Value::as_i64));
+        if delays_ms.is_empty() {
+            delays_ms.extend(RETRY_SECONDS.map(|seconds| seconds * 1000));
+        }
+        Strategy::CustomizedBackoff(grpc::CustomizedBackoff {
+            next: delays_ms.into_iter().map(Duration::from_ms).collect(),
+        })
+    };
+    RetryPolicy {
+        max_attempts: group.retry_max_times.max(0).saturating_add(1),
+        strategy: Some(strategy),
+    }
+}
+
+pub(super) async fn heartbeat(
+    call: &Call,
+    request: grpc::HeartbeatRequest,
+) -> Result<grpc::HeartbeatResponse, Status> {
+    if request.client_type() == ClientType::Producer {
+        call.register(|_| {}).await?;
+    } else {
+        let (is_push, group) = (
+            is_push(request.client_type())?,
+            status::group(request.group.as_ref())?,
+        );
+        call.register(|it| _ = it.join(&group, is_push)).await?;
+    }
+    Ok(grpc::HeartbeatResponse {
+        status: Some(Status::ok()),
+    })
+}
+
+pub(super) async fn terminate(
+    call: &Call,
+    request: grpc::NotifyClientTerminationRequest,
+) -> Result<grpc::NotifyClientTerminationResponse, Status> {
+    if let Some(group) = request.group.filter(|it| !it.name.is_empty()) {
+        let (group, client_id) = (status::group(Some(&group))?, call.client_id.clone());
+        let leaving = UnregisterRequest {
+            client_id: client_id.clone(),
+            producer_group: None,
+            consumer_group: Some(group.clone()),
+        };
+        call.request_as_member(ClientRequest::Unregister(leaving))
+            .await?;
+        // If this fails, the leader releases the messages when it notices that the client has left.
+        let _ = call
+            .request(ClientRequest::Release(ReleaseRequest { group, client_id }))
+            .await;
+    }
+    call.connection.end_session(&call.client_id);
+    Ok(grpc::NotifyClientTerminationResponse {
+        status: Some(Status::ok()),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_group_has_its_own_retry_policy_or_the_default() {
+        let strategy = |json: Option<&str>| {
+            let group = SubscriptionGroupConfig {
+                retry_policy: json.map(str::to_string),
+                ..SubscriptionGroupConfig::new("g")
+            };
+            let policy = retry_policy(&group);
+            assert_eq!(policy.max_attempts, 17);
+            policy.strategy.unwrap()
+        };
+        let listed = |delays: &[i64]| {
+            Strategy::CustomizedBackoff(grpc::CustomizedBackoff {
+                next: delays.iter().copied().map(Duration::from_ms).collect(),
+            })
+        };
+        assert_eq!(strategy(None), listed(&RETRY_SECONDS.map(|it| it * 1000)));
+        assert_eq!(
+            strategy(Some(
+                r#"{"type":"CUSTOMIZED","customizedRetryPolicy":{"next":[5,1500]}}"#
+            )),
+            listed(&[5, 1500])
+        );
+        assert_eq!(
+            strategy(Some(
+                r#"{"type":"EXPONENTIAL","exponentialRetryPolicy":{"initial":7}}"#
+            )),
+            exponential(7, 7_200_000, 2.0)
+        );
+    }
+}

@@ -1,0 +1,209 @@
+//! The start of a client connection on any port: the PROXY header, the client's identity, and TLS.
+
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use futures_util::FutureExt;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+
+use super::gateway::Gateway;
+use super::proxy::read_header;
+use crate::api::{Owner, Principal};
+use crate::limits::{LogRateLimit, Permit};
+use crate::tls::{Accepted, Acceptor, Transport};
+
+/// The number of connections that the buffers of TLS count as, and likewise those of HTTP/2.
+const BUFFERS_WEIGHT: u64 = 3;
+
+type Reader = Box<dyn AsyncRead + Send + Unpin>;
+type Writer = Box<dyn AsyncWrite + Send + Unpin>;
+
+/// The protocol of a port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Protocol {
+    Remoting,
+    Grpc,
+}
+
+/// The client of a connection.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Identity {
+    /// An identifier of the connection that is unique within this process.
+    pub id: u64,
+    pub peer: SocketAddr,
+    pub principal: Principal,
+    /// See [`Caller::is_peer`](crate::api::Caller::is_peer).
+    pub is_peer: bool,
+}
+
+/// Returns a new value for [`ClientChannel::id`](crate::api::ClientChannel::id).
+pub(super) fn next_id() -> u64 {
+    static NEXT_ID: AtomicU64 = AtomicU64::new(1);
+    NEXT_ID.fetch_add(1, Ordering::Relaxed)
+}
+
+/// Identifies the client and performs the TLS handshake, if there is one. Returns `None` if the
+/// connection must be closed.
+pub(super) async fn open(
+    mut stream: TcpStream,
+    socket: SocketAddr,
+    protocol: Protocol,
+    gateway: &Gateway,
+    permit: &mut Permit,
+) -> Option<(Identity, Reader, Writer)> {
+    static LINES: LogRateLimit = LogRateLimit::new();
+    let mut client = identify(&mut stream, socket, gateway).await?;
+    let (peer, limits) = (client.peer, &gateway.limits);
+    // Behind a load balancer, the connection counts for the client and not for the balancer.
+    if peer.ip() != socket.ip().to_canonical() {
+        permit.release(1);
+        *permit = (limits.connections.acquire(Owner::of_address(peer.ip()), 1)).ok()?;
+    }
+    if protocol == Protocol::Grpc {
+        permit.resize(1 + BUFFERS_WEIGHT).ok()?;
+    }
+    let why = match Acceptor::transport(&stream).await.ok()? {
+        Transport::Plain if gateway.tls.accepts_plain() => {
+            let (read, write) = stream.into_split();
+            return Some((client, Box::new(read), Box::new(write)));
+        }
+        Transport::Plain => "the client does not use TLS, but tls.server.mode is enforcing".into(),
+        Transport::Tls => {
+            permit.resize(permit.amount() + BUFFERS_WEIGHT).ok()?;
+            // The future is boxed to keep the task of a plain connection small.
+            let handshake = match protocol {
+                Protocol::Remoting => gateway.tls.accept(stream).boxed(),
+                Protocol::Grpc => gateway.tls.accept_http2(stream).boxed(),
+            };
+            match limits.pacer.paced(handshake).await {
+                Ok(Accepted { stream, is_node }) => {
+                    if is_node {
+                        (client.principal, client.is_peer) = (Principal::Node, true);
+                    }
+                    let (read, write) = tokio::io::split(stream);
+                    return Some((client, Box::new(read), Box::new(write)));
+                }
+                Err(error) => format!("the TLS handshake failed: {error}"),
+            }
+        }
+    };
+    if let Some(suppressed) = LINES.allow() {
+        tracing::warn!(%peer, suppressed, "closing a connection: {why}");
+    }
+    None
+}
+
+/// Waits for the first bytes and identifies the client. Returns `None` if reading the PROXY header
+/// fails.
+async fn identify(stream: &mut TcpStream, peer: SocketAddr, gateway: &Gateway) -> Option<Identity> {
+    static LINES: LogRateLimit = LogRateLimit::new();
+    let (id, access) = (next_id(), &gateway.access);
+    // An IPv6 socket reports IPv4 peers with IPv4-mapped addresses.
+    let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
+    match read_header(stream).await {
+        // Without a PROXY header, the unknown client must not inherit the load balancer's rights.
+        Ok(None) if access.is_proxy(peer.ip()) && !peer.ip().is_loopback() => Some(identified(
+            id,
+            peer,
+            Some(([0, 0, 0, 0], 0).into()),
+            gateway,
+        )),
+        Ok(None) => Some(identified(id, peer, None, gateway)),
+        Ok(Some(claimed)) => {
+            if !access.is_proxy(peer.ip())
+                && let Some(suppressed) = LINES.allow()
+            {
+                tracing::warn!(%peer, %claimed, suppressed, "ignoring the client address in a PROXY header: the sender is not in proxyProtocolFrom");
+            }
+            Some(identified(id, peer, Some(claimed), gateway))
+        }
+        Err(error) => {
+            if error.kind() == ErrorKind::InvalidData
+                && let Some(suppressed) = LINES.allow()
+            {
+                tracing::warn!(%peer, %error, suppressed, "closing a connection with a malformed PROXY header");
+            }
+            None
+        }
+    }
+}
+
+/// Establishes the address and the principal of a new connection.
+///
+/// Anyone can send a PROXY header, so its address (`claimed`) replaces the socket's address only if
+/// the sender is a trusted load balancer. Admin rights require both addresses to have them.
+pub(crate) fn identified(
+    id: u64,
+    socket: SocketAddr,
+    claimed: Option<SocketAddr>,
+    gateway: &Gateway,
+) -> Identity {
+    let access = &gateway.access;
+    let trusted = claimed.filter(|it| access.is_proxy(socket.ip()) && !it.ip().is_unspecified());
+    let address = trusted.unwrap_or(socket);
+    let other = if trusted.is_some() {
+        Some(socket)
+    } else {
+        claimed
+    };
+    let ips = || std::iter::once(address).chain(other).map(|it| it.ip());
+    let untrusted = ips().find(|ip| !access.is_admin(*ip));
+    let principal = untrusted.map_or(Principal::Admin, Principal::Anonymous);
+    let is_peer = !gateway.tls.enforces_secret() && ips().all(|ip| access.is_peer(ip));
+    Identity {
+        id,
+        peer: address,
+        principal,
+        is_peer,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use tokio::io::AsyncWriteExt;
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::config::Config;
+    use crate::limits::Limits;
+
+    #[tokio::test]
+    async fn a_load_balancer_without_a_client_address_gets_no_admin_rights() {
+        const FRAME: &str = "\0\0\0\x04";
+        const V2_LOCAL: &str = "\r\n\r\n\0\r\nQUIT\n\x20\0\0\0";
+        let keys = "adminWhitelist=203.0.113.0/24\nproxyProtocolFrom=203.0.113.1;127.0.0.1";
+        let access = Config::parse(keys, "test").unwrap().access;
+        let gateway = Gateway::for_test(access, Arc::new(Limits::new(&Default::default())));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        for (from, first, is_admin) in [
+            ("203.0.113.1", FRAME, false),
+            ("::ffff:203.0.113.1", FRAME, false),
+            ("203.0.113.1", V2_LOCAL, false),
+            (
+                "203.0.113.1",
+                "PROXY TCP4 203.0.113.7 10.0.0.1 9 1\r\n",
+                true,
+            ),
+            ("203.0.113.7", FRAME, true),
+            // Tools on this machine send no header.
+            ("127.0.0.1", FRAME, true),
+        ] {
+            let mut theirs = TcpStream::connect(address).await.unwrap();
+            theirs.write_all(first.as_bytes()).await.unwrap();
+            let (mut ours, _) = listener.accept().await.unwrap();
+            let peer = SocketAddr::new(from.parse().unwrap(), 4000);
+            let client = identify(&mut ours, peer, &gateway).await.unwrap();
+
+            assert_eq!(
+                client.principal == Principal::Admin,
+                is_admin,
+                "{first:?} from {from}"
+            );
+        }
+    }
+}
