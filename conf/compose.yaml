@@ -51,6 +51,7 @@ services:
     volumes: ["./haproxy.cfg:/usr/local/etc/haproxy/haproxy.cfg:ro"]
     ulimits: {nofile: 20000}
     ports:
+      - ${HOST_IP:-127.0.0.1}:8081:8081
       - ${HOST_IP:-127.0.0.1}:9876:9876
       - ${HOST_IP:-127.0.0.1}:10909:10909
       - ${HOST_IP:-127.0.0.1}:10911:10911

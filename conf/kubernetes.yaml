@@ -15,6 +15,7 @@ metadata:
 spec:
   selector: {app.kubernetes.io/name: quorumlog}
   ports:
+    - {name: grpc, port: 8081}
     - {name: namesrv, port: 9876}
     - {name: vip, port: 10909}
     - {name: broker, port: 10911}
@@ -101,6 +102,7 @@ spec:
             - {name: QUORUMLOG_METRICS_PROM_EXPORTER_PORT, value: "5557"}
             - {name: QUORUMLOG_CLUSTER_SECRET_FILE, value: /run/secrets/quorumlog/cluster-secret}
           ports:
+            - {name: grpc, containerPort: 8081}
             - {name: namesrv, containerPort: 9876}
             - {name: vip, containerPort: 10909}
             - {name: broker, containerPort: 10911}

@@ -132,6 +132,8 @@ registry! {
     InFlightTrimmed = "in-flight-trimmed";
     /// A change of the invisible time is confirmed but not applied.
     InvisibleTimeKept = "invisible-time-kept";
+    /// The messages of a push consumer are released although the consumer is connected.
+    LiveHolderReleased = "live-holder-released";
     /// Group wall time follows the latest system clock instead of the median.
     LatestClockWins = "latest-clock-wins";
     /// The lag omits popped messages that are not acknowledged.

@@ -8,6 +8,7 @@
 mod apply;
 mod bodies;
 mod frames;
+mod grpc;
 mod headers;
 mod input;
 mod node;
@@ -18,10 +19,11 @@ use std::sync::LazyLock;
 
 type Target = fn(&[u8]);
 
-const TARGETS: [(&str, Target); 6] = [
+const TARGETS: [(&str, Target); 7] = [
     ("apply", apply::run),
     ("bodies", bodies::run),
     ("frames", frames::run),
+    ("grpc", grpc::run),
     ("headers", headers::run),
     ("peer", peer::run),
     ("requests", requests::run),

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorumlog_raft::WriteKind;
+use quorumlog_raft::sabotage::{self, Sabotage};
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -115,7 +116,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         };
         absent_since = absent_holders(&node).await.into_iter().map(since).collect();
         for ((group, holder), since) in &absent_since {
-            if since.elapsed() >= ABSENCE_MAX {
+            if since.elapsed() >= ABSENCE_MAX || sabotage::on(Sabotage::LiveHolderReleased) {
                 let command = release_command(&node, group, *holder, false);
                 let written = node
                     .cluster
@@ -137,6 +138,10 @@ async fn absent_holders(node: &Node) -> BTreeSet<(String, u64)> {
         return BTreeSet::new();
     }
     let mut holders = node.store.holders();
+    // Fault injection: treats every holder as failed.
+    if sabotage::on(Sabotage::LiveHolderReleased) {
+        return holders;
+    }
     for group in BTreeSet::from_iter(holders.iter().map(|(group, _)| group.clone())) {
         for member in all_members(node, Caller::NODE, &group).await {
             holders.remove(&(group.clone(), holder_of(&member)));

@@ -22,7 +22,7 @@ use super::offset_commits::OffsetCommits;
 use super::pop_claims::PopClaims;
 use super::traffic::Traffic;
 use crate::access::Actions;
-use crate::api::{Caller, Cause, Process, Refusal};
+use crate::api::{Caller, Cause, GroupLayout, Process, Refusal};
 use crate::cluster::Cluster;
 use crate::cluster::endpoint::Prepared;
 use crate::cluster::request::{REPLY_WITHIN, Request};
@@ -64,6 +64,8 @@ pub struct Node {
     pub(crate) brokers: Mutex<Registry>,
     /// The gRPC addresses of other broker groups by name, each with the time of the last query.
     pub(crate) grpc_addresses: Mutex<BTreeMap<String, (Instant, Vec<String>)>>,
+    /// The other broker groups of recently requested topics, each with the time of the lookup.
+    pub(crate) remote_layouts: Mutex<BTreeMap<String, (Instant, Vec<GroupLayout>)>>,
     pub(crate) long_polls: Arc<LongPolls>,
     pub(crate) pop_claims: PopClaims,
     pub(crate) disk_reads: DiskReads,
@@ -103,6 +105,7 @@ impl Node {
             clients,
             brokers: Mutex::default(),
             grpc_addresses: Mutex::default(),
+            remote_layouts: Mutex::default(),
             started: Instant::now(),
             blocking_threads: Semaphore::new(BLOCKING_THREADS_MAX),
             disk_reads: DiskReads::new(

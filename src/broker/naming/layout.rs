@@ -33,8 +33,8 @@ pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
     |node, request| Box::pin(layout(node, request, request.payload())),
 )];
 
-/// The time for which the addresses of another group are used without a new query.
-const CACHE_TIME: Duration = Duration::from_secs(5);
+/// The time for which the layout and the addresses of other groups are used without a new query.
+const CACHE_TIME: Duration = Duration::from_secs(2);
 
 async fn layout(node: &Node, request: &Request, asked: &LayoutRequest) -> Outcome {
     let mut groups = remote_layouts(node, request, &asked.topic).await?;
@@ -92,6 +92,11 @@ async fn remote_layouts(
     request: &Request,
     topic: &str,
 ) -> Result<Vec<GroupLayout>, Refusal> {
+    if let Some((at, layouts)) = node.remote_layouts.lock().get(topic)
+        && at.elapsed() < CACHE_TIME
+    {
+        return Ok(layouts.clone());
+    }
     // A lookup opens a connection to each name server.
     let weight = 1 + 4 * node.config.name_servers.len() as u64;
     let _waits = (node.cluster.limits.queued_reads).acquire(request.caller.owner(), weight)?;
@@ -107,6 +112,13 @@ async fn remote_layouts(
     });
     let mut layouts = join_all(layouts).await;
     layouts.retain(|it| !it.addresses.is_empty());
+    // Only topics that exist are cached, which bounds the cache.
+    if !node.config.name_servers.is_empty() && (!layouts.is_empty() || node.store.has_topic(topic))
+    {
+        let mut cache = node.remote_layouts.lock();
+        cache.retain(|_, (at, _)| at.elapsed() < CACHE_TIME);
+        cache.insert(topic.to_string(), (Instant::now(), layouts.clone()));
+    }
     Ok(layouts)
 }
 

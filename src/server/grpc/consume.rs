@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::call::Call;
 use super::framing::Use;
@@ -121,12 +121,12 @@ fn pop_request(
 
 fn invisible_ms(requested: Option<&grpc::Duration>, min_ms: i64) -> Result<i64, Status> {
     let ms = requested.map_or(0, grpc::Duration::ms);
-    if !(min_ms..=INVISIBLE_MAX_MS).contains(&ms) {
-        return Err(Code::IllegalInvisibleTime.because(format!(
-            "invisible_duration must be from {min_ms} ms to 12 hours, but is {ms} ms"
-        )));
+    if (min_ms..=INVISIBLE_MAX_MS).contains(&ms) {
+        return Ok(ms);
     }
-    Ok(ms)
+    // Applications match the proxy's words before the colon.
+    let size = if ms < min_ms { "small" } else { "large" };
+    Err(Code::IllegalInvisibleTime.because(format!("the invisibleTime is too {size}: invisible_duration must be from {min_ms} ms to 12 hours, but is {ms} ms")))
 }
 
 /// Returns the length of a long poll, given the client's wish and its deadline.
@@ -177,7 +177,7 @@ async fn poll(call: &Call, pop: &PopRequest, until: Instant) -> Result<PopRespon
             () = call.connection.draining() => return Err(nothing()),
             outcome = async { call.request(ClientRequest::Pop(pop)).await } => outcome,
         };
-        let has_time = Instant::now() + RETRY_PAUSE < until;
+        let has_time = Instant::now() < until;
         match outcome {
             Ok(ClientResponse::Pop(popped)) if !popped.records.is_empty() => return Ok(popped),
             Ok(_) if has_time => {}
@@ -185,7 +185,7 @@ async fn poll(call: &Call, pop: &PopRequest, until: Instant) -> Result<PopRespon
             Err(refusal) if has_time && is_election(call, &refusal) => {}
             Err(refusal) => return Err(refusal.into()),
         }
-        sleep(RETRY_PAUSE).await;
+        sleep_until(until.min(Instant::now() + RETRY_PAUSE)).await;
     }
 }
 
@@ -325,7 +325,9 @@ fn parse_handle(call: &Call, text: &str) -> Result<ReceiptHandle, Status> {
 fn acknowledged(outcome: Outcome) -> Result<(), Status> {
     outcome.map(drop).map_err(|refusal| match refusal.cause() {
         Some(Cause::TopicNotFound | Cause::IllegalQueue | Cause::InvalidReceipt) => {
-            Code::InvalidReceiptHandle.because(format!("receipt_handle: {refusal}"))
+            Code::InvalidReceiptHandle.because(format!(
+                "INVALID_RECEIPT_HANDLE in receipt_handle: {refusal}"
+            ))
         }
         _ => refusal.into(),
     })

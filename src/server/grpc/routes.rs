@@ -1,10 +1,10 @@
 //! Routes and assignments, in a shape that lets clients survive the loss of nodes.
 //!
 //! A client keeps one connection for each distinct list of addresses, and uses the first address
-//! that works. A route therefore offers each queue under one broker name per node, whose list holds
-//! that node and enough of the following nodes to survive any minority failure. A retry under
-//! another name then also avoids a node that is paused. The broker selects the queue of a send, so
-//! the repetition does not affect the order of a message group.
+//! that works. Every list therefore holds all nodes of a group. A route offers each queue under one
+//! broker name per node, whose list begins with that node, so that a retry under another name
+//! usually avoids a node that is paused. The broker selects the queue of a send, so the repetition
+//! does not affect the order of a message group.
 
 use std::net::SocketAddr;
 
@@ -170,28 +170,24 @@ fn brokers(
             access_point.ok_or_else(missing)?.clone(),
         )]);
     }
-    let windows = windows(&group.addresses, repeats && lists != Lists::None);
-    let name = |number| match windows.len() {
+    let rotations = rotations(&group.addresses, repeats && lists != Lists::None);
+    let name = |number| match rotations.len() {
         1 => group.name.clone(),
         _ => format!("{}-{number}", group.name),
     };
-    let numbered = windows.iter().enumerate();
+    let numbered = rotations.iter().enumerate();
     Ok(numbered
         .map(|(number, addresses)| broker(name(number), endpoints(addresses, lists)))
         .collect())
 }
 
-/// Returns one list per node that outnumbers every minority, or a single list of all addresses.
-fn windows(addresses: &[String], repeats: bool) -> Vec<Vec<&str>> {
-    let (all, size) = (
-        addresses.iter().map(String::as_str),
-        addresses.len() / 2 + 1,
-    );
-    if !repeats || size >= addresses.len() {
-        return vec![all.collect()];
-    }
-    let window = |first| all.clone().cycle().skip(first).take(size).collect();
-    (0..addresses.len()).map(window).collect()
+/// Returns the list of all addresses. With `repeats`, returns each rotation of that list.
+fn rotations(addresses: &[String], repeats: bool) -> Vec<Vec<&str>> {
+    let endless = addresses.iter().map(String::as_str).cycle();
+    let rotation = |first| endless.clone().skip(first).take(addresses.len()).collect();
+    (0..if repeats { addresses.len() } else { 1 })
+        .map(rotation)
+        .collect()
 }
 
 /// Converts a list of `host:port`. It keeps the addresses that can share a list with the first.
@@ -238,19 +234,6 @@ fn endpoints(addresses: &[&str], lists: Lists) -> Endpoints {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn every_list_survives_any_minority() {
-        let lists = |nodes: &str, repeats| {
-            let addresses = Vec::from_iter(nodes.chars().map(String::from));
-            Vec::from_iter(windows(&addresses, repeats).iter().map(|it| it.concat())).join(" ")
-        };
-        assert_eq!(lists("a", true), "a");
-        assert_eq!(lists("ab", true), "ab");
-        assert_eq!(lists("abc", true), "ab bc ca");
-        assert_eq!(lists("abc", false), "abc");
-        assert_eq!(lists("abcde", true), "abc bcd cde dea eab");
-    }
 
     #[test]
     fn a_list_has_the_form_that_its_client_can_use() {

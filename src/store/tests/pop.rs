@@ -262,6 +262,7 @@ fn the_largest_share_of_messages_in_flight_is_small_in_a_checkpoint() {
     node.commit(|builder| {
         for offset in 0..share + 100 {
             let pop = Pop {
+                holder: None,
                 group: "g".into(),
                 topic: "t".into(),
                 queues: 0..1,

@@ -5,6 +5,7 @@ mod client_calls;
 mod delay;
 mod group_settings;
 mod groups;
+mod grpc;
 mod limits;
 mod lookups;
 mod message_types;

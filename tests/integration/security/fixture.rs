@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::process::Command;
 
-use crate::common::{BROKER, Cluster, Setup};
+use crate::common::{BROKER, Cluster, Setup, grpc};
 
 pub const TIMEOUT: Duration = Duration::from_secs(20);
 pub const NO_PERMISSION: i32 = 16;
@@ -37,9 +37,9 @@ pub async fn connect(identity: &Identity, to: SocketAddr) -> Connection {
     Connection::open_as(identity, to, TIMEOUT).await.unwrap()
 }
 
-/// Writes the files of a cluster whose nodes have the HTTP port [`web`].
+/// Writes the files of a cluster whose nodes have a gRPC port and the HTTP port [`web`].
 pub async fn prepare(setup: Setup) -> Cluster {
-    let mut cluster = Cluster::prepare(setup).await;
+    let mut cluster = grpc::prepare(setup).await;
     for at in 0..cluster.len() {
         let line = format!("metricsPromExporterPort={}", web(&cluster, at).port());
         cluster.configure(at, &line);

@@ -3,6 +3,8 @@
 //! The limits on memory keep their defaults. The limits on counts are lowered, so that a debug
 //! build reaches them in seconds.
 
+mod grpc;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -48,6 +50,8 @@ enum Manner {
     Ignores(usize),
     /// Sends all but the last byte of a frame of 16 MiB.
     Stalls,
+    /// Attacks the gRPC port instead, with this many calls at a time.
+    Grpc(usize, grpc::Call),
 }
 
 struct Attack {
@@ -146,6 +150,11 @@ fn attacks() -> Vec<Attack> {
         attack("", None, 2, Pipelines(2), |_| named("many").request(320).with_body(wire::batch_body(&[wire::Message::new("many", 0, "", "x")]).repeat(if is_debug_server() { 4_096 } else { 32_768 }))),
         attack("", None, 4, Pipelines(2), |_| Frame::request(34).with_body(format!(r#"{{"consumerDataSet":[{}{{}}]}}"#, "{},".repeat(MIB)))),
         attack("", None, 4, Pipelines(100), costly_filter),
+        attack("maxClientBufferBytes", None, 4, Grpc(200, grpc::Call::Stalled), long_poll),
+        attack("maxClientBufferBytes", None, 8, Grpc(4000, grpc::Call::LongPoll), long_poll),
+        attack("", None, 2, Grpc(20, grpc::Call::LargeSend), long_poll),
+        attack("", None, 2, Grpc(4, grpc::Call::ManyFields), long_poll),
+        attack("", None, 2, Grpc(500, grpc::Call::CancelledSend), long_poll),
     ]
 }
 
@@ -163,12 +172,17 @@ async fn connect_as_attacker(to: SocketAddr) -> std::io::Result<TcpStream> {
 
 /// Runs one connection of an attack until the server closes it.
 async fn misbehave(attack: &Attack, to: SocketAddr, progress: &Progress) -> std::io::Result<()> {
+    if let Manner::Grpc(calls, call) = attack.manner {
+        let stream = connect_as_attacker(SocketAddr::new(to.ip(), to.port() + 2)).await?;
+        grpc::misbehave(stream, calls, call, &progress.requests).await;
+        return Ok(());
+    }
     let (mut read, mut write) = connect_as_attacker(to).await?.into_split();
     let next =
         || (attack.request)(progress.requests.fetch_add(1, Relaxed)).encode(HeaderKind::Json);
     let window = match attack.manner {
         Manner::Pipelines(window) | Manner::Ignores(window) => tokio::sync::Semaphore::new(window),
-        Manner::Stalls => {
+        Manner::Grpc(..) | Manner::Stalls => {
             let frame = (attack.request)(0)
                 .with_body(vec![0; 16 * MIB - 1024])
                 .encode(HeaderKind::Json);

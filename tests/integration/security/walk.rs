@@ -3,6 +3,8 @@
 //! The walk needs no list of endpoints. It tries every code, and expects a rejection unless the
 //! code is listed here. An endpoint with too weak a rule therefore fails the test.
 
+mod grpc;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
@@ -337,6 +339,8 @@ async fn nothing_outside_a_grant_is_read_or_changed() {
             root.call(named(FOREIGN).request(41)).await.unwrap();
         }
         walk_http_and_peer_port(&cluster, at).await;
+        grpc::walk_port(&cluster, at, &subjects).await;
+        assert_eq!(foreign_state(&root, &subjects).await, before);
     }
 
     // The requests are valid: the tenant can use its grant, and the same positions work for root.

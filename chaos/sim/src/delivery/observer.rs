@@ -11,7 +11,7 @@ use quorumlog::protocol::names::DELETED_BEFORE_DELIVERY;
 use quorumlog::store::{Command, ReadLimits, ReadOutcome, Store, Wait};
 use quorumlog_chaos::wire::{Record, decode_records};
 
-use super::ledger::{DROPPED, Ledger};
+use super::ledger::{DROPPED, Ledger, grpc, id_of};
 use super::obligation::Place;
 use super::plan::{Group, QUEUES, TOPIC};
 
@@ -19,6 +19,7 @@ use super::plan::{Group, QUEUES, TOPIC};
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Role {
     Arrival,
+    GrpcArrival,
     Retry(Group),
     DeadLetter(Group),
 }
@@ -31,6 +32,7 @@ impl Role {
         };
         match topic {
             TOPIC | DELETED_BEFORE_DELIVERY => Some(Role::Arrival),
+            grpc::TOPIC => Some(Role::GrpcArrival),
             _ => (group("%RETRY%").map(Role::Retry)).or(group("%DLQ%").map(Role::DeadLetter)),
         }
     }
@@ -74,6 +76,7 @@ impl Observer {
         }
         self.follow_retention(store, ledger);
         self.follow_offsets(store, ledger);
+        ledger.check_renewals(store);
         ledger.apply_action();
     }
 
@@ -151,6 +154,7 @@ fn report(record: &Record, ledger: &mut Ledger) {
     };
     match Role::of(&record.topic) {
         Some(Role::Arrival) => ledger.arrive(record, place),
+        Some(Role::GrpcArrival) => ledger.arrive_grpc(id_of(record)),
         Some(Role::Retry(group)) => ledger.retry(group, record, place),
         Some(Role::DeadLetter(group)) => ledger.dead_letter(group, record),
         None => ledger.violate(

@@ -349,7 +349,9 @@ impl World {
                 leader.checkpoint_bytes(),
             );
             (self.ledger.borrow_mut().counts).set("checkpoint_bytes", checkpoint as u64);
-            if pending == Some(0) && (1..=IDLE_CHECKPOINT_BYTES_MAX).contains(&checkpoint) {
+
+            let bytes_max = IDLE_CHECKPOINT_BYTES_MAX + self.ledger.borrow().grpc.state_bytes();
+            if pending == Some(0) && (1..=bytes_max).contains(&checkpoint) {
                 return Ok(());
             }
             if self.now_ms > deadline_ms {

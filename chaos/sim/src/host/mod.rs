@@ -4,6 +4,7 @@
 pub(crate) mod broker;
 mod channel;
 pub(crate) mod clocks;
+pub(crate) mod grpc;
 mod net;
 pub(crate) mod process;
 pub(crate) mod tcp;

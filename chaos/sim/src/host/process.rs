@@ -21,7 +21,8 @@ use turmoil::Sim;
 
 use super::broker::Broker;
 use super::tcp::{Interface, Machine, Network};
-use super::{RecordingMachine, SimClock, channel};
+use super::{RecordingMachine, SimClock, channel, grpc};
+use quorumlog::server::grpc::Service;
 
 pub(crate) const CLIENT_PORT: u16 = 10911;
 /// Raft timers for coarse steps. The default heartbeats would take most of a run's CPU time.
@@ -215,11 +216,16 @@ impl BrokerProcess {
         let clients = serve(&self.interface, CLIENT_PORT, |id, client, stream| {
             channel::serve(router.clone(), id, client, stream)
         });
+        let service = Service::new(router.clone());
+        let grpc_clients = serve(&self.interface, grpc::GRPC_PORT, |_, client, stream| {
+            grpc::serve(service.clone(), client, stream)
+        });
         let exit = tokio::select! {
             biased;
             () = control.stop.notified() => Exit::Stopped,
             why = node.must_restart() => Exit::Restart(why.to_string()),
             error = clients => Exit::Failed(format!("the client port failed: {error}")),
+            error = grpc_clients => Exit::Failed(format!("the gRPC port failed: {error}")),
         };
         node.shutdown().await;
         control.exit(exit);

@@ -379,3 +379,23 @@ fn only_ordinary_sends_are_deduplicated() {
     config.deduplicate = false;
     assert!(!deduplicates(&at("t", None), false, &config));
 }
+
+/// The expected buckets are those of Guava's `Hashing.consistentHash`.
+#[test]
+fn a_message_group_has_the_same_queue_as_behind_the_proxy() {
+    for (hash, buckets, expected) in [
+        (0, 8, 0),
+        (0, 1000, 0),
+        (1, 1, 0),
+        (1, 8, 6),
+        (1, 1000, 549),
+        (-1, 8, 7),
+        (-1, 1000, 313),
+        (-1207111304, 8, 4),
+        (-1207111304, 1000, 711),
+        (-2147483648, 8, 2),
+        (-2147483648, 1000, 185),
+    ] {
+        assert_eq!(consistent_hash(hash, buckets), expected, "{hash}");
+    }
+}

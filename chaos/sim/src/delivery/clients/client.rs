@@ -16,14 +16,14 @@ use crate::delivery::ledger::{Ledger, Phase};
 use crate::delivery::plan::{NODES, between};
 use crate::host::tcp::Interface;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Pause in milliseconds before a failed request is repeated.
 pub(super) const RETRY_DELAY_MS: u64 = 300;
 
 pub(super) struct Client {
     pub rng: Rng,
-    interface: Interface,
-    brokers: [SocketAddr; NODES],
+    pub interface: Interface,
+    pub brokers: [SocketAddr; NODES],
     /// Index of the broker that receives the next request.
     broker: usize,
     connection: Option<Connection>,

@@ -2,6 +2,7 @@
 
 mod client;
 mod consumers;
+mod grpc;
 mod operator;
 mod producer;
 
@@ -13,7 +14,7 @@ use tokio::task::spawn_local;
 
 use self::client::Client;
 use super::ledger::Ledger;
-use super::plan::{Group, NODES, Plan};
+use super::plan::{Group, NODES, Plan, Retention};
 use crate::host::tcp::Interface;
 
 /// Sets the group up, starts the other clients, and acts as the operator. Never returns.
@@ -31,6 +32,10 @@ pub(super) async fn run(
     spawn_local(consumers::pop(client.fork(), Group::Pop));
     spawn_local(consumers::pop(client.fork(), Group::Orderly));
     spawn_local(operator::watch_lag(client.fork()));
+    // The gRPC clients expect every message, so retention must not delete any.
+    if plan.retention == Retention::Unlimited {
+        grpc::start(&mut client, &plan).await;
+    }
     operator::run(&mut client, &plan, distant_timer).await;
     // turmoil stops all tasks of a client whose main future has returned.
     std::future::pending().await

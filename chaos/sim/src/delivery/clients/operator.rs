@@ -96,7 +96,7 @@ async fn perform(client: &mut Client, action: Action) {
 }
 
 /// Repeats a request until it succeeds, and then waits until no failed attempt can take effect.
-async fn insist(client: &mut Client, request: Frame) {
+pub(super) async fn insist(client: &mut Client, request: Frame) {
     let mut has_failed = false;
     while client.call(request.clone()).await.is_none() {
         has_failed = true;

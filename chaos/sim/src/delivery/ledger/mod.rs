@@ -1,4 +1,4 @@
-//! The ledger: the life of every message, and the invariants I-28 to I-30.
+//! The ledger: the life of every message, and the invariants I-28 to I-32.
 //!
 //! `arrivals` follows a message from its send to its queue, and `groups` from there to each
 //! consumer group. The observer reports a log entry at least one step before a client can receive a
@@ -6,6 +6,7 @@
 
 mod arrivals;
 mod groups;
+pub(super) mod grpc;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -75,6 +76,7 @@ pub(super) struct Ledger {
     /// The log position below which retention has deleted the messages, or is about to.
     pub expired: u64,
     pub pull_backlog: PullBacklog,
+    pub grpc: grpc::GrpcMessages,
     /// The number of queues that producers use.
     pub queues: i32,
     /// Whether [`Group::Pop`] has been switched to pull.
@@ -100,6 +102,7 @@ impl Ledger {
             log: (0, 0),
             expired: 0,
             pull_backlog: PullBacklog::default(),
+            grpc: Default::default(),
             queues: QUEUES,
             has_switched: false,
             retention,
@@ -163,7 +166,7 @@ impl Ledger {
         let mut obligations = self.obligations.iter();
         let open = obligations.find(|(_, obligation)| obligation.is_open());
         let open = open.map(|((group, id), it)| format!("m{id} is owed to {group:?}: {it:?}"));
-        open.or_else(|| {
+        open.or_else(|| self.grpc.undelivered()).or_else(|| {
             let id = (0..self.messages.len()).find(|id| self.is_awaited(*id))?;
             Some(format!("m{id} has not arrived: {:?}", self.messages[id]))
         })

@@ -1,0 +1,278 @@
+//! A gRPC producer that retries at other nodes, and a push consumer that sometimes fails or leaves.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use quorumlog::protocol::grpc::{self, Code, Content, Resource, Status};
+use quorumlog_chaos::wire::Topic;
+use quorumlog_raft::env::PeerStream;
+use tokio::io::AsyncWriteExt;
+use tokio::task::spawn_local;
+use tokio::time::timeout;
+
+use super::client::{CONNECT_TIMEOUT, Client, RETRY_DELAY_MS, sleep_ms};
+use super::operator::insist;
+use crate::clients::REQUEST_TIMEOUT;
+use crate::delivery::ledger::grpc::{GROUP, Held, TOPIC};
+use crate::delivery::message::Expectation;
+use crate::delivery::plan::{Fault, NODES, Plan, QUEUES};
+use crate::host::grpc::{GRPC_PORT, chunk, read_chunk};
+
+const POLL: Duration = Duration::from_secs(5);
+/// Longest time in milliseconds for which the consumer processes a message. It exceeds the invisible
+/// time without a renewal.
+const PROCESSING_MAX_MS: u64 = 25_000;
+
+pub(super) async fn start(client: &mut Client, plan: &Plan) {
+    // A timer that is stored around a clock step could be due only after the end of the run.
+    let may_delay = !plan
+        .faults
+        .iter()
+        .any(|(_, it)| matches!(it, Fault::SetClocks(..)));
+    insist(client, Topic::new(TOPIC, QUEUES).request()).await;
+    spawn_local(produce(
+        Channel::new(client.fork(), "producer".into()),
+        may_delay,
+    ));
+    let mut client = client.fork();
+    spawn_local(async move {
+        for number in 0.. {
+            consume(Channel::new(client.fork(), format!("consumer-{number}"))).await;
+        }
+    });
+}
+
+/// A connection that moves to the next node after a failure.
+struct Channel {
+    client: Client,
+    id: String,
+    node: usize,
+    stream: Option<Box<dyn PeerStream>>,
+}
+
+impl Channel {
+    fn new(mut client: Client, id: String) -> Channel {
+        let node = client.rng.below(NODES);
+        Channel {
+            client,
+            id,
+            node,
+            stream: None,
+        }
+    }
+
+    fn move_on(&mut self) {
+        (self.stream, self.node) = (None, (self.node + 1) % NODES);
+    }
+
+    /// Makes a call, and returns the messages of its response. There are none after a failure.
+    async fn call<R: prost::Message + Default>(
+        &mut self,
+        method: &str,
+        request: &impl prost::Message,
+        limit: Duration,
+    ) -> Vec<R> {
+        let body = [&[0], &chunk(&request.encode_to_vec())[..]].concat();
+        let bytes = [method.as_bytes(), self.id.as_bytes(), &body]
+            .map(chunk)
+            .concat();
+        let Ok(Some(mut body)) = timeout(limit, self.exchange(&bytes)).await else {
+            self.move_on();
+            return Vec::new();
+        };
+        let mut messages = Vec::new();
+        while body.try_get_u8().is_ok() {
+            let length = body.get_u32() as usize;
+            messages.push(R::decode(body.split_to(length)).expect("a response is valid"));
+        }
+        messages
+    }
+
+    async fn exchange(&mut self, request: &[u8]) -> Option<Bytes> {
+        if self.stream.is_none() {
+            let address = SocketAddr::new(self.client.brokers[self.node].ip(), GRPC_PORT);
+            let dialled = timeout(CONNECT_TIMEOUT, self.client.interface.dial(address)).await;
+            self.stream = Some(Box::new(dialled.ok()?.ok()?));
+        }
+        let stream = self.stream.as_mut()?;
+        stream.write_all(request).await.ok()?;
+        read_chunk(stream).await.ok()
+    }
+}
+
+/// Sends messages until the faults end.
+async fn produce(mut channel: Channel, may_delay: bool) {
+    while !channel.client.is_draining() {
+        let id = channel.client.ledger().grpc.send();
+        let expectation = send(&mut channel, id, may_delay).await;
+        channel.client.ledger().expect_grpc(id, expectation);
+        sleep_ms(channel.client.between(300..2500)).await;
+    }
+}
+
+/// Makes up to three attempts. Some responses are treated as lost.
+async fn send(channel: &mut Channel, id: usize, may_delay: bool) -> Expectation {
+    let delay_ms = channel.client.between(0..3000) as i64;
+    let now_ms = channel.client.now_ms();
+    let due_ms = channel.client.ledger().clocks.wall_ms(now_ms) + delay_ms;
+
+    let is_delayed = channel.client.rng.percent(30) && may_delay;
+    let message = grpc::Message {
+        topic: Some(Resource::named(TOPIC)),
+        system_properties: Some(grpc::SystemProperties {
+            message_id: format!("g{id}"),
+            delivery_timestamp: is_delayed.then(|| grpc::Timestamp::from_ms(due_ms)),
+            ..Default::default()
+        }),
+        body: id.to_string().into(),
+        ..Default::default()
+    };
+    let request = grpc::SendMessageRequest {
+        messages: vec![message],
+    };
+    let mut expectation = Expectation::Forbidden;
+    for _ in 0..3 {
+        let mut response: Vec<grpc::SendMessageResponse> =
+            channel.call("SendMessage", &request, REQUEST_TIMEOUT).await;
+        match response.pop().and_then(|it| it.status).map(|it| it.code()) {
+            Some(Code::Ok) if channel.client.rng.percent(70) => return Expectation::Required,
+            Some(Code::Ok) => {
+                channel.client.ledger().counts.add("grpc_repeated_sends");
+                expectation = Expectation::Required;
+                sleep_ms(channel.client.between(0..3000)).await;
+            }
+            Some(Code::HaNotAvailable) => {}
+            _ if expectation == Expectation::Forbidden => expectation = Expectation::Possible,
+            _ => {}
+        }
+        channel.move_on();
+    }
+    expectation
+}
+
+/// Consumes messages until the consumer leaves or fails.
+async fn consume(mut channel: Channel) {
+    let mut in_progress = Vec::new();
+    for attempt in 0.. {
+        let is_draining = channel.client.is_draining();
+        if !is_draining && channel.client.rng.percent(4) {
+            break;
+        }
+        for (id, handle) in receive(&mut channel, attempt).await {
+            let is_slow = channel.client.rng.percent(40);
+            let takes_ms = u64::from(is_slow) * channel.client.between(0..PROCESSING_MAX_MS);
+            in_progress.push((channel.client.now_ms() + takes_ms, id, handle));
+        }
+        let now_ms = channel.client.now_ms();
+        for (_, id, handle) in
+            Vec::from_iter(in_progress.extract_if(.., |it| is_draining || it.0 <= now_ms))
+        {
+            finish(&mut channel, id, handle).await;
+        }
+    }
+    channel.client.ledger().grpc.held.clear();
+    channel.client.ledger().counts.add("grpc_consumer_exits");
+    if channel.client.rng.percent(50) {
+        let request = grpc::NotifyClientTerminationRequest {
+            group: Some(Resource::named(GROUP)),
+        };
+        channel
+            .call::<()>("NotifyClientTermination", &request, REQUEST_TIMEOUT)
+            .await;
+    }
+}
+
+/// Polls once, and returns the number and the receipt handle of each message.
+async fn receive(channel: &mut Channel, attempt: u64) -> Vec<(usize, String)> {
+    let request = grpc::ReceiveMessageRequest {
+        group: Some(Resource::named(GROUP)),
+        message_queue: Some(grpc::MessageQueue {
+            topic: Some(Resource::named(TOPIC)),
+            ..Default::default()
+        }),
+        batch_size: 4,
+        auto_renew: true,
+        long_polling_timeout: Some(grpc::Duration::from_ms(POLL.as_millis() as i64)),
+        attempt_id: Some(attempt.to_string()),
+        ..Default::default()
+    };
+    let items: Vec<grpc::ReceiveMessageResponse> = channel
+        .call("ReceiveMessage", &request, POLL + REQUEST_TIMEOUT)
+        .await;
+    let is_served = |status: &Status| matches!(status.code(), Code::Ok | Code::MessageNotFound);
+    let mut received = Vec::new();
+    for content in items.into_iter().filter_map(|it| it.content) {
+        match content {
+            Content::Status(status) if !is_served(&status) => channel.move_on(),
+            Content::Message(message) => {
+                let id = message
+                    .body
+                    .escape_ascii()
+                    .to_string()
+                    .parse()
+                    .expect("a body is a number");
+                let handle = message
+                    .system_properties
+                    .unwrap_or_default()
+                    .receipt_handle()
+                    .to_string();
+                channel
+                    .client
+                    .ledger()
+                    .grpc
+                    .held
+                    .insert(id, Held::of(&handle));
+                received.push((id, handle));
+            }
+            _ => {}
+        }
+    }
+    if channel.stream.is_none() {
+        sleep_ms(RETRY_DELAY_MS).await;
+    }
+    received
+}
+
+/// Acknowledges or dead-letters a message, and repeats the call until the broker has decided it.
+async fn finish(channel: &mut Channel, id: usize, receipt_handle: String) {
+    channel.client.ledger().grpc.consume(id);
+    let (group, topic) = (Some(Resource::named(GROUP)), Some(Resource::named(TOPIC)));
+    let is_dead = channel.client.rng.percent(10);
+    let dead_letter = grpc::ForwardMessageToDeadLetterQueueRequest {
+        group: group.clone(),
+        topic: topic.clone(),
+        receipt_handle: receipt_handle.clone(),
+    };
+    let entries = vec![grpc::AckMessageEntry {
+        receipt_handle,
+        ..Default::default()
+    }];
+    let ack = grpc::AckMessageRequest {
+        group,
+        topic,
+        entries,
+    };
+    loop {
+        // The status is the first field of every response.
+        let mut response: Vec<grpc::HeartbeatResponse> = match is_dead {
+            true => {
+                channel
+                    .call(
+                        "ForwardMessageToDeadLetterQueue",
+                        &dead_letter,
+                        REQUEST_TIMEOUT,
+                    )
+                    .await
+            }
+            false => channel.call("AckMessage", &ack, REQUEST_TIMEOUT).await,
+        };
+        if let Some(Code::Ok | Code::InvalidReceiptHandle) =
+            response.pop().and_then(|it| it.status).map(|it| it.code())
+        {
+            return;
+        }
+        channel.move_on();
+        sleep_ms(RETRY_DELAY_MS).await;
+    }
+}

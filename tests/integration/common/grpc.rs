@@ -1,0 +1,282 @@
+//! A gRPC client that makes single calls, without settings, heartbeats or retries.
+
+use std::net::SocketAddr;
+
+use bytes::{Buf, Bytes, BytesMut};
+use futures_util::{Stream, StreamExt, stream};
+use hmac::{Hmac, Mac};
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::{Frame, Incoming};
+use hyper::client::conn::http2::{SendRequest, handshake};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use prost::Message;
+use quorumlog::protocol::grpc::{self, Code, Content, PATH_PREFIX, Resource, Status};
+use tokio::net::TcpStream;
+use tonic::body::Body;
+
+use super::pair::until;
+use super::{Cluster, Setup};
+
+/// Writes the files of a cluster whose nodes have the gRPC port [`address`].
+pub async fn prepare(setup: Setup) -> Cluster {
+    let mut cluster = Cluster::prepare(setup).await;
+    enable(&mut cluster);
+    cluster
+}
+
+pub fn enable(cluster: &mut Cluster) {
+    for at in 0..cluster.len() {
+        let line = format!("grpcServerPort={}", address(cluster, at).port());
+        cluster.configure(at, &line);
+    }
+}
+
+pub fn address(cluster: &Cluster, at: usize) -> SocketAddr {
+    SocketAddr::new(cluster.address(at).ip(), cluster.address(at).port() + 2)
+}
+
+pub fn named(name: &str) -> Option<Resource> {
+    Some(Resource::named(name))
+}
+
+/// Returns a message whose id and body are `id`.
+pub fn message(
+    topic: &str,
+    id: &str,
+    change: impl FnOnce(&mut grpc::SystemProperties),
+) -> grpc::Message {
+    let mut system = grpc::SystemProperties {
+        message_id: id.into(),
+        ..Default::default()
+    };
+    change(&mut system);
+    grpc::Message {
+        topic: named(topic),
+        system_properties: Some(system),
+        body: id.to_string().into(),
+        ..Default::default()
+    }
+}
+
+/// Returns a long poll of 5 s whose messages stay invisible for a minute.
+pub fn poll(group: &str, topic: &str) -> grpc::ReceiveMessageRequest {
+    grpc::ReceiveMessageRequest {
+        group: named(group),
+        message_queue: Some(grpc::MessageQueue {
+            topic: named(topic),
+            ..Default::default()
+        }),
+        batch_size: 32,
+        invisible_duration: Some(grpc::Duration::from_ms(60_000)),
+        long_polling_timeout: Some(grpc::Duration::from_ms(5_000)),
+        ..Default::default()
+    }
+}
+
+pub fn system(message: &grpc::Message) -> &grpc::SystemProperties {
+    message.system_properties.as_ref().unwrap()
+}
+
+/// Prefixes an encoded message as gRPC does.
+pub fn framed(message: &[u8]) -> Bytes {
+    [&[0], &(message.len() as u32).to_be_bytes()[..], message]
+        .concat()
+        .into()
+}
+
+#[derive(Clone)]
+pub struct Client {
+    sender: SendRequest<Body>,
+    pub headers: Vec<(&'static str, String)>,
+}
+
+impl Client {
+    /// Connects to a node as a Java client, and waits until the node accepts connections.
+    pub async fn connect(to: SocketAddr, id: &str) -> Client {
+        let mut client = None;
+        until("the gRPC port is open", async || {
+            client = Client::try_connect(to, id).await;
+            client.is_some()
+        })
+        .await;
+        client.unwrap()
+    }
+
+    pub async fn try_connect(to: SocketAddr, id: &str) -> Option<Client> {
+        let client = Client::over(TcpStream::connect(to).await.ok()?, id).await?;
+        client.open("Probe", stream::empty()).await.map(|_| client)
+    }
+
+    pub async fn over(stream: TcpStream, id: &str) -> Option<Client> {
+        stream.set_nodelay(true).ok()?;
+        let (sender, connection) = handshake(TokioExecutor::new(), TokioIo::new(stream))
+            .await
+            .ok()?;
+        tokio::spawn(connection);
+        let headers = vec![
+            ("x-mq-client-id", id.to_string()),
+            ("x-mq-language", "JAVA".into()),
+        ];
+        Some(Client { sender, headers })
+    }
+
+    pub fn with(mut self, name: &'static str, value: &str) -> Client {
+        self.headers.retain(|it| it.0 != name);
+        self.headers.push((name, value.to_string()));
+        self
+    }
+
+    /// Signs all calls at the current time.
+    pub fn signed(self, user: &str, password: &str) -> Client {
+        self.signed_at(
+            user,
+            password,
+            &chrono::Utc::now().format("%Y%m%dT%H%M%SZ").to_string(),
+        )
+    }
+
+    pub fn signed_at(self, user: &str, password: &str, date: &str) -> Client {
+        let mac = Hmac::<sha1::Sha1>::new_from_slice(password.as_bytes()).unwrap();
+        let signature = mac.chain_update(date).finalize().into_bytes();
+        let value = format!(
+            "MQv2-HMAC-SHA1 Credential={user}, SignedHeaders=x-mq-date-time, Signature={signature:X}"
+        );
+        self.with("x-mq-date-time", date)
+            .with("authorization", &value)
+    }
+
+    /// Starts a call with the given bytes. Returns `None` if the connection fails.
+    pub async fn open(
+        &self,
+        method: &str,
+        body: impl Stream<Item = Bytes> + Send + 'static,
+    ) -> Option<Responses> {
+        let mut request = hyper::Request::post(format!("http://broker{PATH_PREFIX}{method}"));
+        for (name, value) in &self.headers {
+            request = request.header(*name, value);
+        }
+        let body = StreamBody::new(body.map(|it| Ok::<_, tonic::Status>(Frame::data(it))));
+        let response = self
+            .sender
+            .clone()
+            .send_request(request.body(Body::new(body)).unwrap());
+        let (head, body) = response.await.ok()?.into_parts();
+        Some(Responses {
+            end: tonic::Status::from_header_map(&head.headers),
+            body,
+            buffer: BytesMut::new(),
+        })
+    }
+
+    pub async fn start(&self, method: &str, request: &impl Message) -> Responses {
+        let body = stream::iter([framed(&request.encode_to_vec())]);
+        self.open(method, body)
+            .await
+            .expect("the connection is open")
+    }
+
+    pub async fn call<R: Message + Default>(&self, method: &str, request: &impl Message) -> R {
+        let mut responses = self.start(method, request).await;
+        let response = responses.next().await;
+        response.unwrap_or_else(|| panic!("{method}: {:?}", responses.end))
+    }
+
+    /// Returns the status of a call, which is the first field of every response.
+    pub async fn status(&self, method: &str, request: &impl Message) -> Status {
+        self.call::<grpc::HeartbeatResponse>(method, request)
+            .await
+            .status
+            .unwrap()
+    }
+
+    pub async fn try_send(&self, message: &grpc::Message) -> grpc::SendMessageResponse {
+        let messages = vec![message.clone()];
+        self.call("SendMessage", &grpc::SendMessageRequest { messages })
+            .await
+    }
+
+    /// Sends a message, and repeats the send as a client does.
+    pub async fn send(&self, message: &grpc::Message) -> grpc::SendResultEntry {
+        let mut response = self.try_send(message).await;
+        for _ in 0..10 {
+            if matches!(
+                response.status.as_ref().unwrap().code(),
+                Code::HaNotAvailable | Code::ProxyTimeout
+            ) {
+                tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+                response = self.try_send(message).await;
+            }
+        }
+        assert_eq!(response.status, Some(Status::ok()));
+        response.entries.remove(0)
+    }
+
+    /// Returns the messages of one long poll, which has not failed.
+    pub async fn receive(&self, request: &grpc::ReceiveMessageRequest) -> Vec<grpc::Message> {
+        let (mut responses, mut messages) =
+            (self.start("ReceiveMessage", request).await, Vec::new());
+        while let Some(grpc::ReceiveMessageResponse { content }) = responses.next().await {
+            match content.unwrap() {
+                Content::Message(message) => messages.push(*message),
+                Content::Status(it) => assert!(
+                    matches!(it.code(), Code::Ok | Code::MessageNotFound),
+                    "{it:?}"
+                ),
+                Content::DeliveryTimestamp(_) => {}
+            }
+        }
+        messages
+    }
+
+    pub async fn ack(&self, group: &str, message: &grpc::Message) -> Code {
+        let entry = grpc::AckMessageEntry {
+            message_id: String::new(),
+            receipt_handle: system(message).receipt_handle().into(),
+        };
+        let request = grpc::AckMessageRequest {
+            group: named(group),
+            topic: message.topic.clone(),
+            entries: vec![entry],
+        };
+        self.status("AckMessage", &request).await.code()
+    }
+
+    /// Opens a telemetry stream, sends the settings, and keeps the stream open.
+    pub async fn telemetry(&self, pub_sub: grpc::PubSub) -> Responses {
+        let settings = grpc::Settings {
+            client_type: Some(grpc::ClientType::PushConsumer.into()),
+            pub_sub: Some(pub_sub),
+            ..Default::default()
+        };
+        let command = grpc::TelemetryCommand {
+            status: None,
+            command: Some(grpc::Command::Settings(settings)),
+        };
+        let body = stream::iter([framed(&command.encode_to_vec())]).chain(stream::pending());
+        self.open("Telemetry", body)
+            .await
+            .expect("the connection is open")
+    }
+}
+
+/// The response stream of a call.
+pub struct Responses {
+    body: Incoming,
+    buffer: BytesMut,
+    /// The gRPC status, once the stream has ended.
+    pub end: Option<tonic::Status>,
+}
+
+impl Responses {
+    pub async fn next<R: Message + Default>(&mut self) -> Option<R> {
+        let length = |buffer: &[u8]| Some(buffer.get(1..5)?.get_u32() as usize);
+        while length(&self.buffer).is_none_or(|it| self.buffer.len() < 5 + it) {
+            match self.body.frame().await?.ok()?.into_data() {
+                Ok(data) => self.buffer.extend_from_slice(&data),
+                Err(frame) => self.end = tonic::Status::from_header_map(frame.trailers_ref()?),
+            }
+        }
+        let item = self.buffer.split_to(5 + length(&self.buffer)?);
+        Some(R::decode(&item[5..]).unwrap())
+    }
+}
