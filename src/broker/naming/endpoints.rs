@@ -294,8 +294,17 @@ fn register(server: &impl NameServer, request: &Request) -> Result<Reply, Refusa
         return Ok(success());
     }
     // All groups can have the same `namesrvAddr`. The local group needs no registration.
-    let local = server.local_group();
-    if local.is_some_and(|node| node.config.broker_name == group_of(&broker.name)) {
+    if let Some(node) = server.local_group()
+        && node.config.broker_name == group_of(&broker.name)
+    {
+        // The registrant logs the rejection. Otherwise nothing would show that its group is
+        // missing from the routes.
+        if broker.name == node.config.broker_name && local_group::excludes(node, &broker.address) {
+            return Err(reject(format!(
+                "this name server's broker group is also named {}, and has no node at {}. If that node belongs to another group, give its group another brokerName",
+                broker.name, broker.address
+            )));
+        }
         return Ok(success());
     }
     let topics = RegisteredTopics::parse(&request.frame().body)?;

@@ -42,6 +42,15 @@ pub(super) fn knows_addresses(node: &Node) -> bool {
     snapshot.view.replayed || snapshot.nodes.len() > 1
 }
 
+/// Returns whether this node knows the addresses of all members, and `address` is not among them.
+///
+/// In master/slave mode the result is `false`, because a slave can register before it is a member.
+pub(super) fn excludes(node: &Node, address: &str) -> bool {
+    let ClusterSnapshot { view, nodes, .. } = ClusterSnapshot::of(node);
+    let is_elsewhere = |id: &NodeId| nodes.get(id).is_some_and(|it| it.address != address);
+    view.ready && !node.config.is_master_slave() && view.members.iter().all(is_elsewhere)
+}
+
 /// Returns whether this node has any topic, from its log or from the route cache.
 pub(super) fn knows_topics(node: &Node) -> bool {
     node.store.has_topic(&node.config.broker_name) || !topics(node).is_empty()

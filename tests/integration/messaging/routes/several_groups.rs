@@ -58,6 +58,27 @@ async fn a_built_in_name_server_routes_another_group_and_then_has_no_fronts() {
     assert_eq!(table.ext["lostBrokers"], "DefaultCluster/other");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_built_in_name_server_rejects_another_group_with_its_own_broker_name() {
+    let cluster = Cluster::start().await;
+    cluster.create_topic(TOPIC, 4).await;
+    let naming = cluster.connect_name_server(0).await;
+    let registration = |address: &str| {
+        Frame::request(103)
+            .with("clusterName", "DefaultCluster")
+            .with("brokerName", BROKER)
+            .with("brokerId", 0)
+            .with("brokerAddr", address)
+    };
+    until("the registration is rejected", async || {
+        let reply = naming.call(registration("203.0.113.9:10911")).await;
+        reply.is_err_and(|error| error.to_string().contains("another brokerName"))
+    })
+    .await;
+    let member = cluster.address(1).to_string();
+    naming.call(registration(&member)).await.unwrap();
+}
+
 async fn two_clusters() -> Pair {
     let brokers = Pair::of_files(vec![single("A", "a"), single("B", "b")]).await;
     for at in 0..2 {
