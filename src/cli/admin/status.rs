@@ -171,8 +171,11 @@ fn cluster_summary(groups: &[GroupStatus]) -> String {
     format!("{worst}: {healthy} of {all} broker groups are healthy{problems}\n")
 }
 
-/// Lists each node once under its own address, even if it was reached through a group address, and
-/// adds the reports that only `members` has. Returns the errors that those reports replace.
+/// Lists each node once under its own address, even if it was reached through a group address.
+/// Returns the errors of the nodes whose reports only `members` has.
+///
+/// The reports in `members` replace the earlier reports. The group's health is derived from them,
+/// so the table agrees with the summary even if an election has ended between the two requests.
 fn complete(nodes: &mut Vec<NodeStatus>, members: &[Member]) -> Vec<String> {
     for node in nodes.iter_mut() {
         if let Ok(report) = &node.report {
@@ -184,7 +187,6 @@ fn complete(nodes: &mut Vec<NodeStatus>, members: &[Member]) -> Vec<String> {
     let mut replaced = Vec::new();
     for report in members.iter().filter_map(|member| member.report.clone()) {
         match nodes.iter_mut().find(|node| node.address == report.address) {
-            Some(NodeStatus { report: Ok(_), .. }) => {}
             Some(node) => replaced.extend(std::mem::replace(&mut node.report, Ok(report)).err()),
             None => nodes.push(NodeStatus {
                 address: report.address.clone(),
@@ -261,9 +263,11 @@ fn decode(body: &[u8]) -> Result<NodeReport, ClientError> {
 
 /// Returns whether the leader's lease is valid. A leader without a lease rejects writes.
 fn has_majority(leader: &NodeReport) -> bool {
-    leader
-        .since_quorum_ms
-        .is_some_and(|since| since <= leader.lease_ms)
+    match leader.since_quorum_ms {
+        Some(since) => since <= leader.lease_ms,
+        // A new leader can accept sends before its report contains a response of the quorum.
+        None => leader.refuses.is_none(),
+    }
 }
 
 /// Returns the leader with the highest term. An isolated former leader may still report that role.
@@ -621,6 +625,29 @@ unreachable: h:2 cannot be reached: connection refused
             ["h:1", "h:2"]
         );
         assert!(leader(&nodes).is_some());
+    }
+
+    #[test]
+    fn the_table_agrees_with_the_summary_after_an_election() {
+        let elected = LEADER.replacen('{', r#"{"address":"h:2","#, 1);
+        let candidate = elected.replace(r#""role":"leader""#, r#""role":"candidate""#);
+        let members = [Member {
+            report: decode(elected.as_bytes()).ok(),
+            ..member("n1", "h:2", 0, true)
+        }];
+        let mut nodes = vec![node("h:2", &candidate)];
+        assert!(complete(&mut nodes, &members).is_empty());
+        let text = render(&nodes, &members);
+        assert!(!text.contains("no leader"), "{text}");
+    }
+
+    #[test]
+    fn a_new_leader_has_a_majority_if_it_accepts_sends() {
+        let mut new = decode(LEADER.as_bytes()).unwrap();
+        new.since_quorum_ms = None;
+        assert!(has_majority(&new));
+        new.refuses = Some("the leader is changing".into());
+        assert!(!has_majority(&new));
     }
 
     #[test]
