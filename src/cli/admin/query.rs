@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use chrono::{DateTime, SecondsFormat};
 
-use crate::cli::client::{self, BrokerGroup, ServerArgs, concurrently};
+use crate::cli::client::{self, BrokerGroup, RequestError, ServerArgs, concurrently};
 use crate::cli::error::UNKNOWN;
 use quorumlog::client::{ClientError, Connection, StoredMessage, resolves_to};
 use quorumlog::protocol::message::{Record, parse_offset_message_id, property};
@@ -31,6 +31,8 @@ const NOT_STORED: u8 = 1;
 
 /// The request timeout. It exceeds the 15 s for which a node waits for a quorum.
 const TIMEOUT: Duration = Duration::from_secs(17);
+/// The timeout of the request that finds a responsive node. That request needs no quorum.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const NAME_SERVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time for which the command retries while no node responds, as during a failover.
 const FIND_TIMEOUT: Duration = Duration::from_secs(5);
@@ -88,9 +90,7 @@ fn search(args: &QueryArgs) -> Search {
         }
     };
     let ask = |group: &BrokerGroup| match group.reachable_at() {
-        Ok(nodes) => client::call_first(&nodes.join(";"), TIMEOUT, async |it| {
-            look_up(it, args).await
-        }),
+        Ok(nodes) => search_group(nodes, args),
         Err(why) => Ok(Answer::Unknown(why)),
     };
     let mut issuers = Vec::new();
@@ -115,6 +115,19 @@ fn search(args: &QueryArgs) -> Search {
         ));
     }
     search
+}
+
+/// Searches one group, starting at the first responsive node. Without the probe, each paused or
+/// powered-off node would delay the search by [`TIMEOUT`]. Blocks.
+fn search_group(nodes: &[String], args: &QueryArgs) -> Result<Answer, RequestError> {
+    let responsive = client::call_first(&nodes.join(";"), PROBE_TIMEOUT, async |it| {
+        it.runtime_info().await.map(|_| it.address().to_string())
+    })?;
+    let mut nodes = nodes.to_vec();
+    nodes.sort_by_key(|address| *address != responsive);
+    client::call_first(&nodes.join(";"), TIMEOUT, async |it| {
+        look_up(it, args).await
+    })
 }
 
 async fn look_up(node: &Connection, args: &QueryArgs) -> Result<Answer, ClientError> {

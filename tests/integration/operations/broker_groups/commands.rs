@@ -58,6 +58,9 @@ async fn query_searches_every_group_and_is_unknown_while_a_group_is_lost() {
         shell.json("topic list", UNKNOWN, "/0/messages").await,
         json!(["unknown"])
     );
+    // A paused node must not use up the long timeout of the search.
+    let expected = ["stored: topic t", "unknown: b: ", "no response within 2s"];
+    shell.run("query in-a", 0, &expected).await;
 
     brokers.kill(1);
     shell
