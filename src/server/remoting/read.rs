@@ -8,6 +8,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -23,6 +24,7 @@ use super::decode::kind_of;
 use crate::api::{ClientChannel, RequestKind};
 use crate::limits::{LogRateLimit, Pacer, Priority, Turn};
 use crate::protocol::frame::{FRAME_BYTES_MAX, Frame, FrameError};
+use crate::protocol::header::LANGUAGE_GO;
 
 /// The bounds, in bytes, of the size of one socket read. The size doubles after a full read and
 /// halves after a short read.
@@ -34,7 +36,7 @@ const READ_BYTES_MAX: usize = 256 * 1024;
 const MAPPED_FROM_BYTES: usize = 2 * 1024 * 1024;
 const MAPPED_BYTES: usize = 32 * 1024 * 1024;
 /// The time for which a busy connection is still served during shutdown. An idle connection is
-/// closed immediately.
+/// closed immediately, unless it belongs to a Go consumer.
 const SHUTDOWN_SERVE_TIME: Duration = Duration::from_millis(200);
 /// The time that a connection's remaining replies get to be written during shutdown.
 const SHUTDOWN_FLUSH_TIME: Duration = Duration::from_secs(1);
@@ -169,17 +171,25 @@ pub(in crate::server) async fn read_requests(
         has_waited: false,
         turn: None,
     };
+    let is_go_consumer = AtomicBool::new(false);
     let mut dispatcher = Dispatcher {
         connection,
         handler,
         pacer,
         priority: Priority::High,
+        is_go_consumer: &is_go_consumer,
     };
     let mut announced: Vec<u8> = Vec::new();
     let mut idle = pin!(sleep_until(activity.idle_at()));
     let mut stopping = pin!(async {
         handler.stopping().await;
-        wait_answered(connection, SHUTDOWN_SERVE_TIME).await;
+        // The next pull may be on its way. The Go client waits 30 s for a pull that is lost with
+        // its connection, so the pull must be read and rejected.
+        if is_go_consumer.load(Ordering::Relaxed) {
+            sleep(SHUTDOWN_SERVE_TIME).await;
+        } else {
+            wait_answered(connection, SHUTDOWN_SERVE_TIME).await;
+        }
     });
     loop {
         tokio::select! {
@@ -224,6 +234,8 @@ struct Dispatcher<'a> {
     handler: &'a dyn Handler,
     pacer: &'a Pacer,
     priority: Priority,
+    /// Whether a Go client has pulled on the connection.
+    is_go_consumer: &'a AtomicBool,
 }
 
 impl Dispatcher<'_> {
@@ -280,6 +292,9 @@ impl Dispatcher<'_> {
     /// request, because one read can hold many requests for large replies.
     async fn dispatch(&self, frame: Frame, mut arrived: Instant) -> bool {
         let (connection, kind) = (self.connection, kind_of(frame.header.code));
+        if kind == RequestKind::Pull && frame.header.language == LANGUAGE_GO {
+            self.is_go_consumer.store(true, Ordering::Relaxed);
+        }
         let cost = Cost::of(kind, frame.raw.len());
         let is_large = match kind {
             RequestKind::Send => frame.raw.len() > INLINE_SEND_BYTES_MAX,

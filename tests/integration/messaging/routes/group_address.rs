@@ -1,6 +1,8 @@
 //! A group behind a group address. The tests take the part of the load balancer: each client
 //! connects to one node, and to another one after a failure.
 
+use std::time::Duration;
+
 use bytes::BytesMut;
 use quorumlog::protocol::header::LANGUAGE_GO;
 use quorumlog_chaos::wire::{
@@ -8,6 +10,7 @@ use quorumlog_chaos::wire::{
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::time::sleep;
 
 use super::{PATIENCE, TOPIC, route_at};
 use crate::common::pair::{Pair, until};
@@ -161,9 +164,17 @@ async fn a_node_that_stops_fails_the_long_polls_of_go_clients() {
     client.write_all(&poll).await.unwrap();
     let other = cluster.connect(follower).await;
     consumer_list(&other, "g").await.unwrap();
-    cluster.terminate(follower).await;
-    let mut received = BytesMut::with_capacity(4096);
-    client.read_buf(&mut received).await.unwrap();
-    let reply = wire::split(&mut received).unwrap();
-    assert_eq!(reply.expect("a response").code, 2);
+    let expect_error = async |client: &mut TcpStream| {
+        let mut received = BytesMut::with_capacity(4096);
+        client.read_buf(&mut received).await.unwrap();
+        let reply = wire::split(&mut received).unwrap();
+        assert_eq!(reply.expect("a response").code, 2);
+    };
+    tokio::join!(cluster.terminate(follower), async {
+        expect_error(&mut client).await;
+        // The pull of another queue arrives after the connection has become idle.
+        sleep(Duration::from_millis(20)).await;
+        client.write_all(&poll).await.unwrap();
+        expect_error(&mut client).await;
+    });
 }
