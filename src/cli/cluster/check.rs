@@ -55,17 +55,14 @@ pub(super) async fn check(nodes: &[Node], topic: &str) -> Result<Vec<Checked>, C
     Ok(results)
 }
 
-/// Waits until the name server of `node` lists the leaders of `count` groups.
+/// Waits until the name server of `node`, if it has one, lists the leaders of `count` groups.
 async fn wait_registered(node: &Node, count: usize) -> Result<(), CliError> {
+    let Some(server) = node.namesrv() else {
+        return Ok(());
+    };
     let (started, connector) = (Instant::now(), client::connector(Duration::from_secs(1)));
     loop {
-        let listed = async {
-            connector
-                .connect(&node.namesrv())
-                .await?
-                .cluster_info()
-                .await
-        };
+        let listed = async { connector.connect(&server).await?.cluster_info().await };
         let groups = listed.await.map(groups_of).unwrap_or_default();
         let listed = groups.iter().filter(|group| group.has_leader).count();
         if listed >= count {
@@ -73,8 +70,7 @@ async fn wait_registered(node: &Node, count: usize) -> Result<(), CliError> {
         }
         if started.elapsed() > READY_TIMEOUT {
             return Err(CliError::new(format!(
-                "the name server {} lists {listed} of {count} broker groups after {READY_TIMEOUT:?}. Check its log: {}",
-                node.namesrv(),
+                "the name server {server} lists {listed} of {count} broker groups after {READY_TIMEOUT:?}. Check its log: {}",
                 node.log_file().display()
             )));
         }

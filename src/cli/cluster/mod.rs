@@ -162,7 +162,7 @@ fn render(nodes: &[Node], checked: &[Checked]) -> String {
             role.to_owned(),
             view.term.to_string(),
             node.address(),
-            node.namesrv(),
+            node.namesrv().unwrap_or("-".to_string()),
             format!("{sent} / {read}"),
         ];
         cells[first..].to_vec()

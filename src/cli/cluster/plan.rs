@@ -17,6 +17,9 @@ const PEER_DISTANCE: u32 = 10_000;
 const NAMESRV_PORT: u32 = 9876;
 /// The distance from any other base port to the first name server port.
 const NAMESRV_DISTANCE: u32 = 20_000;
+/// The number of groups whose nodes are name servers. Every node keeps two connections to every
+/// name server, so more name servers would slow down the start of a large cluster.
+const NAMESRV_GROUPS: u32 = 2;
 
 /// The name, ports and directory of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,6 +30,7 @@ pub(super) struct Node {
     pub name: String,
     pub client_port: u16,
     pub peer_port: u16,
+    /// The port of the built-in name server, or 0 if it is disabled.
     pub namesrv_port: u16,
     pub dir: PathBuf,
 }
@@ -44,8 +48,9 @@ impl Node {
         }
     }
 
-    pub fn namesrv(&self) -> String {
-        format!("127.0.0.1:{}", self.namesrv_port)
+    /// Returns the address of the node's name server, if the node has one.
+    pub fn namesrv(&self) -> Option<String> {
+        (self.namesrv_port != 0).then(|| format!("127.0.0.1:{}", self.namesrv_port))
     }
 
     pub fn config_file(&self) -> PathBuf {
@@ -57,13 +62,14 @@ impl Node {
     }
 
     /// Returns the ports that the node listens on, each with its configuration key.
-    pub fn ports(&self) -> [(&'static str, u16); 4] {
-        [
+    pub fn ports(&self) -> Vec<(&'static str, u16)> {
+        let ports = [
             ("listenPort", self.client_port),
             ("writeFrontPort", self.client_port + 1),
             ("namesrvListenPort", self.namesrv_port),
             ("dLegerPeers", self.peer_port),
-        ]
+        ];
+        ports.into_iter().filter(|(_, port)| *port != 0).collect()
     }
 }
 
@@ -102,12 +108,17 @@ pub(super) fn plan(groups: u16, count: u16, base: u16, dir: &Path) -> Result<Vec
             } else {
                 format!("{group}-{name}")
             };
+            let namesrv_port = if n / count < NAMESRV_GROUPS {
+                port(namesrv + n)?
+            } else {
+                0
+            };
             Ok(Node {
                 group,
                 name,
                 client_port: port(wide + STEP * n)?,
                 peer_port: port(wide + PEER_DISTANCE + n)?,
-                namesrv_port: port(namesrv + n)?,
+                namesrv_port,
                 dir: dir.join(folder),
             })
         })
@@ -122,7 +133,7 @@ pub(super) fn config_text(node: &Node, nodes: &[Node]) -> String {
         .filter(|n| n.group == *group)
         .map(|n| format!("{}-127.0.0.1:{}", n.name, n.peer_port))
         .collect();
-    // With several groups, each node registers with the built-in name servers of all groups.
+    // With several groups, each node registers with all built-in name servers.
     let registration = if peers.len() < nodes.len() {
         format!("namesrvAddr={}\n", name_servers(nodes).join(";"))
     } else {
@@ -156,7 +167,7 @@ pub(super) fn config_text(node: &Node, nodes: &[Node]) -> String {
 
 /// Returns the addresses of the nodes' built-in name servers.
 pub(super) fn name_servers(nodes: &[Node]) -> Vec<String> {
-    nodes.iter().map(Node::namesrv).collect()
+    nodes.iter().filter_map(Node::namesrv).collect()
 }
 
 /// Escapes a path for use as a value in a Java properties file.
@@ -211,15 +222,20 @@ mod tests {
     fn no_two_ports_of_a_cluster_are_the_same() {
         for base in [BASE_PORT, 1024, 5000, 12000, 21024, 30000, 50000] {
             let nodes = plan(16, 5, base, Path::new("/d")).unwrap();
-            let mut all: Vec<u16> = nodes
-                .iter()
-                .flat_map(|n| n.ports().map(|(_, p)| p))
-                .collect();
+            let mut all = Vec::from_iter(nodes.iter().flat_map(Node::ports).map(|(_, p)| p));
             let count = all.len();
             all.sort_unstable();
             all.dedup();
             assert_eq!(all.len(), count, "base port {base}");
         }
+    }
+
+    #[test]
+    fn only_the_first_two_groups_are_name_servers() {
+        let nodes = plan(16, 3, BASE_PORT, Path::new("/d")).unwrap();
+        let config = Config::parse(&config_text(&nodes[6], &nodes), "n0").unwrap();
+        assert_eq!(config.warnings, Vec::<String>::new());
+        assert_eq!((config.namesrv_port, config.name_servers.len()), (0, 6));
     }
 
     #[test]
