@@ -4,6 +4,7 @@
 //! query has been committed or discarded. It is therefore final for a send that was answered with
 //! `[UNKNOWN]` earlier.
 
+use std::net::SocketAddrV4;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -81,7 +82,7 @@ async fn query(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let found = if nothing {
         Vec::new()
     } else {
-        let host = node.address();
+        let host = store_host(node);
         let search = move |store: &Store| store.messages_by_key(&query, host);
         look_up(node, request, asked.unique, search).await?
     };
@@ -100,6 +101,22 @@ async fn query(node: &Node, request: &Request) -> Result<Reply, Refusal> {
         .with("indexLastUpdateTimestamp", stored_ms)
         .with("indexLastUpdatePhyoffset", position)
         .with_body(shown.concat()))
+}
+
+/// Returns the store host for the results of a query by key.
+///
+/// A group address leads the query to any node. RocketMQ's tools report a message as consumed only
+/// if its store host is the address of broker 0 (`DefaultMQAdminExtImpl.consumed`), so the results
+/// name the leader, provided that it has announced an IPv4 address.
+fn store_host(node: &Node) -> SocketAddrV4 {
+    if node.config.group_address.is_some()
+        && let Some(leader) = node.cluster.reachable_leader()
+        && let Some(leader) = node.cluster.names.announced(leader)
+        && let Ok(address) = leader.address.parse::<SocketAddrV4>()
+    {
+        return address;
+    }
+    node.address()
 }
 
 /// Replies with the message at a log position.

@@ -148,6 +148,22 @@ async fn a_producer_without_a_heartbeat_receives_transaction_checks() {
     );
 }
 
+/// RocketMQ's tools compare the store host with broker 0 to find out whether a message is consumed.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_names_the_leader_as_the_store_host_of_a_queried_message() {
+    let cluster = start(Setup::default()).await;
+    let follower = cluster.connect(cluster.followers().await[0]).await;
+    let message = Message::new(TOPIC, 0, "id", "body").with_property("KEYS", "k");
+    let sent = follower.send(&message, &SendOptions::default()).await;
+    assert!(sent.stored().is_some(), "{sent:?}");
+    until("the result names the leader", async || {
+        let leader = cluster.address(cluster.leader().await);
+        let found = follower.query_messages(TOPIC, "k").await;
+        found.is_ok_and(|found| found.iter().any(|it| it.store_host == leader))
+    })
+    .await;
+}
+
 /// The Go client waits 30 s for a pull whose connection closes, but only 3 s after an error.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_stops_fails_the_long_polls_of_go_clients() {
