@@ -47,7 +47,8 @@ pub(super) fn run(args: &ClusterArgs) -> CliResult {
     let count = args.nodes.parse().unwrap_or(3);
     // A temporary directory is removed when it is dropped, after the nodes have stopped.
     let (dir, _temporary) = directory(args.dir.as_deref())?;
-    let planned = plan::plan(args.groups, count, args.base_port, &dir)?;
+    let mut planned = plan::plan(args.groups, count, args.base_port, &dir)?;
+    planned.iter_mut().for_each(Node::avoid_taken_grpc_port);
     nodes::check_ports(&planned)?;
     runtime.block_on(async {
         // Install the signal handlers first, so that a signal cannot leave a node running.
@@ -162,7 +163,7 @@ fn render(nodes: &[Node], checked: &[Checked]) -> String {
             role.to_owned(),
             view.term.to_string(),
             node.address(),
-            node.namesrv(),
+            node.namesrv().unwrap_or("-".to_string()),
             format!("{sent} / {read}"),
         ];
         cells[first..].to_vec()

@@ -21,6 +21,9 @@ const GRPC_PORT: u32 = 8081;
 const GRPC_DISTANCE: u32 = 2;
 /// The distance from any other base port to the first name server port.
 const NAMESRV_DISTANCE: u32 = 20_000;
+/// The number of groups whose nodes are name servers. Every node keeps two connections to every
+/// name server, so more name servers would slow down the start of a large cluster.
+const NAMESRV_GROUPS: u32 = 2;
 
 /// The name, ports and directory of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +34,7 @@ pub(super) struct Node {
     pub name: String,
     pub client_port: u16,
     pub peer_port: u16,
+    /// The port of the built-in name server, or 0 if it is disabled.
     pub namesrv_port: u16,
     pub grpc_port: u16,
     pub dir: PathBuf,
@@ -49,8 +53,16 @@ impl Node {
         }
     }
 
-    pub fn namesrv(&self) -> String {
-        format!("127.0.0.1:{}", self.namesrv_port)
+    /// Returns the address of the node's name server, if the node has one.
+    pub fn namesrv(&self) -> Option<String> {
+        (self.namesrv_port != 0).then(|| format!("127.0.0.1:{}", self.namesrv_port))
+    }
+
+    /// Moves the gRPC port next to the client port if it is taken. Many other programs use 8081.
+    pub fn avoid_taken_grpc_port(&mut self) {
+        if std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, self.grpc_port)).is_err() {
+            self.grpc_port = self.client_port + GRPC_DISTANCE as u16;
+        }
     }
 
     pub fn config_file(&self) -> PathBuf {
@@ -62,14 +74,15 @@ impl Node {
     }
 
     /// Returns the ports that the node listens on, each with its configuration key.
-    pub fn ports(&self) -> [(&'static str, u16); 5] {
-        [
+    pub fn ports(&self) -> Vec<(&'static str, u16)> {
+        let ports = [
             ("listenPort", self.client_port),
             ("writeFrontPort", self.client_port + 1),
             ("namesrvListenPort", self.namesrv_port),
             ("dLegerPeers", self.peer_port),
             ("grpcServerPort", self.grpc_port),
-        ]
+        ];
+        ports.into_iter().filter(|(_, port)| *port != 0).collect()
     }
 }
 
@@ -108,12 +121,17 @@ pub(super) fn plan(groups: u16, count: u16, base: u16, dir: &Path) -> Result<Vec
             } else {
                 format!("{group}-{name}")
             };
+            let namesrv_port = if n / count < NAMESRV_GROUPS {
+                port(namesrv + n)?
+            } else {
+                0
+            };
             Ok(Node {
                 group,
                 name,
                 client_port: port(wide + STEP * n)?,
                 peer_port: port(wide + PEER_DISTANCE + n)?,
-                namesrv_port: port(namesrv + n)?,
+                namesrv_port,
                 grpc_port: port(match base {
                     BASE_PORT => GRPC_PORT + n,
                     _ => wide + STEP * n + GRPC_DISTANCE,
@@ -132,7 +150,7 @@ pub(super) fn config_text(node: &Node, nodes: &[Node]) -> String {
         .filter(|n| n.group == *group)
         .map(|n| format!("{}-127.0.0.1:{}", n.name, n.peer_port))
         .collect();
-    // With several groups, each node registers with the built-in name servers of all groups.
+    // With several groups, each node registers with all built-in name servers.
     let registration = if peers.len() < nodes.len() {
         format!("namesrvAddr={}\n", name_servers(nodes).join(";"))
     } else {
@@ -168,7 +186,7 @@ pub(super) fn config_text(node: &Node, nodes: &[Node]) -> String {
 
 /// Returns the addresses of the nodes' built-in name servers.
 pub(super) fn name_servers(nodes: &[Node]) -> Vec<String> {
-    nodes.iter().map(Node::namesrv).collect()
+    nodes.iter().filter_map(Node::namesrv).collect()
 }
 
 /// Escapes a path for use as a value in a Java properties file.
@@ -223,15 +241,20 @@ mod tests {
     fn no_two_ports_of_a_cluster_are_the_same() {
         for base in [BASE_PORT, 1024, 5000, 12000, 21024, 30000, 50000] {
             let nodes = plan(16, 5, base, Path::new("/d")).unwrap();
-            let mut all: Vec<u16> = nodes
-                .iter()
-                .flat_map(|n| n.ports().map(|(_, p)| p))
-                .collect();
+            let mut all = Vec::from_iter(nodes.iter().flat_map(Node::ports).map(|(_, p)| p));
             let count = all.len();
             all.sort_unstable();
             all.dedup();
             assert_eq!(all.len(), count, "base port {base}");
         }
+    }
+
+    #[test]
+    fn only_the_first_two_groups_are_name_servers() {
+        let nodes = plan(16, 3, BASE_PORT, Path::new("/d")).unwrap();
+        let config = Config::parse(&config_text(&nodes[6], &nodes), "n0").unwrap();
+        assert_eq!(config.warnings, Vec::<String>::new());
+        assert_eq!((config.namesrv_port, config.name_servers.len()), (0, 6));
     }
 
     #[test]

@@ -1,6 +1,8 @@
 //! A group behind a group address. The tests take the part of the load balancer: each client
 //! connects to one node, and to another one after a failure.
 
+use std::time::Duration;
+
 use bytes::BytesMut;
 use quorumlog::protocol::header::LANGUAGE_GO;
 use quorumlog_chaos::wire::{
@@ -8,6 +10,7 @@ use quorumlog_chaos::wire::{
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::time::sleep;
 
 use super::{PATIENCE, TOPIC, route_at};
 use crate::common::pair::{Pair, until};
@@ -145,6 +148,22 @@ async fn a_producer_without_a_heartbeat_receives_transaction_checks() {
     );
 }
 
+/// RocketMQ's tools compare the store host with broker 0 to find out whether a message is consumed.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_names_the_leader_as_the_store_host_of_a_queried_message() {
+    let cluster = start(Setup::default()).await;
+    let follower = cluster.connect(cluster.followers().await[0]).await;
+    let message = Message::new(TOPIC, 0, "id", "body").with_property("KEYS", "k");
+    let sent = follower.send(&message, &SendOptions::default()).await;
+    assert!(sent.stored().is_some(), "{sent:?}");
+    until("the result names the leader", async || {
+        let leader = cluster.address(cluster.leader().await);
+        let found = follower.query_messages(TOPIC, "k").await;
+        found.is_ok_and(|found| found.iter().any(|it| it.store_host == leader))
+    })
+    .await;
+}
+
 /// The Go client waits 30 s for a pull whose connection closes, but only 3 s after an error.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_stops_fails_the_long_polls_of_go_clients() {
@@ -161,9 +180,17 @@ async fn a_node_that_stops_fails_the_long_polls_of_go_clients() {
     client.write_all(&poll).await.unwrap();
     let other = cluster.connect(follower).await;
     consumer_list(&other, "g").await.unwrap();
-    cluster.terminate(follower).await;
-    let mut received = BytesMut::with_capacity(4096);
-    client.read_buf(&mut received).await.unwrap();
-    let reply = wire::split(&mut received).unwrap();
-    assert_eq!(reply.expect("a response").code, 2);
+    let expect_error = async |client: &mut TcpStream| {
+        let mut received = BytesMut::with_capacity(4096);
+        client.read_buf(&mut received).await.unwrap();
+        let reply = wire::split(&mut received).unwrap();
+        assert_eq!(reply.expect("a response").code, 2);
+    };
+    tokio::join!(cluster.terminate(follower), async {
+        expect_error(&mut client).await;
+        // The pull of another queue arrives after the connection has become idle.
+        sleep(Duration::from_millis(20)).await;
+        client.write_all(&poll).await.unwrap();
+        expect_error(&mut client).await;
+    });
 }
