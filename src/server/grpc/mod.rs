@@ -8,6 +8,7 @@
 //! `port` accepts connections, `methods` dispatches their calls, and `produce`, `consume`, `routes`
 //! and `telemetry` serve the calls.
 
+mod authority;
 mod call;
 mod connection;
 mod consume;

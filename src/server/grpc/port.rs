@@ -19,6 +19,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::body::Body;
 
+use super::authority::AuthorityFilter;
 use super::connection::{Connection, Service};
 use super::framing::STREAM_WINDOW_BYTES;
 use super::methods::serve_call;
@@ -161,7 +162,7 @@ async fn run_connection(
             .map(Ok::<_, Infallible>)
             .boxed()
     });
-    let io = TokioIo::new(tokio::io::join(read, write));
+    let io = TokioIo::new(tokio::io::join(AuthorityFilter::new(read), write));
     let mut serving = Box::pin(http2(pacer).serve_connection(io, calls));
     let drains = tokio::select! {
         _ = pacer.paced(serving.as_mut()) => false,
