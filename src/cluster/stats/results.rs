@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::api::{AckStatus, ClientResponse, Outcome, Refusal};
+use crate::api::{AckStatus, Cause, ClientResponse, Outcome, Refusal};
 
 const EXAMPLE_CHARS_MAX: usize = 300;
 
@@ -98,6 +98,10 @@ impl SendResults {
         {
             let why = match outcome {
                 Ok(_) => "stored, but too few replicas confirmed the message".to_string(),
+                // The reason names a user and a topic that the reader of the status may not see.
+                Err(refusal) if refusal.cause() == Some(Cause::Denied) => {
+                    "access was denied; see the audit log".to_string()
+                }
                 Err(refusal) => {
                     String::from_iter(refusal.to_string().chars().take(EXAMPLE_CHARS_MAX))
                 }

@@ -10,6 +10,7 @@
 
 mod clients;
 mod clocks;
+mod grpc_messages;
 mod ledger;
 mod message;
 mod obligation;

@@ -11,7 +11,8 @@ use quorumlog::protocol::names::DELETED_BEFORE_DELIVERY;
 use quorumlog::store::{Command, ReadLimits, ReadOutcome, Store, Wait};
 use quorumlog_chaos::wire::{Record, decode_records};
 
-use super::ledger::{DROPPED, Ledger, grpc, id_of};
+use super::grpc_messages;
+use super::ledger::{DROPPED, Ledger, id_of};
 use super::obligation::Place;
 use super::plan::{Group, QUEUES, TOPIC};
 
@@ -32,7 +33,7 @@ impl Role {
         };
         match topic {
             TOPIC | DELETED_BEFORE_DELIVERY => Some(Role::Arrival),
-            grpc::TOPIC => Some(Role::GrpcArrival),
+            grpc_messages::TOPIC => Some(Role::GrpcArrival),
             _ => (group("%RETRY%").map(Role::Retry)).or(group("%DLQ%").map(Role::DeadLetter)),
         }
     }

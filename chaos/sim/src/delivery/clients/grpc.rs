@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::client::{CONNECT_TIMEOUT, Client, RETRY_DELAY_MS, sleep_ms};
 use super::operator::insist;
 use crate::clients::REQUEST_TIMEOUT;
-use crate::delivery::ledger::grpc::{GROUP, Held, TOPIC};
+use crate::delivery::grpc_messages::{GROUP, Held, TOPIC};
 use crate::delivery::message::Expectation;
 use crate::delivery::plan::{Fault, NODES, Plan, QUEUES};
 use crate::host::grpc::{GRPC_PORT, chunk, read_chunk};

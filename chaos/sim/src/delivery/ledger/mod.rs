@@ -6,7 +6,7 @@
 
 mod arrivals;
 mod groups;
-pub(super) mod grpc;
+mod grpc;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -15,6 +15,7 @@ use std::sync::Arc;
 use quorumlog_chaos::wire::Record;
 
 use super::clocks::Clocks;
+use super::grpc_messages::GrpcMessages;
 use super::message::Message;
 use super::obligation::Obligation;
 use super::plan::{Action, Group, QUEUES, Retention};
@@ -76,7 +77,7 @@ pub(super) struct Ledger {
     /// The log position below which retention has deleted the messages, or is about to.
     pub expired: u64,
     pub pull_backlog: PullBacklog,
-    pub grpc: grpc::GrpcMessages,
+    pub grpc: GrpcMessages,
     /// The number of queues that producers use.
     pub queues: i32,
     /// Whether [`Group::Pop`] has been switched to pull.
