@@ -40,6 +40,11 @@ pub trait ClientChannel: Send + Sync {
     /// Resolves when the connection is no longer backlogged, or is closed.
     fn drained(&self) -> BoxFuture<'_, ()>;
 
+    /// Returns `false` if the client is known to have no transactions in a producer group.
+    fn answers_checks(&self, _producer_group: &str) -> bool {
+        true
+    }
+
     /// Queues a command that the client does not answer. Does not block.
     fn push(&self, command: ServerCommand);
 

@@ -18,6 +18,7 @@ use super::delivery::PIPELINE;
 use super::transactions::{self, Resolution, push_checks};
 use crate::access::Actions;
 use crate::api::{ClientChannel, Refusal, ServerCommand};
+use crate::broker::context::clients::Connected;
 use crate::broker::context::node::Node;
 use crate::cluster::request::REPLY_WITHIN;
 use crate::config::TransactionConfig;
@@ -151,14 +152,21 @@ async fn abandon_due(node: &Node, keys: &TransactionConfig, now_ms: i64) -> Resu
     Ok(has_abandoned)
 }
 
+/// Returns the producers of a group that can receive and answer a check now.
+fn ready_producers(node: &Node, group: &str) -> Vec<Connected> {
+    let mut producers = node.clients.connected_producers(group);
+    producers.retain(|it| !it.channel.is_backlogged() && it.channel.answers_checks(group));
+    producers
+}
+
 /// Selects a connected producer of the transaction's group. Successive checks rotate through the
 /// producers, skipping any with a send backlog.
 fn producer_for(node: &Node, half: &Half) -> Option<Arc<dyn ClientChannel>> {
-    let mut producers = node.clients.connected_producers(&half.group);
+    let mut producers = ready_producers(node, &half.group);
     // Any user can join a producer group, and a check contains the message.
     producers.retain(|it| {
-        let may_send = node.check_message(&it.caller, &half.topic, Actions::PUB);
-        may_send.is_ok() && !it.channel.is_backlogged()
+        node.check_message(&it.caller, &half.topic, Actions::PUB)
+            .is_ok()
     });
     let turn = (half.id as usize + half.stage.checks as usize).checked_rem(producers.len())?;
     Some(producers.swap_remove(turn).channel)
@@ -175,8 +183,7 @@ fn due_with_producer(
     group: &str,
     cutoff_ms: impl Fn(Stage) -> Option<i64>,
 ) -> Vec<Half> {
-    let mut producers = node.clients.connected_producers(group);
-    producers.retain(|it| !it.channel.is_backlogged());
+    let producers = ready_producers(node, group);
     if producers.is_empty() {
         return Vec::new();
     }

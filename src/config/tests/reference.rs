@@ -114,11 +114,11 @@ fn the_configuration_reference_is_up_to_date() {
 #[test]
 fn setting_a_key_to_its_documented_default_changes_nothing() {
     // These fields show which keys the file contains.
-    let parse = |text: &str| Config {
-        warnings: Vec::new(),
-        durability_settings: Vec::new(),
-        requests_write_fronts: false,
-        ..Config::parse(text, "b.conf").unwrap()
+    let parse = |text: &str| {
+        let mut config = Config::parse(text, "b.conf").unwrap();
+        (config.warnings, config.durability_settings) = (Vec::new(), Vec::new());
+        (config.requests_write_fronts, config.grpc.is_required) = (false, false);
+        config
     };
     for key in keys::all() {
         if let DefaultValue::Fixed(value) = key.default {

@@ -273,9 +273,16 @@ fn all() -> Vec<(i32, &'static str, &'static Endpoint<Node>)> {
         |&(code, name)| Some((code, name, endpoints.find(Listener::Broker, kind_of(code))?));
     let mut rows: Vec<_> = code::ALL.iter().filter_map(served).collect();
     rows.sort_by_key(|(code, ..)| *code);
+    // Only the gRPC port sends these requests.
+    let of_grpc = [
+        RequestKind::Layout,
+        RequestKind::Renew,
+        RequestKind::Release,
+        RequestKind::DeadLetter,
+    ];
     for endpoint in endpoints
         .all()
-        .filter(|it| !matches!(it.audience, Audience::Node))
+        .filter(|it| !matches!(it.audience, Audience::Node) && !of_grpc.contains(&it.kind))
     {
         let has_code = rows
             .iter()

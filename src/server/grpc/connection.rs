@@ -149,10 +149,15 @@ impl Connection {
         *self.last_call.lock() = now;
     }
 
+    /// Returns the start of the latest call.
+    pub(super) fn last_call(&self) -> Instant {
+        *self.last_call.lock()
+    }
+
     /// Resolves when no call has started for `limit`. Clients send heartbeats far more often.
     pub(super) async fn becomes_idle(&self, limit: Duration) {
         loop {
-            let due = *self.last_call.lock() + limit;
+            let due = self.last_call() + limit;
             if due <= Instant::now() {
                 return;
             }

@@ -13,12 +13,13 @@ use super::call::Call;
 use super::framing::Use;
 use super::handles::ReceiptHandle;
 use super::message::{from_record, is_expensive};
+use super::session::Session;
 use super::status::{self, combined, require};
 use super::telemetry::{POLL_MAX, subscription};
 use crate::api::{
-    AckRequest, BatchAckRequest, Cause, ChangeInvisibleRequest, ClientRequest, ClientResponse,
-    DeadLetterRequest, Outcome, PopRequest, PopResponse, PopSource, QueueAck, Refusal,
-    RenewRequest,
+    AckRequest, BatchAckRequest, Cause, ChangeInvisibleRequest, ClientChannel, ClientRequest,
+    ClientResponse, DeadLetterRequest, Outcome, PopRequest, PopResponse, PopSource, QueueAck,
+    Refusal, RenewRequest,
 };
 use crate::limits::Pacer;
 use crate::protocol::body::{EXPRESSION_TAG, Subscription};
@@ -37,8 +38,11 @@ const INVISIBLE_MAX_MS: i64 = 12 * 3_600_000;
 const POLL_MARGIN: Duration = Duration::from_millis(500);
 /// The invisible time in ms of a message with automatic renewal, until it is renewed.
 const UNRENEWED_MS: i64 = 15_000;
-/// The time for which a connection must outlast a response, before its messages count as received.
-const RENEWAL_DELAY: Duration = Duration::from_secs(1);
+/// The messages of a response count as received once a call arrives this much later on the same
+/// connection. Heartbeats arrive every 10 s.
+const RENEWAL_DELAY: Duration = Duration::from_secs(2);
+/// The number of times that a poll may be repeated to receive the same messages again.
+const REPETITIONS_MAX: usize = 1;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const ACK_ENTRIES_MAX: usize = 1024;
 
@@ -47,11 +51,19 @@ pub(super) async fn receive(
     call: &Arc<Call>,
     request: grpc::ReceiveMessageRequest,
 ) -> Result<BoxStream<'static, Content>, Status> {
-    let (pop, filter) = pop_request(call, &request)?;
+    let session = call.session();
+    let attempt = request.attempt_id().to_string();
+    let repetitions = session.repetitions(&attempt, 1);
+    let (pop, filter) = pop_request(call, &session, &request, repetitions > REPETITIONS_MAX)?;
     join(call, &pop.source.group, request.auto_renew, &filter).await;
     let until = call.arrived + poll_time(request.long_polling_timeout.as_ref(), call.timeout())?;
     loop {
-        let popped = poll(call, &pop, until).await?;
+        let popped = tokio::select! {
+        biased;
+        () = session.closed() => return Err(nothing()),
+        () = call.connection.draining() => return Err(nothing()),
+        popped = poll(call, &pop, until) => popped?,
+        };
         let expires_ms = call.node().log_time_ms() + popped.invisible_ms;
         let delivery = |record: Bytes| {
             Delivery::new(call, &pop.source.topic, record, popped.pop_ms, expires_ms)
@@ -63,14 +75,23 @@ pub(super) async fn receive(
             acknowledged(call.request(ClientRequest::BatchAck(acks)).await)?;
         }
         if !wanted.is_empty() {
-            return Ok(deliver(call.clone(), pop, wanted));
+            if !attempt.is_empty() {
+                session.note_delivery(&attempt);
+            }
+            let is_repeated = move || session.repetitions(&attempt, 0) > repetitions;
+            return Ok(deliver(call.clone(), pop, wanted, is_repeated));
         }
     }
 }
 
+/// Converts a poll. `is_stuck` states that the client keeps repeating its attempt id, because it
+/// cannot read a batch. That batch must time out, and single messages keep one unreadable message
+/// from failing the others again.
 fn pop_request(
     call: &Call,
+    session: &Session,
     request: &grpc::ReceiveMessageRequest,
+    is_stuck: bool,
 ) -> Result<(PopRequest, Subscription), Status> {
     let topic = status::topic(
         request
@@ -98,8 +119,13 @@ fn pop_request(
     let attempt = request
         .attempt_id
         .clone()
-        .filter(|it| !it.is_empty())
+        .filter(|it| !it.is_empty() && !is_stuck)
         .unwrap_or_else(own_attempt);
+    let messages_max = if session.has_failed_batch(is_stuck) {
+        1
+    } else {
+        POP_MESSAGES_MAX
+    };
     let pop = PopRequest {
         source: PopSource {
             group,
@@ -108,7 +134,7 @@ fn pop_request(
             attempt: Some(format!("{} {attempt}", call.client_id)),
             ..PopSource::default()
         },
-        max_messages: request.batch_size.min(POP_MESSAGES_MAX as i32),
+        max_messages: request.batch_size.min(messages_max as i32),
         invisible_ms,
         expression: filter.expression.clone(),
         expression_type: filter.expression_type.clone(),
@@ -168,15 +194,10 @@ async fn join(call: &Call, group: &str, is_push: bool, filter: &Subscription) {
 
 /// Pops until there are messages. A leader change ends a pop early, so the pop is repeated.
 async fn poll(call: &Call, pop: &PopRequest, until: Instant) -> Result<PopResponse, Status> {
-    let nothing = || Code::MessageNotFound.because("no new message");
     loop {
         let mut pop = pop.clone();
         pop.source.long_poll = until.saturating_duration_since(Instant::now());
-        let outcome = tokio::select! {
-            biased;
-            () = call.connection.draining() => return Err(nothing()),
-            outcome = async { call.request(ClientRequest::Pop(pop)).await } => outcome,
-        };
+        let outcome = call.request(ClientRequest::Pop(pop)).await;
         let has_time = Instant::now() < until;
         match outcome {
             Ok(ClientResponse::Pop(popped)) if !popped.records.is_empty() => return Ok(popped),
@@ -187,6 +208,10 @@ async fn poll(call: &Call, pop: &PopRequest, until: Instant) -> Result<PopRespon
         }
         sleep_until(until.min(Instant::now() + RETRY_PAUSE)).await;
     }
+}
+
+fn nothing() -> Status {
+    Code::MessageNotFound.because("no new message")
 }
 
 fn is_election(call: &Call, refusal: &Refusal) -> bool {
@@ -260,6 +285,7 @@ fn deliver(
     call: Arc<Call>,
     pop: PopRequest,
     deliveries: Vec<Delivery>,
+    is_repeated: impl Fn() -> bool + Send + Sync + 'static,
 ) -> BoxStream<'static, Content> {
     let bytes = deliveries.iter().map(|it| it.record.len()).sum();
     let charge = call.connection.memory.charge(Use::Response, bytes);
@@ -273,7 +299,7 @@ fn deliver(
         drop(charge);
         let now = Timestamp::from_ms(call.node().wall_time_ms());
         if let Some(renewal) = renewal {
-            tokio::spawn(renew(call, renewal));
+            tokio::spawn(renew(call, renewal, is_repeated));
         }
         Content::DeliveryTimestamp(now)
     });
@@ -283,18 +309,24 @@ fn deliver(
         .boxed()
 }
 
-/// Renews delivered messages, unless their connection closes first.
-async fn renew(call: Arc<Call>, renewal: RenewRequest) {
-    let until = Instant::now() + Duration::from_millis(UNRENEWED_MS as u64);
+/// Renews delivered messages once the client is likely to have them. It lacks them if its connection
+/// fails or stays silent, or if it repeats its poll.
+async fn renew(call: Arc<Call>, renewal: RenewRequest, is_repeated: impl Fn() -> bool) {
+    let delivered = Instant::now();
     let _counted = call.connection.memory.charge(Use::Request, 2048);
-    while Instant::now() < until {
+    while delivered.elapsed() < Duration::from_millis(UNRENEWED_MS as u64) {
         tokio::select! {
-            () = call.connection.draining() => return,
-            () = sleep(RENEWAL_DELAY) => {}
+        () = call.connection.draining() => return,
+        () = sleep(RENEWAL_DELAY / 2) => {}
         }
-        let outcome = call.request(ClientRequest::Renew(renewal.clone())).await;
-        if outcome.map_or_else(|it| it.cause().is_some(), |_| true) {
+        if is_repeated() {
             return;
+        }
+        if call.connection.last_call() >= delivered + RENEWAL_DELAY {
+            let outcome = call.request(ClientRequest::Renew(renewal.clone())).await;
+            if outcome.map_or_else(|it| it.cause().is_some(), |_| true) {
+                return;
+            }
         }
     }
 }

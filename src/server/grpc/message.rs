@@ -279,15 +279,21 @@ pub(super) fn is_expensive(record: &Record<'_>) -> bool {
 /// Converts a stored record to a message of `topic`, without a receipt handle.
 ///
 /// A compressed body is decompressed, because no format is readable by all clients. If that fails,
-/// the body keeps the encoding GZIP, so the client reports the message as corrupted.
+/// the stored bytes are delivered with a wrong digest. Clients then treat only this message as
+/// corrupted, whereas a body that they cannot decompress would fail the whole response.
 pub(super) fn from_record(stored: &Bytes, topic: &str) -> Message {
     let record = Record::stored(stored);
     let (properties, raw) = (record.properties(), stored.slice_ref(record.body()));
     let is_compressed = record.sys_flag() & SYS_FLAG_COMPRESSED != 0;
-    let (body, encoding) = match is_compressed.then(|| decompress(&raw, BODY_BYTES_MAX)) {
-        None => (raw, Encoding::Identity),
-        Some(Ok(plain)) if plain.len() <= BODY_BYTES_MAX => (plain.into(), Encoding::Identity),
-        Some(_) => (raw, Encoding::Gzip),
+    let (body, is_intact) = match is_compressed.then(|| decompress(&raw, BODY_BYTES_MAX)) {
+        None => (raw, true),
+        Some(Ok(plain)) if plain.len() <= BODY_BYTES_MAX => (plain.into(), true),
+        Some(_) => (raw, false),
+    };
+    let digest = if is_intact {
+        Md5::digest(&body)
+    } else {
+        Default::default()
     };
     let user = properties.iter().filter(|(name, _)| !is_reserved(name));
     Message {
@@ -298,9 +304,9 @@ pub(super) fn from_record(stored: &Bytes, topic: &str) -> Message {
         system_properties: Some(SystemProperties {
             body_digest: Some(grpc::Digest {
                 r#type: grpc::DigestType::Md5.into(),
-                checksum: format!("{:X}", Md5::digest(&body)),
+                checksum: format!("{digest:X}"),
             }),
-            body_encoding: encoding.into(),
+            body_encoding: Encoding::Identity.into(),
             ..system_properties(&record, topic)
         }),
         body,

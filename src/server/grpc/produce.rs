@@ -1,5 +1,7 @@
 //! The calls of producers: sends, the ends of transactions, and recalls.
 
+use std::time::Duration;
+
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
 use xxhash_rust::xxh3::Xxh3;
@@ -8,7 +10,7 @@ use super::call::Call;
 
 use super::handles::{parse_transaction_id, transaction_id};
 use super::message::{SendContext, to_send};
-use super::session::KeyClaim;
+use super::session::{KeyClaim, Sent};
 use super::status::{self, combined, of_replication, require, unexpected};
 use crate::api::{
     self, AckStatus, Cause, ClientRequest, ClientResponse, HalfMessageRef, MessageType, Outcome,
@@ -50,6 +52,11 @@ pub(super) async fn send(
             .map(|it| it.system_properties.unwrap_or_default().message_id),
     );
     let topic = sends[0].topic.to_string();
+    let sent = if sends.iter().any(is_half) {
+        Sent::HalfMessages
+    } else {
+        Sent::Messages
+    };
     let bytes = sends
         .iter()
         .map(|it| it.body.len() + it.properties.len())
@@ -75,11 +82,13 @@ pub(super) async fn send(
         entry.message_id = id;
     }
     let status = combined(entries.iter().filter_map(|it| it.status.as_ref()));
-    if status.code() == Code::Ok && !call.session().has(|it| it.topics.contains(&topic)) {
+    if status.code() == Code::Ok
+        && !call
+            .session()
+            .has(|it| it.topics.get(&topic) >= Some(&sent))
+    {
         // The messages are stored, so the limit on registrations must not fail the call.
-        let _ = call
-            .register(|it| _ = it.topics.insert(topic.clone()))
-            .await;
+        let _ = call.register(|it| it.produce(&topic, sent)).await;
     }
     Ok(SendMessageResponse {
         status: Some(status),
@@ -186,6 +195,10 @@ async fn store_in_order(call: &Call, sends: Vec<SendRequest>) -> Vec<SendResultE
     entries
 }
 
+fn is_half(send: &SendRequest) -> bool {
+    (send.typed.as_ref()).is_some_and(|it| it.message_type == MessageType::Transaction)
+}
+
 fn failed(status: Status) -> SendResultEntry {
     SendResultEntry {
         status: Some(status),
@@ -196,10 +209,8 @@ fn failed(status: Status) -> SendResultEntry {
 /// Starts a send immediately, and returns the future of its result.
 fn store(call: &Call, mut send: SendRequest) -> BoxFuture<'_, SendResultEntry> {
     let claim = claim_key(call, &mut send);
-    let typed = send.typed.as_deref();
-    let key = typed.and_then(|it| it.idempotency_key);
-    let is_half = typed.is_some_and(|it| it.message_type == MessageType::Transaction);
-    let producer_group = is_half.then(|| send.producer_group.to_string());
+    let key = send.typed.as_ref().and_then(|it| it.idempotency_key);
+    let producer_group = is_half(&send).then(|| send.producer_group.to_string());
     let entry = move |outcome| {
         let outcome = after_earlier_attempts(call, key, outcome);
         call.node().cluster.stats.send_results.count(&outcome);
@@ -236,7 +247,9 @@ fn store(call: &Call, mut send: SendRequest) -> BoxFuture<'_, SendResultEntry> {
 fn claim_key(call: &Call, send: &mut SendRequest) -> Option<KeyClaim> {
     let is_python = language_name(call.caller.sdk.language.0) == "PYTHON";
     let key = &mut send.typed.as_mut().filter(|_| is_python)?.idempotency_key;
-    let claim = call.session().claim((*key)?);
+    let claim = call
+        .session()
+        .claim((*key)?, call.timeout().unwrap_or(Duration::MAX));
     key.take_if(|_| claim.is_none());
     claim
 }

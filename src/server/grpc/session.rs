@@ -3,9 +3,10 @@
 //! A session only adds to what calls can do: it shows the client to admin tools, and carries the
 //! broker's commands over the client's telemetry stream.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -14,6 +15,7 @@ use prost::Message as _;
 use serde_json::json;
 use tokio::sync::{SetOnce, mpsc, oneshot};
 use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::framing::{Charge, Memory, Use};
 use super::handles::transaction_id;
@@ -27,21 +29,38 @@ use crate::protocol::grpc::{self, Code, Command, Status, TelemetryCommand};
 use crate::protocol::message::{Record, property};
 use crate::server::handshake::next_id;
 
-/// The number of idempotency keys that [`Session::claim`] remembers.
-const SENT_KEYS_MAX: usize = 256;
+/// The number of idempotency keys, and of attempt ids, that a session remembers.
+const HISTORY_MAX: usize = 128;
+/// The time for which a consumer receives single messages after it has failed to read a batch.
+const SINGLE_MESSAGES_TIME: Duration = Duration::from_secs(300);
 /// The memory of a session, and of each of its topics beyond their texts, in bytes.
-const SESSION_BYTES: usize = 1024 + 16 * SENT_KEYS_MAX;
+const SESSION_BYTES: usize = 1024 + 48 * HISTORY_MAX;
 const TOPIC_BYTES: usize = 256;
+
+/// The messages that a producer has sent to a topic on this connection. A variant includes the
+/// earlier ones.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Sent {
+    #[default]
+    Nothing,
+    Messages,
+    HalfMessages,
+}
 
 /// The groups and subscriptions of a client. Heartbeats do not repeat them.
 #[derive(Clone, Default)]
 pub(super) struct Registration {
     /// The topics of a producer. Each topic's name is also a producer group.
-    pub topics: BTreeSet<String>,
+    pub topics: BTreeMap<String, Sent>,
     pub consumer: Option<ConsumerData>,
 }
 
 impl Registration {
+    pub fn produce(&mut self, topic: &str, sent: Sent) {
+        let known = self.topics.entry(topic.to_string()).or_default();
+        *known = sent.max(*known);
+    }
+
     /// Makes the client a member of `group`, and returns its subscriptions there.
     pub fn join(&mut self, group: &str, is_push: bool) -> &mut Vec<Subscription> {
         self.consumer.take_if(|it| it.group != group);
@@ -58,7 +77,7 @@ impl Registration {
     pub fn heartbeat(self, client_id: &str) -> Heartbeat {
         Heartbeat {
             client_id: client_id.to_string(),
-            producer_groups: self.topics.into_iter().collect(),
+            producer_groups: self.topics.into_keys().collect(),
             consumers: self.consumer.into_iter().collect(),
             ..Heartbeat::default()
         }
@@ -67,7 +86,7 @@ impl Registration {
     fn memory_bytes(&self) -> usize {
         let subscriptions = self.consumer.iter().flat_map(|it| &it.subscriptions);
         let texts = subscriptions.map(|it| it.topic.len() + it.expression.len());
-        let texts = texts.chain(self.topics.iter().map(String::len));
+        let texts = texts.chain(self.topics.keys().map(String::len));
         SESSION_BYTES + texts.map(|bytes| TOPIC_BYTES + bytes).sum::<usize>()
     }
 }
@@ -85,8 +104,13 @@ pub(super) struct Session {
     stream: Mutex<Option<mpsc::UnboundedSender<Outgoing>>>,
     /// The commands that await an answer, by their nonces.
     calls: Mutex<BTreeMap<String, oneshot::Sender<TelemetryCommand>>>,
-    /// The keys of the latest sends that are in progress or have succeeded.
-    sent_keys: Mutex<VecDeque<[u8; 16]>>,
+    /// The keys of the latest sends that are in progress or have succeeded, with their times.
+    sent_keys: Mutex<VecDeque<([u8; 16], Instant)>>,
+    /// The hashes of the latest attempt ids whose polls have returned messages, each with the number
+    /// of later polls that have repeated it.
+    attempts: Mutex<VecDeque<(u64, usize)>>,
+    /// The time at which the client last failed to read a batch.
+    failed_batch: Mutex<Option<Instant>>,
     closed: SetOnce<()>,
 }
 
@@ -101,6 +125,8 @@ impl Session {
             stream: Mutex::default(),
             calls: Mutex::default(),
             sent_keys: Mutex::default(),
+            attempts: Mutex::default(),
+            failed_batch: Mutex::default(),
             closed: SetOnce::new(),
         })
     }
@@ -120,20 +146,52 @@ impl Session {
         self.charge.set(registration.memory_bytes());
     }
 
-    /// Records that a send with this key has begun. Returns `None` if another one is in progress or
-    /// has succeeded here, so that this send cannot be its retry.
-    pub fn claim(self: &Arc<Self>, key: [u8; 16]) -> Option<KeyClaim> {
+    /// Records that a send with this key has begun. Returns `None` if this send cannot be a retry:
+    /// another one is in progress or has succeeded here, and its client's `timeout` is far from over.
+    pub fn claim(self: &Arc<Self>, key: [u8; 16], timeout: Duration) -> Option<KeyClaim> {
         let mut keys = self.sent_keys.lock();
-        if keys.contains(&key) {
+        if keys
+            .iter()
+            .any(|(known, at)| *known == key && at.elapsed() < timeout / 2)
+        {
             return None;
         }
-        keys.truncate(SENT_KEYS_MAX - 1);
-        keys.push_front(key);
+        keys.truncate(HISTORY_MAX - 1);
+        keys.push_front((key, Instant::now()));
         Some(KeyClaim {
             session: self.clone(),
             key,
             has_succeeded: false,
         })
+    }
+
+    /// Records that a poll with this attempt id has returned messages.
+    pub fn note_delivery(&self, attempt: &str) {
+        let (hash, mut attempts) = (xxh3_64(attempt.as_bytes()), self.attempts.lock());
+        if attempts.iter().all(|it| it.0 != hash) {
+            attempts.truncate(HISTORY_MAX - 1);
+            attempts.push_front((hash, 0));
+        }
+    }
+
+    /// Adds `more` to the repetitions of an attempt id that has returned messages, and returns their
+    /// number.
+    pub fn repetitions(&self, attempt: &str, more: usize) -> usize {
+        let (hash, mut attempts) = (xxh3_64(attempt.as_bytes()), self.attempts.lock());
+        attempts
+            .iter_mut()
+            .find(|it| it.0 == hash)
+            .map_or(0, |(_, count)| {
+                *count += more;
+                *count
+            })
+    }
+
+    /// Records whether the client has just failed to read a batch, and returns whether it recently has.
+    pub fn has_failed_batch(&self, has_just_failed: bool) -> bool {
+        let mut failed = self.failed_batch.lock();
+        *failed = has_just_failed.then(Instant::now).or(*failed);
+        failed.is_some_and(|at| at.elapsed() < SINGLE_MESSAGES_TIME)
     }
 
     pub fn attach(&self, stream: mpsc::UnboundedSender<Outgoing>) {
@@ -227,7 +285,10 @@ impl KeyClaim {
 impl Drop for KeyClaim {
     fn drop(&mut self) {
         if !self.has_succeeded {
-            self.session.sent_keys.lock().retain(|it| *it != self.key);
+            self.session
+                .sent_keys
+                .lock()
+                .retain(|(key, _)| *key != self.key);
         }
     }
 }
@@ -279,6 +340,11 @@ impl ClientChannel for Session {
                 .wait_for(|it| !it)
                 .await
         })
+    }
+
+    /// All producers of a topic share one group, including those without a transaction checker.
+    fn answers_checks(&self, producer_group: &str) -> bool {
+        self.has(|it| it.topics.get(producer_group) != Some(&Sent::Messages))
     }
 
     /// Sends a transaction check. gRPC has no equivalent of the other commands.

@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use super::call::Call;
 
 use super::framing::{Reader, STREAM_WINDOW_BYTES, Use, count_fields};
-use super::session::Outgoing;
+use super::session::{Outgoing, Sent};
 use super::status::{self, require};
 use crate::api::{ClientRequest, ReleaseRequest, UnregisterRequest};
 use crate::broker::context::node::Node;
@@ -28,6 +28,21 @@ const SETTINGS_FIELDS_MAX: usize = 4096;
 const RETRY_SECONDS: [i64; 18] = [
     1, 5, 10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1200, 1800, 3600, 7200,
 ];
+
+/// The delays between the attempts of a send, as in RocketMQ's proxy.
+const SEND_BACKOFF: grpc::ExponentialBackoff = grpc::ExponentialBackoff {
+    initial: Some(Duration {
+        seconds: 0,
+        nanos: 10_000_000,
+    }),
+    max: Some(Duration {
+        seconds: 1,
+        nanos: 0,
+    }),
+    multiplier: 2.0,
+};
+/// The most delays that an exponential retry policy is expanded to.
+const EXPONENTIAL_DELAYS_MAX: usize = 64;
 
 /// Serves a telemetry stream, and returns the broker's side of it.
 pub(super) fn open(
@@ -99,13 +114,17 @@ async fn complete(call: &Call, mut settings: Settings) -> Result<Settings, Statu
         Some(PubSub::Publishing(publishing)) => {
             let topics = publishing.topics.iter().map(|it| status::topic(Some(it)));
             let topics: Vec<_> = topics.collect::<Result<_, _>>()?;
-            call.register(|it| it.topics.extend(topics.iter().cloned()))
-                .await?;
+            call.register(|it| {
+                topics
+                    .iter()
+                    .for_each(|topic| it.produce(topic, Sent::Nothing))
+            })
+            .await?;
             publishing.max_body_size = node.config.message_bytes_max as i32;
             publishing.validate_message_type = node.config.grpc.checks_message_type;
             RetryPolicy {
                 max_attempts: 3,
-                strategy: Some(exponential(10, 1_000, 2.0)),
+                strategy: Some(Strategy::ExponentialBackoff(SEND_BACKOFF)),
             }
         }
         Some(PubSub::Subscription(wanted)) => {
@@ -173,48 +192,44 @@ pub(super) fn subscription(
     }
 }
 
-fn exponential(initial_ms: i64, max_ms: i64, multiplier: f32) -> Strategy {
-    Strategy::ExponentialBackoff(grpc::ExponentialBackoff {
-        initial: Some(Duration::from_ms(initial_ms)),
-        max: Some(Duration::from_ms(max_ms)),
-        multiplier,
-    })
+/// Converts a group's `groupRetryPolicy`.
+fn retry_policy(group: &SubscriptionGroupConfig) -> RetryPolicy {
+    let next = retry_delays_ms(group.retry_policy.as_deref().unwrap_or_default())
+        .into_iter()
+        .map(Duration::from_ms)
+        .collect();
+    RetryPolicy {
+        max_attempts: group.retry_max_times.max(0).saturating_add(1),
+        strategy: Some(Strategy::CustomizedBackoff(grpc::CustomizedBackoff {
+            next,
+        })),
+    }
 }
 
-/// Converts a group's `groupRetryPolicy`. Missing values have RocketMQ's defaults.
-fn retry_policy(group: &SubscriptionGroupConfig) -> RetryPolicy {
-    let policy: Value = group
-        .retry_policy
-        .as_deref()
-        .and_then(|it| it.parse().ok())
-        .unwrap_or_default();
-    let strategy = if policy["type"] == "EXPONENTIAL" {
+/// Returns the delays of a policy in JSON. Missing values have RocketMQ's defaults. An exponential
+/// policy becomes a list too, because the Python client ignores any other kind.
+fn retry_delays_ms(policy: &str) -> Vec<i64> {
+    let policy: Value = policy.parse().unwrap_or_default();
+    if policy["type"] == "EXPONENTIAL" {
         let number = |name, default| {
             policy["exponentialRetryPolicy"][name]
                 .as_i64()
                 .unwrap_or(default)
         };
-        exponential(
-            number("initial", 5_000),
-            number("max", 7_200_000),
-            number("multiplier", 2) as f32,
-        )
+        let (max, multiplier) = (number("max", 7_200_000), number("multiplier", 2));
+        let next = |ms: &i64| (*ms < max).then(|| ms.saturating_mul(multiplier).min(max));
+        let delays = std::iter::successors(Some(number("initial", 5_000).min(max)), next);
+        return delays.take(EXPONENTIAL_DELAYS_MAX).collect();
+    }
+    let listed = policy["customizedRetryPolicy"]["next"]
+        .as_array()
+        .into_iter()
+        .flatten();
+    let listed = Vec::from_iter(listed.filter_map(Value::as_i64));
+    if listed.is_empty() {
+        RETRY_SECONDS.map(|seconds| seconds * 1000).into()
     } else {
-        let listed = policy["customizedRetryPolicy"]["next"]
-            .as_array()
-            .into_iter()
-            .flatten();
-        let mut delays_ms = Vec::from_iter(listed.filter_map(Value::as_i64));
-        if delays_ms.is_empty() {
-            delays_ms.extend(RETRY_SECONDS.map(|seconds| seconds * 1000));
-        }
-        Strategy::CustomizedBackoff(grpc::CustomizedBackoff {
-            next: delays_ms.into_iter().map(Duration::from_ms).collect(),
-        })
-    };
-    RetryPolicy {
-        max_attempts: group.retry_max_times.max(0).saturating_add(1),
-        strategy: Some(strategy),
+        listed
     }
 }
 
@@ -249,12 +264,15 @@ pub(super) async fn terminate(
         };
         call.request_as_member(ClientRequest::Unregister(leaving))
             .await?;
+        // The long polls of the client must end first, or they would take the released messages.
+        call.connection.end_session(&call.client_id);
         // If this fails, the leader releases the messages when it notices that the client has left.
         let _ = call
             .request(ClientRequest::Release(ReleaseRequest { group, client_id }))
             .await;
+    } else {
+        call.connection.end_session(&call.client_id);
     }
-    call.connection.end_session(&call.client_id);
     Ok(grpc::NotifyClientTerminationResponse {
         status: Some(Status::ok()),
     })
@@ -266,32 +284,14 @@ mod tests {
 
     #[test]
     fn a_group_has_its_own_retry_policy_or_the_default() {
-        let strategy = |json: Option<&str>| {
-            let group = SubscriptionGroupConfig {
-                retry_policy: json.map(str::to_string),
-                ..SubscriptionGroupConfig::new("g")
-            };
-            let policy = retry_policy(&group);
-            assert_eq!(policy.max_attempts, 17);
-            policy.strategy.unwrap()
-        };
-        let listed = |delays: &[i64]| {
-            Strategy::CustomizedBackoff(grpc::CustomizedBackoff {
-                next: delays.iter().copied().map(Duration::from_ms).collect(),
-            })
-        };
-        assert_eq!(strategy(None), listed(&RETRY_SECONDS.map(|it| it * 1000)));
+        let listed = r#"{"type":"CUSTOMIZED","customizedRetryPolicy":{"next":[5,1500]}}"#;
+        let growing = r#"{"type":"EXPONENTIAL","exponentialRetryPolicy":{"initial":7,"max":30}}"#;
+        assert_eq!(retry_delays_ms("")[..3], [1_000, 5_000, 10_000]);
+        assert_eq!(retry_delays_ms(listed), [5, 1_500]);
+        assert_eq!(retry_delays_ms(growing), [7, 14, 28, 30]);
         assert_eq!(
-            strategy(Some(
-                r#"{"type":"CUSTOMIZED","customizedRetryPolicy":{"next":[5,1500]}}"#
-            )),
-            listed(&[5, 1500])
-        );
-        assert_eq!(
-            strategy(Some(
-                r#"{"type":"EXPONENTIAL","exponentialRetryPolicy":{"initial":7}}"#
-            )),
-            exponential(7, 7_200_000, 2.0)
+            retry_policy(&SubscriptionGroupConfig::new("g")).max_attempts,
+            17
         );
     }
 }

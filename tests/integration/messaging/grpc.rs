@@ -154,15 +154,21 @@ async fn different_sends_are_never_merged() {
     assert_eq!(java.status("SendMessage", &twice).await.code(), Code::Ok);
     assert_eq!(stored(&cluster).await, 9);
 
+    // A Python client that has waited for its timeout is retrying.
+    let impatient = python.with("grpc-timeout", "1S");
+    let late = impatient.send(&plain("late")).await;
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(impatient.send(&plain("late")).await, late);
+
     // A retry that arrives after the delivery time is no longer a timer, but still a retry.
     let soon = delayed("soon", 700);
     java.send(&soon).await;
     until("the timer is delivered", async || {
-        stored(&cluster).await == 10
+        stored(&cluster).await == 11
     })
     .await;
     java.send(&soon).await;
-    assert_eq!(stored(&cluster).await, 10);
+    assert_eq!(stored(&cluster).await, 11);
 }
 
 #[tokio::test]
@@ -480,12 +486,16 @@ async fn an_orderly_group_keeps_its_order_past_a_dead_letter() {
     let leaving = grpc::NotifyClientTerminationRequest {
         group: named(GROUP),
     };
-    assert_eq!(
+    let leave = async {
+        sleep(Duration::from_millis(300)).await;
         client
             .status("NotifyClientTermination", &leaving)
             .await
-            .code(),
-        Code::Ok
+            .code()
+    };
+    assert_eq!(
+        tokio::join!(client.receive(&one), leave),
+        (Vec::new(), Code::Ok)
     );
     let again = client.with("x-mq-client-id", "next").receive(&one).await;
     assert_eq!(
@@ -495,19 +505,25 @@ async fn an_orderly_group_keeps_its_order_past_a_dead_letter() {
 }
 
 #[tokio::test]
-async fn a_transaction_is_checked_only_over_a_telemetry_stream() {
+async fn a_transaction_is_checked_only_with_a_producer_that_can_answer() {
     let setup = single()
         .with("transactionTimeOut", "100")
         .with("transactionCheckInterval", "1000");
     let cluster = start(setup.with("transactionCheckMax", "1"), 1).await;
     let client = client(&cluster, 0).await;
+    let plain_producer = client.clone().with("x-mq-client-id", "plain");
+    plain_producer.send(&plain("plain")).await;
+    let _unanswered = plain_producer
+        .telemetry(grpc::PubSub::Publishing(Default::default()))
+        .await;
     let sent = client.send(&half("open")).await;
     sleep(Duration::from_millis(2500)).await;
     let mut stream = client
         .telemetry(grpc::PubSub::Publishing(Default::default()))
         .await;
     let check = loop {
-        let command: grpc::TelemetryCommand = stream.next().await.unwrap();
+        let next = tokio::time::timeout(Duration::from_secs(30), stream.next());
+        let command: grpc::TelemetryCommand = next.await.unwrap().unwrap();
         if let Some(Command::RecoverOrphanedTransactionCommand(check)) = command.command {
             break check;
         }
@@ -517,7 +533,7 @@ async fn a_transaction_is_checked_only_over_a_telemetry_stream() {
         (&sent.transaction_id, &b"open"[..])
     );
     assert_eq!(commit(&client, &check.transaction_id).await, Code::Ok);
-    assert_eq!(stored(&cluster).await, 1);
+    assert_eq!(stored(&cluster).await, 2);
 }
 
 #[tokio::test]
@@ -554,13 +570,16 @@ async fn a_push_consumer_keeps_its_messages_through_a_leader_change_until_it_dis
     let holder = client(&cluster, leader).await;
     holder.send(&plain("held")).await;
     assert_eq!(ids(&holder.receive(&push_poll()).await), ["held"]);
-    sleep(Duration::from_secs(3)).await;
-    cluster.kill(&[leader]);
-    let holder = client(&cluster, followers[0]).await;
     let heartbeat = grpc::HeartbeatRequest {
         group: named(GROUP),
         client_type: grpc::ClientType::PushConsumer.into(),
     };
+    for _ in 0..2 {
+        sleep(Duration::from_millis(2500)).await;
+        holder.status("Heartbeat", &heartbeat).await;
+    }
+    cluster.kill(&[leader]);
+    let holder = client(&cluster, followers[0]).await;
     assert_eq!(
         holder.status("Heartbeat", &heartbeat).await.code(),
         Code::Ok
@@ -615,4 +634,41 @@ async fn a_node_without_its_peers_turns_clients_away_and_a_paused_node_drops_can
         .status
         .unwrap();
     assert_eq!(status.code(), Code::HaNotAvailable);
+}
+
+#[tokio::test]
+#[ignore = "slow; run by .ci/run"]
+async fn messages_that_a_push_consumer_has_not_read_are_not_renewed() {
+    let cluster = start(single(), 1).await;
+    let (stuck, silent) = (client(&cluster, 0).await, client(&cluster, 0).await);
+    stuck.send(&plain("lost")).await;
+    let silent = silent.with("x-mq-client-id", "silent");
+    assert_eq!(ids(&silent.receive(&push_poll()).await), ["lost"]);
+    for id in ["unreadable", "innocent"] {
+        stuck.send(&plain(id)).await;
+    }
+    let repeated = grpc::ReceiveMessageRequest {
+        attempt_id: Some("same".into()),
+        ..push_poll()
+    };
+    for _ in 0..2 {
+        assert_eq!(
+            ids(&stuck.receive(&repeated).await),
+            ["unreadable", "innocent"]
+        );
+    }
+    let mut again = Vec::new();
+    for _ in 0..9 {
+        if again.len() < 3 {
+            let received = stuck.receive(&repeated).await;
+            assert!(
+                received.len() <= 1
+                    && received
+                        .iter()
+                        .all(|it| system(it).delivery_attempt == Some(2))
+            );
+            again.extend(received);
+        }
+    }
+    assert_eq!(ids(&again), ["lost", "unreadable", "innocent"]);
 }
