@@ -4,6 +4,7 @@
 //!
 //! ```text
 //! node        assembles and runs a node: startup, role, registration, shutdown
+//! import      reads RocketMQ's store files and metadata, and writes a new data directory
 //! server      transports and listeners: remoting and the web page
 //! broker      request handlers and background tasks
 //! cluster     request routing, forwarding, proposing and the acknowledgement policy
@@ -27,6 +28,7 @@ pub mod broker;
 pub mod client;
 pub mod cluster;
 pub mod config;
+pub mod import;
 pub mod limits;
 pub mod node;
 pub mod protocol;

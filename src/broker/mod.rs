@@ -16,7 +16,9 @@ use std::sync::Arc;
 
 use quorumlog_raft::Group;
 
+pub(crate) use self::admin::groups::requested_group;
 pub(crate) use self::admin::ha::IDENTIFY;
+pub(crate) use self::context::system_properties::{check_reserve, missing_feature};
 
 use self::context::long_poll::LongPolls;
 use self::context::node::Node;

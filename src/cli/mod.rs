@@ -69,6 +69,10 @@ enum Command {
     Backup(recover::BackupArgs),
     /// Make a new group from the last surviving node or from a backup; can lose messages
     Recover(recover::RecoverArgs),
+    /// Make a new node's data directory from the store of a stopped RocketMQ broker
+    Import(recover::import::ImportArgs),
+    /// Move the traffic of a running RocketMQ broker group to a quorumlog group, without downtime
+    Migrate(admin::broker_group::migrate::MigrateArgs),
     /// Add a voter to a running Raft group, or remove a voter
     Voter(admin::voter::VoterArgs),
     /// Drain a broker group before its removal, or remove a lost group from the name servers
@@ -179,6 +183,8 @@ impl Cli {
             Command::Promote(args) => promote::run(&args),
             Command::Backup(args) => recover::backup(&args),
             Command::Recover(args) => recover::recover(&args),
+            Command::Import(args) => recover::import::run(&args),
+            Command::Migrate(args) => admin::broker_group::migrate::run(&args),
             Command::Voter(args) => admin::voter::run(&args),
             Command::BrokerGroup(command) => {
                 admin::broker_group::run(command).map(|()| ExitCode::SUCCESS)

@@ -1,5 +1,7 @@
 //! `quorumlog backup` and `quorumlog recover`. [`quorumlog::node::recover`] implements both.
 
+pub(super) mod import;
+
 use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -79,7 +81,7 @@ pub(super) fn recover(args: &RecoverArgs) -> CliResult {
     let planned = runtime.block_on(Recovery::plan(config, &env, args.from.as_deref()));
     let recovery = planned.map_err(failed)?;
     print_loss(recovery.summary());
-    if !args.yes && !confirmed() {
+    if !args.yes && !confirmed("recover") {
         return Err(CliError::new(
             "the recovery was not confirmed, and nothing was changed. In a script, use --yes",
         ));
@@ -148,10 +150,11 @@ fn print_loss(summary: &Summary) {
     );
 }
 
-fn confirmed() -> bool {
-    print!("\nType `recover` to continue: ");
+/// Asks the operator to type `word`, and returns whether the answer matches.
+pub(super) fn confirmed(word: &str) -> bool {
+    print!("\nType `{word}` to continue: ");
     let mut answer = String::new();
     let asked = std::io::stdout().flush();
     let read = asked.and_then(|()| std::io::stdin().read_line(&mut answer));
-    read.is_ok() && answer.trim() == "recover"
+    read.is_ok() && answer.trim() == word
 }

@@ -18,7 +18,7 @@ pub use calls::{Pull, PullResult, StoredMessage};
 pub use connection::{Connection, Connector, resolves_to, split_addresses};
 pub use error::ClientError;
 pub use exchange::{Request, Response};
-pub use route::{BrokerData, ClusterInfo, QueueData, TopicRoute};
+pub use route::{BrokerData, ClusterInfo, QueueData, TopicRoute, decode_json};
 pub use send::{NewMessage, SendError, SendReceipt};
 
 #[cfg(test)]

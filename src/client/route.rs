@@ -96,6 +96,15 @@ impl ClusterInfo {
 
 /// Decodes JSON in which integer keys may be unquoted, as RocketMQ writes them: `{0:"host:port"}`.
 pub(super) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, ClientError> {
+    decode_json(body).map_err(ClientError::malformed)
+}
+
+/// Decodes a response body or a file of RocketMQ, in which integer keys may be unquoted.
+///
+/// # Errors
+///
+/// Fails if the text is not a valid `T`.
+pub fn decode_json<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
     let mut json = Vec::with_capacity(body.len() + 16);
     let (mut in_string, mut escaped) = (false, false);
     for &byte in body {
@@ -103,7 +112,8 @@ pub(super) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, ClientError>
             in_string = escaped || byte != b'"';
             escaped = !escaped && byte == b'\\';
         } else if byte == b':' && json.last().is_some_and(u8::is_ascii_digit) {
-            let digits = json.iter().rev().take_while(|byte| byte.is_ascii_digit());
+            let digits = json.iter().rev();
+            let digits = digits.take_while(|byte| matches!(byte, b'0'..=b'9' | b'-'));
             json.insert(json.len() - digits.count(), b'"');
             json.push(b'"');
         } else {
@@ -111,5 +121,5 @@ pub(super) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, ClientError>
         }
         json.push(byte);
     }
-    serde_json::from_slice(&json).map_err(ClientError::malformed)
+    serde_json::from_slice(&json)
 }

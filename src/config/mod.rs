@@ -31,7 +31,7 @@ pub use network::tls::{ClientTlsConfig, IdentityFiles, ServerTlsConfig, TlsMode}
 pub use node::{Config, NameServerConfig};
 pub use operations::{LoggingConfig, WebConfig, without_secrets};
 pub use pair::BrokerRole;
-pub use properties::promoted;
 pub use properties::variables::Variables;
+pub use properties::{promoted, raw_properties};
 pub use read::{ConfigError, ConfigErrors};
 pub use retention::RetentionConfig;

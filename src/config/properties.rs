@@ -5,6 +5,8 @@
 
 pub(super) mod variables;
 
+use std::collections::BTreeMap;
+
 /// A key and its value, with the 1-based number of the line on which the property starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Property {
@@ -61,6 +63,16 @@ pub(super) fn parse(text: &str) -> Result<Vec<Property>, usize> {
         });
     }
     Ok(properties)
+}
+
+/// Returns the last value of each key in a properties text, without any validation.
+///
+/// # Errors
+///
+/// Returns the number of a line with an invalid escape.
+pub fn raw_properties(text: &str) -> Result<BTreeMap<String, String>, usize> {
+    let properties = parse(text)?.into_iter();
+    Ok(properties.map(|it| (it.key, it.value)).collect())
 }
 
 /// Returns a slave's configuration file with `brokerId` set to 0 and `brokerRole` set to `role`.

@@ -11,8 +11,8 @@ use quorumlog_raft::log::Identity;
 pub enum StartError {
     /// The data directory contains Apache RocketMQ's files. They are left untouched.
     #[error(
-        "{0} holds a RocketMQ store, which quorumlog cannot read. Set storePathRootDir to an \
-         empty directory"
+        "{0} holds a RocketMQ store, with which quorumlog cannot start. Set storePathRootDir to an \
+         empty directory. To keep the data, see docs/migration.md"
     )]
     RocketMqStore(PathBuf),
     /// The data directory or a file in it cannot be written.

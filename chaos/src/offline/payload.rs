@@ -104,7 +104,15 @@ pub enum Command {
     /// Steps group wall time. Holds its new offset.
     StepClock(i64),
     SwitchToPull(String, String),
+    /// A change of a user, which this reader cannot decode.
+    ChangeUser(Undecodable),
+    /// A topic, and the first offsets of some of its queues.
+    BeginQueues(String, Vec<(i32, i64)>),
 }
+
+/// A value that fails to decode.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub enum Undecodable {}
 
 type Group = (String, bool, bool, u64, i64, bool, [u64; 2], GroupExtras);
 type NodeSettings = (Vec<[String; 2]>, [String; 2]);
@@ -288,7 +296,7 @@ fn record(content: &Bytes, start: usize, fields: &mut Fields<'_>) -> Result<Plac
 /// Decodes a value that follows the version of the commands.
 fn versioned<T: DeserializeOwned>(content: &[u8]) -> Option<T> {
     let (version, command) = content.split_first()?;
-    decode(command).filter(|_| *version == 4)
+    decode(command).filter(|_| *version == 5)
 }
 
 /// A membership entry: its version, the sets of voters, and the address of each member.

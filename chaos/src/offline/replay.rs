@@ -273,6 +273,14 @@ impl Replay {
             }
             Command::ResumeClock(ms) | Command::StepClock(ms) => self.wall_offset_ms = ms,
             Command::BeginEpoch(wall_ms, _) => self.begin_epoch(wall_ms),
+            Command::BeginQueues(name, firsts) => {
+                if let Some(topic) = self.topics.get_mut(&name) {
+                    for (queue, first) in firsts {
+                        let first = first.max(self.first_offset);
+                        topic.next.entry(queue).or_insert(first);
+                    }
+                }
+            }
             Command::Recall(offset, _) => _ = self.waiting((TIMER_TOPIC, 0)).remove(&offset),
             Command::RollBack(first, _) => {
                 let offset = self.half_offset(first);

@@ -224,10 +224,10 @@ pub enum StartError {
     Log(#[from] crate::log::OpenError),
     /// The data directory is a backup, or its recovery was interrupted.
     #[error(
-        "{0} is a backup, or its recovery was interrupted. A node that starts with it could lose \
-         acknowledged messages and reuse queue offsets. To make a new group from it, run \
-         `quorumlog recover` (docs/runbooks.md#restore). To join a group that works, start with an \
-         empty directory"
+        "{0} is a backup, or its recovery or import was interrupted. A node that starts with it \
+         could lose acknowledged messages and reuse queue offsets. To make a new group from it, \
+         run `quorumlog recover` (docs/runbooks.md#restore), or repeat `quorumlog import`. To join \
+         a group that works, start with an empty directory"
     )]
     Unrecovered(PathBuf),
     /// The peer listener cannot bind its address.

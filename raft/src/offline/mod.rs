@@ -1,12 +1,13 @@
-//! Operator procedures on a data directory: backup and recovery.
+//! Operator procedures on a data directory: backup, recovery, and the creation of a log.
 //!
-//! Both mark their target with the file `unrecovered` before they change it. A node refuses to
-//! start while that file exists, and only a completed recovery removes it. Neither a backup nor an
-//! interrupted procedure can therefore enter a group as if it were a current replica.
+//! All mark their target with the file `unrecovered` before they change it. A node refuses to
+//! start while that file exists, and only a completed recovery or creation removes it. Neither a
+//! backup nor an interrupted procedure can therefore enter a group as if it were a current replica.
 
 mod backup;
 mod contents;
 mod error;
+mod new_log;
 mod recovery;
 #[cfg(test)]
 mod tests;
@@ -14,4 +15,5 @@ mod tests;
 pub use self::backup::backup;
 pub use self::contents::{CheckPayload, Contents};
 pub use self::error::OfflineError;
+pub use self::new_log::NewLog;
 pub use self::recovery::Recovery;

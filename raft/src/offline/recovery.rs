@@ -30,7 +30,7 @@ use crate::types::{EntryId, Members, Peer};
 
 /// Time that another node gets to answer a roll call.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-const FOUNDER_TEXT: &str =
+pub(super) const FOUNDER_TEXT: &str =
     "This node was recovered. Empty nodes resync from it until a majority has its log.\n";
 
 /// A recovery that has been checked but not executed. It holds the lock of the data directory.
@@ -182,6 +182,15 @@ impl Recovery {
     }
 }
 
+/// Returns the membership whose voters are the configured peers.
+pub(super) fn members_of(config: &RaftConfig) -> Members {
+    let voters = || config.peers.keys().copied();
+    Members {
+        voters: vec![voters().collect()],
+        nodes: voters().map(|node| (node, Peer::default())).collect(),
+    }
+}
+
 /// Appends the new membership and `payload` in a new term, and declares the log complete.
 async fn begin_generation(log: &Log, config: &RaftConfig, payload: Bytes) -> std::io::Result<()> {
     log.begin_at_snapshot().await?;
@@ -197,11 +206,7 @@ async fn begin_generation(log: &Log, config: &RaftConfig, payload: Bytes) -> std
         committed: false,
     };
     log.save_vote(vote).await?;
-    let voters = || config.peers.keys().copied();
-    let members = Members {
-        voters: vec![voters().collect()],
-        nodes: voters().map(|node| (node, Peer::default())).collect(),
-    };
+    let members = members_of(config);
     let entry = |kind, after: u64, payload: Bytes| NewEntry {
         kind,
         id: EntryId {

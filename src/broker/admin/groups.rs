@@ -118,7 +118,7 @@ fn all_groups(node: &Node, request: &Request) -> Result<Reply, Refusal> {
 
 /// Validates the requested settings, and returns the resulting configuration. An omitted setting is
 /// reset to its default, except that the group's existing `attributes` are kept.
-fn requested_group(
+pub(crate) fn requested_group(
     asked: GroupSettings,
     mut attributes: BTreeMap<String, String>,
 ) -> Result<SubscriptionGroupConfig, String> {

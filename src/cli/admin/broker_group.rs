@@ -1,6 +1,8 @@
 //! `quorumlog broker-group`: drains a broker group, shows its backlog, and removes a lost group from
 //! the name servers.
 
+pub(in crate::cli) mod migrate;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 

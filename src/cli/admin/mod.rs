@@ -6,7 +6,7 @@ mod broker;
 pub(super) mod broker_group;
 mod cluster;
 pub(super) mod group;
-mod output;
+pub(super) mod output;
 pub(super) mod query;
 pub(super) mod read;
 pub(super) mod send;

@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::cli::{CliError, table};
 
 /// Prints `json` or `text` and a newline. Exits with status 141, like SIGPIPE, on a closed pipe.
-pub(super) fn print(as_json: bool, json: &Value, text: &str) -> Result<(), CliError> {
+pub(in crate::cli) fn print(as_json: bool, json: &Value, text: &str) -> Result<(), CliError> {
     let written = if as_json {
         writeln!(std::io::stdout(), "{json}")
     } else {
@@ -22,7 +22,7 @@ pub(super) fn print(as_json: bool, json: &Value, text: &str) -> Result<(), CliEr
 
 /// Renders the fields `columns` of JSON objects as a table, or returns `empty` if there are no
 /// rows.
-pub(super) fn table(columns: &[&str], rows: &[Value], empty: &str) -> String {
+pub(in crate::cli) fn table(columns: &[&str], rows: &[Value], empty: &str) -> String {
     if rows.is_empty() {
         return format!("{empty}\n");
     }
@@ -42,7 +42,7 @@ pub(super) fn table(columns: &[&str], rows: &[Value], empty: &str) -> String {
 
 /// Formats a table cell. Control characters are escaped, so that a message cannot inject terminal
 /// escape sequences.
-pub(super) fn cell(value: &Value) -> String {
+pub(in crate::cli) fn cell(value: &Value) -> String {
     let shown = |char: char| {
         if char.is_control() {
             char.escape_default().to_string()
@@ -65,7 +65,7 @@ pub(super) fn time(ms: i64) -> Option<String> {
 }
 
 /// Formats a count with a singular or plural noun: "1 queue", "1,200 messages".
-pub(super) fn counted(count: i64, what: &str) -> String {
+pub(in crate::cli) fn counted(count: i64, what: &str) -> String {
     format!(
         "{} {what}{}",
         table::thousands(count.unsigned_abs()),

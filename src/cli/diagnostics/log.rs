@@ -168,6 +168,7 @@ fn command_text(command: &Command) -> String {
     match command {
         Command::Noop => "read barrier".to_string(),
         Command::ChangeUser { name, .. } => format!("change user {name}"),
+        Command::BeginQueues { topic, .. } => format!("begin queues of {topic}"),
         Command::PutTopic(topic) => format!("put topic {}", topic.name),
         Command::EnsureTopic(topic) => format!("ensure topic {}", topic.name),
         Command::DeleteTopic { name } => format!("delete topic {name}"),

@@ -341,6 +341,14 @@ pub enum Command {
         /// Whether the author of the change has the rights of a Super user.
         by_super: bool,
     },
+    /// Makes queues start at given offsets, as if retention had deleted all earlier messages. A
+    /// queue that has ever held a message is unchanged. Only an import writes this command.
+    BeginQueues {
+        /// Topic name.
+        topic: String,
+        /// The queue id and the offset of the first message of each queue.
+        firsts: Vec<(i32, i64)>,
+    },
 }
 
 /// The result of applying a [`Command`].

@@ -142,6 +142,7 @@ impl State {
                     .insert(group, mode);
                 CommandOutcome::Done
             }
+            Command::BeginQueues { topic, firsts } => self.begin_queues(&topic, &firsts),
             Command::Trim { position, mins } => self.trim(position, &mins),
             Command::ResumeClock { wall_offset_ms } => self.resume_clock(wall_offset_ms),
             Command::StepClock { wall_offset_ms } => {
@@ -277,6 +278,20 @@ impl State {
                 .collect();
         }
         self.topics.insert(topic);
+    }
+
+    fn begin_queues(&mut self, topic: &str, firsts: &[(i32, i64)]) -> CommandOutcome {
+        let has_queues = |topic: &&mut Topic| firsts.iter().all(|(id, _)| topic.has_queue(*id));
+        let Some(topic) = self.topics.by_name_mut(topic).filter(has_queues) else {
+            return CommandOutcome::NoSuchTopic;
+        };
+        for &(id, first) in firsts {
+            let mut queue = Queue::beginning_at(first.max(self.metadata.first_offset));
+            // The queue counts as trimmed, so a new consumer group does not treat it as young.
+            queue.begin = self.metadata.first_offset;
+            topic.queues.entry(id).or_insert(queue);
+        }
+        CommandOutcome::Done
     }
 
     fn delete_topic(&mut self, name: &str) -> CommandOutcome {

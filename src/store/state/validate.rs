@@ -18,6 +18,8 @@ pub(super) const TIME_MAX_MS: i64 = 1 << 53;
 /// The longest name of a stored topic, in bytes. A POP retry topic has the names of a group and a
 /// topic.
 const TOPIC_BYTES_MAX: usize = 512;
+/// The highest offset at which a command can start a queue. It leaves space for all later epochs.
+const FIRST_OFFSET_MAX: i64 = 1 << 61;
 
 /// The precondition that a command violates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -80,6 +82,11 @@ impl State {
             }
             Command::ChangeInvisibleTime { until_ms, .. } => check_time(*until_ms),
             Command::Pop(pop, selections) => check_pop(pop, selections),
+            Command::BeginQueues { topic, firsts } => {
+                require(!is_pending_topic(topic), Violation::Topic)?;
+                let is_valid = |(_, first): &(i32, i64)| (0..=FIRST_OFFSET_MAX).contains(first);
+                require(firsts.iter().all(is_valid), Violation::Offset)
+            }
             Command::CommitOffset { offset, .. } => require(*offset >= 0, Violation::Offset),
             Command::EnsureOffsets { offsets, .. } | Command::ResetOffsets { offsets, .. } => {
                 require(offsets.iter().all(|(_, at)| *at >= 0), Violation::Offset)

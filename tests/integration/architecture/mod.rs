@@ -18,7 +18,7 @@ const TEST_FOLDERS: [&str; 3] = ["tests", "raft/tests", "chaos/sim/tests"];
 const LAYERS: [(&[&str], &str); 3] = [
     (
         &[],
-        "protocol access api limits config tls client store cluster broker server node cli",
+        "protocol access api limits config tls client store cluster broker server import node cli",
     ),
     (&["store"], "index format state persist read"),
     (

@@ -1,0 +1,272 @@
+//! `quorumlog migrate`: moves the traffic of a running RocketMQ broker group to a quorumlog group
+//! under the same name servers.
+//!
+//! Writes stop in two steps. The name servers first remove the write permission from their routes,
+//! which fails no send but ends with their restart. After all clients have refreshed their routes,
+//! the brokers get `brokerPermission=4`, which lasts. Every step can be repeated.
+
+mod copy;
+mod observe;
+
+use std::process::ExitCode;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+
+use crate::cli::admin::broker::{Broker, CONNECT_TIMEOUT};
+use crate::cli::admin::output::{self, counted};
+use crate::cli::client::{self, BrokerGroup, ServerArgs};
+use crate::cli::error::{CliError, CliResult};
+use crate::cli::recover::confirmed;
+use quorumlog::client::{Request, split_addresses};
+use quorumlog::import::drain::Backlog;
+use quorumlog::protocol::codes::request as code;
+use quorumlog::protocol::permission::{PERM_READ, PERM_READ_WRITE, PERM_WRITE};
+
+/// The longest interval between two observations of the old group.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+/// The time in which the name servers must route the copied topics.
+const ROUTED_WITHIN: Duration = Duration::from_secs(60);
+
+#[derive(clap::Args, Debug)]
+pub(in crate::cli) struct MigrateArgs {
+    /// The brokerName of the RocketMQ group
+    #[arg(long, value_name = "NAME")]
+    from: String,
+    /// The brokerName of the quorumlog group
+    #[arg(long, value_name = "NAME", required_unless_present = "undo")]
+    to: Option<String>,
+    /// All name servers of both groups; NAMESRV_ADDR sets the default
+    #[arg(long, value_name = "HOST:PORT[;HOST:PORT]", default_value_t = client::default_name_servers())]
+    namesrv: String,
+    /// Do not create this topic in the new group; may be repeated
+    #[arg(long, value_name = "TOPIC")]
+    exclude_topic: Vec<String>,
+    /// Do not wait for the backlog of this topic, consumer group or key; may be repeated
+    #[arg(long, value_name = "NAME")]
+    abandon: Vec<String>,
+    /// The time in which all clients refresh their routes
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = humantime::parse_duration)]
+    route_wait: Duration,
+    /// The time for which the old group must stay empty
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = humantime::parse_duration)]
+    settle: Duration,
+    /// Exit with 1 if the old group has not drained after this time [default: no limit]
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    timeout: Option<Duration>,
+    /// Show what would be copied and the current backlog, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Let producers send to the RocketMQ group again
+    #[arg(long, conflicts_with = "dry_run")]
+    undo: bool,
+    /// Accept without a prompt that the order per key is not kept
+    #[arg(long)]
+    yes: bool,
+}
+
+pub(in crate::cli) fn run(args: &MigrateArgs) -> CliResult {
+    let (from, old) = (&args.from, args.leader(&args.from, false)?);
+    let Some(to) = args.to.as_ref().filter(|_| !args.undo) else {
+        args.at_name_servers(code::ADD_WRITE_PERM_OF_BROKER)?;
+        args.set_permission(PERM_READ_WRITE)?;
+        say(&format!("{from} accepts sends again."))?;
+        return Ok(ExitCode::SUCCESS);
+    };
+    let new = args.leader(to, true)?;
+    let plan = copy::Plan::read(&old, &args.exclude_topic)?;
+    say(&format!(
+        "{from} has {} and {}.\n{}",
+        counted(plan.topics.len() as i64, "topic"),
+        counted(plan.groups.len() as i64, "consumer group"),
+        order_warning(&plan)
+    ))?;
+    if args.dry_run {
+        say(&table(&observe::observe(&old)?.backlog(&args.abandon)))?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let accepts_sends = super::is_writable(&old)?;
+    if accepts_sends && !args.yes && !confirmed("migrate") {
+        let text =
+            "the migration was not confirmed, and nothing was changed. In a script, use --yes";
+        return Err(CliError::new(text));
+    }
+    plan.copy_to(&new)?;
+    args.wait_for_routes(&plan, to)?;
+    say(&format!("{to} has the topics and groups, and takes sends."))?;
+    if accepts_sends {
+        args.at_name_servers(code::WIPE_WRITE_PERM_OF_BROKER)?;
+        let wait = humantime::format_duration(args.route_wait);
+        say(&format!(
+            "The routes no longer offer {from} for sends. Waiting {wait} for the clients."
+        ))?;
+        sleep(args.route_wait);
+    }
+    args.set_permission(PERM_READ)?;
+    // Clients may have created topics in the meantime.
+    let plan = copy::Plan::read(&args.leader(from, false)?, &args.exclude_topic)?;
+    plan.copy_to(&args.leader(to, true)?)?;
+    say(&format!(
+        "{from} has brokerPermission=4. Waiting until it has drained."
+    ))?;
+    args.watch()?;
+    say(&format!("{from} has drained. It is safe to shut it down."))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn say(text: &str) -> Result<(), CliError> {
+    output::print(false, &json!(null), text)
+}
+
+fn order_warning(plan: &copy::Plan) -> String {
+    let ordered = plan.topics.iter();
+    let ordered = ordered.filter(|it| it.order || it.attributes.contains("message.type=FIFO"));
+    let ordered = Vec::from_iter(ordered.map(|topic| topic.name.as_str()));
+    format!(
+        "WARNING: the order per key is not kept. Keys move to other queues, and consumers read old \
+         and new queues side by side. `quorumlog import` keeps the order. Topics that are marked \
+         as ordered: {}.",
+        if ordered.is_empty() {
+            "none".to_string()
+        } else {
+            ordered.join(", ")
+        }
+    )
+}
+
+fn table(backlog: &[Backlog]) -> String {
+    let rows = Vec::from_iter(backlog.iter().map(|row| json!(row)));
+    let mut text = output::table(&["what", "name", "group", "messages"], &rows, "no backlog");
+    if backlog.iter().any(|row| row.name.is_some()) {
+        text.push_str(
+            "A backlog without a running consumer never drains. Consume it, or accept its loss \
+             with --abandon NAME.",
+        );
+    }
+    text
+}
+
+impl MigrateArgs {
+    fn group(&self, name: &str) -> Result<BrokerGroup, CliError> {
+        let servers = ServerArgs {
+            broker_name: Some(name.to_string()),
+            ..ServerArgs::all_of(&self.namesrv)
+        };
+        Ok(servers.groups(REQUEST_TIMEOUT)?.remove(0))
+    }
+
+    /// Connects to the leader or master of a group. The offsets of other replicas may be stale.
+    fn leader(&self, name: &str, is_quorumlog: bool) -> Result<Broker, CliError> {
+        let mut group = self.group(name)?;
+        if !group.has_leader {
+            let text =
+                format!("{name} has no leader or master. Repeat the command when it has one");
+            return Err(CliError::unknown(text));
+        }
+        group.addresses.truncate(1);
+        // The first response of a busy JVM can exceed the timeout of the connection.
+        let broker = Broker::connect(&group).or_else(|_| Broker::connect(&group))?;
+        let info = broker.execute(async |node| node.runtime_info().await)?;
+        match (is_quorumlog, info.contains_key("openTransactions")) {
+            (true, false) => Err(CliError::new(format!(
+                "{name} is not a quorumlog group. Check --from and --to"
+            ))),
+            (false, true) => Err(CliError::new(format!(
+                "{name} is a quorumlog group. Check --from, or use `quorumlog broker-group`"
+            ))),
+            _ => Ok(broker),
+        }
+    }
+
+    /// Sends a request about the old group to every name server.
+    fn at_name_servers(&self, code: i32) -> Result<(), CliError> {
+        let request = Request::new(code).with("brokerName", &self.from);
+        split_addresses(&self.namesrv).try_for_each(|server| call(server, &request))
+    }
+
+    /// Sets `brokerPermission` on every replica of the old group, because any of them can lead.
+    fn set_permission(&self, permission: u32) -> Result<(), CliError> {
+        let setting = format!("brokerPermission={permission}");
+        let request = Request::new(code::UPDATE_BROKER_CONFIG).with_body(setting);
+        let replicas = self.group(&self.from)?.addresses;
+        replicas
+            .iter()
+            .try_for_each(|replica| call(replica, &request))
+    }
+
+    /// Waits until every name server routes the sends of each writable topic to the group `to`.
+    fn wait_for_routes(&self, plan: &copy::Plan, to: &str) -> Result<(), CliError> {
+        let deadline = Instant::now() + ROUTED_WITHIN;
+        let is_writable = |perm: u32, queues: i32| perm & PERM_WRITE != 0 && queues > 0;
+        let topics = plan.topics.iter();
+        for topic in topics.filter(|it| is_writable(it.perm, it.write_queues as i32)) {
+            let is_routed = |server: &&str| {
+                let route = async |it: &quorumlog::client::Connection| it.route(&topic.name).await;
+                let route = client::call_first(server, CONNECT_TIMEOUT, route);
+                let mut queues = route.into_iter().flat_map(|route| route.queue_datas);
+                queues.any(|it| it.broker_name == to && is_writable(it.perm, it.write_queue_nums))
+            };
+            while let Some(server) = split_addresses(&self.namesrv).find(|it| !is_routed(it)) {
+                if Instant::now() > deadline {
+                    return Err(CliError::new(format!(
+                        "the name server {server} does not route sends of {} to {to}. Check that \
+                         the topic is writable there and that namesrvAddr of {to} lists this \
+                         server, and repeat the command",
+                        topic.name
+                    )));
+                }
+                sleep(Duration::from_millis(200));
+            }
+        }
+        Ok(())
+    }
+
+    /// Prints each change of the backlog, until the same leader has had no backlog and no activity
+    /// for the time `settle`.
+    fn watch(&self) -> Result<(), CliError> {
+        let (started, mut shown, mut quiet) = (Instant::now(), String::new(), None);
+        loop {
+            let asked = Instant::now();
+            let observed = self.leader(&self.from, false).and_then(|leader| {
+                let observation = observe::observe(&leader)?;
+                let activity = (leader.group.addresses.clone(), observation.activity());
+                Ok((observation.backlog(&self.abandon), activity))
+            });
+            let text = match &observed {
+                Ok((backlog, _)) => table(backlog),
+                Err(error) => format!("the backlog is unknown: {error}"),
+            };
+            if text != shown {
+                say(&format!("\n{text}"))?;
+                shown = text;
+            }
+            let idle = observed.ok().filter(|(backlog, _)| backlog.is_empty());
+            quiet = match (quiet.take(), idle) {
+                (Some((since, before)), Some((_, now))) if before == now => {
+                    if asked.duration_since(since) >= self.settle {
+                        return Ok(());
+                    }
+                    Some((since, now))
+                }
+                (_, idle) => idle.map(|(_, activity)| (Instant::now(), activity)),
+            };
+            if self.timeout.is_some_and(|limit| started.elapsed() > limit) {
+                return Err(CliError::new(format!(
+                    "{} has not drained yet. Keep it running, and repeat this command",
+                    self.from
+                )));
+            }
+            sleep(POLL_INTERVAL.min(self.settle));
+        }
+    }
+}
+
+fn call(server: &str, request: &Request) -> Result<(), CliError> {
+    let result = client::call_first(server, REQUEST_TIMEOUT, async |it| it.call(request).await);
+    let failed = |error| format!("{error}. Correct the problem, and repeat the command");
+    result
+        .map(drop)
+        .map_err(|error| CliError::new(failed(error)))
+}

@@ -1,0 +1,72 @@
+//! Reads the metadata and the progress of a RocketMQ broker through admin requests.
+
+use std::collections::BTreeMap;
+
+use serde::de::DeserializeOwned;
+
+use crate::cli::CliError;
+use crate::cli::admin::broker::Broker;
+use quorumlog::client::{Request, Response, decode_json};
+use quorumlog::config::raw_properties;
+use quorumlog::import::BrokerConf;
+use quorumlog::import::drain::{Observation, queue_counts};
+use quorumlog::import::tables::Tables;
+use quorumlog::protocol::codes::{request as code, response};
+
+// quorumlog does not serve these requests.
+const GET_ALL_CONSUMER_OFFSET: i32 = 43;
+const GET_ALL_DELAY_OFFSET: i32 = 45;
+
+fn decode<T: DeserializeOwned>(reply: Response) -> Result<T, CliError> {
+    decode_json(&reply.body)
+        .map_err(|error| CliError::new(format!("cannot decode RocketMQ's response: {error}")))
+}
+
+pub(super) fn tables(broker: &Broker) -> Result<Tables, CliError> {
+    let call = |code| broker.call(Request::new(code));
+    // RocketMQ 4 has no request modes.
+    let modes = Request::new(code::GET_ALL_MESSAGE_REQUEST_MODE);
+    let modes = broker.find(modes, response::REQUEST_CODE_NOT_SUPPORTED)?;
+    // Without paging fields, RocketMQ returns whole tables.
+    Ok(Tables {
+        topics: decode(call(code::GET_ALL_TOPIC_CONFIG)?)?,
+        groups: decode(call(code::GET_ALL_SUBSCRIPTIONGROUP_CONFIG)?)?,
+        offsets: decode(call(GET_ALL_CONSUMER_OFFSET)?)?,
+        delay_offsets: decode(call(GET_ALL_DELAY_OFFSET)?)?,
+        request_modes: modes.map(decode).transpose()?.unwrap_or_default(),
+    })
+}
+
+pub(super) fn conf(broker: &Broker) -> Result<BrokerConf, CliError> {
+    let body = broker.call(Request::new(code::GET_BROKER_CONFIG))?.body;
+    // RocketMQ does not escape the values of this response.
+    let text = String::from_utf8_lossy(&body).replace('\\', "\\\\");
+    Ok(BrokerConf(raw_properties(&text).unwrap_or_default()))
+}
+
+/// Reads the offsets before the ends of the queues, so that a race can only overstate the backlog.
+pub(super) fn observe(broker: &Broker) -> Result<Observation, CliError> {
+    let (conf, tables) = (conf(broker)?, tables(broker)?);
+    let runtime = broker.execute(async |node| node.runtime_info().await)?;
+    let mut queues = BTreeMap::new();
+    for (topic, count) in queue_counts(&tables) {
+        let offset = |code, queue| {
+            let request = Request::new(code)
+                .with("topic", &topic)
+                .with("queueId", queue);
+            broker.execute(async |node| node.call(&request).await?.number("offset"))
+        };
+        let ranges = (0..count).map(|queue| match offset(code::GET_MAX_OFFSET, queue)? {
+            0 => Ok(0..0),
+            end => Ok(offset(code::GET_MIN_OFFSET, queue)?..end),
+        });
+        let ranges = ranges.collect::<Result<_, CliError>>()?;
+        queues.insert(topic, ranges);
+    }
+    Ok(Observation {
+        tables,
+        queues,
+        conf,
+        runtime,
+    })
+}

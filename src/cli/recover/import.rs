@@ -1,0 +1,220 @@
+//! `quorumlog import`. [`quorumlog::import`] implements it.
+
+use std::io::IsTerminal;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use indicatif::{HumanBytes, HumanDuration};
+use quorumlog_raft::env::Env;
+use serde_json::{Value, json};
+
+use super::{check_user, load, other_nodes};
+use crate::cli::admin::output::{self, counted};
+use crate::cli::client::{call_first, concurrently};
+use crate::cli::error::{CliError, CliResult};
+use crate::cli::serve;
+use quorumlog::client::split_addresses;
+use quorumlog::import::{BrokerConf, Findings, Import, Progress, Report};
+
+const NAME_SERVER_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(clap::Args, Debug)]
+pub(in crate::cli) struct ImportArgs {
+    /// Configuration file of the stopped RocketMQ broker
+    #[arg(long, value_name = "OLD_BROKER_CONF")]
+    from: PathBuf,
+    /// Configuration file of the new node; its storePathRootDir must be empty
+    #[arg(short = 'c', long = "config", value_name = "FILE")]
+    config: PathBuf,
+    /// Read this store instead of the one in --from; repeat it for each replica of the group
+    #[arg(long, value_name = "DIR")]
+    from_dir: Vec<PathBuf>,
+    /// Leave out this topic, with its pending messages and consumer offsets; may be repeated
+    #[arg(long, value_name = "TOPIC")]
+    exclude_topic: Vec<String>,
+    /// Read the whole store and list all obstacles, but write nothing; RocketMQ may be running
+    #[arg(long)]
+    dry_run: bool,
+    /// Print JSON instead of text
+    #[arg(long)]
+    json: bool,
+}
+
+pub(in crate::cli) fn run(args: &ImportArgs) -> CliResult {
+    let config = load(&args.config)?;
+    let import = Import {
+        conf: BrokerConf::load(&args.from).map_err(CliError::of)?,
+        dirs: args.from_dir.clone(),
+        excluded: args.exclude_topic.clone(),
+        is_dry_run: args.dry_run,
+    };
+    if !args.dry_run {
+        check_user(&config.dir)?;
+        check_unregistered(&import.conf)?;
+    }
+    serve::keep_new_files_private();
+    let mut display = ProgressDisplay::new();
+    let (report, findings) = import.run(&config, &Env::real(), &mut |it| display.show(it));
+    display.clear();
+    let outcome = match (findings.obstacles.len(), args.dry_run) {
+        (0, true) => Ok("The store can be imported. Nothing was written.".to_string()),
+        (0, false) => Ok(format!(
+            "Imported into {} and read back. Start this node{}.",
+            config.dir.display(),
+            other_nodes(&config)
+        )),
+        (count, _) => Err(CliError::new(format!(
+            "nothing was imported because of {}. RocketMQ's store is unchanged",
+            counted(count as i64, "obstacle")
+        ))),
+    };
+    let text = text(&report, &findings) + outcome.as_deref().unwrap_or_default();
+    let mut json = serde_json::to_value(&report).map_err(CliError::of)?;
+    json["imported"] = json!(outcome.is_ok() && !args.dry_run);
+    json["warnings"] = json!(findings.warnings);
+    json["obstacles"] = findings.obstacles.iter().map(|it| it.to_string()).collect();
+    output::print(args.json, &json, &text)?;
+    outcome.map(|_| ExitCode::SUCCESS)
+}
+
+/// Fails if a name server of the old broker still lists its group. A file lock cannot show that a
+/// replica on another machine still accepts messages.
+fn check_unregistered(conf: &BrokerConf) -> Result<(), CliError> {
+    let Some((name, servers)) = conf.value("brokerName").zip(conf.value("namesrvAddr")) else {
+        return Ok(());
+    };
+    let listings = concurrently(split_addresses(servers), |server| {
+        call_first(server, NAME_SERVER_TIMEOUT, async |it| {
+            it.cluster_info().await
+        })
+    });
+    for listing in listings {
+        match listing.map(|mut info| info.broker_addr_table.remove(name)) {
+            Ok(Some(group)) if !group.broker_addrs.is_empty() => {
+                return Err(CliError::new(format!(
+                    "the name servers still list {name} at {}, so the import could miss messages. \
+                     Stop all brokers of that group. To rehearse with a copy of the store, remove \
+                     namesrvAddr from a copy of the old configuration file",
+                    Vec::from_iter(group.broker_addrs.into_values()).join(", ")
+                )));
+            }
+            Ok(_) => {}
+            Err(error) => eprintln!("warning: cannot check that {name} has stopped: {error}"),
+        }
+    }
+    Ok(())
+}
+
+fn text(report: &Report, findings: &Findings) -> String {
+    let mut lines = Vec::new();
+    if !report.reason.is_empty() {
+        let (source, metadata) = (report.source.display(), report.metadata_source.display());
+        lines.push(format!(
+            "Messages come from {source}, because {}.",
+            report.reason
+        ));
+        lines.push(format!(
+            "Topics, groups and offsets come from {metadata}.\n"
+        ));
+    }
+    // The counts are incomplete after an obstacle.
+    if findings.obstacles.is_empty() {
+        let range = |(first, end): (i64, i64)| format!("{first}..{end}");
+        let rows = report.queues.iter().map(|it| {
+            json!({"topic": it.topic, "queue": it.queue, "old": range(it.old), "new": it.new.map(range)})
+        });
+        let columns = ["topic", "queue", "old", "new"];
+        lines.push(output::table(
+            &columns,
+            &Vec::from_iter(rows),
+            "no messages",
+        ));
+        let counts = [
+            (report.messages as i64, "message"),
+            (report.topics as i64, "topic"),
+            (report.groups as i64, "consumer group"),
+            (report.offsets as i64, "consumer offset"),
+            (report.delayed as i64, "delayed message"),
+            (report.timers as i64, "timer message"),
+            (report.transactions as i64, "open transaction"),
+            (report.popped as i64, "unacknowledged POP message"),
+        ];
+        let counts = counts.map(|(count, what)| counted(count, what));
+        lines.push(format!(
+            "{}\nPending: {}",
+            counts[..4].join(", "),
+            counts[4..].join(", ")
+        ));
+    }
+    // These lines can quote names from a hostile file.
+    let line = |text: String| output::cell(&Value::String(text));
+    lines.extend(
+        findings
+            .warnings
+            .iter()
+            .map(|it| line(format!("warning: {it}"))),
+    );
+    lines.extend(
+        findings
+            .obstacles
+            .iter()
+            .map(|it| line(format!("obstacle: {it}"))),
+    );
+    lines.join("\n") + "\n"
+}
+
+/// Shows progress on standard error: in place on a terminal, and otherwise as occasional lines.
+struct ProgressDisplay {
+    is_terminal: bool,
+    is_verifying: bool,
+    /// The start of the current pass.
+    started: Instant,
+    shown: Instant,
+}
+
+impl ProgressDisplay {
+    fn new() -> ProgressDisplay {
+        ProgressDisplay {
+            is_terminal: std::io::stderr().is_terminal(),
+            is_verifying: false,
+            started: Instant::now(),
+            shown: Instant::now(),
+        }
+    }
+
+    fn show(
+        &mut self,
+        Progress {
+            is_verifying,
+            done,
+            total,
+        }: Progress,
+    ) {
+        if is_verifying != self.is_verifying || done == 0 {
+            (self.is_verifying, self.started) = (is_verifying, Instant::now());
+        }
+        let interval = Duration::from_millis(if self.is_terminal { 200 } else { 5_000 });
+        if done == 0 || self.shown.elapsed() < interval {
+            return;
+        }
+        self.shown = Instant::now();
+        let seconds = self.started.elapsed().as_secs_f64();
+        let left = seconds * total.saturating_sub(done) as f64 / done as f64;
+        self.clear();
+        eprint!(
+            "{}: {} of {}, about {} left{}",
+            if is_verifying { "verifying" } else { "reading" },
+            HumanBytes(done),
+            HumanBytes(total),
+            HumanDuration(Duration::from_secs(left as u32 as u64)),
+            if self.is_terminal { "" } else { "\n" }
+        );
+    }
+
+    fn clear(&self) {
+        if self.is_terminal {
+            eprint!("\r\x1b[K");
+        }
+    }
+}

@@ -1,0 +1,266 @@
+//! Decides whether a running RocketMQ broker group has drained. This module does no I/O.
+//!
+//! One observation consists of many requests, and a message can move between two of them, for
+//! example from the timer wheel to its queue. A group has therefore drained only if two
+//! observations, some time apart, both have no backlog and have the same [`Observation::activity`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use serde::Serialize;
+
+use super::catalog::is_internal;
+use super::source::conf::BrokerConf;
+use super::source::features::BY_KEY;
+use super::tables::{REVIVE_GROUP, TRANSACTION_GROUP, Tables, is_revive_topic};
+use crate::protocol::names::{self, SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
+use crate::protocol::permission::PERM_WRITE;
+
+/// The state of a RocketMQ master or leader, as its admin requests return it.
+#[derive(Debug, Default)]
+pub struct Observation {
+    /// Topics, groups and offsets.
+    pub tables: Tables,
+    /// The offsets of the messages of each topic, indexed by queue id.
+    pub queues: BTreeMap<String, Vec<Range<i64>>>,
+    /// The broker's configuration.
+    pub conf: BrokerConf,
+    /// The broker's runtime info.
+    pub runtime: BTreeMap<String, String>,
+}
+
+/// One reason to keep the broker group running.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Backlog {
+    /// The kind of backlog.
+    pub what: &'static str,
+    /// The topic, or the configuration key that hides a backlog.
+    pub name: Option<String>,
+    /// The consumer group.
+    pub group: Option<String>,
+    /// The number of messages, or `None` if it is unknown.
+    pub messages: Option<i64>,
+}
+
+impl Backlog {
+    fn new(what: &'static str, name: Option<&str>, messages: Option<i64>) -> Backlog {
+        Backlog {
+            what,
+            name: name.map(String::from),
+            group: None,
+            messages,
+        }
+    }
+}
+
+impl Observation {
+    /// Returns the values that change when the broker stores a message or retries a popped message.
+    pub fn activity(&self) -> Vec<i64> {
+        let ends = self.queues.values().flatten().map(|queue| queue.end);
+        let rows = self.tables.offsets.rows();
+        let revived =
+            rows.filter(|(topic, group, _)| is_revive_topic(topic) && *group == REVIVE_GROUP);
+        ends.chain(revived.flat_map(|(.., it)| it.values().copied()))
+            .collect()
+    }
+
+    /// Returns everything that a shutdown would lose, except for the topics, consumer groups and
+    /// configuration keys that are `abandoned`.
+    pub fn backlog(&self, abandoned: &[String]) -> Vec<Backlog> {
+        let mut rows = self.lag();
+        let delayed = self.remaining(SCHEDULE_TOPIC, |id| Some(self.tables.delay_offset(id)));
+        let checked = |id| (self.tables).offset(TRANSACTION_HALF_TOPIC, TRANSACTION_GROUP, id);
+        let halves = self.remaining(TRANSACTION_HALF_TOPIC, checked);
+        rows.extend([
+            Backlog::new("delayed messages and retries", None, Some(delayed)),
+            Backlog::new("unchecked transactions", None, Some(halves)),
+            Backlog::new("timers and POP checkpoints", None, self.timers()),
+        ]);
+        let permission = self.conf.number("brokerPermission");
+        if permission.is_none_or(|bits| bits & i64::from(PERM_WRITE) != 0) {
+            rows.push(Backlog::new("the broker accepts sends", None, None));
+        }
+        let hiding = BY_KEY.iter().filter(|(key, _)| self.conf.is_on(key));
+        rows.extend(hiding.map(|(key, what)| Backlog::new(what, Some(key), None)));
+        let is_abandoned =
+            |name: &Option<String>| name.as_ref().is_some_and(|it| abandoned.contains(it));
+        rows.retain(|it| {
+            it.messages != Some(0) && !is_abandoned(&it.name) && !is_abandoned(&it.group)
+        });
+        rows
+    }
+
+    /// Returns the unconsumed messages of each topic and group, and of each topic without a group.
+    fn lag(&self) -> Vec<Backlog> {
+        let mut readers: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+        for (topic, group, _) in self.tables.offsets.rows() {
+            readers.entry(topic).or_default().insert(group);
+        }
+        let mut rows = Vec::new();
+        for topic in self.queues.keys().filter(|topic| !is_internal(topic)) {
+            let Some(groups) = readers.get(topic.as_str()) else {
+                let what = match names::is_dlq_topic(topic) {
+                    true => "dead letters",
+                    false => "no consumer group",
+                };
+                rows.push(Backlog::new(
+                    what,
+                    Some(topic),
+                    Some(self.remaining(topic, |_| None)),
+                ));
+                continue;
+            };
+            rows.extend(groups.iter().map(|group| {
+                let lag = self.remaining(topic, |id| self.tables.offset(topic, group, id));
+                Backlog {
+                    group: Some(group.to_string()),
+                    ..Backlog::new("lag", Some(topic), Some(lag))
+                }
+            }));
+        }
+        rows
+    }
+
+    /// Counts the messages of a topic from the `offset` in each queue on.
+    fn remaining(&self, topic: &str, offset: impl Fn(i32) -> Option<i64>) -> i64 {
+        let queues = (0..).zip(self.queues.get(topic).into_iter().flatten());
+        let next = |id, queue: &Range<i64>| offset(id).unwrap_or(0).max(queue.start);
+        let counts = queues.map(|(id, queue)| queue.end.saturating_sub(next(id, queue)).max(0));
+        counts.fold(0, i64::saturating_add)
+    }
+
+    /// Counts the timers in the wheel and in front of it. RocketMQ 4 has no timers.
+    fn timers(&self) -> Option<i64> {
+        if !self
+            .queues
+            .get(TIMER_TOPIC)
+            .into_iter()
+            .flatten()
+            .any(|it| it.end > 0)
+        {
+            return Some(0);
+        }
+        // A disabled wheel reports zeros, whatever it holds.
+        if self.conf.value("timerWheelEnable") == Some("false") {
+            return None;
+        }
+        let count = |key| self.runtime.get(key)?.parse::<i64>().ok();
+        let (waiting, behind) = (count("timerCongestNum")?, count("timerOffsetBehind")?);
+        Some(
+            waiting
+                .saturating_abs()
+                .saturating_add(behind.saturating_abs()),
+        )
+    }
+}
+
+/// Returns the number of queues to observe in each topic. It includes the queues that only a
+/// consumer offset still names, and the internal topics that RocketMQ may not list.
+pub fn queue_counts(tables: &Tables) -> BTreeMap<String, i32> {
+    let mut counts = BTreeMap::from([TIMER_TOPIC, TRANSACTION_HALF_TOPIC].map(|it| (it.into(), 1)));
+    for (name, topic) in &tables.topics.topic_config_table {
+        let count = topic.read_queue_nums.max(topic.write_queue_nums);
+        counts.insert(name.clone(), count.min(names::QUEUES_MAX as u32) as i32);
+    }
+    let levels = tables.delay_offsets.offset_table.keys().copied();
+    let levels = levels.map(|level| (SCHEDULE_TOPIC, level));
+    let rows = tables.offsets.rows();
+    let named =
+        rows.flat_map(|(topic, _, it)| it.keys().map(move |id| (topic, id.saturating_add(1))));
+    for (topic, needed) in named.chain(levels) {
+        if let Some(count) = counts.get_mut(topic) {
+            *count = needed.min(names::QUEUES_MAX).max(*count);
+        }
+    }
+    counts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn set_queue(it: &mut Observation, topic: &str, offsets: Range<i64>) {
+        it.queues.insert(topic.into(), vec![0..0, offsets]);
+    }
+
+    fn set_offset(it: &mut Observation, key: &str, offset: i64) {
+        let table = &mut it.tables.offsets.offset_table;
+        table.insert(key.into(), [(1, offset)].into());
+    }
+
+    fn set_key(it: &mut Observation, key: &str, value: &str) {
+        it.conf.0.insert(key.into(), value.into());
+    }
+
+    fn drained() -> Observation {
+        let mut it = Observation::default();
+        for topic in ["t", SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC] {
+            set_queue(&mut it, topic, 5..9);
+        }
+        set_queue(&mut it, "expired", 7..7);
+        set_offset(&mut it, "t@g", 9);
+        set_offset(&mut it, "RMQ_SYS_TRANS_HALF_TOPIC@CID_RMQ_SYS_TRANS", 9);
+        it.tables.delay_offsets.offset_table.insert(2, 9);
+        set_key(&mut it, "brokerPermission", "4");
+        let idle = ["timerCongestNum", "timerOffsetBehind"];
+        it.runtime = idle.map(|key| (key.into(), "0".into())).into();
+        it
+    }
+
+    #[test]
+    fn every_kind_of_remaining_message_is_a_backlog() {
+        assert_eq!(drained().backlog(&[]), []);
+        type Change = fn(&mut Observation);
+        let table: [(Change, &str, Option<i64>); 11] = [
+            (|it| set_offset(it, "t@slow", 2), "lag", Some(4)),
+            (
+                |it| it.queues.get_mut("t").unwrap()[0] = 0..3,
+                "lag",
+                Some(3),
+            ),
+            (|it| set_queue(it, "%DLQ%g", 0..1), "dead letters", Some(1)),
+            (|it| set_queue(it, "%RETRY%g", 0..1), "no consumer", Some(1)),
+            (
+                |it| set_queue(it, SCHEDULE_TOPIC, 5..11),
+                "delayed",
+                Some(2),
+            ),
+            (
+                |it| set_queue(it, TRANSACTION_HALF_TOPIC, 5..10),
+                "unchecked",
+                Some(1),
+            ),
+            (
+                |it| drop(it.runtime.insert("timerCongestNum".into(), "3".into())),
+                "timers",
+                Some(3),
+            ),
+            (|it| it.runtime.clear(), "timers", None),
+            (
+                |it| set_key(it, "timerWheelEnable", "false"),
+                "timers",
+                None,
+            ),
+            (
+                |it| set_key(it, "transRocksDBEnable", "true"),
+                "transactions in",
+                None,
+            ),
+            (
+                |it| set_key(it, "brokerPermission", "6"),
+                "the broker accepts",
+                None,
+            ),
+        ];
+        for (change, what, messages) in table {
+            let mut observation = drained();
+            change(&mut observation);
+            let rows = observation.backlog(&[]);
+            assert_eq!(rows.len(), 1, "{what}: {rows:?}");
+            assert!(rows[0].what.starts_with(what), "{what}: {rows:?}");
+            assert_eq!(rows[0].messages, messages, "{what}");
+            let abandoned = Vec::from_iter(rows[0].group.clone().or(rows[0].name.clone()));
+            assert_eq!(observation.backlog(&abandoned).len(), 1 - abandoned.len());
+        }
+    }
+}

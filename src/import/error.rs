@@ -1,0 +1,162 @@
+//! Obstacles to an import, and the list that collects them.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use quorumlog_raft::offline::OfflineError;
+
+use crate::store::StoreError;
+
+/// Reason why a store cannot be imported. Each message states the cause and the remedy.
+#[derive(Debug, thiserror::Error)]
+pub enum ImportError {
+    /// A file or directory of the source cannot be read.
+    #[error(
+        "cannot read {path}: {source}. Check the path, and run the command as a user who can read it"
+    )]
+    Read {
+        /// The file or directory.
+        path: PathBuf,
+        /// The error of the file system.
+        source: io::Error,
+    },
+    /// A file of the source is damaged, or contradicts another file.
+    #[error("{path} is damaged at {place}: {what}. Import another replica, or restore the file")]
+    Damaged {
+        /// The file.
+        path: PathBuf,
+        /// The byte offset or the line.
+        place: String,
+        /// Description of the damage.
+        what: String,
+    },
+    /// An essential part of the store is missing.
+    #[error(
+        "{0} is missing. Check storePathRootDir, storePathCommitLog and --from-dir, or import \
+         another replica"
+    )]
+    Missing(PathBuf),
+    /// The directories cannot be replicas of one group.
+    #[error("{0}. Pass each replica of one broker group once")]
+    Replicas(&'static str),
+    /// A broker holds the lock of this store.
+    #[error("a broker is running with the store {0}. Stop the followers, and then the leader")]
+    Running(PathBuf),
+    /// The store uses a feature that cannot be imported.
+    #[error(
+        "{feature} cannot be imported ({sign}). Use `quorumlog migrate` instead \
+         (docs/migration.md#what-cannot-be-imported)"
+    )]
+    Unsupported {
+        /// Name of the feature.
+        feature: &'static str,
+        /// The file or the configuration key that shows the feature.
+        sign: String,
+    },
+    /// One topic cannot be imported.
+    #[error("topic {topic:?}: {why}. To continue without the topic, pass --exclude-topic")]
+    Topic {
+        /// Topic name.
+        topic: String,
+        /// The reason.
+        why: String,
+    },
+    /// One consumer group cannot be imported.
+    #[error("consumer group {group:?}: {why}. Change or delete the group in RocketMQ")]
+    Group {
+        /// Group name.
+        group: String,
+        /// The reason.
+        why: String,
+    },
+    /// More popped messages are unacknowledged than a group of nodes can track.
+    #[error(
+        "{0} popped messages are unacknowledged, which exceeds the limit. Let the consumers \
+         acknowledge them before you stop RocketMQ"
+    )]
+    TooManyPops(usize),
+    /// The new node is configured as a slave or a learner.
+    #[error(
+        "the new node is configured as a slave or learner. Import into the master, or into a voter"
+    )]
+    NotAVoter,
+    /// The disk of the new node is too small. Sizes are in MiB.
+    #[error(
+        "the import needs about {needed} MiB in {dir}, including diskReserveBytes, but {free} MiB \
+         are free. Free disk space, or set storePathRootDir to another disk"
+    )]
+    Space {
+        /// The new data directory.
+        dir: PathBuf,
+        /// The estimated need.
+        needed: u64,
+        /// The free space.
+        free: u64,
+    },
+    /// The new node would delete messages or refuse sends because of its disk usage.
+    #[error(
+        "the disk would be {percent} % full after the import, which exceeds {key}, so the new \
+         group would {effect}. Free disk space, or raise that key"
+    )]
+    DiskUsage {
+        /// The estimated disk usage.
+        percent: u64,
+        /// The configuration key of the limit.
+        key: &'static str,
+        /// The consequence.
+        effect: &'static str,
+    },
+    /// The new data directory is occupied or cannot be written.
+    #[error(transparent)]
+    Write(#[from] OfflineError),
+    /// The new data directory cannot be read back.
+    #[error("cannot read the new data directory: {0}. Check its disk, and repeat the import")]
+    Store(#[from] StoreError),
+    /// The result differs from the source, or the import could not run.
+    #[error("the import failed: {0}. Repeat the import, and report a bug if it fails again")]
+    Failed(String),
+}
+
+impl ImportError {
+    pub(super) fn read(path: &Path) -> impl FnOnce(io::Error) -> ImportError {
+        |source| ImportError::Read {
+            path: path.to_path_buf(),
+            source,
+        }
+    }
+
+    pub(super) fn damaged(path: &Path, byte: u64, what: impl Into<String>) -> ImportError {
+        ImportError::Damaged {
+            path: path.to_path_buf(),
+            place: format!("byte {byte}"),
+            what: what.into(),
+        }
+    }
+
+    pub(super) fn topic(topic: &str, why: impl ToString) -> ImportError {
+        ImportError::Topic {
+            topic: topic.to_string(),
+            why: why.to_string(),
+        }
+    }
+}
+
+/// The problems that a check has found so far.
+#[derive(Debug, Default)]
+pub struct Findings {
+    /// The problems that prevent the import.
+    pub obstacles: Vec<ImportError>,
+    /// The differences that the operator must know about.
+    pub warnings: Vec<String>,
+}
+
+impl Findings {
+    /// Returns the value of `result`, or records its error as an obstacle.
+    pub(super) fn keep<T>(&mut self, result: Result<T, ImportError>) -> Option<T> {
+        result.map_err(|error| self.obstacles.push(error)).ok()
+    }
+
+    pub(super) fn warn(&mut self, warning: String) {
+        self.warnings.push(warning);
+    }
+}

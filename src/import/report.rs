@@ -1,0 +1,60 @@
+//! The result and the progress of an import.
+
+use std::path::PathBuf;
+
+use serde::Serialize;
+
+/// The data that an import has copied, or that a dry run would copy.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Report {
+    /// The store that provided the messages.
+    pub source: PathBuf,
+    /// The reason why that store was chosen.
+    pub reason: String,
+    /// The store that provided topics, groups and consumer offsets.
+    pub metadata_source: PathBuf,
+    /// Number of topics.
+    pub topics: usize,
+    /// Number of consumer groups.
+    pub groups: usize,
+    /// Number of consumer offsets.
+    pub offsets: usize,
+    /// Number of messages in queues.
+    pub messages: u64,
+    /// Number of pending delayed messages, including the retries of pull consumers.
+    pub delayed: u64,
+    /// Number of pending timer messages.
+    pub timers: u64,
+    /// Number of open transactions.
+    pub transactions: u64,
+    /// Number of popped messages that are not acknowledged.
+    pub popped: usize,
+    /// The queues that hold or once held a message, sorted by their names in RocketMQ.
+    pub queues: Vec<QueueReport>,
+}
+
+/// The offsets of one queue, each as the first offset and the offset of the next message.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct QueueReport {
+    /// The topic's name in RocketMQ.
+    pub topic: String,
+    /// The topic's name in quorumlog. It differs for a POP retry topic.
+    pub new_topic: String,
+    /// Queue id.
+    pub queue: i32,
+    /// The offsets in RocketMQ's store.
+    pub old: (i64, i64),
+    /// The offsets that were read back from the new directory. `None` in a dry run.
+    pub new: Option<(i64, i64)>,
+}
+
+/// The progress of one pass over a log.
+#[derive(Clone, Copy, Debug)]
+pub struct Progress {
+    /// Whether the pass reads the new log back. Otherwise it reads RocketMQ's log.
+    pub is_verifying: bool,
+    /// Bytes that the pass has read.
+    pub done: u64,
+    /// The estimated length of the pass in bytes.
+    pub total: u64,
+}

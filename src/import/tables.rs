@@ -1,0 +1,111 @@
+//! RocketMQ's metadata tables. Its files and its admin responses have the same JSON form.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::protocol::body::TopicSettings;
+use crate::protocol::pop::Mode;
+
+/// The consumer group under which RocketMQ records the progress of its transaction checks.
+pub(super) const TRANSACTION_GROUP: &str = "CID_RMQ_SYS_TRANS";
+/// The consumer group under which RocketMQ records the POP checkpoints that it has processed.
+pub(super) const REVIVE_GROUP: &str = "CID_RMQ_SYS_REVIVE_GROUP";
+
+/// Returns whether `topic` holds POP checkpoints and acknowledgements.
+pub(super) fn is_revive_topic(topic: &str) -> bool {
+    topic.starts_with("rmq_sys_REVIVE_LOG_")
+}
+
+/// The metadata of one RocketMQ broker.
+#[derive(Debug, Default)]
+pub struct Tables {
+    /// The topics.
+    pub topics: TopicTable,
+    /// The subscription groups.
+    pub groups: GroupTable,
+    /// The consumer offsets.
+    pub offsets: OffsetTable,
+    /// The progress of the delay levels.
+    pub delay_offsets: DelayOffsetTable,
+    /// The choices between pull and POP.
+    pub request_modes: RequestModeTable,
+}
+
+impl Tables {
+    /// Returns the offset of a consumer group in a queue.
+    pub(super) fn offset(&self, topic: &str, group: &str, queue: i32) -> Option<i64> {
+        let queues = self.offsets.offset_table.get(&format!("{topic}@{group}"))?;
+        queues.get(&queue).copied()
+    }
+
+    /// Returns the next offset to deliver in a queue of the schedule topic.
+    pub(super) fn delay_offset(&self, queue: i32) -> i64 {
+        let levels = &self.delay_offsets.offset_table;
+        levels.get(&queue.saturating_add(1)).copied().unwrap_or(0)
+    }
+}
+
+/// The content of `topics.json`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct TopicTable {
+    /// The settings by topic name.
+    pub topic_config_table: BTreeMap<String, TopicSettings>,
+}
+
+/// The content of `subscriptionGroup.json`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct GroupTable {
+    /// The settings by group name.
+    pub subscription_group_table: BTreeMap<String, Value>,
+    /// The operations that are forbidden, as bits by group and topic.
+    #[serde(default)]
+    pub forbidden_table: BTreeMap<String, BTreeMap<String, i64>>,
+}
+
+/// The content of `consumerOffset.json`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct OffsetTable {
+    /// The next offset to consume, by `topic@group` and queue.
+    pub offset_table: BTreeMap<String, BTreeMap<i32, i64>>,
+}
+
+impl OffsetTable {
+    /// Iterates over the topic, the group and the offsets of each row.
+    pub fn rows(&self) -> impl Iterator<Item = (&str, &str, &BTreeMap<i32, i64>)> {
+        self.offset_table.iter().filter_map(|(key, offsets)| {
+            let (topic, group) = key.split_once('@')?;
+            Some((topic, group, offsets))
+        })
+    }
+}
+
+/// The content of `delayOffset.json`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct DelayOffsetTable {
+    /// The next offset to deliver, by delay level.
+    pub offset_table: BTreeMap<i32, i64>,
+}
+
+/// The content of `messageRequestMode.json`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RequestModeTable {
+    /// The modes by topic and group.
+    pub message_request_mode_map: BTreeMap<String, BTreeMap<String, RequestModeRow>>,
+}
+
+/// The way in which one group consumes one topic.
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct RequestModeRow {
+    /// Pull or POP.
+    pub mode: Mode,
+    /// The number of further consumers that share each queue in POP mode.
+    pub pop_share_queue_num: i32,
+}
