@@ -9,6 +9,7 @@ mod apply;
 mod bodies;
 mod frames;
 mod headers;
+mod import;
 mod input;
 mod node;
 mod peer;
@@ -18,11 +19,12 @@ use std::sync::LazyLock;
 
 type Target = fn(&[u8]);
 
-const TARGETS: [(&str, Target); 6] = [
+const TARGETS: [(&str, Target); 7] = [
     ("apply", apply::run),
     ("bodies", bodies::run),
     ("frames", frames::run),
     ("headers", headers::run),
+    ("import", import::run),
     ("peer", peer::run),
     ("requests", requests::run),
 ];

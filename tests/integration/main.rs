@@ -14,6 +14,7 @@ mod clocks;
 mod common;
 mod docs;
 mod golden;
+mod import;
 mod messaging;
 mod offline;
 mod operations;

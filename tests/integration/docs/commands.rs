@@ -109,10 +109,11 @@ async fn the_commands_of_the_readmes_and_the_tutorial_work() {
         .acquire()
         .await
         .expect("the semaphore is never closed");
-    assert_eq!(
-        shell_commands("README.zh-CN.md"),
-        shell_commands("README.md")
-    );
+    for page in ["README", "docs/getting-started", "docs/migration"] {
+        let [english, chinese] =
+            ["md", "zh-CN.md"].map(|end| shell_commands(&format!("{page}.{end}")));
+        assert_eq!(chinese, english, "{page}");
+    }
     run_page("README.md");
     // The last command reads the topic after the leader was killed.
     let messages = run_page("docs/getting-started.md");

@@ -1,7 +1,6 @@
 //! Registration with RocketMQ's own name server. A client that uses only that name server finds the
 //! leader, and the next leader after a failover.
 
-use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use quorumlog_chaos::retry::retry;
@@ -9,42 +8,12 @@ use quorumlog_chaos::wire::{Connection, Frame, Route, Topic};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::script::{Script, java_libraries};
+use super::rocketmq::start;
+use super::script::Script;
 use crate::common::{BROKER, Cluster, Setup, free_port};
 
 const TOPIC: &str = "registered";
 const PATIENCE: Duration = Duration::from_secs(60);
-
-struct RocketMq(Child);
-
-impl Drop for RocketMq {
-    fn drop(&mut self) {
-        // Both calls fail if the process has already exited.
-        let _ended = self.0.kill();
-        let _ended = self.0.wait();
-    }
-}
-
-/// RocketMQ's name server or broker, by its main class.
-fn start(class: &str, keys: &str, dir: &std::path::Path) -> RocketMq {
-    let conf = dir.join(format!("{class}.conf"));
-    std::fs::write(&conf, keys).expect("a file");
-    let opened = ["java.nio", "sun.nio.ch", "jdk.internal.ref"];
-    let process = Command::new("java")
-        .args(opened.map(|package| format!("--add-opens=java.base/{package}=ALL-UNNAMED")))
-        .arg(format!("-Duser.home={}", dir.display()))
-        .args(["-XX:TieredStopAtLevel=1", "-Xmx512m", "-cp"])
-        .arg(java_libraries())
-        .arg(format!("org.apache.rocketmq.{class}"))
-        .arg("-c")
-        .arg(conf)
-        .env("ROCKETMQ_HOME", dir)
-        .env("HOME", dir)
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn();
-    RocketMq(process.expect("java"))
-}
 
 /// Waits until the topic's route lists `leader` as the master, and returns the route.
 async fn route_to(name_server: &Connection, leader: &str) -> Route {

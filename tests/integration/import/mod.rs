@@ -1,0 +1,8 @@
+//! `quorumlog import` on the stores of real RocketMQ brokers, and on generated stores.
+
+pub mod fixture;
+mod generator;
+mod large;
+mod obstacles;
+mod pending;
+mod stores;

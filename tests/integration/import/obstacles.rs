@@ -1,0 +1,284 @@
+//! The import names what it cannot copy, and then leaves both directories unchanged.
+
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use rustix::fs::{FlockOperation, fcntl_lock};
+use serde_json::{Value, json};
+
+use super::fixture::{Site, assert_line, recorded};
+use super::generator::Generator;
+
+const PLAIN: &str = "plain-5.5.0-orderly";
+const DLEDGER: &str = "dledger3-5.5.0-killed";
+const FIRST_FILE: &str = "n0/commitlog/00000000000000262144";
+const LAST_FILE: &str = "n0/commitlog/00000000000000524288";
+
+/// Returns every path below `dir` with its modification time.
+fn listing(dir: &Path) -> Vec<(PathBuf, SystemTime)> {
+    let mut found = vec![(dir.to_owned(), dir.metadata().unwrap().modified().unwrap())];
+    for entry in dir.read_dir().into_iter().flatten() {
+        found.extend(listing(&entry.unwrap().path()));
+    }
+    found
+}
+
+fn replace(site: &Site, name: &str, old: &str, new: &str) {
+    site.edit(name, |bytes| {
+        let text = String::from_utf8_lossy(bytes).into_owned();
+        assert!(text.contains(old), "{name} lacks {old}");
+        *bytes = text.replace(old, new).into_bytes();
+    });
+}
+
+fn range_of(report: &Value, topic: &str) -> Value {
+    let mut queues = report["queues"].as_array().unwrap().iter();
+    let queue = queues.find(|it| it["topic"] == topic && it["queue"] == 0);
+    queue.map_or(Value::Null, |queue| queue["old"].clone())
+}
+
+#[test]
+fn a_dry_run_reports_the_recorded_ranges_and_writes_nothing() {
+    for name in [PLAIN, "mixed-4.9.7-orderly"] {
+        let (site, expected) = (Site::unpack(name), recorded(name));
+        let before = listing(&site.path(""));
+        let report = site.import("--dry-run");
+        assert_eq!(listing(&site.path("")), before);
+        let queues = expected["queues"].as_object().unwrap().iter();
+        let queues =
+            queues.map(|(name, queue)| (name.clone(), json!([queue["min"], queue["max"]])));
+        let reported = report["queues"].as_array().unwrap().iter().map(|it| {
+            (
+                format!("{}/{}", it["topic"].as_str().unwrap(), it["queue"]),
+                it["old"].clone(),
+            )
+        });
+        assert_eq!(Vec::from_iter(reported), Vec::from_iter(queues));
+        assert_line(
+            &report["warnings"],
+            &["no consume queue", r#"3 of "Deleted""#],
+        );
+    }
+}
+
+#[test]
+fn an_import_only_reads_the_source_and_never_replaces_a_finished_directory() {
+    let site = Site::unpack(PLAIN);
+    let before = listing(&site.path("n0"));
+    let output = site.command("").output().unwrap();
+    let text = String::from_utf8_lossy(&output.stdout);
+    let row = ["Orders", "0", "115..125", "115..125"];
+    assert!(
+        text.lines().any(|line| line.split_whitespace().eq(row)),
+        "{output:?}"
+    );
+    assert_eq!(listing(&site.path("n0")), before);
+    // The reader that is based only on the format specification finds the same offsets.
+    let files = quorumlog_chaos::offline::read(&site.path("new")).unwrap();
+    let messages = files.queue("Orders", 0, u64::MAX).unwrap();
+    assert!(messages.iter().map(|it| it.off).eq(115..125));
+    let before = listing(&site.path("new"));
+    assert_line(&site.import("")["obstacles"], &["is not empty"]);
+    assert_eq!(listing(&site.path("new")), before);
+}
+
+#[test]
+fn a_running_broker_allows_only_a_dry_run() {
+    let site = Site::unpack(PLAIN);
+    let lock = std::fs::File::options()
+        .write(true)
+        .open(site.path("n0/lock"))
+        .unwrap();
+    fcntl_lock(&lock, FlockOperation::NonBlockingLockExclusive).unwrap();
+    assert_line(&site.import("")["obstacles"], &["a broker is running"]);
+    assert!(!site.path("new").exists());
+    let report = site.import("--dry-run");
+    assert_eq!(report["obstacles"], json!([]));
+    assert_line(&report["warnings"], &["a broker is running"]);
+}
+
+#[test]
+fn all_obstacles_are_listed_at_once_and_topics_can_be_excluded() {
+    let site = Site::unpack(PLAIN);
+    let topics = "n0/config/topics.json";
+    replace(
+        &site,
+        topics,
+        r#""message.type":"FIFO""#,
+        r#""cleanup.policy":"COMPACTION""#,
+    );
+    let groups = "n0/config/subscriptionGroup.json";
+    replace(
+        &site,
+        groups,
+        r#""forbiddenTable":{}"#,
+        r#""forbiddenTable":{"Off":{"Later":4}}"#,
+    );
+    site.write(
+        "n0/config/topicQueueMapping.json",
+        r#"{"topicQueueMappingInfoMap":{"Popped":{}}}"#,
+    );
+    let excluded = "--exclude-topic Ordered --exclude-topic Later --exclude-topic Popped";
+    let report = site.import(&format!("--dry-run {excluded}"));
+    assert_eq!(report["obstacles"], json!([]));
+    // One delayed message is a retry of another topic.
+    assert_eq!(
+        json!([report["delayed"], report["timers"], report["popped"]]),
+        json!([1, 0, 0])
+    );
+    assert!(
+        !report["queues"].to_string().contains("Popped"),
+        "{report:#}"
+    );
+
+    site.write("n0/config/tieredStoreMetadata.json", "{}");
+    site.write("n0/kvStore/000004.log", "rows");
+    site.append("old.conf", "timerRocksDBEnable=true\n");
+    site.append("new.conf", "diskReserveBytes=1000000000000000\n");
+    for options in ["--dry-run", ""] {
+        let report = site.import(options);
+        for parts in [
+            ["Ordered", "compaction"],
+            ["Later", "forbiddenTable"],
+            ["Popped", "static topics"],
+            ["tiered storage", "tieredStoreMetadata.json"],
+            ["POP state in RocksDB", "kvStore"],
+            ["timers in RocksDB", "timerRocksDBEnable"],
+            ["needs about", "are free"],
+        ] {
+            assert_line(&report["obstacles"], &parts);
+        }
+        assert!(!site.path("new").exists());
+    }
+}
+
+#[test]
+fn a_disk_that_would_make_retention_delete_messages_is_refused() {
+    let site = Site::unpack(PLAIN);
+    site.append(
+        "new.conf",
+        "cleanFileForciblyEnable=true\ndiskSpaceCleanForciblyRatio=0\n",
+    );
+    assert_line(
+        &site.import("")["obstacles"],
+        &["diskSpaceCleanForciblyRatio"],
+    );
+}
+
+#[test]
+fn damage_is_reported_with_its_file_and_position() {
+    const BULK: &str = "n0/consumequeue/Bulk/0";
+    type Damage = fn(&Site);
+    let table: [(Damage, [&str; 2]); 9] = [
+        (
+            |it| it.edit(FIRST_FILE, |bytes| bytes[100] ^= 1),
+            ["262144 is damaged at byte 0", "checksum"],
+        ),
+        // The damaged record is in the last file, so the log seems to end there.
+        (
+            |it| it.edit(LAST_FILE, |bytes| bytes[100] ^= 1),
+            ["524288 is damaged at byte 0", "more messages"],
+        ),
+        (
+            |it| it.edit(FIRST_FILE, |bytes| bytes.truncate(1000)),
+            ["262144 is damaged at byte 1000", "next file"],
+        ),
+        (
+            |it| std::fs::remove_file(it.path(LAST_FILE)).unwrap(),
+            ["at byte 262144", "more messages"],
+        ),
+        // No checksum covers the name of the topic.
+        (
+            |it| {
+                it.edit(FIRST_FILE, |bytes| {
+                    let at = bytes.windows(5).position(|it| it == b"\x04Bulk").unwrap();
+                    bytes[at + 1] = b'H';
+                })
+            },
+            ["consumequeue/Bulk/0/", "log position 262144"],
+        ),
+        (
+            |it| {
+                for file in it.path(BULK).read_dir().unwrap() {
+                    let path = file.unwrap().path();
+                    it.edit(path.to_str().unwrap(), |bytes| bytes.fill(0));
+                }
+            },
+            ["consumequeue/Bulk/0/", "no slot names"],
+        ),
+        (
+            |it| std::fs::remove_dir_all(it.path("n0/consumequeue")).unwrap(),
+            ["consumequeue", "missing"],
+        ),
+        (
+            |it| std::fs::remove_dir_all(it.path("n0/commitlog")).unwrap(),
+            ["commitlog", "missing"],
+        ),
+        (
+            |it| replace(it, "n0/config/consumerOffset.json", "{0:5", "{0:x"),
+            ["consumerOffset.json is damaged at line", "expected value"],
+        ),
+    ];
+    for (damage, parts) in table {
+        let site = Site::unpack(PLAIN);
+        damage(&site);
+        assert_line(&site.import("")["obstacles"], &parts);
+        assert!(!site.path("new/node.id").exists(), "{parts:?}");
+    }
+}
+
+#[test]
+fn the_traces_of_a_crash_are_repaired_and_reported() {
+    let site = Site::empty();
+    let mut store = Generator::new(&site, 4096);
+    for topic in ["Slotless", "Slotless", "Torn", "Torn", "New"] {
+        store.append((topic, 0), b"body", "UNIQ_KEY=A", 0);
+    }
+    store.finish();
+    site.write("n0/abort", "");
+    site.edit("n0/consumequeue/Slotless/0/00000000000000000000", |it| {
+        it.truncate(20)
+    });
+    std::fs::remove_dir_all(site.path("n0/consumequeue/New")).unwrap();
+    site.write("n0/config/consumerOffset.json", r#"{"offsetTable":{"To"#);
+    site.write(
+        "n0/config/consumerOffset.json.bak",
+        r#"{"offsetTable":{"Torn@g":{0:2}}}"#,
+    );
+    let ranges = |report: &Value| json!(["Slotless", "Torn", "New"].map(|it| range_of(report, it)));
+    let report = site.import("--dry-run");
+    assert_eq!(ranges(&report), json!([[0, 2], [0, 2], [0, 1]]));
+    assert_line(
+        &report["warnings"],
+        &["consumerOffset.json", "previous version"],
+    );
+
+    // A power loss has kept the slot of a record, but not its end.
+    site.edit("n0/commitlog/00000000000000000000", |bytes| {
+        let at = bytes.windows(5).rposition(|it| it == b"\x04Torn").unwrap();
+        bytes[at + 10..].fill(0);
+    });
+    let report = site.import("");
+    assert_eq!(ranges(&report), json!([[0, 2], [0, 1], null]));
+    assert_line(&report["warnings"], &["has lost the last 1 messages"]);
+    assert_line(&report["warnings"], &["offset 2", "becomes 1"]);
+}
+
+#[test]
+fn the_store_of_a_follower_is_imported_with_warnings() {
+    let site = Site::unpack(DLEDGER);
+    site.append("old.conf", "dLegerPeers=n0-a:1;n1-b:1;n2-c:1\n");
+    let report = site.import("--dry-run --from-dir n1");
+    assert_line(&report["warnings"], &["too few replicas"]);
+    assert_line(
+        &report["warnings"],
+        &["last leader or master was not given"],
+    );
+    assert_line(&report["warnings"], &["beyond the recorded committedIndex"]);
+    // The follower has missed the deletion, and has the slots of both topics with this name.
+    assert_eq!(range_of(&report, "Reborn"), json!([0, 2]));
+    let report = site.import("--dry-run --from-dir n0 --from-dir n1");
+    assert_eq!(report["source"], "n1");
+    let report = site.import("--dry-run --from-dir n2 --from-dir n2");
+    assert_line(&report["obstacles"], &["different DLedger nodes"]);
+}

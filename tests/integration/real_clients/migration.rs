@@ -1,0 +1,315 @@
+//! Both ways from a real RocketMQ to quorumlog, under load from the Java client.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::process::Output;
+use std::time::Duration;
+
+use quorumlog_chaos::retry::retry;
+use quorumlog_chaos::wire::{Connection, Message, Pull, SendOptions, Topic};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+
+use super::rocketmq::{RocketMq, start};
+use super::script::Script;
+use crate::common::{BROKER, Cluster, free_port};
+use crate::import::fixture::{Site, quorumlog, report_of, setup};
+
+const PATIENCE: Duration = Duration::from_secs(180);
+const POLL: Duration = Duration::from_millis(200);
+const QUEUES: i32 = 4;
+/// Acknowledged sends before and after a migration.
+const PROGRESS: usize = 200;
+
+/// RocketMQ's name server, and the files of its brokers.
+struct Old {
+    site: Site,
+    name_server: String,
+    _process: RocketMq,
+}
+
+impl Old {
+    fn start() -> Old {
+        let (site, port) = (Site::empty(), free_port());
+        let keys = format!("listenPort={port}\n");
+        Old {
+            _process: start("namesrv.NamesrvStartup", &keys, &site.path("")),
+            name_server: format!("127.0.0.1:{port}"),
+            site,
+        }
+    }
+
+    /// Starts a broker with the store `n<at>`. Its configuration also becomes `old.conf`.
+    fn broker(&self, at: usize, keys: &str) -> RocketMq {
+        let keys = format!(
+            "{keys}brokerIP1=127.0.0.1\nnamesrvAddr={}\nstorePathRootDir={}\n\
+             mappedFileSizeCommitLog=8388608\nmappedFileSizeTimerLog=1048576\nmaxHashSlotNum=1000\n\
+             maxIndexNum=100000\ntransactionCheckInterval=2000\ntransactionTimeOut=2000\n\
+             waitTimeMillsInSendQueue=15000\nosPageCacheBusyTimeOutMills=15000\n",
+            self.name_server,
+            self.site.path(&format!("n{at}")).display()
+        );
+        self.site.write("old.conf", &keys);
+        let home = self.site.path(&format!("home{at}"));
+        std::fs::create_dir(&home).expect("a directory");
+        start("broker.BrokerStartup", &keys, &home)
+    }
+
+    /// Waits until the group `name` has a master and `replicas` members, and connects to the master.
+    async fn master(&self, name: &str, replicas: usize) -> Connection {
+        let connect = async || {
+            let naming = Connection::open(self.name_server.parse()?, PATIENCE).await?;
+            let route = naming.route(name).await?;
+            let addresses = &route.broker(name).ok_or("no route")?.broker_addrs;
+            let master = addresses.get(&0).filter(|_| addresses.len() == replicas);
+            let master = master.ok_or("a replica is missing")?.parse()?;
+            Ok::<_, Box<dyn std::error::Error>>(Connection::open(master, PATIENCE).await?)
+        };
+        retry(PATIENCE, POLL, connect).await.expect("a master")
+    }
+
+    /// Creates the topics at `master`, and starts the clients.
+    async fn clients(&self, master: &Connection, mode: &str) -> Script {
+        let naming = Connection::open(self.name_server.parse().unwrap(), PATIENCE)
+            .await
+            .unwrap();
+        for topic in ["steps", "later"] {
+            master
+                .create_topic(&Topic::new(topic, QUEUES))
+                .await
+                .unwrap();
+            retry(PATIENCE, POLL, async || naming.route(topic).await)
+                .await
+                .unwrap();
+        }
+        let mut clients = Script::java(
+            "JavaMigrates.java",
+            &[&self.name_server, mode],
+            &self.site.path(""),
+        );
+        wait_for_progress(&mut clients);
+        clients
+    }
+}
+
+/// Stops brokers with SIGTERM.
+fn stop(mut brokers: Vec<RocketMq>) {
+    for broker in &brokers {
+        kill_process(Pid::from_child(&broker.0), Signal::TERM).expect("a running broker");
+    }
+    brokers.iter_mut().for_each(|broker| drop(broker.0.wait()));
+}
+
+fn bodies<'a>(rows: &'a [Value], event: &'a str) -> impl Iterator<Item = &'a str> {
+    rows.iter().filter_map(move |row| row[event].as_str())
+}
+
+fn wait_for_progress(clients: &mut Script) {
+    let before = clients.catch_up();
+    clients.wait(PATIENCE, |rows| {
+        let count = |event| bodies(&rows[before..], event).count();
+        count("sent") >= PROGRESS && count("received") >= PROGRESS / 2
+    });
+}
+
+/// Waits until the first `count` reports have no sent message that was not received, and returns
+/// the number of those messages. None may have arrived early.
+fn wait_for_all(clients: &mut Script, count: usize) -> usize {
+    let sent = BTreeSet::from_iter(bodies(&clients.rows[..count], "sent").map(String::from));
+    let missing = std::cell::RefCell::new((sent.clone(), 0));
+    clients.wait(PATIENCE, |rows| {
+        let (missing, seen) = &mut *missing.borrow_mut();
+        bodies(&rows[*seen..], "received").for_each(|body| drop(missing.remove(body)));
+        *seen = rows.len();
+        missing.is_empty()
+    });
+    assert_eq!(clients.rows.iter().find(|row| row["early"] == true), None);
+    sent.len()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Java, Python and root; run by .ci/run"]
+async fn a_dledger_group_is_imported_and_replaced_under_running_clients() {
+    let old = Old::start();
+    let setup = setup()
+        .with("namesrvAddr", &old.name_server)
+        .with("transactionCheckInterval", "2000");
+    let mut cluster = Cluster::prepare(setup.exclusive()).await;
+    let brokers = cluster.iter().enumerate().map(|(at, node)| {
+        let same = [
+            "brokerName",
+            "listenPort",
+            "enableDLegerCommitLog",
+            "dLegerGroup",
+            "dLegerPeers",
+            "dLegerSelfId",
+        ];
+        old.broker(
+            at,
+            &same
+                .map(|key| format!("{key}={}\n", node.lines[key]))
+                .concat(),
+        )
+    });
+    let mut brokers = Vec::from_iter(brokers);
+    let mut clients = old.clients(&old.master(BROKER, 3).await, "ordered").await;
+
+    let conf = cluster[0].write_configuration().unwrap().to_owned();
+    let import = |options: &str| {
+        old.site.command_for(
+            &conf,
+            &format!("--from-dir n0 --from-dir n1 --from-dir n2 {options}"),
+        )
+    };
+    let rehearsal = report_of(&mut import("--dry-run"));
+    assert_eq!(rehearsal["obstacles"], Value::Array(Vec::new()));
+    let refused = import("").output().unwrap();
+    assert!(
+        String::from_utf8_lossy(&refused.stderr).contains("still list"),
+        "{refused:?}"
+    );
+
+    let master = old.master(BROKER, 3).await.peer();
+    let leader = brokers.remove(cluster.iter().position(|it| it.address == master).unwrap());
+    stop(brokers);
+    stop(vec![leader]);
+    let report = report_of(&mut import(""));
+    assert_eq!(report["imported"], true, "{report:#}");
+    cluster.restart_dead().await;
+    wait_for_progress(&mut clients);
+    let count = clients.catch_up();
+    let sent = wait_for_all(&mut clients, count);
+
+    check_order(&clients.rows);
+    let (leader, mut stored) = (cluster.connect_leader().await, BTreeMap::new());
+    for (topic, queue) in ["steps", "later"]
+        .into_iter()
+        .flat_map(|it| (0..QUEUES).map(move |id| (it, id)))
+    {
+        let end = leader.max_offset(topic, queue).await.unwrap();
+        for record in leader
+            .pull_up_to(Pull::new("check", topic, queue, 0), end)
+            .await
+            .unwrap()
+        {
+            let body = String::from_utf8_lossy(&record.body).into_owned();
+            stored.insert((topic, i64::from(queue), record.offset), body);
+        }
+    }
+    for row in &clients.rows[..count] {
+        if let Some(body) = row["sent"]
+            .as_str()
+            .filter(|body| !body.starts_with("later"))
+        {
+            let place = (
+                "steps",
+                row["queue"].as_i64().unwrap(),
+                row["offset"].as_i64().unwrap(),
+            );
+            assert_eq!(stored[&place], body);
+        }
+    }
+    let counts = ["messages", "delayed", "timers", "transactions"].map(|it| &report[it]);
+    println!("{sent} sends arrived; imported messages, delayed, timers, transactions: {counts:?}");
+}
+
+/// Checks that each key stays in one queue, and that no step arrives before its predecessor.
+fn check_order(rows: &[Value]) {
+    let mut keys = BTreeMap::new();
+    for row in rows {
+        let step = row["received"]
+            .as_str()
+            .and_then(|body| body.split_once(' '));
+        if let Some((key, step)) = step.filter(|(key, _)| *key != "later") {
+            let (queue, next) = keys.entry(key).or_insert((&row["queue"], 0));
+            let step: u64 = step.parse().unwrap();
+            assert!(
+                **queue == row["queue"] && step <= *next,
+                "{row} follows step {next} in {queue}"
+            );
+            *next = (step + 1).max(*next);
+        }
+    }
+    assert_eq!(keys.len(), 8);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Java, Python and root; run by .ci/run"]
+async fn a_broker_is_drained_without_a_failed_send() {
+    let (old, port) = (Old::start(), free_port());
+    let keys = format!(
+        "brokerName=old\nlistenPort={}\nhaListenPort={}\n",
+        port + 2,
+        port + 3
+    );
+    let broker = old.broker(0, &keys);
+    let setup = setup()
+        .with("namesrvAddr", &old.name_server)
+        .with("transactionCheckInterval", "2000");
+    let _cluster = Cluster::start_with(setup.exclusive()).await;
+    let master = old.master("old", 1).await;
+    master.create_topic(&Topic::new("unread", 1)).await.unwrap();
+    let unread = Message::new("unread", 0, "key", "body");
+    master.send(&unread, &SendOptions::default()).await;
+    let mut clients = old.clients(&master, "concurrent").await;
+    old.master(BROKER, 3).await;
+
+    let migrate = |options: &str| -> (Option<i32>, String) {
+        let mut command = quorumlog();
+        command.args(["migrate", "--namesrv", &old.name_server]);
+        command
+            .args(["--route-wait", "4s", "--settle", "2s"])
+            .args(options.split(' '));
+        let Output {
+            status,
+            stdout,
+            stderr,
+        } = command.output().unwrap();
+        (
+            status.code(),
+            String::from_utf8([stdout, stderr].concat()).unwrap(),
+        )
+    };
+    for (options, status, part) in [
+        ("--from broker-a --to old --yes", 1, "is a quorumlog group"),
+        ("--from old --to broker-a", 1, "not confirmed"),
+        (
+            "--from old --to broker-a --dry-run",
+            0,
+            "order per key is not kept",
+        ),
+        (
+            "--from old --to broker-a --yes --timeout 0s",
+            1,
+            "no consumer group",
+        ),
+        ("--from old --undo", 0, "accepts sends again"),
+        (
+            "--from old --to broker-a --dry-run",
+            0,
+            "the broker accepts sends",
+        ),
+        (
+            "--from old --to broker-a --yes --abandon unread --timeout 3m",
+            0,
+            "safe to shut it down",
+        ),
+    ] {
+        let (code, text) = migrate(options);
+        assert!(
+            code == Some(status) && text.contains(part),
+            "{options}: {code:?} {text}"
+        );
+    }
+    drop(broker);
+    wait_for_progress(&mut clients);
+    let count = clients.catch_up();
+    let sent = wait_for_all(&mut clients, count);
+    assert_eq!(Vec::from_iter(bodies(&clients.rows, "failed")), [""; 0]);
+    let to_old = clients
+        .rows
+        .iter()
+        .filter(|row| row["broker"] == "old")
+        .count();
+    assert!((PROGRESS..sent).contains(&to_old), "{to_old} of {sent}");
+    println!("{sent} sends arrived, {to_old} of them through RocketMQ, and none failed");
+}
