@@ -72,7 +72,7 @@ impl Consumers<'_> {
         }
         if expired > 0 {
             findings.warn(format!(
-                "{expired} popped messages are unacknowledged, but RocketMQ has already deleted them"
+                "{expired} popped messages are unacknowledged, but RocketMQ has deleted them"
             ));
         }
         commands
@@ -95,7 +95,9 @@ impl Consumers<'_> {
             offsets.extend(queues.iter().map(|(id, at)| ((topic, group, *id), *at)));
         }
         offsets.retain(|&(topic, group, queue), offset| {
-            let Some(config) = self.catalog.topics.get(topic) else {
+            // No client can use an invalid group name, and its retry topic could be too long.
+            let config = self.catalog.topics.get(topic);
+            let Some(config) = config.filter(|_| names::check_group(group).is_ok()) else {
                 return false;
             };
             let count = config.read_queues.max(config.write_queues) as i32;

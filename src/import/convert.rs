@@ -159,7 +159,7 @@ impl Conversion<'_> {
         let scheduled = scheduled.map(|(position, message)| (position, message.delay_ms));
         let halves = pending.open_transactions(self.source).into_iter();
         let mut lookup = log.lookup();
-        let mut created = BTreeMap::new();
+        let (mut created, mut undeliverable) = (BTreeMap::new(), Vec::new());
         for (position, delay_ms) in scheduled.chain(halves.map(|position| (position, None))) {
             let record = lookup.record(position)?;
             let record = record.ok_or_else(|| log.damaged(position, "the record has changed"))?;
@@ -169,9 +169,18 @@ impl Conversion<'_> {
                 continue;
             }
             if names::check_topic(destination).is_err() || is_internal(destination) {
-                return Err(log.damaged(position, "the pending message has an invalid topic"));
+                undeliverable.push(position);
+                continue;
             }
             self.copy_pending_message(&record, delay_ms, &mut created)?;
+        }
+        if let Some((path, byte)) = undeliverable.first().map(|first| log.locate(*first)) {
+            self.findings.warn(format!(
+                "{} pending messages have no valid destination topic, and are not imported. The \
+                 first is in {} at byte {byte}",
+                undeliverable.len(),
+                path.display()
+            ));
         }
         Ok(())
     }

@@ -11,9 +11,7 @@ use crate::store::StoreError;
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
     /// A file or directory of the source cannot be read.
-    #[error(
-        "cannot read {path}: {source}. Check the path, and run the command as a user who can read it"
-    )]
+    #[error("cannot read {path}: {source}. Check the path, and the permissions of this user")]
     Read {
         /// The file or directory.
         path: PathBuf,

@@ -61,6 +61,8 @@ impl Queues {
                     Some(queues) => drop(topics.insert(topic, queues)),
                     None => drop(catalog.excluded.insert(topic)),
                 }
+            } else if !catalog.excluded.contains(&topic) && !is_internal(&topic) {
+                findings.keep(check_deleted(source, &topic));
             }
         }
         let is_unused = |name: &String| is_built_in(name, conf) && !topics.contains_key(name);
@@ -218,6 +220,27 @@ fn open_topic(
         );
     }
     Ok(queues)
+}
+
+/// Checks that a topic which the table of topics lacks has no messages. RocketMQ deletes the
+/// consume queues with their topic, so the table may be out of date.
+fn check_deleted(source: &Source, topic: &str) -> Result<(), ImportError> {
+    let is_directory = source
+        .replica
+        .root
+        .join("consumequeue")
+        .join(topic)
+        .is_dir();
+    if !is_directory
+        || open_topic(source, topic, false)?
+            .values()
+            .all(|it| it.unmatched() == 0)
+    {
+        return Ok(());
+    }
+    let why = "it has messages, but topics.json does not list it. Either the topic was deleted, or \
+               that file is out of date and you need the store of the last leader";
+    Err(ImportError::topic(topic, why))
 }
 
 fn may_have_queue(catalog: &Catalog, topic: &str, id: i32) -> bool {

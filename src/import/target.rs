@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use quorumlog_raft::env::{Env, WriterMode};
+use quorumlog_raft::env::Env;
 use quorumlog_raft::offline::NewLog;
 use quorumlog_raft::{RaftConfig, StateMachine};
 use tokio::runtime::{Builder, Runtime};
@@ -76,7 +76,7 @@ impl Target {
         let runtime = runtime.map_err(|error| ImportError::Failed(error.to_string()))?;
         let mut group = config.group.clone();
         if config.role == Some(BrokerRole::Master) {
-            // A master takes its identity from its directory, and creates this one at a first start.
+            // A master's file names no group. This is the identity that its first start creates.
             let name = format!("{}.{}", config.broker_name, env.clock.wall_ms());
             group = MembershipConfig::single_node(&name, 1, group.peers[&group.node].clone());
         }
@@ -87,11 +87,7 @@ impl Target {
         let log = runtime.block_on(NewLog::create(raft, env))?;
         let options = StoreOptions {
             dir: config.dir.clone(),
-            // Inline index writes bound the memory, and the route cache is not needed.
-            env: Env {
-                writer: WriterMode::Task,
-                ..env.clone()
-            },
+            env: env.clone(),
         };
         let (store, machine) = Store::open(options, log.reader())?;
         Ok(Target {
@@ -158,6 +154,8 @@ impl Target {
         self.runtime.block_on(self.log.flush())?;
         self.verify_log(progress)?;
         queues.iter_mut().try_for_each(|it| self.verify_queue(it))?;
+        // This waits for the last index and checkpoint files.
+        drop(self.machine);
         Ok(self.runtime.block_on(self.log.finish())?)
     }
 
@@ -272,4 +270,26 @@ fn check_usage(keys: &RetentionConfig, percent: u64) -> Result<(), ImportError> 
         key,
         effect,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_on_which_the_new_group_would_delete_messages_or_refuse_sends_is_an_obstacle() {
+        for (text, percent, effect) in [
+            ("", 85, None),
+            ("", 86, Some("delete unexpired messages")),
+            ("cleanFileForciblyEnable=false", 90, None),
+            ("cleanFileForciblyEnable=false", 91, Some("refuse sends")),
+        ] {
+            let keys = Config::parse(text, "test").unwrap().retention;
+            let found = match check_usage(&keys, percent) {
+                Err(ImportError::DiskUsage { effect, .. }) => Some(effect),
+                _ => None,
+            };
+            assert_eq!(found, effect, "{text} at {percent}");
+        }
+    }
 }

@@ -1,7 +1,7 @@
 //! Fuzzes the readers of RocketMQ's files with changes to real stores.
 //!
-//! The first byte selects a store. Each following group of 8 bytes changes one file. The import must
-//! not panic, must not drop a message without a finding, and must succeed if its dry run does.
+//! The first byte selects a store. Each following group of 8 bytes changes one file. The import
+//! must not panic, must not drop a message without a finding, and must succeed if its dry run does.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -173,21 +173,20 @@ pub fn run(data: &[u8]) {
         changed.push((path, bytes));
     }
     let (report, findings) = import(&store.root, true);
-    if findings.obstacles.is_empty() {
-        let is_reported = findings.warnings != store.findings.warnings;
-        assert!(
-            is_reported || report.messages >= store.report.messages,
-            "a silent gap: {report:?}"
-        );
-        // Writing is slow, so most inputs skip it.
-        if *first >= 192 {
-            let (_, findings) = import(&store.root, false);
-            assert!(findings.obstacles.is_empty(), "{findings:?}");
-        }
-    }
+    let is_accepted = findings.obstacles.is_empty();
+    // Writing is slow, so most inputs skip it.
+    let written = (is_accepted && *first >= 192).then(|| import(&store.root, false).1.obstacles);
+    // Retention also deletes the oldest file of the log.
+    let has_expired = !store.kinds[0][0].0.exists();
     for (path, bytes) in changed {
         std::fs::write(path, bytes).unwrap();
     }
+    let is_explained = !is_accepted || has_expired || findings.warnings != store.findings.warnings;
+    assert!(
+        is_explained || report.messages >= store.report.messages,
+        "a silent gap"
+    );
+    assert!(written.iter().all(Vec::is_empty), "{written:?}");
 }
 
 #[cfg(test)]

@@ -122,7 +122,8 @@ fn text(report: &Report, findings: &Findings) -> String {
     if findings.obstacles.is_empty() {
         let range = |(first, end): (i64, i64)| format!("{first}..{end}");
         let rows = report.queues.iter().map(|it| {
-            json!({"topic": it.topic, "queue": it.queue, "old": range(it.old), "new": it.new.map(range)})
+            let (old, new) = (range(it.old), it.new.map(range));
+            json!({"topic": it.topic, "queue": it.queue, "old": old, "new": new})
         });
         let columns = ["topic", "queue", "old", "new"];
         lines.push(output::table(
@@ -192,7 +193,8 @@ impl ProgressDisplay {
         }: Progress,
     ) {
         if is_verifying != self.is_verifying || done == 0 {
-            (self.is_verifying, self.started) = (is_verifying, Instant::now());
+            self.is_verifying = is_verifying;
+            (self.started, self.shown) = (Instant::now(), Instant::now());
         }
         let interval = Duration::from_millis(if self.is_terminal { 200 } else { 5_000 });
         if done == 0 || self.shown.elapsed() < interval {

@@ -32,7 +32,7 @@ struct Body {
     invisible_ms: i64,
     #[serde(rename = "n", default)]
     count: u8,
-    /// The distance of each popped offset from `start`. If it is empty, the offsets are consecutive.
+    /// The distance of each popped offset from `start`. Without it, the offsets are consecutive.
     #[serde(rename = "d")]
     distances: Option<Vec<i64>>,
     /// One bit for each popped message that is already acknowledged.

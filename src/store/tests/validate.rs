@@ -4,6 +4,30 @@ use super::world::{Message, Node};
 use crate::protocol::names::TIMER_TOPIC;
 use crate::store::*;
 
+fn begin_queues(topic: &str, firsts: &[(i32, i64)]) -> Command {
+    Command::BeginQueues {
+        topic: topic.into(),
+        firsts: firsts.to_vec(),
+    }
+}
+
+#[test]
+fn only_an_unused_queue_can_begin_at_another_offset() {
+    let mut node = Node::new(1 << 20);
+    node.command(Command::PutTopic(TopicConfig::plain("t", 2, 6)));
+    node.send(&Message::new("t", 0, "body"));
+    let beyond = node.command(begin_queues("t", &[(1, 3), (2, 3)]));
+    assert_eq!(beyond, CommandOutcome::NoSuchTopic);
+    node.command(begin_queues("t", &[(0, 7), (1, 7)]));
+    node.send(&Message::new("t", 1, "body"));
+    let store = node.restart().store;
+    assert_eq!(
+        [0, 1].map(|id| store.queue_bounds("t", id)),
+        [Some((0, 1)), Some((7, 8))]
+    );
+    assert_eq!([0, 1].map(|id| store.is_untrimmed("t", id)), [true, false]);
+}
+
 #[test]
 fn an_invalid_command_changes_nothing_and_is_rejected_again_at_a_restart() {
     let mut node = Node::new(1 << 20);
@@ -27,6 +51,9 @@ fn an_invalid_command_changes_nothing_and_is_rejected_again_at_a_restart() {
         Command::DeleteTopic {
             name: TIMER_TOPIC.into(),
         },
+        begin_queues("t", &[(0, -1)]),
+        begin_queues("t", &[(0, i64::MAX)]),
+        begin_queues(TIMER_TOPIC, &[(0, 5)]),
     ] {
         let outcome = node.command(command.clone());
         assert!(

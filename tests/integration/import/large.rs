@@ -100,7 +100,8 @@ fn memory_does_not_grow_with_the_store() {
         begun.elapsed().as_secs_f64()
     };
     // Both measurements read the store from the disk.
-    let evict = "for file in n0/commitlog/*; do sync $file; dd if=$file iflag=nocache count=0 status=none; done";
+    let evict = "for file in n0/commitlog/*; do sync $file; \
+                 dd if=$file iflag=nocache count=0 status=none; done";
     shell(evict);
     let copy_s = shell("cp -r --reflink=never n0 copy; sync copy/commitlog/*");
     shell(&format!("rm -r copy; {evict}"));

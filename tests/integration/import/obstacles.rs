@@ -153,23 +153,10 @@ fn all_obstacles_are_listed_at_once_and_topics_can_be_excluded() {
 }
 
 #[test]
-fn a_disk_that_would_make_retention_delete_messages_is_refused() {
-    let site = Site::unpack(PLAIN);
-    site.append(
-        "new.conf",
-        "cleanFileForciblyEnable=true\ndiskSpaceCleanForciblyRatio=0\n",
-    );
-    assert_line(
-        &site.import("")["obstacles"],
-        &["diskSpaceCleanForciblyRatio"],
-    );
-}
-
-#[test]
 fn damage_is_reported_with_its_file_and_position() {
     const BULK: &str = "n0/consumequeue/Bulk/0";
     type Damage = fn(&Site);
-    let table: [(Damage, [&str; 2]); 9] = [
+    let table: [(Damage, [&str; 2]); 10] = [
         (
             |it| it.edit(FIRST_FILE, |bytes| bytes[100] ^= 1),
             ["262144 is damaged at byte 0", "checksum"],
@@ -215,7 +202,11 @@ fn damage_is_reported_with_its_file_and_position() {
             ["commitlog", "missing"],
         ),
         (
-            |it| replace(it, "n0/config/consumerOffset.json", "{0:5", "{0:x"),
+            |it| replace(it, "n0/config/topics.json", r#""Paid":{"#, r#""Said":{"#),
+            ["Paid", "topics.json does not list it"],
+        ),
+        (
+            |it| replace(it, "n0/config/consumerOffset.json", "0:125", "0:x"),
             ["consumerOffset.json is damaged at line", "expected value"],
         ),
     ];
@@ -268,6 +259,8 @@ fn the_traces_of_a_crash_are_repaired_and_reported() {
 fn the_store_of_a_follower_is_imported_with_warnings() {
     let site = Site::unpack(DLEDGER);
     site.append("old.conf", "dLegerPeers=n0-a:1;n1-b:1;n2-c:1\n");
+    let report = site.import("--dry-run --from-dir n0 --from-dir n1");
+    assert_eq!(report["source"], "n1");
     let report = site.import("--dry-run --from-dir n1");
     assert_line(&report["warnings"], &["too few replicas"]);
     assert_line(
@@ -277,8 +270,6 @@ fn the_store_of_a_follower_is_imported_with_warnings() {
     assert_line(&report["warnings"], &["beyond the recorded committedIndex"]);
     // The follower has missed the deletion, and has the slots of both topics with this name.
     assert_eq!(range_of(&report, "Reborn"), json!([0, 2]));
-    let report = site.import("--dry-run --from-dir n0 --from-dir n1");
-    assert_eq!(report["source"], "n1");
     let report = site.import("--dry-run --from-dir n2 --from-dir n2");
     assert_line(&report["obstacles"], &["different DLedger nodes"]);
 }

@@ -149,6 +149,9 @@ async fn the_new_group_can_be_a_master_and_a_slave() {
             format!("brokerId={at}"),
             format!("namesrvAddr={naming}"),
             format!("haListenPort={port}"),
+            "dLegerGroup=".to_string(),
+            "dLegerPeers=".to_string(),
+            "dLegerSelfId=".to_string(),
         ] {
             cluster.configure(at, &line);
         }

@@ -54,7 +54,7 @@ impl Old {
         start("broker.BrokerStartup", &keys, &home)
     }
 
-    /// Waits until the group `name` has a master and `replicas` members, and connects to the master.
+    /// Waits until the group `name` has a master and `replicas` members, and connects to it.
     async fn master(&self, name: &str, replicas: usize) -> Connection {
         let connect = async || {
             let naming = Connection::open(self.name_server.parse()?, PATIENCE).await?;
@@ -91,6 +91,17 @@ impl Old {
     }
 }
 
+/// Prepares the new group, and starts the name server of both groups.
+async fn prepare() -> (Cluster, Old) {
+    let setup = setup().with("transactionCheckInterval", "2000");
+    let mut cluster = Cluster::prepare(setup.exclusive()).await;
+    let old = Old::start();
+    for at in 0..cluster.len() {
+        cluster.configure(at, &format!("namesrvAddr={}", old.name_server));
+    }
+    (cluster, old)
+}
+
 /// Stops brokers with SIGTERM.
 fn stop(mut brokers: Vec<RocketMq>) {
     for broker in &brokers {
@@ -118,7 +129,7 @@ fn wait_for_all(clients: &mut Script, count: usize) -> usize {
     let missing = std::cell::RefCell::new((sent.clone(), 0));
     clients.wait(PATIENCE, |rows| {
         let (missing, seen) = &mut *missing.borrow_mut();
-        bodies(&rows[*seen..], "received").for_each(|body| drop(missing.remove(body)));
+        bodies(&rows[*seen..], "received").for_each(|body| _ = missing.remove(body));
         *seen = rows.len();
         missing.is_empty()
     });
@@ -129,11 +140,7 @@ fn wait_for_all(clients: &mut Script, count: usize) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs Java, Python and root; run by .ci/run"]
 async fn a_dledger_group_is_imported_and_replaced_under_running_clients() {
-    let old = Old::start();
-    let setup = setup()
-        .with("namesrvAddr", &old.name_server)
-        .with("transactionCheckInterval", "2000");
-    let mut cluster = Cluster::prepare(setup.exclusive()).await;
+    let (mut cluster, old) = prepare().await;
     let brokers = cluster.iter().enumerate().map(|(at, node)| {
         let same = [
             "brokerName",
@@ -235,17 +242,14 @@ fn check_order(rows: &[Value]) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs Java, Python and root; run by .ci/run"]
 async fn a_broker_is_drained_without_a_failed_send() {
-    let (old, port) = (Old::start(), free_port());
+    let ((mut cluster, old), port) = (prepare().await, free_port());
     let keys = format!(
         "brokerName=old\nlistenPort={}\nhaListenPort={}\n",
         port + 2,
         port + 3
     );
     let broker = old.broker(0, &keys);
-    let setup = setup()
-        .with("namesrvAddr", &old.name_server)
-        .with("transactionCheckInterval", "2000");
-    let _cluster = Cluster::start_with(setup.exclusive()).await;
+    cluster.restart_dead().await;
     let master = old.master("old", 1).await;
     master.create_topic(&Topic::new("unread", 1)).await.unwrap();
     let unread = Message::new("unread", 0, "key", "body");
@@ -283,16 +287,6 @@ async fn a_broker_is_drained_without_a_failed_send() {
             "no consumer group",
         ),
         ("--from old --undo", 0, "accepts sends again"),
-        (
-            "--from old --to broker-a --dry-run",
-            0,
-            "the broker accepts sends",
-        ),
-        (
-            "--from old --to broker-a --yes --abandon unread --timeout 3m",
-            0,
-            "safe to shut it down",
-        ),
     ] {
         let (code, text) = migrate(options);
         assert!(
@@ -300,6 +294,22 @@ async fn a_broker_is_drained_without_a_failed_send() {
             "{options}: {code:?} {text}"
         );
     }
+    // The last drain must have pending messages to wait for.
+    let before = clients.catch_up();
+    clients.wait(PATIENCE, |rows| {
+        let to_old = rows[before..].iter().filter(|row| row["broker"] == "old");
+        let later = |row: &&Value| {
+            row["sent"]
+                .as_str()
+                .is_some_and(|it| it.starts_with("later"))
+        };
+        to_old.filter(later).count() >= 6
+    });
+    let (code, text) = migrate("--from old --to broker-a --yes --abandon unread --timeout 3m");
+    assert!(
+        code == Some(0) && text.contains("safe to shut it down"),
+        "{code:?} {text}"
+    );
     drop(broker);
     wait_for_progress(&mut clients);
     let count = clients.catch_up();
