@@ -2,7 +2,6 @@
 
 pub(super) mod import;
 
-use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -11,6 +10,7 @@ use quorumlog_raft::env::Env;
 
 use tokio::runtime::Builder;
 
+use super::admin::output::confirmed;
 use super::error::{CliError, CliResult, runtime};
 use super::serve;
 use quorumlog::config::Config;
@@ -148,13 +148,4 @@ fn print_loss(summary: &Summary) {
          - Consumer offsets return to that point, so some messages may be delivered again.\n\
          - The data directories of all other nodes can never rejoin the group."
     );
-}
-
-/// Asks the operator to type `word`, and returns whether the answer matches.
-pub(super) fn confirmed(word: &str) -> bool {
-    print!("\nType `{word}` to continue: ");
-    let mut answer = String::new();
-    let asked = std::io::stdout().flush();
-    let read = asked.and_then(|()| std::io::stdin().read_line(&mut answer));
-    read.is_ok() && answer.trim() == word
 }

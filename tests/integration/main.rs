@@ -14,7 +14,6 @@ mod clocks;
 mod common;
 mod docs;
 mod golden;
-mod import;
 mod messaging;
 mod offline;
 mod operations;

@@ -72,3 +72,12 @@ pub(in crate::cli) fn counted(count: i64, what: &str) -> String {
         if count == 1 { "" } else { "s" }
     )
 }
+
+/// Asks the operator to type `word`, and returns whether the answer matches.
+pub(in crate::cli) fn confirmed(word: &str) -> bool {
+    print!("\nType `{word}` to continue: ");
+    let mut answer = String::new();
+    let asked = std::io::stdout().flush();
+    let read = asked.and_then(|()| std::io::stdin().read_line(&mut answer));
+    read.is_ok() && answer.trim() == word
+}

@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::rocketmq::{RocketMq, start};
 use super::script::Script;
 use crate::common::{BROKER, Cluster, free_port};
-use crate::import::fixture::{Site, quorumlog, report_of, setup};
+use crate::storage::import::fixture::{Site, quorumlog, report_of, setup};
 
 const PATIENCE: Duration = Duration::from_secs(180);
 const POLL: Duration = Duration::from_millis(200);

@@ -1,5 +1,6 @@
 //! Full disks, lost files, backups and the recovery of a group.
 
 mod full_disks;
+pub mod import;
 mod lost_files;
 pub mod recovery;

@@ -15,10 +15,10 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use crate::cli::admin::broker::{Broker, CONNECT_TIMEOUT};
-use crate::cli::admin::output::{self, counted};
+use crate::cli::admin::output::{self, confirmed, counted};
 use crate::cli::client::{self, BrokerGroup, ServerArgs};
 use crate::cli::error::{CliError, CliResult};
-use crate::cli::recover::confirmed;
+
 use quorumlog::client::{Request, split_addresses};
 use quorumlog::import::drain::Backlog;
 use quorumlog::protocol::codes::request as code;
