@@ -1,6 +1,7 @@
 //! `quorumlog backup` and `quorumlog recover`. [`quorumlog::node::recover`] implements both.
 
-use std::io::Write;
+pub(super) mod import;
+
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -9,6 +10,7 @@ use quorumlog_raft::env::Env;
 
 use tokio::runtime::Builder;
 
+use super::admin::output::confirmed;
 use super::error::{CliError, CliResult, runtime};
 use super::serve;
 use quorumlog::config::Config;
@@ -79,7 +81,7 @@ pub(super) fn recover(args: &RecoverArgs) -> CliResult {
     let planned = runtime.block_on(Recovery::plan(config, &env, args.from.as_deref()));
     let recovery = planned.map_err(failed)?;
     print_loss(recovery.summary());
-    if !args.yes && !confirmed() {
+    if !args.yes && !confirmed("recover") {
         return Err(CliError::new(
             "the recovery was not confirmed, and nothing was changed. In a script, use --yes",
         ));
@@ -146,12 +148,4 @@ fn print_loss(summary: &Summary) {
          - Consumer offsets return to that point, so some messages may be delivered again.\n\
          - The data directories of all other nodes can never rejoin the group."
     );
-}
-
-fn confirmed() -> bool {
-    print!("\nType `recover` to continue: ");
-    let mut answer = String::new();
-    let asked = std::io::stdout().flush();
-    let read = asked.and_then(|()| std::io::stdin().read_line(&mut answer));
-    read.is_ok() && answer.trim() == "recover"
 }

@@ -10,6 +10,7 @@ mod bodies;
 mod frames;
 mod grpc;
 mod headers;
+mod import;
 mod input;
 mod node;
 mod peer;
@@ -19,12 +20,13 @@ use std::sync::LazyLock;
 
 type Target = fn(&[u8]);
 
-const TARGETS: [(&str, Target); 7] = [
+const TARGETS: [(&str, Target); 8] = [
     ("apply", apply::run),
     ("bodies", bodies::run),
     ("frames", frames::run),
     ("grpc", grpc::run),
     ("headers", headers::run),
+    ("import", import::run),
     ("peer", peer::run),
     ("requests", requests::run),
 ];

@@ -112,11 +112,17 @@ pub enum Command {
     /// Steps group wall time. Holds its new offset.
     StepClock(i64),
     SwitchToPull(String, String),
-    /// Changes a user. The scenarios have no users, so the fields are not decoded.
-    ChangeUser,
+    /// A change of a user, which this reader cannot decode.
+    ChangeUser(Undecodable),
+    /// A topic, and the first offsets of some of its queues.
+    BeginQueues(String, Vec<(i32, i64)>),
     Renew(Vec<Receipt>, i64),
     Release(String, u64, i64, bool),
 }
+
+/// A value that fails to decode.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub enum Undecodable {}
 
 type Group = (String, bool, bool, u64, i64, bool, [u64; 2], GroupExtras);
 type NodeSettings = (Vec<[String; 2]>, [String; 2]);
