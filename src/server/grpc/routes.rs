@@ -1,12 +1,13 @@
 //! Routes and assignments, in a shape that lets clients survive the loss of nodes.
 //!
 //! A client keeps one connection for each distinct list of addresses, and uses the first address
-//! that works. Every list therefore holds all nodes of a group. A route offers each queue under one
-//! broker name per node, whose list begins with that node, so that a retry under another name
-//! usually avoids a node that is paused. The broker selects the queue of a send, so the repetition
-//! does not affect the order of a message group.
+//! that works. Each broker group therefore has one list with all its nodes. Several lists per group
+//! would help a retry to avoid a paused node, but each list has its own telemetry stream, and the Java
+//! client deadlocks if transaction checks arrive on as many streams as it has processors.
 
 use std::net::SocketAddr;
+
+use prost::Message as _;
 
 use super::call::{Call, header};
 use super::status::{self, require, unexpected};
@@ -17,9 +18,6 @@ use crate::protocol::grpc::{
     QueryRouteResponse, Resource, Status,
 };
 use crate::protocol::header::language_name;
-
-/// The most queues of one group that a route repeats under several names.
-const REPEATED_QUEUES_MAX: u32 = 64;
 
 /// The address lists that a client library can use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,17 +48,9 @@ pub(super) async fn query_route(
     let layout = layout(call, &topic, None).await?;
     let mut message_queues = Vec::new();
     for group in &layout.groups {
-        // With several groups, a retry under another name must reach another group.
-        let repeats = layout.groups.len() == 1
-            && group.read_queues.max(group.write_queues) <= REPEATED_QUEUES_MAX;
-        let brokers = brokers(call, group, request.endpoints.as_ref(), repeats)?;
-        for (id, permission) in (0..).zip(permissions(group)) {
-            message_queues.extend(
-                brokers
-                    .iter()
-                    .map(|broker| queue(&topic, id, permission, broker, &layout)),
-            );
-        }
+        let broker = broker(call, group, request.endpoints.as_ref())?;
+        let queues = (0..).zip(permissions(group));
+        message_queues.extend(queues.map(|(id, it)| queue(&topic, id, it, &broker, &layout)));
     }
     Ok(QueryRouteResponse {
         status: Some(Status::ok()),
@@ -77,7 +67,7 @@ pub(super) async fn query_assignment(
     let layout = layout(call, &topic, Some(status::group(request.group.as_ref())?)).await?;
     let mut assignments = Vec::new();
     for group in layout.groups.iter().filter(|it| it.read_queues > 0) {
-        let broker = brokers(call, group, request.endpoints.as_ref(), false)?.remove(0);
+        let broker = broker(call, group, request.endpoints.as_ref())?;
         let ids = if layout.orderly {
             0..group.read_queues as i32
         } else {
@@ -143,55 +133,32 @@ fn queue(
     }
 }
 
-/// Returns the brokers under which a group appears. There is at least one.
-fn brokers(
+fn broker(
     call: &Call,
     group: &GroupLayout,
     access_point: Option<&Endpoints>,
-    repeats: bool,
-) -> Result<Vec<Broker>, Status> {
-    let broker = |name, endpoints| Broker {
-        name,
-        id: 0,
-        endpoints: Some(endpoints),
-    };
+) -> Result<Broker, Status> {
     let (lists, is_own) = (lists_of(call), group.name == call.node().config.broker_name);
-    if group.addresses.is_empty() || (lists == Lists::None && is_own) {
-        let access_point = access_point.filter(|it| {
-            (1..=16).contains(&it.addresses.len())
-                && it.addresses.iter().all(|it| it.host.len() <= 255)
-        });
+    let endpoints = if group.addresses.is_empty() || (lists == Lists::None && is_own) {
+        // The route repeats the access point for each queue, so its size is limited.
+        let is_small = |it: &&Endpoints| !it.addresses.is_empty() && it.encoded_len() <= 1024;
         let missing = || {
             Code::IllegalAccessPoint
-                .because("endpoints must hold the client's access point, with at most 16 addresses")
+                .because("endpoints must hold the client's access point, in at most 1 KiB")
         };
-        return Ok(vec![broker(
-            group.name.clone(),
-            access_point.ok_or_else(missing)?.clone(),
-        )]);
-    }
-    let rotations = rotations(&group.addresses, repeats && lists != Lists::None);
-    let name = |number| match rotations.len() {
-        1 => group.name.clone(),
-        _ => format!("{}-{number}", group.name),
+        access_point.filter(is_small).ok_or_else(missing)?.clone()
+    } else {
+        endpoints(&group.addresses, lists)
     };
-    let numbered = rotations.iter().enumerate();
-    Ok(numbered
-        .map(|(number, addresses)| broker(name(number), endpoints(addresses, lists)))
-        .collect())
-}
-
-/// Returns the list of all addresses. With `repeats`, returns each rotation of that list.
-fn rotations(addresses: &[String], repeats: bool) -> Vec<Vec<&str>> {
-    let endless = addresses.iter().map(String::as_str).cycle();
-    let rotation = |first| endless.clone().skip(first).take(addresses.len()).collect();
-    (0..if repeats { addresses.len() } else { 1 })
-        .map(rotation)
-        .collect()
+    Ok(Broker {
+        name: group.name.clone(),
+        id: 0,
+        endpoints: Some(endpoints),
+    })
 }
 
 /// Converts a list of `host:port`. It keeps the addresses that can share a list with the first.
-fn endpoints(addresses: &[&str], lists: Lists) -> Endpoints {
+fn endpoints(addresses: &[String], lists: Lists) -> Endpoints {
     let scheme_of = |address: &str| match address.parse() {
         Ok(SocketAddr::V4(_)) => AddressScheme::Ipv4,
         Ok(SocketAddr::V6(_)) => AddressScheme::Ipv6,
@@ -202,7 +169,7 @@ fn endpoints(addresses: &[&str], lists: Lists) -> Endpoints {
         .map_or(AddressScheme::Ipv4, |it| scheme_of(it));
     let is_single = lists == Lists::None || scheme == AddressScheme::DomainName;
     let usable = addresses.iter().filter(|it| scheme_of(it) == scheme);
-    let address = |text: &&str| {
+    let address = |text: &String| {
         let (host, port) = text.rsplit_once(':')?;
         Some(Address {
             host: host.to_string(),
@@ -263,7 +230,10 @@ mod tests {
                 "mq.example.com",
             ),
         ] {
-            let endpoints = endpoints(addresses, lists);
+            let endpoints = endpoints(
+                &Vec::from_iter(addresses.iter().map(|it| it.to_string())),
+                lists,
+            );
             let found = Vec::from_iter(endpoints.addresses.iter().map(|it| &*it.host));
             assert_eq!((endpoints.scheme(), &*found.join(" ")), (scheme, hosts));
         }

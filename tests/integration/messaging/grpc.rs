@@ -199,20 +199,16 @@ async fn routes_are_equal_at_all_nodes_and_keep_a_dead_node() {
             .message_queues
     };
     let (first, last) = (client(&cluster, 0).await, client(&cluster, 2).await);
-    until("all nodes have announced their ports", async || {
-        route(&first).await.len() == 6 && route(&last).await.len() == 6
+    let ports = |route: Vec<grpc::MessageQueue>| {
+        let endpoints = route[0].broker.clone().unwrap().endpoints.unwrap();
+        Vec::from_iter(endpoints.addresses.iter().map(|it| it.port as u16))
+    };
+    let all = [0, 1, 2].map(|at| address(&cluster, at).port());
+    until("the routes have all nodes", async || {
+        ports(route(&first).await) == all && ports(route(&last).await) == all
     })
     .await;
     let before = route(&first).await;
-    let ports = |queue: &grpc::MessageQueue| {
-        let endpoints = queue.broker.clone().unwrap().endpoints.unwrap();
-        Vec::from_iter(endpoints.addresses.iter().map(|it| it.port as u16))
-    };
-    let port = |at| address(&cluster, at).port();
-    assert_eq!(
-        Vec::from_iter(before[..3].iter().map(ports)),
-        [[0, 1, 2], [1, 2, 0], [2, 0, 1]].map(|it| it.map(port))
-    );
     cluster.kill(&[0]);
     last.send(&plain("after")).await;
     assert_eq!(route(&last).await, before);
