@@ -14,7 +14,8 @@ use super::script::Script;
 use crate::common::{BROKER, Cluster, free_port};
 use crate::storage::import::fixture::{Site, quorumlog, report_of, setup};
 
-const PATIENCE: Duration = Duration::from_secs(180);
+/// Generous, because four JVMs start at the same time.
+const PATIENCE: Duration = Duration::from_secs(600);
 const POLL: Duration = Duration::from_millis(200);
 const QUEUES: i32 = 4;
 /// Acknowledged sends before and after a migration.

@@ -27,6 +27,7 @@ use quorumlog::protocol::permission::{PERM_READ, PERM_READ_WRITE, PERM_WRITE};
 /// The longest interval between two observations of the old group.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+const CONNECT_ATTEMPTS: usize = 5;
 /// The time in which the name servers must route the copied topics.
 const ROUTED_WITHIN: Duration = Duration::from_secs(60);
 
@@ -167,7 +168,8 @@ impl MigrateArgs {
         }
         group.addresses.truncate(1);
         // The first response of a busy JVM can exceed the timeout of the connection.
-        let broker = Broker::connect(&group).or_else(|_| Broker::connect(&group))?;
+        let retried = |last: Result<_, _>, _| last.or_else(|_| Broker::connect(&group));
+        let broker = (1..CONNECT_ATTEMPTS).fold(Broker::connect(&group), retried)?;
         let info = broker.execute(async |node| node.runtime_info().await)?;
         match (is_quorumlog, info.contains_key("openTransactions")) {
             (true, false) => Err(CliError::new(format!(
