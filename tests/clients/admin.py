@@ -1,6 +1,6 @@
 """Creates a topic and a group on the cluster at NAMESRV_ADDR, for clients without an admin API.
 
-Usage: admin.py NAME [MESSAGE_TYPE]
+Usage: admin.py NAME [MESSAGE_TYPE [GROUP_SETTINGS_AS_JSON]]
 """
 
 import base64
@@ -12,8 +12,13 @@ import ssl
 import struct
 import sys
 import time
+from collections import namedtuple
 
-CREATE_TOPIC, GET_ROUTE, CREATE_GROUP = 17, 105, 200
+SEND, PULL, CREATE_TOPIC, GET_ROUTE, CREATE_GROUP = 10, 11, 17, 105, 200
+PULL_NOT_FOUND = 19
+# The system flags of a body that is compressed with zlib.
+ZLIB = 0x301
+Stored = namedtuple("Stored", "queue body properties")
 
 
 def connect(address):
@@ -84,11 +89,59 @@ def create_topic(address, topic, queues=4, attributes=""):
          perm=6, topicFilterType="SINGLE_TAG", order="false", attributes=attributes)
 
 
-def make(name, message_type="NORMAL"):
-    """Creates a topic with four queues, and a group of the same name that retries a message once."""
+def create_group(address, name, **settings):
+    """Creates a consumer group on the broker at `address`."""
+    call(address, CREATE_GROUP, json.dumps({"groupName": name, **settings}).encode())
+
+
+def send(address, topic, body, flags=0, **properties):
+    """Sends a message to queue 0."""
+    text = "".join(f"{name}\x01{value}\x02" for name, value in properties.items())
+    call(address, SEND, body, producerGroup="admin", topic=topic, queueId=0, sysFlag=flags,
+         flag=0, defaultTopic="TBW102", defaultTopicQueueNums=4, bornTimestamp=0,
+         properties=text)
+
+
+def decode(queue, records):
+    """Yields the messages of a pull response. The hosts in the records must be IPv4 addresses."""
+    start = 0
+    while start < len(records):
+        size, body_size = struct.unpack_from(">I80xI", records, start)
+        body_end = start + 88 + body_size
+        text = records[body_end + 1 + records[body_end] + 2:start + size].decode()
+        properties = dict(pair.split("\x01", 1) for pair in text.split("\x02") if pair)
+        yield Stored(queue, records[start + 88:body_end], properties)
+        start += size
+
+
+def read_topic(address, topic, queues=4):
+    """Returns all messages of a topic on the broker at `address`, queue after queue."""
+    messages = []
+    with connect(address) as connection:
+        for queue in range(queues):
+            offset = 0
+            while True:
+                reply, records = exchange(
+                    connection, PULL, consumerGroup="TOOLS_CONSUMER", topic=topic, queueId=queue,
+                    queueOffset=offset, maxMsgNums=1024, sysFlag=4, commitOffset=0,
+                    suspendTimeoutMillis=0, subscription="*", subVersion=0)
+                if reply["code"] == PULL_NOT_FOUND:
+                    break
+                if reply["code"] != 0:
+                    raise OSError(f"{address} answered a pull from {topic} with {reply}")
+                messages += decode(queue, records)
+                offset = reply["extFields"]["nextBeginOffset"]
+    return messages
+
+
+def make(name, message_type="NORMAL", settings="{}"):
+    """Creates a topic with four queues, and a group of the same name that retries a message once.
+
+    `settings` is a JSON object that overrides fields of the group.
+    """
     _, address = master()
-    group = {"groupName": name, "retryMaxTimes": 1, "consumeMessageOrderly": message_type == "FIFO"}
-    call(address, CREATE_GROUP, json.dumps(group).encode())
+    group = {"retryMaxTimes": 1, "consumeMessageOrderly": message_type == "FIFO"}
+    create_group(address, name, **group | json.loads(settings))
     topics = [(name, 4, f"+message.type={message_type}"), (f"%RETRY%{name}", 1, ""), (f"%DLQ%{name}", 1, "")]
     for topic, queues, attributes in topics:
         create_topic(address, topic, queues, attributes)

@@ -11,6 +11,9 @@
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <target>${project.basedir}/../../../target/clients</target>
     <suite>${project.artifactId}</suite>
+    <tests.jvm></tests.jvm>
+    <tests.parallel>8</tests.parallel>
+    <tests.threads>12</tests.threads>
   </properties>
   <dependencies>
     <dependency>
@@ -32,6 +35,7 @@
         <version>3.5.2</version>
         <configuration>
           <argLine>-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xmx1g "-Duser.home=${target}/last-run/${suite}"
+            ${tests.jvm}
             -Drocketmq.client.rebalance.waitInterval=2000 -Drocketmq.client.rebalance.lockInterval=2000</argLine>
           <redirectTestOutputToFile>true</redirectTestOutputToFile>
           <trimStackTrace>true</trimStackTrace>
@@ -40,8 +44,8 @@
               junit.jupiter.execution.parallel.enabled=true
               junit.jupiter.execution.parallel.mode.default=concurrent
               junit.jupiter.execution.parallel.config.strategy=fixed
-              junit.jupiter.execution.parallel.config.fixed.parallelism=8
-              junit.jupiter.execution.parallel.config.fixed.max-pool-size=12
+              junit.jupiter.execution.parallel.config.fixed.parallelism=${tests.parallel}
+              junit.jupiter.execution.parallel.config.fixed.max-pool-size=${tests.threads}
             </configurationParameters>
           </properties>
         </configuration>

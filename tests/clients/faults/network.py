@@ -63,9 +63,11 @@ class Machine:
 
     def start(self):
         with open(self.log, "ab") as log:
-            # A JVM that is starting must not take the CPU from the servers.
+            # A JVM that is starting must not take the CPU from the servers. Linux may divide the
+            # CPU between process sessions first, so each server has its own.
             command = ["nice", "-n", "-5", *self.inside.split(), *self.command]
-            self.process = subprocess.Popen(command, stdout=log, stderr=log)
+            self.process = subprocess.Popen(command, stdout=log, stderr=log,
+                                            start_new_session=True)
 
     def kill(self):
         self.process.kill()

@@ -1,4 +1,4 @@
-"""Runs the traffic programs (Traffic.java and go/traffic), and reads their events.
+"""Runs the traffic programs (Traffic.java, go/traffic and traffic.py), and reads their events.
 
 A program takes its name and "all" or "producer". The Go program always runs all roles. A program
 uses the topics and groups NAME-plain, NAME-ordered, NAME-requests and NAME-transactions. The body of
@@ -8,7 +8,8 @@ prints one line for each attempt to send and for each delivery, with times in ms
     event ROLE BEGUN ENDED NUMBER ok PLACE
     event ROLE BEGUN ENDED NUMBER failed ERROR
 
-PLACE is BROKER/QUEUE for a send, QUEUE for a consumer, and "-" otherwise.
+PLACE is BROKER/QUEUE for a send, QUEUE for a consumer, and "-" otherwise. The gRPC programs
+always run all their roles, and their PLACE is always "-".
 """
 
 import atexit
@@ -31,12 +32,19 @@ class Traffic:
     def __init__(self, name, roles, out):
         self.name, self.succeeded, self.failed = name, defaultdict(list), defaultdict(list)
         command = [BUILD / "go.traffic"]
-        if name in JARS:
+        jars = (JARS | {"grpc-java": "grpc-java"}).get(name)
+        if name == "grpc-python":
+            command = [BUILD / name / "bin/python", Path(__file__).parents[1] / name / "traffic.py"]
+        elif jars:
             command = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx256m", f"-Duser.home={out / name}",
-                       "-cp", f"{BUILD / JARS[name]}/classes:{BUILD / JARS[name]}/lib/*", "clients.Traffic"]
+                       "-cp", f"{BUILD / jars}/classes:{BUILD / jars}/lib/*", "clients.Traffic"]
+        if name == "grpc-java":
+            # This avoids a deadlock in the client, which README.md describes.
+            command.insert(1, "-XX:ActiveProcessorCount=4")
         self.log, path = out / f"{name}.log", out / f"{name}.events"
         with open(path, "wb") as events, open(self.log, "wb") as log:
-            self.process = subprocess.Popen([*command, name, roles], stdout=events, stderr=log)
+            self.process = subprocess.Popen([*command, name, roles], stdout=events, stderr=log,
+                                            start_new_session=True)
         atexit.register(self.process.kill)
         self.events, self.unread = open(path, errors="replace"), ""
 

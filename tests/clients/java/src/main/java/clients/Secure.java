@@ -35,9 +35,11 @@ public class Secure {
         var hook = new AclClientRPCHook(new SessionCredentials("app", System.getenv("CLIENT_PASSWORD")));
         var producer = new DefaultMQProducer(name, hook);
         producer.setUseTLS(name.endsWith("-tls"));
+        producer.setMqClientApiTimeout((int) Mqadmin.PATIENCE_MS);
         producer.start();
         var consumer = new DefaultMQPushConsumer(name, hook, new AllocateMessageQueueAveragely());
         consumer.setUseTLS(name.endsWith("-tls"));
+        consumer.setMqClientApiTimeout((int) Mqadmin.PATIENCE_MS);
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.setHeartbeatBrokerInterval(1000);
         consumer.setPollNameServerInterval(2000);
