@@ -11,7 +11,6 @@
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <target>${project.basedir}/../../../target/clients</target>
     <suite>${project.artifactId}</suite>
-    <tests.jvm></tests.jvm>
     <tests.parallel>8</tests.parallel>
     <tests.threads>12</tests.threads>
   </properties>
@@ -35,7 +34,6 @@
         <version>3.5.2</version>
         <configuration>
           <argLine>-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xmx1g "-Duser.home=${target}/last-run/${suite}"
-            ${tests.jvm}
             -Drocketmq.client.rebalance.waitInterval=2000 -Drocketmq.client.rebalance.lockInterval=2000</argLine>
           <redirectTestOutputToFile>true</redirectTestOutputToFile>
           <trimStackTrace>true</trimStackTrace>

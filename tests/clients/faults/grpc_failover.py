@@ -46,7 +46,9 @@ class Run:
         for name, flows in FLOWS.items():
             for flow in flows:
                 self.create(f"{name}-{flow.topic}", flow.type)
-        self.clients = [Traffic(name, "all", OUT) for name in FLOWS]
+        # With several groups, this avoids a deadlock in the Java client, which README.md describes.
+        java_options = ["-XX:ActiveProcessorCount=4"] if len(self.groups) > 1 else []
+        self.clients = [Traffic(name, "all", OUT, java_options) for name in FLOWS]
         self.flows = [(client, flow) for client in self.clients for flow in FLOWS[client.name]]
         self.wait_for_progress()
 

@@ -29,7 +29,7 @@ Event = namedtuple("Event", "begun ended number detail")
 class Traffic:
     """A running program. `succeeded` and `failed` map each role to its events."""
 
-    def __init__(self, name, roles, out):
+    def __init__(self, name, roles, out, java_options=()):
         self.name, self.succeeded, self.failed = name, defaultdict(list), defaultdict(list)
         command = [BUILD / "go.traffic"]
         jars = (JARS | {"grpc-java": "grpc-java"}).get(name)
@@ -37,10 +37,7 @@ class Traffic:
             command = [BUILD / name / "bin/python", Path(__file__).parents[1] / name / "traffic.py"]
         elif jars:
             command = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx256m", f"-Duser.home={out / name}",
-                       "-cp", f"{BUILD / jars}/classes:{BUILD / jars}/lib/*", "clients.Traffic"]
-        if name == "grpc-java":
-            # This avoids a deadlock in the client, which README.md describes.
-            command.insert(1, "-XX:ActiveProcessorCount=4")
+                       *java_options, "-cp", f"{BUILD / jars}/classes:{BUILD / jars}/lib/*", "clients.Traffic"]
         self.log, path = out / f"{name}.log", out / f"{name}.events"
         with open(path, "wb") as events, open(self.log, "wb") as log:
             self.process = subprocess.Popen([*command, name, roles], stdout=events, stderr=log,
