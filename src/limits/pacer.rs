@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::Poll;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use futures_util::{pending, poll};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Mutex;
@@ -82,10 +83,19 @@ impl Pacer {
     }
 
     /// Runs `work` within the budget: each poll waits for a turn of low priority.
-    pub async fn paced<T>(&self, work: impl Future<Output = T>) -> T {
+    pub fn paced<T>(&self, work: impl Future<Output = T>) -> impl Future<Output = T> {
+        self.paced_in(None, work)
+    }
+
+    /// Like [`Pacer::paced`], but only one of the tasks that share a `lane` waits for a turn. A
+    /// connection with thousands of tasks then gets no more turns than any other connection.
+    pub async fn paced_in<T>(&self, lane: Option<&Mutex<()>>, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         loop {
-            self.turn(Priority::Low).await;
+            if !self.has_budget(Priority::Low) {
+                let _first = OptionFuture::from(lane.map(Mutex::lock)).await;
+                self.turn(Priority::Low).await;
+            }
             let begun = Instant::now();
             let polled = poll!(&mut work);
             self.spend(begun.elapsed());

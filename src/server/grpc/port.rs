@@ -14,7 +14,7 @@ use hyper::server::conn::http2::Builder;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Mutex, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::body::Body;
@@ -121,14 +121,23 @@ fn turns_clients_away(cut_off_for: Duration) -> bool {
     (1..4).contains(&(cut_off_for.as_secs() % 15))
 }
 
-/// Runs the tasks of hyper within the budget of the [`Pacer`].
+/// Runs the tasks of one connection within the budget of the [`Pacer`].
 #[derive(Clone)]
-struct Paced(Arc<Pacer>);
+struct Paced {
+    pacer: Arc<Pacer>,
+    lane: Arc<Mutex<()>>,
+}
+
+impl Paced {
+    fn run<T>(&self, work: impl Future<Output = T>) -> impl Future<Output = T> {
+        self.pacer.paced_in(Some(&self.lane), work)
+    }
+}
 
 impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Paced {
     fn execute(&self, work: F) {
-        let (pacer, work) = (self.0.clone(), Box::pin(work));
-        tokio::spawn(async move { pacer.paced(work).await });
+        let (paced, work) = (self.clone(), Box::pin(work));
+        tokio::spawn(async move { paced.run(work).await });
     }
 }
 
@@ -156,16 +165,20 @@ async fn run_connection(
     let Ok(Some((identity, read, write))) = opened else {
         return;
     };
-    let (connection, pacer) = (Connection::of(service, identity), &gateway.limits.pacer);
+    let connection = Connection::of(service, identity);
+    let paced = Paced {
+        pacer: gateway.limits.pacer.clone(),
+        lane: Arc::default(),
+    };
     let calls = service_fn(|request: hyper::Request<_>| {
         serve_call(connection.clone(), request.map(Body::new))
             .map(Ok::<_, Infallible>)
             .boxed()
     });
     let io = TokioIo::new(tokio::io::join(AuthorityFilter::new(read), write));
-    let mut serving = Box::pin(http2(pacer).serve_connection(io, calls));
+    let mut serving = Box::pin(http2(paced.clone()).serve_connection(io, calls));
     let drains = tokio::select! {
-        _ = pacer.paced(serving.as_mut()) => false,
+        _ = paced.run(serving.as_mut()) => false,
         () = connection.memory.account.evicted() => false,
         () = connection.becomes_idle(gateway.idle_max) => true,
         () = must_close => true,
@@ -173,13 +186,13 @@ async fn run_connection(
     connection.drain();
     if drains {
         serving.as_mut().graceful_shutdown();
-        let _ = timeout(DRAIN_TIME, pacer.paced(serving.as_mut())).await;
+        let _ = timeout(DRAIN_TIME, paced.run(serving.as_mut())).await;
     }
     connection.close();
 }
 
-fn http2(pacer: &Arc<Pacer>) -> Builder<Paced> {
-    let mut builder = Builder::new(Paced(pacer.clone()));
+fn http2(paced: Paced) -> Builder<Paced> {
+    let mut builder = Builder::new(paced);
     builder
         .timer(TokioTimer::new())
         .auto_date_header(false)
