@@ -29,6 +29,7 @@ const SYS_FLAG_INNER_BATCH: i32 = 1 << 7;
 const PROGRESS_BYTES: u64 = 4 << 20;
 /// The tolerated difference between the old broker's clock and this machine's, in milliseconds.
 const SKEW_MAX_MS: i64 = 5_000;
+const HOUR_MS: i64 = 3_600_000;
 
 /// The state of one conversion.
 pub(super) struct Conversion<'a> {
@@ -102,7 +103,8 @@ impl Conversion<'_> {
     ) -> Result<Pending, ImportError> {
         let (source, mut pending) = (self.source, Pending::default());
         let (log, (_, total)) = (&source.replica.log, self.queues.size(source));
-        let (mut next_report, mut newest_ms) = (0, 0);
+        let (mut next_report, mut newest_ms, mut expired) = (0, 0, 0_u64);
+        let expiry_ms = self.now_ms - i64::from(self.config.retention.hours) * HOUR_MS;
         let end = log.scan(&mut |record| {
             let position = record.physical_offset() as u64;
             if position >= next_report {
@@ -117,9 +119,17 @@ impl Conversion<'_> {
             let place = self.queues.place(record, &self.catalog)?;
             let observed = pending.observe(record, place, source);
             observed.map_err(|what| log.damaged(position, what))?;
+            let is_copied = || place.is_some() && self.catalog.topics.contains_key(record.topic());
+            expired += u64::from(record.store_ms() < expiry_ms && is_copied());
             place.map_or(Ok(()), |place| self.copy_message(record, place.offset))
         })?;
         self.queues.check_complete(&end, source, self.findings);
+        if expired > 0 {
+            self.findings.warn(format!(
+                "{expired} messages are older than fileReservedTime, so the new group may delete \
+                 them soon. To keep them, raise that key before you start the group"
+            ));
+        }
         if newest_ms > self.now_ms.saturating_add(SKEW_MAX_MS) {
             self.findings.warn(format!(
                 "the newest message was stored {} s in the future of this machine's clock. Check \

@@ -156,14 +156,21 @@ impl Observation {
 
 /// Returns the number of queues to observe in each topic. It includes the queues that only a
 /// consumer offset still names, and the internal topics that RocketMQ may not list.
-pub fn queue_counts(tables: &Tables) -> BTreeMap<String, i32> {
-    let mut counts = BTreeMap::from([TIMER_TOPIC, TRANSACTION_HALF_TOPIC].map(|it| (it.into(), 1)));
+pub fn queue_counts(tables: &Tables, conf: &BrokerConf) -> BTreeMap<String, i32> {
+    let mut counts = BTreeMap::from(
+        [SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC].map(|it| (it.into(), 1)),
+    );
     for (name, topic) in &tables.topics.topic_config_table {
         let count = topic.read_queue_nums.max(topic.write_queue_nums);
         counts.insert(name.clone(), count.min(names::QUEUES_MAX as u32) as i32);
     }
     let levels = tables.delay_offsets.offset_table.keys().copied();
-    let levels = levels.map(|level| (SCHEDULE_TOPIC, level));
+    // RocketMQ lists 18 queues for any number of levels, and an offset only after a delivery.
+    let configured = conf.value("messageDelayLevel");
+    let configured = configured.map(|it| it.split_whitespace().count() as i32);
+    let levels = levels
+        .chain(configured)
+        .map(|level| (SCHEDULE_TOPIC, level));
     let rows = tables.offsets.rows();
     let named =
         rows.flat_map(|(topic, _, it)| it.keys().map(move |id| (topic, id.saturating_add(1))));
@@ -205,6 +212,13 @@ mod tests {
         let idle = ["timerCongestNum", "timerOffsetBehind"];
         it.runtime = idle.map(|key| (key.into(), "0".into())).into();
         it
+    }
+
+    #[test]
+    fn every_configured_delay_level_is_observed() {
+        let mut it = Observation::default();
+        set_key(&mut it, "messageDelayLevel", &"1s ".repeat(20));
+        assert_eq!(queue_counts(&it.tables, &it.conf)[SCHEDULE_TOPIC], 20);
     }
 
     #[test]

@@ -132,12 +132,27 @@ impl Queues {
             None => None,
         };
         if place.is_none() {
+            self.check_unreachable(topic, id)?;
             let is_listed = self.unreachable.len() < UNREACHABLE_TOPICS_MAX
                 || self.unreachable.contains_key(topic);
             let name = if is_listed { topic } else { "other topics" };
             *self.unreachable.entry(name.to_string()).or_default() += 1;
         }
         Ok(place)
+    }
+
+    /// Checks that a record without a consume queue can belong to a deleted topic. System topics are
+    /// never deleted, and the records of a deleted topic precede those of its successor.
+    fn check_unreachable(&self, topic: &str, id: i32) -> Result<(), ImportError> {
+        let queues = || self.topics.get(topic).into_iter().flatten();
+        let has_files = queues().any(|(other, queue)| *other == id && queue.has_files());
+        let is_alive = is_tracked(topic) || queues().any(|(_, queue)| !queue.offsets.is_empty());
+        if is_alive && !has_files {
+            let why =
+                format!("consume queue {id} is missing. Restore it, or import another replica");
+            return Err(ImportError::topic(topic, why));
+        }
+        Ok(())
     }
 
     /// Checks, after a scan that reached `end`, that the log has every message that the queues and

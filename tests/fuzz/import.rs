@@ -103,7 +103,7 @@ fn import(root: &Path, is_dry_run: bool) -> (Report, Findings) {
     let dir = tempfile::tempdir().unwrap();
     let keys = format!(
         "storePathRootDir={}\nbrokerIP1=127.0.0.1\nmappedFileSizeCommitLog=1048576\n\
-         cleanFileForciblyEnable=false\ndiskSpaceWarningLevelRatio=100\n",
+         cleanFileForciblyEnable=false\ndiskSpaceWarningLevelRatio=100\nfileReservedTime=1000000\n",
         dir.path().display()
     );
     let import = Import {

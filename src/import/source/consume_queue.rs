@@ -241,6 +241,11 @@ impl ConsumeQueue {
         Ok(Some(Place { offset, tag }))
     }
 
+    /// Returns whether the queue has a file.
+    pub fn has_files(&self) -> bool {
+        !self.files.is_empty()
+    }
+
     /// Checks that all slots with a position below `log_end` have been matched.
     pub fn check_matched(&mut self, log_end: u64) -> Result<(), ImportError> {
         match self.peek(1)?.filter(|slot| slot.position < log_end) {

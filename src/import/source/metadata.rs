@@ -35,6 +35,13 @@ pub(super) fn timer_checkpoint(root: &Path) -> Result<TimerCheckpoint, ImportErr
 pub(super) fn tables(root: &Path, findings: &mut Findings) -> Result<Tables, ImportError> {
     // Without this table, every record would count as part of a deleted topic.
     let topics = table(root, "topics", findings)?;
+    let offsets = root.join("config/consumerOffset.json");
+    if !offsets.exists() && !offsets.with_extension("json.bak").exists() {
+        let path = offsets.display();
+        findings.warn(format!(
+            "{path} is missing, so no consumer group has an offset"
+        ));
+    }
     Ok(Tables {
         topics: topics.ok_or_else(|| ImportError::Missing(root.join("config/topics.json")))?,
         groups: optional_table(root, "subscriptionGroup", findings),

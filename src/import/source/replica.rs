@@ -5,6 +5,7 @@
 //! acknowledged message. Topics and consumer offsets are not in the log, and followers copy them
 //! late or never. They therefore come from the last leader.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::ErrorKind;
@@ -43,10 +44,18 @@ impl Replica {
         if !root.join("config").exists() {
             return Err(ImportError::Missing(root.join("config")));
         }
-        let plain = match configured("storePathCommitLog") {
-            Some(paths) => Vec::from_iter(paths.split(',').map(|it| PathBuf::from(it.trim()))),
-            None => vec![root.join("commitlog")],
-        };
+        let paths = |list: &str| Vec::from_iter(list.split(',').map(|it| PathBuf::from(it.trim())));
+        let mut plain =
+            configured("storePathCommitLog").map_or(vec![root.join("commitlog")], paths);
+        let read_only = configured("readOnlyCommitLogStorePaths").filter(|it| !it.is_empty());
+        for dir in read_only.map(paths).unwrap_or_default() {
+            if !dir.exists() {
+                return Err(ImportError::Missing(dir));
+            }
+            if !plain.contains(&dir) {
+                plain.push(dir);
+            }
+        }
         let dledger = DLedger::read(&root, configured("dLegerSelfId"))?;
         let data = match configured("storePathDLedgerCommitLog") {
             Some(path) => Some(PathBuf::from(path)),
@@ -97,14 +106,23 @@ impl Replica {
             .max())
     }
 
-    fn rank(&self, votes: usize) -> Result<Rank, ImportError> {
+    fn rank(&self, votes: usize, findings: &mut Findings) -> Result<Rank, ImportError> {
         let end = self.log.end()?;
+        if let Some(defect) = &end.defect {
+            let (path, byte) = self.log.locate(end.position);
+            findings.warn(format!(
+                "the comparison of the replicas ignores {} from byte {byte} on ({defect}). Unless \
+                 a crash explains that, the chosen replica may lack messages",
+                path.display()
+            ));
+        }
         let by_epoch = (self.epoch()?.unwrap_or(-1), end.position as i64);
         let in_dledger = self.dledger.as_ref().map(|_| (-1, by_epoch.1));
         Ok(Rank {
             log: end.entry.or(in_dledger).unwrap_or(by_epoch),
             votes,
             consumed: metadata::consumed(&self.root),
+            start: Reverse(self.log.positions().start),
         })
     }
 }
@@ -145,14 +163,16 @@ struct Rank {
     votes: usize,
     /// The sum of all consumer offsets. A slave's copy is never ahead of its master's.
     consumed: i128,
+    /// The position at which the log starts. A rebuilt replica may have only the last file.
+    start: Reverse<u64>,
 }
 
 /// Returns the indexes of the replicas that provide the log and the metadata.
 fn best(ranks: &[Rank]) -> (usize, usize) {
     let all = || (0..ranks.len()).rev();
-    let log = all().max_by_key(|at| ranks[*at]).unwrap_or(0);
+    let log = all().max_by_key(|at| (ranks[*at].log, ranks[*at].start, ranks[*at]));
     let metadata = all().max_by_key(|at| (ranks[*at].votes, ranks[*at]));
-    (log, metadata.unwrap_or(0))
+    (log.unwrap_or(0), metadata.unwrap_or(0))
 }
 
 /// The replicas from which an import reads.
@@ -190,10 +210,12 @@ pub(super) fn choose(
         reason: "it is the only store that was given".to_string(),
     };
     if replicas.len() > 1 {
-        let ranks = (0..replicas.len()).map(|at| replicas[at].rank(votes(at)));
+        check_epochs(replicas, conf)?;
+        let ranks = (0..replicas.len()).map(|at| replicas[at].rank(votes(at), findings));
         let ranks = ranks.collect::<Result<Vec<_>, _>>()?;
         (choice.log, choice.metadata) = best(&ranks);
         choice.reason = reason(replicas, &ranks);
+        warn_of_omissions(replicas, &ranks, &choice, findings);
     }
     let peers = conf
         .value("dLegerPeers")
@@ -218,6 +240,43 @@ pub(super) fn choose(
     Ok(choice)
 }
 
+/// Checks that all logs have an epoch, or none. Otherwise a deposed master could be chosen.
+fn check_epochs(replicas: &[Replica], conf: &BrokerConf) -> Result<(), ImportError> {
+    let (mut has_epochs, mut lacking) = (conf.is_on("enableControllerMode"), None);
+    for replica in replicas {
+        match replica.epoch()? {
+            Some(_) => has_epochs = true,
+            None if replica.log.positions().is_empty() => {}
+            None => lacking = Some(replica.root.join("epochFileCheckpoint")),
+        }
+    }
+    let lacking = lacking.filter(|_| has_epochs);
+    lacking.map_or(Ok(()), |path| Err(ImportError::Missing(path)))
+}
+
+/// Warns of the old messages and the consumer offsets that only other replicas have.
+fn warn_of_omissions(
+    replicas: &[Replica],
+    ranks: &[Rank],
+    choice: &Choice,
+    findings: &mut Findings,
+) {
+    for (replica, rank) in replicas.iter().zip(ranks) {
+        let root = replica.root.display();
+        if rank.start > ranks[choice.log].start && !replica.log.positions().is_empty() {
+            findings.warn(format!(
+                "{root} has older messages than the chosen replica, and they are not imported"
+            ));
+        }
+        if rank.consumed > ranks[choice.metadata].consumed {
+            findings.warn(format!(
+                "{root} has later consumer offsets than the last leader or master. If it led the \
+                 group until the shutdown began, import only that store"
+            ));
+        }
+    }
+}
+
 fn reason(replicas: &[Replica], ranks: &[Rank]) -> String {
     let described = replicas.iter().zip(ranks).map(|(replica, rank)| {
         let end = match (&replica.dledger, rank.log) {
@@ -228,8 +287,8 @@ fn reason(replicas: &[Replica], ranks: &[Rank]) -> String {
         format!("{}: {end}", replica.root.display())
     });
     format!(
-        "no log is more recent, and among equal logs the votes and then the consumer offsets \
-         identify the last leader ({})",
+        "no log is more recent, and no equally recent log starts earlier. The votes and then the \
+         consumer offsets identify the last leader ({})",
         Vec::from_iter(described).join("; ")
     )
 }
@@ -255,6 +314,7 @@ mod tests {
                 log: (term, end),
                 votes,
                 consumed,
+                start: Reverse(0),
             });
             assert_eq!(best(&ranks), expected, "{replicas:?}");
         }

@@ -31,6 +31,10 @@ const CONNECT_ATTEMPTS: usize = 5;
 /// The time in which the name servers must route the copied topics.
 const ROUTED_WITHIN: Duration = Duration::from_secs(60);
 
+const SEND_BACK_WARNING: &str = "WARNING: a draining broker refuses send-backs. Go clients up to \
+    v2.1.2 and old C++ clients ignore that, and lose the messages that they fail to consume. \
+    Upgrade them first.";
+
 #[derive(clap::Args, Debug)]
 pub(in crate::cli) struct MigrateArgs {
     /// The brokerName of the RocketMQ group
@@ -79,7 +83,7 @@ pub(in crate::cli) fn run(args: &MigrateArgs) -> CliResult {
     let new = args.leader(to, true)?;
     let plan = copy::Plan::read(&old, &args.exclude_topic)?;
     say(&format!(
-        "{from} has {} and {}.\n{}",
+        "{from} has {} and {}.\n{}\n{SEND_BACK_WARNING}",
         counted(plan.topics.len() as i64, "topic"),
         counted(plan.groups.len() as i64, "consumer group"),
         order_warning(&plan)

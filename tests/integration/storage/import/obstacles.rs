@@ -273,3 +273,69 @@ fn the_store_of_a_follower_is_imported_with_warnings() {
     let report = site.import("--dry-run --from-dir n2 --from-dir n2");
     assert_line(&report["obstacles"], &["different DLedger nodes"]);
 }
+
+#[test]
+fn a_missing_consume_queue_is_not_taken_for_a_deleted_topic() {
+    for queue in [
+        "Orders/1",
+        "rmq_sys_wheel_timer",
+        "RMQ_SYS_TRANS_HALF_TOPIC",
+    ] {
+        let site = Site::unpack(PLAIN);
+        std::fs::remove_dir_all(site.path("n0/consumequeue").join(queue)).unwrap();
+        let topic = queue.split('/').next().unwrap();
+        assert_line(
+            &site.import("--dry-run")["obstacles"],
+            &[topic, "is missing"],
+        );
+    }
+}
+
+#[test]
+fn the_oldest_log_file_is_found_in_another_replica_or_a_read_only_directory() {
+    let (site, other) = (Site::unpack(PLAIN), Site::unpack(PLAIN));
+    let messages = site.import("--dry-run")["messages"].clone();
+    site.write(
+        "old/00000000000000262144",
+        std::fs::read(site.path(FIRST_FILE)).unwrap(),
+    );
+    std::fs::remove_file(site.path(FIRST_FILE)).unwrap();
+    let options = format!(
+        "--dry-run --from-dir n0 --from-dir {}",
+        other.path("n0").display()
+    );
+    assert_eq!(site.import(&options)["messages"], messages);
+    site.append("old.conf", "readOnlyCommitLogStorePaths=old\n");
+    assert_eq!(site.import("--dry-run")["messages"], messages);
+}
+
+#[test]
+fn damage_does_not_silently_change_the_choice_of_a_replica() {
+    let site = Site::unpack("controller-5.5.0-orderly");
+    site.write("n1/epochFileCheckpoint", "");
+    let report = site.import("--dry-run --from-dir n0 --from-dir n1");
+    assert_line(&report["obstacles"], &["n1/epochFileCheckpoint"]);
+
+    let (site, other) = (Site::unpack(PLAIN), Site::unpack(PLAIN));
+    site.edit(LAST_FILE, |bytes| bytes[100] ^= 1);
+    other.write("n0/config/consumerOffset.json", r#"{"offsetTable":{}}"#);
+    let options = format!(
+        "--dry-run --from-dir n0 --from-dir {}",
+        other.path("n0").display()
+    );
+    let warnings = &site.import(&options)["warnings"];
+    assert_line(warnings, &[LAST_FILE, "may lack messages"]);
+    assert_line(warnings, &["n0 has later consumer offsets"]);
+}
+
+#[test]
+fn messages_that_will_expire_and_missing_offsets_are_reported() {
+    let site = Site::unpack(PLAIN);
+    site.append("new.conf", "fileReservedTime=1\n");
+    for name in ["consumerOffset.json", "consumerOffset.json.bak"] {
+        std::fs::remove_file(site.path("n0/config").join(name)).unwrap();
+    }
+    let warnings = &site.import("--dry-run")["warnings"];
+    assert_line(warnings, &["older than fileReservedTime"]);
+    assert_line(warnings, &["no consumer group has an offset"]);
+}

@@ -49,7 +49,7 @@ pub(super) fn observe(broker: &Broker) -> Result<Observation, CliError> {
     let (conf, tables) = (conf(broker)?, tables(broker)?);
     let runtime = broker.execute(async |node| node.runtime_info().await)?;
     let mut queues = BTreeMap::new();
-    for (topic, count) in queue_counts(&tables) {
+    for (topic, count) in queue_counts(&tables, &conf) {
         let offset = |code, queue| {
             let request = Request::new(code)
                 .with("topic", &topic)
