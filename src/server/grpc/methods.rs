@@ -20,7 +20,7 @@ use crate::protocol::frame::FRAME_BYTES_MAX;
 use crate::protocol::grpc::{self, Code, Content, PATH_PREFIX, Status};
 
 /// The memory of a call beyond its messages and headers, in bytes.
-const CALL_BYTES: usize = 4 * 1024;
+const CALL_BYTES: usize = 12 * 1024;
 /// The size limit of a request that has no message bodies, in bytes.
 const SMALL_REQUEST_BYTES_MAX: usize = 128 * 1024;
 /// The size limit of a telemetry command, in bytes. A command can hold stack traces.
@@ -30,7 +30,12 @@ const SEND_FIELDS_MAX: usize = 65_536;
 const FIELDS_MAX: usize = 4096;
 
 /// Serves one call. The future must be dropped if the client cancels the call.
-pub async fn serve_call(connection: Arc<Connection>, request: Request<Body>) -> Response<Body> {
+///
+/// The call's memory is charged immediately, because the first poll may wait for a long time.
+pub fn serve_call(
+    connection: Arc<Connection>,
+    request: Request<Body>,
+) -> impl Future<Output = Response<Body>> + Send {
     let (head, body) = request.into_parts();
     let header_bytes = head
         .headers
@@ -46,21 +51,23 @@ pub async fn serve_call(connection: Arc<Connection>, request: Request<Body>) -> 
         arrived: Instant::now(),
     };
     incoming.connection.note_call(incoming.arrived);
-    let method = head
-        .uri
-        .path()
-        .strip_prefix(PATH_PREFIX)
-        .unwrap_or_default();
-    let response = dispatch(method, incoming)
-        .await
-        .unwrap_or_else(tonic::Status::into_http);
-    // The call counts until its response has ended.
-    response.map(|body| {
-        Body::new(body.map_frame(move |frame| {
-            let _held = &charge;
-            frame
-        }))
-    })
+    async move {
+        let method = head
+            .uri
+            .path()
+            .strip_prefix(PATH_PREFIX)
+            .unwrap_or_default();
+        let response = dispatch(method, incoming)
+            .await
+            .unwrap_or_else(tonic::Status::into_http);
+        // The call counts until its response has ended.
+        response.map(|body| {
+            Body::new(body.map_frame(move |frame| {
+                let _held = &charge;
+                frame
+            }))
+        })
+    }
 }
 
 type Served = Result<Response<Body>, tonic::Status>;
