@@ -17,6 +17,7 @@ use crate::protocol::grpc::{
     self, ClientType, Code, Command, Duration, FilterExpression, FilterType, PubSub, RetryPolicy,
     Settings, Status, Strategy, TelemetryCommand,
 };
+use crate::protocol::header::language_name;
 use crate::store::SubscriptionGroupConfig;
 use crate::store::state::popped::POP_MESSAGES_MAX;
 
@@ -132,7 +133,7 @@ async fn complete(call: &Call, mut settings: Settings) -> Result<Settings, Statu
             wanted.fifo = Some(group.orderly);
             wanted.receive_batch_size = Some(POP_MESSAGES_MAX as i32);
             wanted.long_polling_timeout = Some(Duration::from_ms(POLL_MAX.as_millis() as i64));
-            retry_policy(&group)
+            retry_policy(&group, language_name(call.caller.sdk.language.0))
         }
         None => {
             return Err(
@@ -192,17 +193,25 @@ pub(super) fn subscription(
     }
 }
 
-/// Converts a group's `groupRetryPolicy`.
-fn retry_policy(group: &SubscriptionGroupConfig) -> RetryPolicy {
-    let next = retry_delays_ms(group.retry_policy.as_deref().unwrap_or_default())
-        .into_iter()
-        .map(Duration::from_ms)
-        .collect();
+/// Converts a group's `groupRetryPolicy` into a kind that the client supports. The Node client
+/// supports only exponential backoff, so it gets the first delay, its growth and the longest delay.
+fn retry_policy(group: &SubscriptionGroupConfig, language: &str) -> RetryPolicy {
+    let delays = retry_delays_ms(group.retry_policy.as_deref().unwrap_or_default());
+    let strategy = if language == "NODE_JS" {
+        let first = delays.first().copied().unwrap_or(0).max(1);
+        let second = delays.get(1).copied().unwrap_or(first);
+        Strategy::ExponentialBackoff(grpc::ExponentialBackoff {
+            initial: Some(Duration::from_ms(first)),
+            max: Some(Duration::from_ms(delays.into_iter().fold(first, i64::max))),
+            multiplier: (second as f32 / first as f32).max(1.0),
+        })
+    } else {
+        let next = delays.into_iter().map(Duration::from_ms).collect();
+        Strategy::CustomizedBackoff(grpc::CustomizedBackoff { next })
+    };
     RetryPolicy {
         max_attempts: group.retry_max_times.max(0).saturating_add(1),
-        strategy: Some(Strategy::CustomizedBackoff(grpc::CustomizedBackoff {
-            next,
-        })),
+        strategy: Some(strategy),
     }
 }
 
@@ -290,7 +299,7 @@ mod tests {
         assert_eq!(retry_delays_ms(listed), [5, 1_500]);
         assert_eq!(retry_delays_ms(growing), [7, 14, 28, 30]);
         assert_eq!(
-            retry_policy(&SubscriptionGroupConfig::new("g")).max_attempts,
+            retry_policy(&SubscriptionGroupConfig::new("g"), "JAVA").max_attempts,
             17
         );
     }

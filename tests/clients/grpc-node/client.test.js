@@ -207,10 +207,7 @@ admin.send(admin.master()[1], "${fixture.name}", zlib.compress(b"text" * 2000), 
   });
 
   it('continues in order after a dead letter', async () => {
-    // The client ignores a retry policy of the type CUSTOMIZED, which is the default.
-    const exponentialRetryPolicy = { initial: 1000, max: 1000, multiplier: 1 };
-    const groupRetryPolicy = { type: 'EXPONENTIAL', exponentialRetryPolicy };
-    const fixture = await Fixture.start('FIFO', { groupRetryPolicy });
+    const fixture = await Fixture.start('FIFO');
     await fixture.push(text => text !== 'm-15');
     await fixture.sendRound('m', { messageGroup: 'one' });
     assert.deepEqual(await fixture.delivered(ROUND + 1), [...round('m'), 'm-15'].sort());
