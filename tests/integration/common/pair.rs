@@ -183,6 +183,18 @@ impl Pair {
         .await;
     }
 
+    /// Kills the master, and waits until `slave` has recorded the loss. A slave that stops before
+    /// then cannot tell what it lacks, and waits for the old master instead of taking over.
+    pub async fn lose_master(&mut self, master: usize, slave: usize) {
+        self.kill(master);
+        let record = self.store(slave).join("lost-master");
+        until(
+            "the slave has recorded the loss of its master",
+            async || record.exists(),
+        )
+        .await;
+    }
+
     pub async fn until_said(&self, at: usize, text: &str) {
         until(text, async || self.log(at).contains(text)).await;
     }

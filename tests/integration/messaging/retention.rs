@@ -89,7 +89,7 @@ async fn a_master_down_for_longer_than_the_retention_follows_its_former_slave() 
     pair.restart_with(1, &lines);
     pair.until_filled(1).await;
     displace(&pair.connect(0).await).await;
-    pair.kill(0);
+    pair.lose_master(0, 1).await;
     pair.promote(1).await;
     let master = pair.connect(1).await;
     displace(&master).await;

@@ -264,7 +264,7 @@ async fn promote_accepts_any_syntax_of_flags_and_file_and_keeps_the_process_name
         .spawn()
         .expect("the program starts");
     pair.until_filled(1).await;
-    pair.kill(0);
+    pair.lose_master(0, 1).await;
 
     pair.promote_by_command(1).await;
 

@@ -183,11 +183,7 @@ async fn an_empty_slave_at_a_new_address_replaces_the_member_with_its_broker_id(
 async fn a_slave_that_has_confirmed_a_send_can_be_promoted_at_once() {
     let mut pair = pair("").await;
     store(&pair, 0, 0..20).await;
-    pair.kill(0);
-    until("the slave has noticed the loss of its master", async || {
-        pair.store(1).join("lost-master").exists()
-    })
-    .await;
+    pair.lose_master(0, 1).await;
     // A slave still has this marker in the first moments after it joins.
     std::fs::write(pair.store(1).join("unfilled"), "").expect("a file");
 

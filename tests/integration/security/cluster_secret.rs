@@ -126,7 +126,7 @@ async fn only_holders_of_the_secret_register_with_a_name_server_or_join_a_master
         NO_PERMISSION
     );
 
-    pair.kill(0);
+    pair.lose_master(0, 1).await;
     pair.promote_by_command(1).await;
 }
 
