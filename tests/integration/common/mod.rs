@@ -4,6 +4,7 @@
 
 pub mod clocks;
 pub mod demo_group;
+pub mod drills;
 pub mod grpc;
 pub mod pair;
 pub mod requests;

@@ -6,18 +6,15 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use quorumlog_chaos::cluster::Deployment;
-use quorumlog_chaos::drill::report::{Report, Run, Verdict};
+use quorumlog_chaos::drill::report::{Run, Verdict};
+
+use crate::common::drills::read_report;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_quorumlog");
 /// A seed that puts the route refresh 4.5 s after the fault.
 const EARLY_REFRESH: &str = "27";
 /// A seed that puts the route refresh 28 s after the fault.
 const LATE_REFRESH: &str = "20";
-
-fn report(out: &Path) -> Report {
-    let json = std::fs::read(out.join("report.json")).expect("a report");
-    serde_json::from_slice(&json).expect("a report")
-}
 
 /// Runs one repetition, and asserts that the guarantees about messages held.
 fn run(drill: &str, seed: &str) -> Run {
@@ -36,7 +33,7 @@ fn run(drill: &str, seed: &str) -> Run {
         !real_store.exists(),
         "a temporary node inherited a variable"
     );
-    let mut drill = report(out.path()).drills.remove(0);
+    let mut drill = read_report(out.path()).drills.remove(0);
     for promise in &drill.promises {
         let is_slow = promise.verdict == Verdict::Slow;
         assert!(promise.verdict == Verdict::Held || is_slow, "{promise:?}");
@@ -108,7 +105,7 @@ async fn a_watch_covers_every_group_and_does_not_overlook_a_lost_group() {
     second.start(0).expect("a restart");
     lines.for_each(|line| println!("{line}"));
     running.wait().expect("an exit status");
-    let both = report(dir.path());
+    let both = read_report(dir.path());
     let names = Vec::from_iter(both.drills.iter().map(|drill| drill.name.as_str()));
     assert_eq!(names, ["watch broker-a", "watch broker-b"]);
     assert_eq!(both.verdict, Verdict::Held);
@@ -118,7 +115,7 @@ async fn a_watch_covers_every_group_and_does_not_overlook_a_lost_group() {
     second.kill(0);
     let output = watch("1s").args(["--hook", "true"]).output();
     assert_eq!(output.expect("the program").status.code(), Some(2));
-    let drills = report(dir.path()).drills;
+    let drills = read_report(dir.path()).drills;
     assert_eq!(drills[0].verdict, Verdict::Held);
     let reason = drills[1].reason.as_deref().unwrap_or_default();
     assert!(reason.contains("unknown"), "{reason}");

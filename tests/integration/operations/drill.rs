@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use quorumlog_chaos::drill::report::{Drill, Report, Verdict};
 use rustix::process::{Pid, Signal, kill_process_group};
 
+use crate::common::drills::read_report;
 use crate::common::{Cluster, Setup};
 
 /// Runs a drill and returns its report. It uses loopback, so that it needs no privileges.
@@ -259,8 +260,7 @@ async fn a_drill_skips_the_replica_check_when_followers_serve_no_reads() {
     let output = pause_leader_of(&cluster, out.path())
         .output()
         .expect("the program");
-    let json = std::fs::read(out.path().join("report.json")).expect("a report");
-    let report: Report = serde_json::from_slice(&json).expect("a report");
+    let report = read_report(out.path());
     let promise = |id: &str| {
         let found = report.drills[0].promises.iter().find(|one| one.id == id);
         found.unwrap_or_else(|| panic!("no {id}\n{}", text(&output)))

@@ -1,10 +1,12 @@
 //! The commands on a cluster that enforces TLS and access control.
 
+use quorumlog_chaos::drill::report::Verdict;
 use quorumlog_chaos::wire::Identity;
 
 use super::fixture::*;
 use super::tls;
 use crate::common::Setup;
+use crate::common::drills::read_report;
 
 const TLS: &str = "tls.enable=true\ntls.client.trustCertPath=ca.pem\n";
 const PLAIN_ACL: &str = "accounts:\n- accessKey: legacy\n  secretKey: 12345678\n  \
@@ -95,21 +97,17 @@ async fn the_commands_use_credentials_and_tls() {
             true,
             "msg/s",
         ),
-        (
-            "root",
-            "drill watch --namesrv NAMING --for 2s",
-            false,
-            "held          Every acknowledged message",
-        ),
     ] {
         let (succeeded, output) = call(user, &words.replace("NAMING", &naming)).await;
-        // The exit code of `drill watch` depends on whether a busy machine has caused an outage.
-        let is_expected_exit = succeeded == succeeds || words.starts_with("drill watch");
         assert!(
-            is_expected_exit && output.contains(expected),
+            succeeded == succeeds && output.contains(expected),
             "{user}: {words}: {output}"
         );
     }
+    let (_, output) = call("root", &format!("drill watch --namesrv {naming} --for 2s")).await;
+    let watch = read_report(&dir.join("drill-report")).drills.remove(0);
+    let no_loss = watch.promises.iter().find(|promise| promise.id == "rpo");
+    assert_eq!(no_loss.expect(&output).verdict, Verdict::Held, "{output}");
     write(
         "plain_acl.yml",
         &PLAIN_ACL.replace("  defaultTopicPerm: PUB\n", ""),
