@@ -18,8 +18,9 @@ from test_definitions import DefinitionsTest
 
 # Number of round-robin sends that reaches every queue and every node.
 ROUND = 16
-# The shortest invisible time of a receive call.
-INVISIBLE_SECONDS = 10
+# The invisible time of messages that are redelivered. On a busy machine, a round of acknowledgements
+# can take longer than the minimum of 10 s.
+INVISIBLE_SECONDS = 40
 PATIENCE = 90
 # Only the timeout differs from the defaults, for busy machines.
 CONFIG = clients.configuration(request_timeout=30)
