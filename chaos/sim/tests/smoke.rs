@@ -55,9 +55,12 @@ fn an_isolated_leader_with_a_slow_clock_serves_no_stale_reads() {
 }
 
 /// A node loses a sealed segment, its vote and its newest segment under load.
+///
+/// Only the loss of the active segment stops a node. A segment that is deleted while the log rolls
+/// over is repaired like any sealed segment, so the newest segment is deleted three times.
 #[test]
 fn a_node_that_loses_files_recovers_them() {
-    let files = [LostFile::Deleted(0), LostFile::Vote, LostFile::Newest];
+    let files = [LostFile::Deleted(0), LostFile::Vote].into_iter();
     let lose = |(file, at_ms)| Fault {
         at_ms,
         for_ms: 0,
@@ -71,8 +74,8 @@ fn a_node_that_loses_files_recovers_them() {
         body: (1000, 2000),
         segment_bytes: 16 << 10,
         faults: files
-            .into_iter()
-            .zip([3500, 4200, 4900])
+            .chain([LostFile::Newest; 3])
+            .zip([3500, 4200, 4900, 4950, 5000])
             .map(lose)
             .collect(),
         ..Plan::new(50, 10)
