@@ -1,6 +1,7 @@
 //! The interfaces that a transport implements for the broker.
 
 use std::net::{SocketAddr, SocketAddrV4};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -17,9 +18,16 @@ pub trait Responder: Send + Sync {
     fn respond(self: Box<Self>, outcome: Outcome);
 }
 
+/// Returns a number that is unique within this process. All transports must take the ids of their
+/// connections from here, because they share one registry of clients.
+pub fn next_id() -> u64 {
+    static NEXT_ID: AtomicU64 = AtomicU64::new(1);
+    NEXT_ID.fetch_add(1, Ordering::Relaxed)
+}
+
 /// An open connection to a client.
 pub trait ClientChannel: Send + Sync {
-    /// Returns an identifier of the connection that is unique within this process.
+    /// Returns the identifier of the connection, which comes from [`next_id`].
     fn id(&self) -> u64;
 
     /// Returns the client's address.

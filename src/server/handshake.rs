@@ -2,7 +2,6 @@
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::FutureExt;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -10,7 +9,7 @@ use tokio::net::TcpStream;
 
 use super::gateway::Gateway;
 use super::proxy::read_header;
-use crate::api::{Owner, Principal};
+use crate::api::{Owner, Principal, next_id};
 use crate::limits::{LogRateLimit, Permit};
 use crate::tls::{Accepted, Acceptor, Transport};
 
@@ -36,12 +35,6 @@ pub(crate) struct Identity {
     pub principal: Principal,
     /// See [`Caller::is_peer`](crate::api::Caller::is_peer).
     pub is_peer: bool,
-}
-
-/// Returns a new value for [`ClientChannel::id`](crate::api::ClientChannel::id).
-pub(super) fn next_id() -> u64 {
-    static NEXT_ID: AtomicU64 = AtomicU64::new(1);
-    NEXT_ID.fetch_add(1, Ordering::Relaxed)
 }
 
 /// Identifies the client and performs the TLS handshake, if there is one. Returns `None` if the

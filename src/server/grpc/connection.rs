@@ -12,11 +12,11 @@ use tokio::time::{Instant, sleep_until};
 
 use super::framing::Memory;
 use super::session::Session;
-use crate::api::{ClientChannel, Owner, Principal};
+use crate::api::{ClientChannel, Owner, Principal, next_id};
 use crate::broker::connection_closed;
 use crate::broker::context::node::Node;
 use crate::cluster::router::Router;
-use crate::server::handshake::{Identity, next_id};
+use crate::server::handshake::Identity;
 
 /// The number of sends with an unknown result that a node remembers.
 const UNKNOWN_SENDS_MAX: usize = 65_536;

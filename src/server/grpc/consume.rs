@@ -19,14 +19,13 @@ use super::telemetry::{POLL_MAX, subscription};
 use crate::api::{
     AckRequest, BatchAckRequest, Cause, ChangeInvisibleRequest, ClientChannel, ClientRequest,
     ClientResponse, DeadLetterRequest, Outcome, PopRequest, PopResponse, PopSource, QueueAck,
-    Refusal, RenewRequest,
+    Refusal, RenewRequest, next_id,
 };
 use crate::limits::Pacer;
 use crate::protocol::body::{EXPRESSION_TAG, Subscription};
 use crate::protocol::filter::lists_tag;
 use crate::protocol::grpc::{self, Code, Content, Resource, Status, Timestamp};
 use crate::protocol::message::{Record, split_records};
-use crate::server::handshake::next_id;
 use crate::store::state::popped::POP_MESSAGES_MAX;
 
 /// The shortest long poll and the bounds of an invisible time, as in RocketMQ's proxy.

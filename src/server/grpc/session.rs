@@ -20,14 +20,13 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::framing::{Charge, Memory, Use};
 use super::handles::transaction_id;
 use super::message::{from_record, is_expensive};
-use crate::api::{ClientChannel, HalfMessageRef, Outcome, ServerCommand};
+use crate::api::{ClientChannel, HalfMessageRef, Outcome, ServerCommand, next_id};
 use crate::limits::Pacer;
 use crate::protocol::body::{ConsumeType, ConsumerData, Heartbeat, Subscription};
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
 use crate::protocol::grpc::{self, Code, Command, Status, TelemetryCommand};
 use crate::protocol::message::{Record, property};
-use crate::server::handshake::next_id;
 
 /// The number of idempotency keys, and of attempt ids, that a session remembers.
 const HISTORY_MAX: usize = 128;

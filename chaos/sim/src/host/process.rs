@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
+use quorumlog::api::next_id;
 use quorumlog::config::Config;
 use quorumlog::node::{self, StartOptions};
 use quorumlog_raft::Committed;
@@ -234,7 +235,7 @@ impl BrokerProcess {
 
 /// Accepts connections on `port` until the listener fails.
 ///
-/// `connected` receives the number, the client address and the stream of a connection. It returns
+/// `connected` receives the id, the client address and the stream of a connection. It returns
 /// the task that serves the connection.
 pub(crate) async fn serve<F: Future<Output = ()> + Send + 'static>(
     interface: &Interface,
@@ -245,14 +246,14 @@ pub(crate) async fn serve<F: Future<Output = ()> + Send + 'static>(
         Ok(listener) => listener,
         Err(error) => return error,
     };
-    let mut connection = 0;
+    let mut client_port: u16 = 0;
     loop {
         let (stream, ip) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => return error,
         };
-        connection += 1;
-        let client = SocketAddr::new(ip, connection as u16);
-        tokio::spawn(connected(connection, client, stream));
+        client_port = client_port.wrapping_add(1);
+        let client = SocketAddr::new(ip, client_port);
+        tokio::spawn(connected(next_id(), client, stream));
     }
 }
