@@ -420,7 +420,16 @@ impl Group {
     pub async fn status(&self) -> Status {
         let inner = &self.inner;
         let metrics = inner.metrics.borrow_watched().clone();
-        let role_state = RoleState::of(&metrics);
+        let (appended, durable) = (inner.log.appended(), inner.log.durable());
+        // The vote is read after the indexes, so a truncated log is never reported in the old term.
+        let (vote_term, voted_for) = match inner.log.vote() {
+            Some(vote) if vote.term > metrics.current_term => (vote.term, vote.voted_for),
+            _ => (
+                metrics.vote.leader_id.term,
+                metrics.vote.leader_id.voted_for,
+            ),
+        };
+        let role_state = RoleState::of(&metrics).after_vote(vote_term);
         let applied = *inner.applied.borrow();
         let index = |id: Option<EntryId>| id.map(|id| id.index);
         Status {
@@ -429,12 +438,11 @@ impl Group {
             role: role_state.role,
             term: role_state.term,
             // Term 0 has no real vote, only the one under which the first membership was written.
-            voted_for: (metrics.vote.leader_id.term > 0)
-                .then_some(candidate_of(metrics.vote.leader_id.voted_for)),
+            voted_for: (vote_term > 0).then_some(candidate_of(voted_for)),
             leader: role_state.leader,
             ready: inner.view.borrow().ready,
-            appended: index(inner.log.appended()),
-            durable: index(inner.log.durable()),
+            appended: index(appended),
+            durable: index(durable),
             committed: metrics.local_committed.as_ref().map(|id| id.index()),
             applied: index(applied.id),
             first_position: inner.log.reader().first_position(),

@@ -58,6 +58,25 @@ impl RoleState {
             members: membership.nodes().map(|(node, _)| *node).collect(),
         }
     }
+
+    /// Returns the state after the node has stored a vote of `term`.
+    ///
+    /// openraft publishes its metrics only after it has stored the vote and changed the log for the
+    /// new leader. Until then, the metrics describe a term that has ended.
+    pub(crate) fn after_vote(self, term: u64) -> RoleState {
+        if term <= self.term {
+            return self;
+        }
+        RoleState {
+            role: match self.role {
+                Role::Leader => Role::Follower,
+                role => role,
+            },
+            term,
+            leader: None,
+            ..self
+        }
+    }
 }
 
 /// Returns whether the applied state includes every write that was acknowledged before this process
@@ -243,6 +262,22 @@ mod tests {
             leader,
             voters: vec![1, 2, 3],
             members: vec![1, 2, 3],
+        }
+    }
+
+    #[test]
+    fn a_stored_vote_of_a_later_term_ends_the_published_term() {
+        let leader = part(Role::Leader, 5, Some(1));
+        let follower = part(Role::Follower, 5, Some(2));
+        let stopped = part(Role::Stopped, 5, None);
+        for (published, stored_term, expected) in [
+            (&leader, 4, leader.clone()),
+            (&leader, 5, leader.clone()),
+            (&leader, 6, part(Role::Follower, 6, None)),
+            (&follower, 6, part(Role::Follower, 6, None)),
+            (&stopped, 6, part(Role::Stopped, 6, None)),
+        ] {
+            assert_eq!(published.clone().after_vote(stored_term), expected);
         }
     }
 
