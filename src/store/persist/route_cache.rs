@@ -7,6 +7,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use parking_lot::Mutex;
+
 use crate::store::format::codec;
 use crate::store::format::command::{NodeInfo, TopicConfig};
 use crate::store::state::State;
@@ -17,6 +19,11 @@ const CACHE_BYTES: u64 = 8 * 1024 * 1024;
 const LOCK_TRIES: usize = 50;
 /// Pause between two attempts to acquire sled's file lock.
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
+
+/// Keeps the latest database open until the next one is opened, which a broker never does. sled
+/// panics if the fsync that closes a database fails, so a node on a failing disk would abort instead
+/// of reporting its error. Closing is unnecessary, because every write is flushed.
+static KEPT_OPEN: Mutex<Option<sled::Db>> = Mutex::new(None);
 
 /// Rows to write to one table. A `None` value removes the row. If `all` is set, rows that are not
 /// listed are removed too.
@@ -156,6 +163,7 @@ impl RouteCache {
             .path(path)
             .cache_capacity(CACHE_BYTES)
             .flush_every_ms(None);
+        *KEPT_OPEN.lock() = None;
         let mut opened = config.open();
         for _ in 0..LOCK_TRIES {
             if !opened.as_ref().is_err_and(is_locked) {
@@ -165,6 +173,7 @@ impl RouteCache {
             opened = config.open();
         }
         let db = opened?;
+        *KEPT_OPEN.lock() = Some(db.clone());
         Ok(RouteCache {
             topics: db.open_tree("topics")?,
             nodes: db.open_tree("nodes")?,
