@@ -84,11 +84,12 @@ pub(super) fn run(args: &ServeArgs) -> CliResult {
     for warning in config.warnings.iter().chain(&config.exposures()) {
         tracing::warn!("{warning}");
     }
-    let runtime = runtime(
-        Builder::new_multi_thread()
-            .worker_threads(workers())
-            .thread_name("broker"),
-    )?;
+    let mut builder = Builder::new_multi_thread();
+    // Tokio reads this variable itself.
+    if std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
+        builder.worker_threads(workers());
+    }
+    let runtime = runtime(builder.thread_name("broker"))?;
     let outcome = runtime.block_on(serve(config, args));
     // A task that is inside `block_in_place` outlives the timers, and panics when it next uses one.
     // The node has stopped, so that thread must not abort the exit or the restart.
