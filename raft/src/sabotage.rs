@@ -42,8 +42,12 @@ registry! {
     SegmentNameUnsynced = "segment-name-unsynced";
     /// A failed fsync is retried, and its data is acknowledged.
     SyncRetried = "sync-retried";
-    /// Injected bug: the durable mark records the written position instead of the fsynced position.
+    /// The durable mark records the written position instead of the fsynced position.
     MarkAhead = "mark-ahead";
+    /// A direct write repeats the last partial block of the log without reading it first.
+    PartialBlockUnread = "partial-block-unread";
+    /// The zeros that precede the log's growth start one block early.
+    ZerosOverEntries = "zeros-over-entries";
     /// Recovery truncates the log at damage before the durable mark.
     DamageTruncated = "damage-cut";
     /// Truncation keeps the first conflicting entry.

@@ -219,6 +219,11 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
         key("storePathRootDir", PATH, Derived("`$HOME/store`"), "The data directory."),
         key("mappedFileSizeCommitLog", number("bytes", MIB, 4096 * MIB), Fixed("67108864"),
             "The size of a log segment."),
+        key("commitLogDirectIo", Flag, Fixed("true"),
+            "Whether `SYNC_FLUSH` writes the log with [direct I/O](durability.md#direct-io)."),
+        key("commitLogCacheBytes", number("bytes", MIB, 1 << 40), Fixed("8388608"),
+            "The memory for the newest log entries, which consumers and replicas read without \
+             the disk."),
         key("diskReserveBytes", number("bytes", 0, LONG), Fixed("536870912"),
             "The [free space](durability.md#disk-reserve) below which sends are refused."),
         key("catchUpBytesPerSecond", number("bytes/s", MIB, 1 << 40), Fixed("33554432"),

@@ -206,6 +206,8 @@ impl Config {
             ),
             ("flushIntervalCommitLog", &self.flush_interval.as_millis()),
             ("mappedFileSizeCommitLog", &self.segment_bytes),
+            ("commitLogDirectIo", &self.direct_io),
+            ("commitLogCacheBytes", &self.cache_bytes),
             ("raftHeartbeatInterval", &self.heartbeat.as_millis()),
             ("raftElectionTimeoutMin", &self.election_min.as_millis()),
             ("raftElectionTimeoutMax", &self.election_max.as_millis()),

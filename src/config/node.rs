@@ -74,6 +74,10 @@ pub struct Config {
     pub flush_interval: Duration,
     /// The size of a log segment in bytes (`mappedFileSizeCommitLog`).
     pub segment_bytes: u64,
+    /// Whether `SYNC_FLUSH` uses direct I/O (`commitLogDirectIo`).
+    pub direct_io: bool,
+    /// The memory for the newest log entries, in bytes (`commitLogCacheBytes`).
+    pub cache_bytes: usize,
     /// The interval of Raft heartbeats (`raftHeartbeatInterval`). At most half of `election_min`.
     pub heartbeat: Duration,
     /// The lower bound of the election timeout (`raftElectionTimeoutMin`).
@@ -286,6 +290,8 @@ impl Config {
             sync_flush: sync_flush(&source, &mut warnings)?,
             flush_interval: source.millis("flushIntervalCommitLog")?,
             segment_bytes: source.number("mappedFileSizeCommitLog")?,
+            direct_io: source.flag("commitLogDirectIo")?,
+            cache_bytes: source.number("commitLogCacheBytes")?,
             heartbeat: source.millis("raftHeartbeatInterval")?,
             election_min: source.millis("raftElectionTimeoutMin")?,
             election_max: source.millis("raftElectionTimeoutMax")?,

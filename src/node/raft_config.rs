@@ -13,6 +13,8 @@ pub(super) fn raft_config(config: &Config) -> RaftConfig {
         peer_whitelist: [&config.access.admins[..], &config.access.peers].concat(),
         epoch_payload: begin_epoch_payload,
         segment_bytes: config.segment_bytes,
+        direct_io: config.direct_io,
+        cache_bytes: config.cache_bytes,
         flush: if config.sync_flush {
             FlushMode::Sync
         } else {

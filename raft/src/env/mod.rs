@@ -18,6 +18,9 @@ use bytes::BytesMut;
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 
+/// The alignment of offsets, lengths and memory addresses for direct I/O, in bytes.
+pub const DIRECT_BLOCK: usize = 4096;
+
 /// A file opened for positioned reads and writes. Shared between the log writer and readers.
 // No caller needs to know whether a file is empty.
 #[allow(clippy::len_without_is_empty)]
@@ -117,6 +120,16 @@ pub trait Files: Send + Sync + 'static {
     ///
     /// Fails if the file cannot be opened or created.
     fn open(&self, path: &Path, create: bool) -> io::Result<Arc<dyn LogFile>>;
+    /// Opens an existing file for writes that bypass the page cache and are aligned to
+    /// [`DIRECT_BLOCK`]. An fsync of any handle of the file covers them. Returns `None` if the file
+    /// system is not suitable.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be opened.
+    fn open_direct(&self, _path: &Path) -> io::Result<Option<Arc<dyn LogFile>>> {
+        Ok(None)
+    }
     /// Returns the sorted names of the entries of a directory.
     ///
     /// # Errors

@@ -3,24 +3,29 @@
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Once, OnceLock};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::BytesMut;
 use futures_util::future::BoxFuture;
-use rustix::fs::{Advice, FallocateFlags};
+use rustix::fs::{Advice, AtFlags, CWD, FallocateFlags, FsWord, OFlags, StatxFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::{
-    Clock, DEAD_AFTER, DirLock, Env, Files, LogFile, Net, PeerListener, PeerStream, WriterMode,
+    Clock, DEAD_AFTER, DIRECT_BLOCK, DirLock, Env, Files, LogFile, Net, PeerListener, PeerStream,
+    WriterMode,
 };
 
 /// Maximum number of buffers in one `pwritev` call (the kernel's `IOV_MAX`).
 const MAX_BUFFERS: usize = 1024;
+
+/// The `statfs` types of ext4 and XFS, which overwrite blocks in place. On a copy-on-write file
+/// system, writing a block twice would use up the space that was preallocated for a segment.
+const DIRECT_FILE_SYSTEMS: [FsWord; 2] = [0xef53, 0x5846_5342];
 
 static SYNC_TIMES: OnceLock<Box<dyn Fn(Duration) + Send + Sync>> = OnceLock::new();
 
@@ -46,7 +51,34 @@ impl Env {
 #[derive(Clone, Copy, Debug, Default)]
 struct RealFiles;
 
-struct RealFile(File);
+struct RealFile {
+    file: File,
+    /// The file's device and inode number, once they have been needed.
+    identity: OnceLock<(u64, u64)>,
+}
+
+impl RealFile {
+    fn shared(file: File) -> Arc<dyn LogFile> {
+        let identity = OnceLock::new();
+        Arc::new(RealFile { file, identity })
+    }
+}
+
+/// Returns the device and inode number of the file at `path`, and its length.
+///
+/// The query leaves out the timestamps. Since Linux 6.13, reading them makes the file's next write
+/// update the inode.
+fn identify(path: &Path) -> io::Result<((u64, u64), u64)> {
+    let fields = StatxFlags::INO | StatxFlags::SIZE;
+    match rustix::fs::statx(CWD, path, AtFlags::empty(), fields) {
+        Ok(it) => {
+            let device = rustix::fs::makedev(it.stx_dev_major, it.stx_dev_minor);
+            Ok(((device, it.stx_ino), it.stx_size))
+        }
+        // Kernels before 4.11 lack `statx`.
+        Err(_) => std::fs::metadata(path).map(|it| ((it.dev(), it.ino()), it.len())),
+    }
+}
 
 struct RealLock {
     /// Closing this file releases the lock.
@@ -71,7 +103,7 @@ impl LogFile for RealFile {
                 .take(MAX_BUFFERS)
                 .map(IoSlice::new)
                 .collect();
-            let written = match rustix::io::pwritev(&self.0, &slices, offset) {
+            let written = match rustix::io::pwritev(&self.file, &slices, offset) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(written) => written,
                 Err(Errno::INTR) => continue,
@@ -93,7 +125,7 @@ impl LogFile for RealFile {
         let mut done = 0;
         while done < len {
             match self
-                .0
+                .file
                 .read_at(&mut into[start + done..], offset + done as u64)
             {
                 Ok(0) => break,
@@ -119,7 +151,7 @@ impl LogFile for RealFile {
         into.resize(start + len, 0);
         let result: io::Result<Option<usize>> = loop {
             let mut slices = [IoSliceMut::new(&mut into[start..])];
-            match rustix::io::preadv2(&self.0, &mut slices, offset, ReadWriteFlags::NOWAIT) {
+            match rustix::io::preadv2(&self.file, &mut slices, offset, ReadWriteFlags::NOWAIT) {
                 Ok(read) => break Ok(Some(read)),
                 Err(Errno::INTR) => {}
                 // A file system without `RWF_NOWAIT` support is treated as a cache miss.
@@ -133,7 +165,7 @@ impl LogFile for RealFile {
 
     fn sync_data(&self) -> io::Result<()> {
         let begun = Instant::now();
-        self.0.sync_data()?;
+        self.file.sync_data()?;
         if let Some(observe) = SYNC_TIMES.get() {
             observe(begun.elapsed());
         }
@@ -141,7 +173,7 @@ impl LogFile for RealFile {
     }
 
     fn forget_cached(&self) -> io::Result<()> {
-        Ok(rustix::fs::fadvise(&self.0, 0, None, Advice::DontNeed)?)
+        Ok(rustix::fs::fadvise(&self.file, 0, None, Advice::DontNeed)?)
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
@@ -152,7 +184,7 @@ impl LogFile for RealFile {
             return Ok(());
         }
         loop {
-            match rustix::fs::fallocate(&self.0, FallocateFlags::empty(), from, len - from) {
+            match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), from, len - from) {
                 Ok(()) => return Ok(()),
                 Err(Errno::INTR) => {}
                 // Without `fallocate`, use a sparse file. It also reads as zeros, but is slower to
@@ -164,19 +196,54 @@ impl LogFile for RealFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.set_len(len)
+        self.file.set_len(len)
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.0.metadata()?.len())
+        Ok(self.file.metadata()?.len())
     }
 
     fn len_at(&self, path: &Path) -> io::Result<u64> {
-        let (open, named) = (self.0.metadata()?, std::fs::metadata(path)?);
-        if (open.dev(), open.ino()) != (named.dev(), named.ino()) {
-            return Err(io::Error::other("another file has its name"));
+        let own = match self.identity.get() {
+            Some(own) => own,
+            None => {
+                let open = self.file.metadata()?;
+                self.identity.get_or_init(|| (open.dev(), open.ino()))
+            }
+        };
+        match identify(path)? {
+            (named, len) if named == *own => Ok(len),
+            _ => Err(io::Error::other("another file has its name")),
         }
-        Ok(open.len())
+    }
+}
+
+/// Opens a file with `O_DIRECT`, or returns `None` if its file system or device is not suitable.
+fn open_direct(path: &Path) -> io::Result<Option<File>> {
+    #[repr(align(4096))]
+    struct Block([u8; DIRECT_BLOCK]);
+
+    // ext4 with `data=journal` accepts the flag, and then uses the page cache.
+    let alignment = rustix::fs::statx(CWD, path, AtFlags::empty(), StatxFlags::DIOALIGN);
+    let is_emulated = alignment.is_ok_and(|it| {
+        it.stx_mask & StatxFlags::DIOALIGN.bits() != 0 && it.stx_dio_offset_align == 0
+    });
+    if is_emulated || !DIRECT_FILE_SYSTEMS.contains(&rustix::fs::statfs(path)?.f_type) {
+        return Ok(None);
+    }
+    let probed = OpenOptions::new()
+        .read(true)
+        .write(true)
+        .custom_flags(OFlags::DIRECT.bits().cast_signed())
+        .open(path)
+        // The read fails if the device needs a larger alignment.
+        .and_then(|file| {
+            file.read_at(&mut Block([0; DIRECT_BLOCK]).0, 0)
+                .map(|_| file)
+        });
+    match probed {
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(None),
+        probed => probed.map(Some),
     }
 }
 
@@ -192,7 +259,16 @@ impl Files for RealFiles {
             .create(create)
             .truncate(false)
             .open(path)?;
-        Ok(Arc::new(RealFile(file)))
+        Ok(RealFile::shared(file))
+    }
+
+    fn open_direct(&self, path: &Path) -> io::Result<Option<Arc<dyn LogFile>>> {
+        let file = open_direct(path)?;
+        if file.is_none() {
+            static LOGGED: Once = Once::new();
+            LOGGED.call_once(|| tracing::info!(path = %path.display(), "the log uses buffered writes, because direct I/O needs ext4 without data=journal, or XFS"));
+        }
+        Ok(file.map(RealFile::shared))
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {

@@ -125,8 +125,11 @@ pub struct RaftConfig {
     /// Maximum rate, in bytes per second, at which a replica that is far behind reduces its lag
     /// while writes are committing.
     pub catch_up_rate: u64,
-    /// Size in bytes of the in-memory cache of recent log entries, which serves replication.
+    /// Size in bytes of the in-memory cache of recent log entries, which serves replication and
+    /// reads at the tail.
     pub cache_bytes: usize,
+    /// Whether [`FlushMode::Sync`] appends with direct I/O where the file system supports it.
+    pub direct_io: bool,
     /// Lets a majority of empty nodes create the group without the unreachable voters
     /// (`--bootstrap`).
     ///
@@ -168,6 +171,7 @@ impl RaftConfig {
             catch_up_rate: 32 << 20,
             // Enough for a follower that lags slightly.
             cache_bytes: 8 << 20,
+            direct_io: true,
             bootstraps: false,
             repairs: true,
             must_match: Vec::new(),

@@ -398,6 +398,7 @@ async fn open_log(config: &RaftConfig, env: &Env) -> Result<Log, StartError> {
         node: config.node,
         segment_bytes: config.segment_bytes,
         cache_bytes: config.cache_bytes,
+        direct_io: config.direct_io,
         reserve: config.disk_reserve / 2,
         flush: config.flush,
     };

@@ -41,4 +41,6 @@ pub(crate) struct Options {
     /// Bytes that must remain free on the disk after the next segment is preallocated.
     pub reserve: u64,
     pub flush: FlushMode,
+    /// Whether [`FlushMode::Sync`] appends with direct I/O where the file system supports it.
+    pub direct_io: bool,
 }

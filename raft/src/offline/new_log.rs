@@ -79,6 +79,7 @@ impl NewLog {
             node: config.node,
             segment_bytes: config.segment_bytes,
             cache_bytes: 0,
+            direct_io: false,
             reserve: 0,
             flush: FlushMode::Async {
                 interval: Duration::from_secs(1),

@@ -169,6 +169,7 @@ impl Recovery {
             node: config.node,
             segment_bytes: config.segment_bytes,
             cache_bytes: 0,
+            direct_io: false,
             reserve: 0,
             flush: FlushMode::Sync,
         };

@@ -95,6 +95,7 @@ impl StoreBuilder<TypeConfig, LogStore, Positioned, tempfile::TempDir> for Fresh
             node: 0,
             segment_bytes: self.segment_bytes,
             cache_bytes: self.cache_bytes,
+            direct_io: true,
             reserve: 0,
             flush: FlushMode::Sync,
         };

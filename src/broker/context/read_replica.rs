@@ -16,7 +16,7 @@ static MEMORY_BYTES: LazyLock<u64> =
     LazyLock::new(|| Meminfo::current().map_or(0, |info| info.mem_total));
 
 impl Node {
-    /// Returns the number of bytes at the end of the log that are assumed to be in the page cache.
+    /// Returns the number of bytes at the end of the log within which a consumer is not slow.
     pub(crate) fn recent_bytes(&self) -> u64 {
         *MEMORY_BYTES / 100 * self.config.in_memory_percent
     }

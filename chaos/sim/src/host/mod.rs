@@ -137,6 +137,8 @@ impl Host {
         let seed = plan.seed.wrapping_mul(31).wrapping_add(node);
         let disk = FaultyFiles::new(seed);
         disk.set_cold(plan.cache_miss_percent);
+        // About one node in seven has no direct I/O.
+        disk.set_direct_io(!seed.is_multiple_of(7));
         disk.set_pace(plan.disk_latency.0, plan.disk_latency.1);
         Host {
             node,

@@ -54,7 +54,10 @@ impl FsyncFailDisk {
             fs_err::write(&longest, "4").map_err(ClusterError::io(longest))
         };
         let image = self.backing.join("img");
-        mount_image(&image, "", page_wise, "-o errors=continue", &self.mount)
+        // With the default, `dioread_nolock`, Linux 7.3 fails every read of a block whose first
+        // write has failed, until the next mount. The page cache would then hide nothing.
+        let options = "-o errors=continue,dioread_lock";
+        mount_image(&image, "", page_wise, options, &self.mount)
     }
 
     /// Discards data that is only in the page cache, as a power cut does. No process may have open

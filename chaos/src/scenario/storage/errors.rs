@@ -4,8 +4,8 @@
 
 use super::readback::{read_all, read_back};
 use super::{
-    exits_with_error, kill_one, may_exit, small_segments, start, start_large, start_on_disks,
-    wait_segments, wipe,
+    DIRECT_IO, exits_with_error, kill_one, may_exit, small_segments, start, start_large,
+    start_on_disks, wait_segments, wipe,
 };
 use crate::cluster::disk::DiskHome;
 use crate::cluster::fsync_fail_disk::FsyncFailDisk;
@@ -64,7 +64,9 @@ pub async fn fsyncgate(run: &mut Run) -> Result {
     let home = DiskHome::create()?;
     let disk = Arc::new(FsyncFailDisk::create(home.path(), "n0", REAL_BYTES)?);
     run.keep((Arc::clone(&disk), home));
-    let mut setup = small_segments(run);
+    // Only buffered writes can leave lost data in the page cache. Even seeds use direct I/O.
+    let is_direct = run.seed.is_multiple_of(2);
+    let mut setup = small_segments(run).with(DIRECT_IO, &is_direct.to_string());
     let store = disk.path().join("store");
     setup.stores = vec![store.clone(), run.dir.join("n1"), run.dir.join("n2")];
     run.start_loaded(setup, 200).await?;
@@ -151,7 +153,9 @@ pub async fn read_only(run: &mut Run) -> Result {
 }
 
 pub async fn interrupted(run: &mut Run) -> Result {
-    start(run).await?;
+    // A file size limit does not shorten a direct write: the kernel rejects the unaligned length.
+    let setup = small_segments(run).with(DIRECT_IO, "false");
+    run.start_loaded(setup, 200).await?;
     let leader = run.cluster.leader().await?;
     for at in [leader, (leader + 1) % 3] {
         let pid = run.cluster[at].pid()?;

@@ -18,13 +18,18 @@ use super::prelude::*;
 use crate::cluster::damage::{segments as segment_files, wipe_dir};
 use crate::history::{NODE, WIPE};
 
+const DIRECT_IO: &str = "commitLogDirectIo";
+
 /// Time allowed for a node to exit after a fault, or to refuse to start.
 const ENDS_WITHIN: Duration = secs(20);
 
 /// Returns the default setup with small segments, so that a short run produces sealed segments,
-/// index files and checkpoints. The disk reserve is far below the size of a test disk.
+/// index files and checkpoints. The disk reserve is far below the size of a test disk. Every third
+/// seed writes the log through the page cache, and the others use direct I/O.
 fn small_segments(run: &Run) -> Setup {
+    let is_direct = !run.seed.is_multiple_of(3);
     run.setup()
+        .with(DIRECT_IO, &is_direct.to_string())
         .with("mappedFileSizeCommitLog", "1048576")
         .with("diskReserveBytes", "33554432")
 }

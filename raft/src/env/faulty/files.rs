@@ -7,13 +7,15 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 
-use super::super::{DirLock, Files, LogFile};
+use super::super::{DIRECT_BLOCK, DirLock, Files, LogFile};
 use super::{Change, FaultyFiles, Inode, Op, Rename, apply_name, names_in, write};
 
 struct FaultyFile {
     disk: FaultyFiles,
     inode: usize,
     epoch: u64,
+    /// Whether writes must be aligned, as with `O_DIRECT`.
+    is_direct: bool,
     _open: Arc<()>,
 }
 
@@ -23,13 +25,8 @@ struct FaultyLock {
     epoch: u64,
 }
 
-impl Files for FaultyFiles {
-    fn create_dir_all(&self, _: &Path) -> io::Result<()> {
-        let disk = self.disk();
-        disk.alive(disk.epoch)
-    }
-
-    fn open(&self, path: &Path, create: bool) -> io::Result<Arc<dyn LogFile>> {
+impl FaultyFiles {
+    fn open_as(&self, path: &Path, create: bool, is_direct: bool) -> io::Result<Arc<dyn LogFile>> {
         let mut disk = self.disk();
         let epoch = disk.epoch;
         disk.alive(epoch)?;
@@ -47,8 +44,27 @@ impl Files for FaultyFiles {
             disk: self.clone(),
             inode,
             epoch,
+            is_direct,
             _open: open,
         }))
+    }
+}
+
+impl Files for FaultyFiles {
+    fn create_dir_all(&self, _: &Path) -> io::Result<()> {
+        let disk = self.disk();
+        disk.alive(disk.epoch)
+    }
+
+    fn open(&self, path: &Path, create: bool) -> io::Result<Arc<dyn LogFile>> {
+        self.open_as(path, create, false)
+    }
+
+    fn open_direct(&self, path: &Path) -> io::Result<Option<Arc<dyn LogFile>>> {
+        let is_supported = !self.disk().lacks_direct_io;
+        is_supported
+            .then(|| self.open_as(path, false, true))
+            .transpose()
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
@@ -166,6 +182,11 @@ impl FaultyFile {
 
 impl LogFile for FaultyFile {
     fn write_all_at(&self, buffers: &[&[u8]], offset: u64) -> io::Result<()> {
+        let sizes = buffers.iter().flat_map(|it| [it.as_ptr().addr(), it.len()]);
+        let mut sizes = sizes.chain([offset as usize]);
+        if self.is_direct && sizes.any(|size| !size.is_multiple_of(DIRECT_BLOCK)) {
+            return Err(io::ErrorKind::InvalidInput.into());
+        }
         self.change(Op::Write, |_| Change::Write {
             offset: offset as usize,
             bytes: buffers.concat(),

@@ -2,8 +2,9 @@
 //!
 //! Operations fail on demand, and a simulated power loss discards data that was not fsynced. The
 //! model is stricter than real file systems: a new file can vanish unless its directory is fsynced,
-//! and any subset of the sectors of an unsynced write can survive. This file holds the state and
-//! the fault controls; `files` implements the file system traits.
+//! and any subset of the 512-byte sectors of an unsynced write can survive, each wholly or not at
+//! all. That also holds for direct writes, which may be in the device's cache. This file holds the
+//! state and the fault controls; `files` implements the file system traits.
 
 mod files;
 use parking_lot::{Mutex, MutexGuard};
@@ -78,6 +79,8 @@ struct Disk {
     off: bool,
     /// If set, `forget_cached` has no effect, so data of a failed fsync stays readable.
     keeps_cache: bool,
+    /// If set, the file system does not support direct I/O.
+    lacks_direct_io: bool,
     /// Every open file holds a clone, so the reference count gives the number of open files.
     open: Arc<()>,
     /// Peak number of files that were open at the same time.
@@ -246,6 +249,11 @@ impl FaultyFiles {
     /// Disables `LogFile::forget_cached`, which has no effect on some real file systems either.
     pub fn keep_cached(&self) {
         self.disk().keeps_cache = true;
+    }
+
+    /// Sets whether the file system supports direct I/O, which it does by default.
+    pub fn set_direct_io(&self, is_supported: bool) {
+        self.disk().lacks_direct_io = !is_supported;
     }
 
     /// Returns the number of attempted operations of class `op`.

@@ -15,8 +15,10 @@ use crate::env::faulty::FaultyFiles;
 use crate::log::{Log, Vote};
 use crate::types::EntryId;
 
-/// Segment capacity in bytes, enough for a few entries.
+/// Segment capacity in bytes, enough for a few entries. Appends to such a segment are buffered.
 const SEGMENT: u64 = 400;
+/// A capacity of whole blocks, which permits direct I/O.
+const DIRECT_SEGMENT: u64 = 8192;
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -235,8 +237,8 @@ fn started(mut answer: Answer) -> Answer {
     }
 }
 
-async fn round(files: &FaultyFiles, model: &mut Model, steps: &[Step]) {
-    let Ok(log) = open(files, SEGMENT) else {
+async fn round(files: &FaultyFiles, model: &mut Model, segment: u64, steps: &[Step]) {
+    let Ok(log) = open(files, segment) else {
         // Only the scheduled power loss can make this fail. The caller reopens the log without one.
         return;
     };
@@ -258,14 +260,14 @@ async fn round(files: &FaultyFiles, model: &mut Model, steps: &[Step]) {
     model.collect();
 }
 
-async fn survives(seed: u64, rounds: Vec<(Vec<Step>, u64)>) {
+async fn survives(seed: u64, segment: u64, rounds: Vec<(Vec<Step>, u64)>) {
     let files = FaultyFiles::new(seed);
     let mut model = Model::default();
     for (steps, power) in rounds {
         files.cut_after(power);
-        round(&files, &mut model, &steps).await;
+        round(&files, &mut model, segment, &steps).await;
         files.power_cycle();
-        let log = match open(&files, SEGMENT) {
+        let log = match open(&files, segment) {
             Ok(log) => log,
             Err(error) => panic!("the log does not open after a power loss: {error}"),
         };
@@ -306,11 +308,12 @@ async fn a_new_directory_needs_resync_wherever_its_first_start_is_interrupted() 
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 800, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn data_reported_durable_survives_any_power_loss(
         seed in any::<u64>(),
+        segment in prop::sample::select(&[SEGMENT, DIRECT_SEGMENT]),
         rounds in prop::collection::vec((prop::collection::vec(step(), 1..25), 0..120u64), 1..5),
     ) {
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -318,6 +321,6 @@ proptest! {
             .start_paused(true)
             .build()
             .expect("a runtime");
-        runtime.block_on(survives(seed, rounds));
+        runtime.block_on(survives(seed, segment, rounds));
     }
 }

@@ -2,6 +2,7 @@
 
 mod crash;
 mod damage;
+mod direct;
 mod lost_files;
 mod open_files;
 mod operations;

@@ -125,6 +125,21 @@ async fn a_patch_is_not_written_over_entries_that_came_after_a_truncation() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_append_does_not_undo_a_repair_of_the_last_block() {
+    let (files, other) = (log_of("111").await, log_of("111").await);
+    let log = open(&files, BIG).expect("opens");
+    flip(&files, &segment_path(0), HEADER + 70..HEADER + 71);
+    // This append reads the damaged block, and keeps it for the next append.
+    append_all(&log, 1, 3, &["13"]).await;
+    let held = log.hold(0).await.expect("read").expect("a segment");
+    let entries = proven(&held.extent, &other).expect("proven");
+    log.patch(&held, entries).await.expect("patched");
+    append_all(&log, 1, 4, &["14"]).await;
+    let checked = held.extent.check(held.extent.beginning(), u64::MAX);
+    assert!(matches!(checked, Ok(Checked::Intact)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_check_repairs_each_damaged_block_before_the_next_one_fails() {
     let files = three_segments().await;
     let [vote, id] = [VOTE, NODE_ID].map(|name| Path::new(DIR).join(name));

@@ -19,6 +19,7 @@ fn options(dir: &Path) -> Options {
         node: 1,
         segment_bytes: SEGMENT,
         cache_bytes: 4096,
+        direct_io: true,
         reserve: 0,
         flush: FlushMode::Sync,
     }

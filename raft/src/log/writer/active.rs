@@ -5,9 +5,11 @@ use std::io;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
+use super::direct::DirectAppender;
 use crate::env::LogFile;
 use crate::log::format::header::{self, Mark};
 use crate::log::format::segment::Segment;
+use crate::log::shared::Shared;
 use crate::sabotage::{self, Sabotage};
 use crate::types::{EntryId, Position};
 
@@ -15,6 +17,8 @@ use crate::types::{EntryId, Position};
 pub(super) struct Active {
     pub segment: Arc<Segment>,
     pub file: Arc<dyn LogFile>,
+    /// The state of direct I/O, or `None` if appends use the page cache.
+    pub direct: Option<DirectAppender>,
     /// Length of the file when the segment became active. The writer never shortens it.
     pub len: u64,
     pub mark_sequence: u64,
@@ -31,6 +35,37 @@ pub(super) struct Syncing {
 }
 
 impl Active {
+    /// Makes `segment`, whose file is `file`, the active segment. `mark` is its newest durable mark.
+    pub fn new(
+        shared: &Shared,
+        segment: Arc<Segment>,
+        file: Arc<dyn LogFile>,
+        (mark_sequence, mark): (u64, Mark),
+    ) -> io::Result<Active> {
+        let len = file.len()?;
+        let is_direct = shared.options.direct_io && shared.options.flush.waits();
+        let direct = is_direct.then(|| shared.files.open_direct(&segment.path));
+        let direct = direct.transpose()?.flatten();
+        Ok(Active {
+            segment,
+            file,
+            direct: direct.map(|direct| DirectAppender::new(direct, len)),
+            len,
+            mark_sequence,
+            mark,
+            unmarked_groups: 0,
+        })
+    }
+
+    /// Writes `buffers` at `position`, which is the end of the log. Does not fsync.
+    pub fn append(&mut self, buffers: &[&[u8]], position: Position) -> io::Result<()> {
+        let offset = self.segment.offset(position);
+        match &mut self.direct {
+            Some(direct) => direct.append(self.file.as_ref(), buffers, offset),
+            None => self.file.write_all_at(buffers, offset),
+        }
+    }
+
     /// Fails if the file no longer has the segment's name, or was truncated.
     pub fn check_linked(&self) -> io::Result<()> {
         let what = match self.file.len_at(&self.segment.path) {

@@ -6,6 +6,7 @@
 
 mod active;
 mod background;
+mod direct;
 mod purge;
 mod repair;
 mod roll;
@@ -18,6 +19,7 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
 use self::active::{Active, Syncing};
+use self::direct::DirectAppender;
 use super::format::codec::{FRAME_BYTES, Record, encode_frame};
 use super::format::header::Mark;
 use super::format::purged::PurgedFile;
@@ -88,14 +90,7 @@ impl Writer {
         let active = match start.active {
             Some((segment, mark_sequence, mark)) => {
                 let file = shared.files.open(&segment.path, false)?;
-                Some(Active {
-                    len: file.len()?,
-                    file,
-                    segment,
-                    mark_sequence,
-                    mark,
-                    unmarked_groups: 0,
-                })
+                Some(Active::new(&shared, segment, file, (mark_sequence, mark))?)
             }
             None => None,
         };
@@ -137,7 +132,14 @@ impl Writer {
             self.poison(&error, Vec::new());
             return Err(error);
         }
+        if self.shared.queue.is_empty() {
+            self.guarded(|writer| writer.direct().map_or(Ok(()), DirectAppender::zero_ahead))?;
+        }
         Ok(true)
+    }
+
+    fn direct(&mut self) -> Option<&mut DirectAppender> {
+        self.active.as_mut()?.direct.as_mut()
     }
 
     fn one(&mut self, job: Job) -> io::Result<()> {
@@ -296,9 +298,7 @@ impl Writer {
                 buffers.push(&record.payload);
             }
         }
-        active
-            .file
-            .write_all_at(&buffers, active.segment.offset(first))?;
+        active.append(&buffers, first)?;
         self.written = written;
         self.written_generation = self.pending.generation;
         self.dirty = true;

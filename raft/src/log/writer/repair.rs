@@ -13,7 +13,13 @@ use crate::log::shared::queue::Repair;
 impl Writer {
     pub(super) fn repair(&mut self, what: Repair) -> io::Result<()> {
         match what {
-            Repair::Entries(extent, entries) => extent.write(&entries),
+            Repair::Entries(extent, entries) => {
+                // The next append would otherwise write damaged bytes over the repair.
+                if let Some(direct) = self.direct() {
+                    direct.invalidate();
+                }
+                extent.write(&entries)
+            }
             Repair::Header(extent) => {
                 let active = self.active.as_ref();
                 let active = active.filter(|active| active.segment.header == extent.header);

@@ -43,18 +43,12 @@ impl Writer {
         if let Some((full, end)) = before {
             segment::release_unused(files.as_ref(), &full, end)?;
         }
-        self.active = Some(Active {
-            len: file.len()?,
-            file,
-            unmarked_groups: 0,
-            mark_sequence: 1,
-            mark: Mark {
-                position: segment.header.first,
-                last: segment.header.prev,
-                committed,
-            },
-            segment,
-        });
+        let mark = Mark {
+            position: segment.header.first,
+            last: segment.header.prev,
+            committed,
+        };
+        self.active = Some(Active::new(&self.shared, segment, file, (1, mark))?);
         self.prepare_next();
         Ok(())
     }

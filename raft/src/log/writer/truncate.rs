@@ -28,15 +28,8 @@ impl Writer {
         };
         let file = self.shared.files.open(&keep.path, false)?;
         let block = header::read_block(file.as_ref())?;
-        let (mark_sequence, mark) = header::read_mark(&block).unwrap_or_default();
-        let mut active = Active {
-            segment: keep,
-            file,
-            len: 0,
-            unmarked_groups: 0,
-            mark_sequence,
-            mark,
-        };
+        let mark = header::read_mark(&block).unwrap_or_default();
+        let mut active = Active::new(&self.shared, keep, file, mark)?;
         // Lower both durable marks first: a mark beyond the new end would make the truncation look
         // like damage. Write them unconditionally, because after a failed fsync the values just
         // read may exist only in the page cache.
@@ -48,8 +41,14 @@ impl Writer {
         self.vote.save_newest(Some(active.segment.header.first))?;
         self.unlink(dropped.iter().rev())?;
         segment::truncate(active.file.as_ref(), &active.segment, end)?;
-        active.len = active.file.len()?;
-        self.active = Some(active);
+        // The length of the file may have changed.
+        let mark = (active.mark_sequence, active.mark);
+        self.active = Some(Active::new(
+            &self.shared,
+            active.segment,
+            active.file,
+            mark,
+        )?);
         self.moved_to(last, end, generation);
         Ok(())
     }
