@@ -88,6 +88,8 @@ registry! {
     LateRefused = "late-refused";
     /// A forwarded write that gets no response from the leader is reported as refused.
     UnansweredRefused = "unanswered-refused";
+    /// Each write of a forwarded batch receives the result of the next write.
+    BatchResultsShifted = "batch-results-shifted";
     /// The Raft core waits for the disk.
     DiskOnCore = "disk-on-core";
     /// Each process locks a different file in the data directory.

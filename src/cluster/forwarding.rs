@@ -17,9 +17,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use self::cancel::{CancelOnDrop, Cancellations};
-use self::wire::{Forwarded, PeerAnswer, PeerRequest};
+use self::wire::{BatchedWrite, Forwarded, PeerAnswer, PeerRequest};
 use super::clock::PeerTime;
-use super::request::Request;
+use super::request::{PeerReply, Request};
 use super::stats::downtime::Ledger;
 use crate::api::{Cause, Outcome, Principal, Refusal};
 use crate::limits::{Limits, Permit};
@@ -84,7 +84,7 @@ impl Forwarding {
             .flatten()
     }
 
-    /// Forwards a request to `node`. Returns the outcome and the node's applied index, or `None` if
+    /// Forwards a read to `node`. Returns the outcome and the node's applied index, or `None` if
     /// the node cannot serve the request and has changed nothing. Dropping the future cancels a
     /// long poll at `node`.
     ///
@@ -98,29 +98,19 @@ impl Forwarding {
         request: &Request,
         give_up: Instant,
     ) -> Result<Option<(Outcome, u64)>, CallError> {
-        let has_own_share = request.body.kind().is_write()
-            || give_up > request.deadline
-            || request.caller.principal == Principal::Node;
+        let has_own_share =
+            give_up > request.deadline || request.caller.principal == Principal::Node;
         let _turn = if has_own_share {
             None
         } else {
             timeout_at(give_up, self.reads.acquire()).await.ok()
         };
-        let left = give_up.saturating_duration_since(Instant::now());
-        if left <= RESPONSE_MARGIN {
-            return Err(CallError::NotSent(
-                "the request timed out before it was forwarded".to_string(),
-            ));
-        }
+        let left = time_left(give_up)?;
         let is_long_poll = !request.long_poll().is_zero();
         let long_poll = is_long_poll.then(|| self.cancellations.next_number());
         let forwarded = Forwarded {
             long_poll,
-            caller: request.caller,
-            id: request.id,
-            is_retry: request.is_retry,
-            was_delayed: request.was_delayed,
-            budget_ms: (left - RESPONSE_MARGIN).as_millis() as u32,
+            ..routing_state(request, left)
         };
         let call = PeerRequest::Forward(&request.body, forwarded).encode();
         if let Err(too_large) = check_size(&call) {
@@ -133,10 +123,6 @@ impl Forwarding {
         }
         match PeerAnswer::decode(answer?) {
             Ok(PeerAnswer::Served { applied, outcome }) => Ok(Some((outcome, applied))),
-            Ok(PeerAnswer::Lost) => {
-                let why = "the node lost leadership before the outcome was known";
-                Err(CallError::NoAnswer(why.to_string()))
-            }
             Ok(_) => Ok(None),
             Err(why) => Err(CallError::NoAnswer(why.to_string())),
         }
@@ -150,10 +136,57 @@ impl Forwarding {
         request: &Request,
         give_up: Instant,
     ) -> Result<Option<(Outcome, u64)>, CallError> {
+        self.unless_replaced(leader, self.ask(leader, request, give_up))
+            .await
+    }
+
+    /// Forwards writes to `leader` in one call, and returns the result of each. The call ends at the
+    /// earliest deadline, or soon after another node becomes the leader. Calls reach the leader in
+    /// the order in which they were first polled.
+    ///
+    /// # Errors
+    ///
+    /// Like [`Forwarding::ask`]. An error applies to all writes.
+    pub async fn ask_batch(
+        &self,
+        leader: NodeId,
+        requests: &[&Request],
+    ) -> Result<Vec<PeerReply>, CallError> {
+        let deadlines = requests.iter().map(|request| request.deadline);
+        let give_up = deadlines.min().expect("a batch has at least one write");
+        let left = time_left(give_up)?;
+        let writes = requests.iter().map(|request| {
+            let own = left + (request.deadline - give_up);
+            BatchedWrite::new(&request.body, routing_state(request, own))
+        });
+        let call = PeerRequest::Batch(writes.collect()).encode();
+        if let Err(too_large) = check_size(&call) {
+            return Ok(vec![PeerReply::Served(Err(too_large)); requests.len()]);
+        }
+        let call = self.group.call(leader, call, left);
+        let answer = self.unless_replaced(leader, call).await?;
+        match PeerAnswer::decode(answer) {
+            Ok(PeerAnswer::Batch(replies)) if replies.len() == requests.len() => Ok(replies),
+            Ok(PeerAnswer::NotServed) => Ok(vec![PeerReply::NotServed; requests.len()]),
+            Ok(_) => Err(CallError::NoAnswer(
+                "the response does not match the batch".into(),
+            )),
+            Err(why) => Err(CallError::NoAnswer(why.to_string())),
+        }
+    }
+
+    /// Waits for a call to `leader`, but fails soon after another node becomes the leader.
+    async fn unless_replaced<T>(
+        &self,
+        leader: NodeId,
+        call: impl Future<Output = Result<T, CallError>>,
+    ) -> Result<T, CallError> {
         tokio::select! {
             biased;
-            answer = self.ask(leader, request, give_up) => answer,
-            () = self.replaced(leader) => Err(replaced()),
+            answer = call => answer,
+            () = self.replaced(leader) => {
+                Err(CallError::NoAnswer("another node has become the leader".to_string()))
+            }
         }
     }
 
@@ -254,11 +287,8 @@ impl Forwarding {
         let call = PeerRequest::Write(command).encode();
         check_size(&call)?;
         let left = deadline.saturating_duration_since(Instant::now());
-        let answer = tokio::select! {
-            biased;
-            answer = self.group.call(leader, call, left) => answer,
-            () = self.replaced(leader) => Err(replaced()),
-        };
+        let call = self.group.call(leader, call, left);
+        let answer = self.unless_replaced(leader, call).await;
         match answer.map(PeerAnswer::decode) {
             Ok(Ok(PeerAnswer::Written { applied })) => Ok(applied),
             Ok(Ok(_)) => Err(Refusal::NotLeader { leader: None }),
@@ -292,8 +322,26 @@ impl Forwarding {
     }
 }
 
-fn replaced() -> CallError {
-    CallError::NoAnswer("another node has become the leader".to_string())
+/// Returns the time until `give_up`, unless a response could not arrive by then.
+fn time_left(give_up: Instant) -> Result<Duration, CallError> {
+    let left = give_up.saturating_duration_since(Instant::now());
+    if left <= RESPONSE_MARGIN {
+        let why = "the request timed out before it was forwarded";
+        return Err(CallError::NotSent(why.to_string()));
+    }
+    Ok(left)
+}
+
+/// Returns the routing state of a request whose response is due after `left`.
+fn routing_state(request: &Request, left: Duration) -> Forwarded {
+    Forwarded {
+        long_poll: None,
+        caller: request.caller,
+        id: request.id,
+        is_retry: request.is_retry,
+        was_delayed: request.was_delayed,
+        budget_ms: (left - RESPONSE_MARGIN).as_millis() as u32,
+    }
 }
 
 /// Refuses a request that is larger than the peer link accepts.

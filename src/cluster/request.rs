@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorumlog_raft::NodeId;
+use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -110,7 +111,7 @@ impl Request {
 }
 
 /// The result of a request that a peer forwarded to this node.
-#[derive(Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum PeerReply {
     /// This node served the request that a peer forwarded.
     Served(Outcome),

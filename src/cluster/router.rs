@@ -4,14 +4,17 @@
 //! to the sender, which looks for the leader again. `reads` and `writes` describe the two paths.
 //! The router is generic over the handlers' node type, so it does not depend on the broker.
 
+mod batches;
 pub(super) mod decision;
+mod outbox;
 pub(crate) mod peer_slot;
 mod peers;
 mod reads;
 mod writes;
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -21,8 +24,9 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use self::decision::{Access, Decision, decide};
+use self::outbox::Outbox;
 use super::Cluster;
-use super::endpoint::{Endpoint, Endpoints, Handler, Placement};
+use super::endpoint::{Endpoint, Endpoints, Placement};
 
 use super::endpoint::authorizer::Authorizer;
 use super::request::{PeerReply, ReplyTo, Request};
@@ -52,12 +56,17 @@ pub struct Router<N: 'static> {
     observe: fn(&N, &Request),
     /// The longest time that a write waits for a leader or a lease (`writeHoldTimeout`).
     write_hold: Duration,
+    /// The number of requests that have arrived.
+    arrivals: AtomicU64,
     held_writes: Mutex<HeldWrites<N>>,
+    outbox: Outbox<Box<Pending<N>>>,
 }
 
 /// The writes that wait for a leader. They stay in arrival order, so a client's latest write wins.
 struct HeldWrites<N: 'static> {
-    waiting: VecDeque<Box<Pending<N>>>,
+    /// The writes by [`Pending::arrival`]. A write whose attempt fails is held later than the
+    /// writes that arrived during the attempt.
+    waiting: BTreeMap<u64, Box<Pending<N>>>,
     /// Whether a task is retrying the writes that wait for a leader.
     draining: bool,
 }
@@ -67,6 +76,8 @@ struct Pending<N: 'static> {
     router: Arc<Router<N>>,
     endpoint: &'static Endpoint<N>,
     request: Request,
+    /// The request's position in the order of arrival at this node.
+    arrival: u64,
     reply_to: ReplyTo,
     /// The request's share of the write queue or of the queued reads, once it waits.
     permit: Option<Permit>,
@@ -89,13 +100,13 @@ enum Served {
     ClientGone,
 }
 
-/// The result of one attempt to forward a request.
-enum Forwarded {
-    /// This node can serve the request itself.
-    NotNeeded,
-    Served(Served),
+/// The next step of a request that needs the leader.
+enum Step {
+    ServeHere,
+    Forward(NodeId),
+    End(Served),
     /// No node can serve the request yet. Holds the refusal to return if the request times out.
-    NotYet(Refusal),
+    Wait(Refusal),
 }
 
 impl<N: Send + Sync> Router<N> {
@@ -113,10 +124,12 @@ impl<N: Send + Sync> Router<N> {
             endpoints,
             observe,
             write_hold,
+            arrivals: AtomicU64::new(0),
             held_writes: Mutex::new(HeldWrites {
-                waiting: VecDeque::new(),
+                waiting: BTreeMap::new(),
                 draining: false,
             }),
+            outbox: Outbox::new(),
         })
     }
 
@@ -147,12 +160,15 @@ impl<N: Send + Sync> Router<N> {
         if request.forwarded_by.is_none() {
             request.deadline = request.arrived + endpoint.time_limit;
             (self.observe)(&self.node, &request);
+            // A request that waits must not keep the transport's whole receive buffer alive.
+            request.body.detach();
         }
         let poll_permit = self.admit_poll(&mut request);
         let mut pending = Box::new(Pending {
             poll_permit,
             user_changes,
             _sequence_number: None,
+            arrival: self.arrivals.fetch_add(1, Ordering::Relaxed),
             router: self.clone(),
             endpoint,
             request,
@@ -160,19 +176,15 @@ impl<N: Send + Sync> Router<N> {
             permit: None,
         });
         pending.assign_sequence_number(endpoint.time_limit);
-        match (&endpoint.handler, endpoint.placement) {
+        match endpoint.placement {
             // Queue behind the held writes, so that this write cannot overtake them.
-            (_, Placement::Write(_)) if self.held_writes().draining => {
-                pending.detached().hold(self.no_leader());
+            Placement::Write(_) if self.held_writes().draining => pending.hold(self.no_leader()),
+            Placement::Write(_) => pending.serve_write(),
+            _ => {
+                // A pull can carry an offset, which must not overtake an earlier commit.
+                self.flush_outbox();
+                self.begin_read(pending);
             }
-            (Handler::Write(prepare, _), Placement::Write(_))
-                if self.decide(endpoint.placement, &pending.request) == Decision::Local =>
-            {
-                let prepared = prepare(&self.node, &pending.request);
-                pending.propose(prepared);
-            }
-            (_, Placement::Write(_)) => begin(pending.detached().serve_write()),
-            _ => self.begin_read(pending.detached()),
         }
     }
 
@@ -242,13 +254,6 @@ fn begin(work: impl Future<Output = ()> + Send + 'static) {
 }
 
 impl<N: Send + Sync> Pending<N> {
-    /// Copies the request out of the receive buffer, so a long wait does not keep the whole buffer
-    /// alive.
-    fn detached(mut self: Box<Self>) -> Box<Self> {
-        self.request.body.detach();
-        self
-    }
-
     /// Returns whether this is a local client's send that has no sequence number yet.
     fn lacks_sequence_number(&self) -> bool {
         matches!(
@@ -294,36 +299,23 @@ impl<N: Send + Sync> Pending<N> {
             )
     }
 
-    /// Decides which node serves the request, and makes one forwarding attempt if that is a peer.
-    async fn forward_once(&mut self) -> Forwarded {
-        let served = match self.router.decide(self.endpoint.placement, &self.request) {
-            Decision::Local => return Forwarded::NotNeeded,
-            Decision::WaitForLease(refusal) => return Forwarded::NotYet(refusal.into()),
-            Decision::WaitForLeader => return Forwarded::NotYet(self.router.no_leader()),
-            Decision::NotServed => Served::ReturnedToPeer,
-            Decision::Refuse(refusal) => Served::Here(Err(refusal.into())),
-            Decision::Forward(_) if self.waits_for_session() => {
-                return Forwarded::NotYet(self.router.no_leader());
-            }
-            Decision::Forward(leader) => match self.forward(leader).await {
-                Ok(outcome) => Served::Elsewhere(outcome),
-                Err(refusal @ Refusal::NoQuorum(_)) => return Forwarded::NotYet(refusal),
-                Err(refusal @ Refusal::Unknown(_)) if self.may_repeat() => {
-                    self.request.is_retry = true;
-                    return Forwarded::NotYet(refusal);
-                }
-                Err(refusal) => Served::Here(Err(refusal)),
-            },
-        };
-        Forwarded::Served(served)
+    /// Decides which node serves the request.
+    fn next_step(&self) -> Step {
+        match self.router.decide(self.endpoint.placement, &self.request) {
+            Decision::Local => Step::ServeHere,
+            Decision::WaitForLease(refusal) => Step::Wait(refusal.into()),
+            Decision::WaitForLeader => Step::Wait(self.router.no_leader()),
+            Decision::NotServed => Step::End(Served::ReturnedToPeer),
+            Decision::Refuse(refusal) => Step::End(Served::Here(Err(refusal.into()))),
+            Decision::Forward(_) if self.waits_for_session() => Step::Wait(self.router.no_leader()),
+            Decision::Forward(leader) => Step::Forward(leader),
+        }
     }
 
-    /// Forwards the request to `leader` once. [`Refusal::NoQuorum`] means that nothing was changed,
-    /// so the attempt may be repeated.
-    async fn forward(&mut self, leader: NodeId) -> Result<Outcome, Refusal> {
+    /// Forwards a read to `leader` once. After [`Refusal::NoQuorum`], the attempt may be repeated.
+    async fn forward_read(&mut self, leader: NodeId) -> Result<Outcome, Refusal> {
         self.admit()?;
         let forwarding = &self.router.cluster.forwarding;
-        let is_write = matches!(self.endpoint.placement, Placement::Write(_));
         let wanted = self.request.long_poll();
         let poll_permit = if wanted.is_zero() {
             None
@@ -337,18 +329,16 @@ impl<N: Send + Sync> Pending<N> {
         let name = || self.router.cluster.names.of(leader);
         let why = match call.await {
             // The response would violate monotonic reads. It comes from a deposed leader.
-            Ok(Some((_, applied))) if !is_write && applied < read_index => {
+            Ok(Some((_, applied))) if applied < read_index => {
                 format!(
                     "{} has older state than this node has already served",
                     name()
                 )
             }
             Ok(Some((outcome, applied))) => {
-                if !is_write {
-                    // Raise the monotonic read index before responding: the client's next read may
-                    // be local.
-                    forwarding.raise_monotonic_read_index(applied);
-                }
+                // Raise the monotonic read index before responding: the client's next read may be
+                // local.
+                forwarding.raise_monotonic_read_index(applied);
                 if granted < wanted {
                     self.permit = None;
                     // The long poll could not wait at the leader. The pause keeps the client from
@@ -360,10 +350,8 @@ impl<N: Send + Sync> Pending<N> {
                 return Ok(outcome);
             }
             Ok(None) => format!("{} is not ready to serve requests", name()),
-            Err(CallError::NotSent(why)) => format!("{}: {why}", name()),
-            Err(CallError::NoAnswer(why)) if is_write => return Err(unanswered(&name(), &why)),
             // A read changes nothing, so it is safe to retry without a response.
-            Err(CallError::NoAnswer(why)) => format!("{}: {why}", name()),
+            Err(CallError::NotSent(why) | CallError::NoAnswer(why)) => format!("{}: {why}", name()),
         };
         Err(Refusal::NoQuorum(why))
     }
@@ -432,16 +420,5 @@ impl<N: Send + Sync> Pending<N> {
         if let Some(outcome) = outcome {
             self.reply_to.send(outcome);
         }
-    }
-}
-
-/// Returns the outcome of a forwarded write to which the leader did not respond.
-fn unanswered(leader: &str, why: &str) -> Refusal {
-    let why = format!("{leader} did not answer: {why}");
-    // Fault injection: refuses a write that the leader may have committed.
-    if sabotage::on(Sabotage::UnansweredRefused) {
-        Refusal::NotLeader { leader: None }
-    } else {
-        Refusal::Unknown(why)
     }
 }

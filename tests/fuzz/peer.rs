@@ -17,7 +17,9 @@ use crate::requests;
 
 const STEPS_MAX: usize = 24;
 const CALL: u8 = 32;
-const FORWARDING_VERSION: u8 = 12;
+const FORWARDING_VERSION: u8 = 13;
+/// The variant of a call that holds a batch of writes.
+const BATCH: u32 = 6;
 
 /// The routing state of a forwarded request: caller, send id, two flags, time budget, poll number.
 type Forwarded = (Caller, Option<SendId>, bool, bool, u32, Option<u64>);
@@ -73,13 +75,17 @@ fn next_frame(node: &Node, input: &mut Input<'_>) -> Option<Vec<u8>> {
             &(0u32, input.value::<(ClientRequest, Forwarded)>()?),
             input.bytes(),
         ),
-        _ => {
+        kind => {
             let request = received(&requests::request(&node.subject, input))?;
             let body = request.body.clone();
-            call(
-                &(0u32, decode(request).ok()?, input.value::<Forwarded>()?),
-                &body,
-            )
+            let (request, forwarded) = (decode(request).ok()?, input.value::<Forwarded>()?);
+            if kind < 230 {
+                return Some(call(&(0u32, request, forwarded), &body));
+            }
+            // The length of each body may be wrong by one byte.
+            let write = (&request, forwarded, body.len() + usize::from(kind == 255));
+            let count = usize::from(kind % 4);
+            call(&(BATCH, vec![write; count]), &body.repeat(count))
         }
     })
 }
@@ -104,11 +110,12 @@ fn a_forwarded_send_is_stored() {
         let send = decode(received(&node.subject.request(310)).unwrap()).unwrap();
         let caller = Input(&[]).value().unwrap();
         let forwarded: Forwarded = (caller, None, false, false, 1000, None);
-        let bytes = [hello(node), call(&(0u32, send, forwarded), b"text")].concat();
+        let batch = call(&(BATCH, vec![(&send, forwarded, 4usize); 2]), b"textmore");
+        let bytes = [hello(node), batch].concat();
         let mut link = node.connect_as_peer();
         link.write_all(&bytes).await.unwrap();
         sleep(Duration::from_millis(100)).await;
         let response = node.call(node.subject.request(30)).await.unwrap();
-        assert_eq!(response.number("offset"), Some(2));
+        assert_eq!(response.number("offset"), Some(3));
     });
 }

@@ -46,8 +46,8 @@ fn plan() -> Plan {
 }
 
 /// Sends `count` messages of `body` bytes, one at a time.
-async fn send(leader: SocketAddr, producer: u64, count: u64, body: usize) -> Result<(), WireError> {
-    let connection = connect(leader, REQUEST_TIMEOUT).await?;
+async fn send(target: SocketAddr, producer: u64, count: u64, body: usize) -> Result<(), WireError> {
+    let connection = connect(target, REQUEST_TIMEOUT).await?;
     for number in 0..count {
         let key = format!("{producer:04}-{number:04}");
         let message = Message::new(TOPIC, 0, &key, vec![b'x'; body]);
@@ -58,8 +58,15 @@ async fn send(leader: SocketAddr, producer: u64, count: u64, body: usize) -> Res
     Ok(())
 }
 
+/// The node to which the producers connect.
+#[derive(Clone, Copy)]
+enum Via {
+    Leader,
+    Follower,
+}
+
 /// Measures the cost of `WRITES` messages sent by `producers` concurrent producers.
-fn measure(producers: u64, body: usize) -> Costs {
+fn measure(via: Via, producers: u64, body: usize) -> Costs {
     let trace = Arc::new(Trace::new(None).unwrap());
     let mut sim = turmoil::Builder::new()
         .rng_seed(1)
@@ -70,28 +77,32 @@ fn measure(producers: u64, body: usize) -> Costs {
         .tcp_capacity(1024)
         .build();
     let hosts = host::add_nodes(&mut sim, &plan(), &trace);
-    let leader = loop {
+    let target = loop {
         sim.step().unwrap();
         if let Some(node) = host::leader(&hosts) {
-            break hosts[node as usize - 1].address().address;
+            let at = match via {
+                Via::Leader => node as usize - 1,
+                Via::Follower => node as usize % hosts.len(),
+            };
+            break hosts[at].address().address;
         }
     };
     sim.client("first", async move {
         let topic = Topic::new(TOPIC, 1);
-        while connect(leader, REQUEST_TIMEOUT)
+        while connect(target, REQUEST_TIMEOUT)
             .await?
             .create_topic(&topic)
             .await
             .is_err()
         {}
-        send(leader, 0, 10, body).await?;
+        send(target, 0, 10, body).await?;
         // Let the nodes finish their own startup writes.
         tokio::time::sleep(Duration::from_secs(2)).await;
         Ok(())
     });
     sim.run().unwrap();
     for producer in 1..=producers {
-        let load = send(leader, producer, WRITES / producers, body);
+        let load = send(target, producer, WRITES / producers, body);
         sim.client(format!("p{producer}"), async { Ok(load.await?) });
     }
     let before = totals(&hosts);
@@ -116,10 +127,13 @@ fn totals(hosts: &[Arc<Host>]) -> Costs {
 
 /// Returns the costs per write: peer messages, fsyncs, bytes written, and copies of the body. The
 /// number of copies is derived from the extra allocation for a larger body.
-fn per_write(producers: u64) -> [f64; 4] {
+fn per_write(via: Via, producers: u64) -> [f64; 4] {
     const SHORT: usize = 1 << 10;
     const MORE: usize = 16 << 10;
-    let (short, long) = (measure(producers, SHORT), measure(producers, SHORT + MORE));
+    let (short, long) = (
+        measure(via, producers, SHORT),
+        measure(via, producers, SHORT + MORE),
+    );
     let each = |total: u64| total as f64 / WRITES as f64;
     [
         each(short.messages),
@@ -132,21 +146,35 @@ fn per_write(producers: u64) -> [f64; 4] {
 /// Asserts upper bounds for the costs of [`per_write`]. The runtime randomizes the order of tasks,
 /// which changes the batches and the number of periodic writes, so exact values would vary.
 #[track_caller]
-fn assert_costs(producers: u64, most: [f64; 4]) {
-    let costs = per_write(producers);
+fn assert_costs(via: Via, producers: u64, most: [f64; 4]) {
+    let costs = per_write(via, producers);
+
     let within = costs.iter().zip(most).all(|(cost, most)| *cost <= most);
     assert!(within, "{costs:?} is more than {most:?}");
 }
 
 /// Each of the two followers receives one append request and sends one response. The request
 /// carries the previous entry's commit index. The remaining messages are heartbeats, and
-/// the followers' periodic queries for the time without writes.
+/// the followers' periodic queries for the time without writes. Each node writes whole blocks of
+/// 4 KiB, and zeroes each block once before that.
 #[test]
 fn cost_of_a_write_with_one_producer() {
-    assert_costs(1, [4.2, 3.05, 3980.0, 11.0]);
+    assert_costs(Via::Leader, 1, [4.2, 3.05, 20_500.0, 12.0]);
 }
 
 #[test]
 fn cost_of_a_write_with_twenty_producers() {
-    assert_costs(20, [1.2, 0.6, 3830.0, 15.0]);
+    assert_costs(Via::Leader, 20, [1.2, 0.6, 11_500.0, 16.0]);
+}
+
+/// Forwarding adds one call and its response.
+#[test]
+fn cost_of_a_forwarded_write_with_one_producer() {
+    assert_costs(Via::Follower, 1, [6.3, 3.05, 20_500.0, 15.0]);
+}
+
+/// Concurrent writes share their calls, so forwarding adds far fewer than two messages to each.
+#[test]
+fn cost_of_a_forwarded_write_with_twenty_producers() {
+    assert_costs(Via::Follower, 20, [0.6, 0.3, 8_500.0, 19.0]);
 }

@@ -2,7 +2,7 @@
 
 use quorumlog_raft::NodeId;
 
-use super::wire::PeerRequest;
+use super::wire::{BATCH_WRITES_MAX, Forwarded, PeerRequest};
 use crate::protocol::names::is_retry_topic;
 use crate::store::{Command, SendId};
 
@@ -11,15 +11,26 @@ const DEADLINE_MAX_MS: i64 = 1 << 53;
 
 /// Checks a request of the peer `from`, and returns the reason if no correct node sends it.
 pub(in crate::cluster) fn check(request: &PeerRequest, from: NodeId) -> Result<(), &'static str> {
-    let is_plausible = |id: SendId| (0..=DEADLINE_MAX_MS).contains(&id.latest_ms);
     match request {
         PeerRequest::Write(command) if !is_follower_command(command, from) => {
             Err("only the leader or another node may propose this command")
         }
-        PeerRequest::Forward(_, forwarded) if !forwarded.id.is_none_or(is_plausible) => {
-            Err("the deadline of a send is out of range")
+        PeerRequest::Forward(_, forwarded) => check_forwarded(forwarded),
+        PeerRequest::Batch(writes) if writes.len() > BATCH_WRITES_MAX => {
+            Err("a batch has too many writes")
+        }
+        PeerRequest::Batch(writes) => {
+            (writes.iter()).try_for_each(|it| check_forwarded(&it.forwarded))
         }
         _ => Ok(()),
+    }
+}
+
+fn check_forwarded(forwarded: &Forwarded) -> Result<(), &'static str> {
+    let is_plausible = |id: SendId| (0..=DEADLINE_MAX_MS).contains(&id.latest_ms);
+    match forwarded.id.is_none_or(is_plausible) {
+        true => Ok(()),
+        false => Err("the deadline of a send is out of range"),
     }
 }
 

@@ -1,7 +1,7 @@
 //! The encoding of calls between nodes.
 //!
 //! A request or response consists of a version byte, a bincode header and a payload. The payload
-//! holds the message body of a send or the records of a pull, so the receiver does not copy them.
+//! holds the message bodies of sends or the records of a pull, so the receiver does not copy them.
 
 use bincode::Options;
 use bytes::{Buf, Bytes};
@@ -9,21 +9,26 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::{Caller, ClientRequest, ClientResponse, Outcome};
 use crate::cluster::clock::PeerTime;
+use crate::cluster::request::PeerReply;
 use crate::cluster::stats::downtime::Ledger;
 use crate::store::{Command, SendId};
 
-const VERSION: u8 = 12;
+const VERSION: u8 = 13;
 /// The length in bytes of a peer message's prefix: the version byte and the header's length
 /// (`u64`).
 const PREFIX_BYTES: usize = 9;
 /// The initial buffer space for a header, in bytes. The header of a typical send fits.
 const HEADER_BYTES_TYPICAL: usize = 512;
 
+/// The maximum number of writes in a [`PeerRequest::Batch`]. The results of that many sends are
+/// small enough to overtake large pull responses on the peer link.
+pub(crate) const BATCH_WRITES_MAX: usize = 32;
+
 /// A request from one node to another. The sender encodes references, and the receiver decodes
 /// owned values.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum PeerRequest<R = ClientRequest, C = Command> {
-    /// Serve a request as if its caller had sent it to the receiving node.
+    /// Serve a read as if its caller had sent it to the receiving node.
     Forward(R, Forwarded),
     /// Propose a command.
     Write(C),
@@ -35,6 +40,27 @@ pub(crate) enum PeerRequest<R = ClientRequest, C = Command> {
     Cancel(u64),
     /// Respond when the log is applied up to this index.
     WaitApplied(u64),
+    /// Serve writes in this order, and return all their results in one [`PeerAnswer::Batch`].
+    Batch(Vec<BatchedWrite<R>>),
+}
+
+/// One write of a [`PeerRequest::Batch`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct BatchedWrite<R = ClientRequest> {
+    pub request: R,
+    pub forwarded: Forwarded,
+    /// The length of the message body. The payload holds the bodies in the order of the writes.
+    body_bytes: usize,
+}
+
+impl BatchedWrite<&ClientRequest> {
+    pub fn new(request: &ClientRequest, forwarded: Forwarded) -> BatchedWrite<&ClientRequest> {
+        BatchedWrite {
+            request,
+            forwarded,
+            body_bytes: request.body().len(),
+        }
+    }
 }
 
 /// The routing state of a forwarded request. The fields mirror those of `Request`.
@@ -64,8 +90,8 @@ pub(crate) enum PeerAnswer {
     Written {
         applied: u64,
     },
-    /// The receiver lost leadership before the outcome of the write was known.
-    Lost,
+    /// The result of each write of a batch.
+    Batch(Vec<PeerReply>),
     Time(PeerTime),
     Downtime(Option<Ledger>),
 }
@@ -82,15 +108,16 @@ pub(crate) enum WireError {
 }
 
 /// Encodes a message of any size. The caller checks the result against the limit of a call.
-fn encode(header: &impl Serialize, payload: &[u8]) -> Bytes {
-    let mut out = Vec::with_capacity(HEADER_BYTES_TYPICAL + payload.len());
+fn encode(header: &impl Serialize, payload: &[&[u8]]) -> Bytes {
+    let sizes = payload.iter().map(|part| HEADER_BYTES_TYPICAL + part.len());
+    let mut out = Vec::with_capacity(sizes.sum());
     out.resize(PREFIX_BYTES, VERSION);
     bincode::DefaultOptions::new()
         .serialize_into(&mut out, header)
         .expect("encoding into memory without a size limit cannot fail");
     let header_bytes = (out.len() - PREFIX_BYTES) as u64;
     out[1..PREFIX_BYTES].copy_from_slice(&header_bytes.to_be_bytes());
-    out.extend_from_slice(payload);
+    payload.iter().for_each(|part| out.extend_from_slice(part));
     out.into()
 }
 
@@ -111,7 +138,11 @@ fn decode<T: for<'de> Deserialize<'de>>(mut bytes: Bytes) -> Result<(T, Bytes), 
 impl PeerRequest<&ClientRequest, &Command> {
     pub fn encode(&self) -> Bytes {
         match self {
-            PeerRequest::Forward(request, _) => encode(self, request.body()),
+            PeerRequest::Forward(request, _) => encode(self, &[request.body()]),
+            PeerRequest::Batch(writes) => {
+                let bodies = writes.iter().map(|write| write.request.body());
+                encode(self, &Vec::from_iter(bodies))
+            }
             _ => encode(self, &[]),
         }
     }
@@ -125,11 +156,27 @@ impl PeerRequest {
     }
 
     pub fn decode(bytes: Bytes) -> Result<PeerRequest, WireError> {
-        let (mut decoded, payload) = decode(bytes)?;
-        if let PeerRequest::<ClientRequest>::Forward(request, _) = &mut decoded
-            && let Some(body) = request.body_mut()
-        {
-            *body = payload;
+        let short = WireError::Short(bytes.len());
+        let (mut decoded, mut payload): (PeerRequest, _) = decode(bytes)?;
+        let mut restore = |request: &mut ClientRequest, len: Option<usize>| {
+            let len = len.unwrap_or(payload.len());
+            if len > payload.len() {
+                return Err(short.clone());
+            }
+            let part = payload.split_to(len);
+            if let Some(body) = request.body_mut() {
+                *body = part;
+            }
+            Ok(())
+        };
+        match &mut decoded {
+            PeerRequest::Forward(request, _) => restore(request, None)?,
+            PeerRequest::Batch(writes) => {
+                for write in writes {
+                    restore(&mut write.request, Some(write.body_bytes))?;
+                }
+            }
+            _ => {}
         }
         Ok(decoded)
     }
@@ -138,7 +185,7 @@ impl PeerRequest {
 impl PeerAnswer {
     pub fn encode(mut self) -> Bytes {
         let payload = self.records_mut().map(std::mem::take).unwrap_or_default();
-        encode(&self, &payload)
+        encode(&self, &[&payload])
     }
 
     pub fn decode(bytes: Bytes) -> Result<PeerAnswer, WireError> {
@@ -195,6 +242,25 @@ mod tests {
     }
 
     #[test]
+    fn each_write_of_a_batch_keeps_its_own_body() {
+        let requests = ["one", "", "three"].map(|body| {
+            let body = Bytes::from_static(body.as_bytes());
+            ClientRequest::Send(SendRequest { body, ..send() })
+        });
+        let writes = requests.iter().map(|it| BatchedWrite::new(it, FORWARDED));
+        let bytes = PeerRequest::Batch(writes.collect()).encode();
+        let Ok(PeerRequest::Batch(writes)) = PeerRequest::decode(bytes.clone()) else {
+            panic!("not a batch");
+        };
+        let bodies = Vec::from_iter(writes.iter().map(|write| write.request.body()));
+        assert_eq!(bodies, [&b"one"[..], b"", b"three"]);
+        assert!(bytes.as_ptr_range().contains(&bodies[2].as_ptr()));
+        let cut = bytes.len() - 1;
+        let decoded = PeerRequest::decode(bytes.slice(..cut));
+        assert_eq!(decoded.err(), Some(WireError::Short(cut)));
+    }
+
+    #[test]
     fn a_command_of_any_size_survives_a_round_trip() {
         let command = Command::Trim {
             position: 1,
@@ -220,7 +286,10 @@ mod tests {
         let others = [
             PeerAnswer::NotServed,
             PeerAnswer::Written { applied },
-            PeerAnswer::Lost,
+            PeerAnswer::Batch(vec![
+                PeerReply::Lost,
+                PeerReply::Served(Ok(ClientResponse::Done)),
+            ]),
         ];
         for answer in served.into_iter().chain(others) {
             assert_eq!(PeerAnswer::decode(answer.clone().encode()), Ok(answer));

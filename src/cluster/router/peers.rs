@@ -9,8 +9,9 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::Router;
-use crate::api::Refusal;
-use crate::cluster::forwarding::wire::{PeerAnswer, PeerRequest};
+use crate::api::{ClientRequest, Refusal};
+use crate::cluster::endpoint::Placement;
+use crate::cluster::forwarding::wire::{BatchedWrite, Forwarded, PeerAnswer, PeerRequest};
 use crate::cluster::forwarding::{RESPONSE_MARGIN, validate};
 use crate::cluster::request::{PeerReply, REPLY_WITHIN, ReplyTo, Request};
 use crate::limits::Pacer;
@@ -25,41 +26,72 @@ impl<N: Send + Sync> Router<N> {
         from: NodeId,
         call: Bytes,
     ) -> PeerAnswer {
-        let wire_bytes = call.len();
-        let decoded = sized(PeerRequest::header_bytes(&call), || {
-            PeerRequest::decode(call)
-        });
+        let header_bytes = PeerRequest::header_bytes(&call);
+        let decoded = sized(header_bytes, || PeerRequest::decode(call));
         let decoded = decoded.map_err(|error| error.to_string());
         let checked = decoded.and_then(|request| {
             validate::check(&request, from)?;
+            self.check_placement(&request)?;
             Ok(request)
         });
-        let (body, forwarded) = match checked {
-            Ok(PeerRequest::Forward(body, forwarded)) => (body, forwarded),
-            Ok(PeerRequest::Write(command)) => return self.write_for_peer(command).await,
-            Ok(PeerRequest::Time) => return PeerAnswer::Time(self.cluster.clock.peer_time()),
-            Ok(PeerRequest::Downtime) => {
-                return PeerAnswer::Downtime(self.cluster.downtime.export());
+        match checked {
+            Ok(PeerRequest::Forward(body, forwarded)) => {
+                let start = || self.start_forwarded(from, body, forwarded, header_bytes);
+                self.serve_read(from, forwarded, sized(header_bytes, start))
+                    .await
             }
+            Ok(PeerRequest::Batch(writes)) => self.serve_batch(from, writes, header_bytes).await,
+            Ok(PeerRequest::Write(command)) => self.write_for_peer(command).await,
+            Ok(PeerRequest::Time) => PeerAnswer::Time(self.cluster.clock.peer_time()),
+            Ok(PeerRequest::Downtime) => PeerAnswer::Downtime(self.cluster.downtime.export()),
             Ok(PeerRequest::WaitApplied(index)) => {
                 self.cluster.group.wait_applied(index, REPLY_WITHIN).await;
-                return PeerAnswer::NotServed;
+                PeerAnswer::NotServed
             }
             Ok(PeerRequest::Cancel(number)) => {
                 self.cluster.forwarding.cancellations.cancel(from, number);
-                return PeerAnswer::NotServed;
+                PeerAnswer::NotServed
             }
             Err(error) => {
                 tracing::warn!(from = %NodeName(from), %error, "rejected an invalid request from a peer; check that all nodes run the same version");
-                return PeerAnswer::NotServed;
+                PeerAnswer::NotServed
             }
+        }
+    }
+
+    /// Checks that writes arrive in a batch and reads arrive alone. The response to a batch cannot
+    /// carry records, and the response to a read cannot report an unknown outcome.
+    fn check_placement(&self, request: &PeerRequest) -> Result<(), &'static str> {
+        let is_write = |body: &ClientRequest, forwarded: &Forwarded| {
+            let endpoint = self.endpoints.find(forwarded.caller.listener, body.kind());
+            endpoint.is_some_and(|endpoint| matches!(endpoint.placement, Placement::Write(_)))
         };
+        let is_misplaced = match request {
+            PeerRequest::Forward(body, forwarded) => is_write(body, forwarded),
+            PeerRequest::Batch(all) => !all.iter().all(|it| is_write(&it.request, &it.forwarded)),
+            _ => false,
+        };
+        match is_misplaced {
+            true => Err("a write was forwarded as a read, or a read as a write"),
+            false => Ok(()),
+        }
+    }
+
+    /// Starts a forwarded request whose fields took `header_bytes` on the wire. Dropping the
+    /// receiver ends a read. That also happens when the peer's connection closes.
+    fn start_forwarded(
+        self: &Arc<Self>,
+        from: NodeId,
+        body: ClientRequest,
+        forwarded: Forwarded,
+        header_bytes: usize,
+    ) -> oneshot::Receiver<PeerReply> {
         let budget = Duration::from_millis(forwarded.budget_ms.into());
         let endpoint = self.endpoints.find(forwarded.caller.listener, body.kind());
         let time_limit = endpoint.map_or(REPLY_WITHIN, |endpoint| endpoint.time_limit);
         let arrived = Instant::now();
         let request = Request {
-            wire_bytes,
+            wire_bytes: header_bytes + body.body().len(),
             forwarded_by: Some(from),
             deadline: arrived + budget.min(time_limit),
             long_poll_max: budget.saturating_sub(time_limit),
@@ -69,29 +101,52 @@ impl<N: Send + Sync> Router<N> {
             ..Request::new(body, forwarded.caller, arrived)
         };
         let (peer, replied) = oneshot::channel();
-        let parsed_bytes = wire_bytes - request.body.body().len();
-        sized(parsed_bytes, || self.handle(request, ReplyTo::Peer(peer)));
-        // Dropping `replied` ends a read. That also happens when the peer's connection closes.
+        self.handle(request, ReplyTo::Peer(peer));
+        replied
+    }
+
+    /// Waits for the result of a forwarded read, unless the peer cancels it.
+    async fn serve_read(
+        &self,
+        from: NodeId,
+        forwarded: Forwarded,
+        replied: oneshot::Receiver<PeerReply>,
+    ) -> PeerAnswer {
         let cancellations = &self.cluster.forwarding.cancellations;
-        let replied = match forwarded.long_poll {
+        let reply = match forwarded.long_poll {
             Some(number) => tokio::select! {
                 biased;
-                replied = replied => replied,
-                () = cancellations.cancelled(from, number) => return PeerAnswer::NotServed,
+                reply = reply(replied) => reply,
+                () = cancellations.cancelled(from, number) => PeerReply::NotServed,
             },
-            None => replied.await,
+            None => reply(replied).await,
         };
-        let outcome = match replied {
-            Ok(PeerReply::NotServed) => return PeerAnswer::NotServed,
-            Ok(PeerReply::Lost) => return PeerAnswer::Lost,
-            Ok(PeerReply::Served(outcome)) => outcome,
-            // The request was dropped without a response, so its effect is unknown.
-            Err(_) => Err(Refusal::Unknown("the leader did not answer".to_string())),
+        let PeerReply::Served(outcome) = reply else {
+            return PeerAnswer::NotServed;
         };
         // The index is read after the outcome was produced, and from the store that produced it,
         // so the outcome reflects no later entry. Raft's own applied index can lag the store's.
         let applied = self.cluster.store.applied_index();
         PeerAnswer::Served { applied, outcome }
+    }
+
+    /// Starts the writes of a batch in their order, and waits for all results.
+    async fn serve_batch(
+        self: &Arc<Self>,
+        from: NodeId,
+        writes: Vec<BatchedWrite>,
+        header_bytes: usize,
+    ) -> PeerAnswer {
+        let share = header_bytes / writes.len().max(1);
+        let start = |it: BatchedWrite| self.start_forwarded(from, it.request, it.forwarded, share);
+        let started = sized(header_bytes, || {
+            Vec::from_iter(writes.into_iter().map(start))
+        });
+        let mut replies = Vec::with_capacity(started.len());
+        for replied in started {
+            replies.push(reply(replied).await);
+        }
+        PeerAnswer::Batch(replies)
     }
 
     async fn write_for_peer(&self, command: Command) -> PeerAnswer {
@@ -107,6 +162,12 @@ impl<N: Send + Sync> Router<N> {
             Err(_) => PeerAnswer::NotServed,
         }
     }
+}
+
+async fn reply(replied: oneshot::Receiver<PeerReply>) -> PeerReply {
+    // A request that was dropped without a response has an unknown effect.
+    let unknown = || Refusal::Unknown("the leader did not answer".to_string());
+    (replied.await).unwrap_or_else(|_| PeerReply::Served(Err(unknown())))
 }
 
 /// Runs work on a request with `bytes` bytes of fields. A large request leaves the runtime, which

@@ -34,7 +34,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::decision::Decision;
-use super::{Forwarded, Pending, Router, Served};
+use super::{Pending, Router, Served, Step};
 use crate::access::Users;
 use crate::api::{ClientChannel, ClientResponse, Outcome, Refusal};
 use crate::cluster::endpoint::{Endpoint, Handler, Merge, Placement, Read};
@@ -235,6 +235,21 @@ impl<N: Send + Sync> Pending<N> {
         }
     }
 
+    /// Makes one attempt to forward a read. Returns `None` if this node can serve the read itself,
+    /// and an error if the attempt may be repeated.
+    async fn forward_once(&mut self) -> Result<Option<Served>, Refusal> {
+        match self.next_step() {
+            Step::ServeHere => Ok(None),
+            Step::End(served) => Ok(Some(served)),
+            Step::Wait(refusal) => Err(refusal),
+            Step::Forward(leader) => match self.forward_read(leader).await {
+                Ok(outcome) => Ok(Some(Served::Elsewhere(outcome))),
+                Err(refusal @ Refusal::NoQuorum(_)) => Err(refusal),
+                Err(refusal) => Ok(Some(Served::Here(Err(refusal)))),
+            },
+        }
+    }
+
     /// Forwards a read to the leader, waiting for an election if necessary. Returns `None` if this
     /// node can serve the read itself.
     async fn try_forward(&mut self) -> Option<Served> {
@@ -255,9 +270,8 @@ impl<N: Send + Sync> Pending<N> {
                 attempt = self.forward_once() => attempt,
             };
             let refusal = match attempt {
-                Forwarded::NotNeeded => return None,
-                Forwarded::Served(served) => return Some(served),
-                Forwarded::NotYet(refusal) => refusal,
+                Ok(served) => return served,
+                Err(refusal) => refusal,
             };
             if Instant::now() >= self.request.deadline || router.cluster.has_no_leader() {
                 return Some(Served::Here(Err(refusal)));

@@ -1,7 +1,8 @@
 //! The write path, including retries across a leader change.
 //!
 //! 1. The receiving node gives a send a sequence number (see `session`).
-//! 2. The leader runs the handler and proposes the write. Any other node forwards the request.
+//! 2. The leader runs the handler and proposes the write. Any other node forwards the request (see
+//!    `batches`).
 //! 3. If no leader can accept the write, the receiving node holds it for up to `writeHoldTimeout`.
 //!    Held writes are retried in arrival order, and new writes queue behind them.
 //! 4. If the leader fails after it may have proposed the write, the outcome is unknown. A send with
@@ -13,14 +14,14 @@
 //! if no attempt can have reached a log. Once a write is marked as a retry, every refusal is
 //! therefore reported as unknown, until an attempt is applied and reveals the real outcome.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::decision::Decision;
-use super::{Forwarded, Pending, Router, begin};
+use super::{Pending, Router, Step, begin};
 use crate::api::{Cause, Refusal};
 use crate::cluster::endpoint::{Handler, Prepared};
 use crate::cluster::proposer::Written;
@@ -43,15 +44,20 @@ impl<N: Send + Sync> Router<N> {
         view.borrow_and_update();
         wait_for_change(&mut view, RETRY_INTERVAL).await;
         while let Some(writes) = self.take_held_writes() {
-            for mut write in writes {
+            for mut write in writes.into_values() {
                 write.request.was_delayed = true;
-                begin(write.serve_write());
+                let left = write
+                    .request
+                    .deadline
+                    .saturating_duration_since(Instant::now());
+                write.assign_sequence_number(left);
+                write.serve_write();
             }
             // If a retried write is already held again, pause. The loop would otherwise spin while
             // there is no reachable leader.
             let is_held_again = {
                 let held = self.held_writes();
-                held.waiting.iter().any(|write| write.request.was_delayed)
+                held.waiting.values().any(|write| write.request.was_delayed)
             };
             if is_held_again {
                 wait_for_change(&mut view, RETRY_INTERVAL).await;
@@ -59,7 +65,7 @@ impl<N: Send + Sync> Router<N> {
         }
     }
 
-    fn take_held_writes(&self) -> Option<VecDeque<Box<Pending<N>>>> {
+    fn take_held_writes(&self) -> Option<BTreeMap<u64, Box<Pending<N>>>> {
         let mut held = self.held_writes();
         held.draining = !held.waiting.is_empty();
         held.draining.then(|| std::mem::take(&mut held.waiting))
@@ -67,24 +73,37 @@ impl<N: Send + Sync> Router<N> {
 }
 
 impl<N: Send + Sync> Pending<N> {
-    pub(super) async fn serve_write(mut self: Box<Self>) {
-        self.assign_sequence_number(
-            self.request
-                .deadline
-                .saturating_duration_since(Instant::now()),
-        );
-        match self.forward_once().await {
-            Forwarded::NotNeeded => {}
-            Forwarded::Served(served) => return self.end(served),
-            Forwarded::NotYet(refusal) => return self.hold(refusal),
+    /// Makes one attempt to propose or forward a write.
+    pub(super) fn serve_write(self: Box<Self>) {
+        match (self.next_step(), &self.endpoint.handler) {
+            (Step::Forward(leader), _) => self.forward_write(leader),
+            (Step::End(served), _) => self.end(served),
+            (Step::Wait(refusal), _) => self.hold(refusal),
+            (Step::ServeHere, Handler::Write(prepare, _)) => {
+                let prepared = prepare(&self.router.node, &self.request);
+                self.propose(prepared);
+            }
+            (Step::ServeHere, Handler::ReadThenWrite(prepare, _)) => begin(async move {
+                let prepared = prepare(&self.router.node, &self.request).await;
+                self.propose(prepared);
+            }),
+            (Step::ServeHere, Handler::Read(_)) => {
+                unreachable!("{:?} is not a write", self.endpoint.kind)
+            }
         }
-        let node = &self.router.node;
-        let prepared = match &self.endpoint.handler {
-            Handler::Write(prepare, _) => prepare(node, &self.request),
-            Handler::ReadThenWrite(prepare, _) => prepare(node, &self.request).await,
-            Handler::Read(_) => unreachable!("{:?} is not a write", self.endpoint.kind),
-        };
-        self.propose(prepared);
+    }
+
+    /// Holds a write whose proposal or forwarding has failed, if another attempt is safe.
+    pub(super) fn attempt_failed(mut self: Box<Self>, refusal: Refusal) {
+        match refusal {
+            Refusal::Unknown(_) if self.may_repeat() => {
+                self.request.is_retry = true;
+                self.hold(refusal);
+            }
+            // Nothing was proposed, so the request can wait like a new one.
+            Refusal::NotLeader { .. } | Refusal::NoQuorum(_) => self.hold(refusal),
+            refusal => self.answer(Err(refusal)),
+        }
     }
 
     /// Queues a write until a leader can accept it, or fails it with `refusal` if it has waited too
@@ -114,7 +133,7 @@ impl<N: Send + Sync> Pending<N> {
         }
         let router = self.router.clone();
         let mut held = router.held_writes();
-        held.waiting.push_back(self);
+        held.waiting.insert(self.arrival, self);
         if !std::mem::replace(&mut held.draining, true) {
             tokio::spawn(router.clone().drain_held_writes());
         }
@@ -139,7 +158,7 @@ impl<N: Send + Sync> Pending<N> {
             && let Err((refusal, since)) = cluster.acks.check()
         {
             return if since < self.router.write_hold {
-                self.detached().hold(refusal)
+                self.hold(refusal)
             } else {
                 self.answer(Err(refusal))
             };
@@ -191,16 +210,7 @@ impl<N: Send + Sync> Pending<N> {
                 };
                 self.answer(reply.map(|response| response.with_status(acknowledged)));
             }
-            Err(refusal @ Refusal::Unknown(_)) if self.may_repeat() => {
-                self.request.is_retry = true;
-                self.detached().hold(refusal);
-            }
-            // This node stopped accepting writes after the handler ran. Nothing was proposed, so
-            // the request can wait like a new one.
-            Err(refusal @ (Refusal::NotLeader { .. } | Refusal::NoQuorum(_))) => {
-                self.detached().hold(refusal);
-            }
-            Err(refusal) => self.answer(Err(refusal)),
+            Err(refusal) => self.attempt_failed(refusal),
         }
     }
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{BufMut, BytesMut};
 use futures_util::future::BoxFuture;
 use quorumlog_raft::sabotage::{self, Sabotage};
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -108,7 +108,8 @@ impl<R: AsyncRead + Unpin> Input<R> {
         let read = poll_fn(|task| {
             // Reserve by the bytes that have arrived, never by the length that the frame announces.
             buffer.reserve(self.read_size.max(buffer.len().min(READ_BYTES_MAX)));
-            let polled = pin!(from.read_buf(buffer)).poll(task);
+            let limit = read_limit(announced, buffer.len());
+            let polled = pin!(from.read_buf(&mut buffer.limit(limit))).poll(task);
             if polled.is_pending() && buffer.len() < READ_BYTES_MIN {
                 *buffer = BytesMut::from(&buffer[..]);
             }
@@ -143,6 +144,16 @@ impl<R: AsyncRead + Unpin> Input<R> {
         if !self.buffer.is_empty() {
             self.begun.get_or_insert_with(Instant::now);
         }
+    }
+}
+
+/// Returns the most bytes to read when `received` of a frame's `announced` bytes have arrived. A read
+/// ends with a large frame, so that no later frame keeps the large allocation alive.
+fn read_limit(announced: usize, received: usize) -> usize {
+    if announced > LARGE_FRAME_BYTES {
+        announced - received
+    } else {
+        READ_BYTES_MAX
     }
 }
 
@@ -340,5 +351,22 @@ fn log_bad_frame(peer: SocketAddr, error: &FrameError, first: &[u8]) {
         };
         let first = first.escape_ascii().to_string();
         tracing::warn!(%peer, %error, first, suppressed, "closing a connection that sent {what}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_read_ends_with_a_large_frame() {
+        for (announced, received, expected) in [
+            (0, 3, READ_BYTES_MAX),
+            (LARGE_FRAME_BYTES, 100, READ_BYTES_MAX),
+            (LARGE_FRAME_BYTES + 1, LARGE_FRAME_BYTES, 1),
+            (4 << 20, 1 << 20, 3 << 20),
+        ] {
+            assert_eq!(read_limit(announced, received), expected, "{announced}");
+        }
     }
 }

@@ -168,6 +168,81 @@ async fn pipelined_requests_through_a_follower_take_effect_in_order() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pull_through_a_follower_does_not_overtake_an_earlier_commit() {
+    let setup = Setup::default().with("slaveReadEnable", "false");
+    let cluster = Cluster::start_with(setup).await;
+    cluster.create_topic("commits", 1).await;
+    let leader = cluster.connect_leader().await;
+    send(&leader, &Message::new("commits", 0, "key", "body")).await;
+    let pull = Pull::new("readers", "commits", 0, 0);
+    leader.pull(&pull).await.expect("an answer");
+    let follower = cluster.address(cluster.followers().await[0]);
+    let commit = Frame::request(code::UPDATE_OFFSET)
+        .with("consumerGroup", "readers")
+        .with("topic", "commits")
+        .with("queueId", 0)
+        .with("commitOffset", 5);
+    let pull = Pull {
+        commit: Some(10),
+        ..pull
+    }
+    .request();
+    in_one_write(follower, [commit, pull].into_iter()).await;
+    // The pull's commit is written after its response.
+    let begun = Instant::now();
+    while leader.consumer_offset("readers", "commits", 0).await != Ok(Some(10)) {
+        assert!(begun.elapsed() < PATIENCE, "the older offset has won");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// Returns a group whose sends wait for a paused replica, and its running follower.
+async fn with_waiting_sends(topic: &str) -> (Cluster, usize) {
+    let setup = Setup::default().with("totalReplicas", "3");
+    let mut cluster = Cluster::start_with(setup.with("inSyncReplicas", "3")).await;
+    cluster.create_topic(topic, 1).await;
+    let followers = cluster.followers().await;
+    let follower = cluster.connect(followers[0]).await;
+    send_until_stored(&follower, &Message::new(topic, 0, "first", "body")).await;
+    cluster.pause(followers[1]);
+    (cluster, followers[0])
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forwarded_send_without_wait_is_not_held_by_its_neighbours() {
+    let (cluster, follower) = with_waiting_sends("mixed").await;
+    let mut bytes = BytesMut::new();
+    for (opaque, waits) in [(1, "true"), (2, "false")] {
+        let message = Message::new("mixed", 0, waits, "body").with_property("WAIT", waits);
+        let mut request = SendOptions::default().request(&message);
+        request.opaque = opaque;
+        bytes.extend_from_slice(&request.encode(HeaderKind::Json));
+    }
+    let mut stream = TcpStream::connect(cluster.address(follower)).await.unwrap();
+    stream.write_all(&bytes.split()).await.expect("a write");
+    let first = loop {
+        assert!(stream.read_buf(&mut bytes).await.expect("a reply") > 0);
+        if let Some(reply) = split(&mut bytes).expect("a frame") {
+            break reply;
+        }
+    };
+    assert_eq!((first.opaque, first.code), (2, code::SUCCESS));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiting_send_does_not_keep_a_large_frame_in_memory() {
+    const LARGE: usize = 8 << 20;
+    let (cluster, follower) = with_waiting_sends("small").await;
+    let before = cluster.peak_resident(follower);
+    let unknown = Frame::request(9_999).with_body(vec![0; LARGE]);
+    let small = SendOptions::default().request(&Message::new("small", 0, "key", "x"));
+    let pairs = std::iter::repeat_n([unknown, small], 30).flatten();
+    in_one_write(cluster.address(follower), pairs).await;
+    let grown = cluster.peak_resident(follower) - before;
+    assert!(grown < 12 * LARGE as u64, "{grown} bytes");
+}
+
 /// Sends all requests in one TCP write, and returns the responses in request order.
 async fn in_one_write(to: SocketAddr, requests: impl Iterator<Item = Frame>) -> Vec<Frame> {
     let mut bytes = BytesMut::new();

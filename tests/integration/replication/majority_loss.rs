@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use quorumlog_chaos::checker::Options;
 use quorumlog_chaos::history::{Call, Event, QUORUM_LOSS, Recorder, What};
 use quorumlog_chaos::wire::{Consumer, Frame, Message, SendOptions, SendOutcome, WireError, code};
@@ -19,6 +20,49 @@ const LEASE: Duration = Duration::from_millis(400);
 const CLIENT_LIMIT: Duration = Duration::from_secs(3);
 /// Longer than any response takes on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(10);
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_short_lapse_of_the_lease_keeps_the_order_of_a_connection() {
+    let mut cluster = Cluster::start().await;
+    cluster.create_topic(TOPIC, 1).await;
+    for round in 0..20 {
+        if let Some(offsets) = send_during_a_lapse(&mut cluster, round).await {
+            assert!(offsets.is_sorted(), "{offsets:?}");
+            return;
+        }
+    }
+    panic!("every pause of the followers caused an election or a refusal");
+}
+
+/// Pauses the followers and sends five messages on one connection. Two messages are then in flight,
+/// two are queued in the proposer, and the last arrives after the lease has lapsed.
+///
+/// Returns their queue offsets, or `None` if a send has failed or the term has changed.
+async fn send_during_a_lapse(cluster: &mut Cluster, round: usize) -> Option<Vec<i64>> {
+    let leader = cluster.connect_leader().await;
+    let term = async || Some(leader.runtime_info().await.ok()?["raftTerm"].clone());
+    let (first_term, followers) = (term().await?, cluster.followers().await);
+    followers.iter().for_each(|at| cluster.pause(*at));
+    let send = async |after: Duration| {
+        tokio::time::sleep(after).await;
+        let key = format!("{round}-{after:?}");
+        let message = Message::new(TOPIC, 0, &key, key.clone());
+        let options = SendOptions::default();
+        let reply = leader.send_reply(&message, &options).await.ok()?;
+        reply
+            .number("queueOffset")
+            .filter(|_| reply.code == code::SUCCESS)
+    };
+    let step = Duration::from_millis(30);
+    let sends = join_all([Duration::ZERO, step, 2 * step, 3 * step, LEASE + step].map(send));
+    let resume = async {
+        tokio::time::sleep(LEASE + 3 * step).await;
+        followers.iter().for_each(|at| cluster.resume(*at));
+    };
+    let (offsets, ()) = tokio::join!(sends, resume);
+    let offsets = offsets.into_iter().collect::<Option<_>>()?;
+    (term().await? == first_term).then_some(offsets)
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_without_followers_refuses_writes_that_then_never_appear() {

@@ -248,7 +248,6 @@ impl Session {
         let call = self.inbound.call(self.from, request);
         // Poll the call once before spawning it, so that the service sees calls in arrival order.
         self.tasks.spawn(begin(async move {
-            let _turn: OwnedSemaphorePermit = turn;
             let (kind, payload) = match tokio::time::timeout(CALL_TIMEOUT, call).await {
                 Ok(payload) => (Kind::CallAnswer, payload),
                 Err(_) => (
@@ -265,7 +264,12 @@ impl Session {
             } else {
                 lanes.calls
             };
-            let _ = lane.send(frame.into()).await;
+            let Ok(slot) = lane.reserve().await else {
+                return;
+            };
+            // The peer may start its next call as soon as it has this response.
+            drop(turn);
+            slot.send(frame.into());
         }));
         Ok(())
     }
