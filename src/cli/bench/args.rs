@@ -6,7 +6,7 @@ use clap::Args;
 
 use crate::cli::client::default_name_servers;
 
-/// The options that `produce` and `consume` share.
+/// The options that `produce`, `consume` and `latency` share.
 #[derive(Args, Debug)]
 pub(super) struct Common {
     /// Name server addresses; NAMESRV_ADDR sets the default
@@ -18,7 +18,7 @@ pub(super) struct Common {
     /// Use only the broker group with this brokerName [default: all groups that have the topic]
     #[arg(long, value_name = "NAME", conflicts_with = "broker")]
     pub(super) broker_name: Option<String>,
-    /// The topic; `produce` creates it if it does not exist
+    /// The topic; `produce` and `latency` create it if it does not exist
     #[arg(long, default_value = "BenchTopic")]
     pub(super) topic: String,
     /// Number of queues of a new topic; also assumed if --broker cannot report the topic's route
@@ -30,7 +30,7 @@ pub(super) struct Common {
     /// Process ids of the brokers, to report their CPU time and memory
     #[arg(long, value_delimiter = ',', value_name = "PID,PID")]
     pub(super) pids: Vec<u32>,
-    /// Print the result as one JSON object
+    /// Print each result as one JSON object
     #[arg(long)]
     pub(super) json: bool,
 }
@@ -55,6 +55,10 @@ pub(in crate::cli) struct ProduceArgs {
     /// autoCreateTopicEnable
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub(super) topics_each: Option<u32>,
+    /// Create N topics (TOPIC-0, TOPIC-1, ...) with --queues queues each, and send to all queues
+    #[arg(long, value_name = "N", conflicts_with = "topics_each")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=200_000))]
+    pub(super) topics: Option<u32>,
     /// Duration of the measurement, in seconds
     #[arg(long, short = 'd', default_value_t = 10.0, value_parser = seconds)]
     pub(super) duration: f64,
@@ -76,6 +80,53 @@ pub(in crate::cli) struct ConsumeArgs {
     /// Time limit in seconds; the run ends earlier when the backlog is consumed
     #[arg(long, short = 'd', default_value_t = 60.0, value_parser = seconds)]
     pub(super) duration: f64,
+}
+
+#[derive(Args, Debug)]
+pub(in crate::cli) struct LatencyArgs {
+    #[command(flatten)]
+    pub(super) common: Common,
+    /// Send rates in messages per second, which are measured one after the other
+    #[arg(long = "rate", short = 'r', required = true, value_delimiter = ',')]
+    #[arg(value_name = "RATE,RATE", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(super) rates: Vec<u32>,
+    /// Size of a message body, in bytes
+    #[arg(long, short = 's', default_value_t = 1024)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=4_194_304))]
+    pub(super) size: u32,
+    /// Number of consumer groups; each group receives every message over its own connection
+    #[arg(long, short = 'g', default_value_t = 1)]
+    #[arg(value_parser = clap::value_parser!(u32).range(0..=1000))]
+    pub(super) groups: u32,
+    /// Pop and acknowledge the messages instead of pulling them
+    #[arg(long)]
+    pub(super) pop: bool,
+    /// Duration of the measurement at each rate, in seconds
+    #[arg(long, short = 'd', default_value_t = 10.0, value_parser = seconds)]
+    pub(super) duration: f64,
+    /// Duration of the warm-up at each rate, in seconds
+    #[arg(long, default_value_t = 2.0, value_parser = seconds)]
+    pub(super) warm_up: f64,
+    /// Time limit for outstanding responses and messages after each measurement, in seconds
+    #[arg(long, default_value_t = 5.0, value_parser = seconds)]
+    pub(super) drain: f64,
+    /// Name of the measured system in `bench report` [default: the broker addresses]
+    #[arg(long)]
+    pub(super) name: Option<String>,
+}
+
+#[derive(Args, Debug)]
+#[command(group = clap::ArgGroup::new("output").required(true).multiple(true))]
+pub(in crate::cli) struct ReportArgs {
+    /// Files with the output of `bench latency --json`; results with the same name form a series
+    #[arg(required = true, value_name = "FILE")]
+    pub(super) results: Vec<PathBuf>,
+    /// Write a self-contained page with all plots and a table
+    #[arg(long, value_name = "FILE", group = "output")]
+    pub(super) html: Option<PathBuf>,
+    /// Write the plot of latency against throughput
+    #[arg(long, value_name = "FILE", group = "output")]
+    pub(super) svg: Option<PathBuf>,
 }
 
 #[derive(Args, Debug)]

@@ -94,8 +94,7 @@ pub(super) fn run(args: &ConsumeArgs) -> CliResult {
         errors,
         unanswered: 0,
         own_cpu_us_per_message: own,
-        cpu_us_per_message: (!usage.is_empty())
-            .then(|| usage.iter().map(|u| u.cpu_us_per_message).sum()),
+        cpu_us_per_message: procs::total_cpu(&usage),
         processes: usage,
     };
     report.print(common.json);
@@ -234,39 +233,48 @@ async fn read_queues(
 }
 
 fn encode_pull(topic: &str, queue: &mut Queue, opaque: usize, count: usize, out: &mut BytesMut) {
-    let mut ext = SentExt::new();
-    for (name, value) in pull_fields(GROUP, topic, queue.id, queue.next, count) {
-        ext.push(name, value);
-    }
+    let mut ext = pull_fields(GROUP, topic, queue.id, queue.next, count);
+    // The request carries its subscription, commits no offset and is not suspended.
+    ext.push("sysFlag", 4);
+    ext.push("commitOffset", 0);
+    ext.push("suspendTimeoutMillis", 0);
+    queue.sent_at = Instant::now();
+    encode_signed(request::PULL_MESSAGE, opaque as i32, ext, out);
+}
+
+/// Appends a request without a body to `out`, and signs it if this process has credentials.
+pub(super) fn encode_signed(code: i32, opaque: i32, mut ext: SentExt, out: &mut BytesMut) {
     if let Some(credentials) = &Identity::get().credentials {
         signature::sign(&mut ext, &[], credentials);
     }
-    queue.sent_at = Instant::now();
-    encode_request(request::PULL_MESSAGE, opaque as i32, 0, &ext, &[], out);
+    encode_request(code, opaque, 0, &ext, &[], out);
 }
 
-/// Returns the header fields of a pull that matches all tags and does not use long polling.
-fn pull_fields(
+/// Returns the header fields with which a consumer group addresses a queue.
+pub(super) fn queue_fields(group: &str, topic: &str, queue: i32) -> SentExt {
+    let mut ext = SentExt::new();
+    ext.push("consumerGroup", group);
+    ext.push("topic", topic);
+    ext.push("queueId", queue);
+    ext
+}
+
+/// Returns the header fields of a pull that matches all tags. The caller adds `sysFlag`,
+/// `commitOffset` and `suspendTimeoutMillis`.
+pub(super) fn pull_fields(
     group: &str,
     topic: &str,
     queue: i32,
     offset: i64,
     count: usize,
-) -> Vec<(&'static str, String)> {
-    vec![
-        ("consumerGroup", group.to_string()),
-        ("topic", topic.to_string()),
-        ("queueId", queue.to_string()),
-        ("queueOffset", offset.to_string()),
-        ("maxMsgNums", count.to_string()),
-        // The request carries its subscription, commits no offset and is not suspended.
-        ("sysFlag", "4".to_string()),
-        ("commitOffset", "0".to_string()),
-        ("suspendTimeoutMillis", "0".to_string()),
-        ("subscription", "*".to_string()),
-        ("subVersion", "0".to_string()),
-        ("expressionType", "TAG".to_string()),
-    ]
+) -> SentExt {
+    let mut ext = queue_fields(group, topic, queue);
+    ext.push("queueOffset", offset);
+    ext.push("maxMsgNums", count);
+    ext.push("subscription", "*");
+    ext.push("subVersion", 0);
+    ext.push("expressionType", "TAG");
+    ext
 }
 
 enum PullOutcome {

@@ -2,6 +2,8 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::iter::StepBy;
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,13 +12,12 @@ use hdrhistogram::Histogram;
 use quorumlog_raft::env::PeerStream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use super::replies::Replies;
 use super::target::{Finder, Target};
 use super::template::{Keys, OPAQUE_BASE, OPAQUE_RANGE, Shape, Template};
 use crate::cli::client::Identity;
 use quorumlog::protocol::codes::response;
 
-/// The maximum accepted size of a response, in bytes. A send response has no body.
-const REPLY_BYTES_MAX: usize = 1024 * 1024;
 /// The delay after a rejected send, which prevents a busy loop.
 const PAUSE: Duration = Duration::from_millis(10);
 /// The delay before a failed connection is reopened.
@@ -32,8 +33,35 @@ pub(super) struct Plan {
     pub born_ms: i64,
     pub timers: bool,
     pub topics_each: Option<u32>,
+    pub topics: Option<u32>,
+    pub connections: usize,
+    /// The number of broker groups. Connection `n` sends to group `n % targets`.
+    pub targets: usize,
     pub measure_from: Instant,
     pub measure_until: Instant,
+}
+
+impl Plan {
+    /// Returns the topic and the queue id of each queue to which connection `number` sends.
+    fn destinations(&self, number: usize, queues: u32) -> Vec<(String, u32)> {
+        let numbered = |at: u32| format!("{}-{at}", self.topic);
+        match (self.topics, self.topics_each) {
+            (Some(topics), _) => share(topics * queues, number, self.connections, self.targets)
+                .map(|at| (numbered(at / queues), at % queues))
+                .collect(),
+            (None, Some(each)) => (0..each)
+                .map(|at| (numbered(number as u32 * each + at), 0))
+                .collect(),
+            (None, None) => (0..queues).map(|at| (self.topic.clone(), at)).collect(),
+        }
+    }
+}
+
+/// Divides the `queues` of a broker group among that group's connections, and returns the share of
+/// connection `number`. The share is never empty.
+fn share(queues: u32, number: usize, connections: usize, targets: usize) -> StepBy<Range<u32>> {
+    let of_group = (connections - number % targets).div_ceil(targets);
+    ((number / targets) as u32 % queues..queues).step_by(of_group)
 }
 
 /// The statistics of one thread's connections. Only responses in the measured interval count.
@@ -124,12 +152,8 @@ async fn one_connection(
 ) -> std::io::Result<()> {
     let identity = Identity::get();
     let stream = identity.net().connect(&target.address).await?;
-    let templates: Vec<Template> = (0..plan.topics_each.unwrap_or(target.queues.max(1)))
-        .map(|at| {
-            let (topic, queue) = match plan.topics_each {
-                Some(each) => (format!("{}-{}", plan.topic, number as u32 * each + at), 0),
-                None => (plan.topic.clone(), at),
-            };
+    let templates: Vec<Template> = (plan.destinations(number, target.queues.max(1)).into_iter())
+        .map(|(topic, queue)| {
             let shape = Shape {
                 topic: &topic,
                 queue,
@@ -273,160 +297,19 @@ impl Slots {
     }
 }
 
-/// A receive buffer that splits the stream into responses without fully decoding them.
-struct Replies {
-    buffer: Vec<u8>,
-    start: usize,
-    end: usize,
-}
-
-impl Replies {
-    fn new() -> Replies {
-        Replies {
-            buffer: vec![0; 64 * 1024],
-            start: 0,
-            end: 0,
-        }
-    }
-
-    /// Compacts or grows the buffer, and returns its free part, which is never empty.
-    fn space(&mut self) -> &mut [u8] {
-        self.buffer.copy_within(self.start..self.end, 0);
-        self.end -= self.start;
-        self.start = 0;
-        if self.end == self.buffer.len() {
-            self.buffer.resize(self.buffer.len() * 2, 0);
-        }
-        &mut self.buffer[self.end..]
-    }
-
-    fn filled(&mut self, count: usize) -> usize {
-        self.end += count;
-        count
-    }
-
-    /// Returns the `opaque`, code and raw remark of the next complete response, or `None` if more
-    /// bytes are needed. Fails if the bytes are not a valid response.
-    fn next(&mut self) -> std::io::Result<Option<(i32, i32, &[u8])>> {
-        let invalid =
-            |what: &str| std::io::Error::new(std::io::ErrorKind::InvalidData, what.to_string());
-        let bytes = &self.buffer[self.start..self.end];
-        let Some((length, rest)) = bytes.split_first_chunk::<4>() else {
-            return Ok(None);
-        };
-        let length = u32::from_be_bytes(*length) as usize;
-        if !(4..=REPLY_BYTES_MAX).contains(&length) {
-            return Err(invalid("the reply's length is out of bounds"));
-        }
-        let Some(frame) = rest.get(..length) else {
-            return Ok(None);
-        };
-        self.start += 4 + length;
-        match opaque_and_code(frame) {
-            Some((opaque, response::SUCCESS)) => Ok(Some((opaque, response::SUCCESS, b""))),
-            Some((opaque, code)) => Ok(Some((opaque, code, remark(frame)))),
-            None => Err(invalid("the reply has no opaque or code")),
-        }
-    }
-}
-
-/// Extracts `opaque` and the code from a JSON or binary header. `frame` excludes the length field.
-fn opaque_and_code(frame: &[u8]) -> Option<(i32, i32)> {
-    let (word, rest) = frame.split_first_chunk::<4>()?;
-    let header_len = usize::from(word[1]) << 16 | usize::from(word[2]) << 8 | usize::from(word[3]);
-    let header = rest.get(..header_len)?;
-    if word[0] == 1 {
-        let code = i16::from_be_bytes(header.get(..2)?.try_into().ok()?);
-        let opaque = i32::from_be_bytes(header.get(5..9)?.try_into().ok()?);
-        return Some((opaque, i32::from(code)));
-    }
-    Some((
-        number_after(header, b"\"opaque\":")?,
-        number_after(header, b"\"code\":")?,
-    ))
-}
-
-/// Returns up to 200 bytes of a JSON header's remark, without unescaping. Empty if there is none.
-fn remark(frame: &[u8]) -> &[u8] {
-    let name = b"\"remark\":\"";
-    let Some(at) = memchr::memmem::find(frame, name) else {
-        return b"";
-    };
-    let rest = &frame[at + name.len()..];
-    let end = memchr::memchr(b'"', rest).unwrap_or(rest.len());
-    &rest[..end.min(200)]
-}
-
-fn number_after(header: &[u8], name: &[u8]) -> Option<i32> {
-    let at = memchr::memmem::find(header, name)? + name.len();
-    let rest = &header[at..];
-    let end = rest
-        .iter()
-        .position(|b| !b.is_ascii_digit() && *b != b'-')
-        .unwrap_or(rest.len());
-    std::str::from_utf8(&rest[..end]).ok()?.parse().ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bytes::BytesMut;
-    use quorumlog::protocol::frame::Reply;
-
-    fn feed(replies: &mut Replies, bytes: &[u8]) {
-        for part in bytes.chunks(50_000) {
-            let space = replies.space();
-            let count = part.len().min(space.len());
-            space[..count].copy_from_slice(&part[..count]);
-            replies.filled(count);
-        }
-    }
 
     #[test]
-    fn responses_are_scanned_one_at_a_time() {
-        let mut bytes = BytesMut::new();
-        Reply::new(0)
-            .answering(1_000_000_007)
-            .with("msgId", "7F")
-            .encode(&mut bytes);
-        Reply::new(14)
-            .answering(1_000_000_008)
-            .with_remark("disk full")
-            .with("note", "say \"opaque\":5, \"code\":6")
-            .encode(&mut bytes);
-        let mut replies = Replies::new();
-        let (first, last) = bytes.split_at(bytes.len() - 1);
-        feed(&mut replies, first);
-        assert_eq!(replies.next().unwrap(), Some((1_000_000_007, 0, &b""[..])));
-        assert_eq!(replies.next().unwrap(), None);
-        feed(&mut replies, last);
-        assert_eq!(
-            replies.next().unwrap(),
-            Some((1_000_000_008, 14, &b"disk full"[..]))
-        );
-        assert_eq!(replies.next().unwrap(), None);
-    }
-
-    #[test]
-    fn a_binary_header_is_scanned_too() {
-        let mut frame = vec![1, 0, 0, 21, 0, 2, 0, 1, 223];
-        frame.extend_from_slice(&77i32.to_be_bytes());
-        frame.extend_from_slice(&[0; 12]);
-        assert_eq!(opaque_and_code(&frame), Some((77, 2)));
-        assert_eq!(opaque_and_code(&frame[..10]), None);
-    }
-
-    #[test]
-    fn an_invalid_response_is_an_error() {
-        for bytes in [
-            &b"HTTP/1.1 400"[..],
-            &[0, 0, 0, 0],
-            &[0, 0, 0, 5, 0, 0, 0, 1, b'{'],
-        ] {
-            let mut replies = Replies::new();
-            feed(&mut replies, bytes);
-            assert!(replies.next().is_err(), "{bytes:?}");
-        }
+    fn the_connections_of_each_broker_group_share_all_queues() {
+        let shares = |queues, connections, targets| {
+            let of = |number| Vec::from_iter(share(queues, number, connections, targets));
+            Vec::from_iter((0..connections).map(of))
+        };
+        assert_eq!(shares(5, 2, 1), [vec![0, 2, 4], vec![1, 3]]);
+        assert_eq!(shares(3, 3, 2), [vec![0, 2], vec![0, 1, 2], vec![1]]);
+        assert_eq!(shares(2, 3, 1), [[0], [1], [0]]);
     }
 
     #[test]

@@ -5,18 +5,22 @@
 //! are only scanned for their request id (`opaque`) and code.
 
 mod args;
+mod comparison;
 mod consume;
 mod disk;
+mod latency;
 mod load;
 mod procs;
 mod produce;
+mod replies;
 mod report;
 mod target;
 mod template;
+mod window;
 
 use clap::Subcommand;
 
-use self::args::{ConsumeArgs, DiskArgs, ProduceArgs};
+use self::args::{ConsumeArgs, DiskArgs, LatencyArgs, ProduceArgs, ReportArgs};
 pub(super) use self::disk::sync_p99;
 use super::CliResult;
 
@@ -26,6 +30,10 @@ pub(super) enum BenchCommand {
     Produce(ProduceArgs),
     /// Consume a backlog, and check that no queue offset is missing
     Consume(ConsumeArgs),
+    /// Send at fixed rates, and measure the acknowledgement and end-to-end latency
+    Latency(LatencyArgs),
+    /// Plot the results of `bench latency --json` as an HTML page or an SVG image
+    Report(ReportArgs),
     /// Measure the fsync latency and synchronous write throughput of a disk
     Disk(DiskArgs),
 }
@@ -34,6 +42,8 @@ pub(super) fn run(command: BenchCommand) -> CliResult {
     match command {
         BenchCommand::Produce(args) => produce::run(&args),
         BenchCommand::Consume(args) => consume::run(&args),
+        BenchCommand::Latency(args) => latency::run(&args),
+        BenchCommand::Report(args) => comparison::run(&args),
         BenchCommand::Disk(args) => disk::run(&args),
     }
 }

@@ -5,13 +5,15 @@ use std::process::ExitCode;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use super::args::ProduceArgs;
 use super::load::{Plan, Tally, drive};
 use super::procs;
-use super::report::{Latency, Report, progress};
+use super::report::{Latency, Report};
 use super::target::{Finder, Target};
+use super::template::run_id;
+use super::window::{self, Window};
 use crate::cli::{CliError, CliResult};
 
 /// The time to wait for outstanding responses after the last request.
@@ -19,11 +21,11 @@ const DRAIN: Duration = Duration::from_secs(3);
 
 pub(super) fn run(args: &ProduceArgs) -> CliResult {
     let common = &args.common;
-    let finder = Finder::new(common)?;
+    let mut finder = Finder::new(common)?;
+    if let Some(count) = args.topics {
+        finder = finder.with_numbered_topics(count)?;
+    }
     let targets = finder.find_or_create()?;
-    let wall = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
     let start = Instant::now();
     let measure_from = start + Duration::from_secs_f64(args.warm_up);
     let plan = Arc::new(Plan {
@@ -33,13 +35,15 @@ pub(super) fn run(args: &ProduceArgs) -> CliResult {
         batch: args.batch as usize,
         timers: args.timers,
         topics_each: args.topics_each,
+        topics: args.topics,
+        connections: connection_count(args, &targets) as usize,
+        targets: targets.len(),
         in_flight: args.in_flight as usize,
-        born_ms: wall.as_millis() as i64,
+        born_ms: chrono::Utc::now().timestamp_millis(),
         measure_from,
         measure_until: measure_from + Duration::from_secs_f64(args.duration),
     });
-    // A per-run prefix keeps message keys unique, so that the broker does not deduplicate them.
-    let run = (wall.as_nanos() as u64) ^ (u64::from(std::process::id()) << 48);
+    let run = run_id();
     let threads: Vec<JoinHandle<Result<Tally, CliError>>> = (0..args.threads)
         .map(|thread| {
             let numbers = (thread..connection_count(args, &targets)).step_by(args.threads as usize);
@@ -48,7 +52,7 @@ pub(super) fn run(args: &ProduceArgs) -> CliResult {
             std::thread::spawn(move || connections(plan, &targets, &numbers, run))
         })
         .collect();
-    let window = watch_window(&plan, &common.pids, common.json)?;
+    let window = window::watch(measure_from..plan.measure_until, &common.pids, common.json)?;
     let mut tally = Tally::new();
     for thread in threads {
         let part = thread
@@ -104,56 +108,16 @@ fn connections(
     })
 }
 
-/// The duration of the measured interval, and process samples from its start and its end.
-struct Window {
-    seconds: f64,
-    before: Vec<procs::Sample>,
-    after: Vec<procs::Sample>,
-}
-
-/// Blocks until the run ends, showing a progress bar, and samples the processes `pids` at both ends
-/// of the measured interval. The last sample in each list is of this process.
-fn watch_window(plan: &Plan, pids: &[u32], json: bool) -> Result<Window, CliError> {
-    let mut pids = pids.to_vec();
-    pids.push(std::process::id());
-    let total = plan.measure_until.saturating_duration_since(Instant::now());
-    let bar = if json {
-        indicatif::ProgressBar::hidden()
-    } else {
-        progress(total.as_millis() as u64, "{bar:40} {percent:>3}% {msg}")
-    };
-    bar.set_message("warming up");
-    let start = Instant::now();
-    let sleep_until = |until: Instant| {
-        while Instant::now() < until {
-            bar.set_position(start.elapsed().as_millis() as u64);
-            let left = until.saturating_duration_since(Instant::now());
-            std::thread::sleep(left.min(Duration::from_millis(250)));
-        }
-    };
-    sleep_until(plan.measure_from);
-    let before = procs::sample(&pids).map_err(CliError::new)?;
-    let from = Instant::now();
-    bar.set_message("measuring");
-    sleep_until(plan.measure_until);
-    let seconds = from.elapsed().as_secs_f64();
-    let after = procs::sample(&pids).map_err(CliError::new)?;
-    bar.finish_and_clear();
-    Ok(Window {
-        seconds,
-        before,
-        after,
-    })
-}
-
 fn report(args: &ProduceArgs, targets: &[Target], tally: &Tally, window: &Window) -> Report {
     let messages = tally.acknowledged * u64::from(args.batch);
-    let mut usage = procs::usage(&window.before, &window.after, messages);
-    let own = usage.pop().map_or(0.0, |own| own.cpu_us_per_message);
+    let (usage, own) = window.usage(messages);
     let seconds = window.seconds.max(1e-9);
     Report {
         what: "produce",
-        topic: args.common.topic.clone(),
+        topic: match args.topics {
+            Some(count) => format!("{0}-0 to {0}-{1}", args.common.topic, count - 1),
+            None => args.common.topic.clone(),
+        },
         brokers: targets.iter().map(|t| t.address.clone()).collect(),
         connections: connection_count(args, targets),
         in_flight: args.in_flight,
@@ -169,8 +133,7 @@ fn report(args: &ProduceArgs, targets: &[Target], tally: &Tally, window: &Window
         errors: tally.errors.clone(),
         unanswered: tally.unanswered,
         own_cpu_us_per_message: own,
-        cpu_us_per_message: (!usage.is_empty())
-            .then(|| usage.iter().map(|u| u.cpu_us_per_message).sum()),
+        cpu_us_per_message: procs::total_cpu(&usage),
         processes: usage,
     }
 }

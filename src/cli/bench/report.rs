@@ -7,7 +7,7 @@ use hdrhistogram::Histogram;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 
-use super::procs::Usage;
+use super::procs::{Usage, usage_lines};
 use crate::cli::table::thousands;
 
 /// Request latency percentiles, in milliseconds.
@@ -99,21 +99,7 @@ impl Report {
         for (error, count) in &self.errors {
             lines.push(format!("  {count} x {error}"));
         }
-        if let Some(cpu) = self.cpu_us_per_message {
-            lines.push(format!("  total CPU of --pids: {cpu:.2} us per message"));
-        }
-        for process in &self.processes {
-            lines.push(format!(
-                "    pid {}: {:.2} us per message, {:.1} MiB resident",
-                process.pid,
-                process.cpu_us_per_message,
-                process.rss_bytes as f64 / (1024.0 * 1024.0)
-            ));
-        }
-        lines.push(format!(
-            "  CPU of the load generator: {:.2} us per message",
-            self.own_cpu_us_per_message
-        ));
+        lines.extend(usage_lines(&self.processes, self.own_cpu_us_per_message));
         lines.join("\n")
     }
 
@@ -181,6 +167,7 @@ mod tests {
                 pid: 7,
                 cpu_us_per_message: 6.5,
                 rss_bytes: 40 * 1024 * 1024,
+                disk_read_bytes: Some(4096),
             }],
             cpu_us_per_message: Some(6.5),
         };
@@ -194,7 +181,7 @@ mod tests {
              unanswered requests: 5\n  \
              2 x h:1: broken\n  \
              total CPU of --pids: 6.50 us per message\n    \
-             pid 7: 6.50 us per message, 40.0 MiB resident\n  \
+             pid 7: 6.50 us per message, 40.0 MiB resident, 4,096 bytes read from disk\n  \
              CPU of the load generator: 3.25 us per message"
         );
         let json = serde_json::to_value(&report).unwrap();

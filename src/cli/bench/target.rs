@@ -31,6 +31,8 @@ pub(super) struct Finder {
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// The time limit for a new topic to appear in the route.
 const ROUTE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The number of connections to each broker group over which many topics are created.
+const CREATING_CONNECTIONS: usize = 16;
 
 impl Finder {
     /// Lists the selected broker groups. Blocks.
@@ -87,7 +89,8 @@ impl Finder {
         if self.find().map_err(|e| self.explain(&e))?.is_some() {
             return self.find_some();
         }
-        self.create_topic().map_err(|e| self.explain(&e))?;
+        let created = self.create_topics(std::slice::from_ref(&self.topic));
+        created.map_err(|e| self.explain(&e))?;
         let deadline = Instant::now() + ROUTE_TIMEOUT;
         loop {
             match self.find() {
@@ -141,16 +144,31 @@ impl Finder {
         self.broker.iter().map(target).collect()
     }
 
-    fn create_topic(&self) -> Result<(), RequestError> {
+    /// Creates the missing topics among `TOPIC-0`, `TOPIC-1`, ..., except for the last one, and
+    /// returns a finder for the last topic. A node that routes that topic also has the others.
+    pub fn with_numbered_topics(mut self, count: u32) -> Result<Finder, CliError> {
+        let mut topics = Vec::from_iter((0..count).map(|at| format!("{}-{at}", self.topic)));
+        self.topic = topics.pop().unwrap_or(self.topic);
+        let parts = topics.chunks(topics.len().div_ceil(CREATING_CONNECTIONS).max(1));
+        for created in concurrently(parts, |part| self.create_topics(part)) {
+            created.map_err(|e| self.explain(&e))?;
+        }
+        Ok(self)
+    }
+
+    /// Creates those of `topics` that do not exist, on every selected broker group.
+    fn create_topics(&self, topics: &[String]) -> Result<(), RequestError> {
         let queues = i32::try_from(self.queues).unwrap_or(i32::MAX);
-        let settings = Request::new(request::GET_TOPIC_CONFIG).with("topic", &self.topic);
         let create = |leader: &String| {
             call_first(leader, TIMEOUT, async |broker| {
-                // The name server of a lagging node may not know the topic yet, so ask the master.
-                match broker.call(&settings).await {
-                    Ok(_) => Ok(()),
-                    Err(_) => broker.create_topic(&self.topic, queues).await,
+                for topic in topics {
+                    // The name server of a lagging node may not know the topic, so ask the master.
+                    let settings = Request::new(request::GET_TOPIC_CONFIG).with("topic", topic);
+                    if broker.call(&settings).await.is_err() {
+                        broker.create_topic(topic, queues).await?;
+                    }
                 }
+                Ok(())
             })
         };
         concurrently(self.leaders(), create).into_iter().collect()

@@ -1,6 +1,7 @@
 //! Pre-encoded send requests. Each copy is patched with a request id (`opaque`) and unique keys.
 
 use std::ops::Range;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::BytesMut;
 
@@ -195,6 +196,13 @@ fn batch_body(count: usize, content: &[u8], properties: &[u8]) -> Vec<u8> {
     body
 }
 
+/// Returns a new prefix for message keys. It keeps the broker from deduplicating the messages of
+/// different runs.
+pub(super) fn run_id() -> u64 {
+    let wall = SystemTime::now().duration_since(UNIX_EPOCH);
+    wall.unwrap_or_default().as_nanos() as u64 ^ (u64::from(std::process::id()) << 48)
+}
+
 /// A generator of unique keys: 16 hexadecimal digits for the run, then 16 for a counter.
 pub(super) struct Keys {
     run: [u8; 16],
@@ -210,6 +218,18 @@ impl Keys {
             run: text,
             next: u64::from(lane) << 48,
         }
+    }
+
+    /// Sets the counter of the next key.
+    pub fn seek(&mut self, counter: u32) {
+        self.next = u64::from(counter);
+    }
+
+    /// Returns the counter that [`Keys::seek`] set for `key`, or `None` if another run sent it.
+    pub fn counter_of(&self, key: &str) -> Option<u32> {
+        let (run, counter) = key.split_at_checked(16)?;
+        let counter = u32::from_str_radix(counter, 16).ok();
+        counter.filter(|_| run.as_bytes() == self.run)
     }
 
     fn write(&mut self, place: &mut [u8]) {
@@ -285,6 +305,17 @@ mod tests {
                 Some(format!("0000000000000ABC{:016X}", (7u64 << 48) + n as u64).as_str())
             );
         }
+    }
+
+    #[test]
+    fn a_key_yields_its_counter_only_in_its_own_run() {
+        let (mut keys, mut key) = (Keys::new(0xabc, 0), [0; 32]);
+        keys.seek(1234);
+        keys.write(&mut key);
+        let key = std::str::from_utf8(&key).unwrap();
+        assert_eq!(keys.counter_of(key), Some(1234));
+        assert_eq!(Keys::new(0xabd, 0).counter_of(key), None);
+        assert_eq!(keys.counter_of("short"), None);
     }
 
     #[test]

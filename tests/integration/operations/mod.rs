@@ -3,6 +3,7 @@
 mod addresses;
 mod admin;
 mod applications;
+mod bench;
 mod broker_groups;
 mod drill;
 mod environment;

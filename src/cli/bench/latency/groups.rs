@@ -1,0 +1,115 @@
+//! The temporary consumer groups of one run.
+
+use std::time::Duration;
+
+use super::consumer::Consumer;
+use crate::cli::CliError;
+use crate::cli::bench::target::Target;
+use crate::cli::bench::template::Keys;
+use crate::cli::client::call_first;
+use quorumlog::client::{ClientError, Connection, Pull, Request};
+use quorumlog::protocol::codes::request;
+
+/// The timeout of a request. It is long, because the previous rate may have overloaded the broker.
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Consumer groups with unique names, so that they receive no retries from an earlier run.
+/// Dropping the value deletes the groups, and blocks.
+pub(super) struct Groups<'a> {
+    run: u64,
+    names: Vec<String>,
+    targets: &'a [Target],
+}
+
+impl<'a> Groups<'a> {
+    pub fn new(run: u64, count: u32, targets: &'a [Target]) -> Groups<'a> {
+        let names = (0..count).map(|at| format!("BenchConsumer-{run:x}-{at}"));
+        Groups {
+            run,
+            names: names.collect(),
+            targets: if count == 0 { &[] } else { targets },
+        }
+    }
+
+    /// Creates the groups at the tail of `topic`, and returns a consumer for each group and target.
+    /// Blocks.
+    pub fn create(&self, topic: &str, pop: bool) -> Result<Vec<Consumer>, CliError> {
+        let mut consumers = Vec::new();
+        for target in self.targets {
+            let offsets = call_first(&target.address, TIMEOUT, async |broker| {
+                let offsets = max_offsets(broker, topic, target.queues).await?;
+                for name in &self.names {
+                    create_group(broker, name, topic, &offsets).await?;
+                }
+                Ok(offsets)
+            })
+            .map_err(|e| CliError::new(format!("cannot create the consumer groups: {e}")))?;
+            consumers.extend(self.names.iter().enumerate().map(|(index, name)| Consumer {
+                target: target.clone(),
+                topic: topic.to_owned(),
+                group: name.clone(),
+                index,
+                pop,
+                offsets: offsets.clone(),
+                keys: Keys::new(self.run, 0),
+                acks_sent: 0,
+            }));
+        }
+        Ok(consumers)
+    }
+}
+
+impl Drop for Groups<'_> {
+    fn drop(&mut self) {
+        for target in self.targets {
+            let deleted = call_first(&target.address, TIMEOUT, async |broker| {
+                for name in &self.names {
+                    let delete = Request::new(request::DELETE_SUBSCRIPTIONGROUP);
+                    let delete = delete.with("groupName", name).with("cleanOffset", true);
+                    broker.call(&delete).await?;
+                }
+                Ok(())
+            });
+            if let Err(error) = deleted {
+                let run = self.run;
+                eprintln!("warning: cannot delete the groups BenchConsumer-{run:x}-*: {error}");
+            }
+        }
+    }
+}
+
+async fn max_offsets(
+    broker: &Connection,
+    topic: &str,
+    queues: u32,
+) -> Result<Vec<i64>, ClientError> {
+    let mut offsets = Vec::new();
+    for queue in 0..queues {
+        let request = Request::new(request::GET_MAX_OFFSET);
+        let request = request.with("topic", topic).with("queueId", queue);
+        offsets.push(broker.call(&request).await?.number("offset")?);
+    }
+    Ok(offsets)
+}
+
+/// Creates a group and commits `offsets`, at which its first pops start.
+async fn create_group(
+    broker: &Connection,
+    group: &str,
+    topic: &str,
+    offsets: &[i64],
+) -> Result<(), ClientError> {
+    let settings = serde_json::json!({ "groupName": group }).to_string();
+    let create = Request::new(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP);
+    broker.call(&create.with_body(settings)).await?;
+    for (queue_id, &offset) in (0..).zip(offsets) {
+        let position = Pull {
+            group: group.to_owned(),
+            topic: topic.to_owned(),
+            queue_id,
+            offset,
+        };
+        broker.commit_offset(&position, offset).await?;
+    }
+    Ok(())
+}
