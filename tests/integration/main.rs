@@ -3,7 +3,7 @@
 //! Most tests start a group of broker processes of their own. At most two groups run at a time.
 //!
 //! `cargo test` runs the default tier. Tests marked `#[ignore]` are slow or need more than Rust;
-//! `.ci/run` runs all of them. To run the slow tier by hand:
+//! `.ci/run --full` runs all of them. To run the slow tier by hand:
 //!
 //! ```text
 //! cargo test --workspace --test integration -- --ignored --skip real_clients::

@@ -139,7 +139,7 @@ fn wait_for_all(clients: &mut Script, count: usize) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Java, Python and root; run by .ci/run"]
+#[ignore = "needs Java, Python and root; run by .ci/run --full"]
 async fn a_dledger_group_is_imported_and_replaced_under_running_clients() {
     let (mut cluster, old) = prepare().await;
     let brokers = cluster.iter().enumerate().map(|(at, node)| {
@@ -241,7 +241,7 @@ fn check_order(rows: &[Value]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Java, Python and root; run by .ci/run"]
+#[ignore = "needs Java, Python and root; run by .ci/run --full"]
 async fn a_broker_is_drained_without_a_failed_send() {
     let ((mut cluster, old), port) = (prepare().await, free_port());
     let keys = format!(

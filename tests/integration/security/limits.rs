@@ -373,7 +373,7 @@ fn every_limit_has_a_row_in_the_documentation_and_an_attack() {
 
 /// `ATTACKS=3,4` selects attacks by their index.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[ignore = "slow; run by .ci/run --full"]
 async fn a_hostile_client_does_not_harm_other_clients() {
     let selected = std::env::var("ATTACKS").ok();
     for (at, attack) in attacks().into_iter().enumerate() {
