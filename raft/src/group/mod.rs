@@ -421,13 +421,14 @@ impl Group {
         let inner = &self.inner;
         let metrics = inner.metrics.borrow_watched().clone();
         let (appended, durable) = (inner.log.appended(), inner.log.durable());
-        // The vote is read after the indexes, so a truncated log is never reported in the old term.
+        let (end_position, durable_position) =
+            (inner.log.end_position(), inner.log.durable_position());
+        // The vote is read after the log's end, so a truncated log is never reported in the old
+        // term. openraft can publish a new term before the vote of that term.
+        let published = &metrics.vote.leader_id;
         let (vote_term, voted_for) = match inner.log.vote() {
-            Some(vote) if vote.term > metrics.current_term => (vote.term, vote.voted_for),
-            _ => (
-                metrics.vote.leader_id.term,
-                metrics.vote.leader_id.voted_for,
-            ),
+            Some(vote) if vote.term > published.term => (vote.term, vote.voted_for),
+            _ => (published.term, published.voted_for),
         };
         let role_state = RoleState::of(&metrics).after_vote(vote_term);
         let applied = *inner.applied.borrow();
@@ -446,9 +447,9 @@ impl Group {
             committed: metrics.local_committed.as_ref().map(|id| id.index()),
             applied: index(applied.id),
             first_position: inner.log.reader().first_position(),
-            end_position: inner.log.end_position(),
+            end_position,
             applied_position: applied.position,
-            durable_position: inner.log.durable_position(),
+            durable_position,
             disk_free: inner.disk_space.free(),
             disk_bytes: inner.disk_space.size(),
             disk_full: inner.disk_space.accepts() < Some(WriteKind::Messages),
