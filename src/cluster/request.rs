@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::api::{Caller, ClientChannel, ClientRequest, Outcome, Payload, Responder};
+use crate::api::{Caller, ClientChannel, ClientRequest, Outcome, Payload, Refusal, Responder};
 use crate::protocol::frame::Frame;
 use crate::store::SendId;
 
@@ -92,6 +92,17 @@ impl Request {
         1 + self.wire_bytes as u64 / 4096
     }
 
+    /// Returns the refusal to report when this attempt fails with `refusal`. The refusal of a retry
+    /// is never definite: a previous leader may have proposed the write, and a later leader may
+    /// commit it.
+    pub fn reportable(&self, refusal: Refusal) -> Refusal {
+        if self.is_retry && refusal.is_definite() {
+            Refusal::Unknown(refusal.to_string())
+        } else {
+            refusal
+        }
+    }
+
     /// Returns how long the handler may wait for a message.
     pub fn long_poll(&self) -> Duration {
         self.body.long_poll().min(self.long_poll_max)
@@ -150,7 +161,26 @@ impl ReplyTo {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::{BatchAckRequest, QueueAck};
+    use crate::api::{BatchAckRequest, Cause, QueueAck};
+
+    #[test]
+    fn the_refusal_of_a_retry_is_never_definite() {
+        let denied = Cause::Denied.refusal("the permission was revoked");
+        let unknown = Refusal::Unknown("no response".into());
+        for (is_retry, refusal, expected) in [
+            (false, &denied, &denied),
+            (true, &denied, &Refusal::Unknown(denied.to_string())),
+            (false, &unknown, &unknown),
+            (true, &unknown, &unknown),
+        ] {
+            let body = ClientRequest::BatchAck(BatchAckRequest(Vec::new()));
+            let request = Request {
+                is_retry,
+                ..Request::new(body, Caller::NODE, Instant::now())
+            };
+            assert_eq!(&request.reportable(refusal.clone()), expected);
+        }
+    }
 
     #[test]
     fn a_request_that_decoding_expanded_counts_with_its_decoded_size() {

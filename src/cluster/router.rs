@@ -155,7 +155,7 @@ impl<N: Send + Sync> Router<N> {
         let user_changes = may_be_revoked.then(|| self.authorizer().changes());
         let endpoint = match self.endpoints.admit(&request, self.authorizer()) {
             Ok(endpoint) => endpoint,
-            Err(refusal) => return reply_to.send(Err(refusal)),
+            Err(refusal) => return reply_to.send(Err(request.reportable(refusal))),
         };
         if request.forwarded_by.is_none() {
             request.deadline = request.arrived + endpoint.time_limit;
@@ -392,10 +392,7 @@ impl<N: Send + Sync> Pending<N> {
         let (request, placement) = (&self.request, self.endpoint.placement);
         let outcome = match outcome {
             Err(Refusal::NotHere(last_resort)) => *last_resort,
-            // A previous leader may have proposed the write, and a later leader may commit it.
-            Err(refusal) if request.is_retry && refusal.is_definite() => {
-                Err(Refusal::Unknown(refusal.to_string()))
-            }
+            Err(refusal) => Err(request.reportable(refusal)),
             outcome => self.unless_poll_was_cut(outcome),
         };
         if self.endpoint.kind == RequestKind::Send {
