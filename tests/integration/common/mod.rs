@@ -35,6 +35,13 @@ pub static CLUSTERS: Semaphore = Semaphore::const_new(CLUSTERS_MAX as usize);
 const ROUTED_WITHIN: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(20);
 
+/// Timers with which a busy machine causes neither an election nor a lapse of the lease.
+pub const SLOW_ELECTIONS: [(&str, &str); 3] = [
+    ("raftHeartbeatInterval", "300"),
+    ("raftElectionTimeoutMin", "900"),
+    ("raftElectionTimeoutMax", "1800"),
+];
+
 /// Parameters of a cluster.
 #[derive(Clone, Debug)]
 pub struct Setup {
@@ -61,6 +68,12 @@ impl Setup {
     pub fn exclusive(mut self) -> Setup {
         self.exclusive = true;
         self
+    }
+
+    /// Applies [`SLOW_ELECTIONS`], for tests that need one leader throughout.
+    pub fn with_slow_elections(self) -> Setup {
+        let with = |setup: Setup, (key, value)| setup.with(key, value);
+        SLOW_ELECTIONS.into_iter().fold(self, with)
     }
 
     pub fn with(mut self, key: &str, value: &str) -> Setup {

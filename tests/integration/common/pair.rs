@@ -183,16 +183,10 @@ impl Pair {
         .await;
     }
 
-    /// Kills the master, and waits until `slave` has recorded the loss. A slave that stops before
-    /// then cannot tell what it lacks, and waits for the old master instead of taking over.
+    /// Kills the master, and waits until `slave` has recorded the loss.
     pub async fn lose_master(&mut self, master: usize, slave: usize) {
         self.kill(master);
-        let record = self.store(slave).join("lost-master");
-        until(
-            "the slave has recorded the loss of its master",
-            async || record.exists(),
-        )
-        .await;
+        until_master_is_lost(&self.store(slave)).await;
     }
 
     pub async fn until_said(&self, at: usize, text: &str) {
@@ -408,6 +402,13 @@ pub async fn send_with(to: &Connection, topic: &str, key: &str, waits: bool) -> 
         }
         other => panic!("{key}: {other:?}"),
     }
+}
+
+/// Waits until the slave with the data directory `store` has recorded the loss of its master. A slave
+/// that stops before then cannot tell what it lacks, and waits for the old master.
+pub async fn until_master_is_lost(store: &Path) {
+    let is_recorded = async || store.join("lost-master").exists();
+    until("the slave has recorded the loss of its master", is_recorded).await;
 }
 
 /// Polls until `holds` returns true. Panics with `what` after a timeout.

@@ -96,11 +96,11 @@ async fn delay_levels_can_be_added_and_removed() {
 /// Topics are shrunk, deleted or recreated while delayed messages for them are pending.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_delayed_message_is_lost_with_its_queue_or_topic() {
-    let cluster = Cluster::start_with(setup("2s")).await;
+    let mut cluster = Cluster::start_with(setup("1s 10m")).await;
     let leader = cluster.connect_leader().await;
     let later = |topic: &str, queue| {
         let message = Message::new(topic, queue, topic, topic.to_owned());
-        message.with_property("DELAY", "1")
+        message.with_property("DELAY", "2")
     };
     for topic in ["shrunk", "made-again", "deleted"] {
         cluster.create_topic(topic, 8).await;
@@ -117,6 +117,8 @@ async fn no_delayed_message_is_lost_with_its_queue_or_topic() {
             .expect("the topic is deleted");
     }
     cluster.create_topic("made-again", 1).await;
+    // The messages become due only now, when their level is removed.
+    let leader = restart_with(&mut cluster, "1s").await;
     for (topic, place, queue) in [
         ("shrunk", "shrunk", 1),
         ("made-again", "made-again", 0),

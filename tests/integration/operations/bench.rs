@@ -97,7 +97,7 @@ async fn a_killed_broker_fails_the_run_and_the_report_shows_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_group_pulls_or_pops_every_message_at_a_follower() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_with(Setup::default().with_slow_elections()).await;
     let (leader, follower) = (cluster.leader().await, cluster.followers().await[0]);
     for mode in ["", " --pop"] {
         let words = format!("bench latency -r 100 -c 2 -g 3 --warm-up 0.2 -d 0.5 --drain 20{mode}");
@@ -115,9 +115,9 @@ async fn every_group_pulls_or_pops_every_message_at_a_follower() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn produce_creates_many_topics_and_sends_to_all_queues_at_a_follower() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_with(Setup::default().with_slow_elections()).await;
     let (leader, follower) = (cluster.leader().await, cluster.followers().await[0]);
-    let words = "bench produce --topics 20 --queues 3 -c 4 -i 15 --warm-up 0 -d 1";
+    let words = "bench produce --topics 20 --queues 3 -c 4 -i 15 --warm-up 0 -d 4";
     let (succeeded, result) = finish(start(&cluster, follower, words));
     assert!(succeeded, "{result}");
     assert_eq!(stored(&cluster, leader).len(), 20);

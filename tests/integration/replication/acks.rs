@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use quorumlog_chaos::wire::{Connection, Frame, Message, SendOptions, SendOutcome, code};
 use serde_json::Value;
 
+use crate::common::pair::until;
 use crate::common::{BROKER, Cluster, Setup, free_port};
 
 const TOPIC: &str = "acks";
@@ -51,7 +52,7 @@ async fn check_results(keys: &[(&str, &str)], rows: &[(Follower, Outcome)]) {
     let setup = keys.iter().fold(Setup::default(), |setup, (key, value)| {
         setup.with(key, value)
     });
-    let mut cluster = Cluster::start_with(setup).await;
+    let mut cluster = Cluster::start_with(setup.with_slow_elections()).await;
     cluster.create_topic(TOPIC, 1).await;
     let at = cluster.leader().await;
     let follower = (at + 1) % cluster.len();
@@ -64,7 +65,10 @@ async fn check_results(keys: &[(&str, &str)], rows: &[(Follower, Outcome)]) {
             Follower::Dead => {
                 cluster.kill(&[follower]);
                 // A send that overtakes the end of the connection is stored, not refused.
-                tokio::time::sleep(Duration::from_millis(100)).await;
+                until("the leader has noticed the loss", async || {
+                    leader.runtime_info().await.expect("an answer")["inSyncReplicas"] == "2"
+                })
+                .await;
             }
             Follower::Paused => cluster.pause(follower),
         }
@@ -193,7 +197,7 @@ async fn brokers_find_their_own_address_in_controller_addr() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn admin_requests_report_the_in_sync_set() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::start_with(Setup::default().with_slow_elections()).await;
     let at = cluster.leader().await;
     let leader = cluster.connect(at).await;
     let begun = Instant::now();
@@ -219,7 +223,7 @@ async fn admin_requests_report_the_in_sync_set() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let gone = format!("n{} (not connected)", (at + 1) % cluster.len());
-    crate::common::pair::until("the change is reported with its reason", async || {
+    until("the change is reported with its reason", async || {
         leader.runtime_info().await.expect("an answer")["inSyncChanges"].contains(&gone)
     })
     .await;

@@ -171,7 +171,7 @@ async fn pipelined_requests_through_a_follower_take_effect_in_order() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pull_through_a_follower_does_not_overtake_an_earlier_commit() {
     let setup = Setup::default().with("slaveReadEnable", "false");
-    let cluster = Cluster::start_with(setup).await;
+    let cluster = Cluster::start_with(setup.with_slow_elections()).await;
     cluster.create_topic("commits", 1).await;
     let leader = cluster.connect_leader().await;
     send(&leader, &Message::new("commits", 0, "key", "body")).await;
@@ -199,7 +199,9 @@ async fn a_pull_through_a_follower_does_not_overtake_an_earlier_commit() {
 
 /// Returns a group whose sends wait for a paused replica, and its running follower.
 async fn with_waiting_sends(topic: &str) -> (Cluster, usize) {
-    let setup = Setup::default().with("totalReplicas", "3");
+    let setup = Setup::default()
+        .with_slow_elections()
+        .with("totalReplicas", "3");
     let mut cluster = Cluster::start_with(setup.with("inSyncReplicas", "3")).await;
     cluster.create_topic(topic, 1).await;
     let followers = cluster.followers().await;

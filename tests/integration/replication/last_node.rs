@@ -7,6 +7,7 @@ use quorumlog_chaos::wire::{
     Connection, Consumer, Message, Pull, SendOptions, SendOutcome, WireError,
 };
 
+use crate::common::pair::until;
 use crate::common::{BROKER, Cluster, Setup, read_at_least};
 use crate::messaging::semantics::send;
 
@@ -63,8 +64,15 @@ async fn check_last_node(leader_survives: bool) {
     };
     let node = cluster.connect(left).await;
     read_at_least(&node, Pull::new(GROUP, TOPIC, 0, 0), MESSAGES, PATIENCE).await;
-    // Wait a few heartbeats, so that the followers learn that the offset is committed.
-    tokio::time::sleep(SOON / 4).await;
+    let index = async |node: &Connection, key: &str| {
+        let table = node.runtime_info().await.expect("an answer");
+        table[key].parse::<u64>().expect("an index")
+    };
+    let committed = index(&connection, "raftApplied").await;
+    until("the surviving node has applied the offset", async || {
+        index(&node, "raftApplied").await >= committed
+    })
+    .await;
     let others: Vec<usize> = (0..3).filter(|at| *at != left).collect();
     cluster.kill(&others);
     tokio::time::sleep(SOON).await;
@@ -161,17 +169,17 @@ async fn a_wiped_name_server_does_not_report_topics_as_missing() {
     let dir = cluster.dir().join(format!("n{emptied}"));
     std::fs::remove_dir_all(&dir).expect("the node's directory");
     cluster.spawn(emptied);
-    let name_server = loop {
-        match Connection::open(cluster.name_server(emptied), PATIENCE).await {
-            Ok(connection) => break connection,
-            Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
-        }
-    };
-    // Wait until the two running nodes are connected.
-    tokio::time::sleep(SOON).await;
-    let route = name_server.route(TOPIC).await;
-    let topics = route.map(|route| route.broker_datas.len());
-    assert!(matches!(topics, Ok(1..)), "forwarded: {topics:?}");
+    until("the wiped node forwards the query", async || {
+        let Ok(name_server) = Connection::open(cluster.name_server(emptied), PATIENCE).await else {
+            return false;
+        };
+        let route = name_server.route(TOPIC).await;
+        let brokers = route.map(|route| route.broker_datas.len());
+        let is_expected = matches!(brokers, Ok(1..) | Err(WireError::Closed(_)));
+        assert!(is_expected, "{brokers:?}");
+        brokers.is_ok()
+    })
+    .await;
     cluster.kill(&[left]);
     let name_server = cluster.connect_name_server(emptied).await;
     let route = name_server.route(TOPIC).await;

@@ -137,7 +137,7 @@ async fn promoting_a_slave_loses_no_acknowledged_message() {
         if stands_still {
             pair.pause(old)
         } else {
-            pair.kill(old)
+            pair.lose_master(old, new).await
         }
         let took = match round {
             0 => pair.promote_by_command(new).await,

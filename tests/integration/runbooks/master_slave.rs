@@ -16,7 +16,7 @@ fn slave_keys() -> String {
 async fn promote_a_slave_after_the_master_has_failed() {
     let runbook = Runbook::of("Promote a slave");
     let mut site = Site::start(PAIR).await;
-    site.kill(0);
+    site.lose_master(0, 1).await;
     site.run(1, runbook.code("quorumlog promote /")).await;
     site.run(1, runbook.code("quorumlog status")).await;
     site.sends_return(10, SendResult::SlaveNotAvailable).await;
@@ -26,7 +26,7 @@ async fn promote_a_slave_after_the_master_has_failed() {
     site.load().await;
 
     // The alternative: edit the file by hand. This time, the old master's file is left as it is.
-    site.kill(1);
+    site.lose_master(1, 0).await;
     let keys = ["brokerId=0", "brokerRole=SYNC_MASTER"].map(|key| runbook.code(key));
     site.restart(0, &keys.join("\n")).await;
     site.sends_return(10, SendResult::SlaveNotAvailable).await;

@@ -14,6 +14,7 @@ use tempfile::TempDir;
 use tokio::sync::SemaphorePermit;
 
 use crate::common::CLUSTERS;
+use crate::common::pair::until_master_is_lost;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_quorumlog");
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -143,6 +144,12 @@ impl Site {
         } else {
             Err(text)
         }
+    }
+
+    /// Kills the master, and waits until `slave` has recorded the loss.
+    pub async fn lose_master(&mut self, master: usize, slave: usize) {
+        self.kill(master);
+        until_master_is_lost(&self[slave].store).await;
     }
 
     /// Stops a broker gracefully, and starts it with `keys` changed in its file.

@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::process::Command;
 
-use crate::common::{BROKER, Cluster, Setup, grpc};
+use crate::common::{BROKER, Cluster, SLOW_ELECTIONS, Setup, grpc};
 
 pub const TIMEOUT: Duration = Duration::from_secs(20);
 pub const NO_PERMISSION: i32 = 16;
@@ -57,12 +57,8 @@ pub fn secure(cluster: &mut Cluster) {
         cluster.configure(at, "authenticationEnabled=true");
         cluster.configure(at, "authorizationEnabled=true");
         // An election on a busy machine would end held requests and fail admin requests.
-        for line in [
-            "raftHeartbeatInterval=300",
-            "raftElectionTimeoutMin=900",
-            "raftElectionTimeoutMax=1800",
-        ] {
-            cluster.configure(at, line);
+        for (key, value) in SLOW_ELECTIONS {
+            cluster.configure(at, &format!("{key}={value}"));
         }
         cluster.configure(at, &format!("initAuthenticationUser={root}"));
     }

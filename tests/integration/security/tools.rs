@@ -87,13 +87,13 @@ async fn the_commands_use_credentials_and_tls() {
         ("legacy", "send other three", true, "1"),
         (
             "root",
-            "bench produce --namesrv NAMING --topic other --connections 2 --in-flight 2 --duration 0.5 --warm-up 0.1",
+            "bench produce --namesrv NAMING --topic other --connections 2 --in-flight 2 --duration 4 --warm-up 0",
             true,
             "msg/s",
         ),
         (
             "root",
-            "bench consume --namesrv NAMING --topic other --duration 5",
+            "bench consume --namesrv NAMING --topic other --duration 10",
             true,
             "msg/s",
         ),

@@ -213,7 +213,7 @@ async fn the_cluster_command_starts_several_groups_and_bench_loads_all_of_them()
     }
     let shell = Shell::of(servers[1]);
     shell
-        .run("bench produce --warm-up 0 --duration 1", 0, &[])
+        .run("bench produce --warm-up 0 --duration 3", 0, &[])
         .await;
     for name in ["RaftNode00", "RaftNode01"] {
         let show = format!("topic show BenchTopic --broker-name {name}");
@@ -251,7 +251,7 @@ async fn commands_work_with_a_group_address() {
     assert!(!text.contains(&balancer), "{text}");
     shell
         .run(
-            "bench produce --warm-up 0 --duration 1 --json",
+            "bench produce --warm-up 0 --duration 3 --json",
             0,
             &[&balancer],
         )
