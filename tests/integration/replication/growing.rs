@@ -175,12 +175,19 @@ async fn a_broker_outside_the_controllers_joins_as_a_learner() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_duplicate_broker_id_is_logged_on_every_broker() {
+async fn a_duplicate_broker_id_is_logged_for_a_member_and_refused_for_a_new_slave() {
     let mut brokers = Pair::start(1, "").await;
     brokers
-        .add(&format!("{BROKER}brokerRole=SLAVE\nbrokerId=1"))
+        .add(&format!("{BROKER}brokerRole=SLAVE\nbrokerId=2"))
         .await;
+    brokers.until_filled(2).await;
+    brokers.restart_with(2, "brokerId=1");
     for at in 0..3 {
         brokers.until_said(at, "both have brokerId=1").await;
     }
+
+    brokers.kill(2);
+    std::fs::remove_dir_all(brokers.store(2)).expect("the slave's directory");
+    brokers.spawn(2);
+    brokers.until_said(2, "has brokerId=1 too").await;
 }
