@@ -40,7 +40,7 @@ async fn send_first(leader: &Connection, message: &Message) {
 #[ignore = "slow; run by .ci/run"]
 async fn a_burst_of_due_messages_is_delivered_promptly() {
     const MESSAGES: usize = 12_000;
-    const AT_A_TIME: usize = 1_000;
+    const AT_A_TIME: usize = 250;
     const DELAY: Duration = Duration::from_secs(5);
     let cluster = Cluster::start_with(setup("5s")).await;
     cluster.create_topic(TOPIC, 1).await;
