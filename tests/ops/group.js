@@ -32,8 +32,8 @@ export const run = (program, args, input) => new Promise(done => {
 });
 
 // Repeats `attempt` while it throws.
-export async function patiently(attempt) {
-  for (const deadline = Date.now() + 60e3; ; await sleep(100)) {
+export async function patiently(attempt, ms = 60e3) {
+  for (const deadline = Date.now() + ms; ; await sleep(100)) {
     try {
       return await attempt();
     } catch (error) {
@@ -119,13 +119,14 @@ export class Node {
 
   bench = (...args) => run(PROGRAM, ["bench", "produce", "--broker", `127.0.0.1:${this.port}`, "--warm-up", 0, "--json", ...args]);
 
-  // A message into each of the topics device-0 to device-9999.
-  makeManyTopics(seconds = 0.5) {
+  // A message into each of the topics device-0 to device-9999. More sends in flight would time
+  // out on a busy machine, and the benchmark would start again at the first topic.
+  makeManyTopics(seconds = 8) {
     return patiently(async () => {
-      await this.bench("--topic", "device", "--topics-each", 1000, "-c", 10, "-i", 1000, "-s", 16, "-d", (seconds *= 2));
+      await this.bench("--topic", "device", "--topics-each", 1000, "-c", 10, "-i", 100, "-s", 16, "-d", (seconds *= 2));
       const { count } = JSON.parse((await this.get("page/topics?q=device-")).text);
       if (count !== 10000) throw new Error(`${count} topics`);
-    });
+    }, 180e3);
   }
 }
 
