@@ -5,8 +5,7 @@ use std::path::Path;
 
 use super::player::Difference;
 
-/// An expected difference. It must occur in each listed scenario. Unlisted differences fail the
-/// test.
+/// An expected difference. Unlisted differences fail the test.
 struct Expected {
     /// Scenario names, or `*` for any scenario.
     scenarios: &'static [&'static str],
@@ -15,6 +14,8 @@ struct Expected {
     what: &'static [&'static str],
     /// The reason, worded exactly as in `docs/protocol.md`.
     why: &'static str,
+    /// Whether the difference must occur in each listed scenario.
+    is_certain: bool,
 }
 
 const fn expected(
@@ -28,6 +29,7 @@ const fn expected(
         request,
         what,
         why,
+        is_certain: true,
     }
 }
 
@@ -93,12 +95,16 @@ const EXPECTED: &[Expected] = &[
         &["code 22, here 0"],
         "A new group starts at the first offset of an empty queue, so that it cannot skip the first message",
     ),
-    expected(
-        &["cpp_push"],
-        11,
-        &["code 20, here 19"],
-        "A long poll skips messages that do not match, and reports no new messages at its deadline",
-    ),
+    // A poll that sees the message only at its deadline returns 20, as recorded.
+    Expected {
+        is_certain: false,
+        ..expected(
+            &["cpp_push"],
+            11,
+            &["code 20, here 19"],
+            "A long poll skips messages that do not match, and reports no new messages at its deadline",
+        )
+    },
     expected(
         &["j49_broadcast", "j49_rebalance"],
         11,
@@ -299,7 +305,7 @@ pub fn check(found: &[Difference]) {
     for (at, expected) in EXPECTED.iter().enumerate() {
         for scenario in expected.scenarios {
             for what in expected.what {
-                if !seen.contains(&(at, scenario, what)) {
+                if expected.is_certain && !seen.contains(&(at, scenario, what)) {
                     let request = expected.request;
                     problems.push(format!("{scenario}: {request}: no longer: {what}"));
                 }

@@ -5,6 +5,9 @@
 //! Timestamps are shifted to the current time. Long polls that expired in the recording are
 //! shortened to one second. Offset queries are retried, because the commit in a pull is stored
 //! after the pull's response.
+//!
+//! The recorded pauses are left out. Instead, the player waits until the broker has started a long
+//! poll, so that a later send on another connection cannot overtake the poll.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -21,7 +24,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::compare::{self, Learnt};
-use super::transcript::{Call, Line, Recorded, Request, Step, Transcript};
+use super::transcript::{Call, Line, POP, PULL, Recorded, Request, Step, Transcript};
 
 /// Request codes that the broker supports. Every other code must get response code 3.
 const BROKER_CODES: &[i64] = &[
@@ -37,6 +40,8 @@ const NAME_SERVER_CODES: &[i64] = &[
 const NOT_SUPPORTED: i32 = 3;
 const HEARTBEAT: i64 = 34;
 const QUERY_OFFSET: i64 = 14;
+/// A request code and an opaque that no recording uses.
+const PROBE: i32 = 32_000;
 
 /// Duration of a long poll that expired in the recording, in milliseconds.
 const SHORT_HOLD_MS: i64 = 1000;
@@ -195,6 +200,9 @@ impl<'a> Player<'a> {
             self.pushed.remove(&line.conn);
         }
         self.wire(&line.conn).write(&bytes).await;
+        if [PULL, POP].contains(&request.code) {
+            self.wire(&line.conn).wait_started().await;
+        }
         if !request.one_way {
             let call = (line.conn.clone(), request.opaque());
             self.asked.insert(call, request);
@@ -357,6 +365,19 @@ impl Wire {
     async fn close(&mut self) {
         let _closed = self.writer.shutdown().await;
         self.inbox.is_closed_within(PUSH_WITHIN).await;
+    }
+
+    /// Waits until the server has started the requests written so far. The server starts the
+    /// requests of a connection in order, so the response to a later request proves that.
+    async fn wait_started(&mut self) {
+        let probe = Frame {
+            opaque: PROBE,
+            ..Frame::request(PROBE)
+        };
+        self.write(&probe.encode(HeaderKind::Json)).await;
+        let mine = |frame: &Frame| frame.is_response() && frame.opaque == PROBE;
+        let response = self.inbox.take(REPLY_WITHIN, mine).await;
+        response.expect("a response to an unknown request code");
     }
 
     /// Writes bytes and ignores errors. The reader detects a closed connection.

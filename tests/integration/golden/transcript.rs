@@ -8,8 +8,8 @@ use serde_json::{Map, Value, json};
 
 use super::recorded::{base64, dir};
 
-const PULL: i64 = 11;
-const POP: i64 = 200_050;
+pub const PULL: i64 = 11;
+pub const POP: i64 = 200_050;
 
 /// Connection name and opaque, which together match a response to its request.
 pub type Call = (String, i64);
