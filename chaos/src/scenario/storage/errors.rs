@@ -10,6 +10,7 @@ use super::{
 use crate::cluster::disk::DiskHome;
 use crate::cluster::fsync_fail_disk::FsyncFailDisk;
 use crate::cluster::tool;
+use crate::scenario::clients::{message, send_until_stored};
 use crate::scenario::prelude::*;
 
 /// The system calls that write the log.
@@ -59,6 +60,9 @@ pub async fn write_or_sync(run: &mut Run) -> Result {
 
 /// The real capacity of the disk, in bytes.
 const REAL_BYTES: u64 = 64 << 20;
+/// A body size, in bytes, that exceeds the range of up to 288 KiB that the direct I/O writer fills
+/// with zeros after the end of the log.
+const PAST_ZEROS_BYTES: usize = 384 << 10;
 
 pub async fn fsyncgate(run: &mut Run) -> Result {
     let home = DiskHome::create()?;
@@ -67,6 +71,7 @@ pub async fn fsyncgate(run: &mut Run) -> Result {
     // Only buffered writes can leave lost data in the page cache. Even seeds use direct I/O.
     let is_direct = run.seed.is_multiple_of(2);
     let mut setup = small_segments(run).with(DIRECT_IO, &is_direct.to_string());
+    setup.overrides.extend(run.long_timeouts().overrides);
     let store = disk.path().join("store");
     setup.stores = vec![store.clone(), run.dir.join("n1"), run.dir.join("n2")];
     run.start_loaded(setup, 200).await?;
@@ -74,12 +79,18 @@ pub async fn fsyncgate(run: &mut Run) -> Result {
     let undo = Arc::clone(&disk);
     run.on_heal(move || undo.stop_failing());
     disk.start_failing()?;
+    if is_direct {
+        // Only the first write of a block fails, so the log must grow past the zeroed blocks.
+        let large = message("past-zeros", 0, PAST_ZEROS_BYTES);
+        send_until_stored(&mut run.client("large", 0), &large, &run.cluster.nodes()).await?;
+    }
     exits_with_error(&mut run.cluster, 0).await?;
     disk.stop_failing()?;
     run.wait_acknowledged(50).await?;
     // The lost pages are still in the page cache, marked as clean.
     run.end(failing).await?;
-    let promised = run.durable(0).await;
+    let reported = async || run.cluster.view(0).await.ok_or("n0 does not respond");
+    let promised = wait_until(PROGRESS_TIMEOUT, reported).await?.durable;
     let cache_gone = run.inject(Fault::Kill(vec![0])).await?;
     disk.drop_page_cache()?;
     let has = damage::read_node(&store)?.last();

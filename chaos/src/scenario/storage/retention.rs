@@ -286,9 +286,11 @@ pub async fn disk_ratios(run: &mut Run) -> Result {
     (0..3).try_for_each(|at| fill(run, at, 87))?;
     is_purged(run, leader).await?;
     run.wait_acknowledged(200).await?;
-    while run.acknowledged_in(secs(1)).await > 0 {
+    loop {
         (0..3).try_for_each(|at| fill(run, at, 96))?;
         sleep(secs(1)).await;
+        if run.acknowledged_in(secs(1)).await == 0 {
+            return Ok(());
+        }
     }
-    Ok(())
 }
