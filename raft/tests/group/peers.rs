@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::support::{Cluster, Echo, PATIENCE, Recorder, config, eventually};
 use bytes::Bytes;
+use quorumlog_raft::group::Timers;
 use quorumlog_raft::{CallError, Group, Role, StartError, WriteKind};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -21,6 +22,15 @@ async fn closed_after(address: &str, bytes: &[u8]) -> Vec<u8> {
     answer
 }
 
+/// Waits until node 1 is connected to node `to`. An election does not need this connection.
+async fn wait_connected(cluster: &Cluster, to: u64) {
+    eventually("node 1 is connected", || {
+        let down = cluster.group(1).unreachable_peers(Duration::from_nanos(1));
+        !down.contains(&to)
+    })
+    .await;
+}
+
 /// Returns deterministic pseudo-random bytes.
 fn noise(bytes: usize) -> Vec<u8> {
     let mut state = 0x9e37_79b9_7f4a_7c15u64;
@@ -35,7 +45,7 @@ fn noise(bytes: usize) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_data_on_the_peer_port_only_closes_that_connection() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::calm(3).start_all().await;
     let leader = cluster.leader().await;
     let term = cluster.group(leader).view().borrow().term;
     let address = &cluster.peers[&leader];
@@ -94,10 +104,13 @@ async fn a_second_process_with_the_id_of_a_connected_voter_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_with_a_wrong_group_or_id_receive_no_data() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = Cluster::calm(3);
     cluster.start_two_of_three().await;
     let leader = cluster.leader().await;
     let term = cluster.group(leader).view().borrow().term;
+
+    // The foreign nodes get short timers, so that their election timeouts expire.
+    cluster.timers = Timers::default();
 
     // A node with node 3's address and id, but from another group.
     let mut stranger = cluster.config(3);
@@ -134,6 +147,7 @@ async fn calls_reach_the_service_of_every_node() {
     let cluster = Cluster::start(3).await;
     cluster.leader().await;
     for to in 1..=3 {
+        wait_connected(&cluster, to).await;
         let answer = cluster
             .group(1)
             .call(to, Bytes::from_static(b"hello"), PATIENCE)
@@ -159,6 +173,7 @@ async fn a_call_error_reports_whether_the_call_may_have_been_executed() {
     let mut cluster = Cluster::new(3);
     cluster.start_two_of_three().await;
     cluster.leader().await;
+    wait_connected(&cluster, 2).await;
     let call = |to, text: &'static [u8], ms| {
         let group = cluster.group(1).clone();
         async move {

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_nodes_elect_a_leader_and_apply_the_same_entries() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::calm(3).start_all().await;
     let leader = cluster.leader().await;
     let mut proposals = Vec::new();
     for number in 0..1000u32 {
@@ -39,7 +39,7 @@ async fn three_nodes_elect_a_leader_and_apply_the_same_entries() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn when_the_leader_stops_another_leads_and_has_everything_acknowledged() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::calm(3).start_all().await;
     let first = cluster.leader().await;
     for number in 0..100u8 {
         cluster.write(first, &[number]).await.unwrap();
@@ -112,13 +112,16 @@ async fn without_a_majority_the_gate_closes_and_proposals_in_flight_are_unknown(
     assert_eq!(payloads, ["before", "after"]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+/// Time is paused, so that only the partition can cause an election.
+#[tokio::test(start_paused = true)]
 async fn a_partitioned_follower_rejoins_without_a_new_term() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::in_memory(3).start_all().await;
     let leader = cluster.leader().await;
     cluster.write(leader, b"1").await.unwrap();
     let term = cluster.group(leader).view().borrow().term;
     let follower = (1..=3).find(|node| *node != leader).unwrap();
+    let marker = cluster.config(follower).dir.join("unfilled");
+    eventually("the follower may campaign", || !marker.exists()).await;
     cluster.cuts.isolate(follower);
     // Wait for several election timeouts.
     sleep(Duration::from_millis(1500)).await;
@@ -138,7 +141,7 @@ async fn a_partitioned_follower_rejoins_without_a_new_term() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_writes_survive_a_restart_of_all_nodes() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::calm(3).start_all().await;
     let leader = cluster.leader().await;
     for number in 0..50u8 {
         cluster.write(leader, &[number]).await.unwrap();
@@ -146,6 +149,8 @@ async fn acknowledged_writes_survive_a_restart_of_all_nodes() {
     for node in 1..=3 {
         cluster.stop_node(node).await;
     }
+    // Short timers shorten the election after the restart.
+    cluster.timers = Timers::default();
     for node in 1..=3 {
         cluster.start_node(node).await;
     }
@@ -159,7 +164,7 @@ async fn acknowledged_writes_survive_a_restart_of_all_nodes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_graceful_leader_shutdown_leaves_no_unknown_outcome() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::calm(3).start_all().await;
     let leader = cluster.leader().await;
     let mut proposals = Vec::new();
     for number in 0..200u8 {
@@ -199,7 +204,7 @@ async fn a_group_of_one_leads_itself_and_restarts_with_its_data() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_reports_the_progress_of_its_replicas() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::calm(3).start_all().await;
     let leader = cluster.leader().await;
     cluster.write(leader, b"x").await.unwrap();
     cluster.all_applied(1).await;
@@ -293,7 +298,7 @@ async fn writes_are_refused_on_a_full_disk_and_above_the_size_limit() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn entries_of_megabytes_reach_every_node() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::calm(3).start_all().await;
     let leader = cluster.leader().await;
     for number in 0..6u8 {
         cluster
@@ -307,11 +312,13 @@ async fn entries_of_megabytes_reach_every_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_late_node_joins_without_an_election() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = Cluster::calm(3);
     cluster.start_two_of_three().await;
     let leader = cluster.leader().await;
     cluster.write(leader, b"early").await.unwrap();
     let term = cluster.group(leader).view().borrow().term;
+    // Short timers give the joining node the chance to start an election.
+    cluster.timers = Timers::default();
     cluster.start_node(3).await;
     cluster.all_applied(1).await;
     cluster.write(leader, b"late").await.unwrap();
@@ -324,7 +331,7 @@ async fn a_late_node_joins_without_an_election() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wiped_follower_resyncs_without_an_election() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::calm(3).start_all().await;
     let leader = cluster.leader().await;
     for number in 0..50u8 {
         cluster.write(leader, &[number]).await.unwrap();
@@ -334,6 +341,8 @@ async fn a_wiped_follower_resyncs_without_an_election() {
     let wiped = leader % 3 + 1;
     cluster.stop_node(wiped).await;
     std::fs::remove_dir_all(cluster.config(wiped).dir).unwrap();
+    // Short timers give the joining node the chance to start an election.
+    cluster.timers = Timers::default();
     cluster.start_node(wiped).await;
     cluster.all_applied(50).await;
     cluster.write(leader, b"after").await.unwrap();
@@ -482,7 +491,7 @@ async fn a_leader_relies_on_no_follower_for_longer_than_its_lease() {
 /// For example, one configuration lists a host name and another its IP address.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn positions_agree_though_the_nodes_spell_their_peers_differently() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = Cluster::calm(3);
     for node in 1..=3 {
         let mut config = cluster.config(node);
         if node == 2 {

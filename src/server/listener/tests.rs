@@ -248,7 +248,7 @@ async fn an_idle_connection_is_closed_also_in_the_middle_of_a_frame() {
 
 #[tokio::test]
 async fn a_frame_that_trickles_in_times_out() {
-    let idle_max = Duration::from_millis(400);
+    let idle_max = Duration::from_secs(1);
     let (address, echo) = open_port(Gateway {
         idle_max,
         ..gateway(&[])

@@ -120,6 +120,7 @@ mod tests {
     use std::path::Path;
 
     use clap::ValueEnum;
+    use futures_util::FutureExt as _;
 
     use super::*;
 
@@ -192,8 +193,8 @@ mod tests {
     async fn a_repair_waits_for_a_fault_command_whose_caller_was_cancelled() {
         let dir = tempfile::tempdir().unwrap();
         let commands = commands(dir.path(), &[]);
-        let dropped = tokio::time::timeout(Duration::from_millis(20), commands.run(Verb::Pause));
-        assert!(dropped.await.is_err());
+        // The first poll starts the command.
+        assert!(commands.run(Verb::Pause).now_or_never().is_none());
         assert!(commands.repair(|_| ()).await.is_empty());
         assert_eq!(log(dir.path()), ["pause", "resume"]);
     }

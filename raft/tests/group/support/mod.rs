@@ -185,11 +185,15 @@ impl Cluster {
 
     /// Starts `count` nodes.
     pub async fn start(count: u64) -> Cluster {
-        let mut cluster = Cluster::new(count);
-        for node in 1..=count {
-            cluster.start_node(node).await;
+        Cluster::new(count).start_all().await
+    }
+
+    /// Starts every node.
+    pub async fn start_all(mut self) -> Cluster {
+        for node in 1..=self.peers.len() as u64 {
+            self.start_node(node).await;
         }
-        cluster
+        self
     }
 
     pub fn config(&self, node: NodeId) -> RaftConfig {
