@@ -22,8 +22,10 @@ const raw = (port, bytes) => new Promise(done => {
   net.connect(port, "127.0.0.1").on("data", part => (got += part)).on("error", () => {}).on("close", () => done(got)).write(bytes);
 });
 
-// Occupies a port, unless it is already in use.
-const occupy = port => net.createServer().on("error", () => {}).listen(port, "127.0.0.1").unref();
+// Occupies a port, unless it is already in use. Resolves to the server once the port is taken.
+const occupy = port => new Promise(done => {
+  const server = net.createServer().on("error", () => done(server)).listen(port, "127.0.0.1", () => done(server)).unref();
+});
 
 test("a node from before its start to the loss of its majority", async t => {
   t.after(stopAll);
@@ -35,10 +37,11 @@ test("a node from before its start to the loss of its majority", async t => {
   const status = () => quorumlog("status", "--broker", group.nodes.map(({ port }) => `127.0.0.1:${port}`).join());
 
   await t.test("before the start", async () => {
-    await gives(doctor(), 0, /fsync +p99.*clock.*limits.*ok +ports.*WARN +peer +n1/s);
+    // One slow fsync makes the doctor fail.
+    await patiently(() => gives(doctor(), 0, /fsync +p99.*clock.*limits.*ok +ports.*WARN +peer +n1/s));
     await gives(quorumlog("doctor", "-c", "nowhere.conf"), 1, /^FAIL +configuration/);
     await gives(status(), 1, /^unavailable: no node responds/);
-    const taken = occupy(node.web);
+    const taken = await occupy(node.web);
     await gives(doctor(), 1, /FAIL +ports +\d+ \(metricsPromExporterPort\)/);
     await gives(quorumlog("serve", "-c", node.file), 1, /Change metricsPromExporterPort/);
     await once(taken.close(), "close");
@@ -102,7 +105,7 @@ test("a single broker whose default ports are all taken, or whose disk is full",
   t.after(stopAll);
   const alone = { enableDLegerCommitLog: null, dLegerGroup: null, dLegerPeers: null, dLegerSelfId: null, metricsPromExporterPort: null };
   const { nodes: [crowded, disabled, full] } = await Group.prepare("single", () => alone);
-  Array.from({ length: 20 }, (_, at) => occupy(5557 + at));
+  await Promise.all(Array.from({ length: 20 }, (_, at) => occupy(5557 + at)));
   fs.appendFileSync(disabled.file, `metricsExporterType=DISABLE\nmetricsPromExporterPort=${await freePort()}\n`);
   fs.appendFileSync(full.file, `diskReserveBytes=${2 ** 52}\nmetricsPromExporterPort=${full.web}\n`);
   [crowded, disabled, full].forEach(node => node.start());

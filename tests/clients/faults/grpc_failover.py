@@ -82,9 +82,12 @@ class Run:
 
     def create(self, name, message_type):
         """Creates a topic and a group on every broker group, and waits for the routes."""
-        for address in self.leaders():
-            admin.create_group(address, name, consumeMessageOrderly=message_type == "FIFO")
-            admin.create_topic(address, name, attributes=f"+message.type={message_type}")
+        def create_at_leaders():
+            for address in self.leaders():
+                admin.create_group(address, name, consumeMessageOrderly=message_type == "FIFO")
+                admin.create_topic(address, name, attributes=f"+message.type={message_type}")
+
+        admin.patiently(create_at_leaders)
 
         def incomplete():
             for server in os.environ["NAMESRV_ADDR"].split(";"):

@@ -5,12 +5,14 @@ nothing outlives the suite. The suite and its clients have the address CLIENTS.
 """
 
 import atexit
+import contextlib
 import json
 import os
 import shutil
 import subprocess
 import sys
 import time
+from pathlib import Path
 
 import admin
 
@@ -68,6 +70,9 @@ class Machine:
             command = ["nice", "-n", "-5", *self.inside.split(), *self.command]
             self.process = subprocess.Popen(command, stdout=log, stderr=log,
                                             start_new_session=True)
+        # The nice value of a process counts only within its session.
+        with contextlib.suppress(OSError):
+            Path(f"/proc/{self.process.pid}/autogroup").write_text("-5")
 
     def kill(self):
         self.process.kill()

@@ -15,8 +15,9 @@ const {
 
 // Values of the protocol's enums, which the package does not export.
 const [SQL, UNKNOWN, COMMIT, ROLLBACK] = [2, 0, 1, 2];
-// The shortest invisible time of a receive call.
-const INVISIBLE_MS = 10_000;
+// The invisible time of messages that are redelivered. It must outlast receiving and acknowledging
+// a round.
+const INVISIBLE_MS = 20_000;
 const PATIENCE_MS = 90_000;
 // Only the timeout differs from the defaults, for busy machines.
 const OPTIONS = {

@@ -8,12 +8,17 @@ import java.util.List;
 import java.util.Set;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
+import org.apache.rocketmq.client.trace.AsyncTraceDispatcher;
 import org.apache.rocketmq.client.trace.TraceDataEncoder;
+import org.apache.rocketmq.client.trace.TraceDispatcher;
+import org.apache.rocketmq.common.message.Message;
 import org.junit.jupiter.api.Test;
 
 /** Admin queries about messages and running consumers. */
 @SuppressWarnings("deprecation")
 class AdminTest extends Fixture {
+    private static final String TRACE_TOPIC = "RMQ_SYS_TRACE_TOPIC";
+
     @Test
     void lookUps() throws Exception {
         var producer = producer();
@@ -63,14 +68,28 @@ class AdminTest extends Fixture {
 
     @Test
     void trace() throws Exception {
-        listen(subscribed(new DefaultMQPushConsumer(group, true, null)));
+        var consumer = subscribed(new DefaultMQPushConsumer(group, true, null));
+        listen(consumer);
         var producer = started(new DefaultMQProducer(unique("producer"), true, null));
+        warmUp(consumer.getTraceDispatcher());
+        warmUp(producer.getTraceDispatcher());
         String id = producer.send(message("m")).getMsgId();
         eventually(() -> {
-            var traces = admin.queryMessage("RMQ_SYS_TRACE_TOPIC", id, 32, 0, Long.MAX_VALUE).getMessageList();
+            var traces = admin.queryMessage(TRACE_TOPIC, id, 32, 0, Long.MAX_VALUE).getMessageList();
             var steps = traces.stream().flatMap(trace -> TraceDataEncoder.decoderFromTraceDataString(text(trace)).stream());
             var types = steps.map(step -> step.getTraceType().name()).collect(toSet());
             assertEquals(Set.of("Pub", "SubBefore", "SubAfter"), types);
+        });
+    }
+
+    /** Connects the client's internal trace producer, which drops a trace if its route query or its send times out. */
+    private static void warmUp(TraceDispatcher dispatcher) throws Exception {
+        var producer = ((AsyncTraceDispatcher) dispatcher).getTraceProducer();
+        producer.setSendMsgTimeout(TIMEOUT);
+        eventually(() -> {
+            for (var queue : producer.fetchPublishMessageQueues(TRACE_TOPIC)) {
+                producer.send(new Message(TRACE_TOPIC, new byte[1]), queue);
+            }
         });
     }
 }

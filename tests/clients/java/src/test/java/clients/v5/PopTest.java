@@ -28,7 +28,8 @@ import org.junit.jupiter.api.Test;
 /** POP consumers, for which the broker tracks each message. */
 @SuppressWarnings("deprecation")
 class PopTest extends Fixture {
-    private static final long INVISIBLE = 8000;
+    /** Outlasts a pop and four acknowledgements, each of which may take 2.6 s. */
+    private static final long INVISIBLE = 15_000;
 
     private final MQClientAPIImpl api =
             MQClientManager.getInstance().getOrCreateMQClientInstance(reader).getMQClientAPIImpl();
