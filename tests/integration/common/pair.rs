@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use quorumlog_chaos::cluster::ServerProcess;
 
-use quorumlog_chaos::wire::{Connection, Message, SendOptions, SendOutcome};
+use quorumlog_chaos::wire::{Connection, Message, SendOptions, SendOutcome, Topic};
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::time::sleep;
@@ -238,6 +238,21 @@ impl Pair {
         }
     }
 
+    /// Waits until the master has `brokers` replicas in sync, and returns the master's index.
+    pub async fn master_with_in_sync(&self, brokers: usize) -> usize {
+        let begun = Instant::now();
+        loop {
+            let at = self.master_of(brokers).await;
+            let master = self.connect(at).await;
+            let table = master.runtime_info().await.unwrap_or_default();
+            if table.get("inSyncReplicas") == Some(&brokers.to_string()) {
+                return at;
+            }
+            assert!(begun.elapsed() < PATIENCE, "{table:?}");
+            sleep(Duration::from_millis(20)).await;
+        }
+    }
+
     /// Edits a broker's configuration file to make it a master or a slave.
     pub fn set_master(&self, at: usize, is_master: bool) {
         let file = &self.brokers[at].file;
@@ -373,6 +388,15 @@ impl Drop for Pair {
                 lines[lines.len().saturating_sub(30)..].join("\n")
             );
         }
+    }
+}
+
+/// Creates a topic with one queue. Retries, because a new master opens its port before it leads.
+pub async fn create_topic(master: &Connection, name: &str) {
+    let (topic, begun) = (Topic::new(name, 1), Instant::now());
+    while let Err(error) = master.create_topic(&topic).await {
+        assert!(begun.elapsed() < PATIENCE, "{name}: {error}");
+        sleep(Duration::from_millis(50)).await;
     }
 }
 

@@ -15,7 +15,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::semantics::send;
-use crate::common::Cluster;
+use crate::common::{Cluster, Setup};
 
 const TOPIC: &str = "bad_input";
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -162,7 +162,8 @@ fn broken_frames() -> Vec<Vec<u8>> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn malformed_frames_affect_only_their_own_connection() {
-    let cluster = Cluster::start().await;
+    // The healthy client does not retry, so its sends must be able to wait for an election.
+    let cluster = Cluster::start_with(Setup::default().with("writeHoldTimeout", "2000")).await;
     cluster.create_topic(TOPIC, 1).await;
     let at = cluster.leader().await;
     let healthy = Healthy::start(cluster.connect(at).await);
@@ -204,7 +205,7 @@ async fn send_all_prefixes(to: SocketAddr) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn announced_lengths_take_no_memory() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_with(Setup::default().with("writeHoldTimeout", "2000")).await;
     cluster.create_topic(TOPIC, 1).await;
     let at = cluster.leader().await;
     let healthy = Healthy::start(cluster.connect(at).await);

@@ -9,6 +9,8 @@ use quorumlog_chaos::wire::{
 use tokio::join;
 
 use super::semantics::send;
+use crate::common::pair::until;
+use crate::common::requests::consumer_list;
 use crate::common::{BROKER, Cluster, Setup};
 
 const TOPIC: &str = "relay";
@@ -89,6 +91,12 @@ async fn a_reply_reaches_its_requester_once_wherever_the_two_are_connected() {
     };
     let (first, second) = (front(&cluster, 0).await, cluster.connect(1).await);
     introduce(&first).await;
+    // The link between two followers may connect after the cluster has begun to serve.
+    let last = cluster.connect(2).await;
+    until("node 2 reaches node 0", async || {
+        consumer_list(&last, "g").await == Ok(vec!["c".to_owned()])
+    })
+    .await;
     introduce(&second).await;
     for (at, requester) in [(0, &first), (1, &second), (2, &first)] {
         let replier = cluster.connect(at).await;
@@ -152,9 +160,14 @@ async fn an_admin_tool_reaches_a_consumer_on_another_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reset_survives_stale_commits_and_a_failover_until_the_consumer_applies_it() {
-    let (mut cluster, consumer) = start(Setup::default(), false).await;
+    let (mut cluster, mut consumer) = start(Setup::default(), false).await;
     let from = |offset| Pull::new("g", TOPIC, 0, offset);
     let leader = cluster.leader().await;
+    // The consumer's node must survive, even if it has won an election in the meantime.
+    if consumer.peer() == cluster.address(leader) {
+        consumer = cluster.connect((leader + 1) % 3).await;
+        introduce(&consumer).await;
+    }
     let tool = cluster.connect(leader).await;
     let held = Pull {
         suspend: Some(Duration::from_secs(30)),
@@ -196,7 +209,8 @@ async fn a_reset_survives_stale_commits_and_a_failover_until_the_consumer_applie
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_side_reset_is_pushed_to_consumers() {
     let setup = Setup::default().with("useServerSideResetOffset", "false");
-    let (_cluster, consumer) = start(setup, true).await;
+    // Only the leader pushes the offsets, so the consumer's node must remain the leader.
+    let (_cluster, consumer) = start(setup.with_slow_elections(), true).await;
     consumer
         .commit_offset("g", TOPIC, 0, 1)
         .await

@@ -39,7 +39,9 @@ async fn told(connection: &Connection, why: &str) {
 async fn members_are_notified_of_joins_and_departures() {
     let cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 4).await;
-    let first = cluster.connect_leader().await;
+    // A node notifies only its own clients, so all members use the same node.
+    let leader = cluster.leader().await;
+    let first = cluster.connect(leader).await;
     assert_eq!(consumer_list(&first, GROUP).await, Ok(vec![]));
     join(&first, "c1").await;
     assert_eq!(
@@ -49,7 +51,7 @@ async fn members_are_notified_of_joins_and_departures() {
     // A member may be notified once of its own arrival.
     let _own = first.server_request(Duration::from_millis(200)).await;
 
-    let second = cluster.connect_leader().await;
+    let second = cluster.connect(leader).await;
     join(&second, "c2").await;
     told(&first, "c2 joined").await;
     let both = vec!["c1".to_owned(), "c2".to_owned()];
@@ -65,7 +67,7 @@ async fn members_are_notified_of_joins_and_departures() {
         Ok(vec!["c1".to_owned()])
     );
 
-    let third = cluster.connect_leader().await;
+    let third = cluster.connect(leader).await;
     join(&third, "c3").await;
     told(&first, "c3 joined").await;
     drop(third);
@@ -87,6 +89,10 @@ async fn notifications_for_200_joins_are_coalesced() {
     }
     told(&members[199], "the last member joined").await;
     let mut times = 0;
+    while times < 5 {
+        told(&members[0], "the group grew").await;
+        times += 1;
+    }
     while members[0]
         .server_request(Duration::from_millis(100))
         .await

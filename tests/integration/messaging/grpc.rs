@@ -216,9 +216,11 @@ async fn routes_are_equal_at_all_nodes_and_keep_a_dead_node() {
 
 #[tokio::test]
 async fn a_taken_default_port_does_not_stop_a_node() {
+    let mut cluster = Cluster::prepare(single().with("bindAddress", "0.0.0.0")).await;
+    // The nodes of other tests take and release 127.0.0.1:8081, so this test holds another address.
     // If another process has the port, it is taken as well.
-    let _taken = std::net::TcpListener::bind("127.0.0.1:8081");
-    let cluster = Cluster::start_with(single()).await;
+    let _taken = std::net::TcpListener::bind("127.0.0.81:8081");
+    cluster.restart_dead().await;
     assert!(
         cluster[0]
             .log_text()
@@ -502,9 +504,8 @@ async fn an_orderly_group_keeps_its_order_past_a_dead_letter() {
 
 #[tokio::test]
 async fn a_transaction_is_checked_only_with_a_producer_that_can_answer() {
-    let setup = single()
-        .with("transactionTimeOut", "100")
-        .with("transactionCheckInterval", "1000");
+    // A check that goes to the wrong producer would use up the only check.
+    let setup = single().with("transactionTimeOut", "100");
     let cluster = start(setup.with("transactionCheckMax", "1"), 1).await;
     let client = client(&cluster, 0).await;
     let plain_producer = client.clone().with("x-mq-client-id", "plain");
@@ -588,7 +589,8 @@ async fn a_push_consumer_keeps_its_messages_through_a_leader_change_until_it_dis
     }
     drop(holder);
     let mut received = Vec::new();
-    for _ in 0..12 {
+    // An election or a lapse of the lease restarts the 30 s for which the holder must be absent.
+    for _ in 0..24 {
         if received.is_empty() {
             received = other.receive(&push_poll()).await;
         }

@@ -59,8 +59,9 @@ async fn a_property_that_requests_a_missing_feature_is_rejected_by_name() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn exceeding_a_limit_returns_its_code_and_value() {
-    let cluster =
-        Cluster::start_with(Setup::default().with("autoCreateTopicEnable", "false")).await;
+    // Replicating the largest message can take longer than the default election timeout.
+    let setup = Setup::default().with_slow_elections();
+    let cluster = Cluster::start_with(setup.with("autoCreateTopicEnable", "false")).await;
     cluster.create_topic(TOPIC, 2).await;
     let leader = cluster.connect_leader().await;
     let message = |topic: &str, queue| Message::new(topic, queue, "k", &b"x"[..]);

@@ -48,7 +48,8 @@ fn said(output: &Output) -> (Option<i32>, String) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_node_finds_a_message_as_soon_as_it_is_acknowledged() {
-    let mut cluster = Cluster::start_with(Setup::default().with("slaveReadEnable", "true")).await;
+    let setup = Setup::default().with("slaveReadEnable", "true");
+    let mut cluster = Cluster::start_with(setup.with("writeHoldTimeout", "2000")).await;
     cluster.create_topic(TOPIC, 2).await;
     let leader = cluster.leader().await;
     let mut nodes = Vec::new();
@@ -232,8 +233,7 @@ async fn without_a_majority_queries_find_messages_but_never_report_absence() {
     let leader = cluster.leader().await;
     let connection = cluster.connect(leader).await.with_timeout(PATIENCE);
     let place = send(&connection, &Message::new(TOPIC, 0, "there", "body")).await;
-    let followers = cluster.followers().await;
-    cluster.kill(&followers);
+    cluster.kill(&[(leader + 1) % 3, (leader + 2) % 3]);
     for key in ["there", &place.id] {
         assert_eq!(ask(&cluster, key, None).0, Some(0), "{key}");
     }

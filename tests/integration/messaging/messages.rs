@@ -32,6 +32,8 @@ async fn the_largest_message_is_forwarded_and_survives_a_restart() {
                 break;
             }
             assert!(attempt < 5, "{bytes} bytes: {reply:?}");
+            // The send may have caused an election, during which further attempts would fail.
+            cluster.wait_serving().await;
         }
     }
     cluster.kill(&[0, 1, 2]);

@@ -39,7 +39,7 @@ fn each(cluster: &Cluster, words: &str, pointer: &str) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_cli_creates_a_topic_sends_reads_and_resets_a_group() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::start_with(Setup::default().with_slow_elections()).await;
     for (words, pointer, wanted) in [
         ("topic list", "", json!([[]])),
         ("topic create orders --queues 2", "/queues", json!([2])),

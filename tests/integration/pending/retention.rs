@@ -104,6 +104,8 @@ async fn a_moved_half_message_keeps_its_handle_and_check_count_across_a_leader_c
     let first = to.server_request(PATIENCE).await.unwrap();
     displace(&to).await;
     displace(&to).await;
+    // If the leader has changed, this producer would survive and receive the second check.
+    drop(to);
     cluster.kill(&[cluster.leader().await]);
     cluster.restart_dead().await;
 

@@ -72,7 +72,8 @@ async fn an_admin_lists_resolves_and_resumes_transactions_through_a_follower() {
     ] {
         assert_eq!(run(words).unwrap()["resolved"], resolved, "{words}");
     }
-    assert_eq!(open_count(&to).await, 0);
+    // The count is local to a node, and the leader may have changed.
+    assert_eq!(open_count(&cluster.connect_leader().await).await, 0);
     assert!(run("resume committed").is_err());
     run("resume abandoned").unwrap();
     assert_eq!(run("commit few --all").unwrap()["resolved"], 1);

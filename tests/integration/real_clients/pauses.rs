@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use quorumlog_chaos::wire::{Message, SendOptions, SendOutcome};
 use tokio::sync::Mutex;
+use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::script::Script;
@@ -118,8 +119,10 @@ async fn sum_of_pauses(slave_read: bool, kills: usize) -> Duration {
     let name_servers = (0..3).map(|at| cluster.name_server(at).to_string());
     let name_servers = name_servers.collect::<Vec<_>>().join(";");
     let home = tempfile::tempdir().expect("a directory");
-    let arguments = [name_servers.as_str(), TOPIC];
-    let mut consumer = Script::java("JavaConsumes.java", &arguments, home.path());
+    let dir = home.path().to_owned();
+    // The start may download libraries. It must not block the other run, which shares this task.
+    let start = move || Script::java("JavaConsumes.java", &[name_servers.as_str(), TOPIC], &dir);
+    let mut consumer = spawn_blocking(start).await.expect("the consumer starts");
     let cluster = Mutex::new(cluster);
     let stopped = AtomicBool::new(false);
     let watch = async {

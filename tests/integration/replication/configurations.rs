@@ -3,11 +3,11 @@
 
 use std::time::{Duration, Instant};
 
-use quorumlog_chaos::wire::{Connection, Pull, Topic};
+use quorumlog_chaos::wire::{Connection, Pull};
 use tokio::time::sleep;
 
 use crate::common::free_port;
-use crate::common::pair::{Pair, conf, send};
+use crate::common::pair::{Pair, conf, create_topic, send, until};
 
 const TOPIC: &str = "configured";
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -29,10 +29,7 @@ async fn elects(files: Vec<String>) {
     let first = group.master_of(3).await;
     let ids = group.ids().await;
     let leader = group.connect(first).await;
-    leader
-        .create_topic(&Topic::new(TOPIC, 1))
-        .await
-        .expect("a topic");
+    create_topic(&leader, TOPIC).await;
     until_stored(&leader).await;
     group.kill(first);
     let second = group.master_of(2).await;
@@ -101,13 +98,11 @@ async fn controller_mode_can_wait_for_all_in_sync_replicas() {
     .concat();
     let file = format!("{file}inSyncReplicas=1\nbrokerName=broker-a{PLACE}");
     let group = Pair::of_files(vec![file; 3]).await;
-    let at = group.master_of(3).await;
+    let first = group.connect(group.master_of(3).await).await;
+    create_topic(&first, TOPIC).await;
+    until_stored(&first).await;
+    let at = group.master_with_in_sync(3).await;
     let leader = group.connect(at).await;
-    leader
-        .create_topic(&Topic::new(TOPIC, 1))
-        .await
-        .expect("a topic");
-    until_stored(&leader).await;
     // A paused follower stays in sync for 2.5 s, so the send waits although a majority has it.
     let paused = (at + 1) % 3;
     group.pause(paused);
@@ -127,24 +122,35 @@ async fn a_slave_serves_reads() {
     assert_eq!(pair.master_of(2).await, 0);
     assert_eq!(pair.ids().await[&1], pair.address(1).port());
     let master = pair.connect(0).await;
-    master
-        .create_topic(&Topic::new(TOPIC, 1))
-        .await
-        .expect("a topic");
+    create_topic(&master, TOPIC).await;
     until_stored(&master).await;
     for key in ["a", "b", "c"] {
         assert_eq!(send(&master, TOPIC, key).await, Some(0));
     }
-    let table = master.runtime_info().await.expect("runtime info");
-    assert_eq!(table["slaveFallBehind"], "0", "{table:?}");
+    // The brokers write entries of their own, such as the slave's address.
+    let address = pair.address(1).to_string();
+    until("the slave is announced and has no lag", async || {
+        let table = master.runtime_info().await.expect("runtime info");
+        table["raftAddresses"].contains(&address) && table["slaveFallBehind"] == "0"
+    })
+    .await;
     let mut pull = Pull::new("g", TOPIC, 0, 0);
     pull.max_messages = 1;
     let pulled = master.pull(&pull).await.expect("an answer");
     assert_eq!((pulled.code, pulled.suggested), (0, 1));
     // The slave learns from the next heartbeat that the last message is committed.
-    sleep(Duration::from_millis(500)).await;
-    pair.kill(0);
+    pair.until_filled(1).await;
     let slave = pair.connect(1).await;
+    let applied = async |broker: &Connection| {
+        let table = broker.runtime_info().await.expect("runtime info");
+        table["raftApplied"].parse::<u64>().expect("an index")
+    };
+    let last = applied(&master).await;
+    until("the slave has applied the messages", async || {
+        applied(&slave).await >= last
+    })
+    .await;
+    pair.kill(0);
     let all = slave.pull_up_to(Pull::new("g", TOPIC, 0, 0), 4).await;
     let all = all.expect("all messages");
     assert_eq!(all.last().and_then(|last| last.key()), Some("c"));

@@ -102,7 +102,7 @@ async fn forwarded_long_polls_do_not_block_sends() {
     /// More than the number of requests that a peer link allows in flight.
     const PULLS: usize = 1_100;
     let setup = Setup::default().with("slaveReadEnable", "false");
-    let cluster = Cluster::start_with(setup).await;
+    let cluster = Cluster::start_with(setup.with_slow_elections()).await;
     cluster.create_topic("quiet", 2).await;
     let follower = cluster.connect(cluster.followers().await[0]).await;
     let follower = Arc::new(follower);
@@ -133,7 +133,7 @@ async fn forwarded_long_polls_do_not_block_sends() {
 #[tokio::test(flavor = "multi_thread")]
 async fn pipelined_requests_through_a_follower_take_effect_in_order() {
     const BURST: i64 = 200;
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_with(Setup::default().with_slow_elections()).await;
     cluster.create_topic("in-turn", 1).await;
     let leader = cluster.connect_leader().await;
     // This pull creates the consumer group.

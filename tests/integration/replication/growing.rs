@@ -177,6 +177,7 @@ async fn a_broker_outside_the_controllers_joins_as_a_learner() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_duplicate_broker_id_is_logged_for_a_member_and_refused_for_a_new_slave() {
     let mut brokers = Pair::start(1, "").await;
+    brokers.until_filled(1).await;
     brokers
         .add(&format!("{BROKER}brokerRole=SLAVE\nbrokerId=2"))
         .await;

@@ -3,10 +3,10 @@
 
 use std::time::{Duration, Instant};
 
-use quorumlog_chaos::wire::{Connection, Topic, code};
+use quorumlog_chaos::wire::{Connection, code};
 use tokio::time::sleep;
 
-use crate::common::pair::{Pair, conf, send, until};
+use crate::common::pair::{Pair, conf, create_topic, send};
 
 const TOPIC: &str = "pairs";
 /// Time until the loss of a slave has taken effect. A slave leaves the in-sync set 2.5 s after its
@@ -95,10 +95,7 @@ async fn check_results((file, slaves, rows): Row) {
     };
     let mut pair = Pair::start(slaves, &lines).await;
     let master = pair.connect(0).await;
-    master
-        .create_topic(&Topic::new(TOPIC, 1))
-        .await
-        .expect("a topic");
+    create_topic(&master, TOPIC).await;
     until_stored(&master, file).await;
     let mut sent = Vec::new();
     for (state, (at_first, expected_later)) in rows {
@@ -146,16 +143,10 @@ async fn check_results((file, slaves, rows): Row) {
 async fn a_slave_promoted_to_async_master_acknowledges_alone() {
     let mut pair = Pair::start(1, "totalReplicas=2\ninSyncReplicas=2").await;
     let master = pair.connect(0).await;
-    let topic = Topic::new(TOPIC, 1);
-    until("a topic", async || {
-        master.create_topic(&topic).await.is_ok()
-    })
-    .await;
+    create_topic(&master, TOPIC).await;
     until_stored(&master, "two of two").await;
     pair.until_filled(1).await;
-    pair.kill(0);
-    // The slave must notice the loss of its master while it is in sync.
-    sleep(SETTLED).await;
+    pair.lose_master(0, 1).await;
     pair.restart_with(1, "brokerId=0\nbrokerRole=ASYNC_MASTER");
     until_stored(&pair.connect(1).await, "ASYNC_MASTER").await;
     assert!(pair.log(1).contains("inSyncReplicas=2 has no effect"));

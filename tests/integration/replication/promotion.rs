@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use quorumlog_chaos::wire::{
-    Connection, Frame, Message, Pull, SendOptions, SendOutcome, Topic, WireError,
+    Connection, Frame, Message, Pull, SendOptions, SendOutcome, WireError,
 };
 use tokio::time::sleep;
 
-use crate::common::pair::{BROKER, Pair, until};
+use crate::common::pair::{BROKER, Pair, create_topic, until};
 
 const TOPIC: &str = "switched";
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -122,10 +122,7 @@ async fn lose_both_disks(pair: &mut Pair) {
 async fn promoting_a_slave_loses_no_acknowledged_message() {
     let mut pair = Pair::start(1, "").await;
     let first = pair.connect(0).await;
-    first
-        .create_topic(&Topic::new(TOPIC, 1))
-        .await
-        .expect("a topic");
+    create_topic(&first, TOPIC).await;
     let stopped = Arc::new(AtomicBool::new(false));
     let producer = tokio::spawn(produce(pair.name_server, stopped.clone()));
     let mut ends = Vec::new();
@@ -196,13 +193,11 @@ async fn promoting_a_slave_loses_no_acknowledged_message() {
 async fn a_handover_from_a_running_master_loses_no_acknowledged_message() {
     let pair = Pair::start(2, "inSyncReplicas=1").await;
     let first = pair.connect(0).await;
-    first
-        .create_topic(&Topic::new(TOPIC, 1))
-        .await
-        .expect("a topic");
+    create_topic(&first, TOPIC).await;
     let stopped = Arc::new(AtomicBool::new(false));
     let producer = tokio::spawn(produce(pair.name_server, stopped.clone()));
     pair.until_filled(1).await;
+    pair.until_filled(2).await;
     until_more_is_stored(&pair, 0).await;
     pair.promote_by_command(1).await;
     pair.until_said(0, "handing over").await;

@@ -7,15 +7,16 @@ use std::time::{Duration, Instant};
 
 use quorumlog_chaos::wire::{Connection, Message, Pull, SendOptions, SendOutcome, code};
 
-use crate::common::Cluster;
+use crate::common::{Cluster, Setup};
 
 const TOPIC: &str = "stopping";
 const PATIENCE: Duration = Duration::from_secs(10);
 /// Default number of send attempts of clients. Each attempt uses another broker name.
 const ATTEMPTS: usize = 3;
-/// Longest allowed pause between sends, shorter than any election. On a busy machine the limit is
-/// [`GAP_MAX_IN_SENDS`] times the mean send latency instead.
-const GAP_MAX: Duration = Duration::from_millis(250);
+/// Longest allowed pause between sends. It is shorter than any election, which first waits for the
+/// lease of 1.8 s to expire. On a busy machine the limit is [`GAP_MAX_IN_SENDS`] times the mean send
+/// latency instead.
+const GAP_MAX: Duration = Duration::from_millis(1500);
 const GAP_MAX_IN_SENDS: u32 = 10;
 
 /// Results of one producer.
@@ -72,7 +73,7 @@ async fn produce(nodes: Vec<SocketAddr>, first: usize, stop: Arc<AtomicBool>) ->
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_fails_no_send_and_leaves_no_gap() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::start_with(Setup::default().with_slow_elections()).await;
     cluster.create_topic(TOPIC, 1).await;
     let nodes: Vec<SocketAddr> = (0..3).map(|at| cluster.address(at)).collect();
     let stop = Arc::new(AtomicBool::new(false));
@@ -114,6 +115,8 @@ async fn a_long_poll_is_redirected_when_its_node_stops() {
     pull.suspend = Some(Duration::from_secs(15));
     let (pulled, status) = tokio::join!(connection.pull(&pull), async {
         tokio::time::sleep(Duration::from_millis(300)).await;
+        // The node reads a connection in order, so this response shows that it has read the pull.
+        connection.runtime_info().await.expect("runtime info");
         cluster.terminate(leader).await
     });
     assert!(status.success());

@@ -87,6 +87,9 @@ async fn swapped_roles_wait_for_the_old_master_and_keep_the_offsets() {
     let mut pair = pair("").await;
     pair.restart_with(0, "brokerRole=ASYNC_MASTER");
     until_in_sync(&pair, 0, 2).await;
+    // The record of the master's restart would let the slave take over alone.
+    let is_removed = async || !pair.store(1).join("lost-master").exists();
+    until("the slave has removed its record of the loss", is_removed).await;
     pair.kill(1);
     store(&pair, 0, 0..22).await;
     pair.kill(0);

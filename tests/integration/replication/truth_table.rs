@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt, stream};
-use quorumlog_chaos::wire::{Connection, Message, SendOptions, Topic, code};
+use quorumlog_chaos::wire::{Connection, Message, SendOptions, code};
 use tokio::time::sleep;
 
 use crate::common::free_port;
-use crate::common::pair::{Pair, conf, send_with};
+use crate::common::pair::{Pair, conf, create_topic, send_with};
 
 const TOPIC: &str = "truth";
 const BROKERS: usize = 3;
@@ -122,13 +122,11 @@ async fn write_beyond_the_gap(leader: &Connection) {
 
 async fn check_results(keys: String, rows: Vec<Row>) {
     let mut group = start(&keys).await;
-    let at = group.master_of(BROKERS).await;
+    let first = group.master_with_in_sync(BROKERS).await;
+    create_topic(&group.connect(first).await, TOPIC).await;
+    // An election may have replaced the first leader.
+    let at = group.master_with_in_sync(BROKERS).await;
     let leader = group.connect(at).await;
-    until_in_sync(&leader, BROKERS).await;
-    leader
-        .create_topic(&Topic::new(TOPIC, 1))
-        .await
-        .expect("a topic");
     let mut others: Vec<usize> = (0..BROKERS).filter(|other| *other != at).collect();
     for (number, row) in rows.iter().enumerate() {
         while others.len() + 1 > row.in_sync {
@@ -144,7 +142,9 @@ async fn check_results(keys: String, rows: Vec<Row>) {
         }
         until_in_sync(&leader, row.in_sync).await;
         // A leader notices the loss of its majority only when its lease expires.
-        sleep(LEASE).await;
+        if row.in_sync <= BROKERS / 2 {
+            sleep(LEASE).await;
+        }
         others[..row.paused]
             .iter()
             .for_each(|other| group.pause(*other));

@@ -8,6 +8,7 @@ use quorumlog_chaos::workload::SendResult;
 
 use super::document::Runbook;
 use super::site::{Mode, PAIR, Site, done};
+use crate::common::pair::until;
 use crate::common::small_disk::SmallDisk;
 use rustix::process::Signal;
 
@@ -182,8 +183,10 @@ async fn restore_a_segment_that_no_node_has_from_a_backup() {
     site.load().await;
 
     std::fs::copy(&saved, path(&site, 1)).expect("a copy");
+    // The status is also healthy while a node has not detected its loss yet.
+    let is_restored = async || (0..3).all(|at| path(&site, at).exists());
+    until("every node has the segment", is_restored).await;
     site.healthy().await;
-    assert!((0..3).all(|at| path(&site, at).exists()));
     site.finish().await;
 }
 
@@ -191,7 +194,7 @@ async fn restore_a_segment_that_no_node_has_from_a_backup() {
 #[ignore = "slow; run by .ci/run"]
 async fn replace_a_master_that_has_lost_its_newest_segment() {
     let mut site = site_with_segments(PAIR).await;
-    site.kill(0);
+    site.lose_master(0, 1).await;
     let newest = segments(&site[0].store).pop().expect("a segment");
     std::fs::remove_file(newest).expect("the segment");
     done(site.start(0));

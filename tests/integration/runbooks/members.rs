@@ -29,6 +29,7 @@ async fn add_a_slave() {
     let mut site = Site::start(Mode::Single).await;
     add_slave(&mut site).await;
     // The slave has everything, including the messages and offsets from before it joined.
+    site.lose_master(0, 1).await;
     done(site.destroy(0));
     site.run(
         1,

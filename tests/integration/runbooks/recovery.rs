@@ -1,9 +1,18 @@
 //! Restoring a backup, and recovering from the last survivor.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+use quorumlog_chaos::cluster::View;
 
 use super::document::Runbook;
 use super::site::{Mode, Site, done};
+use crate::common::pair::until;
+
+/// Returns the Raft state of broker `at`.
+async fn view(site: &Site, at: usize) -> View {
+    let view = View::of(site[at].address, Duration::from_secs(30)).await;
+    view.expect("a Raft state")
+}
 
 /// Runs the runbook's `recover` command on broker `at`, and starts all brokers.
 async fn recover(site: &mut Site, at: usize, runbook: &Runbook) {
@@ -21,6 +30,10 @@ async fn recover_from_a_survivor_that_lags() {
     site.load().await;
     let leader = site.in_sync().await;
     let survivor = (leader + 1) % 3;
+    // An in-sync replica can still lack the latest messages.
+    let committed = view(&site, leader).await.committed;
+    let has_applied = async || view(&site, survivor).await.applied >= committed;
+    until("the survivor has the earlier messages", has_applied).await;
     done(site.stop(survivor).await);
     let stopped = Instant::now();
     site.load().await;

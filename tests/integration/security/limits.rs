@@ -226,9 +226,7 @@ async fn populated(attack: &Attack) -> Cluster {
         setup = setup.with(attack.key, &limit.to_string());
     }
     if is_debug_server() {
-        setup = (setup.with("raftHeartbeatInterval", "250"))
-            .with("raftElectionTimeoutMin", "750")
-            .with("raftElectionTimeoutMax", "1500");
+        setup = setup.with_slow_elections();
     }
     let mut cluster = prepare(setup).await;
     cluster.restart_dead().await;

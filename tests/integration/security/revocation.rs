@@ -1,14 +1,27 @@
 //! Changes of users while their clients are connected, across leader changes and restarts.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorumlog_chaos::wire::{Frame, Message, Pull, SendOptions};
 use tokio::time::{sleep, timeout};
 
 use super::fixture::*;
-use crate::common::Setup;
 use crate::common::pair::until;
 use crate::common::requests::consumer_list;
+use crate::common::{Cluster, Setup};
+
+/// The longest time for which a change of a user waits until the other nodes have applied it.
+const PEER_WAIT_MAX: Duration = Duration::from_millis(500);
+
+/// Waits until all nodes report the same applied index.
+async fn until_applied(cluster: &Cluster) {
+    until("all nodes have applied the same entries", async || {
+        let views = cluster.views().await;
+        let applied = |at: usize| views[at].1.as_ref().and_then(|view| view.applied);
+        applied(0).is_some() && (1..views.len()).all(|at| applied(at) == applied(0))
+    })
+    .await;
+}
 
 #[tokio::test]
 async fn a_revocation_ends_held_requests_and_memberships_on_every_node() {
@@ -29,6 +42,7 @@ async fn a_revocation_ends_held_requests_and_memberships_on_every_node() {
     ] {
         root.call(of_user(3003)).await.unwrap();
         add_user(&root, "ann", Some("own")).await;
+        until_applied(&cluster).await;
         let (mut held, mut clients) = (tokio::task::JoinSet::new(), Vec::new());
         let mut pull = Pull::new("own", "own", 0, 0);
         pull.suspend = Some(Duration::from_secs(15));
@@ -48,7 +62,12 @@ async fn a_revocation_ends_held_requests_and_memberships_on_every_node() {
             None,
             "{revocation:?}"
         );
+        let begun = Instant::now();
         root.call(revocation).await.unwrap();
+        // Only an earlier response guarantees that every node enforces the revocation.
+        if begun.elapsed() >= PEER_WAIT_MAX {
+            until_applied(&cluster).await;
+        }
         for client in &clients {
             assert_eq!(
                 client

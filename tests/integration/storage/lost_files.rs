@@ -41,7 +41,7 @@ async fn a_deleted_segment_is_reported_and_repaired_from_a_peer() {
     // The messages exceed the cache of recent entries, so that the oldest are read from disk.
     const MESSAGES: usize = 100;
     let setup = Setup::default().with("mappedFileSizeCommitLog", "1048576");
-    let cluster = Cluster::start_with(setup).await;
+    let cluster = Cluster::start_with(setup.with_slow_elections()).await;
     cluster.create_topic(TOPIC, 1).await;
     let leader = cluster.leader().await;
     let connection = cluster.connect(leader).await;

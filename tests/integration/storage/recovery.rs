@@ -185,6 +185,7 @@ async fn a_group_is_recovered_from_one_node_and_excludes_its_old_nodes() {
 #[ignore = "slow; run by .ci/run"]
 async fn backups_under_load_and_retention_restore_on_another_node() {
     let setup = Setup::default()
+        .with_slow_elections()
         .with("mappedFileSizeCommitLog", "1048576")
         .with("fileReservedBytes", "4194304")
         .with("cleanResourceInterval", "50");

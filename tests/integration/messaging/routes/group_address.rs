@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use quorumlog::protocol::header::LANGUAGE_GO;
 use quorumlog_chaos::wire::{
-    self, Connection, Consumer, HeaderKind, Message, Pull, SendOptions, decode_records,
+    self, Connection, Consumer, Frame, HeaderKind, Message, Pull, SendOptions, code, decode_records,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -52,15 +52,15 @@ async fn routes_have_only_the_group_address_and_the_cluster_table_has_the_nodes(
     let apart = Pair::of_files(Vec::new()).await;
     let mut cluster =
         start(Setup::default().with("namesrvAddr", &apart.name_server.to_string())).await;
-    let (leader, follower) = (cluster.leader().await, cluster.followers().await[0]);
-    let servers = [cluster.name_server(follower), apart.name_server];
-    for server in servers {
+    let follower = cluster.followers().await[0];
+    for server in [cluster.name_server(follower), apart.name_server] {
         until("the topic has a route", async || {
             route_at(server, TOPIC).await.is_ok()
         })
         .await;
         let naming = Connection::open(server, PATIENCE).await.unwrap();
         until("the table has all nodes", async || {
+            let leader = cluster.leader().await;
             let table = naming.cluster().await.unwrap().broker_addr_table;
             let addresses = &table[BROKER].broker_addrs;
             (table.len(), addresses.len()) == (1, 3)
@@ -68,6 +68,8 @@ async fn routes_have_only_the_group_address_and_the_cluster_table_has_the_nodes(
         })
         .await;
     }
+    let leader = cluster.leader().await;
+    let servers = [cluster.name_server((leader + 1) % 3), apart.name_server];
     cluster.kill(&[leader]);
     for server in servers.repeat(20) {
         let brokers = route_at(server, TOPIC).await.unwrap().broker_datas;
@@ -178,19 +180,22 @@ async fn a_node_that_stops_fails_the_long_polls_of_go_clients() {
     // The language follows two lengths and the request code.
     poll[10] = LANGUAGE_GO;
     client.write_all(&poll).await.unwrap();
-    let other = cluster.connect(follower).await;
-    consumer_list(&other, "g").await.unwrap();
-    let expect_error = async |client: &mut TcpStream| {
+    let receive = async |client: &mut TcpStream| {
         let mut received = BytesMut::with_capacity(4096);
         client.read_buf(&mut received).await.unwrap();
-        let reply = wire::split(&mut received).unwrap();
-        assert_eq!(reply.expect("a response").code, 2);
+        wire::split(&mut received).unwrap().expect("a response")
     };
+    // The response to a later request on this connection shows that the node has read the pull.
+    let mut later = Frame::request(code::CONSUMER_LIST).with("consumerGroup", "g");
+    later.opaque = 1;
+    let later = later.encode(HeaderKind::Binary);
+    client.write_all(&later).await.unwrap();
+    assert_eq!(receive(&mut client).await.opaque, 1);
     tokio::join!(cluster.terminate(follower), async {
-        expect_error(&mut client).await;
+        assert_eq!(receive(&mut client).await.code, 2);
         // The pull of another queue arrives after the connection has become idle.
         sleep(Duration::from_millis(20)).await;
         client.write_all(&poll).await.unwrap();
-        expect_error(&mut client).await;
+        assert_eq!(receive(&mut client).await.code, 2);
     });
 }

@@ -20,8 +20,7 @@ pub fn quorumlog() -> Command {
 /// Returns the parameters of a group that tolerates a busy machine and keeps old messages.
 pub fn setup() -> Setup {
     Setup::default()
-        .with("raftElectionTimeoutMin", "800")
-        .with("raftElectionTimeoutMax", "1600")
+        .with_slow_elections()
         .with("fileReservedTime", "1000000")
 }
 
