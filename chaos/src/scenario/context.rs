@@ -97,7 +97,7 @@ impl Run {
     }
 
     /// Returns a setup with three times the default Raft timeouts, so that a busy machine alone
-    /// causes no election. It is for scenarios in which the leader must not change.
+    /// causes no election.
     pub fn long_timeouts(&self) -> Setup {
         self.setup()
             .with("raftHeartbeatInterval", "150")

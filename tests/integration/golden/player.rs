@@ -368,7 +368,7 @@ impl Wire {
     }
 
     /// Waits until the server has started the requests written so far. The server starts the
-    /// requests of a connection in order, so the response to a later request proves that.
+    /// requests of a connection in order, so a probe's response follows their start.
     async fn wait_started(&mut self) {
         let probe = Frame {
             opaque: PROBE,

@@ -217,16 +217,19 @@ async fn routes_are_equal_at_all_nodes_and_keep_a_dead_node() {
 #[tokio::test]
 async fn a_taken_default_port_does_not_stop_a_node() {
     let mut cluster = Cluster::prepare(single().with("bindAddress", "0.0.0.0")).await;
-    // The nodes of other tests take and release 127.0.0.1:8081, so this test holds another address.
-    // If another process has the port, it is taken as well.
-    let _taken = std::net::TcpListener::bind("127.0.0.81:8081");
-    cluster.restart_dead().await;
-    assert!(
-        cluster[0]
-            .log_text()
-            .unwrap()
-            .contains("this node serves no gRPC clients")
-    );
+    for _ in 0..5 {
+        // Most nodes of other tests listen on 127.0.0.1:8081, so this test holds another address.
+        let taken = std::net::TcpListener::bind("127.0.0.81:8081");
+        cluster.restart_dead().await;
+        let log = cluster[0].log_text().unwrap();
+        if log.contains("this node serves no gRPC clients") {
+            return;
+        }
+        // Another process had the port, and released it before the node started.
+        assert!(taken.is_err(), "{log}");
+        cluster.kill(&[0]);
+    }
+    panic!("the node never reported the taken port");
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use quorumlog_chaos::wire::{
 };
 
 use crate::common::requests::{min_offset, search_offset, send_batch};
-use crate::common::{Cluster, read_at_least};
+use crate::common::{Cluster, Setup, read_at_least};
 
 const GROUP: &str = "readers";
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -166,7 +166,7 @@ async fn a_pull_by_tag_returns_matches_and_skips_the_rest() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_long_poll_is_woken_only_by_a_matching_message() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_with(Setup::default().with_slow_elections()).await;
     cluster.create_topic("polls", 1).await;
     let leader = cluster.connect_leader().await;
     let mut pull = Pull::new(GROUP, "polls", 0, 0);
@@ -194,6 +194,13 @@ async fn a_long_poll_is_woken_only_by_a_matching_message() {
     assert_eq!(woken.code, code::SUCCESS);
     let tags: Vec<_> = woken.records.iter().map(|r| r.property("TAGS")).collect();
     assert_eq!((tags, woken.next), (vec![Some("wanted")], 2));
+
+    // A poll that has skipped a message reports no new messages at its deadline.
+    (pull.offset, pull.suspend) = (2, Some(Duration::from_secs(3)));
+    let skipped = Message::new("polls", 0, "skipped", "body").with_tag("other");
+    let (none, _stored) = tokio::join!(leader.pull(&pull), send(&leader, &skipped));
+    let none = none.expect("an answer");
+    assert_eq!((none.code, none.next), (code::PULL_NOT_FOUND, 3));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -138,13 +138,13 @@ async fn a_slave_serves_reads() {
     pull.max_messages = 1;
     let pulled = master.pull(&pull).await.expect("an answer");
     assert_eq!((pulled.code, pulled.suggested), (0, 1));
-    // The slave learns from the next heartbeat that the last message is committed.
     pair.until_filled(1).await;
     let slave = pair.connect(1).await;
     let applied = async |broker: &Connection| {
         let table = broker.runtime_info().await.expect("runtime info");
         table["raftApplied"].parse::<u64>().expect("an index")
     };
+    // The slave learns from the next heartbeat that the last message is committed.
     let last = applied(&master).await;
     until("the slave has applied the messages", async || {
         applied(&slave).await >= last

@@ -14,8 +14,8 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// Default number of send attempts of clients. Each attempt uses another broker name.
 const ATTEMPTS: usize = 3;
 /// Longest allowed pause between sends. It is shorter than any election, which first waits for the
-/// lease of 1.8 s to expire. On a busy machine the limit is [`GAP_MAX_IN_SENDS`] times the mean send
-/// latency instead.
+/// lease of 1.8 s to expire. On a busy machine the limit is [`GAP_MAX_IN_SENDS`] times the mean
+/// send latency instead.
 const GAP_MAX: Duration = Duration::from_millis(1500);
 const GAP_MAX_IN_SENDS: u32 = 10;
 
@@ -73,7 +73,9 @@ async fn produce(nodes: Vec<SocketAddr>, first: usize, stop: Arc<AtomicBool>) ->
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_fails_no_send_and_leaves_no_gap() {
-    let mut cluster = Cluster::start_with(Setup::default().with_slow_elections()).await;
+    // A send that waits out its hold must exceed `GAP_MAX`.
+    let setup = Setup::default().with("writeHoldTimeout", "2000");
+    let mut cluster = Cluster::start_with(setup.with_slow_elections()).await;
     cluster.create_topic(TOPIC, 1).await;
     let nodes: Vec<SocketAddr> = (0..3).map(|at| cluster.address(at)).collect();
     let stop = Arc::new(AtomicBool::new(false));

@@ -85,6 +85,7 @@ async fn a_stale_slave_fetches_from_a_slave_that_only_the_name_server_knows() {
 #[ignore = "slow; run by .ci/run"]
 async fn swapped_roles_wait_for_the_old_master_and_keep_the_offsets() {
     let mut pair = pair("").await;
+    pair.lose_master(0, 1).await;
     pair.restart_with(0, "brokerRole=ASYNC_MASTER");
     until_in_sync(&pair, 0, 2).await;
     // The record of the master's restart would let the slave take over alone.

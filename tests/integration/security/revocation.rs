@@ -64,7 +64,7 @@ async fn a_revocation_ends_held_requests_and_memberships_on_every_node() {
         );
         let begun = Instant::now();
         root.call(revocation).await.unwrap();
-        // Only an earlier response guarantees that every node enforces the revocation.
+        // Only a response within `PEER_WAIT_MAX` guarantees that every node enforces the change.
         if begun.elapsed() >= PEER_WAIT_MAX {
             until_applied(&cluster).await;
         }

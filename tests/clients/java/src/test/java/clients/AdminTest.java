@@ -82,7 +82,10 @@ class AdminTest extends Fixture {
         });
     }
 
-    /** Connects the client's internal trace producer, which drops a trace if its route query or its send times out. */
+    /**
+     * Connects the client's internal trace producer. That producer drops a trace if its route query
+     * or its send times out.
+     */
     private static void warmUp(TraceDispatcher dispatcher) throws Exception {
         var producer = ((AsyncTraceDispatcher) dispatcher).getTraceProducer();
         producer.setSendMsgTimeout(TIMEOUT);
