@@ -22,17 +22,13 @@ use crate::wire::split;
 use crate::workload::{Node, body};
 
 /// Returns a message for the run's topic, with a body derived from `key`.
-pub(super) fn message(key: &str, number: usize, len: usize) -> Message {
+fn message(key: &str, number: usize, len: usize) -> Message {
     let queue = (number % QUEUES as usize) as i32;
     Message::new(TOPIC, queue, key, body(key, len))
 }
 
 /// Sends a message to `nodes` in turn until it is acknowledged.
-pub(super) async fn send_until_stored(
-    client: &mut Client,
-    message: &Message,
-    nodes: &[Node],
-) -> Result {
+async fn send_until_stored(client: &mut Client, message: &Message, nodes: &[Node]) -> Result {
     let mut number = 0;
     wait_until(PROGRESS_TIMEOUT, async || {
         client.visit(&nodes[number % nodes.len()]);

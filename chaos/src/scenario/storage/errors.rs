@@ -10,7 +10,6 @@ use super::{
 use crate::cluster::disk::DiskHome;
 use crate::cluster::fsync_fail_disk::FsyncFailDisk;
 use crate::cluster::tool;
-use crate::scenario::clients::{message, send_until_stored};
 use crate::scenario::prelude::*;
 
 /// The system calls that write the log.
@@ -60,9 +59,6 @@ pub async fn write_or_sync(run: &mut Run) -> Result {
 
 /// The real capacity of the disk, in bytes.
 const REAL_BYTES: u64 = 64 << 20;
-/// A body size, in bytes, that exceeds the range of up to 288 KiB that the direct I/O writer fills
-/// with zeros after the end of the log.
-const PAST_ZEROS_BYTES: usize = 384 << 10;
 
 pub async fn fsyncgate(run: &mut Run) -> Result {
     let home = DiskHome::create()?;
@@ -74,16 +70,15 @@ pub async fn fsyncgate(run: &mut Run) -> Result {
     setup.overrides.extend(run.long_timeouts().overrides);
     let store = disk.path().join("store");
     setup.stores = vec![store.clone(), run.dir.join("n1"), run.dir.join("n2")];
-    run.start_loaded(setup, 200).await?;
+    run.start(setup).await?;
+    // A failed append must lose a whole page, because the next append rewrites a partial page.
+    // Large messages also soon pass the zeroed blocks, whose writes cannot fail on this disk.
+    run.begin_load_of(|load| load.body = (8192, 9216));
+    run.wait_acknowledged(200).await?;
     let failing = run.fault("fsyncgate", "n0");
     let undo = Arc::clone(&disk);
     run.on_heal(move || undo.stop_failing());
     disk.start_failing()?;
-    if is_direct {
-        // Only the first write of a block fails, so the log must grow past the zeroed blocks.
-        let large = message("past-zeros", 0, PAST_ZEROS_BYTES);
-        send_until_stored(&mut run.client("large", 0), &large, &run.cluster.nodes()).await?;
-    }
     exits_with_error(&mut run.cluster, 0).await?;
     disk.stop_failing()?;
     run.wait_acknowledged(50).await?;
