@@ -259,10 +259,12 @@ impl<'a> Situation<'a> {
     }
 
     /// Returns the address of another process with the candidate's identity. A master that restarts
-    /// at its recorded address is the original, and ignores a copy that does not lead.
+    /// at its recorded address is the original, and ignores a copy that does not lead. A master that
+    /// has never had a slave has no recorded address, so it cannot prove that it is the original.
     fn duplicate(&self, best: &Report) -> Option<String> {
-        let is_original =
-            !self.attempt.claim.is_promotion && !has_moved(self.node, self.own(), best);
+        let recorded = best.members.nodes.get(&self.node);
+        let is_original = !self.attempt.claim.is_promotion
+            && recorded.is_some_and(|peer| peer.address == self.own().address);
         let mut others = self.roster.of_group(self.group);
         let twin =
             others.find(|(_, other)| other.node == self.node && (other.leads || !is_original));

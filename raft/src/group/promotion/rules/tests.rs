@@ -204,6 +204,19 @@ fn some_blockers_hold_even_if_the_operator_accepts_a_loss() {
     check(|c| { let r = c.of(1); (r.leads, r.last) = (true, id(TERM, 9000)) }, Step::Wait(Blocker::CatchingUp));
 }
 
+/// The candidate may be an outdated copy, and the listed slave may run on the original directory.
+#[test]
+fn a_master_without_a_recorded_address_waits_for_a_process_with_its_identity() {
+    let lone_master = |case: &mut Case| {
+        case.restart().down(2).down(3);
+        let address = String::new();
+        case.of(1).members.nodes = [(1, Peer { address })].into();
+    };
+    check(lone_master, Step::ChooseBallot(TERM));
+    let with_twin = |case: &mut Case| lone_master(case.lists(listed(1, 77, "g")));
+    check(with_twin, Step::Wait(Blocker::Duplicate("client1".into())));
+}
+
 #[test]
 #[rustfmt::skip]
 fn a_restarting_master_yields_to_any_later_term_of_another_node() {
