@@ -5,6 +5,7 @@
 //! - [`checker`] finds violated invariants in a history, and [`measure`] computes recovery times.
 //! - [`offline`] reads a node's data directory.
 //! - [`cluster`] runs real server processes and injects faults.
+//! - [`simulator`] lets a simulator run those servers instead, on virtual time.
 //! - [`drill`] (for operators) and `scenario` (for developers) combine these parts.
 //!
 //! The crate shares no code with the broker or its log, so a bug in their codecs cannot be masked
@@ -24,5 +25,6 @@ pub mod retry;
 pub mod rng;
 #[cfg(feature = "harness")]
 pub mod scenario;
+pub mod simulator;
 pub mod wire;
 pub mod workload;

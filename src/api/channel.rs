@@ -20,14 +20,14 @@ pub trait Responder: Send + Sync {
 
 /// Returns a number that is unique within this process. All transports must take the ids of their
 /// connections from here, because they share one registry of clients.
-pub fn next_id() -> u64 {
+pub(crate) fn next_id() -> u64 {
     static NEXT_ID: AtomicU64 = AtomicU64::new(1);
     NEXT_ID.fetch_add(1, Ordering::Relaxed)
 }
 
 /// An open connection to a client.
 pub trait ClientChannel: Send + Sync {
-    /// Returns the identifier of the connection, which comes from [`next_id`].
+    /// Returns the identifier of the connection, which comes from `next_id`.
     fn id(&self) -> u64;
 
     /// Returns the client's address.

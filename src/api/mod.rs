@@ -19,7 +19,8 @@ mod request;
 mod response;
 
 pub use caller::{Caller, Language, Listener, Login, Owner, Principal, Sdk};
-pub use channel::{ClientChannel, Responder, ServerCommand, next_id};
+pub(crate) use channel::next_id;
+pub use channel::{ClientChannel, Responder, ServerCommand};
 pub use consume::{
     AssignmentResponse, CommitOffsetRequest, ConsumerListRequest, DeliveryRateRequest,
     HeartbeatResponse, LockRequest, OffsetResponse, PullRequest, PullResponse, PullStatus,

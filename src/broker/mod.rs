@@ -69,7 +69,7 @@ pub(crate) fn endpoints() -> Endpoints<Node> {
 }
 
 /// Removes everything that was registered over a connection that has closed.
-pub fn connection_closed(node: &Node, connection_id: u64) {
+pub(crate) fn connection_closed(node: &Node, connection_id: u64) {
     consume::heartbeat::unregister_connection(node, connection_id);
     node.brokers.lock().connection_closed(connection_id);
 }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use quorumlog_raft::env::Env;
 use tokio::runtime::Builder;
 
 use super::{CliError, CliResult, runtime, serve};
@@ -33,8 +34,8 @@ pub(super) fn run(args: &NamesrvArgs) -> CliResult {
     runtime.block_on(async {
         let mut stop = serve::StopSignals::new(false)?;
         let port = config.address.port();
-        let bound = listener::bind(config.address, "listenPort").map_err(CliError::new)?;
-        let socket = bound.listen().map_err(CliError::new)?;
+        let bound = listener::bind(&*Env::real().ports, config.address, "listenPort");
+        let socket = bound.and_then(listener::BoundPort::listen).map_err(CliError::new)?;
         serve::print_line(std::io::stdout(), &format!("name server listening on port {port}"));
         tokio::select! {
             () = service.serve(socket) => Err(CliError::new("the name server can no longer accept connections. Restart it")),

@@ -117,7 +117,7 @@ async fn promote(args: &PromoteArgs, config: &Config) -> Result<NodeReport, CliE
     let changed = role.map_or_else(|| original.clone(), |role| promoted(&original, role));
     // A broker that rejects its file exits, so check the file before the restart.
     let (text, variables) = (String::from_utf8_lossy(&changed), Variables::of_process());
-    Config::read_all(&text, &variables, &file.to_string(), &|_| None)
+    Config::read_all(&text, &variables, &file.to_string(), &|_: &Path| None)
         .map_err(|error| CliError::new(format!("{error}. Nothing was changed")))?;
     let role_files = RoleFiles::new(&Env::real(), &config.dir);
     let unwritable = |error: StartError| CliError::new(error.to_string());

@@ -104,7 +104,7 @@ pub(super) fn recover(args: &RecoverArgs) -> CliResult {
 /// Loads the configuration. In controller mode it defines new voters, so the node's id follows from
 /// its address and not from its directory.
 fn load(file: &Path) -> Result<Config, CliError> {
-    Config::load(file, "", &|_| None).map_err(CliError::of)
+    Config::load(file, "", &|_: &Path| None).map_err(CliError::of)
 }
 
 /// Fails if this process would create files that the owner of the data directory cannot write.

@@ -1,26 +1,29 @@
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use quorumlog_raft::env::Env;
+use quorumlog_raft::env::Net;
+use quorumlog_raft::env::memory::MemoryNet;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpListener;
 
 use super::*;
 use crate::protocol::codes::response;
 use crate::protocol::frame::{Frame, Reply};
 
 /// An address on which nothing listens.
-const DEAD: &str = "127.0.0.1:1";
+const DEAD: &str = "dead:1";
+const LIVE: &str = "live:1";
 
-fn connector() -> Connector {
-    Connector::new(Env::real().net, Duration::from_secs(5))
+fn connector(net: &MemoryNet) -> Connector {
+    Connector::new(Arc::new(net.clone()), Duration::from_secs(5))
 }
 
-/// Serves one connection. After each request, the server writes the replies that `respond` returns.
-async fn server(respond: impl Fn(&Frame) -> Vec<Reply> + Send + 'static) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
+/// Serves one connection at [`LIVE`], and returns a connector for its network. After each request,
+/// the server writes the replies that `respond` returns.
+async fn server(respond: impl Fn(&Frame) -> Vec<Reply> + Send + 'static) -> Connector {
+    let net = MemoryNet::default();
+    let listener = net.listen(LIVE).await.unwrap();
     tokio::spawn(async move {
         let (mut stream, _) = listener.accept().await.unwrap();
         let (mut input, mut output) = (BytesMut::new(), BytesMut::new());
@@ -33,20 +36,20 @@ async fn server(respond: impl Fn(&Frame) -> Vec<Reply> + Send + 'static) -> Stri
             stream.write_all_buf(&mut output).await.unwrap();
         }
     });
-    address
+    connector(&net)
 }
 
-async fn server_replying(reply: Reply) -> String {
+async fn server_replying(reply: Reply) -> Connector {
     server(move |request| vec![reply.clone().answering(request.header.opaque)]).await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_late_response_is_not_returned_for_the_next_request() {
-    let address = server(|request| match request.header.opaque {
+    let connector = server(|request| match request.header.opaque {
         1 => Vec::new(),
         opaque => vec![Reply::new(1).answering(1), Reply::new(0).answering(opaque)],
     });
-    let connection = connector().connect(&address.await).await.unwrap();
+    let connection = connector.await.connect(LIVE).await.unwrap();
     let short = Duration::from_millis(20);
     let connection = connection.with_timeout(short);
     let first = connection.call(&Request::new(1)).await;
@@ -55,34 +58,38 @@ async fn a_late_response_is_not_returned_for_the_next_request() {
     connection.call(&Request::new(2)).await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_idle_connection_detects_that_the_server_closed_it() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    let mut connection = connector().connect(&address).await.unwrap();
+    let net = MemoryNet::default();
+    let listener = net.listen(LIVE).await.unwrap();
+    let mut connection = connector(&net).connect(LIVE).await.unwrap();
     drop(listener.accept().await);
     assert!(matches!(connection.closed().await, ClientError::Closed(_)));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn first_response_skips_unreachable_servers_but_not_error_codes() {
-    let first = async |list: &str| {
+    let first = async |connector: &Connector, list: &str| {
         let call = async |server: &Connection| server.call(&Request::new(1)).await;
         let servers = split_addresses(list);
-        connector().first_response(servers, call).await
+        connector.first_response(servers, call).await
     };
     let live = server_replying(Reply::new(response::SUCCESS)).await;
-    first(&format!("{DEAD} ; no-port,{live};")).await.unwrap();
+    first(&live, &format!("{DEAD} ; no-port,{LIVE};"))
+        .await
+        .unwrap();
     let rejecting = server_replying(Reply::new(response::TOPIC_NOT_EXIST)).await;
-    let error = first(&format!("{rejecting};{DEAD}")).await.unwrap_err();
+    let error = first(&rejecting, &format!("{LIVE};{DEAD}"))
+        .await
+        .unwrap_err();
     assert_eq!(error.code(), Some(response::TOPIC_NOT_EXIST));
     for list in [DEAD, ";"] {
-        let error = first(list).await.unwrap_err();
+        let error = first(&live, list).await.unwrap_err();
         assert!(matches!(error, ClientError::Connect { .. }), "{error}");
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_send_is_reported_as_not_stored_only_if_the_response_proves_it() {
     let message = NewMessage {
         group: "g",
@@ -102,8 +109,8 @@ async fn a_send_is_reported_as_not_stored_only_if_the_response_proves_it() {
         (14, "disk full", true),
         (14, "[UNKNOWN] disk full", false),
     ] {
-        let address = server_replying(Reply::new(code).with_remark(remark)).await;
-        let connection = connector().connect(&address).await.unwrap();
+        let connector = server_replying(Reply::new(code).with_remark(remark)).await;
+        let connection = connector.connect(LIVE).await.unwrap();
         let error = connection.send(&message).await.unwrap_err();
         let found = matches!(error, SendError::NotStored(_));
         assert_eq!(found, not_stored, "{code} {remark}");

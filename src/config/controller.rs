@@ -23,8 +23,24 @@ const FORM: &str = "Set controllerAddr=host:port;host:port;host:port to the addr
 /// in the order of their ids.
 pub const CONTROLLERS_FILE: &str = "controllerAddr";
 
-/// A function that returns the node id stored in a data directory, or `None` for a new directory.
-pub type OwnerOf<'a> = &'a dyn Fn(&Path) -> Option<u64>;
+/// The machine on which a broker looks for its own id and address. A closure implements
+/// [`LocalMachine::owner_of`] for the real machine.
+pub trait LocalMachine {
+    /// Returns the node id stored in a data directory, or `None` for a new directory.
+    fn owner_of(&self, dir: &Path) -> Option<u64>;
+
+    /// Reserves a local address until the process exits, so that brokers that start concurrently
+    /// on one machine choose different addresses.
+    fn claim(&self, address: &str) -> Claim {
+        claim(address)
+    }
+}
+
+impl<F: Fn(&Path) -> Option<u64>> LocalMachine for F {
+    fn owner_of(&self, dir: &Path) -> Option<u64> {
+        self(dir)
+    }
+}
 
 /// Assigns node ids, starting at 1, to the addresses of a list in their order.
 pub fn voters(list: &str) -> BTreeMap<u64, String> {
@@ -57,7 +73,7 @@ pub fn assign_voters<'a>(
 pub(super) fn read(
     source: &Source<'_>,
     broker_name: &str,
-    owner_of: OwnerOf<'_>,
+    machine: &dyn LocalMachine,
     warnings: &mut Vec<String>,
 ) -> Result<(Option<MembershipConfig>, String), ConfigError> {
     for key in ["dLegerGroup", "dLegerPeers", "dLegerSelfId"] {
@@ -103,7 +119,7 @@ pub(super) fn read(
         _ => {}
     }
     let list = addresses.join(";");
-    let Some((node, peers)) = place(source, &list, owner_of)? else {
+    let Some((node, peers)) = place(source, &list, machine)? else {
         let text = "does not list this broker, or its address is in use: the broker joins as a learner, which replicates the log but does not vote";
         warnings.push(source.warn("controllerAddr", text));
         return Ok((None, list));
@@ -127,11 +143,11 @@ type Place = (u64, BTreeMap<u64, String>);
 fn place(
     source: &Source<'_>,
     list: &str,
-    owner_of: OwnerOf<'_>,
+    machine: &dyn LocalMachine,
 ) -> Result<Option<Place>, ConfigError> {
     let (listed, dir, ip) = (voters(list), source.data_dir(), source.value("brokerIP1"));
-    let Some(node) = owner_of(&dir) else {
-        return Ok(find_own_id(ip, &listed).map(|node| (node, listed)));
+    let Some(node) = machine.owner_of(&dir) else {
+        return Ok(find_own_id(machine, ip, &listed).map(|node| (node, listed)));
     };
     let recorded = std::fs::read_to_string(dir.join(CONTROLLERS_FILE));
     let recorded = recorded.map_or_else(|_| listed.clone(), |text| voters(text.trim()));
@@ -151,8 +167,8 @@ fn place(
     };
     // Brokers that share a machine keep their addresses, in whatever order they start.
     let last_listed = listed.values().find(|address| *address == last);
-    let own = last_listed.filter(|last| claim(last) == Claim::Ours);
-    let own = own.or_else(|| find_own_id(ip, &listed).map(|at| &listed[&at]));
+    let own = last_listed.filter(|last| machine.claim(last) == Claim::Ours);
+    let own = own.or_else(|| find_own_id(machine, ip, &listed).map(|at| &listed[&at]));
     let Some(own) = own.or(last_listed) else {
         return Err(source.error(
             "controllerAddr",
@@ -169,11 +185,13 @@ fn place(
 }
 
 /// The result of trying to reserve a peer address on this machine.
-#[derive(PartialEq, Eq)]
-enum Claim {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Claim {
+    /// Another process of this machine uses the address.
     Taken,
     /// The address is not local. It belongs to another machine, or to this machine behind NAT.
     Elsewhere,
+    /// The address is reserved for this process.
     Ours,
 }
 
@@ -181,7 +199,11 @@ enum Claim {
 ///
 /// If exactly one voter has the host `ip` and no other local process uses its address, that voter
 /// is this node. Otherwise this node is the first voter whose address it can reserve.
-fn find_own_id(ip: Option<&str>, peers: &BTreeMap<u64, String>) -> Option<u64> {
+fn find_own_id(
+    machine: &dyn LocalMachine,
+    ip: Option<&str>,
+    peers: &BTreeMap<u64, String>,
+) -> Option<u64> {
     let is_named = |address: &str| address.rsplit_once(':').map(|(host, _)| host) == ip;
     let named: Vec<u64> = peers
         .iter()
@@ -189,18 +211,17 @@ fn find_own_id(ip: Option<&str>, peers: &BTreeMap<u64, String>) -> Option<u64> {
         .map(|(id, _)| *id)
         .collect();
     match named[..] {
-        [only] if claim(&peers[&only]) != Claim::Taken => Some(only),
+        [only] if machine.claim(&peers[&only]) != Claim::Taken => Some(only),
         _ => {
             let mut ours = peers
                 .iter()
-                .filter(|(_, address)| claim(address) == Claim::Ours);
+                .filter(|(_, address)| machine.claim(address) == Claim::Ours);
             ours.next().map(|(id, _)| *id)
         }
     }
 }
 
-/// Reserves a local address until the process exits, so that brokers that start concurrently on one
-/// machine choose different addresses.
+/// Implements [`LocalMachine::claim`] with an abstract Unix socket.
 fn claim(address: &str) -> Claim {
     static CLAIMED: Mutex<Option<UnixListener>> = Mutex::new(None);
     let name = SocketAddr::from_abstract_name(format!("quorumlog {address}"));

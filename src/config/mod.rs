@@ -22,7 +22,9 @@ mod retention;
 mod tests;
 
 pub use acks::{AckPolicy, Copies, ReplicaConfig};
-pub use controller::{CONTROLLERS_FILE, OwnerOf, assign_voters, voters as controller_voters};
+pub use controller::{
+    CONTROLLERS_FILE, Claim, LocalMachine, assign_voters, voters as controller_voters,
+};
 pub use group::{MembershipConfig, check_address, node_id};
 pub use kinds::{TimerConfig, TransactionConfig};
 pub use network::Access;

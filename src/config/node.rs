@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::acks::{self, AckPolicy, Copies};
-use super::controller::{self, OwnerOf};
+use super::controller::{self, LocalMachine};
 use super::durability_settings::{self, Shape};
 use super::group::{self, MembershipConfig};
 use super::keys;
@@ -159,13 +159,17 @@ impl Config {
     /// Reads and validates a properties file.
     ///
     /// The [`Variables`] of this process override the file, and the lines in `more` override both.
-    /// In controller mode, `owner_of` identifies this node from its data directory. This function
+    /// In controller mode, `machine` identifies this node by its directory or address. This function
     /// blocks on file I/O and DNS.
     ///
     /// # Errors
     ///
     /// Returns all errors that were found, or one error if the file cannot be read.
-    pub fn load(path: &Path, more: &str, owner_of: OwnerOf<'_>) -> Result<Config, ConfigErrors> {
+    pub fn load(
+        path: &Path,
+        more: &str,
+        machine: &dyn LocalMachine,
+    ) -> Result<Config, ConfigErrors> {
         let file = path.display().to_string();
         let text = read_file(path).map_err(|error| ConfigErrors(vec![error]))?;
         let text = format!("{text}\n{more}");
@@ -173,7 +177,7 @@ impl Config {
         for line in properties::parse(more).unwrap_or_default() {
             variables.0.retain(|variable| variable.key != line.key);
         }
-        let mut config = Config::read_all(&text, &variables, &file, owner_of)?;
+        let mut config = Config::read_all(&text, &variables, &file, machine)?;
         config.file = std::path::absolute(path).ok();
         config.file_and_owner =
             durability_settings::file_and_owner(config.file.as_deref().unwrap_or(path));
@@ -192,10 +196,10 @@ impl Config {
         text: &str,
         variables: &Variables,
         file: &str,
-        owner_of: OwnerOf<'_>,
+        machine: &dyn LocalMachine,
     ) -> Result<Config, ConfigErrors> {
-        Config::read(text, variables, file, owner_of)
-            .map_err(|first| ConfigErrors(all_errors(first, text, variables, file, owner_of)))
+        Config::read(text, variables, file, machine)
+            .map_err(|first| ConfigErrors(all_errors(first, text, variables, file, machine)))
     }
 
     /// Validates a configuration text. `file` is the name that errors and warnings use.
@@ -204,14 +208,14 @@ impl Config {
     ///
     /// Returns the first error in the text.
     pub fn parse(text: &str, file: &str) -> Result<Config, ConfigError> {
-        Config::read(text, &Variables::default(), file, &|_| None)
+        Config::read(text, &Variables::default(), file, &|_: &Path| None)
     }
 
     pub(super) fn read(
         text: &str,
         variables: &Variables,
         file: &str,
-        owner_of: OwnerOf<'_>,
+        machine: &dyn LocalMachine,
     ) -> Result<Config, ConfigError> {
         let mut warnings = Vec::new();
         let source = Source::parse(text, file, &mut warnings)?;
@@ -222,7 +226,7 @@ impl Config {
         let is_controller_mode = source.flag("enableControllerMode")?;
         let elects_leader = is_controller_mode || source.flag("enableDLegerCommitLog")?;
         let (group, controllers) = if is_controller_mode {
-            let read = controller::read(&source, &broker_name, owner_of, &mut warnings);
+            let read = controller::read(&source, &broker_name, machine, &mut warnings);
             let (group, controllers) = read?;
             (group, Some(controllers))
         } else {
@@ -445,7 +449,7 @@ fn all_errors(
     text: &str,
     variables: &Variables,
     file: &str,
-    owner_of: OwnerOf<'_>,
+    machine: &dyn LocalMachine,
 ) -> Vec<ConfigError> {
     let (mut lines, mut variables) = (Vec::from_iter(text.lines()), variables.clone());
     let mut removed: Vec<String> = Vec::new();
@@ -462,7 +466,7 @@ fn all_errors(
             }
             _ => return errors,
         }
-        let Err(next) = Config::read(&lines.join("\n"), &variables, file, owner_of) else {
+        let Err(next) = Config::read(&lines.join("\n"), &variables, file, machine) else {
             return errors;
         };
         // Skip errors that the removal of an earlier key may have caused.

@@ -6,6 +6,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use quorumlog_raft::env::Ports;
 use tokio::task::JoinSet;
 
 use super::error::StartError;
@@ -32,17 +33,22 @@ pub fn client_ports(config: &Config) -> Vec<(&'static str, u16, Listener)> {
     ports
 }
 
-fn bind(config: &Config, port: u16, key: &'static str) -> Result<BoundPort, String> {
-    listener::bind(SocketAddr::new(config.bind_address, port), key)
+fn bind(
+    ports: &dyn Ports,
+    config: &Config,
+    port: u16,
+    key: &'static str,
+) -> Result<BoundPort, String> {
+    listener::bind(ports, SocketAddr::new(config.bind_address, port), key)
 }
 
 /// Listens on the gRPC port. Only listening shows whether the port is free, and the node must know
 /// that before it announces its addresses.
-fn open_grpc(config: &mut Config) -> Result<Option<grpc::Port>, StartError> {
+fn open_grpc(ports: &dyn Ports, config: &mut Config) -> Result<Option<grpc::Port>, StartError> {
     if config.grpc.port == 0 {
         return Ok(None);
     }
-    match bind(config, config.grpc.port, "grpcServerPort").and_then(BoundPort::listen) {
+    match bind(ports, config, config.grpc.port, "grpcServerPort").and_then(BoundPort::listen) {
         Ok(socket) => Ok(Some(grpc::Port::new(socket))),
         Err(why) if config.grpc.is_required => Err(StartError::Listen(why)),
         Err(why) => {
@@ -65,17 +71,21 @@ pub(super) struct BoundPorts {
 impl BoundPorts {
     /// Binds the client ports and opens the HTTP port. Removes the default gRPC port from `config` if
     /// the port is taken.
-    pub(super) async fn bind(config: &mut Config) -> Result<BoundPorts, StartError> {
+    pub(super) async fn bind(
+        ports: &dyn Ports,
+        config: &mut Config,
+    ) -> Result<BoundPorts, StartError> {
         let tls = Arc::new(Acceptor::new(&config.security)?);
         let mut clients = Vec::new();
         for (key, port, kind) in client_ports(config) {
-            clients.push((bind(config, port, key).map_err(StartError::Listen)?, kind));
+            let bound = bind(ports, config, port, key).map_err(StartError::Listen)?;
+            clients.push((bound, kind));
         }
         let site = match &config.web {
             Some(keys) => web::open(keys, &tls).await.map_err(StartError::Listen)?,
             None => None,
         };
-        let grpc = open_grpc(config)?;
+        let grpc = open_grpc(ports, config)?;
         Ok(BoundPorts {
             clients,
             site,
@@ -107,13 +117,13 @@ impl BoundPorts {
         }
         // RocketMQ's VIP channel is the port two below a broker port. Few clients use it, so the
         // node runs without it if that port is taken.
-        let config = &router.node.config;
+        let (config, ports) = (&node.config, &*node.cluster.group.env().ports);
         for (key, port, kind) in client_ports(config) {
             let wanted = config.vip_channel && kind != Listener::NameServer;
             let Some(port) = port.checked_sub(2).filter(|_| wanted) else {
                 continue;
             };
-            match bind(config, port, key).and_then(BoundPort::listen) {
+            match bind(ports, config, port, key).and_then(BoundPort::listen) {
                 Ok(socket) => drop(loops.spawn(serve(socket, kind))),
                 Err(why) => tracing::warn!(
                     "the VIP channel ({key} - 2) is unavailable: {why}, or set \

@@ -10,8 +10,8 @@
 //! 4. Record the role, start the broker, listen for clients, and register with the name servers.
 //!    A master then consults its replicas in the background, and serves only reads until it leads.
 //!
-//! Files, time and outgoing connections go through [`Env`]. Only the client ports and the HTTP port
-//! use the operating system directly; see [`StartOptions::open_ports`].
+//! Files, time and connections go through [`Env`]. Only the HTTP port and the files of TLS use the
+//! operating system directly.
 
 mod controller_port;
 mod controller_voters;
@@ -28,6 +28,7 @@ pub mod role;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use quorumlog_raft::env::Env;
 use quorumlog_raft::group::{OnFatal, StartRole, exit_process};
 use quorumlog_raft::{Group, LogReader, RaftConfig, StateMachine};
@@ -111,7 +112,17 @@ pub struct RunningNode {
 ///
 /// Fails if the data directory or a port is unusable, or if the configured role conflicts with the
 /// data directory or with the other brokers. See [`StartError`].
-pub async fn start(
+#[inline(never)]
+pub fn start(
+    config: Config,
+    env: Env,
+    options: StartOptions,
+) -> BoxFuture<'static, Result<RunningNode, StartError>> {
+    // Without the box, the broker would be compiled again in each crate that starts a node.
+    Box::pin(assemble(config, env, options))
+}
+
+async fn assemble(
     mut config: Config,
     env: Env,
     options: StartOptions,
@@ -124,7 +135,7 @@ pub async fn start(
     }
     data_dir::prepare(&*env.files, &config)?;
     let ports = if options.open_ports {
-        Some(BoundPorts::bind(&mut config).await?)
+        Some(BoundPorts::bind(&*env.ports, &mut config).await?)
     } else {
         None
     };

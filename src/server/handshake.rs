@@ -4,8 +4,8 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 
 use futures_util::FutureExt;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
+use quorumlog_raft::env::ClientSocket;
+use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, BufReader};
 
 use super::gateway::Gateway;
 use super::proxy::read_header;
@@ -15,6 +15,8 @@ use crate::tls::{Accepted, Acceptor, Transport};
 
 /// The number of connections that the buffers of TLS count as, and likewise those of HTTP/2.
 const BUFFERS_WEIGHT: u64 = 3;
+/// The size of the buffer for the first bytes of a connection. Larger reads bypass the buffer.
+const PREFIX_BYTES: usize = 16;
 
 type Reader = Box<dyn AsyncRead + Send + Unpin>;
 type Writer = Box<dyn AsyncWrite + Send + Unpin>;
@@ -40,31 +42,31 @@ pub(crate) struct Identity {
 /// Identifies the client and performs the TLS handshake, if there is one. Returns `None` if the
 /// connection must be closed.
 pub(super) async fn open(
-    mut stream: TcpStream,
-    socket: SocketAddr,
+    socket: ClientSocket,
     protocol: Protocol,
     gateway: &Gateway,
     permit: &mut Permit,
 ) -> Option<(Identity, Reader, Writer)> {
     static LINES: LogRateLimit = LogRateLimit::new();
-    let mut client = identify(&mut stream, socket, gateway).await?;
+    let mut read = BufReader::with_capacity(PREFIX_BYTES, socket.read);
+    let mut client = identify(&mut read, socket.peer, gateway).await?;
     let (peer, limits) = (client.peer, &gateway.limits);
     // Behind a load balancer, the connection counts for the client and not for the balancer.
-    if peer.ip() != socket.ip().to_canonical() {
+    if peer.ip() != socket.peer.ip().to_canonical() {
         permit.release(1);
         *permit = (limits.connections.acquire(Owner::of_address(peer.ip()), 1)).ok()?;
     }
     if protocol == Protocol::Grpc {
         permit.resize(1 + BUFFERS_WEIGHT).ok()?;
     }
-    let why = match Acceptor::transport(&stream).await.ok()? {
+    let why = match Acceptor::transport(&mut read).await.ok()? {
         Transport::Plain if gateway.tls.accepts_plain() => {
-            let (read, write) = stream.into_split();
-            return Some((client, Box::new(read), Box::new(write)));
+            return Some((client, Box::new(read), socket.write));
         }
         Transport::Plain => "the client does not use TLS, but tls.server.mode is enforcing".into(),
         Transport::Tls => {
             permit.resize(permit.amount() + BUFFERS_WEIGHT).ok()?;
+            let stream = Box::new(tokio::io::join(read, socket.write));
             // The future is boxed to keep the task of a plain connection small.
             let handshake = match protocol {
                 Protocol::Remoting => gateway.tls.accept(stream).boxed(),
@@ -90,7 +92,11 @@ pub(super) async fn open(
 
 /// Waits for the first bytes and identifies the client. Returns `None` if reading the PROXY header
 /// fails.
-async fn identify(stream: &mut TcpStream, peer: SocketAddr, gateway: &Gateway) -> Option<Identity> {
+async fn identify(
+    stream: &mut (impl AsyncBufRead + Unpin),
+    peer: SocketAddr,
+    gateway: &Gateway,
+) -> Option<Identity> {
     static LINES: LogRateLimit = LogRateLimit::new();
     let (id, access) = (next_id(), &gateway.access);
     // An IPv6 socket reports IPv4 peers with IPv4-mapped addresses.
@@ -157,9 +163,6 @@ pub(crate) fn identified(
 mod tests {
     use std::sync::Arc;
 
-    use tokio::io::AsyncWriteExt;
-    use tokio::net::TcpListener;
-
     use super::*;
     use crate::config::Config;
     use crate::limits::Limits;
@@ -171,8 +174,6 @@ mod tests {
         let keys = "adminWhitelist=203.0.113.0/24\nproxyProtocolFrom=203.0.113.1;127.0.0.1";
         let access = Config::parse(keys, "test").unwrap().access;
         let gateway = Gateway::for_test(access, Arc::new(Limits::new(&Default::default())));
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
         for (from, first, is_admin) in [
             ("203.0.113.1", FRAME, false),
             ("::ffff:203.0.113.1", FRAME, false),
@@ -186,11 +187,10 @@ mod tests {
             // Tools on this machine send no header.
             ("127.0.0.1", FRAME, true),
         ] {
-            let mut theirs = TcpStream::connect(address).await.unwrap();
-            theirs.write_all(first.as_bytes()).await.unwrap();
-            let (mut ours, _) = listener.accept().await.unwrap();
             let peer = SocketAddr::new(from.parse().unwrap(), 4000);
-            let client = identify(&mut ours, peer, &gateway).await.unwrap();
+            let client = identify(&mut first.as_bytes(), peer, &gateway)
+                .await
+                .unwrap();
 
             assert_eq!(
                 client.principal == Principal::Admin,

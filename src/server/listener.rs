@@ -2,17 +2,14 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::{AsFd, AsRawFd, RawFd};
+use std::os::fd::RawFd;
 use std::sync::Arc;
-
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use quorumlog_raft::env::real::bound_socket;
+use quorumlog_raft::env::{self, ClientListener, ClientSocket, Ports};
 use rustix::process::{Resource, getrlimit};
-use socket2::SockRef;
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
@@ -30,11 +27,6 @@ use crate::limits::LogRateLimit;
 use crate::limits::{self, LimitValues, Permit};
 use crate::protocol::frame::Frame;
 
-const BACKLOG: u32 = 1024;
-/// The bytes of a connection's responses that may wait in the kernel before they are transmitted.
-/// By default, the kernel takes 4 MiB from each connection, which no limit would count. Bytes in
-/// transit are not limited, so distant clients keep their throughput.
-const UNSENT_BYTES_MAX: u32 = 128 * 1024;
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The maximum number of file descriptors that clients may not use. A quarter of the process limit
 /// is reserved up to this number, because the node stops if the log cannot open a segment.
@@ -81,7 +73,7 @@ impl Handler for Routed {
 
 /// Serves a listener until the node stops or the socket fails permanently.
 pub(crate) async fn serve(
-    socket: TcpListener,
+    socket: Box<dyn ClientListener>,
     listener: Listener,
     router: Arc<Router<Node>>,
     gateway: Arc<Gateway>,
@@ -91,9 +83,8 @@ pub(crate) async fn serve(
 
 /// A port that is bound but not yet listening. Connections are refused until the node is ready, so
 /// clients fail over to another node immediately.
-#[derive(Debug)]
 pub struct BoundPort {
-    socket: TcpSocket,
+    socket: Box<dyn env::BoundPort>,
     address: SocketAddr,
     key: &'static str,
 }
@@ -103,8 +94,12 @@ pub struct BoundPort {
 /// # Errors
 ///
 /// Returns a message for the operator that names `key` if the address cannot be bound.
-pub fn bind(address: SocketAddr, key: &'static str) -> Result<BoundPort, String> {
-    match bound_socket(address) {
+pub fn bind(
+    ports: &dyn Ports,
+    address: SocketAddr,
+    key: &'static str,
+) -> Result<BoundPort, String> {
+    match ports.bind(address) {
         Ok(socket) => Ok(BoundPort {
             socket,
             address,
@@ -120,8 +115,8 @@ impl BoundPort {
     /// # Errors
     ///
     /// Returns a message for the operator if the socket cannot listen.
-    pub fn listen(self) -> Result<TcpListener, String> {
-        let listener = self.socket.listen(BACKLOG);
+    pub fn listen(self) -> Result<Box<dyn ClientListener>, String> {
+        let listener = self.socket.listen();
         listener.map_err(|error| cannot_listen(self.address, self.key, &error))
     }
 }
@@ -138,13 +133,13 @@ fn cannot_listen(address: SocketAddr, key: &str, error: &io::Error) -> String {
 
 /// Serves remoting connections with `handler` until it stops.
 pub(super) async fn serve_with(
-    listener: TcpListener,
+    listener: Box<dyn ClientListener>,
     handler: Arc<dyn Handler>,
     gateway: Arc<Gateway>,
 ) {
-    let run = |stream, peer, permit| {
+    let run = |socket, permit| {
         let (handler, gateway) = (handler.clone(), gateway.clone());
-        async move { run_connection(stream, peer, handler, &gateway, permit).await }
+        async move { run_connection(socket, handler, &gateway, permit).await }
     };
     accept(listener, &gateway, handler.stopping(), run).await;
 }
@@ -152,10 +147,10 @@ pub(super) async fn serve_with(
 /// Spawns `run` for each new connection until `stopping` resolves, and then waits for all
 /// connections to close.
 pub(super) async fn accept<F: Future<Output = ()> + Send + 'static>(
-    listener: TcpListener,
+    listener: Box<dyn ClientListener>,
     gateway: &Gateway,
     mut stopping: BoxFuture<'_, ()>,
-    run: impl Fn(TcpStream, SocketAddr, Permit) -> F,
+    run: impl Fn(ClientSocket, Permit) -> F,
 ) {
     // Each connection holds a sender, so the channel closes with the last connection.
     let (open, mut all_closed) = mpsc::channel::<()>(1);
@@ -165,8 +160,8 @@ pub(super) async fn accept<F: Future<Output = ()> + Send + 'static>(
             accepted = listener.accept() => accepted,
             () = &mut stopping => break,
         };
-        let (stream, peer) = match accepted {
-            Ok(accepted) => accepted,
+        let socket = match accepted {
+            Ok(socket) => socket,
             Err(error) if is_fatal(&error) => {
                 tracing::error!(%error, "the listener has failed and accepts no more connections");
                 return;
@@ -181,7 +176,8 @@ pub(super) async fn accept<F: Future<Output = ()> + Send + 'static>(
                 continue;
             }
         };
-        if !keeps_descriptor_reserve(&stream) {
+        let peer = socket.peer;
+        if !socket.descriptor.is_none_or(keeps_descriptor_reserve) {
             if let Some(suppressed) = ACCEPT_LINES.allow() {
                 tracing::warn!(%peer, suppressed, "rejecting connection: the limit of open files (ulimit -n) is reached, the rest is reserved for the log");
             }
@@ -191,27 +187,16 @@ pub(super) async fn accept<F: Future<Output = ()> + Send + 'static>(
         let Ok(permit) = gateway.limits.connections.acquire(owner, 1) else {
             continue;
         };
-        if configure(&stream).is_err() {
-            continue;
-        }
         let open = open.clone();
-        tokio::spawn(run(stream, peer, permit).map(|()| drop(open)));
+        tokio::spawn(run(socket, permit).map(|()| drop(open)));
     }
     drop((listener, open));
     all_closed.recv().await;
 }
 
-fn configure(stream: &TcpStream) -> io::Result<()> {
-    // Replies are written in one piece, so Nagle's algorithm would only delay them.
-    stream.set_nodelay(true)?;
-    // Some sandboxed kernels lack this option, and connections work without it.
-    let _is_supported = SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
-    Ok(())
-}
-
-/// Returns whether keeping this connection leaves the node its reserved file descriptors.
-pub(super) fn keeps_descriptor_reserve(stream: &impl AsFd) -> bool {
-    may_keep(stream.as_fd().as_raw_fd(), descriptor_limit())
+/// Returns whether keeping a connection leaves the node its reserved file descriptors.
+pub(super) fn keeps_descriptor_reserve(descriptor: RawFd) -> bool {
+    may_keep(descriptor, descriptor_limit())
 }
 
 /// Returns the process's limit on open files, or `None` if it is unlimited.

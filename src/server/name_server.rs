@@ -3,17 +3,14 @@
 //! The request table and the handlers are in `broker::naming`. There is no log and no leader here,
 //! so every request is answered immediately instead of going through the router.
 
-use std::convert::Infallible;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
-use tokio::net::TcpListener;
+use quorumlog_raft::env::ClientListener;
 use tokio::time::Instant;
 
 use super::audit::{self, AdminRequest};
 use super::gateway::Gateway;
-use super::handshake::identified;
 use super::listener::serve_with;
 use super::remoting::client::{Client, ReplySlot};
 use super::remoting::read;
@@ -28,8 +25,7 @@ use crate::limits::Limits;
 use crate::protocol::frame::{Frame, Reply};
 use crate::tls::{Acceptor, TlsError};
 
-/// The state and the request table of a name server, independent of its listener. The simulation
-/// serves it on its own network.
+/// The state and the request table of a name server.
 pub struct Service {
     server: Standalone,
     endpoints: Endpoints<Standalone>,
@@ -60,30 +56,12 @@ impl Service {
     }
 
     /// Serves requests on `socket`. Returns only if the socket fails permanently.
-    pub async fn serve(self: Arc<Self>, socket: TcpListener) {
+    pub async fn serve(self: Arc<Self>, socket: Box<dyn ClientListener>) {
         tokio::select! {
             () = serve_with(socket, self.clone(), self.gateway.clone()) => {}
-            never = self.expire_brokers() => match never {},
+            never = expire_brokers(&self.server) => match never {},
             never = self.gateway.tls.clone().reload() => match never {},
         }
-    }
-
-    /// Removes the brokers that have stopped registering. Runs until it is cancelled.
-    pub async fn expire_brokers(&self) -> Infallible {
-        expire_brokers(&self.server).await
-    }
-
-    /// Returns the reply to a request from `peer`. `connection` is a number that identifies the
-    /// connection in [`Service::connection_closed`].
-    pub fn answer_on(&self, connection: u64, peer: SocketAddr, frame: Frame) -> Reply {
-        let identity = identified(connection, peer, None, &self.gateway);
-        let client = Arc::new(Client::of(identity, &self.gateway.limits.buffers));
-        self.answer(client.origin(Listener::NameServer), frame, Instant::now())
-    }
-
-    /// Unregisters the brokers that registered on a connection that has closed.
-    pub fn connection_closed(&self, connection: u64) {
-        self.server.registry().connection_closed(connection);
     }
 
     fn answer(&self, origin: Origin, frame: Frame, arrived: Instant) -> Reply {
@@ -134,7 +112,7 @@ impl read::Handler for Service {
     }
 
     fn closed(&self, client: &Arc<Client>) {
-        self.connection_closed(client.id);
+        self.server.registry().connection_closed(client.id);
     }
 }
 
@@ -147,6 +125,7 @@ mod tests {
     use crate::protocol::codes::{request as code, response};
     use crate::protocol::frame::encode_request;
     use crate::protocol::header::SentExt;
+    use crate::server::handshake::identified;
     use crate::server::remoting::kind_of;
 
     const REGISTRATION: &str = r#"{"topicConfigSerializeWrapper":{"topicConfigTable":{
@@ -171,7 +150,9 @@ mod tests {
         ext.push("topic", "t");
         encode_request(code, 0, 0, &ext, REGISTRATION.as_bytes(), &mut bytes);
         let frame = Frame::decode_whole(bytes.freeze()).unwrap();
-        service.answer_on(1, peer.parse().unwrap(), frame)
+        let identity = identified(1, peer.parse().unwrap(), None, &service.gateway);
+        let client = Arc::new(Client::of(identity, &service.gateway.limits.buffers));
+        service.answer(client.origin(Listener::NameServer), frame, Instant::now())
     }
 
     #[test]

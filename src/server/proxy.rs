@@ -4,8 +4,7 @@ use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr};
 
 use ppp::{v1, v2};
-use tokio::io::AsyncReadExt;
-use tokio::net::TcpStream;
+use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt};
 
 const V1_PREFIX: &[u8] = b"PROXY ";
 const V1_BYTES_MAX: usize = 107;
@@ -14,11 +13,12 @@ const UNKNOWN: (Ipv4Addr, u16) = (Ipv4Addr::UNSPECIFIED, 0);
 
 /// Waits for the first bytes of a connection, consumes a PROXY header and returns its client
 /// address. Returns `None` if there is no header, or for the `LOCAL` command of v2.
-pub(super) async fn read_header(stream: &mut TcpStream) -> io::Result<Option<SocketAddr>> {
-    let mut first = [0; V1_PREFIX.len()];
-    let count = stream.peek(&mut first).await?;
+pub(super) async fn read_header(
+    stream: &mut (impl AsyncBufRead + Unpin),
+) -> io::Result<Option<SocketAddr>> {
+    let first = stream.fill_buf().await?;
     // A remoting frame begins with the byte 0 or 1, so it cannot match either prefix.
-    match &first[..count] {
+    match &first[..first.len().min(V1_PREFIX.len())] {
         [] => Ok(None),
         first if V1_PREFIX.starts_with(first) => read_v1(stream).await.map(Some),
         first if v2::PROTOCOL_PREFIX.starts_with(first) => read_v2(stream).await,
@@ -30,7 +30,7 @@ fn malformed(error: impl ToString) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, error.to_string())
 }
 
-async fn read_v1(stream: &mut TcpStream) -> io::Result<SocketAddr> {
+async fn read_v1(stream: &mut (impl AsyncBufRead + Unpin)) -> io::Result<SocketAddr> {
     let mut line = Vec::new();
     while !line.ends_with(b"\n") {
         line.push(stream.read_u8().await?);
@@ -54,7 +54,7 @@ async fn read_v1(stream: &mut TcpStream) -> io::Result<SocketAddr> {
     )
 }
 
-async fn read_v2(stream: &mut TcpStream) -> io::Result<Option<SocketAddr>> {
+async fn read_v2(stream: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Option<SocketAddr>> {
     let mut bytes = vec![0; 16];
     stream.read_exact(&mut bytes).await?;
     let rest = u16::from_be_bytes([bytes[14], bytes[15]]);

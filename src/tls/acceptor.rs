@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use parking_lot::RwLock;
+use quorumlog_raft::env::PeerStream;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::sign::SingleCertAndKey;
 use rustls::version::{TLS12, TLS13};
 use rustls::{ServerConfig, SupportedCipherSuite};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncBufRead, AsyncBufReadExt};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::LazyConfigAcceptor;
@@ -39,7 +40,7 @@ pub enum Transport {
 /// A connection whose TLS handshake is complete.
 pub struct Accepted {
     /// The decrypted stream.
-    pub stream: TlsStream<TcpStream>,
+    pub stream: TlsStream<Box<dyn PeerStream>>,
     /// Whether the other end has proved the cluster secret.
     pub is_node: bool,
 }
@@ -101,11 +102,9 @@ impl Acceptor {
     /// # Errors
     ///
     /// Fails if the connection fails.
-    pub async fn transport(stream: &TcpStream) -> io::Result<Transport> {
-        let mut first = [0];
-        stream.peek(&mut first).await?;
-        Ok(match first {
-            [HANDSHAKE_BYTE] => Transport::Tls,
+    pub async fn transport(stream: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Transport> {
+        Ok(match stream.fill_buf().await? {
+            [HANDSHAKE_BYTE, ..] => Transport::Tls,
             _ => Transport::Plain,
         })
     }
@@ -115,7 +114,7 @@ impl Acceptor {
     /// # Errors
     ///
     /// Fails if the handshake fails or times out, or if this kind of TLS is disabled.
-    pub async fn accept(&self, stream: TcpStream) -> io::Result<Accepted> {
+    pub async fn accept(&self, stream: Box<dyn PeerStream>) -> io::Result<Accepted> {
         self.handshake(stream, |loaded| &loaded.config).await
     }
 
@@ -124,13 +123,13 @@ impl Acceptor {
     /// # Errors
     ///
     /// Also fails if the client offers only other protocols.
-    pub async fn accept_http2(&self, stream: TcpStream) -> io::Result<Accepted> {
+    pub async fn accept_http2(&self, stream: Box<dyn PeerStream>) -> io::Result<Accepted> {
         self.handshake(stream, |loaded| &loaded.http2).await
     }
 
     async fn handshake(
         &self,
-        stream: TcpStream,
+        stream: Box<dyn PeerStream>,
         select: fn(&Loaded) -> &Arc<ServerConfig>,
     ) -> io::Result<Accepted> {
         let handshake = async {

@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "slow; run by .ci/run"]
+    #[ignore]
     fn each_corpus_passes() {
         replay(1);
     }

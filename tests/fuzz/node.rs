@@ -109,6 +109,7 @@ impl Node {
             net: Arc::new(PeerPort(Arc::new(accepted.into()))),
             clock: Arc::new(PausedClock(Instant::now())),
             writer: WriterMode::Task,
+            ..Env::real()
         };
         let options = StartOptions {
             open_ports: false,

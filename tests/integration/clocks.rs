@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use quorumlog_chaos::wire::{Connection, Message, Pull, Topic};
+use quorumlog_chaos::wire::{Connection, Message, Pull};
 
 use crate::common::clocks::{self, HOUR_MS, PROBES, probe, real_ms, store};
-use crate::common::pair::{Pair, until};
+use crate::common::pair::{Pair, create_topic};
 use crate::common::requests::search_offset;
-use crate::common::{Setup, read_at_least};
+use crate::common::{Setup, apply, read_at_least, simulated};
 use crate::storage::recovery::{quorumlog, restore};
 
 const TOPIC: &str = "timed";
@@ -31,8 +31,7 @@ async fn assert_nothing_else_is_due(to: &Connection, from: &mut i64) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs faketime; run by .ci/run"]
+#[apply(simulated)]
 async fn a_pair_recovers_from_a_first_start_with_a_wrong_clock() {
     let dir = tempfile::tempdir().expect("a directory");
     let clock = [clocks::clock(&dir.path().join("clock"), 24 * HOUR_MS)];
@@ -41,10 +40,7 @@ async fn a_pair_recovers_from_a_first_start_with_a_wrong_clock() {
     pair.add_master().await;
     let master = pair.connect(0).await;
     for topic in [PROBES, TOPIC] {
-        until("the topic is created", async || {
-            master.create_topic(&Topic::new(topic, 1)).await.is_ok()
-        })
-        .await;
+        create_topic(&master, topic).await;
     }
     let environment = std::mem::take(&mut pair.environment);
     pair.add_slave(1).await;
@@ -81,8 +77,7 @@ async fn a_pair_recovers_from_a_first_start_with_a_wrong_clock() {
     assert_nothing_else_is_due(&master, &mut (due[0].offset + 1)).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs faketime; run by .ci/run"]
+#[apply(simulated)]
 async fn a_majority_restart_sets_wall_time_but_does_not_advance_log_time() {
     let setup = Setup::default().with("messageDelayLevel", LEVELS);
     let (mut cluster, clocks) = clocks::start(setup, 0).await;
@@ -104,8 +99,7 @@ async fn a_majority_restart_sets_wall_time_but_does_not_advance_log_time() {
 }
 
 /// The restore leaves a gap in the queue offsets exactly where the store times step back.
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs faketime; run by .ci/run"]
+#[apply(simulated)]
 async fn searches_by_time_work_after_a_restore_with_an_earlier_clock() {
     let setup = Setup {
         nodes: 1,
@@ -116,10 +110,10 @@ async fn searches_by_time_work_after_a_restore_with_an_earlier_clock() {
     let first = probe(&leader, 8 * HOUR_MS).await.unwrap();
     let (file, backup) = (cluster.dir().join("n0.conf"), cluster.dir().join("backup"));
     let store = cluster[0].store.clone();
-    quorumlog(&[&"backup", &store, &backup]).await.unwrap();
+    quorumlog(&[&"backup", &store, &backup]).unwrap();
     cluster.kill(&[0]);
     std::fs::remove_dir_all(&store).expect("the node's directory");
-    restore(&file, &backup).await;
+    restore(&file, &backup);
     clocks::set(&clocks, 0);
     cluster.restart_dead().await;
 

@@ -1,12 +1,13 @@
 //! Integration tests. They form one binary, so that the workspace links only once for them.
 //!
-//! Most tests start a group of broker processes of their own. At most two groups run at a time.
+//! Most tests start a group of brokers of their own. Tests marked `#[apply(simulated)]` run the
+//! brokers on virtual time, and the others start real processes.
 //!
-//! `cargo test` runs the default tier. Tests marked `#[ignore]` are slow or need more than Rust;
-//! `.ci/run --full` runs all of them. To run the slow tier by hand:
+//! Tests marked `#[ignore]` are slow or need more than Rust. `.ci/suites.tsv` states when CI runs
+//! them. To run some by hand:
 //!
 //! ```text
-//! cargo test --workspace --test integration -- --ignored --skip real_clients::
+//! cargo test --test integration runbooks:: -- --ignored
 //! ```
 
 mod architecture;
@@ -21,6 +22,6 @@ mod pending;
 mod real_clients;
 mod replication;
 mod runbooks;
-mod sabotage;
 mod security;
 mod storage;
+mod suites;

@@ -1,5 +1,5 @@
 // Measures the CPU cost of metrics at 64 connections x 16 in flight, with one topic and with 10,048
-// topics. It needs perf and a build with `--profile dist`:
+// topics. It needs perf and a build with `--profile dist -p quorumlog`:
 //
 //   QUORUMLOG=target/dist/quorumlog node tests/ops/cost.js [ROUNDS]
 //

@@ -10,17 +10,18 @@ use std::time::Duration;
 use futures_util::join;
 use quorumlog_chaos::wire::{Connection, Topic, WireError};
 use quorumlog_chaos::workload::{Client, Environment, Node, Offsets, Producers};
+use tokio::io::split;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-use turmoil::net::TcpStream;
 
+use crate::host::tcp::Interface;
 use crate::plan::Plan;
 use crate::trace::Trace;
 
 pub(crate) const TOPIC: &str = "t";
 /// Timeout of a client request.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// State shared between the simulation driver and the clients.
 #[derive(Default)]
@@ -48,32 +49,36 @@ impl Signals {
     }
 }
 
-/// Connects to the client port of a simulated node. `request_timeout` applies to each request.
+/// Connects to the client port of a simulated server. Each request has a timeout of 3 s.
 ///
 /// # Errors
 ///
 /// Returns [`WireError::Connect`] if the connection is refused or takes more than 500 ms.
-pub async fn connect(to: SocketAddr, request_timeout: Duration) -> Result<Connection, WireError> {
+pub async fn connect(from: &Interface, to: SocketAddr) -> Result<Connection, WireError> {
     let failed = |why: String| WireError::Connect { to, why };
-    let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(to))
+    let socket = timeout(CONNECT_TIMEOUT, from.dial(to))
         .await
         .map_err(|_| failed("timed out".to_string()))?
         .map_err(|error| failed(error.to_string()))?;
-    let (read, write) = stream.into_split();
-    Ok(Connection::over(read, write, to, request_timeout))
+    let (read, write) = split(socket);
+    Ok(Connection::over(read, write, to, REQUEST_TIMEOUT))
 }
 
 /// Runs the producers, offset committers and readers until [`Signals::stop`] is set.
 pub(crate) async fn run(
+    interface: Interface,
     plan: Arc<Plan>,
     nodes: Vec<Node>,
     trace: Arc<Trace>,
     signals: Arc<Signals>,
-) -> turmoil::Result {
-    create_test_topic(&nodes, &plan, &signals).await;
+) {
+    create_test_topic(&interface, &nodes, &plan, &signals).await;
     let environment = Environment {
         recorder: trace.recorder.clone(),
-        dial: |to, within| Box::pin(connect(to, within)),
+        dial: Arc::new(move |to, _| {
+            let interface = interface.clone();
+            Box::pin(async move { connect(&interface, to).await })
+        }),
     };
     let producers = Producers {
         connections: plan.producers,
@@ -97,21 +102,20 @@ pub(crate) async fn run(
     while !signals.is_stopped() {
         let acknowledged = producers.succeeded();
         signals.acknowledged.store(acknowledged, Ordering::Relaxed);
-        sleep(Duration::from_millis(1)).await;
+        sleep(Duration::from_millis(10)).await;
     }
     join!(producers.stop(), offsets.stop(), readers.join_all());
     signals.stopped.store(true, Ordering::Relaxed);
-    Ok(())
 }
 
 /// Creates the test topic. Retries on each node in turn until it succeeds or the run stops.
-async fn create_test_topic(nodes: &[Node], plan: &Plan, signals: &Signals) {
+async fn create_test_topic(from: &Interface, nodes: &[Node], plan: &Plan, signals: &Signals) {
     let topic = Topic::new(TOPIC, plan.queues);
     for node in nodes.iter().cycle() {
         if signals.is_stopped() {
             return;
         }
-        if let Ok(connection) = connect(node.address, REQUEST_TIMEOUT).await
+        if let Ok(connection) = connect(from, node.address).await
             && connection.create_topic(&topic).await.is_ok()
         {
             return;

@@ -12,8 +12,9 @@ use quorumlog_chaos::workload::Node;
 use tokio::time::sleep;
 
 use crate::check::step::{Verdict, violated};
-use crate::clients::{REQUEST_TIMEOUT, Signals, connect};
+use crate::clients::{Signals, connect};
 use crate::host::broker::NodeHandles;
+use crate::host::tcp::Interface;
 
 const TOPIC: &str = "later";
 const QUEUES: i32 = 4;
@@ -26,14 +27,14 @@ const SHRINKS_AT: u64 = 60;
 const PAUSE: Duration = Duration::from_millis(60);
 
 /// Sends delayed messages to each node in turn until [`Signals::stop`] is set.
-pub(crate) async fn send(nodes: Vec<Node>, signals: Arc<Signals>) -> turmoil::Result {
+pub(crate) async fn send(from: Interface, nodes: Vec<Node>, signals: Arc<Signals>) {
     let mut queues = 0;
     for (number, node) in (0..).zip(nodes.iter().cycle()) {
         if signals.is_stopped() {
             break;
         }
         sleep(PAUSE).await;
-        let Ok(connection) = connect(node.address, REQUEST_TIMEOUT).await else {
+        let Ok(connection) = connect(&from, node.address).await else {
             continue;
         };
         let wanted = if number < SHRINKS_AT { QUEUES } else { 1 };
@@ -52,7 +53,6 @@ pub(crate) async fn send(nodes: Vec<Node>, signals: Arc<Signals>) -> turmoil::Re
         };
         signals.delayed().insert(key, most_and_least);
     }
-    Ok(())
 }
 
 /// Returns whether the node has delivered all pending delayed messages.

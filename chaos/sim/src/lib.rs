@@ -9,6 +9,7 @@
 //!   one in `quorumlog-chaos`, which also checks real processes.
 //! - [`master_slave`] is a second simulation, of a master, its slaves, name servers and an operator.
 //! - [`delivery`] is a third simulation, of timers, transactions, retries and POP.
+//! - [`scripted`] runs integration tests on virtual time.
 //! - [`trace`] records the events of a run.
 //! - [`sweep`] runs many seeds, and [`report`] sums up their coverage.
 
@@ -22,13 +23,9 @@ pub mod master_slave;
 pub mod panics;
 pub mod plan;
 pub mod report;
+pub mod scripted;
 pub mod sweep;
 pub mod trace;
 pub mod world;
 
 pub use check::step::Violation;
-
-/// Returns whether this build is deterministic, which requires `--cfg tokio_unstable`.
-pub const fn is_deterministic() -> bool {
-    cfg!(tokio_unstable)
-}

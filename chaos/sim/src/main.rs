@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
+use quorumlog_sim::host::scheduler::elapsed;
 use quorumlog_sim::plan::Plan;
 use quorumlog_sim::report::SeedResult;
 use quorumlog_sim::sweep::{self, Settings, Sweep, World};
@@ -16,9 +17,6 @@ use quorumlog_sim::trace::Trace;
 use quorumlog_sim::{delivery, master_slave};
 use rustix::process::{Resource, Rlimit, setrlimit};
 use tracing_subscriber::fmt::format::Writer;
-
-const BUILD: &str = "this program was built without the flag that makes runs deterministic; build it with\n\
-    RUSTFLAGS=\"--cfg tokio_unstable\" cargo build --profile sim -p quorumlog-sim";
 
 /// Path of the running executable. It stays valid after the file is replaced by a new build.
 const OWN_EXECUTABLE: &str = "/proc/self/exe";
@@ -64,10 +62,6 @@ struct Seed {
 }
 
 fn main() -> ExitCode {
-    if !quorumlog_sim::is_deterministic() {
-        eprintln!("{BUILD}");
-        return ExitCode::from(2);
-    }
     let outcome = match Args::parse().command {
         What::Seed(seed) => run_seed(seed),
         What::Sweep(plan) => run_sweep(plan),
@@ -151,11 +145,7 @@ fn start_logging() {
 
 /// Writes the timestamp of a log line: simulated nanoseconds, as in the trace.
 fn simulated_time(line: &mut Writer<'_>) -> std::fmt::Result {
-    write!(
-        line,
-        "{}",
-        turmoil::sim_elapsed().unwrap_or_default().as_nanos()
-    )
+    write!(line, "{}", elapsed().as_nanos())
 }
 
 fn run_sweep(plan: Sweep) -> std::io::Result<ExitCode> {

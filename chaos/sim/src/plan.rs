@@ -35,8 +35,8 @@ pub struct Plan {
     pub retention_bytes: Option<u64>,
     /// Size of each node's cache of recent log entries, in bytes.
     pub cache_bytes: usize,
-    /// Minimum and maximum latency of a network message.
-    pub latency: (Duration, Duration),
+    /// Maximum latency of a network message, in milliseconds. The mean is about a quarter of it.
+    pub latency_max_ms: usize,
     /// Minimum and maximum (exclusive) latency of one batch of log writes.
     pub disk_latency: (Duration, Duration),
     /// Percentage of reads that miss the page cache.
@@ -90,7 +90,8 @@ pub enum FaultKind {
     },
     /// Shuts the node down gracefully. A leader transfers leadership first.
     Stop(Node),
-    /// Drops all messages in the given `(from, to)` directions.
+    /// Blocks the given `(from, to)` directions. At the end of the fault, the connections on these
+    /// links are reset, so the blocked data is lost.
     Cut(Vec<(Node, Node)>),
     /// Partitions the current leader from the other nodes, resets its peer connections and gives it
     /// the slowest clock. Clients can still reach it.
@@ -98,7 +99,7 @@ pub enum FaultKind {
     /// Delays all messages between two hosts until the fault ends.
     Hold(Node, Node),
     /// Raises the maximum network latency to the given number of milliseconds.
-    Latency(u64),
+    Latency(usize),
     /// Shifts the node's wall clock permanently by the given number of milliseconds.
     ClockJump(Node, i64),
     /// Reduces the node's free disk space below its disk reserve.
@@ -142,7 +143,7 @@ impl Plan {
         };
         let nodes = if rng.percent(15) { 5 } else { 3 };
         let fault_phase_ms = (seconds * 1000).saturating_sub(HEALED_MS).max(BOOTSTRAP_MS);
-        let latency_to = *pick(&[1, 2, 5, 15], &mut rng);
+        let latency_max_ms = *pick(&[1, 2, 5, 15], &mut rng);
         let pace_to = *pick(&[1, 3, 10, 30], &mut rng);
         let heartbeat = *pick(&[30, 50], &mut rng);
         let body_to = *pick(&[120, 400, 3000], &mut rng);
@@ -155,7 +156,7 @@ impl Plan {
                 .unwrap_or(*pick(&[16 << 10, 64 << 10, 256 << 10], &mut rng)),
             retention_bytes,
             cache_bytes: *pick(&[4 << 10, 64 << 10, 1 << 20], &mut rng),
-            latency: (Duration::ZERO, Duration::from_millis(latency_to)),
+            latency_max_ms,
             disk_latency: (Duration::ZERO, Duration::from_millis(pace_to)),
             cache_miss_percent: *pick(&[0, 10, 50], &mut rng),
             heartbeat: Duration::from_millis(heartbeat),
@@ -176,12 +177,31 @@ impl Plan {
         // Every 50th seed has no faults, to expose bugs that need none.
         if !seed.is_multiple_of(50) {
             plan.faults = plan.schedule(&mut rng);
+            plan.add_crash_or_stop(&mut rng);
             plan.skew(&mut Rng::new(seed.wrapping_mul(0xd605_1a2b_9c4f_e377)));
         }
         if seed % 5 == 3 {
             plan.add_file_faults(&mut Rng::new(seed.wrapping_mul(0x2545_f491_4f6c_dd1d)));
         }
         plan
+    }
+
+    /// Adds a crash to every third seed and a stop to every sixth. By chance alone, a short sweep
+    /// can have almost none of them.
+    fn add_crash_or_stop(&mut self, rng: &mut Rng) {
+        let kind = match self.seed % 6 {
+            1 | 4 => FaultKind::Crash(self.some(rng)),
+            5 => FaultKind::Stop(1 + rng.below(self.nodes as usize) as u64),
+            _ => return,
+        };
+        let at_ms = BOOTSTRAP_MS + rng.below((self.fault_phase_ms - BOOTSTRAP_MS) as usize) as u64;
+        let for_ms = (10 + rng.below(1500) as u64).min(self.fault_phase_ms - at_ms);
+        self.faults.push(Fault {
+            at_ms,
+            for_ms,
+            kind,
+        });
+        self.faults.sort_by_key(|fault| fault.at_ms);
     }
 
     /// Returns whether the nodes run with repair and a small disk reserve.
@@ -226,10 +246,10 @@ impl Plan {
         self.clock_rates.iter().any(|rate| *rate != NORMAL_RATE)
     }
 
-    /// Adds clock drift and leader isolation to a third of the seeds. `rng` is a separate
+    /// Adds clock drift and leader isolation to every third seed. `rng` is a separate
     /// generator, so this step does not change the rest of the plan.
     fn skew(&mut self, rng: &mut Rng) {
-        if !rng.percent(33) {
+        if !self.seed.is_multiple_of(3) {
             return;
         }
         let one_slow = rng.percent(50);
@@ -310,7 +330,7 @@ impl Plan {
                 let others: Vec<Node> = (CLIENTS..=self.nodes).filter(|n| *n != node).collect();
                 FaultKind::Hold(node, *pick(&others, rng))
             }
-            8 => FaultKind::Latency(20 + rng.below(230) as u64),
+            8 => FaultKind::Latency(20 + rng.below(230)),
             9 => {
                 let far = *pick(&[50, 5_000, 86_400_000], rng);
                 FaultKind::ClockJump(one(rng), rng.below(2 * far) as i64 - far as i64)

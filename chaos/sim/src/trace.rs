@@ -6,9 +6,11 @@ use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use quorumlog_chaos::history::{Event, Recorder, nanos};
+
+use crate::host::scheduler::elapsed;
+use crate::host::tcp::Network;
 
 /// History and trace of one run, shared by all its hosts.
 pub struct Trace {
@@ -54,17 +56,17 @@ impl Trace {
         })
     }
 
-    /// Advances the trace clock, for events that are recorded outside any host.
-    pub(crate) fn tick(&self, elapsed: Duration) {
-        let mut lines = lock(&self.lines);
-        lines.last = lines.last.max(nanos(elapsed));
-    }
-
     /// Appends a timestamped line that is not part of the history.
     pub(crate) fn note(&self, line: impl Display) {
         let mut lines = lock(&self.lines);
         let time = lines.now();
         lines.line(format_args!("{time} {line}"));
+    }
+
+    /// Appends a hash of all network traffic, so that runs with different traffic have different
+    /// traces.
+    pub(crate) fn note_traffic(&self, network: &Network) {
+        self.note(format_args!("traffic {:016x}", network.digest()));
     }
 
     /// Returns the history recorded so far.
@@ -98,8 +100,7 @@ fn lock(lines: &Mutex<Lines>) -> MutexGuard<'_, Lines> {
 
 impl Lines {
     fn now(&mut self) -> u64 {
-        let now = turmoil::sim_elapsed().map_or(0, nanos);
-        self.last = now.max(self.last + 1);
+        self.last = nanos(elapsed()).max(self.last + 1);
         self.last
     }
 

@@ -1,19 +1,24 @@
 //! Cost of an acknowledged write in a group of three nodes. The costs are counted, not timed, so
 //! they do not depend on machine load. A commit that raises a cost must explain why in its message.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorumlog_chaos::wire::{Message, SendOptions, Topic, WireError};
+use futures_util::future::join_all;
+use quorumlog_chaos::wire::{Message, SendOptions, Topic};
 use quorumlog_raft::env::faulty::Op;
 use quorumlog_sim::clients::connect;
-use quorumlog_sim::host::{self, Host};
+use quorumlog_sim::host::scheduler::elapsed;
+use quorumlog_sim::host::simulation::Simulation;
+use quorumlog_sim::host::tcp::Interface;
+use quorumlog_sim::host::voter::{Host, clients_interface, leader};
 use quorumlog_sim::plan::{NORMAL_RATE, Plan};
-use quorumlog_sim::trace::Trace;
 
 const TOPIC: &str = "costs";
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const WRITES: u64 = 200;
 
 /// Totals over all nodes. `allocated` also includes the clients and the simulated disks and
@@ -32,7 +37,7 @@ fn plan() -> Plan {
         nodes: 3,
         segment_bytes: 8 << 20,
         cache_bytes: 1 << 20,
-        latency: (Duration::ZERO, Duration::ZERO),
+        latency_max_ms: 0,
         disk_latency: (Duration::ZERO, Duration::ZERO),
         cache_miss_percent: 0,
         heartbeat: Duration::from_millis(500),
@@ -46,16 +51,82 @@ fn plan() -> Plan {
 }
 
 /// Sends `count` messages of `body` bytes, one at a time.
-async fn send(target: SocketAddr, producer: u64, count: u64, body: usize) -> Result<(), WireError> {
-    let connection = connect(target, REQUEST_TIMEOUT).await?;
+async fn send(from: &Interface, target: SocketAddr, producer: u64, count: u64, body: usize) {
+    let connection = connect(from, target).await.unwrap();
     for number in 0..count {
         let key = format!("{producer:04}-{number:04}");
         let message = Message::new(TOPIC, 0, &key, vec![b'x'; body]);
-        connection
-            .call(SendOptions::default().request(&message))
-            .await?;
+        let request = SendOptions::default().request(&message);
+        connection.call(request).await.unwrap();
     }
-    Ok(())
+}
+
+/// Counts peer frames in a byte stream that is written in arbitrary pieces.
+#[derive(Default)]
+struct FrameCounter {
+    /// Bytes of the current frame's length field written so far.
+    length: Vec<u8>,
+    /// Number of bytes that remain of the frame that was counted last.
+    rest: usize,
+}
+
+impl FrameCounter {
+    /// Consumes `bytes` and returns the number of length fields that they complete.
+    fn add(&mut self, mut bytes: &[u8]) -> u64 {
+        let mut frames = 0;
+        while !bytes.is_empty() {
+            if self.rest == 0 {
+                self.length.push(bytes[0]);
+                bytes = &bytes[1..];
+                if let Ok(length) = self.length.as_slice().try_into() {
+                    // A 4-byte checksum lies between the length field and the payload.
+                    self.rest = 4 + u32::from_le_bytes(length) as usize;
+                    self.length.clear();
+                    frames += 1;
+                }
+            } else {
+                let known = self.rest.min(bytes.len());
+                self.rest -= known;
+                bytes = &bytes[known..];
+            }
+        }
+        frames
+    }
+}
+
+/// Returns a counter of all frames that the nodes send to each other from now on.
+fn count_peer_frames(simulation: &Simulation, hosts: &[Host]) -> Arc<AtomicU64> {
+    let nodes: Vec<_> = hosts
+        .iter()
+        .map(|host| host.address().address.ip())
+        .collect();
+    let frames = Arc::new(AtomicU64::new(0));
+    let (total, mut counters) = (frames.clone(), BTreeMap::<u64, FrameCounter>::new());
+    simulation.network.tap(move |written| {
+        if nodes.contains(&written.from) && nodes.contains(&written.to) {
+            let counter = counters.entry(written.socket).or_default();
+            total.fetch_add(counter.add(written.bytes), Ordering::Relaxed);
+        }
+    });
+    frames
+}
+
+fn step(simulation: &mut Simulation) {
+    assert!(elapsed() < Duration::from_secs(60), "the group is stuck");
+    simulation.step(1);
+}
+
+/// Runs `client` in a process of its own, until it returns.
+fn run_client(simulation: &mut Simulation, client: impl Future<Output = ()> + 'static) {
+    let running = Rc::new(());
+    let held = running.clone();
+    simulation.scheduler.spawn(async move {
+        client.await;
+        drop(held);
+    });
+    while Rc::strong_count(&running) > 1 {
+        step(simulation);
+    }
 }
 
 /// The node to which the producers connect.
@@ -67,19 +138,18 @@ enum Via {
 
 /// Measures the cost of `WRITES` messages sent by `producers` concurrent producers.
 fn measure(via: Via, producers: u64, body: usize) -> Costs {
-    let trace = Arc::new(Trace::new(None).unwrap());
-    let mut sim = turmoil::Builder::new()
-        .rng_seed(1)
-        .tick_duration(Duration::from_millis(1))
-        .simulation_duration(Duration::from_secs(600))
-        .min_message_latency(Duration::ZERO)
-        .max_message_latency(Duration::ZERO)
-        .tcp_capacity(1024)
-        .build();
-    let hosts = host::add_nodes(&mut sim, &plan(), &trace);
+    let plan = plan();
+    let mut hosts: Vec<Host> = (1..=plan.nodes)
+        .map(|node| Host::new(&plan, node))
+        .collect();
+    let mut simulation = Simulation::new(plan.seed, plan.latency_max_ms);
+    let frames = count_peer_frames(&simulation, &hosts);
+    for host in &mut hosts {
+        host.start(&mut simulation, &plan);
+    }
     let target = loop {
-        sim.step().unwrap();
-        if let Some(node) = host::leader(&hosts) {
+        step(&mut simulation);
+        if let Some(node) = leader(&hosts) {
             let at = match via {
                 Via::Leader => node as usize - 1,
                 Via::Follower => node as usize % hosts.len(),
@@ -87,27 +157,22 @@ fn measure(via: Via, producers: u64, body: usize) -> Costs {
             break hosts[at].address().address;
         }
     };
-    sim.client("first", async move {
-        let topic = Topic::new(TOPIC, 1);
-        while connect(target, REQUEST_TIMEOUT)
-            .await?
-            .create_topic(&topic)
-            .await
-            .is_err()
-        {}
-        send(target, 0, 10, body).await?;
+    let from = clients_interface(&simulation);
+    run_client(&mut simulation, async move {
+        let (connection, topic) = (connect(&from, target).await.unwrap(), Topic::new(TOPIC, 1));
+        while connection.create_topic(&topic).await.is_err() {}
+        send(&from, target, 0, 10, body).await;
         // Let the nodes finish their own startup writes.
         tokio::time::sleep(Duration::from_secs(2)).await;
-        Ok(())
     });
-    sim.run().unwrap();
-    for producer in 1..=producers {
-        let load = send(target, producer, WRITES / producers, body);
-        sim.client(format!("p{producer}"), async { Ok(load.await?) });
-    }
-    let before = totals(&hosts);
-    let allocated = allocation_counter::measure(|| sim.run().unwrap()).bytes_total;
-    let after = totals(&hosts);
+    let from = clients_interface(&simulation);
+    let load = async move {
+        let produce = |producer| send(&from, target, producer, WRITES / producers, body);
+        join_all((1..=producers).map(produce)).await;
+    };
+    let before = totals(&hosts, &frames);
+    let allocated = allocation_counter::measure(|| run_client(&mut simulation, load)).bytes_total;
+    let after = totals(&hosts, &frames);
     Costs {
         messages: after.messages - before.messages,
         syncs: after.syncs - before.syncs,
@@ -116,9 +181,9 @@ fn measure(via: Via, producers: u64, body: usize) -> Costs {
     }
 }
 
-fn totals(hosts: &[Arc<Host>]) -> Costs {
+fn totals(hosts: &[Host], frames: &AtomicU64) -> Costs {
     Costs {
-        messages: hosts[0].connections.frames(),
+        messages: frames.load(Ordering::Relaxed),
         syncs: hosts.iter().map(|host| host.disk.count(Op::Sync)).sum(),
         written: hosts.iter().map(|host| host.disk.written()).sum(),
         allocated: 0,
@@ -143,12 +208,11 @@ fn per_write(via: Via, producers: u64) -> [f64; 4] {
     ]
 }
 
-/// Asserts upper bounds for the costs of [`per_write`]. The runtime randomizes the order of tasks,
-/// which changes the batches and the number of periodic writes, so exact values would vary.
+/// Asserts upper bounds for the costs of [`per_write`]. Any change in the order of tasks changes
+/// the batches and the number of periodic writes, so the bounds are not exact.
 #[track_caller]
 fn assert_costs(via: Via, producers: u64, most: [f64; 4]) {
     let costs = per_write(via, producers);
-
     let within = costs.iter().zip(most).all(|(cost, most)| *cost <= most);
     assert!(within, "{costs:?} is more than {most:?}");
 }
@@ -156,10 +220,11 @@ fn assert_costs(via: Via, producers: u64, most: [f64; 4]) {
 /// Each of the two followers receives one append request and sends one response. The request
 /// carries the previous entry's commit index. The remaining messages are heartbeats, and
 /// the followers' periodic queries for the time without writes. Each node writes whole blocks of
-/// 4 KiB, and zeroes each block once before that.
+/// 4 KiB, and zeroes each block once before that. The copies include the receive buffer of the
+/// client connection, which starts small and grows with each request.
 #[test]
 fn cost_of_a_write_with_one_producer() {
-    assert_costs(Via::Leader, 1, [4.2, 3.05, 20_500.0, 12.0]);
+    assert_costs(Via::Leader, 1, [4.2, 3.05, 20_500.0, 13.0]);
 }
 
 #[test]
@@ -170,11 +235,25 @@ fn cost_of_a_write_with_twenty_producers() {
 /// Forwarding adds one call and its response.
 #[test]
 fn cost_of_a_forwarded_write_with_one_producer() {
-    assert_costs(Via::Follower, 1, [6.3, 3.05, 20_500.0, 15.0]);
+    assert_costs(Via::Follower, 1, [6.3, 3.05, 20_500.0, 16.0]);
 }
 
 /// Concurrent writes share their calls, so forwarding adds far fewer than two messages to each.
 #[test]
 fn cost_of_a_forwarded_write_with_twenty_producers() {
     assert_costs(Via::Follower, 20, [0.6, 0.3, 8_500.0, 19.0]);
+}
+
+#[test]
+fn frame_count_does_not_depend_on_write_boundaries() {
+    let mut sent = Vec::new();
+    for payload in [0, 3, 300] {
+        sent.extend_from_slice(&u32::to_le_bytes(payload));
+        sent.extend(vec![7; 4 + payload as usize]);
+    }
+    for pieces in 1..sent.len() {
+        let mut counter = FrameCounter::default();
+        let frames: u64 = sent.chunks(pieces).map(|piece| counter.add(piece)).sum();
+        assert_eq!(frames, 3, "in pieces of {pieces} bytes");
+    }
 }

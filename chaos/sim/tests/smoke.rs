@@ -1,28 +1,60 @@
-//! Short simulation runs that work in any build.
-//!
-//! Without `--cfg tokio_unstable` the seed does not determine the order of events. A failure is
-//! then real but may not repeat. Use `quorumlog-sim`, built with that flag, to reproduce a seed.
+//! Short simulation runs. The sweeps of `quorumlog-sim` run the full schedules.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorumlog_sim::plan::{Fault, FaultKind, LostFile, MAX_RATE, NORMAL_RATE, Plan};
 use quorumlog_sim::trace::Trace;
-use quorumlog_sim::world;
+use quorumlog_sim::{delivery, master_slave, world};
+
+fn trace() -> Arc<Trace> {
+    Arc::new(Trace::new(None).unwrap())
+}
+
+/// Returns the plan of `seed` with a light load, because the load determines the time of a run.
+fn light_plan(seed: u64, seconds: u64) -> Plan {
+    Plan {
+        nodes: 3,
+        clock_rates: vec![NORMAL_RATE; 3],
+        producers: 2,
+        think_time: Duration::from_millis(100),
+        ..Plan::new(seed, seconds)
+    }
+}
 
 #[test]
-fn short_runs_have_no_violations() {
-    for seed in [2, 5] {
-        let trace = Arc::new(Trace::new(None).unwrap());
-        let outcome = world::run(Plan::new(seed, 8), trace);
-        assert_eq!(outcome.violation, None, "seed {seed}");
-        assert!(
-            outcome.counts.coverage.acknowledged > 50,
-            "{:?}",
-            outcome.counts
-        );
-        assert!(outcome.counts.simulated_ms >= 8000, "{:?}", outcome.counts);
-    }
+fn a_short_raft_run_has_no_violation() {
+    let outcome = world::run(light_plan(2, 8), trace());
+    let counts = &outcome.counts;
+    assert_eq!(outcome.violation, None);
+    assert!(counts.coverage.acknowledged > 50, "{counts:?}");
+    assert!(counts.simulated_ms >= 8000, "{counts:?}");
+}
+
+/// The seed promotes a slave while the master runs behind a partition.
+#[test]
+fn a_strict_master_slave_run_loses_nothing() {
+    let outcome = master_slave::run(master_slave::plan::Plan::new(14, 22), trace());
+    let counts = &outcome.counts;
+    assert_eq!(outcome.violation, None);
+    assert!(
+        counts.get("strict_promotions_without_master") > 0,
+        "{counts:?}"
+    );
+}
+
+#[test]
+fn a_short_delivery_run_has_no_violation() {
+    let plan = delivery::plan::Plan {
+        // The gRPC clients run only without retention.
+        retention: delivery::plan::Retention::Unlimited,
+        ..delivery::plan::Plan::new(2, 10)
+    };
+    let outcome = delivery::run(plan, trace());
+    let counts = &outcome.counts;
+    assert_eq!(outcome.violation, None);
+    assert!(counts.get("acknowledged_pops") > 0, "{counts:?}");
+    assert!(counts.get("grpc_repeated_sends") > 0, "{counts:?}");
 }
 
 /// A leader whose clock runs at half the rate of its followers' clocks is isolated repeatedly while
@@ -30,28 +62,21 @@ fn short_runs_have_no_violations() {
 /// node can be elected.
 #[test]
 fn an_isolated_leader_with_a_slow_clock_serves_no_stale_reads() {
-    for seed in [1, 4] {
-        let isolate_leader = |at_ms| Fault {
-            at_ms,
-            for_ms: 800,
-            kind: FaultKind::IsolateLeader,
-        };
-        let plan = Plan {
-            nodes: 3,
-            clock_rates: vec![NORMAL_RATE, MAX_RATE, MAX_RATE],
-            faults: (2000..12_000).step_by(1500).map(isolate_leader).collect(),
-            ..Plan::new(seed, 18)
-        };
-        let trace = Arc::new(Trace::new(None).unwrap());
-        let outcome = world::run(plan, trace);
-        assert_eq!(outcome.violation, None, "seed {seed}");
-        assert!(outcome.counts.stranded >= 5, "{:?}", outcome.counts);
-        assert!(
-            outcome.counts.coverage.leader_changes >= 5,
-            "{:?}",
-            outcome.counts
-        );
-    }
+    let isolate_leader = |at_ms| Fault {
+        at_ms,
+        for_ms: 800,
+        kind: FaultKind::IsolateLeader,
+    };
+    let plan = Plan {
+        clock_rates: vec![NORMAL_RATE, MAX_RATE, MAX_RATE],
+        faults: (1500..7000).step_by(1100).map(isolate_leader).collect(),
+        ..light_plan(1, 12)
+    };
+    let outcome = world::run(plan, trace());
+    let counts = &outcome.counts;
+    assert_eq!(outcome.violation, None);
+    assert!(counts.stranded >= 5, "{counts:?}");
+    assert!(counts.coverage.leader_changes >= 5, "{counts:?}");
 }
 
 /// A node loses a sealed segment, its vote and its newest segment under load.
@@ -67,9 +92,6 @@ fn a_node_that_loses_files_recovers_them() {
         kind: FaultKind::Lose(2, file),
     };
     let plan = Plan {
-        nodes: 3,
-        clock_rates: vec![NORMAL_RATE; 3],
-        producers: 2,
         think_time: Duration::from_millis(40),
         body: (1000, 2000),
         segment_bytes: 16 << 10,
@@ -78,9 +100,9 @@ fn a_node_that_loses_files_recovers_them() {
             .zip([3500, 4200, 4900, 4950, 5000])
             .map(lose)
             .collect(),
-        ..Plan::new(50, 10)
+        ..light_plan(50, 10)
     };
-    let outcome = world::run(plan, Arc::new(Trace::new(None).unwrap()));
+    let outcome = world::run(plan, trace());
     assert_eq!(outcome.violation, None);
     assert!(outcome.counts.ended_by_disk > 0, "{:?}", outcome.counts);
 }

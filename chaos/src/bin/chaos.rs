@@ -10,7 +10,7 @@ use quorumlog_chaos::cluster::disk::remove_leftover_disks;
 use quorumlog_chaos::cluster::doctor::Facility;
 use quorumlog_chaos::cluster::remove_leftovers;
 use quorumlog_chaos::scenario::{
-    self, Coverage, Record, RunError, Runner, Scenario, Tier, Verdict, exit_status,
+    self, Coverage, Record, RunError, Runner, Scenario, Verdict, exit_status,
 };
 
 #[derive(Parser, Debug)]
@@ -29,18 +29,12 @@ struct Cli {
 enum Command {
     /// Check which faults this machine supports
     Doctor,
-    /// List the scenarios with their fault catalogue ids, tier and checked property
+    /// List the scenarios with their fault catalogue ids and checked property
     List,
     /// Run scenarios by name
     Run {
         #[arg(required = true)]
         names: Vec<String>,
-        #[command(flatten)]
-        options: RunOptions,
-    },
-    /// Run all scenarios of a tier and of the smaller tiers
-    Tier {
-        tier: Tier,
         #[command(flatten)]
         options: RunOptions,
     },
@@ -72,7 +66,6 @@ fn main() -> ExitCode {
         Command::Doctor => Ok(doctor()),
         Command::List => Ok(list()),
         Command::Run { names, options } => by_names(&names).and_then(|all| run(&all, &options)),
-        Command::Tier { tier, options } => run(&of_tier(tier), &options),
         Command::Check { dir } => return check(&dir),
     };
     match outcome {
@@ -115,8 +108,7 @@ fn check(dir: &Path) -> ExitCode {
 fn list() -> u8 {
     for scenario in scenario::all() {
         let (name, rows) = (scenario.name, scenario.rows.join(" "));
-        let tier = format!("{:?}", scenario.tier).to_lowercase();
-        println!("{name:<28} {rows:<10} {tier:<8} {}", scenario.about);
+        println!("{name:<28} {rows:<10} {}", scenario.about);
     }
     0
 }
@@ -126,11 +118,6 @@ fn by_names(names: &[String]) -> Result<Vec<Scenario>, RunError> {
         scenario::find(name).ok_or_else(|| RunError::NoScenario { name: name.clone() })
     };
     names.iter().map(found).collect()
-}
-
-fn of_tier(tier: Tier) -> Vec<Scenario> {
-    let all = scenario::all().into_iter();
-    all.filter(|scenario| scenario.tier <= tier).collect()
 }
 
 fn run(scenarios: &[Scenario], options: &RunOptions) -> Result<u8, RunError> {

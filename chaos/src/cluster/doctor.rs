@@ -13,7 +13,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 use super::ClusterError;
 use super::faults::clock::WallClock;
 use super::faults::disk::{Disk, DiskHome, Kind};
-use super::faults::fsync_fail_disk::FsyncFailDisk;
+use super::faults::fsync_fail_disk::{FsyncFailDisk, Writeback};
 use super::host::tool::tool;
 use super::network::netns::Namespace;
 
@@ -251,7 +251,7 @@ fn power_cut(disk: &Disk) -> Result<(), ClusterError> {
 /// Checks that the first fsync fails and the second falsely succeeds.
 fn small_tmpfs() -> Result<(), ClusterError> {
     let home = DiskHome::create()?;
-    let disk = FsyncFailDisk::create(home.path(), "trial", 24 << 20)?;
+    let disk = FsyncFailDisk::create(home.path(), "trial", 24 << 20, Writeback::DioreadLock)?;
     let file = File::create(disk.path().join("trial"))?;
     fallocate(&file, FallocateFlags::empty(), 0, 8 << 20).map_err(std::io::Error::from)?;
     file.sync_all()?;

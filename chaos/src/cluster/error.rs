@@ -32,7 +32,7 @@ pub enum ClusterError {
     },
     /// The server binary does not exist.
     #[error(
-        "no server binary at {path}; build it with `cargo build -p quorumlog`, or pass another \
+        "no server binary at {path}; build it with `cargo build`, or pass another \
          path to --server"
     )]
     NoServer {

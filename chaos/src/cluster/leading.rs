@@ -1,9 +1,9 @@
 //! Queries on a running cluster: finding and waiting for the leader, connecting to nodes, and
 //! creating topics.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::ClusterError;
 use super::node_process::NodeProcess;
@@ -121,9 +121,13 @@ impl Cluster {
             source,
         })?;
         for at in self.awake() {
-            let name_server = self.connect_name_server(at).await?;
-            let route = retry(SERVING_WITHIN, POLL, async || name_server.route(name).await);
-            route.await.map_err(|source| self.wire_error(at, source))?;
+            // A name server that expects registrations closes connections just after its start.
+            let route = async || {
+                let name_server = self.connect_name_server(at).await?;
+                let route = name_server.route(name).await;
+                route.map_err(|source| self.wire_error(at, source))
+            };
+            retry(SERVING_WITHIN, POLL, route).await?;
         }
         Ok(())
     }

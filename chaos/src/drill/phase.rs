@@ -111,7 +111,7 @@ impl Meter {
 
     /// Creates a recorder that writes a history to `path` and feeds its events to this meter.
     fn recorder(&self, path: &Path) -> Result<Arc<Recorder>, HistoryError> {
-        Ok(self.fed_by(Recorder::create_since(self.begun, path)?))
+        Ok(self.fed_by(Recorder::create_since(self.begun.into(), path)?))
     }
 
     fn fed_by(&self, recorder: Recorder) -> Arc<Recorder> {

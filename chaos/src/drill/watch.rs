@@ -368,10 +368,17 @@ mod tests {
         };
         let recorders = [&Recorder::in_memory(|| 0)];
         let mut hooked = Vec::new();
-        let mut progress = |_: &str| ();
-        let hooks = run_hooks(&what, &recorders, &mut hooked, &mut progress);
-        let ended = tokio::time::timeout(Duration::from_secs(2), hooks).await;
-        assert!(ended.is_err());
+        let second_started = tokio::sync::Notify::new();
+        let mut progress = |line: &str| {
+            if line == "hook: sleep 5" {
+                second_started.notify_one();
+            }
+        };
+        tokio::select! {
+            biased;
+            () = second_started.notified() => {}
+            () = run_hooks(&what, &recorders, &mut hooked, &mut progress) => panic!("all hooks ended"),
+        }
         let failed: Vec<bool> = hooked.iter().map(|hook| hook.failed.is_some()).collect();
         assert_eq!(failed, [false, true]);
     }

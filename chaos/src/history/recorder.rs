@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
-use std::time::Instant;
 
 use fs_err::File;
 use parking_lot::{Mutex, MutexGuard};
+use tokio::time::Instant;
 
 use super::{Call, Event, FaultResult, HistoryError, LogDump, What, nanos, read_first};
 

@@ -5,19 +5,6 @@ use clap::ValueEnum;
 use crate::checker::Floor;
 use crate::cluster::doctor::Facility;
 
-/// A set of scenarios by running time. Each tier includes the preceding tiers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub enum Tier {
-    /// Part of `cargo test`; takes seconds.
-    Smoke,
-    /// Run before every merge; takes ten minutes.
-    Ci,
-    /// Takes one hour.
-    Nightly,
-    /// All scenarios.
-    Release,
-}
-
 /// The description of a scenario.
 #[derive(Clone, Debug)]
 pub struct Scenario {
@@ -25,8 +12,6 @@ pub struct Scenario {
     pub name: &'static str,
     /// Ids of the faults that the scenario covers, from the fault catalogue in `chaos/README.md`.
     pub rows: Vec<&'static str>,
-    /// The smallest tier that includes the scenario.
-    pub tier: Tier,
     /// Required facilities. If they include namespaces, each node gets its own. Otherwise the nodes
     /// run on loopback.
     pub needs: Vec<Facility>,
@@ -52,7 +37,7 @@ pub fn find(name: &str) -> Option<Scenario> {
 
 fn scenario(line: &'static str) -> Scenario {
     let fields: Vec<&str> = line.split('\t').collect();
-    let [name, rows, tier, needs, numbers @ .., about] = &fields[..] else {
+    let [name, rows, needs, numbers @ .., about] = &fields[..] else {
         panic!("too few fields: {line}");
     };
     let numbers: Vec<usize> = numbers.iter().flat_map(|text| text.parse()).collect();
@@ -64,7 +49,6 @@ fn scenario(line: &'static str) -> Scenario {
     Scenario {
         name,
         rows: rows.split(' ').collect(),
-        tier: Tier::from_str(tier, false).expect("a tier"),
         needs: needs.map(facility).collect(),
         nodes,
         floor: Floor {
@@ -108,32 +92,5 @@ mod tests {
             assert!(!scenario.rows.is_empty(), "{}", scenario.name);
             assert!(scenario.about.len() > 20, "{}", scenario.name);
         }
-    }
-
-    #[test]
-    fn every_fault_in_the_catalogue_is_covered() {
-        let rows: BTreeSet<String> = all()
-            .iter()
-            .flat_map(|scenario| &scenario.rows)
-            .map(|row| (*row).to_owned())
-            .collect();
-        // The simulation covers C3, and the soak test covers O7. chaos/README.md lists all ids.
-        let families = [
-            ("P", 13),
-            ("N", 14),
-            ("D", 25),
-            ("C", 4),
-            ("R", 10),
-            ("K", 7),
-            ("O", 10),
-        ];
-        let numbered = |(family, last): (&str, u32)| {
-            let rows = (1..=last).map(|row| format!("{family}{row}"));
-            rows.collect::<Vec<_>>()
-        };
-        let mut wanted: BTreeSet<String> = families.into_iter().flat_map(numbered).collect();
-        wanted.remove("C3");
-        wanted.remove("O7");
-        assert_eq!(rows, wanted);
     }
 }

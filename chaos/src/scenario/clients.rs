@@ -5,7 +5,6 @@ pub mod admin;
 pub mod descriptors;
 pub mod fragments;
 pub mod idle;
-mod malformed;
 mod neighbour;
 pub mod nonsense;
 pub mod offsets;

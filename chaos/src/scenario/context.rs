@@ -295,20 +295,24 @@ impl Run {
         self.kept.push(Box::new(thing));
     }
 
-    /// Returns the durable index that node `at` reports.
-    pub async fn durable(&self, at: usize) -> Option<u64> {
-        self.cluster.view(at).await?.durable
+    /// Waits until node `at` reports a durable index, and returns that index.
+    pub async fn durable(&self, at: usize) -> Result<u64> {
+        self.wait_durable(at, 0, PROGRESS_TIMEOUT).await
     }
 
-    /// Waits until node `at` reaches the leader's current durable index.
+    /// Waits until node `at` reaches the leader's current durable index. Fails if either node does
+    /// not respond.
     pub async fn catches_up(&self, at: usize, within: Duration) -> Result {
-        let leader = self.cluster.leader().await?;
-        let goal = self.durable(leader).await;
-        wait_until(within, async || match self.durable(at).await {
-            has if has >= goal => Ok(()),
-            has => Err(format!(
-                "n{at} has entry {has:?}, but the leader has {goal:?}"
-            )),
+        let goal = self.durable(self.cluster.leader().await?).await?;
+        self.wait_durable(at, goal, within).await.map(drop)
+    }
+
+    /// Waits until node `at` reports a durable index of at least `goal`, and returns that index.
+    async fn wait_durable(&self, at: usize, goal: u64, within: Duration) -> Result<u64> {
+        wait_until(within, async || match self.cluster.view(at).await {
+            None => Err(format!("n{at} does not respond")),
+            Some(view) => (view.durable.filter(|index| *index >= goal))
+                .ok_or_else(|| format!("n{at} does not have entry {goal} durable: {view:?}")),
         })
         .await
     }

@@ -21,7 +21,7 @@ mod runner;
 mod storage;
 mod verdict;
 
-pub use catalogue::{Scenario, Tier, all, find};
+pub use catalogue::{Scenario, all, find};
 pub(crate) use context::Run;
 pub(crate) use context::fault::Fault;
 pub use runner::{RunError, Runner};

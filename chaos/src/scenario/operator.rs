@@ -31,6 +31,12 @@ async fn change_voter(run: &mut Run, change: &str, at: usize, steps: usize) -> R
     while begun(run) < goal && !command.is_finished() {
         sleep(ms(1)).await;
     }
+    if begun(run) < goal {
+        let output = command.await.map_err(invalid)?.map_err(violated)?;
+        return Err(invalid(format!(
+            "{words} ended before step {steps}: {output}"
+        )));
+    }
     sleep(ms(run.rng.below(20) as u64)).await;
     let fault = match run.rng.below(2) {
         0 => Fault::Kill(vec![leader]),

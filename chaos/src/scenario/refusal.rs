@@ -3,7 +3,7 @@
 use super::prelude::*;
 
 /// The default `raftElectionTimeoutMax`, which bounds the leader's lease.
-pub const LEASE: Duration = Duration::from_millis(300);
+const LEASE: Duration = Duration::from_millis(300);
 /// Margin beyond the lease for a round trip on a busy machine. The goal is 100 ms.
 const GRACE: Duration = Duration::from_millis(1_200);
 /// How long a node without a leader holds a send before refusing it (`writeHoldTimeout`).
@@ -102,10 +102,13 @@ pub fn require_refusals(
         format!("{name} refused for the first time after {first:?}, at most {most:?} are allowed")
     });
     let certain = lost + nanos(bounds.certain_from);
+    all.retain(|sent| sent.begun >= certain && sent.begun + nanos(bounds.each) <= back);
+    if all.is_empty() {
+        return Err(invalid(format!(
+            "no send to {name} began while its refusal was certain"
+        )));
+    }
     for sent in all {
-        if sent.begun < certain || sent.begun + nanos(bounds.each) > back {
-            continue;
-        }
         let fits = sent.is_refused_by_the_gate() && sent.took() <= bounds.each;
         run.require(fits, || {
             format!("a send to {name} without a majority was not refused in time: {sent:?}")

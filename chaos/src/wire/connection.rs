@@ -11,12 +11,12 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
 use super::frame::{FLAG_ONE_WAY, Frame, HeaderKind, split};
 use super::identity::{Identity, Signer};
+use crate::simulator::{Stream, connect};
 
 /// Capacity of the queues for outgoing frames and for requests from the server.
 const QUEUED_FRAMES_MAX: usize = 1024;
@@ -100,31 +100,29 @@ impl Connection {
         timeout: Duration,
     ) -> Result<Connection, WireError> {
         let failed = |why: String| WireError::Connect { to, why };
-        let opening =
-            async { Connection::start(identity, TcpStream::connect(to).await?, timeout).await };
+        let opening = async { Connection::start(identity, connect(to).await?, to, timeout).await };
         tokio::time::timeout(timeout, opening)
             .await
             .map_err(|_| failed(format!("timed out after {timeout:?}")))?
             .map_err(|error| failed(error.to_string()))
     }
 
-    /// Creates a connection with an identity over a connected socket.
+    /// Creates a connection with an identity over a socket that is connected to `to`.
     ///
     /// # Errors
     ///
     /// Fails if the TLS handshake fails.
     pub async fn start(
         identity: &Identity,
-        stream: TcpStream,
+        stream: Box<dyn Stream>,
+        to: SocketAddr,
         timeout: Duration,
     ) -> std::io::Result<Connection> {
-        let to = stream.peer_addr()?;
-        stream.set_nodelay(true)?;
         let mut connection = if let Some(tls) = &identity.tls {
             let (read, write) = tokio::io::split(tls.connect(to.ip().into(), stream).await?);
             Connection::over(read, write, to, timeout)
         } else {
-            let (read, write) = stream.into_split();
+            let (read, write) = tokio::io::split(stream);
             Connection::over(read, write, to, timeout)
         };
         connection.signer.clone_from(&identity.signer);

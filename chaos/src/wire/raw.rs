@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+
+use crate::simulator::connect;
 
 /// The server's reaction to raw bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +31,7 @@ pub async fn poke(
     hang_up: bool,
     within: Duration,
 ) -> io::Result<Reaction> {
-    let mut stream = tokio::time::timeout(within, TcpStream::connect(to)).await??;
+    let mut stream = tokio::time::timeout(within, connect(to)).await??;
     let reaction = async {
         // The server may close the connection during the write.
         let _closed = stream.write_all(bytes).await;
@@ -47,7 +48,7 @@ pub async fn poke(
 }
 
 /// Builds a frame with correct lengths around an arbitrary header encoding and header.
-pub(crate) fn frame_bytes(kind: u8, header: &[u8], body: &[u8]) -> Vec<u8> {
+pub fn frame_bytes(kind: u8, header: &[u8], body: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     out.extend(((4 + header.len() + body.len()) as u32).to_be_bytes());
     out.extend((u32::from(kind) << 24 | header.len() as u32).to_be_bytes());

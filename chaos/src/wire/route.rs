@@ -200,7 +200,7 @@ fn quote_keys(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::sample::{dead, server};
+    use crate::wire::sample::{DEAD, PATIENCE, server};
 
     #[test]
     fn a_route_parses() {
@@ -229,24 +229,22 @@ mod tests {
 
     #[tokio::test]
     async fn the_first_response_is_used_even_if_it_is_an_error() {
-        let dead = dead().await;
         let ask = async |servers: &[SocketAddr]| {
-            let within = Duration::from_secs(5);
             let ask = async |server: &Connection| server.call(Frame::request(code::ROUTE)).await;
-            first_answer(servers, within, ask).await
+            first_answer(servers, PATIENCE, ask).await
         };
         for between in [";", ",", " ; "] {
             let live = server(|_| Frame::request(code::SUCCESS)).await;
-            let servers = resolve(&format!("{dead}{between}{live}")).unwrap();
+            let servers = resolve(&format!("{DEAD}{between}{live}")).unwrap();
             assert!(ask(&servers).await.is_ok());
         }
         let no = [
             server(|_| Frame::request(code::TOPIC_NOT_EXIST)).await,
-            dead,
+            DEAD,
         ];
         assert!(matches!(ask(&no).await, Err(WireError::Code { .. })));
         assert!(matches!(
-            ask(&[dead, dead]).await,
+            ask(&[DEAD, DEAD]).await,
             Err(WireError::Connect { .. })
         ));
         assert!(resolve(";").is_err());

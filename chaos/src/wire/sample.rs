@@ -1,6 +1,7 @@
 //! Test fixtures: a stub server and an encoded record.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -33,11 +34,11 @@ async fn serve(mut stream: TcpStream, answer: fn(&Frame) -> Frame) {
     }
 }
 
-/// Returns an address on which no server listens.
-pub async fn dead() -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    listener.local_addr().unwrap()
-}
+/// An address on which no server listens. The kernel never assigns this port to another test.
+pub const DEAD: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1);
+
+/// Timeout for responses that must arrive. It only ends a test that hangs.
+pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Returns a record in queue 3 of topic `T`, as encoded by RocketMQ's own classes.
 pub fn record() -> Vec<u8> {

@@ -1,7 +1,7 @@
 //! Send requests for single messages, in both header formats, and for batches. `outcome` classifies
 //! the responses.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -9,6 +9,7 @@ use super::connection::{Connection, WireError};
 use super::frame::Frame;
 use super::record::properties_text;
 use super::{SendOutcome, classify, code};
+use crate::simulator::wall_ms;
 
 /// The request type used for a send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,7 +122,7 @@ impl SendOptions {
             (3, "4".to_owned()),
             (4, message.queue.to_string()),
             (5, "0".to_owned()),
-            (6, self.born_ms.unwrap_or_else(now_ms).to_string()),
+            (6, self.born_ms.unwrap_or_else(wall_ms).to_string()),
             (7, "0".to_owned()),
             (8, message.properties_text()),
             (9, self.reconsume_times.to_string()),
@@ -175,12 +176,6 @@ pub fn batch_body(messages: &[Message]) -> Bytes {
         out.put_slice(properties.as_bytes());
     }
     out.freeze()
-}
-
-fn now_ms() -> i64 {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .map_or(0, |since| since.as_millis() as i64)
 }
 
 impl Connection {

@@ -18,7 +18,9 @@ use crate::wire::{
 };
 
 /// Opens a connection. The duration is the timeout for connecting and for each request.
-pub type Dial = fn(SocketAddr, Duration) -> BoxFuture<'static, Result<Connection, WireError>>;
+pub type Dial = Arc<
+    dyn Fn(SocketAddr, Duration) -> BoxFuture<'static, Result<Connection, WireError>> + Send + Sync,
+>;
 
 /// The recorder and the connector shared by all clients of a run.
 #[derive(Clone)]
@@ -34,7 +36,7 @@ impl From<&Arc<Recorder>> for Environment {
     fn from(recorder: &Arc<Recorder>) -> Environment {
         Environment {
             recorder: Arc::clone(recorder),
-            dial: |to, within| Box::pin(Connection::open(to, within)),
+            dial: Arc::new(|to, within| Box::pin(Connection::open(to, within))),
         }
     }
 }

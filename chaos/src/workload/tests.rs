@@ -8,7 +8,7 @@ use tokio::net::TcpListener;
 
 use super::{DrainError, Drainer, Node, Producers, got_of};
 use crate::history::Recorder;
-use crate::wire::sample::{dead, server};
+use crate::wire::sample::{DEAD, PATIENCE, server};
 use crate::wire::{
     Connection, FLAG_RESPONSE, Frame, HeaderKind, SendOptions, WireError, code, decode_records,
 };
@@ -36,6 +36,7 @@ async fn a_node_that_is_not_ready_is_not_drained() {
     let recorder = Arc::new(Recorder::in_memory(|| 0));
     let mut drainer = Drainer::new(vec![node().await], "t", 1);
     drainer.settle = Duration::from_millis(200);
+    drainer.timeout = PATIENCE;
     let drained = drainer.drain_all(&recorder).await;
     assert!(
         matches!(drained, Err(DrainError::Apart { .. })),
@@ -47,11 +48,12 @@ async fn a_node_that_is_not_ready_is_not_drained() {
 async fn producers_skip_a_dead_node_and_send_nothing_without_nodes() {
     let dead = Node {
         name: "dead".to_owned(),
-        address: dead().await,
+        address: DEAD,
     };
     let recorder = Arc::new(Recorder::in_memory(|| 0));
     let mut load = Producers::new(vec![dead.clone(), node().await], "t", 2);
     load.messages = 10;
+    load.timeout = PATIENCE;
     assert_eq!(load.start(&recorder).finish().await, 40);
     load.nodes = Vec::new();
     assert_eq!(load.start(&recorder).finish().await, 0);
@@ -79,12 +81,11 @@ fn a_corrupt_or_misplaced_record_gets_a_distinct_key() {
 async fn a_connection_distinguishes_a_timeout_from_a_close() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let connection = Connection::open(address, Duration::from_millis(50))
-        .await
-        .unwrap();
+    let connection = Connection::open(address, PATIENCE).await.unwrap();
     let (mut server, _) = listener.accept().await.unwrap();
-    let silent = connection.request(Frame::request(105)).await;
-    assert_eq!(silent, Err(WireError::Timeout(Duration::from_millis(50))));
+    let short = Duration::from_millis(50);
+    let silent = connection.request_within(Frame::request(105), short).await;
+    assert_eq!(silent, Err(WireError::Timeout(short)));
 
     // The server sends a late response, a request of its own, and then an invalid frame.
     let mut push = Frame::request(code::NOTIFY_CONSUMERS_CHANGED).with("consumerGroup", "g");
@@ -97,14 +98,14 @@ async fn a_connection_distinguishes_a_timeout_from_a_close() {
             .await
             .unwrap();
     }
-    let pushed = connection.server_request(Duration::from_secs(5)).await;
+    let pushed = connection.server_request(PATIENCE).await;
     assert_eq!(pushed.unwrap().ext["consumerGroup"], "g");
-    let waiting = connection.request_within(Frame::request(105), Duration::from_secs(5));
+    let waiting = connection.request_within(Frame::request(105), PATIENCE);
     let nonsense = server.write_all(&[0, 0, 0, 1]);
     let (ended, written) = tokio::join!(waiting, nonsense);
     written.unwrap();
     assert!(matches!(ended, Err(WireError::Closed(_))), "{ended:?}");
-    assert!(connection.wait_closed(Duration::from_secs(5)).await);
+    assert!(connection.wait_closed(PATIENCE).await);
     let options = SendOptions::default();
     let message = crate::wire::Message::new("t", 0, "k", &b"x"[..]);
     assert!(connection.send_reply(&message, &options).await.is_err());

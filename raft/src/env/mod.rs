@@ -1,12 +1,17 @@
-//! Traits for a node's environment: file system, peer network and clocks.
+//! Traits for a node's environment: file system, peer network, client ports and clocks.
 //!
 //! Production uses [`real`]; tests and the simulation supply their own implementations. No other
 //! module of this crate may call `std::fs`, open a socket or read the system clock.
 
 #[cfg(any(test, feature = "testing"))]
 pub mod faulty;
+#[cfg(any(test, feature = "testing"))]
+pub mod memory;
+mod ports;
 pub mod random;
 pub mod real;
+#[cfg(any(test, feature = "testing"))]
+pub mod seeded_tokio;
 
 use std::io;
 use std::net::IpAddr;
@@ -17,6 +22,8 @@ use std::time::Duration;
 use bytes::BytesMut;
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
+
+pub use self::ports::{BoundPort, ClientListener, ClientSocket, Ports};
 
 /// The alignment of offsets, lengths and memory addresses for direct I/O, in bytes.
 pub const DIRECT_BLOCK: usize = 4096;
@@ -299,6 +306,8 @@ pub struct Env {
     pub files: Arc<dyn Files>,
     /// The peer network.
     pub net: Arc<dyn Net>,
+    /// The ports for clients.
+    pub ports: Arc<dyn Ports>,
     /// The node's wall clock and monotonic clock.
     pub clock: Arc<dyn Clock>,
     /// Execution mode of blocking disk I/O.

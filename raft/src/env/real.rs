@@ -16,8 +16,8 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::{
-    Clock, DEAD_AFTER, DIRECT_BLOCK, DirLock, Env, Files, LogFile, Net, PeerListener, PeerStream,
-    WriterMode,
+    BoundPort, Clock, DEAD_AFTER, DIRECT_BLOCK, DirLock, Env, Files, LogFile, Net, PeerListener,
+    PeerStream, Ports, WriterMode,
 };
 
 /// Maximum number of buffers in one `pwritev` call (the kernel's `IOV_MAX`).
@@ -41,6 +41,7 @@ impl Env {
         Env {
             files: Arc::new(RealFiles),
             net: Arc::new(TcpNet),
+            ports: Arc::new(TcpNet),
             clock: Arc::new(SystemClock),
             writer: WriterMode::Thread,
         }
@@ -398,6 +399,12 @@ pub fn source_towards(ip: IpAddr) -> Option<IpAddr> {
     let socket = UdpSocket::bind(if ip.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
     socket.connect(SocketAddr::new(ip, 9)).ok()?;
     Some(socket.local_addr().ok()?.ip())
+}
+
+impl Ports for TcpNet {
+    fn bind(&self, address: SocketAddr) -> io::Result<Box<dyn BoundPort>> {
+        Ok(Box::new(bound_socket(address)?))
+    }
 }
 
 impl Net for TcpNet {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use openraft::{Config, SnapshotPolicy};
 use parking_lot::Mutex;
 use rand::Rng;
@@ -38,7 +39,21 @@ use crate::types::{NodeName, PeerService, StateMachine};
 type MakeMachine = Box<dyn FnOnce(LogReader) -> Result<Box<dyn StateMachine>, String> + Send>;
 
 /// Implements [`super::Group::start`].
-pub(super) async fn start(
+///
+/// An `async fn` is compiled in the crate that polls it. The box keeps openraft, which is generic,
+/// from being compiled again for every executable.
+#[inline(never)]
+pub(super) fn start(
+    config: RaftConfig,
+    env: Env,
+    make: MakeMachine,
+    service: Arc<dyn PeerService>,
+    on_fatal: OnFatal,
+) -> BoxFuture<'static, Result<Inner, StartError>> {
+    Box::pin(run(config, env, make, service, on_fatal))
+}
+
+async fn run(
     mut config: RaftConfig,
     env: Env,
     make: MakeMachine,

@@ -64,7 +64,7 @@ async fn intact_node() -> FaultyFiles {
     files
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_interrupted_recovery_cannot_be_served_and_can_be_repeated() {
     for changes in 0.. {
         let files = three_segments().await;
@@ -84,7 +84,7 @@ async fn an_interrupted_recovery_cannot_be_served_and_can_be_repeated() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_interrupted_backup_cannot_be_restored_and_can_be_repeated() {
     for changes in 0.. {
         let files = intact_node().await;
@@ -106,7 +106,7 @@ async fn an_interrupted_backup_cannot_be_restored_and_can_be_repeated() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_copy_never_replaces_other_data() {
     let files = intact_node().await;
     back_up(&files).unwrap();
@@ -118,7 +118,7 @@ async fn a_copy_never_replaces_other_data() {
     assert!(!has(&files, DIR, "unrecovered"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_damaged_or_resyncing_node_yields_no_backup() {
     let files = three_segments().await;
     assert!(matches!(back_up(&files), Err(OfflineError::Resyncing(_))));
@@ -137,7 +137,7 @@ async fn a_damaged_or_resyncing_node_yields_no_backup() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lost_vote_does_not_prevent_a_recovery() {
     let files = intact_node().await;
     files.remove(&Path::new(DIR).join("vote")).unwrap();
@@ -152,7 +152,7 @@ fn newest_segment(files: &FaultyFiles, dir: &str) -> std::path::PathBuf {
     log.join(segment::file_name(newest))
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_source_that_has_lost_the_end_of_its_log_yields_no_backup() {
     for is_missing in [false, true] {
         let files = intact_node().await;
@@ -171,7 +171,7 @@ async fn a_source_that_has_lost_the_end_of_its_log_yields_no_backup() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn damage_to_the_newest_entry_of_a_backup_is_not_taken_for_a_torn_tail() {
     let files = intact_node().await;
     let log = Log::open(options(1000), &env(&files)).unwrap();

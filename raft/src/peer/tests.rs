@@ -1,8 +1,6 @@
 //! Tests of links against sessions, over in-memory pipes and with a fake node.
 
 use std::collections::BTreeMap;
-use std::io;
-use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -18,61 +16,17 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use openraft::vote::{RaftLeaderId, RaftVote as _};
-use tokio::io::DuplexStream;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::client::network::Network;
 use super::wire::handshake;
 use super::*;
 use crate::begin::begin;
-use crate::env::{Net, PeerListener, PeerStream};
+use crate::env::Net;
+use crate::env::memory::MemoryNet;
 use crate::storage::entry::{LogEntry, Payload, RaftVote, TypeConfig, raft_log_id};
 use crate::types::{EntryId, NodeId, Peer, WriteKind};
-
-/// An in-memory network with one listening address.
-#[derive(Default)]
-struct MemoryNet {
-    listening: Mutex<Option<mpsc::UnboundedSender<(DuplexStream, IpAddr)>>>,
-}
-
-struct MemoryListener(tokio::sync::Mutex<mpsc::UnboundedReceiver<(DuplexStream, IpAddr)>>);
-
-impl PeerListener for MemoryListener {
-    fn accept(&self) -> BoxFuture<'_, io::Result<(Box<dyn PeerStream>, IpAddr)>> {
-        Box::pin(async move {
-            match self.0.lock().await.recv().await {
-                Some((stream, from)) => Ok((Box::new(stream) as Box<dyn PeerStream>, from)),
-                None => std::future::pending().await,
-            }
-        })
-    }
-}
-
-impl Net for MemoryNet {
-    fn listen<'a>(&'a self, _: &'a str) -> BoxFuture<'a, io::Result<Box<dyn PeerListener>>> {
-        Box::pin(async move {
-            let (sender, receiver) = mpsc::unbounded_channel();
-            *self.listening.lock().unwrap() = Some(sender);
-            let listener = MemoryListener(tokio::sync::Mutex::new(receiver));
-            Ok(Box::new(listener) as Box<dyn PeerListener>)
-        })
-    }
-
-    fn connect<'a>(&'a self, _: &'a str) -> BoxFuture<'a, io::Result<Box<dyn PeerStream>>> {
-        Box::pin(async move {
-            let (near, far) = tokio::io::duplex(64 << 10);
-            let listening = self.listening.lock().unwrap();
-            let sent = listening
-                .as_ref()
-                .map(|sender| sender.send((far, [127, 0, 0, 1].into())));
-            match sent {
-                Some(Ok(())) => Ok(Box::new(near) as Box<dyn PeerStream>),
-                _ => Err(io::ErrorKind::ConnectionRefused.into()),
-            }
-        })
-    }
-}
 
 /// A fake node. It acknowledges streamed appends only while `open` is true, grants votes, and
 /// denies pre-votes.
@@ -261,7 +215,7 @@ fn option() -> RPCOption {
     RPCOption::new(Duration::from_millis(50))
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_reports_its_status() {
     let pair = pair().await;
     let link = pair.network.links.get(2).unwrap();
@@ -280,7 +234,7 @@ async fn until(condition: impl Fn() -> bool) {
         .unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn appends_are_pipelined_up_to_the_window_and_answered_in_order() {
     let mut pair = pair().await;
     let mut client = pair.network.new_client(2, &Peer::default()).await;
@@ -303,7 +257,7 @@ async fn appends_are_pipelined_up_to_the_window_and_answered_in_order() {
     assert_eq!(got, (0..200).collect::<Vec<u64>>());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn heartbeats_and_votes_pass_while_appends_are_stuck() {
     let mut pair = pair().await;
     let mut bulk = pair.network.new_client(2, &Peer::default()).await;
@@ -381,7 +335,7 @@ async fn an_empty_request_is_delayed_briefly_and_then_sent() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_from_a_past_term_is_not_sent() {
     let mut pair = pair().await;
     pair.gate.send_replace(true);
@@ -435,7 +389,7 @@ async fn a_lease_grant_starts_when_its_own_request_was_sent() {
     assert_eq!(link.lease_grant(1).unwrap().sent, now);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_closed_connection_fails_pending_requests_immediately() {
     let mut pair = pair().await;
     let mut client = pair.network.new_client(2, &Peer::default()).await;
@@ -444,11 +398,11 @@ async fn a_closed_connection_fails_pending_requests_immediately() {
     let waiting = tokio::time::timeout(Duration::from_millis(100), answers.next()).await;
     assert!(waiting.is_err());
     pair.server.abort();
-    let answer = tokio::time::timeout(Duration::from_secs(1), answers.next()).await;
+    let answer = tokio::time::timeout(Duration::from_millis(1), answers.next()).await;
     assert!(answer.unwrap().unwrap().is_err());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_listener_reports_a_disconnected_node() {
     let pair = pair().await;
     assert_eq!(pair.fake.lost.load(Ordering::SeqCst), 0);
@@ -461,6 +415,7 @@ async fn the_listener_reports_a_disconnected_node() {
     until(|| pair.fake.lost.load(Ordering::SeqCst) == 1).await;
 }
 
+/// Only the multi-threaded scheduler reorders tasks, and it cannot pause time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_arrive_in_the_order_in_which_they_started() {
     /// A number of calls that exceeds the capacity of a connection's queue for calls.
@@ -503,11 +458,9 @@ async fn a_caller_with_an_unknown_address_receives_no_byte() {
     let links = Links::start(&us, &peers, Arc::new(MemoryNet::default()));
     let listener = net.listen("two").await.unwrap();
     tokio::spawn(serve(listener, us, links, Arc::new(Shared(fake))));
-    let sender = net.listening.lock().unwrap().clone().unwrap();
     let greet = async |from: [u8; 4], group: &str| {
-        let (near, far) = tokio::io::duplex(64 << 10);
-        sender.send((far, from.into())).unwrap();
-        let (reader, mut writer) = tokio::io::split(near);
+        let stream = net.dial((from, 1).into(), "two").unwrap();
+        let (reader, mut writer) = tokio::io::split(stream);
         let hello = handshake::Hello {
             group: group.into(),
             from: 1,

@@ -9,7 +9,7 @@ use std::io;
 
 use super::entry::{RaftLogId, TermId, TypeConfig};
 use super::{LogStore, Machine, SnapshotData};
-use crate::env::Env;
+use crate::env::{Env, WriterMode};
 use crate::log::{FlushMode, Log, Options};
 use crate::types::{AppliedMark, Committed, NodeId, Peer, StateMachine};
 
@@ -99,7 +99,11 @@ impl StoreBuilder<TypeConfig, LogStore, Positioned, tempfile::TempDir> for Fresh
             reserve: 0,
             flush: FlushMode::Sync,
         };
-        let log = Log::open(options, &Env::real()).expect("a fresh directory opens");
+        let env = Env {
+            writer: WriterMode::Task,
+            ..Env::real()
+        };
+        let log = Log::open(options, &env).expect("a fresh directory opens");
         let machine = Machine::new(log.clone(), Box::new(Stateless))
             .expect("an empty state machine is accepted");
         let store = LogStore::new(log, machine.applied(), false);
@@ -117,12 +121,12 @@ async fn run(segment_bytes: u64, cache_bytes: usize) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn the_suite_passes_from_memory() {
     run(1 << 20, 1 << 20).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn the_suite_passes_with_tiny_segments_and_no_cache() {
     run(200, 0).await;
 }

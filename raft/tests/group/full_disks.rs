@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use crate::support::{Cluster, eventually};
+use quorumlog_raft::env::seeded_tokio;
 use quorumlog_raft::{ProposeError, Refusal, Role, WriteKind};
 use tokio::time::{Instant, sleep};
 
@@ -15,12 +16,9 @@ const PLENTY: u64 = 1 << 40;
 const ALMOST_NO_SPACE: u64 = RESERVE / 2 - 1;
 
 async fn start() -> Cluster {
-    let mut cluster = Cluster::calm(3);
+    let mut cluster = Cluster::new(3);
     cluster.disk_reserve = RESERVE;
-    for node in 1..=3 {
-        cluster.start_node(node).await;
-    }
-    cluster
+    cluster.start_all().await
 }
 
 fn assert_no_fatal_error(cluster: &Cluster) {
@@ -29,8 +27,8 @@ fn assert_no_fatal_error(cluster: &Cluster) {
     }
 }
 
-/// Time within which a node notices a change of free space, even on a busy machine.
-const DISK_CHECK_WAIT: Duration = Duration::from_secs(3);
+/// Time within which a node and its leader notice a change of free space. Each polls every 200 ms.
+const DISK_CHECK_WAIT: Duration = Duration::from_millis(500);
 
 fn is_full(refusal: &Refusal) -> bool {
     matches!(refusal, Refusal::DiskFull { .. } | Refusal::ReplicasFull)
@@ -47,7 +45,7 @@ async fn full_refusal(cluster: &Cluster) {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_full_follower_rejects_entries_and_catches_up_when_space_is_freed() {
     let cluster = start().await;
     cluster.acknowledge(&[0]).await;
@@ -67,7 +65,7 @@ async fn a_full_follower_rejects_entries_and_catches_up_when_space_is_freed() {
     assert_no_fatal_error(&cluster);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_full_leader_transfers_leadership_to_a_node_with_space() {
     let cluster = start().await;
     cluster.acknowledge(&[0]).await;
@@ -89,7 +87,7 @@ async fn a_full_leader_transfers_leadership_to_a_node_with_space() {
 
 /// The isolated leader stops accepting writes, but no other node receives its transfer request.
 /// Writes must resume when the partition heals.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_lost_transfer_request_ends_in_a_normal_election() {
     let cluster = start().await;
     cluster.acknowledge(&[0]).await;
@@ -108,7 +106,7 @@ async fn a_lost_transfer_request_ends_in_a_normal_election() {
     assert_no_fatal_error(&cluster);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn full_disks_refuse_writes_and_serve_reads_until_space_is_freed() {
     let cluster = start().await;
     cluster.acknowledge(&[0]).await;
@@ -118,9 +116,8 @@ async fn full_disks_refuse_writes_and_serve_reads_until_space_is_freed() {
     }
     full_refusal(&cluster).await;
     sleep(DISK_CHECK_WAIT).await;
-    let mut reads = 0;
-    let until = tokio::time::Instant::now() + Duration::from_secs(2);
-    while tokio::time::Instant::now() < until || reads == 0 {
+    for _ in 0..200 {
+        let mut reads = 0;
         for node in cluster.nodes.values() {
             assert!(
                 node.group.gate(WriteKind::Messages).is_err(),
@@ -128,6 +125,7 @@ async fn full_disks_refuse_writes_and_serve_reads_until_space_is_freed() {
             );
             reads += usize::from(node.group.lease_read().is_ok());
         }
+        assert_eq!(reads, 1, "the leader serves reads");
         sleep(Duration::from_millis(10)).await;
     }
     // Free space on any majority is enough.
@@ -140,7 +138,7 @@ async fn full_disks_refuse_writes_and_serve_reads_until_space_is_freed() {
 }
 
 /// Consumers keep reading from full disks and must be able to commit their offsets.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn metadata_writes_are_accepted_for_longer_than_messages() {
     let cluster = start().await;
     cluster.acknowledge(&[0]).await;
@@ -171,7 +169,7 @@ async fn metadata_writes_are_accepted_for_longer_than_messages() {
 
 /// A new leader probes its followers with entries that they already have, which a full follower
 /// must accept.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn reads_continue_after_a_leader_change_while_all_disks_are_full() {
     let mut cluster = start().await;
     for number in 0..20u8 {
@@ -194,7 +192,7 @@ async fn reads_continue_after_a_leader_change_while_all_disks_are_full() {
     assert_no_fatal_error(&cluster);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_leader_whose_only_follower_is_full_refuses_writes_definitely() {
     let mut cluster = start().await;
     cluster.acknowledge(&[0]).await;

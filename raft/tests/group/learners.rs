@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::support::{Cluster, eventually};
+use quorumlog_raft::env::seeded_tokio;
 use quorumlog_raft::group::{Blocker, Claim, Roster, StartRole};
 use quorumlog_raft::log::inspect::inspect;
 use quorumlog_raft::{InSync, Role};
@@ -14,7 +15,7 @@ const ALL: InSync = InSync {
 
 /// Starts node 1 as the sole voter.
 async fn leader() -> Cluster {
-    let mut cluster = Cluster::in_memory(4);
+    let mut cluster = Cluster::new(4);
     start_master(&mut cluster, 1).await;
     cluster.leader().await;
     cluster
@@ -41,7 +42,7 @@ async fn start_master(cluster: &mut Cluster, node: u64) {
     start_as(cluster, node, StartRole::Master(Claim::default())).await;
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn learners_replicate_the_log_without_delaying_writes() {
     let mut cluster = leader().await;
     cluster.write(1, b"before").await.unwrap();
@@ -125,7 +126,7 @@ async fn restart_diverged(cluster: &mut Cluster, node: u64) {
     start_learner(cluster, node).await;
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_promoted_learner_leads_and_the_old_leader_rejoins_as_a_learner() {
     let mut cluster = leader_with(&[2, 3]).await;
     for payload in ["a", "b", "c"] {
@@ -181,7 +182,7 @@ fn truncated_payloads(cluster: &Cluster, node: u64) -> Vec<bytes::Bytes> {
     payloads
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_learner_ahead_of_the_new_leader_restarts_and_saves_its_tail() {
     let mut cluster = leader_with(&[2, 3]).await;
     cluster.write(1, b"a").await.unwrap();
@@ -207,7 +208,7 @@ async fn a_learner_ahead_of_the_new_leader_restarts_and_saves_its_tail() {
 }
 
 /// The learner's log is longer than the new master's, but ends in an earlier term.
-#[tokio::test(start_paused = true)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_resyncing_learner_that_missed_a_leader_compares_its_log_with_the_next_one() {
     let mut cluster = leader_with(&[2, 3, 4]).await;
     cluster.write(1, b"a").await.unwrap();
@@ -240,7 +241,7 @@ async fn a_resyncing_learner_that_missed_a_leader_compares_its_log_with_the_next
     assert!(truncated_payloads(&cluster, 3).contains(&"old".into()));
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_running_leader_hands_over_its_whole_log_and_stops_leading() {
     let mut cluster = leader_with(&[2]).await;
     cluster.stop_node(2).await;
@@ -268,7 +269,7 @@ async fn a_running_leader_hands_over_its_whole_log_and_stops_leading() {
     assert!(cluster.write(1, b"after the restart").await.is_err());
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_slave_that_was_down_when_its_master_failed_is_not_promoted_silently() {
     let mut cluster = leader_with(&[2]).await;
     cluster.stop_node(2).await;
@@ -302,7 +303,7 @@ async fn a_slave_that_was_down_when_its_master_failed_is_not_promoted_silently()
 /// Returns a cluster in which node 1 has stopped with an entry that no other node has. Node 2 now
 /// leads node 3, and `node` has purged all entries from node 1's epoch.
 async fn replaced_and_purged_at(node: u64) -> Cluster {
-    let mut cluster = Cluster::in_memory(3);
+    let mut cluster = Cluster::new(3);
     start_master(&mut cluster, 1).await;
     cluster.leader().await;
     let mut cluster = with_learners(cluster, &[2, 3]).await;
@@ -322,7 +323,7 @@ async fn replaced_and_purged_at(node: u64) -> Cluster {
     cluster
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_log_that_a_slave_cannot_compare_waits_for_the_master() {
     let mut cluster = replaced_and_purged_at(3).await;
     let (cuts, marker) = (cluster.cuts.clone(), cluster.config(1).dir.join("unfilled"));
@@ -340,7 +341,7 @@ async fn a_log_that_a_slave_cannot_compare_waits_for_the_master() {
     assert!(truncated_payloads(&cluster, 1).contains(&"only here".into()));
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_log_that_the_master_cannot_compare_is_replaced_by_its_snapshot() {
     let mut cluster = replaced_and_purged_at(2).await;
     start_master(&mut cluster, 1).await;

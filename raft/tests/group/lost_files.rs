@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use quorumlog_raft::env::seeded_tokio;
 use quorumlog_raft::{InSync, NodeId, RaftConfig};
 use tokio::time::sleep;
 
@@ -35,7 +36,7 @@ async fn start_node(cluster: &mut Cluster, node: NodeId) {
 
 /// Starts three nodes with four segments each, and returns the leader.
 async fn start() -> (Cluster, NodeId) {
-    let mut cluster = Cluster::in_memory(3);
+    let mut cluster = Cluster::new(3);
     cluster.disk_reserve = 1 << 20;
     for node in 1..=3 {
         start_node(&mut cluster, node).await;
@@ -77,7 +78,7 @@ async fn reports(cluster: &Cluster, node: NodeId, text: &str) {
     assert_eq!(reader.damaged_segments(), 1);
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_lost_segment_is_replaced_although_its_file_is_still_open() {
     for (number, fault) in FAULTS.iter().enumerate() {
         let (cluster, leader) = start().await;
@@ -91,7 +92,7 @@ async fn a_lost_segment_is_replaced_although_its_file_is_still_open() {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_starting_node_recovers_its_first_middle_and_last_segments() {
     for lost in [&[0][..], &[1], &[3], &[0, 2, 3]] {
         let (mut cluster, leader) = start().await;
@@ -112,7 +113,7 @@ async fn a_starting_node_recovers_its_first_middle_and_last_segments() {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_segment_that_no_node_has_is_reported_until_it_is_restored() {
     let (cluster, leader) = start().await;
     let follower = leader % 3 + 1;
@@ -126,7 +127,7 @@ async fn a_segment_that_no_node_has_is_reported_until_it_is_restored() {
     is_repaired(&cluster, leader).await;
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_leader_repairs_the_segment_that_an_empty_follower_needs() {
     let (mut cluster, leader) = start().await;
     let follower = leader % 3 + 1;
@@ -138,7 +139,7 @@ async fn a_leader_repairs_the_segment_that_an_empty_follower_needs() {
     is_repaired(&cluster, leader).await;
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_repair_waits_for_disk_space() {
     let (cluster, leader) = start().await;
     let node = leader % 3 + 1;
@@ -149,7 +150,7 @@ async fn a_repair_waits_for_disk_space() {
     is_repaired(&cluster, node).await;
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_lost_segment_that_is_purged_is_no_longer_damage() {
     let (cluster, leader) = start().await;
     for node in 1..=3 {
@@ -162,7 +163,7 @@ async fn a_lost_segment_that_is_purged_is_no_longer_damage() {
     cluster.write(leader, &[WRITTEN]).await.unwrap();
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn an_idle_node_stops_when_its_directory_is_deleted_or_moved() {
     let faults: [fn(&Path); 2] = [
         |dir| fs::remove_dir_all(dir).unwrap(),
@@ -179,7 +180,7 @@ async fn an_idle_node_stops_when_its_directory_is_deleted_or_moved() {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_replica_that_rejects_entries_is_out_of_sync_until_it_has_stored_them() {
     let (cluster, leader) = start().await;
     let full = leader % 3 + 1;
@@ -191,7 +192,6 @@ async fn a_replica_that_rejects_entries_is_out_of_sync_until_it_has_stored_them(
     cluster.set_free(full, 0);
     sleep(Duration::from_secs(1)).await;
     cluster.write(leader, &[WRITTEN]).await.unwrap();
-    // Time is paused, so these delays do not depend on the machine's load.
     for _ in 0..100 {
         sleep(Duration::from_millis(20)).await;
         assert!(!is_in_sync(), "a full replica is in sync");

@@ -5,15 +5,14 @@ use std::time::Duration;
 
 use crate::support::{Cluster, Echo, PATIENCE, Recorder, config, eventually};
 use bytes::Bytes;
-use quorumlog_raft::group::Timers;
+use quorumlog_raft::env::{Net, seeded_tokio};
 use quorumlog_raft::{CallError, Group, Role, StartError, WriteKind};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 /// Sends bytes to a peer port and waits until the node closes the connection.
-async fn closed_after(address: &str, bytes: &[u8]) -> Vec<u8> {
-    let mut stream = TcpStream::connect(address).await.unwrap();
+async fn closed_after(cluster: &Cluster, address: &str, bytes: &[u8]) -> Vec<u8> {
+    let mut stream = cluster.net.connect(address).await.unwrap();
     // The node may close before everything is written.
     let _ = stream.write_all(bytes).await;
     let mut answer = Vec::new();
@@ -43,9 +42,9 @@ fn noise(bytes: usize) -> Vec<u8> {
     (0..bytes).map(|_| next()).collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn invalid_data_on_the_peer_port_only_closes_that_connection() {
-    let cluster = Cluster::calm(3).start_all().await;
+    let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let term = cluster.group(leader).view().borrow().term;
     let address = &cluster.peers[&leader];
@@ -60,13 +59,13 @@ async fn invalid_data_on_the_peer_port_only_closes_that_connection() {
         b"",
     ];
     for bytes in bits {
-        assert_eq!(closed_after(address, bytes).await, b"");
+        assert_eq!(closed_after(&cluster, address, bytes).await, b"");
         cluster.write(leader, b"still here").await.unwrap();
     }
     // Many idle connections at the same time.
     let mut silent = Vec::new();
     for _ in 0..200 {
-        silent.push(TcpStream::connect(address).await.unwrap());
+        silent.push(cluster.net.connect(address).await.unwrap());
     }
     for _ in 0..20 {
         cluster.write(leader, b"still here").await.unwrap();
@@ -76,7 +75,7 @@ async fn invalid_data_on_the_peer_port_only_closes_that_connection() {
     assert_eq!(cluster.group(leader).view().borrow().term, term);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_second_process_with_the_id_of_a_connected_voter_is_rejected() {
     const TWIN: u64 = 9;
     let mut cluster = Cluster::start(3).await;
@@ -92,7 +91,7 @@ async fn a_second_process_with_the_id_of_a_connected_voter_is_rejected() {
     .await;
     let mut twin = cluster.config(3);
     twin.dir = cluster.dir.path().join("twin");
-    twin.listen = "127.0.0.1:0".to_string();
+    twin.listen = format!("127.0.0.1:{TWIN}");
     cluster.start_node_with(TWIN, twin).await;
     // The span exceeds the longest reconnect delay.
     eventually("no voter accepts the twin", || {
@@ -102,15 +101,12 @@ async fn a_second_process_with_the_id_of_a_connected_voter_is_rejected() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn nodes_with_a_wrong_group_or_id_receive_no_data() {
-    let mut cluster = Cluster::calm(3);
+    let mut cluster = Cluster::new(3);
     cluster.start_two_of_three().await;
     let leader = cluster.leader().await;
     let term = cluster.group(leader).view().borrow().term;
-
-    // The foreign nodes get short timers, so that their election timeouts expire.
-    cluster.timers = Timers::default();
 
     // A node with node 3's address and id, but from another group.
     let mut stranger = cluster.config(3);
@@ -142,7 +138,7 @@ async fn nodes_with_a_wrong_group_or_id_receive_no_data() {
     assert_eq!(cluster.group(leader).view().borrow().term, term);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn calls_reach_the_service_of_every_node() {
     let cluster = Cluster::start(3).await;
     cluster.leader().await;
@@ -168,7 +164,7 @@ async fn calls_reach_the_service_of_every_node() {
     assert!(matches!(unknown, Err(CallError::NotSent(_))), "{unknown:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_call_error_reports_whether_the_call_may_have_been_executed() {
     let mut cluster = Cluster::new(3);
     cluster.start_two_of_three().await;
@@ -198,7 +194,7 @@ async fn a_call_error_reports_whether_the_call_may_have_been_executed() {
     assert!(matches!(lost, Err(CallError::NoAnswer(_))), "{lost:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn an_unresponsive_connection_is_replaced() {
     let cluster = Cluster::start(2).await;
     let leader = cluster.leader().await;
@@ -218,7 +214,7 @@ async fn an_unresponsive_connection_is_replaced() {
     cluster.assert_all_the_same();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_failed_start_reports_its_cause() {
     let cluster = Cluster::start(1).await;
     let start = |config| {
@@ -250,9 +246,9 @@ async fn a_failed_start_reports_its_cause() {
 }
 
 /// Such a node would elect itself whenever it has no leader, and impose its own log on the others.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_node_bootstrapped_alone_cannot_join_a_group() {
-    let mut cluster = Cluster::calm(3);
+    let mut cluster = Cluster::new(3);
     let mut alone = cluster.config(3);
     alone.peers.retain(|node, _| *node == 3);
     cluster.start_node_with(3, alone).await;

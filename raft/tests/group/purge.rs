@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use crate::support::{Cluster, eventually};
+use quorumlog_raft::env::seeded_tokio;
 use quorumlog_raft::log::FlushMode;
 use tokio::time::sleep;
 
-#[tokio::test(start_paused = true)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn nothing_is_purged_before_the_entry_that_allows_it_is_durable() {
     let interval = Duration::from_secs(10);
-    let mut cluster = Cluster::in_memory(1);
+    let mut cluster = Cluster::new(1);
     let mut config = cluster.config(1);
     config.flush = FlushMode::Async { interval };
     cluster.start_node_with(1, config).await;

@@ -1,5 +1,4 @@
-//! Tests of elections, replication, failover and leases, with three nodes on real sockets and
-//! files.
+//! Tests of elections, replication, failover and leases.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -7,13 +6,14 @@ use std::time::Duration;
 use crate::support::{Cluster, PATIENCE, eventually};
 use bytes::Bytes;
 use futures_util::StreamExt;
+use quorumlog_raft::env::seeded_tokio;
 use quorumlog_raft::group::Timers;
 use quorumlog_raft::{ProposeError, Refusal, Role, WriteKind};
 use tokio::time::{Instant, sleep, timeout};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn three_nodes_elect_a_leader_and_apply_the_same_entries() {
-    let cluster = Cluster::calm(3).start_all().await;
+    let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let mut proposals = Vec::new();
     for number in 0..1000u32 {
@@ -37,9 +37,9 @@ async fn three_nodes_elect_a_leader_and_apply_the_same_entries() {
     assert_eq!(payloads, expected);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn when_the_leader_stops_another_leads_and_has_everything_acknowledged() {
-    let mut cluster = Cluster::calm(3).start_all().await;
+    let mut cluster = Cluster::start(3).await;
     let first = cluster.leader().await;
     for number in 0..100u8 {
         cluster.write(first, &[number]).await.unwrap();
@@ -62,7 +62,7 @@ async fn when_the_leader_stops_another_leads_and_has_everything_acknowledged() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn without_a_majority_the_gate_closes_and_proposals_in_flight_are_unknown() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
@@ -82,7 +82,7 @@ async fn without_a_majority_the_gate_closes_and_proposals_in_flight_are_unknown(
         sleep(Duration::from_millis(2)).await;
     };
     let lease = cluster.config(leader).timers.election_max;
-    assert!(last_open - cut <= lease + Duration::from_millis(100));
+    assert!(last_open - cut <= lease);
     assert!(matches!(refusal, Refusal::NoLease { .. }), "{refusal}");
     assert!(matches!(
         cluster.group(leader).lease_read(),
@@ -112,10 +112,9 @@ async fn without_a_majority_the_gate_closes_and_proposals_in_flight_are_unknown(
     assert_eq!(payloads, ["before", "after"]);
 }
 
-/// Time is paused, so that only the partition can cause an election.
-#[tokio::test(start_paused = true)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_partitioned_follower_rejoins_without_a_new_term() {
-    let cluster = Cluster::in_memory(3).start_all().await;
+    let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     cluster.write(leader, b"1").await.unwrap();
     let term = cluster.group(leader).view().borrow().term;
@@ -139,9 +138,9 @@ async fn a_partitioned_follower_rejoins_without_a_new_term() {
     cluster.assert_all_the_same();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn acknowledged_writes_survive_a_restart_of_all_nodes() {
-    let mut cluster = Cluster::calm(3).start_all().await;
+    let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     for number in 0..50u8 {
         cluster.write(leader, &[number]).await.unwrap();
@@ -149,8 +148,6 @@ async fn acknowledged_writes_survive_a_restart_of_all_nodes() {
     for node in 1..=3 {
         cluster.stop_node(node).await;
     }
-    // Short timers shorten the election after the restart.
-    cluster.timers = Timers::default();
     for node in 1..=3 {
         cluster.start_node(node).await;
     }
@@ -162,9 +159,9 @@ async fn acknowledged_writes_survive_a_restart_of_all_nodes() {
     assert!(payloads[..50].iter().map(|payload| payload[0]).eq(0..50));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_graceful_leader_shutdown_leaves_no_unknown_outcome() {
-    let mut cluster = Cluster::calm(3).start_all().await;
+    let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let mut proposals = Vec::new();
     for number in 0..200u8 {
@@ -186,7 +183,7 @@ async fn a_graceful_leader_shutdown_leaves_no_unknown_outcome() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_group_of_one_leads_itself_and_restarts_with_its_data() {
     let mut cluster = Cluster::start(1).await;
     assert_eq!(cluster.leader().await, 1);
@@ -202,9 +199,9 @@ async fn a_group_of_one_leads_itself_and_restarts_with_its_data() {
     assert!(cluster.group(1).lease_read().is_ok());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn the_leader_reports_the_progress_of_its_replicas() {
-    let cluster = Cluster::calm(3).start_all().await;
+    let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     cluster.write(leader, b"x").await.unwrap();
     cluster.all_applied(1).await;
@@ -230,7 +227,7 @@ async fn the_leader_reports_the_progress_of_its_replicas() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_state_machine_that_dies_ends_the_node() {
     let mut cluster = Cluster::new(1);
     cluster.poison = Some(Bytes::from_static(b"poison"));
@@ -249,7 +246,7 @@ async fn a_state_machine_that_dies_ends_the_node() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_graceful_shutdown_reports_no_fatal_error() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
@@ -257,6 +254,8 @@ async fn a_graceful_shutdown_reports_no_fatal_error() {
     let group = cluster.group(leader).clone();
     cluster.stop_node(leader).await;
     assert_eq!(*fatal.lock().unwrap(), None);
+    // The gate caches a positive decision for 1 ms, and the shutdown takes no simulated time.
+    sleep(Duration::from_millis(1)).await;
     assert_eq!(group.gate(WriteKind::Messages), Err(Refusal::Stopping));
     let refused = group
         .propose(Bytes::from_static(b"x"), WriteKind::Messages)
@@ -265,7 +264,7 @@ async fn a_graceful_shutdown_reports_no_fatal_error() {
     assert_eq!(refused, Err(ProposeError::Refused(Refusal::Stopping)));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn writes_are_refused_on_a_full_disk_and_above_the_size_limit() {
     let mut cluster = Cluster::new(1);
     let mut config = cluster.config(1);
@@ -296,9 +295,9 @@ async fn writes_are_refused_on_a_full_disk_and_above_the_size_limit() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn entries_of_megabytes_reach_every_node() {
-    let cluster = Cluster::calm(3).start_all().await;
+    let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     for number in 0..6u8 {
         cluster
@@ -310,15 +309,13 @@ async fn entries_of_megabytes_reach_every_node() {
     cluster.assert_all_the_same();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_late_node_joins_without_an_election() {
-    let mut cluster = Cluster::calm(3);
+    let mut cluster = Cluster::new(3);
     cluster.start_two_of_three().await;
     let leader = cluster.leader().await;
     cluster.write(leader, b"early").await.unwrap();
     let term = cluster.group(leader).view().borrow().term;
-    // Short timers give the joining node the chance to start an election.
-    cluster.timers = Timers::default();
     cluster.start_node(3).await;
     cluster.all_applied(1).await;
     cluster.write(leader, b"late").await.unwrap();
@@ -329,9 +326,9 @@ async fn a_late_node_joins_without_an_election() {
     eventually("the late node is ready", || view.borrow().ready).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_wiped_follower_resyncs_without_an_election() {
-    let mut cluster = Cluster::calm(3).start_all().await;
+    let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     for number in 0..50u8 {
         cluster.write(leader, &[number]).await.unwrap();
@@ -341,8 +338,6 @@ async fn a_wiped_follower_resyncs_without_an_election() {
     let wiped = leader % 3 + 1;
     cluster.stop_node(wiped).await;
     std::fs::remove_dir_all(cluster.config(wiped).dir).unwrap();
-    // Short timers give the joining node the chance to start an election.
-    cluster.timers = Timers::default();
     cluster.start_node(wiped).await;
     cluster.all_applied(50).await;
     cluster.write(leader, b"after").await.unwrap();
@@ -351,7 +346,7 @@ async fn a_wiped_follower_resyncs_without_an_election() {
     assert_eq!(cluster.group(leader).view().borrow().term, term);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_follower_that_restarts_still_honours_the_lease_it_had_confirmed() {
     let mut cluster = Cluster::new(3);
     let timers = Timers {
@@ -400,7 +395,7 @@ fn others(leader: u64) -> [u64; 2] {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn delayed_responses_do_not_renew_the_lease_of_a_deposed_leader() {
     let mut cluster = Cluster::new(3);
     cluster.timers.election_max = Duration::from_millis(600);
@@ -443,7 +438,7 @@ async fn delayed_responses_do_not_renew_the_lease_of_a_deposed_leader() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_leader_relies_on_no_follower_for_longer_than_its_lease() {
     let mut cluster = Cluster::new(3);
     cluster.timers.election_max = Duration::from_millis(3000);
@@ -489,14 +484,14 @@ async fn a_leader_relies_on_no_follower_for_longer_than_its_lease() {
 }
 
 /// For example, one configuration lists a host name and another its IP address.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn positions_agree_though_the_nodes_spell_their_peers_differently() {
-    let mut cluster = Cluster::calm(3);
+    let mut cluster = Cluster::new(3);
     for node in 1..=3 {
         let mut config = cluster.config(node);
         if node == 2 {
             for address in config.peers.values_mut() {
-                *address = address.replace("127.0.0.1", "127.1");
+                *address = address.replace("127.0.0.1", "localhost");
             }
         }
         cluster.start_node_with(node, config).await;
@@ -513,14 +508,12 @@ async fn positions_agree_though_the_nodes_spell_their_peers_differently() {
     assert_eq!(positions[0], positions[2]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_leader_counts_as_a_copy_only_when_its_own_disk_has_the_entry() {
-    let mut cluster = Cluster::calm(3);
-    for node in 1..=3 {
-        cluster.start_node(node).await;
-    }
+    let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
-    cluster.hanging[&leader].store(true, Ordering::SeqCst);
+    let write_ms = &cluster.disks[&leader].write_ms;
+    write_ms.store(1000, Ordering::SeqCst);
     let proposal = cluster.propose(leader, b"on two disks").await.unwrap();
     let done = timeout(PATIENCE, proposal.result()).await.unwrap().unwrap();
     let mut copies = cluster.group(leader).copies(done.id);
@@ -530,6 +523,6 @@ async fn a_leader_counts_as_a_copy_only_when_its_own_disk_has_the_entry() {
     }
     let own = timeout(Duration::from_millis(300), copies.next()).await;
     assert!(own.is_err(), "{own:?}");
-    cluster.hanging[&leader].store(false, Ordering::SeqCst);
+    write_ms.store(0, Ordering::SeqCst);
     assert_eq!(timeout(PATIENCE, copies.next()).await, Ok(Some(leader)));
 }

@@ -3,16 +3,14 @@
 use std::time::Duration;
 
 use crate::support::Cluster;
+use quorumlog_raft::env::seeded_tokio;
 use tokio::time::{Instant, sleep};
 
 const WRITES: usize = 100;
 
-#[tokio::test(start_paused = true)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_write_costs_each_follower_one_request() {
-    let mut cluster = Cluster::in_memory(3);
-    for node in 1..=3 {
-        cluster.start_node(node).await;
-    }
+    let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     // Let the election and the first commits finish.
     sleep(Duration::from_secs(1)).await;

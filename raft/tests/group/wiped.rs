@@ -5,18 +5,11 @@ use std::time::Duration;
 
 use crate::support::{Cluster, eventually};
 use quorumlog_raft::Role;
+use quorumlog_raft::env::seeded_tokio;
 use tokio::time::sleep;
 
 /// Observation period, long enough for several elections.
 const WATCHED: Duration = Duration::from_secs(10);
-
-async fn start() -> Cluster {
-    let mut cluster = Cluster::calm(3);
-    for node in 1..=3 {
-        cluster.start_node(node).await;
-    }
-    cluster
-}
 
 fn empty(cluster: &Cluster, node: u64) {
     std::fs::remove_dir_all(cluster.config(node).dir).unwrap();
@@ -55,9 +48,9 @@ async fn one_behind_and_one_wiped(cluster: &mut Cluster) -> (u64, u64, u64) {
     (full, lacks, wiped)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_wiped_node_does_not_elect_a_node_that_may_lack_acknowledged_entries() {
-    let mut cluster = start().await;
+    let mut cluster = Cluster::start(3).await;
     let (full, lacks, wiped) = one_behind_and_one_wiped(&mut cluster).await;
     cluster.start_node(lacks).await;
     cluster.start_node(wiped).await;
@@ -75,9 +68,9 @@ async fn a_wiped_node_does_not_elect_a_node_that_may_lack_acknowledged_entries()
     cluster.acknowledge(&[31]).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn the_bootstrap_flag_does_not_lift_the_restrictions_of_a_wiped_node() {
-    let mut cluster = start().await;
+    let mut cluster = Cluster::start(3).await;
     let (_, lacks, wiped) = one_behind_and_one_wiped(&mut cluster).await;
     cluster.start_node(lacks).await;
     let mut config = cluster.config(wiped);
@@ -87,9 +80,9 @@ async fn the_bootstrap_flag_does_not_lift_the_restrictions_of_a_wiped_node() {
     assert!(marked(&cluster, wiped));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_group_bootstraps_when_all_nodes_report_that_they_are_empty() {
-    let mut cluster = Cluster::calm(3);
+    let mut cluster = Cluster::new(3);
     cluster.start_node(1).await;
     cluster.start_node(2).await;
     assert_no_leader(&cluster).await;
@@ -101,9 +94,9 @@ async fn a_group_bootstraps_when_all_nodes_report_that_they_are_empty() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn two_wiped_nodes_of_three_do_not_bootstrap_a_new_group() {
-    let mut cluster = start().await;
+    let mut cluster = Cluster::start(3).await;
     let (full, lacks, wiped) = one_behind_and_one_wiped(&mut cluster).await;
     empty(&cluster, full);
     for node in [full, lacks, wiped] {
@@ -112,9 +105,9 @@ async fn two_wiped_nodes_of_three_do_not_bootstrap_a_new_group() {
     assert_no_leader(&cluster).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_wiped_node_stays_restricted_across_a_restart() {
-    let mut cluster = start().await;
+    let mut cluster = Cluster::start(3).await;
     let (full, lacks, wiped) = one_behind_and_one_wiped(&mut cluster).await;
     // This start creates the node's identity file, but gives it no data.
     cluster.start_node(wiped).await;

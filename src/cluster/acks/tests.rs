@@ -55,7 +55,7 @@ fn read(text: &str) -> ReplicaConfig {
 }
 
 /// The table records the behaviour of RocketMQ 5.5.0 and marks the rows in which this broker
-/// differs. `tests/integration/replication/truth_table.rs` checks the same rows against real
+/// differs. `tests/integration/replication/truth_table.rs` checks the same rows against running
 /// brokers.
 #[test]
 fn the_policy_matches_rocketmqs_truth_table() {

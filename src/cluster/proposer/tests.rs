@@ -115,7 +115,7 @@ fn in_ms(ms: u64) -> Instant {
     Instant::now() + Duration::from_millis(ms)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn writes_are_batched_only_while_the_in_flight_limit_is_reached() {
     let mut rig = rig();
     let mut alone = Vec::new();
@@ -143,7 +143,7 @@ async fn writes_are_batched_only_while_the_in_flight_limit_is_reached() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_batch_is_sealed_at_its_write_limit() {
     let mut rig = rig();
     let mut first = Vec::new();
@@ -172,7 +172,7 @@ async fn a_batch_is_sealed_at_its_write_limit() {
     assert_eq!(offsets, expected);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_refused_proposal_refuses_its_writes_and_frees_its_slot() {
     let mut rig = rig();
     *rig.log.refuse.lock() = Some(LogRefusal::NotLeader { leader: Some(2) });
@@ -186,7 +186,7 @@ async fn a_refused_proposal_refuses_its_writes_and_frees_its_slot() {
     assert_eq!(offset_of(receiver).await, 5);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_unknown_entry_makes_all_its_writes_unknown() {
     let mut rig = rig();
     let receiver = rig.submit("u");
@@ -198,7 +198,7 @@ async fn an_unknown_entry_makes_all_its_writes_unknown() {
     assert_eq!(refusal.to_string(), "leadership was lost");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_deadline_makes_a_proposed_write_unknown_and_refuses_a_queued_write() {
     let mut rig = rig();
     let patient = rig.submit("patient");
@@ -223,7 +223,7 @@ async fn a_deadline_makes_a_proposed_write_unknown_and_refuses_a_queued_write() 
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn writes_to_a_stuck_log_are_refused_at_their_deadline() {
     let mut rig = rig();
     *rig.log.stuck.lock() = true;
@@ -238,7 +238,7 @@ async fn writes_to_a_stuck_log_are_refused_at_their_deadline() {
     assert_eq!(offset_of(after).await, 3);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn writes_are_refused_as_busy_beyond_the_waiting_bytes() {
     let mut rig = rig();
     let mut taken = Vec::new();
@@ -258,7 +258,7 @@ async fn writes_are_refused_as_busy_beyond_the_waiting_bytes() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_oversized_write_is_refused_without_its_batch() {
     let mut rig = rig();
     let mut taken = Vec::new();
@@ -285,7 +285,7 @@ async fn an_oversized_write_is_refused_without_its_batch() {
     assert_eq!(offset_of(after).await, 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_command_waits_for_its_outcome() {
     let mut rig = rig();
     let deadline = in_ms(60_000);

@@ -513,7 +513,7 @@ fn a_broker_finds_its_node_id_in_controller_addr() {
         &text("10.0.0.6", addresses),
         &Variables::default(),
         "b.conf",
-        &|_| Some(3),
+        &|_: &Path| Some(3),
     );
     let known = known.unwrap().group;
     assert_eq!((known.node, &*known.peers[&3]), (3, "10.0.0.6:9878"));
@@ -529,7 +529,8 @@ fn a_broker_finds_its_node_id_in_controller_addr() {
         dir.path().display(),
         text("10.0.0.6", addresses)
     );
-    let read = |text: &str| Config::read(text, &Variables::default(), "b.conf", &|_| Some(1));
+    let read =
+        |text: &str| Config::read(text, &Variables::default(), "b.conf", &|_: &Path| Some(1));
     assert_eq!(
         read(&in_dir).unwrap_err().problem,
         "controllerAddr names 3 nodes, but this group has 2 voters"
@@ -609,7 +610,7 @@ fn no_key_is_in_two_tables() {
 
 #[test]
 fn a_missing_file_is_reported_with_its_path() {
-    let error = Config::load(Path::new("/no/such.conf"), "", &|_| None)
+    let error = Config::load(Path::new("/no/such.conf"), "", &|_: &Path| None)
         .unwrap_err()
         .to_string();
     assert!(
@@ -620,9 +621,9 @@ fn a_missing_file_is_reported_with_its_path() {
 
 #[test]
 fn the_example_files_load_without_a_warning() {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("conf");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../conf");
     let load = |name: &str| {
-        let config = Config::load(&dir.join(name), "", &|_| None).unwrap();
+        let config = Config::load(&dir.join(name), "", &|_: &Path| None).unwrap();
         assert_eq!(config.warnings, Vec::<String>::new(), "{name}");
         config
     };
@@ -652,7 +653,7 @@ fn all_errors_in_a_file_are_reported_together() {
     let path = dir.path().join("b.conf");
     let wrong = "listenPort=70000\nbrokerName=b\nslaveReadEnable=yes\nflushDiskType=MAYBE\n";
     std::fs::write(&path, wrong).unwrap();
-    let ConfigErrors(errors) = Config::load(&path, "", &|_| None).unwrap_err();
+    let ConfigErrors(errors) = Config::load(&path, "", &|_: &Path| None).unwrap_err();
     let lines: Vec<_> = errors.iter().map(|error| error.line).collect();
     assert_eq!(lines.len(), 3, "{errors:?}");
     for line in [1, 3, 4] {
@@ -661,7 +662,7 @@ fn all_errors_in_a_file_are_reported_together() {
     // Removing the invalid line makes `dLegerSelfId` missing, which is not a second error.
     let text = GROUP.replace("dLegerSelfId=n0", "dLegerSelfId=n9");
     std::fs::write(&path, text).unwrap();
-    let ConfigErrors(errors) = Config::load(&path, "", &|_| None).unwrap_err();
+    let ConfigErrors(errors) = Config::load(&path, "", &|_: &Path| None).unwrap_err();
     assert_eq!(errors.len(), 1, "{errors:?}");
 }
 
@@ -670,7 +671,7 @@ fn only_comments_may_be_in_another_encoding() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let load = |text: &[u8]| {
         std::fs::write(&file, text).unwrap();
-        Config::load(file.path(), "", &|_| None)
+        Config::load(file.path(), "", &|_: &Path| None)
     };
     // In GBK the second byte of a character may be a backslash.
     assert_eq!(

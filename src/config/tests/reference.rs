@@ -100,14 +100,14 @@ fn page() -> String {
 
 #[test]
 fn the_configuration_reference_is_up_to_date() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/configuration.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/configuration.md");
     if std::env::var_os("UPDATE_DOCS").is_some() {
         std::fs::write(&path, page()).unwrap();
     }
     assert!(
         std::fs::read_to_string(&path).unwrap() == page(),
         "docs/configuration.md is stale. Run: \
-         UPDATE_DOCS=1 cargo test -p quorumlog --lib configuration_reference"
+         UPDATE_DOCS=1 cargo test --lib configuration_reference"
     );
 }
 

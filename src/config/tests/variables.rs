@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
+use std::path::Path;
 
 use crate::config::{Config, ConfigErrors, Variables, keys};
 
@@ -11,7 +12,7 @@ fn variables(lines: &str) -> Variables {
 }
 
 fn load(text: &str, lines: &str) -> Result<Config, ConfigErrors> {
-    Config::read_all(text, &variables(lines), "b.conf", &|_| None)
+    Config::read_all(text, &variables(lines), "b.conf", &|_: &Path| None)
 }
 
 #[test]
@@ -66,7 +67,7 @@ fn ambiguous_variables_are_errors() {
     }
     let value = OsString::from_vec(b"\xd6\xf7".to_vec());
     let invalid = Variables::of([("QUORUMLOG_LOG_FILE".into(), value)]);
-    let errors = Config::read_all("", &invalid, "b.conf", &|_| None).unwrap_err();
+    let errors = Config::read_all("", &invalid, "b.conf", &|_: &Path| None).unwrap_err();
     assert!(
         errors
             .to_string()

@@ -1,8 +1,6 @@
 //! Access control: every endpoint as seen by an untrusted address, and clients behind a load
 //! balancer.
 
-use quorumlog_chaos::cluster::Network;
-
 use super::routes::{prepared, valid};
 use super::*;
 
@@ -75,58 +73,33 @@ async fn walk(connect: impl AsyncFn(&Server, Listener) -> Client) {
     group.shutdown().await;
 }
 
-async fn behind(port: SocketAddr, header: &[u8]) -> Client {
-    let mut client = Client::connect(port).await;
-    client.stream.set_nodelay(true).unwrap();
+/// Connects from `from` and sends `header` in pieces.
+async fn behind(server: &Server, from: SocketAddr, listener: Listener, header: &[u8]) -> Client {
+    let mut client = server.connect(from, listener);
     for piece in header.chunks(5) {
         client.stream.write_all(piece).await.unwrap();
+        tokio::task::yield_now().await;
     }
     client
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn an_untrusted_client_behind_a_local_load_balancer_has_no_admin_rights() {
     let header = b"PROXY TCP4 203.0.113.9 127.0.0.1 4000 10911\r\n";
-    walk(async |server, listener| behind(open_port(&server.router, listener).await, header).await)
-        .await;
+    walk(async |server, listener| behind(server, LOCAL_CALLER, listener, header).await).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs root"]
-async fn an_untrusted_client_in_another_network_namespace_has_no_admin_rights() {
-    let network = Network::create(1).unwrap();
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
+async fn an_untrusted_client_on_another_machine_has_no_admin_rights() {
+    // A dual-stack socket reports an IPv4 client with an IPv4-mapped address.
+    let from = "[::ffff:203.0.113.9]:4000".parse().unwrap();
     for spoofed in ["", "PROXY TCP4 127.0.0.1 127.0.0.1 4000 10911\r\n"] {
-        walk(async |server, listener| {
-            let socket = network.nodes[0]
-                .run(|| Ok(std::net::TcpListener::bind("[::]:0")?))
-                .unwrap();
-            let address = (Network::address(0), socket.local_addr().unwrap().port());
-            let stream = network
-                .clients
-                .run(|| Ok(std::net::TcpStream::connect(address)?))
-                .unwrap();
-            socket
-                .set_nonblocking(true)
-                .and(stream.set_nonblocking(true))
-                .unwrap();
-            tokio::spawn(serve(
-                TcpListener::from_std(socket).unwrap(),
-                listener,
-                server.router.clone(),
-                gateway(&server.router),
-            ));
-            let mut stream = TcpStream::from_std(stream).unwrap();
-            stream.write_all(spoofed.as_bytes()).await.unwrap();
-            Client {
-                stream,
-                ..server.client().await
-            }
-        })
-        .await;
+        walk(async |server, listener| behind(server, from, listener, spoofed.as_bytes()).await)
+            .await;
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_proxy_header_sets_the_client_address_only_from_a_trusted_load_balancer() {
     let v2 = |rest: &[u8]| [b"\r\n\r\n\0\r\nQUIT\n", rest].concat();
     // Each case: the PROXY header, the client address in it, and the response code of an admin
@@ -158,7 +131,7 @@ async fn a_proxy_header_sets_the_client_address_only_from_a_trusted_load_balance
         ))
         .await;
         for (header, address, wanted) in &cases {
-            let mut client = behind(server.listener, header).await;
+            let mut client = behind(&server, LOCAL_CALLER, Listener::Broker, header).await;
             client.heartbeat("c1", "t", "*").await;
             let peer = server
                 .node
@@ -181,7 +154,13 @@ async fn a_proxy_header_sets_the_client_address_only_from_a_trusted_load_balance
                 .await;
             assert_eq!(reply.header.code, *wanted, "{address}");
         }
-        let mut garbled = behind(server.listener, b"PROXY TCP4 me you\r\n").await;
+        let mut garbled = behind(
+            &server,
+            LOCAL_CALLER,
+            Listener::Broker,
+            b"PROXY TCP4 me you\r\n",
+        )
+        .await;
         assert!(
             timeout(TIMEOUT, garbled.stream.read_u8())
                 .await

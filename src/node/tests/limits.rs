@@ -9,10 +9,10 @@ fn lock(client: &str, group: &str) -> String {
     )
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_lock_needs_a_short_client_id_and_an_existing_group() {
     let server = Server::start().await;
-    let mut client = server.client().await;
+    let mut client = server.client();
     client.topic("t").await;
     client.heartbeat("c1", "t", "*").await;
 
@@ -35,10 +35,10 @@ async fn a_lock_needs_a_short_client_id_and_an_existing_group() {
     server.node.cluster.group.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn oversized_fields_are_rejected_without_affecting_other_requests() {
     let server = Server::start().await;
-    let mut client = server.client().await;
+    let mut client = server.client();
     client.topic("t").await;
     let long = "x".repeat(7 * 1024 * 1024);
     let attributes = format!("+message.type={long}");

@@ -1,5 +1,6 @@
 //! In-process tests of a complete single-voter node, driven through its client ports. This file has
-//! the test server, a minimal client, and the tests of a consumer's life cycle.
+//! the test server, a minimal client, and the tests of a consumer's life cycle. The node's files
+//! and ports are in memory.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -8,9 +9,10 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use quorumlog_raft::WriteKind;
-use quorumlog_raft::env::Env;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use quorumlog_raft::env::faulty::FaultyFiles;
+use quorumlog_raft::env::memory::{LOCAL_CALLER, MemoryNet};
+use quorumlog_raft::env::{Env, Ports, seeded_tokio};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout};
 
@@ -23,6 +25,7 @@ use crate::cluster::endpoint::{Audience, Endpoint, Endpoints, Placement};
 use crate::cluster::request::{PeerReply, ReplyTo, Request};
 use crate::cluster::router::Router;
 use crate::config::{BrokerRole, Config, MembershipConfig};
+use crate::node::listeners::client_ports;
 use crate::node::{self, RunningNode, StartOptions};
 use crate::protocol::codes::request as code;
 use crate::protocol::frame::{Frame, Reply, encode_request};
@@ -35,16 +38,24 @@ use crate::server::remoting::{Encoder, Origin, kind_of};
 /// Timeout for events that must happen.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-fn config(dir: &std::path::Path, lines: &str) -> Config {
+const DIR: &str = "/data";
+
+/// Parses `lines` as the configuration of a node with small segments and without an HTTP port.
+fn parse(lines: &str) -> Config {
     let text = format!(
-        "brokerIP1=127.0.0.1\nstorePathRootDir={}\n{lines}",
-        dir.display()
+        "brokerIP1=127.0.0.1\nbindAddress=127.0.0.1\nmetricsExporterType=DISABLE\n\
+         storePathRootDir={DIR}\n{lines}"
     );
     let mut config = Config::parse(&text, "test.conf").unwrap();
-    config.broker_name = "b".into();
-    config.timers.recall = true;
     config.disk_reserve = 0;
     config.segment_bytes = 1 << 20;
+    config
+}
+
+fn config(lines: &str) -> Config {
+    let mut config = parse(lines);
+    config.broker_name = "b".into();
+    config.timers.recall = true;
     config.role = Some(BrokerRole::Master);
     config.group = MembershipConfig {
         name: "b".into(),
@@ -55,13 +66,10 @@ fn config(dir: &std::path::Path, lines: &str) -> Config {
     config
 }
 
-/// Returns the options of a node in this process. The node may outlive its temporary directory, so
-/// a fatal error must not end the process.
-fn options(open_ports: bool) -> StartOptions {
+/// Returns the options of a node whose fatal error does not end the process.
+fn options() -> StartOptions {
     StartOptions {
-        open_ports,
         on_fatal: Box::new(|reason| eprintln!("{reason}")),
-        adjust_raft: Box::new(|raft| raft.listen = "127.0.0.1:0".into()),
         ..StartOptions::default()
     }
 }
@@ -69,10 +77,8 @@ fn options(open_ports: bool) -> StartOptions {
 struct Server {
     node: Arc<Node>,
     router: Arc<Router<Node>>,
-    listener: SocketAddr,
-    naming: SocketAddr,
+    net: MemoryNet,
     _running: RunningNode,
-    _dir: tempfile::TempDir,
 }
 
 impl Server {
@@ -81,18 +87,15 @@ impl Server {
     }
 
     async fn with(lines: &str) -> Server {
-        let dir = tempfile::tempdir().unwrap();
-        let config = config(dir.path(), lines);
-        let options = options(false);
-        let running = node::start(config, Env::real(), options).await.unwrap();
+        let net = MemoryNet::default();
+        let env = Env::in_memory(FaultyFiles::new(1), &net);
+        let running = node::start(config(lines), env, options()).await.unwrap();
         let router = running.router().clone();
         let server = Server {
-            listener: open_port(&router, Listener::Broker).await,
-            naming: open_port(&router, Listener::NameServer).await,
             node: router.node.clone(),
             router,
+            net,
             _running: running,
-            _dir: dir,
         };
         until("the node is leader", || {
             let cluster = &server.node.cluster;
@@ -116,8 +119,15 @@ impl Server {
             .unwrap()
     }
 
-    async fn client(&self) -> Client {
-        Client::connect(self.listener).await
+    /// Connects a local client to the broker port.
+    fn client(&self) -> Client {
+        self.connect(LOCAL_CALLER, Listener::Broker)
+    }
+
+    fn connect(&self, from: SocketAddr, listener: Listener) -> Client {
+        let mut ports = client_ports(&self.node.config).into_iter();
+        let (_, port, _) = ports.find(|(.., kind)| *kind == listener).unwrap();
+        Client::new(self.net.dial(from, &format!("127.0.0.1:{port}")).unwrap())
     }
 
     /// Passes a request to the router as if it had waited for a leader, and returns the response.
@@ -139,18 +149,6 @@ impl Server {
             other => panic!("expected a response from the leader: {other:?}"),
         }
     }
-}
-
-fn gateway(router: &Router<Node>) -> Arc<Gateway> {
-    let (access, limits) = (&router.node.config.access, &router.node.cluster.limits);
-    Arc::new(Gateway::for_test(access.clone(), limits.clone()))
-}
-
-async fn open_port(router: &Arc<Router<Node>>, listener: Listener) -> SocketAddr {
-    let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = socket.local_addr().unwrap();
-    tokio::spawn(serve(socket, listener, router.clone(), gateway(router)));
-    address
 }
 
 async fn until(what: &str, mut condition: impl FnMut() -> bool) {
@@ -175,7 +173,7 @@ fn encoded(code: i32, opaque: i32, fields: &[(&str, &str)], body: &str) -> Bytes
 }
 
 struct Client {
-    stream: TcpStream,
+    stream: DuplexStream,
     buffer: BytesMut,
     opaque: i32,
     /// Consumer groups named in the `NOTIFY_CONSUMER_IDS_CHANGED` requests received so far.
@@ -183,9 +181,9 @@ struct Client {
 }
 
 impl Client {
-    async fn connect(to: SocketAddr) -> Client {
+    fn new(stream: DuplexStream) -> Client {
         Client {
-            stream: TcpStream::connect(to).await.unwrap(),
+            stream,
             buffer: BytesMut::new(),
             opaque: 0,
             notifications: Vec::new(),
@@ -331,11 +329,11 @@ fn pulled(frame: &Frame) -> (i32, i64, Vec<i64>) {
     (frame.header.code, next.unwrap_or(-1), offsets.collect())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_consumer_joins_pulls_waits_commits_and_leaves() {
     let server = Server::start().await;
-    let mut consumer = server.client().await;
-    let mut producer = server.client().await;
+    let mut consumer = server.client();
+    let mut producer = server.client();
     producer.topic("t").await;
 
     // The first heartbeat creates the group and its retry topic before the response is sent.
@@ -441,10 +439,10 @@ async fn a_consumer_joins_pulls_waits_commits_and_leaves() {
 
 /// A Java program that sends the same `Message` object twice intends two messages, although both
 /// have the same `UNIQ_KEY`.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_message_that_is_sent_again_is_stored_again() {
     let server = Server::start().await;
-    let mut producer = server.client().await;
+    let mut producer = server.client();
     producer.topic("t").await;
     let key = "UNIQ_KEY\u{1}7F000001000118B4AAC20000000000\u{2}";
     for _ in 0..10 {
@@ -458,10 +456,10 @@ async fn a_message_that_is_sent_again_is_stored_again() {
     server.node.cluster.group.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn topic_configurations_are_returned_in_pages() {
     let server = Server::start().await;
-    let mut client = server.client().await;
+    let mut client = server.client();
     client.topic("t").await;
     // TBW102 is the last system topic that the node creates.
     let store = &server.node.store;
@@ -495,10 +493,10 @@ async fn topic_configurations_are_returned_in_pages() {
     server.node.cluster.group.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn consumers_are_notified_of_group_changes_and_lock_queues_exclusively() {
     let server = Server::start().await;
-    let (mut one, mut two) = (server.client().await, server.client().await);
+    let (mut one, mut two) = (server.client(), server.client());
     one.topic("t").await;
     one.heartbeat("c1", "t", "*").await;
     two.heartbeat("c2", "t", "*").await;
@@ -548,10 +546,10 @@ async fn consumers_are_notified_of_group_changes_and_lock_queues_exclusively() {
     server.node.cluster.group.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn queue_offsets_timestamps_and_routes_can_be_queried() {
     let server = Server::start().await;
-    let mut client = server.client().await;
+    let mut client = server.client();
     client.topic("t").await;
     for code in [code::GET_MAX_OFFSET, code::GET_MIN_OFFSET] {
         assert_eq!(
@@ -580,12 +578,12 @@ async fn queue_offsets_timestamps_and_routes_can_be_queried() {
         .call(code::GET_EARLIEST_MSG_STORETIME, &queue, "")
         .await;
     let time = earliest.header.ext.required_i64("timestamp").unwrap();
-    let now = Env::real().clock.wall_ms();
-    assert!((now - time).abs() < 60_000, "{time}");
+    let now = server.node.cluster.group.env().clock.wall_ms();
+    assert!((now - time).abs() < 100, "{time}");
     let unknown = code::UPDATE_CONSUMER_OFFSET;
     assert_eq!(client.offset(unknown, &[("commitOffset", "1")]).await.0, 26);
 
-    let mut naming = Client::connect(server.naming).await;
+    let mut naming = server.connect(LOCAL_CALLER, Listener::NameServer);
     let mut route = async |topic: &str| {
         let reply = naming
             .call(code::GET_ROUTEINFO_BY_TOPIC, &[("topic", topic)], "")
@@ -624,7 +622,7 @@ static SLOW_READ: [Endpoint<Node>; 1] = [Endpoint::read(
 )];
 
 /// Models a read that waits for the disk while another node is elected.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_slow_read_is_rejected_if_the_node_is_no_longer_leader() {
     let server = Server::start().await;
     let cluster = server.node.cluster.clone();
@@ -636,7 +634,17 @@ async fn a_slow_read_is_rejected_if_the_node_is_no_longer_leader() {
         |_, _| {},
         Duration::ZERO,
     );
-    let mut client = Client::connect(open_port(&router, Listener::Broker).await).await;
+    let address = "127.0.0.1:2";
+    let port = server.net.bind(address.parse().unwrap()).unwrap();
+    let (access, limits) = (&server.node.config.access, &server.node.cluster.limits);
+    let gateway = Arc::new(Gateway::for_test(access.clone(), limits.clone()));
+    tokio::spawn(serve(
+        port.listen().unwrap(),
+        Listener::Broker,
+        router,
+        gateway,
+    ));
+    let mut client = Client::new(server.net.dial(LOCAL_CALLER, address).unwrap());
     let asked = client.ask(code::GET_TOPIC_CONFIG, &[], "").await;
     READ_STARTED.notified().await;
     server.node.cluster.group.shutdown().await;
@@ -645,10 +653,10 @@ async fn a_slow_read_is_rejected_if_the_node_is_no_longer_leader() {
     assert_eq!(reply.header.code, 2, "{:?}", reply.header.remark);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_blank_setting_restores_the_value_from_the_file() {
     let server = Server::with("fileReservedTime=500").await;
-    let mut client = server.client().await;
+    let mut client = server.client();
     for blank in ["", " ", r"\u0020", r"\t"] {
         for (value, hours) in [("600", 600), (blank, 500)] {
             let text = format!("fileReservedTime={value}");

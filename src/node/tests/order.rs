@@ -1,4 +1,6 @@
 //! Ordering of pipelined writes on one connection: the later request takes effect last.
+//!
+//! The races run on real time, because only the multi-threaded scheduler reorders tasks.
 
 use super::*;
 
@@ -22,7 +24,7 @@ fn commit(opaque: i32, offset: i64, out: &mut BytesMut) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn the_second_of_two_pipelined_offset_commits_wins() {
     let server = Server::start().await;
-    let mut client = server.client().await;
+    let mut client = server.client();
     client.topic("t").await;
     client.heartbeat("c1", "t", "*").await;
     for round in 0..ROUNDS {
@@ -50,7 +52,7 @@ async fn the_second_of_two_pipelined_offset_commits_wins() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_commit_is_not_undone_by_those_of_earlier_pulls() {
     let server = Server::start().await;
-    let mut client = server.client().await;
+    let mut client = server.client();
     client.topic("t").await;
     client.heartbeat("c1", "t", "*").await;
     client.send("t", "A").await;
@@ -90,7 +92,7 @@ fn lock(code: i32, client: &str, flag: i32, out: &mut BytesMut) {
 async fn a_pipelined_unlock_and_lock_leave_the_queue_locked() {
     const ONE_WAY: i32 = 2;
     let server = Server::start().await;
-    let mut client = server.client().await;
+    let mut client = server.client();
     client.topic("t").await;
     client.heartbeat("c1", "t", "*").await;
     for round in 0..ROUNDS {
@@ -109,10 +111,10 @@ async fn a_pipelined_unlock_and_lock_leave_the_queue_locked() {
     server.node.cluster.group.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn unregistering_a_consumer_releases_its_locks() {
     let server = Server::start().await;
-    let mut client = server.client().await;
+    let mut client = server.client();
     client.topic("t").await;
     client.heartbeat("c1", "t", "*").await;
     let mut frames = BytesMut::new();
@@ -130,7 +132,7 @@ async fn unregistering_a_consumer_releases_its_locks() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_pipelined_create_and_delete_leave_no_topic() {
     let server = Server::start().await;
-    let mut client = server.client().await;
+    let mut client = server.client();
     for round in 0..ROUNDS {
         let mut made = SentExt::new();
         for (name, value) in [
@@ -171,10 +173,10 @@ async fn a_pipelined_create_and_delete_leave_no_topic() {
     server.node.cluster.group.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_delayed_pull_does_not_overwrite_a_newer_offset() {
     let server = Server::start().await;
-    let mut client = server.client().await;
+    let mut client = server.client();
     client.topic("t").await;
     client.heartbeat("c1", "t", "*").await;
     client.send("t", "A").await;

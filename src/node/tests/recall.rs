@@ -9,13 +9,13 @@ use crate::api::Refusal;
 use crate::cluster::endpoint::{Handler, Prepared};
 use crate::protocol::names::TIMER_TOPIC;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_recall_of_a_message_moved_by_retention_is_busy_and_succeeds_on_retry() {
     const RECALL: i32 = code::RECALL_MESSAGE;
     let keys =
         "fileReservedBytes=1048576\ncleanResourceInterval=100\ncleanFileForciblyEnable=false";
     let server = Server::with(keys).await;
-    let (node, mut client) = (&*server.node, server.client().await);
+    let (node, mut client) = (&*server.node, server.client());
     client.topic("t").await;
     let (name, handle) = message_reference(RECALL, &mut client).await.unwrap();
     let fields = [("topic", "t"), (name, &handle)];
@@ -29,16 +29,12 @@ async fn a_recall_of_a_message_moved_by_retention_is_busy_and_succeeds_on_retry(
     let Handler::ReadThenWrite(prepare, answer) = route.unwrap().handler else {
         panic!("a recall reads first");
     };
-    // The first recall has read the message. The second recall waits for a blocking thread.
+    // The first recall has read the message. The second recall starts its read on a runtime
+    // that does not run yet.
     let Ok(Prepared::Write(recall)) = prepare(node, &request).await else {
         panic!("the timer message should be pending");
     };
-    let busy = Builder::new_current_thread()
-        .max_blocking_threads(1)
-        .build()
-        .unwrap();
-    let (free, freed) = oneshot::channel::<()>();
-    busy.spawn_blocking(|| freed.blocking_recv());
+    let busy = Builder::new_current_thread().build().unwrap();
     let mut reading = prepare(node, &request);
     {
         let _entered = busy.enter();
@@ -65,9 +61,9 @@ async fn a_recall_of_a_message_moved_by_retention_is_busy_and_succeeds_on_retry(
     });
     let (recall, written) = receiver.await.unwrap();
     let answered = answer(node, &request, &recall, written.unwrap().outcome);
-    drop(free);
+    let read = std::thread::spawn(move || busy.block_on(tokio::task::yield_now()));
+    read.join().unwrap();
     let refusals = [answered.err(), reading.await.err()];
-    busy.shutdown_background();
     let is_busy = |refusal: &_| matches!(refusal, Some(Refusal::Busy(_)));
     assert!(refusals.iter().all(is_busy), "{refusals:?}");
     assert_eq!(node.store.pending_timers(), 1);

@@ -209,7 +209,7 @@ fn valid_of_tools(code: i32) -> Option<(Vec<(&'static str, &'static str)>, Strin
 /// Starts a node with topic `t`, one message and consumer group `g`, and connects a client.
 pub(super) async fn prepared() -> (Server, Client) {
     let server = Server::start().await;
-    let mut client = server.client().await;
+    let mut client = server.client();
     client.topic("t").await;
     client.heartbeat("c1", "t", "*").await;
     client.send("t", "A").await;
@@ -292,7 +292,7 @@ fn all() -> Vec<(i32, &'static str, &'static Endpoint<Node>)> {
     rows
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn every_write_is_retried_when_leadership_changes_between_admission_and_append() {
     let (server, mut client) = prepared().await;
     let mut writes = 0;
@@ -332,7 +332,7 @@ async fn every_write_is_retried_when_leadership_changes_between_admission_and_ap
     server.node.cluster.group.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn every_malformed_request_gets_a_response_and_every_error_a_remark() {
     let (server, mut client) = prepared().await;
     let texts = [

@@ -4,7 +4,6 @@
 //! clients must therefore close their connections and reject new ones, so that they move on.
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +12,7 @@ use futures_util::FutureExt;
 use hyper::server::conn::http2::Builder;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::net::{TcpListener, TcpStream};
+use quorumlog_raft::env::{ClientListener, ClientSocket};
 use tokio::sync::{Mutex, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -48,11 +47,11 @@ const START_TIME: Duration = Duration::from_secs(3);
 pub(crate) struct Port {
     /// Dropping the sender makes the task return the socket.
     is_starting: oneshot::Sender<()>,
-    rejecting: JoinHandle<TcpListener>,
+    rejecting: JoinHandle<Box<dyn ClientListener>>,
 }
 
 impl Port {
-    pub(crate) fn new(socket: TcpListener) -> Port {
+    pub(crate) fn new(socket: Box<dyn ClientListener>) -> Port {
         let (is_starting, mut started) = oneshot::channel();
         let rejecting = tokio::spawn(async move {
             loop {
@@ -78,9 +77,9 @@ impl Port {
         };
         let (node, service) = (router.node.clone(), Service::new(router));
         let is_open = watch::Sender::new(false);
-        let run = |stream, peer, permit| {
+        let run = |socket, permit| {
             let (service, is_open) = (service.clone(), is_open.subscribe());
-            run_connection(stream, peer, permit, service, gateway.clone(), is_open)
+            run_connection(socket, permit, service, gateway.clone(), is_open)
         };
         tokio::select! {
             biased;
@@ -142,8 +141,7 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Paced {
 }
 
 async fn run_connection(
-    stream: TcpStream,
-    peer: SocketAddr,
+    socket: ClientSocket,
     mut permit: Permit,
     service: Arc<Service>,
     gateway: Arc<Gateway>,
@@ -156,7 +154,7 @@ async fn run_connection(
             () = node.stopping() => {}
         }
     });
-    let opening = open(stream, peer, Protocol::Grpc, &gateway, &mut permit);
+    let opening = open(socket, Protocol::Grpc, &gateway, &mut permit);
     let opened = tokio::select! {
         biased;
         () = &mut must_close => return,

@@ -3,8 +3,10 @@ use std::sync::atomic::Ordering;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use quorumlog_raft::env::Env;
+use quorumlog_raft::env::real::bound_socket;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, DuplexStream, duplex, split};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};
 
@@ -52,10 +54,14 @@ fn gateway(limits: &[(Resource, u64)]) -> Gateway {
     Gateway::for_test(Default::default(), Arc::new(limits))
 }
 
-async fn open_port(gateway: Gateway) -> (SocketAddr, Arc<Echo>) {
-    let bound = bind("127.0.0.1:0".parse().unwrap(), "listenPort").unwrap();
-    let listener = bound.listen().unwrap();
+async fn listen() -> (Box<dyn ClientListener>, SocketAddr) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
+    (Box::new(listener), address)
+}
+
+async fn open_port(gateway: Gateway) -> (SocketAddr, Arc<Echo>) {
+    let (listener, address) = listen().await;
     let echo = Arc::new(Echo::default());
     tokio::spawn(serve_with(listener, echo.clone(), Arc::new(gateway)));
     (address, echo)
@@ -228,53 +234,63 @@ async fn a_listener_enforces_its_connection_limit() {
     }
 }
 
-#[tokio::test]
-async fn an_idle_connection_is_closed_also_in_the_middle_of_a_frame() {
-    let (address, echo) = open_port(Gateway {
-        idle_max: Duration::from_millis(100),
-        ..gateway(&[])
-    })
-    .await;
-    let mut idle = TcpStream::connect(address).await.unwrap();
-    let mut half = TcpStream::connect(address).await.unwrap();
-    let bytes = request(10, 1, 0, b"never ends");
-    half.write_all(&bytes[..bytes.len() - 1]).await.unwrap();
-    assert_closed(&mut idle).await;
-    assert_closed(&mut half).await;
-    assert_eq!(echo.seen.load(Ordering::SeqCst), 0);
-    // The handler never sees a connection that sent no bytes.
-    wait_until(|| echo.closed.load(Ordering::SeqCst) == 1).await;
+/// Serves one connection in memory, so that a test can run on paused time.
+fn connect_in_memory(echo: &Arc<Echo>) -> DuplexStream {
+    let (ours, theirs) = duplex(1 << 16);
+    let (read, write) = split(theirs);
+    let socket = ClientSocket {
+        read: Box::new(read),
+        write: Box::new(write),
+        peer: "127.0.0.1:1".parse().unwrap(),
+        descriptor: None,
+    };
+    let (echo, gateway) = (echo.clone(), gateway(&[]));
+    let owner = Owner::of_address(socket.peer.ip());
+    let permit = gateway.limits.connections.acquire(owner, 1).unwrap();
+    tokio::spawn(async move { run_connection(socket, echo, &gateway, permit).await });
+    ours
 }
 
-#[tokio::test]
+/// Returns the whole seconds until the server closes the connection.
+async fn seconds_until_closed(mut stream: impl AsyncRead + Unpin) -> u64 {
+    let (begun, mut replies) = (Instant::now(), Vec::new());
+    let ended = timeout(Duration::from_secs(1000), stream.read_to_end(&mut replies)).await;
+    ended.expect("the connection is closed").unwrap();
+    begun.elapsed().as_secs()
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_connection_is_closed_also_in_the_middle_of_a_frame() {
+    let echo = Arc::new(Echo::default());
+    assert_eq!(seconds_until_closed(connect_in_memory(&echo)).await, 120);
+    let mut half = connect_in_memory(&echo);
+    let bytes = request(10, 1, 0, b"never ends");
+    half.write_all(&bytes[..bytes.len() - 1]).await.unwrap();
+    assert_eq!(seconds_until_closed(half).await, 120);
+    assert_eq!(echo.seen.load(Ordering::SeqCst), 0);
+    // The handler never sees a connection that sent no bytes.
+    assert_eq!(echo.closed.load(Ordering::SeqCst), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_frame_that_trickles_in_times_out() {
-    let idle_max = Duration::from_secs(1);
-    let (address, echo) = open_port(Gateway {
-        idle_max,
-        ..gateway(&[])
-    })
-    .await;
-    let stream = TcpStream::connect(address).await.unwrap();
-    let (mut read, mut write) = stream.into_split();
+    let echo = Arc::new(Echo::default());
+    let (read, mut write) = split(connect_in_memory(&echo));
     // Two complete frames come first. Each frame has its own timeout.
     for opaque in 0..2 {
         write.write_all(&request(10, opaque, 0, b"")).await.unwrap();
-        sleep(idle_max / 2).await;
+        sleep(Duration::from_secs(100)).await;
     }
-    let trickle = tokio::spawn(async move {
-        let endless = request(10, 3, 0, &[7; 10_000]);
-        for byte in endless.iter() {
-            if write.write_all(&[*byte]).await.is_err() {
+    tokio::spawn(async move {
+        for byte in request(10, 3, 0, &[7; 10_000]) {
+            if write.write_all(&[byte]).await.is_err() {
                 return;
             }
-            sleep(idle_max / 20).await;
+            sleep(Duration::from_secs(1)).await;
         }
     });
-    let mut replies = Vec::new();
-    let ended = timeout(Duration::from_secs(30), read.read_to_end(&mut replies)).await;
-    assert!(ended.is_ok(), "single bytes keep the connection open");
+    assert_eq!(seconds_until_closed(read).await, 120);
     assert_eq!(echo.seen.load(Ordering::SeqCst), 2);
-    trickle.abort();
 }
 
 #[test]
@@ -349,10 +365,9 @@ async fn a_client_that_does_not_read_stops_being_read() {
 
 #[tokio::test]
 async fn the_error_for_a_port_in_use_names_its_key() {
-    let taken = bind("127.0.0.1:0".parse().unwrap(), "listenPort").unwrap();
-    let taken = taken.listen().unwrap();
-    let address = taken.local_addr().unwrap();
-    let error = bind(address, "listenPort").unwrap_err();
+    let (_taken, address) = listen().await;
+    let bound = bind(&*Env::real().ports, address, "listenPort");
+    let error = bound.err().expect("the port is in use");
     assert!(
         error.contains("listenPort") && error.contains("another process"),
         "{error}"
@@ -362,10 +377,10 @@ async fn the_error_for_a_port_in_use_names_its_key() {
 /// A node that is replaying a long log must not keep clients waiting.
 #[tokio::test]
 async fn a_bound_port_refuses_connections_until_it_listens() {
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = free.local_addr().unwrap();
-    drop(free);
-    let bound = bind(address, "listenPort").unwrap();
+    // This socket never listens. It keeps other tests from taking the port.
+    let reserved = bound_socket("127.0.0.1:0".parse().unwrap()).unwrap();
+    let address = reserved.local_addr().unwrap();
+    let bound = bind(&*Env::real().ports, address, "listenPort").unwrap();
     let refused = TcpStream::connect(address).await.unwrap_err();
     assert_eq!(refused.kind(), std::io::ErrorKind::ConnectionRefused);
     let _listener = bound.listen().unwrap();
@@ -389,9 +404,7 @@ impl Handler for Costly {
 #[tokio::test]
 async fn expensive_requests_do_not_starve_other_tasks() {
     const REQUESTS: usize = 100;
-    let address = "127.0.0.1:0".parse().unwrap();
-    let listener = bind(address, "listenPort").unwrap().listen().unwrap();
-    let address = listener.local_addr().unwrap();
+    let (listener, address) = listen().await;
     let costly = Arc::new(Costly(AtomicUsize::new(0)));
     tokio::spawn(serve_with(listener, costly.clone(), Arc::new(gateway(&[]))));
     let mut stream = TcpStream::connect(address).await.unwrap();

@@ -1,10 +1,9 @@
 //! The lifecycle of one remoting connection: identification, serving and cleanup.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::TcpStream;
+use quorumlog_raft::env::ClientSocket;
 use tokio::time::timeout;
 
 use super::activity::Activity;
@@ -23,13 +22,12 @@ const READY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Serves one connection until it closes. This task reads requests, and a second task writes
 /// replies.
 pub(in crate::server) async fn run_connection(
-    stream: TcpStream,
-    peer: SocketAddr,
+    socket: ClientSocket,
     handler: Arc<dyn Handler>,
     gateway: &Gateway,
     mut permit: Permit,
 ) {
-    let opening = open(stream, peer, Protocol::Remoting, gateway, &mut permit);
+    let opening = open(socket, Protocol::Remoting, gateway, &mut permit);
     let opened = tokio::select! {
         biased;
         opened = timeout(gateway.idle_max, opening) => opened,

@@ -342,7 +342,7 @@ fn assignment(AssignmentResponse { mode, queues }: AssignmentResponse) -> Reply 
 }
 
 /// Returns the request code, the header fields and the body of a request to a client.
-pub fn command(command: ServerCommand) -> (i32, SentExt, Bytes) {
+pub(super) fn command(command: ServerCommand) -> (i32, SentExt, Bytes) {
     let mut ext = SentExt::new();
     match command {
         ServerCommand::ConsumersChanged { group } => {

@@ -15,6 +15,5 @@ pub use self::decode::decode;
 pub(crate) use self::decode::kind_of;
 pub use self::dispatch::{Origin, dispatch};
 pub(crate) use self::encode::Encoder;
-pub use self::encode::command as encode_command;
 #[cfg(test)]
 pub(crate) use self::encode::response_code;

@@ -18,6 +18,7 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quorumlog_raft::env::real::bound_socket;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -104,14 +105,15 @@ async fn accept(socket: TcpListener, site: Arc<Site>) {
         {
             oldest.abort();
         }
-        if keeps_descriptor_reserve(&stream) {
+        if keeps_descriptor_reserve(stream.as_raw_fd()) {
             open.push_back(tokio::spawn(serve(stream, client, site.clone())));
         }
     }
 }
 
 async fn serve(stream: TcpStream, address: SocketAddr, site: Arc<Site>) {
-    let Ok(Ok(transport)) = timeout(HEADER_TIMEOUT, Acceptor::transport(&stream)).await else {
+    let mut stream = BufReader::with_capacity(1, stream);
+    let Ok(Ok(transport)) = timeout(HEADER_TIMEOUT, Acceptor::transport(&mut stream)).await else {
         return;
     };
     let visitor = |is_node| Visitor {
@@ -122,7 +124,7 @@ async fn serve(stream: TcpStream, address: SocketAddr, site: Arc<Site>) {
     match transport {
         Transport::Plain => serve_http(stream, visitor(false), site).await,
         Transport::Tls => {
-            if let Ok(Accepted { stream, is_node }) = site.accept_tls(stream).await {
+            if let Ok(Accepted { stream, is_node }) = site.accept_tls(Box::new(stream)).await {
                 serve_http(stream, visitor(is_node), site).await;
             }
         }

@@ -11,9 +11,9 @@ use std::time::UNIX_EPOCH;
 
 use hyper::http::uri::Authority;
 use hyper::{Method, Request, Response, StatusCode, header};
+use quorumlog_raft::env::PeerStream;
 use serde::Serialize;
 use serde_json::{Value, json};
-use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 
 use super::cluster::OtherGroups;
@@ -99,7 +99,10 @@ impl Site {
     }
 
     /// Performs a TLS handshake, within the node's time budget for clients.
-    pub(super) async fn accept_tls(&self, stream: TcpStream) -> std::io::Result<Accepted> {
+    pub(super) async fn accept_tls(
+        &self,
+        stream: Box<dyn PeerStream>,
+    ) -> std::io::Result<Accepted> {
         let handshake = self.tls.accept(stream);
         match self.node.get() {
             Some(node) => node.cluster.limits.pacer.paced(handshake).await,

@@ -1,7 +1,7 @@
 //! Enforces the structure of the source tree, as `docs/architecture.md` describes it.
 
 mod rules;
-mod sources;
+pub mod sources;
 mod tests;
 
 use std::path::Path;

@@ -1,9 +1,10 @@
-//! Nodes with wrong system clocks. These fixtures need the package `faketime`.
+//! Nodes with wrong system clocks. On real processes, they need the package `faketime`.
 
 use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use quorumlog_chaos::cluster::WallClock;
+pub use quorumlog_chaos::simulator::wall_ms as real_ms;
 use quorumlog_chaos::wire::{Connection, Message, Pull, Record, SendOptions};
 
 use super::pair::until;
@@ -14,12 +15,6 @@ pub const HOUR_MS: i64 = 3_600_000;
 pub const PROBES: &str = "probes";
 /// The largest error of group wall time that a test accepts, in ms. The broker tolerates 1 s.
 const ERROR_MAX_MS: i64 = 2_000;
-
-/// Returns the real time in ms since the Unix epoch.
-pub fn real_ms() -> i64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.expect("a clock after 1970").as_millis() as i64
-}
 
 /// Creates a system clock that is `ahead_ms` ahead of the real time.
 pub fn clock(file: &Path, ahead_ms: i64) -> WallClock {

@@ -11,7 +11,7 @@ use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
 use quorumlog::protocol::grpc::{self, Code, Content, PATH_PREFIX, Resource, Status};
-use tokio::net::TcpStream;
+use quorumlog_chaos::simulator;
 use tonic::body::Body;
 
 use super::pair::until;
@@ -103,12 +103,11 @@ impl Client {
     }
 
     pub async fn try_connect(to: SocketAddr, id: &str) -> Option<Client> {
-        let client = Client::over(TcpStream::connect(to).await.ok()?, id).await?;
+        let client = Client::over(simulator::connect(to).await.ok()?, id).await?;
         client.open("Probe", stream::empty()).await.map(|_| client)
     }
 
-    pub async fn over(stream: TcpStream, id: &str) -> Option<Client> {
-        stream.set_nodelay(true).ok()?;
+    pub async fn over(stream: impl simulator::Stream + 'static, id: &str) -> Option<Client> {
         let (sender, connection) = handshake(TokioExecutor::new(), TokioIo::new(stream))
             .await
             .ok()?;
@@ -128,11 +127,8 @@ impl Client {
 
     /// Signs all calls at the current time.
     pub fn signed(self, user: &str, password: &str) -> Client {
-        self.signed_at(
-            user,
-            password,
-            &chrono::Utc::now().format("%Y%m%dT%H%M%SZ").to_string(),
-        )
+        let now = chrono::DateTime::from_timestamp_millis(simulator::wall_ms()).unwrap();
+        self.signed_at(user, password, &now.format("%Y%m%dT%H%M%SZ").to_string())
     }
 
     pub fn signed_at(self, user: &str, password: &str, date: &str) -> Client {

@@ -1,5 +1,6 @@
 //! Test fixtures: a cluster of broker processes on loopback, built on `quorumlog_chaos::cluster`.
 //!
+//! The processes are simulated in a test that is marked [`simulated`], and real in any other test.
 //! The methods panic on errors. The files of a failed test are kept for inspection.
 
 pub mod clocks;
@@ -15,21 +16,32 @@ use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorumlog_chaos::checker::{self, Options, Report};
 use quorumlog_chaos::cluster::{self, ClusterError, Placement, Site, newest_leader};
 use quorumlog_chaos::history::Recorder;
 use quorumlog_chaos::wire::{Connection, Pull, Record, Route};
 use quorumlog_chaos::workload::{Drainer, Node, Producers, Readers};
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::Instant;
+
+/// Makes an `async fn` a test on virtual time: `#[apply(simulated)]`. See
+/// [`quorumlog_sim::scripted`].
+macro_rules! simulated {
+    ($(#[$attribute:meta])* async fn $name:ident() $body:block) => {
+        $(#[$attribute])*
+        #[test]
+        fn $name() {
+            let path = concat!(module_path!(), "::", stringify!($name));
+            let (_, name) = path.split_once("::").expect("the crate's name");
+            quorumlog_sim::scripted::test(name, || Box::pin(async $body));
+        }
+    };
+}
+pub(crate) use {macro_rules_attribute::apply, simulated};
 
 /// The broker name of every cluster.
 pub const BROKER: &str = cluster::BROKER;
-
-/// Number of clusters that may run at a time. With more, timing depends on the machine's load.
-const CLUSTERS_MAX: u32 = 2;
-pub static CLUSTERS: Semaphore = Semaphore::const_new(CLUSTERS_MAX as usize);
 
 /// Timeout for a topic's route to appear. It is generous, because test machines are busy.
 const ROUTED_WITHIN: Duration = Duration::from_secs(30);
@@ -48,8 +60,6 @@ pub struct Setup {
     pub nodes: usize,
     /// Configuration keys that are added to the default ones, or replace them.
     pub overrides: Vec<(String, String)>,
-    /// Whether other clusters must wait while this cluster runs.
-    pub exclusive: bool,
 }
 
 impl Default for Setup {
@@ -57,23 +67,28 @@ impl Default for Setup {
         let setup = Setup {
             nodes: 3,
             overrides: Vec::new(),
-            exclusive: false,
         };
         setup.with("autoCreateTopicEnable", "true")
     }
 }
 
 impl Setup {
-    /// Keeps other clusters from running at the same time, for tests that depend on timing.
-    pub fn exclusive(mut self) -> Setup {
-        self.exclusive = true;
-        self
-    }
-
     /// Applies [`SLOW_ELECTIONS`], for tests that need one leader throughout.
     pub fn with_slow_elections(self) -> Setup {
         let with = |setup: Setup, (key, value)| setup.with(key, value);
         SLOW_ELECTIONS.into_iter().fold(self, with)
+    }
+
+    /// Replaces the DLedger keys of a group of three by those of controller mode. The nodes get the
+    /// same `controllerAddr`, and each node claims one of its addresses.
+    pub fn in_controller_mode(self, port: u16) -> Setup {
+        let addresses = format!("127.0.0.1:{port};127.0.0.2:{port};127.0.0.3:{port}");
+        self.with("enableControllerMode", "true")
+            .with("controllerAddr", &addresses)
+            .with("enableDLegerCommitLog", "")
+            .with("dLegerGroup", "")
+            .with("dLegerPeers", "")
+            .with("dLegerSelfId", "")
     }
 
     pub fn with(mut self, key: &str, value: &str) -> Setup {
@@ -86,7 +101,6 @@ impl Setup {
 pub struct Cluster {
     processes: cluster::Cluster,
     dir: Option<tempfile::TempDir>,
-    _permit: SemaphorePermit<'static>,
 }
 
 /// Exposes the read-only methods of the harness's cluster.
@@ -127,8 +141,6 @@ impl Cluster {
 
     /// Writes the configuration files, but starts no node.
     pub async fn prepare(setup: Setup) -> Cluster {
-        let permits = if setup.exclusive { CLUSTERS_MAX } else { 1 };
-        let permit = CLUSTERS.acquire_many(permits).await.expect("never closed");
         let dir = tempfile::Builder::new()
             .prefix("quorumlog-test-")
             .tempdir()
@@ -142,7 +154,6 @@ impl Cluster {
         Cluster {
             processes: done(cluster::Cluster::prepare(&site, &setup)),
             dir: Some(dir),
-            _permit: permit,
         }
     }
 

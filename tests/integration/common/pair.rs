@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorumlog_chaos::cluster::ServerProcess;
 
 use quorumlog_chaos::wire::{Connection, Message, SendOptions, SendOutcome, Topic};
 use rustix::process::Signal;
 use tempfile::TempDir;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::free_port;
 
@@ -43,6 +43,12 @@ pub fn conf(name: &str) -> String {
         .join("tests/conf")
         .join(name);
     std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+}
+
+/// Returns RocketMQ's example file for controller mode, with free ports and with placeholders.
+pub fn controller_file() -> String {
+    let file = conf("07-controller.conf").replace("9878", &free_port().to_string());
+    format!("{file}brokerName={BROKER}\nlistenPort=LISTEN\nstorePathRootDir=STORE\n")
 }
 
 /// Returns RocketMQ's example file of a master (`broker_id` 0) or a slave, with placeholders.
@@ -253,6 +259,17 @@ impl Pair {
         }
     }
 
+    /// Waits until broker `at` serves as the master with `count` replicas in sync, including itself.
+    pub async fn until_in_sync(&self, at: usize, count: usize) {
+        until("the replicas are in sync", async || {
+            let table = self.connect(at).await.runtime_info().await;
+            let table = table.unwrap_or_default();
+            table.get("inSyncReplicas") == Some(&count.to_string())
+                && table.get("raftReady").is_some_and(|ready| ready == "true")
+        })
+        .await;
+    }
+
     /// Edits a broker's configuration file to make it a master or a slave.
     pub fn set_master(&self, at: usize, is_master: bool) {
         let file = &self.brokers[at].file;
@@ -426,6 +443,12 @@ pub async fn send_with(to: &Connection, topic: &str, key: &str, waits: bool) -> 
         }
         other => panic!("{key}: {other:?}"),
     }
+}
+
+/// Repeats a send until enough replicas are in sync for `SEND_OK`.
+pub async fn until_stored(to: &Connection, topic: &str) {
+    let is_stored = async || send(to, topic, "again").await == Some(0);
+    until("a send returns SEND_OK", is_stored).await;
 }
 
 /// Waits until the slave with the data directory `store` has recorded the loss of its master. A slave

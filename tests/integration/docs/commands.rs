@@ -2,9 +2,9 @@
 //!
 //! Each line of an `sh` code block is one command. The two Cargo commands are not run by Cargo:
 //!
-//! - `cargo run --release -- ARGS` starts the binary in the background. `--base-port` is added, so
-//!   that the group cannot collide with other tests or with a developer's own group.
-//! - `cargo test` would recurse, so the test only checks that `.ci/run` runs the same command.
+//! - `cargo run -- ARGS` starts the binary in the background. `--base-port` is added, so that the
+//!   group cannot collide with other tests or with a developer's own group.
+//! - `cargo test` would recurse, so the test only checks that CI runs the same command.
 
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
@@ -14,7 +14,6 @@ use std::time::{Duration, Instant};
 use pulldown_cmark::{CodeBlockKind, Event, Parser, Tag, TagEnd};
 
 use super::{read, root};
-use crate::common::CLUSTERS;
 use crate::common::demo_group::DemoGroup;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_quorumlog");
@@ -82,41 +81,34 @@ impl DemoGroup {
     }
 }
 
-/// Runs the commands of a page in order, and returns the output of the last shell command.
-fn run_page(page: &str) -> String {
-    let (mut group, mut output) = (None, String::new());
-    for command in shell_commands(page) {
-        if let Some(arguments) = command.strip_prefix("cargo run --release -- ") {
-            group = Some(DemoGroup::start(arguments));
-        } else if command.starts_with("cargo test") {
-            let script = read(&root().join(".ci/run"));
-            let mut lines = script.lines().map(|line| line.replace(" --locked", ""));
-            assert!(
-                lines.any(|line| line == command),
-                ".ci/run does not run `{command}`"
-            );
-        } else {
-            output = group.as_ref().expect("a running group").run(&command);
-        }
-    }
-    assert!(group.is_some(), "{page} does not start a group");
-    output
-}
-
-#[tokio::test]
-async fn the_commands_of_the_readmes_and_the_tutorial_work() {
-    let _permit = CLUSTERS
-        .acquire()
-        .await
-        .expect("the semaphore is never closed");
+#[test]
+fn the_translations_have_the_same_commands() {
     for page in ["README", "docs/getting-started", "docs/migration"] {
         let [english, chinese] =
             ["md", "zh-CN.md"].map(|end| shell_commands(&format!("{page}.{end}")));
         assert_eq!(chinese, english, "{page}");
     }
-    run_page("README.md");
+}
+
+#[test]
+fn the_commands_of_the_readme_and_the_tutorial_work() {
+    let tutorial = shell_commands("docs/getting-started.md");
+    let [start, test] = &shell_commands("README.md")[..] else {
+        panic!("the README must have two commands");
+    };
+    let table = read(&root().join(".ci/suites.tsv")).replace(" --locked", "");
+    let row = format!("\tgate\tshell\t{test}\n");
+    assert!(table.contains(&row), "the gate does not run `{test}`");
+
+    // The tutorial begins with the README's first command, and then uses the binary that it built.
+    assert_eq!(
+        tutorial[..2],
+        [start.as_str(), r#"export PATH="$PWD/target/debug:$PATH""#]
+    );
+    let group = DemoGroup::start(start.strip_prefix("cargo run -- ").expect(start));
+    let outputs = Vec::from_iter(tutorial[2..].iter().map(|command| group.run(command)));
     // The last command reads the topic after the leader was killed.
-    let messages = run_page("docs/getting-started.md");
+    let messages = outputs.last().expect("more commands");
     for body in ["one", "two", "three", "four"] {
         assert!(messages.contains(body), "{body} is missing:\n{messages}");
     }

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use quorumlog_sim::scripted::is_real_time;
+
 use super::player::Difference;
 
 /// An expected difference. Unlisted differences fail the test.
@@ -14,7 +16,7 @@ struct Expected {
     what: &'static [&'static str],
     /// The reason, worded exactly as in `docs/protocol.md`.
     why: &'static str,
-    /// Whether the difference must occur in each listed scenario.
+    /// Whether the difference must occur in each listed scenario on real time too.
     is_certain: bool,
 }
 
@@ -305,7 +307,8 @@ pub fn check(found: &[Difference]) {
     for (at, expected) in EXPECTED.iter().enumerate() {
         for scenario in expected.scenarios {
             for what in expected.what {
-                if expected.is_certain && !seen.contains(&(at, scenario, what)) {
+                let is_required = expected.is_certain || !is_real_time();
+                if is_required && !seen.contains(&(at, scenario, what)) {
                     let request = expected.request;
                     problems.push(format!("{scenario}: {request}: no longer: {what}"));
                 }

@@ -12,13 +12,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::BytesMut;
+use quorumlog_chaos::simulator::{Stream, connect, wall_ms};
 use quorumlog_chaos::wire::{Frame, HeaderKind, split};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use quorumlog_sim::scripted::is_real_time;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -48,7 +48,8 @@ const SHORT_HOLD_MS: i64 = 1000;
 /// Response timeout: the longest recorded long poll, plus a margin for busy machines.
 const REPLY_WITHIN: Duration = Duration::from_secs(40);
 const PUSH_WITHIN: Duration = Duration::from_secs(5);
-/// Time allowed for the commit in a pull, which is stored after the pull's response.
+/// Real time allowed for the commit in a pull, which is stored after the pull's response, and for a
+/// timer. On virtual time, a query for the commit is repeated only once.
 const COMMITTED_WITHIN: Duration = Duration::from_secs(5);
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
@@ -245,7 +246,11 @@ impl<'a> Player<'a> {
             // RocketMQ delivers the timers of one second together.
             _ => what == "body: 2 messages, here 1",
         };
-        while found.iter().any(may_come) && begun.elapsed() < COMMITTED_WITHIN {
+        let within = match request.code {
+            QUERY_OFFSET if !is_real_time() => LOOK_AGAIN,
+            _ => COMMITTED_WITHIN,
+        };
+        while found.iter().any(may_come) && begun.elapsed() < within {
             tokio::time::sleep(LOOK_AGAIN).await;
             self.wire(&line.conn)
                 .write(&request.encode(&BTreeMap::new()))
@@ -334,23 +339,17 @@ fn with_timer_moved(request: &Request) -> Option<String> {
     Some(properties.replace(time, &moved.to_string()))
 }
 
-fn wall_ms() -> i64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    now.expect("a clock after 1970").as_millis() as i64
-}
-
 /// One connection, with a task that reads from it.
 struct Wire {
-    writer: OwnedWriteHalf,
+    writer: WriteHalf<Box<dyn Stream>>,
     inbox: Arc<Inbox>,
     reader: JoinHandle<()>,
 }
 
 impl Wire {
     async fn open(address: SocketAddr) -> Wire {
-        let stream = TcpStream::connect(address).await.expect("a connection");
-        stream.set_nodelay(true).expect("an open socket");
-        let (read, writer) = stream.into_split();
+        let stream = connect(address).await.expect("a connection");
+        let (read, writer) = tokio::io::split(stream);
         let inbox = Arc::new(Inbox::default());
         let reader = tokio::spawn(receive(read, inbox.clone()));
         Wire {
@@ -392,7 +391,7 @@ impl Drop for Wire {
     }
 }
 
-async fn receive(mut read: OwnedReadHalf, inbox: Arc<Inbox>) {
+async fn receive(mut read: ReadHalf<Box<dyn Stream>>, inbox: Arc<Inbox>) {
     let mut buffer = BytesMut::new();
     loop {
         match read.read_buf(&mut buffer).await {

@@ -4,20 +4,22 @@
 use std::sync::Arc;
 
 use quorumlog_chaos::wire::Frame;
+use quorumlog_sim::scripted::is_real_time;
 use tokio::task::JoinSet;
 
 use super::player::{Servers, play};
 use super::{differences, transcript};
-use crate::common::{Cluster, Setup};
+use crate::common::{Cluster, Setup, apply, simulated};
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn responses_match_the_rocketmq_recordings() {
-    // Long election timeouts prevent a leader change on a busy machine.
-    let setup = Setup::default()
-        .exclusive()
-        .with("brokerClusterName", "GoldenCluster")
-        .with("raftElectionTimeoutMin", "2000")
-        .with("raftElectionTimeoutMax", "4000");
+    let mut setup = Setup::default().with("brokerClusterName", "GoldenCluster");
+    if is_real_time() {
+        // Long election timeouts prevent a leader change on a busy machine.
+        setup = setup
+            .with("raftElectionTimeoutMin", "2000")
+            .with("raftElectionTimeoutMax", "4000");
+    }
     let cluster = Cluster::start_with(setup).await;
     let leader = cluster.leader().await;
     let followers = cluster.followers().await;

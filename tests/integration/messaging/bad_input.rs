@@ -1,54 +1,29 @@
-//! Malformed input on real sockets. Each case gets an error response or a closed connection, other
-//! clients are unaffected, and the server's memory stays bounded.
+//! Malformed input. Each case gets an error response or a closed connection, other clients are
+//! unaffected, and the server's memory stays bounded.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use futures_util::{StreamExt, stream};
 use quorumlog_chaos::rng::Rng;
+use quorumlog_chaos::wire::malformed::{self, Malformed};
 use quorumlog_chaos::wire::{
-    Connection, Frame, HeaderKind, Message, Pull, SendForm, SendOptions, SendOutcome, WireError,
-    batch_body, code,
+    Connection, Frame, Message, Pull, Reaction, SendForm, SendOptions, SendOutcome, WireError,
+    batch_body, code, poke,
 };
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 
 use super::semantics::send;
-use crate::common::{Cluster, Setup};
+use crate::common::{Cluster, Setup, apply, simulated};
 
 const TOPIC: &str = "bad_input";
 const PATIENCE: Duration = Duration::from_secs(10);
+const CLOSED_WITHIN: Duration = Duration::from_millis(100);
 /// Allowed growth of a node's resident memory during a test, in bytes.
 const GROWTH_MAX: u64 = 96 * 1024 * 1024;
-
-/// The server's reaction to some input.
-#[derive(Debug, PartialEq)]
-enum Reaction {
-    Closed,
-    Replied,
-}
-
-/// Sends bytes and waits for a response or for the connection to close. With `hang_up`, the write
-/// half is closed, so that the server cannot wait for the rest of a frame.
-async fn poke(to: SocketAddr, bytes: &[u8], hang_up: bool) -> Reaction {
-    let mut stream = TcpStream::connect(to).await.expect("the server listens");
-    // The server may close the connection during the write.
-    let _closed = stream.write_all(bytes).await;
-    if hang_up {
-        let _closed = stream.shutdown().await;
-    }
-    let mut answer = [0; 1024];
-    let read = tokio::time::timeout(PATIENCE, stream.read(&mut answer)).await;
-    match read {
-        Ok(Ok(0) | Err(_)) => Reaction::Closed,
-        Ok(Ok(_)) => Reaction::Replied,
-        Err(_) => panic!(
-            "neither an answer nor an end after {PATIENCE:?}: {:?} ...",
-            &bytes[..bytes.len().min(40)]
-        ),
-    }
-}
 
 /// A well-behaved client that sends and pulls continuously, and must see no errors.
 struct Healthy {
@@ -94,117 +69,33 @@ impl Healthy {
     }
 }
 
-pub fn frame(kind: u8, header: &[u8], body: &[u8]) -> Vec<u8> {
-    let mut out = Vec::new();
-    out.extend(((4 + header.len() + body.len()) as u32).to_be_bytes());
-    out.extend((u32::from(kind) << 24 | header.len() as u32).to_be_bytes());
-    out.extend(header);
-    out.extend(body);
-    out
-}
-
-/// Returns byte sequences that cannot be the start of a valid request.
-fn broken_frames() -> Vec<Vec<u8>> {
-    let mut cases: Vec<Vec<u8>> = Vec::new();
-    for length in [
-        0,
-        1,
-        2,
-        3,
-        (1 << 24) + 1,
-        1 << 30,
-        (1 << 31) - 1,
-        1 << 31,
-        u32::MAX,
-    ] {
-        let mut bytes = u32::to_be_bytes(length).to_vec();
-        bytes.extend([0; 32]);
-        cases.push(bytes);
-    }
-    // A header longer than its frame.
-    for (length, header) in [(4, 1), (8, 5), (100, 97), (100, 0x00ff_ffff)] {
-        let mut bytes = u32::to_be_bytes(length).to_vec();
-        bytes.extend(u32::to_be_bytes(header));
-        bytes.resize(4 + length as usize, b'{');
-        cases.push(bytes);
-    }
-    let valid = br#"{"code":105,"extFields":{"topic":"t"},"flag":0,"language":"JAVA","opaque":1,"version":477}"#;
-    cases.extend((2..=255).map(|kind| frame(kind, valid, b"")));
-    for header in [
-        &b""[..],
-        b"{",
-        b"null",
-        b"[]",
-        b"\"code\"",
-        b"{}",
-        b"{\"code\":}",
-        b"{\"code\":{}}",
-        b"{\"code\":1e400,\"opaque\":1}",
-        b"{\"code\":105,\"opaque\":[],\"flag\":0}",
-        b"{\"code\":105,\"extFields\":7,\"opaque\":1}",
-        b"\xff\xfe\xfd",
-        b"{\"code\":105,\"remark\":\"\xff\xff\",\"opaque\":1}",
-    ] {
-        cases.push(frame(0, header, b""));
-    }
-    let deep = [b"{\"code\":105,\"x\":".to_vec(), vec![b'['; 200_000]].concat();
-    cases.push(frame(0, &deep, b""));
-    // A binary header whose length fields exceed its size.
-    let mut binary = vec![0, 105, 0, 1, 221, 0, 0, 0, 1, 0, 0, 0, 0];
-    binary.extend(u32::MAX.to_be_bytes());
-    binary.extend(u32::MAX.to_be_bytes());
-    cases.push(frame(1, &binary, b""));
-    cases.push(frame(1, &binary[..10], b""));
-    cases.push(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n".to_vec());
-    cases.push([&[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3][..], &[7; 512]].concat());
-    cases
-}
-
-#[tokio::test(flavor = "multi_thread")]
+/// The scenario `malformed-frames` sends the same input to real processes, and checks their memory.
+#[apply(simulated)]
 async fn malformed_frames_affect_only_their_own_connection() {
-    // The healthy client does not retry, so its sends must be able to wait for an election.
-    let cluster = Cluster::start_with(Setup::default().with("writeHoldTimeout", "2000")).await;
+    let cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 1).await;
     let at = cluster.leader().await;
     let healthy = Healthy::start(cluster.connect(at).await);
-    let before = cluster.resident(at);
     for to in [cluster.address(at), cluster.name_server(at)] {
-        for bytes in broken_frames() {
-            // A lenient server may parse some of these and return an error. It must never hang.
-            poke(to, &bytes, true).await;
-        }
-        let mut rng = Rng::new(7);
-        for _ in 0..4 {
-            let mut noise = vec![0; 1 << 20];
-            rng.fill(&mut noise);
-            poke(to, &noise, true).await;
-        }
-        send_all_prefixes(to).await;
-    }
-    // An invalid length closes the connection immediately, without waiting for more input.
-    for bytes in broken_frames().iter().take(9) {
-        let reaction = poke(cluster.address(at), bytes, false).await;
-        assert_eq!(reaction, Reaction::Closed, "{:?}", &bytes[..4]);
+        let cases = stream::iter(malformed::all(&mut Rng::new(7)));
+        let send = async |case: Malformed| {
+            let reaction = poke(to, &case.bytes, !case.hopeless, CLOSED_WITHIN).await;
+            let may_reply = !case.hopeless && !case.what.contains("request cut at");
+            match reaction.expect("the server listens") {
+                Reaction::Closed => {}
+                Reaction::Replied if may_reply => {}
+                reaction => panic!("{}: {reaction:?}", case.what),
+            }
+        };
+        cases.for_each_concurrent(16, send).await;
     }
     healthy.end().await;
-    let grown = cluster.resident(at).saturating_sub(before);
-    assert!(grown < GROWTH_MAX, "grew by {} MiB", grown >> 20);
-}
-
-/// Sends every proper prefix of a valid request.
-async fn send_all_prefixes(to: SocketAddr) {
-    let message = Message::new(TOPIC, 0, "cut", &b"never stored"[..]);
-    for kind in [HeaderKind::Json, HeaderKind::Binary] {
-        let whole = SendOptions::default().request(&message).encode(kind);
-        for len in 0..whole.len() {
-            let reaction = poke(to, &whole[..len], true).await;
-            assert_eq!(reaction, Reaction::Closed, "cut at {len}");
-        }
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore]
 async fn announced_lengths_take_no_memory() {
+    // The healthy client does not retry, so its sends must be able to wait for an election.
     let cluster = Cluster::start_with(Setup::default().with("writeHoldTimeout", "2000")).await;
     cluster.create_topic(TOPIC, 1).await;
     let at = cluster.leader().await;
@@ -294,7 +185,7 @@ fn wrong_fields() -> Vec<(&'static str, Frame)> {
     cases
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn invalid_fields_get_an_error_and_the_connection_stays_open() {
     let cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 1).await;

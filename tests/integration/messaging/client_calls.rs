@@ -11,7 +11,7 @@ use tokio::join;
 use super::semantics::send;
 use crate::common::pair::until;
 use crate::common::requests::consumer_list;
-use crate::common::{BROKER, Cluster, Setup};
+use crate::common::{BROKER, Cluster, Setup, apply, simulated};
 
 const TOPIC: &str = "relay";
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -81,7 +81,7 @@ fn reset(timestamp: i64) -> Frame {
     reset.with("timestamp", timestamp)
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_reply_reaches_its_requester_once_wherever_the_two_are_connected() {
     let cluster = Cluster::start().await;
     let reply_to = |id| {
@@ -121,7 +121,7 @@ async fn a_reply_reaches_its_requester_once_wherever_the_two_are_connected() {
     assert_eq!(second.server_request(Duration::ZERO).await, None);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn an_admin_tool_reaches_a_consumer_on_another_node() {
     let (cluster, consumer) = start(Setup::default(), false).await;
     let tool = cluster.connect_leader().await;
@@ -158,16 +158,11 @@ async fn an_admin_tool_reaches_a_consumer_on_another_node() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_reset_survives_stale_commits_and_a_failover_until_the_consumer_applies_it() {
-    let (mut cluster, mut consumer) = start(Setup::default(), false).await;
+    let (mut cluster, consumer) = start(Setup::default(), false).await;
     let from = |offset| Pull::new("g", TOPIC, 0, offset);
     let leader = cluster.leader().await;
-    // The consumer's node must survive, even if it has won an election in the meantime.
-    if consumer.peer() == cluster.address(leader) {
-        consumer = cluster.connect((leader + 1) % 3).await;
-        introduce(&consumer).await;
-    }
     let tool = cluster.connect(leader).await;
     let held = Pull {
         suspend: Some(Duration::from_secs(30)),
@@ -206,11 +201,11 @@ async fn a_reset_survives_stale_commits_and_a_failover_until_the_consumer_applie
     assert_eq!(consumer.consumer_offset("g", TOPIC, 0).await, Ok(Some(2)));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_client_side_reset_is_pushed_to_consumers() {
     let setup = Setup::default().with("useServerSideResetOffset", "false");
-    // Only the leader pushes the offsets, so the consumer's node must remain the leader.
-    let (_cluster, consumer) = start(setup.with_slow_elections(), true).await;
+    // Only the leader pushes the offsets.
+    let (_cluster, consumer) = start(setup, true).await;
     consumer
         .commit_offset("g", TOPIC, 0, 1)
         .await
@@ -231,7 +226,7 @@ async fn a_client_side_reset_is_pushed_to_consumers() {
     assert_eq!(pulled.expect("found").records.len(), 3);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_pop_after_a_reset_returns_acknowledged_and_invisible_messages() {
     let (_cluster, consumer) = start(Setup::default(), true).await;
     for _ in 0..2 {

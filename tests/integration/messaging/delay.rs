@@ -1,11 +1,16 @@
 //! Delayed messages: bursts, changed delay levels, and changed topics.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorumlog_chaos::wire::{Connection, Message, Pull, SendOptions, Topic};
+use quorumlog_chaos::wire::{Connection, Message, Pull, Topic};
+use tokio::time::Instant;
 
-use crate::common::{Cluster, Setup, read_at_least};
+use super::assert_elapsed;
+use super::semantics::send;
+use crate::common::clocks::store;
+use crate::common::pair::until;
+use crate::common::{Cluster, Setup, apply, read_at_least, simulated};
 
 const TOPIC: &str = "delayed";
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -22,51 +27,23 @@ fn message(key: &str, level: u32) -> Message {
     Message::new(TOPIC, 0, key, key.to_owned()).with_property("DELAY", &level.to_string())
 }
 
-/// Retries a send until it is stored. A new leader needs a moment to create the delay queues.
-async fn send_first(leader: &Connection, message: &Message) {
-    let begun = Instant::now();
-    loop {
-        let outcome = leader.send(message, &SendOptions::default()).await;
-        if outcome.stored().is_some() {
-            return;
-        }
-        assert!(begun.elapsed() < PATIENCE, "{outcome:?}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-}
-
 /// Delivery must not be limited to one batch per polling interval.
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn a_burst_of_due_messages_is_delivered_promptly() {
-    const MESSAGES: usize = 12_000;
-    const AT_A_TIME: usize = 250;
-    const DELAY: Duration = Duration::from_secs(5);
-    let cluster = Cluster::start_with(setup("5s")).await;
+    // Six batches, which would take five more intervals of 50 ms.
+    const MESSAGES: i64 = 3_000;
+    let cluster = Cluster::start_with(setup("1s")).await;
     cluster.create_topic(TOPIC, 1).await;
     let leader = cluster.connect_leader().await;
-    send_first(&leader, &message("first", 1)).await;
-    for first in (0..MESSAGES).step_by(AT_A_TIME) {
-        let sends = (first..first + AT_A_TIME).map(|number| {
-            let leader = &leader;
-            async move {
-                let message = message(&format!("m{number}"), 1);
-                let outcome = leader.send(&message, &SendOptions::default()).await;
-                assert!(outcome.stored().is_some(), "{number}: {outcome:?}");
-            }
-        });
-        join_all(sends).await;
+    store(&leader, &message("first", 1)).await;
+    let begun = Instant::now();
+    for first in (0..MESSAGES).step_by(1_000) {
+        let send = async |number| send(&leader, &message(&format!("m{number}"), 1)).await;
+        join_all((first..first + 1_000).map(send)).await;
     }
-    // At 32 messages every 50 ms it would take twice as long.
-    let deadline = Instant::now() + DELAY + Duration::from_secs(9);
-    loop {
-        let delivered = leader.max_offset(TOPIC, 0).await;
-        if delivered == Ok(1 + MESSAGES as i64) {
-            return;
-        }
-        assert!(Instant::now() < deadline, "delivered: {delivered:?}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let is_delivered = async || leader.max_offset(TOPIC, 0).await == Ok(1 + MESSAGES);
+    until("all messages are delivered", is_delivered).await;
+    assert_elapsed(begun, 1_000..=1_150);
 }
 
 /// Restarts the only node with different delay levels.
@@ -76,15 +53,15 @@ async fn restart_with(cluster: &mut Cluster, levels: &str) -> Connection {
     cluster.connect_leader().await
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn delay_levels_can_be_added_and_removed() {
     let mut cluster = Cluster::start_with(setup("1s 10m")).await;
     cluster.create_topic(TOPIC, 1).await;
     let leader = cluster.connect_leader().await;
-    send_first(&leader, &message("of a level that goes", 2)).await;
+    store(&leader, &message("of a level that goes", 2)).await;
 
     let leader = restart_with(&mut cluster, "1s 10m 1s").await;
-    send_first(&leader, &message("of a new level", 3)).await;
+    store(&leader, &message("of a new level", 3)).await;
     let first = read_at_least(&leader, Pull::new("g", TOPIC, 0, 0), 1, PATIENCE).await;
     assert_eq!(first[0].key(), Some("of a new level"));
 
@@ -94,7 +71,7 @@ async fn delay_levels_can_be_added_and_removed() {
 }
 
 /// Topics are shrunk, deleted or recreated while delayed messages for them are pending.
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn no_delayed_message_is_lost_with_its_queue_or_topic() {
     let mut cluster = Cluster::start_with(setup("1s 10m")).await;
     let leader = cluster.connect_leader().await;
@@ -104,7 +81,7 @@ async fn no_delayed_message_is_lost_with_its_queue_or_topic() {
     };
     for topic in ["shrunk", "made-again", "deleted"] {
         cluster.create_topic(topic, 8).await;
-        send_first(&leader, &later(topic, 7)).await;
+        store(&leader, &later(topic, 7)).await;
     }
     leader
         .create_topic(&Topic::new("shrunk", 2))
@@ -130,14 +107,14 @@ async fn no_delayed_message_is_lost_with_its_queue_or_topic() {
 }
 
 /// Running consumers continue with the offsets of the deleted topic.
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn running_consumers_receive_all_messages_of_a_recreated_topic() {
     let cluster = Cluster::start_with(setup("1s")).await;
     let leader = cluster.connect_leader().await;
     let message = |key: &str| Message::new("renewed", 0, key, key.to_owned());
     cluster.create_topic("renewed", 1).await;
     for key in ["a", "b", "c"] {
-        send_first(&leader, &message(key)).await;
+        store(&leader, &message(key)).await;
     }
     let old = read_at_least(&leader, Pull::new("g", "renewed", 0, 0), 3, PATIENCE).await;
     leader
@@ -146,7 +123,7 @@ async fn running_consumers_receive_all_messages_of_a_recreated_topic() {
         .expect("the topic is deleted");
     cluster.create_topic("renewed", 1).await;
     for key in ["d", "e"] {
-        send_first(&leader, &message(key)).await;
+        store(&leader, &message(key)).await;
     }
     let next = Pull::new("g", "renewed", 0, old.len() as i64);
     let new = read_at_least(&leader, next, 2, PATIENCE).await;

@@ -3,8 +3,8 @@
 use quorumlog_chaos::wire::{Connection, Frame, Pull, Topic};
 use serde_json::{Value, json};
 
-use crate::common::Cluster;
 use crate::common::pair::{Pair, send, until};
+use crate::common::{Cluster, apply, simulated};
 
 async fn update(broker: &Connection, settings: &Value) -> Frame {
     let request = Frame::request(200).with_body(settings.to_string());
@@ -16,7 +16,7 @@ async fn read(broker: &Connection, request: Frame) -> Value {
     serde_json::from_slice(&reply.body).expect("JSON")
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn group_settings_are_validated_and_survive_a_failover() {
     let mut cluster = Cluster::start().await;
     cluster.create_topic("t", 1).await;
@@ -69,7 +69,7 @@ async fn group_settings_are_validated_and_survive_a_failover() {
     assert_eq!(read(&broker, Frame::request(21)).await, topics);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn pulls_suggest_the_brokers_in_the_group_settings() {
     let lines = "slaveReadEnable=true\naccessMessageInMemoryMaxRatio=0";
     let mut pair = Pair::start(2, lines).await;

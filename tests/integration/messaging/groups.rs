@@ -1,14 +1,14 @@
 //! Consumer groups: membership, change notifications and queue locks.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use quorumlog_chaos::wire::{Connection, Consumer, Frame, Pull, code};
+use quorumlog_chaos::wire::{Connection, Consumer, Frame, Pull, code, frame_bytes};
 use serde_json::json;
+use tokio::time::{Instant, sleep};
 
-use super::bad_input::frame;
 use crate::common::pair::until;
 use crate::common::requests::{QueueRef, consumer_list, lock, unlock, unregister};
-use crate::common::{BROKER, Cluster, Setup};
+use crate::common::{BROKER, Cluster, Setup, apply, simulated};
 
 const GROUP: &str = "members";
 const TOPIC: &str = "groups";
@@ -35,7 +35,7 @@ async fn told(connection: &Connection, why: &str) {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn members_are_notified_of_joins_and_departures() {
     let cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 4).await;
@@ -48,8 +48,7 @@ async fn members_are_notified_of_joins_and_departures() {
         consumer_list(&first, GROUP).await,
         Ok(vec!["c1".to_owned()])
     );
-    // A member may be notified once of its own arrival.
-    let _own = first.server_request(Duration::from_millis(200)).await;
+    told(&first, "c1 joined").await;
 
     let second = cluster.connect(leader).await;
     join(&second, "c2").await;
@@ -78,7 +77,7 @@ async fn members_are_notified_of_joins_and_departures() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn notifications_for_200_joins_are_coalesced() {
     let cluster = Cluster::start().await;
     let leader = cluster.leader().await;
@@ -89,10 +88,6 @@ async fn notifications_for_200_joins_are_coalesced() {
     }
     told(&members[199], "the last member joined").await;
     let mut times = 0;
-    while times < 5 {
-        told(&members[0], "the group grew").await;
-        times += 1;
-    }
     while members[0]
         .server_request(Duration::from_millis(100))
         .await
@@ -100,10 +95,8 @@ async fn notifications_for_200_joins_are_coalesced() {
     {
         times += 1;
     }
-    assert!(
-        (5..=5 + begun.elapsed().as_secs()).contains(&times),
-        "notified {times} times"
-    );
+    // The first four joins are announced at once, and the others once a second.
+    assert_eq!(times, 4 + begun.elapsed().as_secs());
 }
 
 /// Sends a v2 heartbeat, with a subscription of `version` or with none. Returns whether the broker
@@ -119,7 +112,7 @@ async fn asks_for_subscriptions(connection: &Connection, version: Option<i64>) -
     reply.expect("a heartbeat").ext["IS_SUB_CHANGE"] == "true"
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn omitted_subscriptions_are_requested_when_unknown_or_outdated() {
     // Use one node: a group of nodes serves any pull during its first minute.
     let cluster = Cluster::start_with(Setup {
@@ -148,23 +141,9 @@ async fn omitted_subscriptions_are_requested_when_unknown_or_outdated() {
     assert!(!asks_for_subscriptions(&client, None).await);
 }
 
-/// Waits until `node` lists both members. On a busy machine, one response may lack the members of
-/// slow peers.
-async fn knows_both(node: &Connection, when: &str) {
-    let both = Ok(vec!["c1".to_owned(), "c2".to_owned()]);
-    let begun = Instant::now();
-    loop {
-        let members = consumer_list(node, GROUP).await;
-        if members == both {
-            return;
-        }
-        assert!(begun.elapsed() < PATIENCE, "{when}: {members:?}");
-    }
-}
-
 /// Consumers divide the queues according to the member list of any node. An incomplete list would
 /// leave queues unassigned or assign them twice.
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_restarted_node_lists_all_members_immediately() {
     let mut cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 4).await;
@@ -180,9 +159,10 @@ async fn a_restarted_node_lists_all_members_immediately() {
     cluster.kill(&[restarted]);
     cluster.restart_dead().await;
     let first = cluster.connect(restarted).await;
-    knows_both(&first, "before any heartbeat").await;
+    let members = async || consumer_list(&first, GROUP).await.unwrap();
+    assert_eq!(members().await, ["c1", "c2"], "before any heartbeat");
     join(&first, "c2").await;
-    knows_both(&first, "after one heartbeat").await;
+    assert_eq!(members().await, ["c1", "c2"], "after one heartbeat");
     // Java's push consumer sends its subscription only in heartbeats, not in pulls.
     let unheard = Pull {
         subscription: None,
@@ -194,7 +174,7 @@ async fn a_restarted_node_lists_all_members_immediately() {
 }
 
 /// The C++ client may miss the first notification while it is still connecting.
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_cpp_consumer_is_notified_twice_after_it_joins() {
     let cluster = Cluster::start().await;
     let consumer = cluster.connect_leader().await;
@@ -203,7 +183,7 @@ async fn a_cpp_consumer_is_notified_twice_after_it_joins() {
         r#"{{"clientID":"cpp","consumerDataSet":[{{"groupName":"{GROUP}","consumeType":"CONSUME_PASSIVELY",
             "messageModel":"CLUSTERING","subscriptionDataSet":[{{"topic":"{TOPIC}","subString":"*"}}]}}]}}"#
     );
-    let heartbeat = frame(0, header, body.as_bytes());
+    let heartbeat = frame_bytes(0, header, body.as_bytes());
     consumer
         .send_bytes(heartbeat.into())
         .await
@@ -214,7 +194,7 @@ async fn a_cpp_consumer_is_notified_twice_after_it_joins() {
     assert_eq!(third, None);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_queue_is_locked_by_one_client_until_it_unlocks() {
     let cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 4).await;
@@ -251,7 +231,7 @@ async fn a_queue_is_locked_by_one_client_until_it_unlocks() {
     assert_eq!(held.as_deref(), Ok(&all[..]));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_follower_forwards_the_release_of_many_locks() {
     let cluster = Cluster::start().await;
     let topic = "t".repeat(127);
@@ -266,10 +246,8 @@ async fn a_follower_forwards_the_release_of_many_locks() {
     follower.heartbeat("c1", &[], &[consumer]).await.unwrap();
     let holds_all = async |client| lock(&follower, GROUP, client, &queues).await.unwrap() == queues;
     until("c1 holds the locks", async || holds_all("c1").await).await;
-    // The follower releases the locks that it has applied, so it may need a second request.
-    let begun = Instant::now();
-    while !holds_all("c2").await {
-        assert!(begun.elapsed() < PATIENCE, "the locks were not released");
-        unregister(&follower, "c1", GROUP).await.unwrap();
-    }
+    // The follower releases the locks that it has applied. A heartbeat reports their commit.
+    sleep(Duration::from_millis(60)).await;
+    unregister(&follower, "c1", GROUP).await.unwrap();
+    assert!(holds_all("c2").await, "the locks were not released");
 }

@@ -2,18 +2,19 @@
 //! `tests/clients` tests the real clients.
 
 use std::io::Write;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::stream;
 use quorumlog::protocol::grpc::{self, Code, Command, Message, SystemProperties};
 use quorumlog_chaos::wire::{self, Frame, Pull, SendOptions, Topic};
 use serde_json::json;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
+use super::assert_elapsed;
 use crate::common::clocks::real_ms;
 use crate::common::grpc::*;
 use crate::common::pair::until;
-use crate::common::{Cluster, Setup};
+use crate::common::{Cluster, Setup, apply, simulated};
 
 const TOPIC: &str = "t";
 const GROUP: &str = "g";
@@ -82,7 +83,7 @@ async fn commit(client: &Client, transaction_id: &str) -> Code {
     client.status("EndTransaction", &request).await.code()
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn retries_and_handles_work_at_another_node_after_the_leader_is_killed() {
     let mut cluster = start(Setup::default(), 1).await;
     let (leader, follower) = (cluster.leader().await, cluster.followers().await[0]);
@@ -120,7 +121,7 @@ async fn retries_and_handles_work_at_another_node_after_the_leader_is_killed() {
     assert_eq!(stored(&cluster).await, 2);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn different_sends_are_never_merged() {
     let cluster = start(single(), 1).await;
     let (java, same) = (client(&cluster, 0).await, plain("same"));
@@ -171,7 +172,7 @@ async fn different_sends_are_never_merged() {
     assert_eq!(stored(&cluster).await, 11);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_send_without_a_majority_is_refused_and_never_appears() {
     let mut cluster = start(Setup::default(), 1).await;
     let (leader, followers) = (cluster.leader().await, cluster.followers().await);
@@ -185,7 +186,7 @@ async fn a_send_without_a_majority_is_refused_and_never_appears() {
     assert_eq!(client.send(&plain("accepted")).await.offset, 0);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn routes_are_equal_at_all_nodes_and_keep_a_dead_node() {
     let mut cluster = start(Setup::default(), 2).await;
     let request = grpc::QueryRouteRequest {
@@ -214,25 +215,16 @@ async fn routes_are_equal_at_all_nodes_and_keep_a_dead_node() {
     assert_eq!(route(&last).await, before);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_taken_default_port_does_not_stop_a_node() {
-    let mut cluster = Cluster::prepare(single().with("bindAddress", "0.0.0.0")).await;
-    for _ in 0..5 {
-        // Most nodes of other tests listen on 127.0.0.1:8081, so this test holds another address.
-        let taken = std::net::TcpListener::bind("127.0.0.81:8081");
-        cluster.restart_dead().await;
-        let log = cluster[0].log_text().unwrap();
-        if log.contains("this node serves no gRPC clients") {
-            return;
-        }
-        // Another process had the port, and released it before the node started.
-        assert!(taken.is_err(), "{log}");
-        cluster.kill(&[0]);
-    }
-    panic!("the node never reported the taken port");
+    // All three nodes have the default port, and one of them gets it.
+    let cluster = Cluster::start().await;
+    let logs = cluster.iter().map(|node| node.log_text().unwrap());
+    let warned = logs.filter(|log| log.contains("this node serves no gRPC clients"));
+    assert_eq!(warned.count(), 2);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn an_invalid_message_gets_the_code_of_its_field() {
     let cluster = start(single(), 1).await;
     let admin = cluster.connect(0).await;
@@ -368,7 +360,7 @@ async fn an_invalid_message_gets_the_code_of_its_field() {
     );
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn remoting_and_grpc_clients_read_each_others_messages() {
     let cluster = start(single(), 1).await;
     let (client, remoting) = (client(&cluster, 0).await, cluster.connect(0).await);
@@ -425,7 +417,7 @@ async fn remoting_and_grpc_clients_read_each_others_messages() {
     assert!(String::from_utf8_lossy(&listed.body).contains(r#""clientId":"c""#));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn an_orderly_group_keeps_its_order_past_a_dead_letter() {
     let cluster = start(single(), 8).await;
     let (client, admin) = (client(&cluster, 0).await, cluster.connect(0).await);
@@ -505,7 +497,7 @@ async fn an_orderly_group_keeps_its_order_past_a_dead_letter() {
     );
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_transaction_is_checked_only_with_a_producer_that_can_answer() {
     // A check that goes to the wrong producer would use up the only check.
     let setup = single().with("transactionTimeOut", "100");
@@ -536,7 +528,7 @@ async fn a_transaction_is_checked_only_with_a_producer_that_can_answer() {
     assert_eq!(stored(&cluster).await, 2);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_cancelled_poll_takes_no_message_and_a_deleted_topic_ends_the_handles() {
     let cluster = start(Setup::default(), 1).await;
     let client = client(&cluster, cluster.followers().await[0]).await;
@@ -562,8 +554,7 @@ async fn a_cancelled_poll_takes_no_message_and_a_deleted_topic_ends_the_handles(
     );
 }
 
-#[tokio::test]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn a_push_consumer_keeps_its_messages_through_a_leader_change_until_it_disappears() {
     let mut cluster = start(Setup::default(), 1).await;
     let (leader, followers) = (cluster.leader().await, cluster.followers().await);
@@ -591,21 +582,19 @@ async fn a_push_consumer_keeps_its_messages_through_a_leader_change_until_it_dis
         assert_eq!(other.receive(&push_poll()).await, []);
     }
     drop(holder);
-    let mut received = Vec::new();
-    // An election or a lapse of the lease restarts the 30 s for which the holder must be absent.
-    for _ in 0..24 {
-        if received.is_empty() {
-            received = other.receive(&push_poll()).await;
-        }
+    let (gone, mut received) = (Instant::now(), Vec::new());
+    while received.is_empty() && gone.elapsed() < Duration::from_secs(60) {
+        received = other.receive(&push_poll()).await;
     }
+    // The leader looks for absent holders every 5 s, and releases their messages after 30 s.
+    assert_elapsed(gone, 30_000..=37_000);
     assert_eq!(
         (ids(&received), system(&received[0]).delivery_attempt),
         (vec!["held"], Some(2))
     );
 }
 
-#[tokio::test]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn a_node_without_its_peers_turns_clients_away_and_a_paused_node_drops_cancelled_sends() {
     let mut cluster = start(Setup::default(), 1).await;
     let followers = cluster.followers().await;
@@ -617,10 +606,16 @@ async fn a_node_without_its_peers_turns_clients_away_and_a_paused_node_drops_can
             .await
             .is_err()
     );
-    sleep(Duration::from_millis(300)).await;
-    cluster.resume(followers[0]);
-    sleep(Duration::from_secs(2)).await;
-    assert_eq!(stored(&cluster).await, 0);
+    // The node reads this send after the cancelled send, because both use one connection.
+    let awaited = plain("awaited");
+    let (sent, ()) = tokio::join!(stale.send(&awaited), async {
+        sleep(Duration::from_millis(300)).await;
+        cluster.resume(followers[0]);
+    });
+    assert_eq!(sent.offset, 0);
+    // A node works on a request for less than 3 s.
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!(stored(&cluster).await, 1);
 
     followers.iter().for_each(|at| cluster.pause(*at));
     let to = address(&cluster, leader);
@@ -637,8 +632,7 @@ async fn a_node_without_its_peers_turns_clients_away_and_a_paused_node_drops_can
     assert_eq!(status.code(), Code::HaNotAvailable);
 }
 
-#[tokio::test]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn messages_that_a_push_consumer_has_not_read_are_not_renewed() {
     let cluster = start(single(), 1).await;
     let (stuck, silent) = (client(&cluster, 0).await, client(&cluster, 0).await);

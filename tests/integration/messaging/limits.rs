@@ -4,11 +4,11 @@ use quorumlog_chaos::wire::{
     Connection, Frame, Message, Pull, SendForm, SendOptions, SendOutcome, WireError, batch_body,
     code,
 };
-use quorumlog_raft::env::Env;
+use quorumlog_sim::scripted::FREE_BYTES;
 
 use super::semantics::send;
 use crate::common::requests::{QueueRef, lock, send_batch};
-use crate::common::{BROKER, Cluster, Setup};
+use crate::common::{BROKER, Cluster, Setup, apply, simulated};
 
 const TOPIC: &str = "limits";
 const BODY_MAX: usize = 4 * 1024 * 1024;
@@ -30,7 +30,7 @@ async fn refused(connection: &Connection, message: &Message, expected: i32, name
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_property_that_requests_a_missing_feature_is_rejected_by_name() {
     let cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 1).await;
@@ -57,11 +57,10 @@ async fn a_property_that_requests_a_missing_feature_is_rejected_by_name() {
     assert_eq!(follower.max_offset(TOPIC, 0).await, Ok(0));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn exceeding_a_limit_returns_its_code_and_value() {
-    // Replicating the largest message can take longer than the default election timeout.
-    let setup = Setup::default().with_slow_elections();
-    let cluster = Cluster::start_with(setup.with("autoCreateTopicEnable", "false")).await;
+    let cluster =
+        Cluster::start_with(Setup::default().with("autoCreateTopicEnable", "false")).await;
     cluster.create_topic(TOPIC, 2).await;
     let leader = cluster.connect_leader().await;
     let message = |topic: &str, queue| Message::new(topic, queue, "k", &b"x"[..]);
@@ -107,7 +106,7 @@ async fn exceeding_a_limit_returns_its_code_and_value() {
     assert!((0..2).contains(&any.queue), "{any:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn requests_that_cannot_be_served_get_their_code() {
     let cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 2).await;
@@ -156,12 +155,10 @@ async fn requests_that_cannot_be_served_get_their_code() {
 }
 
 /// Disks of equal size fill up together. Consumers must still be able to pull, commit and lock.
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn consumers_continue_when_the_disks_are_full() {
     const GROUP: &str = "late-readers";
-    let here = std::env::temp_dir();
-    let free = Env::real().files.free_bytes(&here).expect("free space");
-    let reserve = (free + free / 8).to_string();
+    let reserve = (FREE_BYTES + FREE_BYTES / 8).to_string();
     let cluster = Cluster::start_with(Setup::default().with("diskReserveBytes", &reserve)).await;
     cluster.create_topic(TOPIC, 2).await;
     let leader = cluster.connect_leader().await;

@@ -2,14 +2,18 @@
 //! the outcome of an `[UNKNOWN]` send.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::process::{Command, Output};
+use std::process::Command;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorumlog_chaos::wire::{Connection, Message, SendOptions, SendOutcome, Stored, WireError};
+use quorumlog_chaos::wire::{Connection, Message, SendOptions, SendOutcome, WireError};
+use tokio::time::Instant;
 
-use crate::common::{Cluster, Setup};
+use super::assert_elapsed;
+use super::semantics::send;
+use crate::common::pair::until;
+use crate::common::{Cluster, Setup, apply, simulated};
 
 const TOPIC: &str = "lookups";
 /// Longer than a node waits for a majority.
@@ -17,46 +21,15 @@ const PATIENCE: Duration = Duration::from_secs(20);
 /// Longest allowed time from the return of the majority to the response of a query.
 const SOON: Duration = Duration::from_secs(1);
 
-async fn send(leader: &Connection, message: &Message) -> Stored {
-    let outcome = leader.send(message, &SendOptions::default()).await;
-    let stored = outcome.stored().cloned();
-    stored.unwrap_or_else(|| panic!("{}: {outcome:?}", message.key))
-}
-
-/// Returns the exit code and output of `quorumlog query` for a key.
-fn ask(cluster: &Cluster, key: &str, topic: Option<&str>) -> (Option<i32>, String) {
-    let nodes: Vec<_> = (0..cluster.len())
-        .map(|at| cluster.address(at).to_string())
-        .collect();
-    let mut arguments = vec!["query", key, "--broker"];
-    let nodes = nodes.join(",");
-    arguments.push(&nodes);
-    arguments.extend(topic.into_iter().flat_map(|topic| ["--topic", topic]));
-    said(&run(&arguments))
-}
-
-fn run(arguments: &[&str]) -> Output {
-    let program = env!("CARGO_BIN_EXE_quorumlog");
-    let output = Command::new(program).args(arguments).output();
-    output.expect("the program")
-}
-
-fn said(output: &Output) -> (Option<i32>, String) {
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    (output.status.code(), text)
-}
-
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn every_node_finds_a_message_as_soon_as_it_is_acknowledged() {
-    let setup = Setup::default().with("slaveReadEnable", "true");
-    let mut cluster = Cluster::start_with(setup.with("writeHoldTimeout", "2000")).await;
+    let mut cluster = Cluster::start_with(Setup::default().with("slaveReadEnable", "true")).await;
     cluster.create_topic(TOPIC, 2).await;
     let leader = cluster.leader().await;
     let mut nodes = Vec::new();
     for at in 0..cluster.len() {
         nodes.push(cluster.connect(at).await);
     }
-    let mut stored = Vec::new();
     for number in 0..50 {
         let (id, order) = (format!("ID{number}"), format!("order{number}"));
         let message = Message::new(TOPIC, number % 2, &id, id.clone());
@@ -80,7 +53,6 @@ async fn every_node_finds_a_message_as_soon_as_it_is_acknowledged() {
             let nothing = node.view_message(position + 1).await.expect("an answer");
             assert_eq!(nothing, None);
         }
-        stored.push(place);
     }
     cluster.kill(&[leader]);
     for at in (0..cluster.len()).filter(|at| *at != leader) {
@@ -90,22 +62,9 @@ async fn every_node_finds_a_message_as_soon_as_it_is_acknowledged() {
         let found = node.query_messages(TOPIC, "order50").await;
         assert_eq!(found, Ok(Vec::new()));
     }
-    let place = &stored[49];
-    let wanted = format!("stored: topic {TOPIC}, queue 1, offset {},", place.offset);
-    for key in ["ID49", "order49", &place.id] {
-        let (status, text) = ask(&cluster, key, None);
-        assert!(
-            status == Some(0) && text.starts_with(&wanted),
-            "{key}: {status:?} {text}"
-        );
-    }
-    assert_eq!(ask(&cluster, "order49", Some(TOPIC)).0, Some(0));
-    let not_stored = (Some(1), "not stored\n".to_string());
-    assert_eq!(ask(&cluster, "order49", Some("others")), not_stored);
-    assert_eq!(ask(&cluster, "order50", None), not_stored);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_delayed_message_is_found_in_its_topic_and_shown_as_pending() {
     let setup = Setup::default().with("messageDelayLevel", "3s 10m");
     let cluster = Cluster::start_with(setup).await;
@@ -114,23 +73,14 @@ async fn a_delayed_message_is_found_in_its_topic_and_shown_as_pending() {
     for level in ["1", "2"] {
         let key = format!("L{level}");
         let message = Message::new(TOPIC, 0, &key, "body").with_property("DELAY", level);
-        let sent = send(&leader, &message).await;
+        send(&leader, &message).await;
         let found = leader.query_messages(TOPIC, &key).await.expect("an answer");
         assert_eq!(found.len(), 1, "{key}");
         assert_eq!((&*found[0].topic, found[0].offset), (TOPIC, i64::MAX));
         assert_eq!(found[0].property("DELAY"), Some(level));
-        let (status, text) = ask(&cluster, &sent.id, None);
-        assert!(
-            text.starts_with("stored, waiting for its delivery time: topic lookups, queue 0"),
-            "{text}"
-        );
-        assert_eq!(status, Some(0));
     }
-    let begun = Instant::now();
-    while leader.max_offset(TOPIC, 0).await != Ok(1) {
-        assert!(begun.elapsed() < PATIENCE, "not delivered");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    let is_delivered = async || leader.max_offset(TOPIC, 0).await == Ok(1);
+    until("the first message is delivered", is_delivered).await;
     let found = leader.query_messages(TOPIC, "L1").await.expect("an answer");
     assert_eq!((found.len(), found[0].offset), (1, 0));
 }
@@ -165,7 +115,7 @@ async fn look_up(node: &Connection, keys: &[String]) -> (BTreeMap<String, bool>,
     (join_all(found).await.into_iter().collect(), Instant::now())
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_query_resolves_unknown_sends_permanently_once_a_majority_returns() {
     let mut cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 1).await;
@@ -225,20 +175,19 @@ async fn everything(leader: &Connection) -> BTreeSet<String> {
     keys.map(str::to_owned).collect()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn without_a_majority_queries_find_messages_but_never_report_absence() {
     let mut cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 1).await;
     let leader = cluster.leader().await;
     let connection = cluster.connect(leader).await.with_timeout(PATIENCE);
     let place = send(&connection, &Message::new(TOPIC, 0, "there", "body")).await;
-    cluster.kill(&[(leader + 1) % 3, (leader + 2) % 3]);
-    for key in ["there", &place.id] {
-        assert_eq!(ask(&cluster, key, None).0, Some(0), "{key}");
-    }
+    cluster.kill(&cluster.followers().await);
     let found = connection.query_messages(TOPIC, "there").await;
     assert_eq!(found.expect("an answer").len(), 1);
+    let position = place.position.expect("a position");
+    let seen = connection.view_message(position).await.expect("an answer");
+    assert_eq!(seen.expect("a message").key(), Some("there"));
     let begun = Instant::now();
     let (absent, view) = tokio::join!(
         connection.query_messages(TOPIC, "absent"),
@@ -252,14 +201,55 @@ async fn without_a_majority_queries_find_messages_but_never_report_absence() {
             answer => panic!("{answer:?}"),
         }
     }
-    assert!(begun.elapsed() > Duration::from_secs(14));
+    assert_elapsed(begun, 15_000..=15_010);
     cluster.restart_dead().await;
-    assert_eq!(ask(&cluster, "absent", None).0, Some(1));
+    let absent = connection.query_messages(TOPIC, "absent").await;
+    assert_eq!(absent, Ok(Vec::new()));
 }
 
-#[test]
-fn a_query_to_an_unreachable_group_is_undecided() {
-    let (status, text) = said(&run(&["query", "k", "--broker", "127.0.0.1:1"]));
-    assert_eq!(status, Some(3));
-    assert!(text.starts_with("unknown: "), "{text}");
+/// Returns the exit code and output of `quorumlog query`.
+fn query(brokers: &str, words: &str) -> (Option<i32>, String) {
+    let output = Command::new(env!("CARGO_BIN_EXE_quorumlog"))
+        .args(["query", "--broker", brokers])
+        .args(words.split(' '))
+        .output()
+        .expect("the program");
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    (output.status.code(), text)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore]
+async fn the_query_command_reports_stored_pending_absent_and_undecided_messages() {
+    let mut cluster = Cluster::start_with(Setup::default().with_slow_elections()).await;
+    cluster.create_topic(TOPIC, 2).await;
+    let leader = cluster.leader().await;
+    let to = cluster.connect(leader).await;
+    let plain = Message::new(TOPIC, 1, "ID", "body").with_property("KEYS", "order");
+    let delayed = Message::new(TOPIC, 0, "delayed", "body").with_property("DELAY", "18");
+    let (plain, delayed) = (send(&to, &plain).await, send(&to, &delayed).await);
+    let nodes = [0, 1, 2]
+        .map(|at| cluster.address(at).to_string())
+        .join(",");
+    let expect = |words: &str, code: i32, start: &str| {
+        let (status, text) = query(&nodes, words);
+        let is_expected = status == Some(code) && text.starts_with(start);
+        assert!(is_expected, "{words}: {status:?} {text}");
+    };
+    let stored = "stored: topic lookups, queue 1, offset 0,";
+    let pending = "stored, waiting for its delivery time: topic lookups, queue 0";
+    cluster.kill(&[leader]);
+    for words in ["ID", "order", &plain.id, "order --topic lookups"] {
+        expect(words, 0, stored);
+    }
+    expect(&delayed.id, 0, pending);
+    expect("order --topic others", 1, "not stored\n");
+    expect("absent", 1, "not stored\n");
+    let last = cluster.leader().await;
+    cluster.kill(&[3 - leader - last]);
+    for words in ["ID", &plain.id] {
+        expect(words, 0, stored);
+    }
+    cluster.kill(&[last]);
+    expect("ID", 3, "unknown: ");
 }

@@ -2,16 +2,17 @@
 //! message types under failover.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorumlog_chaos::retry::retry;
 use quorumlog_chaos::wire::{
     Connection, Frame, Message, Popped, Pull, Record, SendOptions, decode_records,
 };
+use tokio::time::Instant;
 
+use super::assert_elapsed;
 use crate::common::requests::send_batch;
-use crate::common::{Cluster, Setup};
+use crate::common::{Cluster, Setup, apply, read_at_least, simulated};
 
 const TOPIC: &str = "kinds";
 const GROUP: &str = "g";
@@ -51,20 +52,14 @@ fn long_poll_pop(messages: usize) -> Frame {
 
 /// Waits for the topic and its first message.
 async fn read(to: &Connection, topic: &str) -> Vec<Record> {
-    let read = retry(PATIENCE, Duration::from_millis(10), async || {
-        match to.pull(&Pull::new(GROUP, topic, 0, 0)).await {
-            Ok(pulled) if !pulled.records.is_empty() => Ok(pulled.records),
-            other => Err(other),
-        }
-    });
-    read.await.unwrap()
+    read_at_least(to, Pull::new(GROUP, topic, 0, 0), 1, PATIENCE).await
 }
 
 fn keys(records: &[Record]) -> Vec<&str> {
     records.iter().filter_map(Record::key).collect()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_transaction_ends_once_and_an_abandoned_transaction_is_kept() {
     let setup = Setup::default()
         .with("transactionTimeOut", "1")
@@ -108,7 +103,7 @@ async fn a_transaction_ends_once_and_an_abandoned_transaction_is_kept() {
     assert_eq!(keys(&read(&to, TOPIC).await), ["committed"]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_timer_can_be_recalled_until_it_is_delivered() {
     let (_cluster, to) = single(Setup::default().with("recallMessageEnable", "true"), 1).await;
     let far = || message("far").with_property("TIMER_DELAY_SEC", "600");
@@ -117,7 +112,7 @@ async fn a_timer_can_be_recalled_until_it_is_delivered() {
     let begun = Instant::now();
     let near = send(&to, message("near").with_property("TIMER_DELAY_MS", "300")).await;
     assert_eq!(keys(&read(&to, TOPIC).await), ["near"]);
-    assert!(begun.elapsed() >= Duration::from_millis(299));
+    assert_elapsed(begun, 300..=380);
     assert_eq!(code(&to, near.recall(TOPIC)).await, 604);
     for _ in 0..2 {
         assert_eq!(code(&to, recalled.recall(TOPIC)).await, 0);
@@ -125,7 +120,7 @@ async fn a_timer_can_be_recalled_until_it_is_delivered() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn each_of_200_waiting_pops_gets_one_message() {
     let (_cluster, to) = single(Setup::default(), 4).await;
     let pops = join_all((0..200).map(|_| pop(&to, long_poll_pop(1))));
@@ -146,7 +141,7 @@ async fn each_of_200_waiting_pops_gets_one_message() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn an_orderly_pop_waits_for_the_previous_message() {
     let (_cluster, to) = single(Setup::default(), 1).await;
     for (key, tag) in [("first", "A"), ("filtered", "B"), ("second", "A")] {
@@ -172,7 +167,7 @@ async fn an_orderly_pop_waits_for_the_previous_message() {
     assert_eq!(second[0].record.key(), Some("second"));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn an_offset_beyond_the_end_and_an_old_receipt_hide_no_message() {
     let (_cluster, to) = single(Setup::default(), 1).await;
     let at_once = || long_poll_pop(1).with("pollTime", 0);
@@ -188,7 +183,7 @@ async fn an_offset_beyond_the_end_and_an_old_receipt_hide_no_message() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_pop_that_predates_a_new_queue_does_not_block_later_pops() {
     let (cluster, to) = single(Setup::default(), 1).await;
     pop(&to, long_poll_pop(1).with("pollTime", 0)).await;

@@ -8,13 +8,12 @@ use serde_json::json;
 
 use super::semantics::send;
 use crate::common::requests::{QueueRef, lock};
-use crate::common::{BROKER, Cluster, Setup, read_at_least};
+use crate::common::{BROKER, Cluster, Setup, apply, read_at_least, simulated};
 
 const TOPIC: &str = "kinds";
 const PATIENCE: Duration = Duration::from_secs(30);
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn the_largest_message_is_forwarded_and_survives_a_restart() {
     const LARGEST: usize = (16 << 20) - (256 << 10);
     let setup = Setup::default().with("maxMessageSize", "67108864");
@@ -24,17 +23,9 @@ async fn the_largest_message_is_forwarded_and_survives_a_restart() {
     let follower = follower.with_timeout(PATIENCE);
     let of_bytes =
         |bytes| SendOptions::default().request(&Message::new(TOPIC, 0, "k", vec![7; bytes]));
-    // On a busy machine a send of this size may time out, so retry.
     for (bytes, wanted) in [(LARGEST + 1, code::MESSAGE_ILLEGAL), (LARGEST, 0)] {
-        for attempt in 1.. {
-            let reply = follower.request(of_bytes(bytes)).await.expect("a reply");
-            if reply.code == wanted {
-                break;
-            }
-            assert!(attempt < 5, "{bytes} bytes: {reply:?}");
-            // The send may have caused an election, during which further attempts would fail.
-            cluster.wait_serving().await;
-        }
+        let reply = follower.request(of_bytes(bytes)).await.expect("a reply");
+        assert_eq!(reply.code, wanted, "{bytes} bytes: {reply:?}");
     }
     cluster.kill(&[0, 1, 2]);
     cluster.restart_dead().await;
@@ -46,7 +37,7 @@ async fn the_largest_message_is_forwarded_and_survives_a_restart() {
     assert!(viewed.expect("a reply").is_some());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn the_trace_topic_exists_and_compressed_bodies_keep_their_flags() {
     const TRACE: &str = "RMQ_SYS_TRACE_TOPIC";
     const LZ4_AND_ZSTD: [i32; 2] = [0x101, 0x201];
@@ -70,7 +61,7 @@ async fn the_trace_topic_exists_and_compressed_bodies_keep_their_flags() {
     assert_eq!(read, LZ4_AND_ZSTD.map(|flag| (flag, &b"opaque"[..])));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn sql92_expressions_are_validated_and_filter_pulls() {
     let cluster = Cluster::start_with(Setup::default().with("enablePropertyFilter", "true")).await;
     cluster.create_topic(TOPIC, 1).await;
@@ -98,7 +89,7 @@ async fn sql92_expressions_are_validated_and_filter_pulls() {
 }
 
 /// Java 4.9 sends such a message with a retry count equal to the maximum, not above it.
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn an_orderly_consumers_last_retry_becomes_a_dead_letter() {
     let cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 1).await;

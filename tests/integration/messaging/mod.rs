@@ -15,3 +15,14 @@ pub mod retention;
 mod retry;
 mod routes;
 pub mod semantics;
+
+use std::ops::RangeInclusive;
+
+use tokio::time::Instant;
+
+/// Asserts the virtual time that has passed since `begun`.
+#[track_caller]
+pub fn assert_elapsed(begun: Instant, expected_ms: RangeInclusive<u128>) {
+    let ms = begun.elapsed().as_millis();
+    assert!(expected_ms.contains(&ms), "{ms} ms, not {expected_ms:?}");
+}

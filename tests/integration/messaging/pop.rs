@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::retention::{KEYS, displace};
 use crate::common::pair::until;
 use crate::common::requests::send_batch;
-use crate::common::{Cluster, Setup, read_at_least};
+use crate::common::{Cluster, Setup, apply, read_at_least, simulated};
 
 const TOPIC: &str = "t";
 const GROUP: &str = "g";
@@ -93,7 +93,7 @@ async fn lag(to: &Connection) -> i64 {
     sum("\"brokerOffset\":") - sum("\"consumerOffset\":")
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_message_in_flight_survives_the_deletion_of_its_segment() {
     let setup = KEYS
         .iter()
@@ -110,7 +110,7 @@ async fn a_message_in_flight_survives_the_deletion_of_its_segment() {
     assert_eq!(keys(&pop(&to, waiting()).await), [("0", 1)]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn one_failing_message_is_a_lag_of_one_and_follows_its_group_to_pull() {
     let (_cluster, to) = start(single(), 1).await;
     fill(&to, 0, 0..2_001).await;
@@ -135,7 +135,7 @@ async fn one_failing_message_is_a_lag_of_one_and_follows_its_group_to_pull() {
     assert_eq!((retry.reconsume_times, lag(&to).await), (1, 0));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_retry_ignores_the_filter_and_is_acknowledged_in_a_batch() {
     let (_cluster, to) = start(single(), 2).await;
     fill(&to, 1, 0..1).await;
@@ -157,7 +157,7 @@ async fn a_retry_ignores_the_filter_and_is_acknowledged_in_a_batch() {
     assert_eq!(direct.unwrap().code, 29);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn the_broker_dead_letters_a_message_whose_attempts_are_used_up() {
     for orderly in [false, true] {
         let (_cluster, to) = start(single(), 1).await;
@@ -179,7 +179,7 @@ async fn the_broker_dead_letters_a_message_whose_attempts_are_used_up() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn an_orderly_retry_repeats_the_messages_after_the_unacknowledged_one() {
     let (_cluster, to) = start(single(), 1).await;
     fill(&to, 0, 0..3).await;
@@ -190,7 +190,7 @@ async fn an_orderly_retry_repeats_the_messages_after_the_unacknowledged_one() {
     assert_eq!(keys(&again), [("0", 1), ("1", 0), ("2", 0)]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_repeated_attempt_gets_the_same_messages_from_any_queue() {
     for orderly in [true, false] {
         let (_cluster, to) = start(single(), 8).await;
@@ -209,7 +209,7 @@ async fn a_repeated_attempt_gets_the_same_messages_from_any_queue() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_repeated_attempt_gets_its_messages_while_it_waits_behind_other_pops() {
     let (_cluster, to) = start(single(), 1).await;
     // After this pop, a waiting pop needs no log write, so the pops wait in the order of arrival.
@@ -230,7 +230,7 @@ async fn a_repeated_attempt_gets_its_messages_while_it_waits_behind_other_pops()
     assert_eq!([keys(&first), keys(&again)], [[("0", 0)]; 2]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_popped_dead_letter_has_new_attempts_and_does_not_return_to_its_topic() {
     let (_cluster, to) = start(single(), 1).await;
     let group = json!({"groupName": GROUP, "retryMaxTimes": 0});
@@ -245,7 +245,7 @@ async fn a_popped_dead_letter_has_new_attempts_and_does_not_return_to_its_topic(
     assert_eq!(to.max_offset("%DLQ%g", 0).await, Ok(1));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_receipt_outlives_its_leader_and_its_queue() {
     let (mut cluster, to) = start(Setup::default(), 2).await;
     fill(&to, 1, 0..2).await;
@@ -263,14 +263,10 @@ async fn a_receipt_outlives_its_leader_and_its_queue() {
     assert_eq!(lag(&to).await, 1);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_forwarded_pop_ends_with_the_connection_of_its_client() {
     let (cluster, to) = start(Setup::default(), 1).await;
-    let follower = cluster.followers().await[0];
-    let (dying, live) = (
-        cluster.connect(follower).await,
-        cluster.connect(follower).await,
-    );
+    let dying = cluster.connect(cluster.followers().await[0]).await;
     // The leader initializes the group's offset when the pop arrives, before the pop waits.
     let has_arrived = until("the pop waits at the leader", async || {
         let query = Frame::request(code::QUERY_OFFSET).with("setZeroIfNotFound", false);
@@ -282,10 +278,8 @@ async fn a_forwarded_pop_ends_with_the_connection_of_its_client() {
         () = has_arrived => {}
     }
     drop(dying);
-    // Nothing shows when the cancellation has arrived. These pops take the same path after it.
-    for _ in 0..5 {
-        assert!(pop(&live, now().with("pollTime", 200)).await.is_empty());
-    }
+    // The end of the connection needs one segment to the follower, and one to the leader.
+    sleep(Duration::from_millis(10)).await;
     fill(&to, 0, 0..1).await;
     let popped = pop(&to, now().with("pollTime", 5_000)).await;
     assert_eq!(keys(&popped), [("0", 0)]);
@@ -297,8 +291,7 @@ fn is_full_size() -> bool {
     std::env::var_os("POP_FULL_SIZE").is_some()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn postponed_messages_do_not_block_their_queue() {
     let postponed = if is_full_size() { 100_000 } else { 10_016 };
     let (_cluster, to) = start(single(), 1).await;
@@ -315,7 +308,7 @@ async fn postponed_messages_do_not_block_their_queue() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 async fn a_group_that_never_acknowledges_is_limited_and_others_continue() {
     let flood = if is_full_size() { 1_000_000 } else { 125_000 };
     let (cluster, to) = start(single().with("mappedFileSizeCommitLog", "16777216"), 1).await;

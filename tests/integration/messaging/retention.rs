@@ -5,7 +5,7 @@ use quorumlog_chaos::wire::{Connection, Frame, Message, Pull, SendOptions, Topic
 
 use crate::common::pair::{Pair, until};
 use crate::common::requests::min_offset;
-use crate::common::{Cluster, Setup};
+use crate::common::{Cluster, Setup, apply, simulated};
 
 pub const KEYS: [(&str, &str); 3] = [
     ("mappedFileSizeCommitLog", "1048576"),
@@ -34,7 +34,7 @@ pub async fn displace(to: &Connection) {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn pending_messages_survive_the_deletion_of_their_segments() {
     let more = [
         ("brokerDeduplication", "false"),
@@ -81,8 +81,7 @@ async fn pending_messages_survive_the_deletion_of_their_segments() {
     assert_eq!(decode_records(check.body).unwrap()[0].key(), Some("half"));
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn a_master_down_for_longer_than_the_retention_follows_its_former_slave() {
     let lines = KEYS.map(|(key, value)| format!("{key}={value}\n")).concat();
     let mut pair = Pair::start(1, &lines).await;
@@ -104,7 +103,7 @@ async fn a_master_down_for_longer_than_the_retention_follows_its_former_slave() 
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn timers_alone_cannot_fill_the_disk() {
     let setup = Setup::default()
         .with("brokerDeduplication", "false")
@@ -136,7 +135,7 @@ async fn timers_alone_cannot_fill_the_disk() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn one_large_timer_among_small_timers_does_not_stop_retention() {
     let setup = KEYS
         .iter()

@@ -1,13 +1,15 @@
 //! Messages that a consumer sends back. They are delayed, redelivered through the group's retry
 //! topic, and finally moved to the dead-letter queue.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorumlog_chaos::wire::{Connection, Consumer, Message, Pull, Record, SendOptions};
+use tokio::time::Instant;
 
+use super::assert_elapsed;
 use super::semantics::send;
 use crate::common::requests::{SendBack, send_back, send_batch};
-use crate::common::{Cluster, Setup, read_at_least};
+use crate::common::{Cluster, Setup, apply, read_at_least, simulated};
 
 const GROUP: &str = "givers_back";
 const TOPIC: &str = "retries";
@@ -40,7 +42,7 @@ fn back(record: &Record, delay_level: i32) -> SendBack {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_message_sent_back_is_redelivered_and_finally_dead_lettered() {
     let cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 1).await;
@@ -62,7 +64,7 @@ async fn a_message_sent_back_is_redelivered_and_finally_dead_lettered() {
         .expect("an answer");
     let retry_topic = format!("%RETRY%{GROUP}");
     let again = first_of(&leader, &retry_topic).await;
-    assert!(given.elapsed() >= Duration::from_millis(900), "no delay");
+    assert_elapsed(given, 1_000..=1_090);
     assert_eq!(again.body, original.body);
     assert_eq!(again.reconsume_times, 1);
     assert_eq!(again.property("RETRY_TOPIC"), Some(TOPIC));
@@ -87,7 +89,7 @@ async fn a_message_sent_back_is_redelivered_and_finally_dead_lettered() {
     assert!(send_back(&leader, &nowhere).await.is_err());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_delayed_retry_survives_a_failover() {
     let mut cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 1).await;
@@ -113,7 +115,7 @@ async fn a_delayed_retry_survives_a_failover() {
     assert_eq!(leader.max_offset(&retry_topic, 0).await, Ok(1), "once");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn delayed_and_timer_messages_keep_their_scheduling_properties() {
     let (_cluster, broker) = single_broker().await;
     for name in ["DELAY", "TIMER_DELAY_MS"] {
@@ -152,7 +154,7 @@ async fn largest_message(broker: &Connection, in_batch: bool) -> Record {
     largest
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn the_largest_accepted_message_can_be_retried_and_dead_lettered() {
     let (_cluster, broker) = single_broker().await;
     for (in_batch, letter) in [(false, "s"), (true, "b")] {

@@ -5,13 +5,15 @@ mod group_address;
 mod several_groups;
 
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::pin::pin;
+use std::time::Duration;
 
 use quorumlog_chaos::wire::{Connection, Frame, Route, Topic, WireError, code};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout};
 
+use super::assert_elapsed;
 use crate::common::pair::{Pair, until};
-use crate::common::{BROKER, Cluster, Setup};
+use crate::common::{BROKER, Cluster, Setup, apply, simulated};
 
 const TOPIC: &str = "routes";
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -30,7 +32,7 @@ fn front(route: &Route, node: usize) -> Option<&String> {
 }
 
 /// A client that connects to an unresponsive node would use up its whole send timeout.
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn the_write_front_of_an_unresponsive_node_moves_to_a_live_node() {
     let mut cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 4).await;
@@ -51,7 +53,7 @@ async fn the_write_front_of_an_unresponsive_node_moves_to_a_live_node() {
     cluster.wait_route_where(leader, TOPIC, back).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_standalone_name_server_moves_write_fronts_to_live_nodes() {
     let apart = Pair::of_files(Vec::new()).await;
     let setup = Setup::default().with("namesrvAddr", &apart.name_server.to_string());
@@ -76,7 +78,7 @@ async fn a_standalone_name_server_moves_write_fronts_to_live_nodes() {
 }
 
 /// A client has time for the next name server only if the first one fails quickly.
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_node_outside_the_group_fails_a_route_request_quickly() {
     let mut cluster = Cluster::prepare(Setup::default()).await;
     cluster.spawn(0);
@@ -89,11 +91,12 @@ async fn a_node_outside_the_group_fails_a_route_request_quickly() {
     let (naming, begun) = (cluster.connect_name_server(0).await, Instant::now());
     let route = naming.route(TOPIC).await;
     assert!(route.is_err() && naming.closed().is_some(), "{route:?}");
-    assert!(begun.elapsed() < Duration::from_secs(2));
+    // The node first waits 200 ms for connections to its peers.
+    assert_elapsed(begun, 0..=210);
 }
 
 /// RocketMQ's tools look up each broker name of a route in the cluster table.
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn every_name_of_a_route_is_in_the_cluster_table_and_the_group_is_listed_once() {
     let apart = Pair::of_files(Vec::new()).await;
     let cluster =
@@ -115,7 +118,7 @@ async fn every_name_of_a_route_is_in_the_cluster_table_and_the_group_is_listed_o
 }
 
 /// A client that gets TOPIC_NOT_EXIST retries only after 30 s.
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_lagging_name_server_still_routes_new_topics() {
     let mut cluster = Cluster::start().await;
     let behind = cluster.followers().await[0];
@@ -127,8 +130,7 @@ async fn a_lagging_name_server_still_routes_new_topics() {
     let made = leader.create_topic(&Topic::new("new", 1)).await;
     made.expect("a topic");
     let server = cluster.connect_name_server(behind).await;
-    // On a busy machine a single query to the leader may time out, so retry.
-    cluster.wait_route(behind, "new").await;
+    server.route("new").await.expect("a route");
     let missing = server.route("never-made").await;
     assert!(
         matches!(missing, Err(WireError::Code { code: 17, .. })),
@@ -137,7 +139,7 @@ async fn a_lagging_name_server_still_routes_new_topics() {
 }
 
 /// Matches RocketMQ's name server. Some older clients can parse only unquoted broker IDs.
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn broker_ids_are_quoted_only_for_clients_that_support_it() {
     let cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 1).await;
@@ -170,7 +172,7 @@ async fn broker_ids_are_quoted_only_for_clients_that_support_it() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_leader_reports_a_missing_topic_once_its_lease_is_renewed() {
     let mut cluster = Cluster::start().await;
     let (leader, followers) = (cluster.leader().await, cluster.followers().await);
@@ -179,10 +181,15 @@ async fn a_leader_reports_a_missing_topic_once_its_lease_is_renewed() {
     cluster.kill(&followers[..1]);
     cluster.pause(followers[1]);
     sleep(Duration::from_millis(450)).await;
-    let (route, ()) = tokio::join!(naming.route("absent"), async {
-        sleep(Duration::from_millis(50)).await;
-        cluster.resume(followers[1]);
-    });
+    let mut route = pin!(naming.route("absent"));
+    let early = timeout(Duration::from_millis(50), &mut route).await;
+    assert!(early.is_err(), "a response without a lease: {early:?}");
+    cluster.resume(followers[1]);
+    let resumed = Instant::now();
+    let route = route.await;
+    // The lease lapsed 200 ms before the follower resumed. A leader without a lease pauses its
+    // heartbeats for 600 ms. The next heartbeat and the next check of the lease take 50 ms each.
+    assert_elapsed(resumed, 0..=510);
     assert!(
         matches!(route, Err(WireError::Code { code: 17, .. })),
         "{route:?}"

@@ -1,13 +1,15 @@
 //! Queue semantics for consumers: offsets, committed offsets, tags and long polling.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorumlog_chaos::wire::{
     Connection, Consumer, Frame, Message, Pull, SendOptions, Stored, WireError, code,
 };
+use tokio::time::Instant;
 
+use super::assert_elapsed;
 use crate::common::requests::{min_offset, search_offset, send_batch};
-use crate::common::{Cluster, Setup, read_at_least};
+use crate::common::{Cluster, apply, read_at_least, simulated};
 
 const GROUP: &str = "readers";
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -32,7 +34,7 @@ async fn send_tagged(connection: &Connection, topic: &str, tags: &[&str]) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn offsets_start_at_zero_and_pulls_return_the_next_offset() {
     let cluster = Cluster::start().await;
     cluster.create_topic("offsets", 2).await;
@@ -69,13 +71,13 @@ async fn offsets_start_at_zero_and_pulls_return_the_next_offset() {
     }
     let third = found.records[0].store_ms;
     let at = search_offset(&leader, "offsets", 1, third).await;
-    assert!((0..=2).contains(&at.clone().expect("an offset")), "{at:?}");
+    assert_eq!(at, Ok(2));
     assert_eq!(search_offset(&leader, "offsets", 1, 0).await, Ok(0));
     let future = third + 3_600_000;
     assert_eq!(search_offset(&leader, "offsets", 1, future).await, Ok(5));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_committed_offset_survives_a_failover() {
     let mut cluster = Cluster::start().await;
     cluster.create_topic("commits", 2).await;
@@ -116,20 +118,12 @@ async fn a_committed_offset_survives_a_failover() {
 
     let dead = cluster.leader().await;
     cluster.kill(&[dead]);
-    let begun = Instant::now();
-    loop {
-        let next = cluster.connect_leader().await;
-        match next.consumer_offset(GROUP, "commits", 0).await {
-            Ok(offset) => {
-                assert_eq!(offset, Some(10));
-                return;
-            }
-            Err(error) => assert!(begun.elapsed() < PATIENCE, "{error}"),
-        }
-    }
+    let next = cluster.connect_leader().await;
+    let offset = next.consumer_offset(GROUP, "commits", 0).await;
+    assert_eq!(offset, Ok(Some(10)));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_pull_by_tag_returns_matches_and_skips_the_rest() {
     let cluster = Cluster::start().await;
     cluster.create_topic("tags", 1).await;
@@ -164,9 +158,9 @@ async fn a_pull_by_tag_returns_matches_and_skips_the_rest() {
     assert_eq!(got, [1]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_long_poll_is_woken_only_by_a_matching_message() {
-    let cluster = Cluster::start_with(Setup::default().with_slow_elections()).await;
+    let cluster = Cluster::start().await;
     cluster.create_topic("polls", 1).await;
     let leader = cluster.connect_leader().await;
     let mut pull = Pull::new(GROUP, "polls", 0, 0);
@@ -174,22 +168,15 @@ async fn a_long_poll_is_woken_only_by_a_matching_message() {
     let begun = Instant::now();
     let none = leader.pull(&pull).await.expect("an answer");
     assert_eq!((none.code, none.next), (code::PULL_NOT_FOUND, 0));
-    assert!(
-        begun.elapsed() >= Duration::from_millis(900),
-        "the pull did not wait"
-    );
+    assert_elapsed(begun, 1_000..=1_010);
 
-    // The long poll outlasts the test's timeout, so only a message can complete it.
     pull.suspend = Some(Duration::from_secs(25));
     pull.subscription = Some("wanted".to_owned());
-    let held = leader.pull(&pull);
-    let wake = async {
-        // Send on the same connection, which a long poll must not block.
-        send_tagged(&leader, "polls", &["other", "wanted"]).await;
-    };
-    let (woken, ()) = tokio::time::timeout(PATIENCE, async { tokio::join!(held, wake) })
-        .await
-        .expect("the message did not wake the pull");
+    // Send on the same connection, which a long poll must not block.
+    let wake = send_tagged(&leader, "polls", &["other", "wanted"]);
+    let begun = Instant::now();
+    let (woken, ()) = tokio::join!(leader.pull(&pull), wake);
+    assert_elapsed(begun, 0..=20);
     let woken = woken.expect("an answer");
     assert_eq!(woken.code, code::SUCCESS);
     let tags: Vec<_> = woken.records.iter().map(|r| r.property("TAGS")).collect();
@@ -198,12 +185,14 @@ async fn a_long_poll_is_woken_only_by_a_matching_message() {
     // A poll that has skipped a message reports no new messages at its deadline.
     (pull.offset, pull.suspend) = (2, Some(Duration::from_secs(3)));
     let skipped = Message::new("polls", 0, "skipped", "body").with_tag("other");
+    let begun = Instant::now();
     let (none, _stored) = tokio::join!(leader.pull(&pull), send(&leader, &skipped));
+    assert_elapsed(begun, 3_000..=3_010);
     let none = none.expect("an answer");
     assert_eq!((none.code, none.next), (code::PULL_NOT_FOUND, 3));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_batch_is_stored_as_consecutive_records_with_their_own_properties() {
     let cluster = Cluster::start().await;
     cluster.create_topic("batches", 1).await;
@@ -230,7 +219,7 @@ async fn a_batch_is_stored_as_consecutive_records_with_their_own_properties() {
 }
 
 /// After "not found", a client would ask for the end of the queue and skip a concurrent send.
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_new_group_starts_at_the_first_offset_of_an_empty_queue() {
     let cluster = Cluster::start().await;
     cluster.create_topic("empty", 1).await;

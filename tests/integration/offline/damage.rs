@@ -9,7 +9,7 @@ use quorumlog_chaos::history::Recorder;
 use quorumlog_chaos::offline::{self, NodeFiles};
 
 use super::copies::{copy, edit, of_kind};
-use crate::common::{Cluster, Setup};
+use crate::common::{Cluster, Setup, apply, simulated};
 
 const TOPIC: &str = "damage";
 const HEADER: usize = 16384;
@@ -69,7 +69,7 @@ fn seal_entry(bytes: &mut [u8], at: usize) {
     bytes[at + 4..at + 8].copy_from_slice(&crc.to_le_bytes());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn damage_is_distinguished_from_a_torn_tail_and_violates_the_expected_invariant() {
     let temporary = tempfile::tempdir().expect("a directory");
     let good = temporary.path().join("good");

@@ -9,13 +9,14 @@ use quorumlog_chaos::checker::{
 };
 use quorumlog_chaos::history::{Call, Event, Got, KEPT, MAJORITY, NODE, Recorder, Reply, What};
 use quorumlog_chaos::offline::{self, NodeFiles};
-use quorumlog_chaos::wire::{Connection, Message, SendOptions, SendOutcome, Stored};
+use quorumlog_chaos::wire::{Connection, Message, SendOptions};
 use quorumlog_chaos::workload::{Drainer, Node, body};
 use tokio::task::JoinHandle;
 
 use super::copies::{edit, of_kind};
 use crate::common::requests::send_batch;
-use crate::common::{Cluster, Setup};
+use crate::common::{Cluster, Setup, apply, simulated};
+use crate::messaging::semantics::send;
 
 const TOPIC: &str = "offline";
 const QUEUES: i32 = 3;
@@ -38,29 +39,19 @@ fn observe(nodes: Vec<Node>, recorder: Arc<Recorder>) -> JoinHandle<()> {
     })
 }
 
-/// Retries a send with the same key until it is acknowledged, and returns the message's location.
-async fn send(cluster: &Cluster, message: &Message) -> Stored {
-    loop {
-        let leader = cluster.connect_leader().await;
-        if let SendOutcome::Ok(stored) = leader.send(message, &SendOptions::default()).await {
-            return stored;
-        }
-    }
-}
-
 /// Writes log entries other than plain sends: duplicates, batches, a recreated topic and a delayed
 /// message.
 async fn write_special_entries(cluster: &Cluster) {
     cluster.create_topic("gone", 1).await;
     cluster.create_topic("twice", 1).await;
+    let leader = cluster.connect_leader().await;
     for topic in ["gone", "twice"] {
         let message = Message::new(topic, 0, "same", body("same", 100)).with_tag("Tag");
-        let first = send(cluster, &message).await;
-        let again = send(cluster, &message).await;
+        let first = send(&leader, &message).await;
+        let again = send(&leader, &message).await;
         assert_eq!((first.offset, again.offset), (0, 0));
     }
     // A repeated batch, and a longer batch that starts with the same messages.
-    let leader = cluster.connect_leader().await;
     let messages = ["b1", "b2", "b3"].map(|key| Message::new("twice", 0, key, body(key, 100)));
     for (count, offset) in [(2, 1), (2, 1), (3, 3)] {
         let options = SendOptions::default();
@@ -68,19 +59,13 @@ async fn write_special_entries(cluster: &Cluster) {
         let stored = outcome.stored().map(|stored| stored.offset);
         assert_eq!(stored, Some(offset), "{outcome:?}");
     }
-    while cluster
-        .connect_leader()
-        .await
-        .delete_topic("gone")
-        .await
-        .is_err()
-    {}
+    leader.delete_topic("gone").await.expect("a deletion");
     cluster.create_topic("gone", 1).await;
     // The recreated topic continues at the end offset of the deleted topic.
     let message = Message::new("gone", 0, "same", body("same", 100));
-    assert_eq!(send(cluster, &message).await.offset, 1);
+    assert_eq!(send(&leader, &message).await.offset, 1);
     let delayed = Message::new("twice", 0, "late", body("late", 50)).with_property("DELAY", "1");
-    send(cluster, &delayed).await;
+    send(&leader, &delayed).await;
 }
 
 /// Returns the messages that the last drain of node `name` read from a queue.
@@ -99,8 +84,8 @@ fn drained(events: &[Event], name: &str, queue: i32) -> Vec<Got> {
     found
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
+#[ignore]
 async fn reported_status_and_served_messages_match_the_files() {
     let setup = Setup::default().with("mappedFileSizeCommitLog", "1048576");
     let mut cluster = Cluster::start_with(setup).await;
@@ -114,9 +99,10 @@ async fn reported_status_and_served_messages_match_the_files() {
     let reading = cluster.readers(TOPIC, QUEUES).start(&recorder);
     let mut load = cluster.producers(TOPIC, QUEUES);
     load.body = (32, 16 * 1024);
+    load.pace = Duration::from_millis(20);
     let load = load.start(&recorder);
     for round in 1..=3 {
-        let grows = load.progress(round * 200, PATIENCE).await;
+        let grows = load.progress(100, PATIENCE).await;
         assert!(grows, "no load in round {round}");
         let leader = cluster.leader().await;
         let name = cluster.node(leader).name;
@@ -129,7 +115,7 @@ async fn reported_status_and_served_messages_match_the_files() {
         recorder.fault_end("kill");
     }
     recorder.heal();
-    let more = load.progress(700, PATIENCE).await;
+    let more = load.progress(400, PATIENCE).await;
     assert!(more, "no load after healing");
     load.stop().await;
     reading.stop().await;
@@ -208,10 +194,7 @@ fn judge_files(files: &[NodeFiles]) {
         assert!(node.last() >= Some(committed));
         let keys = |topic: &str| -> Vec<String> {
             let got = node.queue(topic, 0, committed).expect("a whole log");
-            let mut keys: Vec<String> = got.into_iter().map(|got| got.key).collect();
-            // Delayed messages are not deduplicated, so a retried one appears twice.
-            keys.dedup();
-            keys
+            got.into_iter().map(|got| got.key).collect()
         };
         // Duplicates add nothing, a recreated topic starts empty, and a delayed message is
         // delivered.

@@ -7,8 +7,8 @@ use std::time::Duration;
 use quorumlog_chaos::wire::{Connection, Message, Pull, SendOptions, Topic};
 use quorumlog_raft::log::identity_of;
 
-use crate::common::free_port;
 use crate::common::pair::{Pair, until};
+use crate::common::{apply, free_port, simulated};
 
 const TOPIC: &str = "moved";
 const BROKER: &str = "brokerName=broker-a\nlistenPort=LISTEN\nstorePathRootDir=STORE\n";
@@ -150,6 +150,9 @@ impl Group {
 
     /// Follows the runbook for one node.
     async fn move_first(&mut self, host: u8) {
+        // The other nodes have a leader before the moved node starts.
+        self.brokers.kill(0);
+        self.send_through(1).await;
         self.hosts[0] = host;
         for at in 0..self.hosts.len() {
             self.restart(at);
@@ -159,8 +162,7 @@ impl Group {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn voters_and_learners_in_controller_mode_move_to_new_addresses() {
     let mut group = Group::start(Mode::Controller, &[1, 2, 3, 4]).await;
     // The order of the addresses is reversed, so it no longer matches the order of the ids.
@@ -179,8 +181,7 @@ async fn voters_and_learners_in_controller_mode_move_to_new_addresses() {
     assert_eq!(group.node_ids(), ids);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn controller_mode_accepts_swapped_directories_and_rejects_a_copy() {
     let mut group = Group::start(Mode::Controller, &[1, 2, 3]).await;
     group.stop();
@@ -202,8 +203,7 @@ async fn controller_mode_accepts_swapped_directories_and_rejects_a_copy() {
     group.send_through(0).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn a_dledger_group_moves_to_new_addresses_and_rejects_swapped_directories() {
     let mut group = Group::start(Mode::DLedger, &[1, 2, 3]).await;
     group.move_all(&[13, 12, 11]).await;
@@ -218,7 +218,7 @@ async fn a_dledger_group_moves_to_new_addresses_and_rejects_swapped_directories(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 async fn a_restore_is_refused_while_the_moved_group_is_running() {
     let mut group = Group::start(Mode::Controller, &[1, 2, 3]).await;
     // The two other nodes no longer have the ids that the order of their addresses suggests.

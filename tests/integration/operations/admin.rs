@@ -2,26 +2,27 @@
 //! a node.
 
 use std::net::{Ipv6Addr, SocketAddr, TcpListener, TcpStream};
-use std::process::Command;
+use std::process::{Command, Output};
 use std::time::Duration;
 
-use quorumlog_chaos::retry::retry;
 use quorumlog_chaos::wire::{Connection, Consumer, Frame, Message, Pull, SendOptions};
 use serde_json::{Value, json};
 
-use crate::common::{BROKER, Cluster, Setup};
+use crate::common::pair::until;
+use crate::common::{BROKER, Cluster, Setup, apply, simulated};
 
 const WITHIN: Duration = Duration::from_secs(20);
 
-/// Runs a CLI command. Returns its standard output, or its standard error if it fails.
-fn run(cluster: &Cluster, words: &str) -> Result<String, String> {
+fn output(cluster: &Cluster, words: &str) -> Output {
     let servers = Vec::from_iter(cluster.iter().map(|node| node.name_server.to_string()));
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlog"));
-    let output = command
-        .env("NAMESRV_ADDR", servers.join(";"))
-        .args(words.split(' '))
-        .output()
-        .unwrap();
+    command.env("NAMESRV_ADDR", servers.join(";"));
+    command.args(words.split(' ')).output().unwrap()
+}
+
+/// Runs a CLI command. Returns its standard output, or its standard error if it fails.
+fn run(cluster: &Cluster, words: &str) -> Result<String, String> {
+    let output = output(cluster, words);
     if output.status.success() {
         Ok(String::from_utf8(output.stdout).unwrap())
     } else {
@@ -102,12 +103,10 @@ async fn the_cli_creates_a_topic_sends_reads_and_resets_a_group() {
     assert_eq!(each(&cluster, "topic list", ""), json!([[]]));
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn settings_survive_a_failover_and_lag_is_reported_without_a_majority() {
+#[apply(simulated)]
+async fn settings_survive_a_failover() {
     let mut cluster = Cluster::start().await;
-    for words in ["topic create t", "send t a b c", "read t -g g -n 1"] {
-        run(&cluster, words).unwrap();
-    }
+    cluster.create_topic("t", 1).await;
     let (leader, followers) = (cluster.leader().await, cluster.followers().await);
     let node = cluster.connect(followers[0]).await;
     let key = |code| Frame::request(code).with("namespace", "n").with("key", "k");
@@ -132,50 +131,63 @@ async fn settings_survive_a_failover_and_lag_is_reported_without_a_majority() {
         .send_reply(&Message::new("new", 0, "k", "b"), &SendOptions::default())
         .await;
     assert_eq!(sent.unwrap().code, 17);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore]
+async fn the_cli_reports_lag_and_lists_all_nodes_without_a_majority() {
+    let mut cluster = Cluster::start().await;
+    for words in ["topic create t", "send t a b c", "read t -g g -n 1"] {
+        run(&cluster, words).unwrap();
+    }
+    let (leader, followers) = (cluster.leader().await, cluster.followers().await);
+    // The survivor takes part in an election, so it has every committed entry.
+    cluster.kill(&[leader]);
+    cluster.wait_serving().await;
     cluster.kill(&[followers[1]]);
-    let unconfirmed = async {
-        loop {
-            let reply = node
-                .call(Frame::request(208).with("consumerGroup", "g"))
-                .await;
-            if reply.is_ok_and(|reply| reply.remark_text().contains("may be stale")) {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    };
-    tokio::time::timeout(WITHIN, unconfirmed).await.unwrap();
+    let node = cluster.connect(followers[0]).await;
+    until("the survivor reports that it may be stale", async || {
+        let request = Frame::request(208).with("consumerGroup", "g");
+        let reply = node.call(request).await;
+        reply.is_ok_and(|reply| reply.remark_text().contains("may be stale"))
+    })
+    .await;
     assert_eq!(each(&cluster, "group lag g", "/lag"), json!([2]));
     assert_eq!(each(&cluster, "topic list", "/0/messages"), json!([3]));
+    let nodes = [0, 1, 2].map(|at| cluster.address(at).to_string());
+    let status = output(&cluster, &format!("status --broker {}", nodes.join(",")));
+    let status = String::from_utf8(status.stdout).unwrap();
+    for (at, address) in nodes.iter().enumerate() {
+        let row = format!("\nn{at}    {address}");
+        assert!(status.contains(&row), "{status}");
+    }
 }
 
 /// `mqadmin statsAll` and `consumerProgress` request this list first, and print 0 for each lag
 /// query that fails afterwards.
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_node_that_cannot_report_lag_rejects_the_topic_list() {
     let mut cluster = Cluster::start().await;
     let (leader, followers) = (cluster.leader().await, cluster.followers().await);
     cluster.create_topic("t", 1).await;
-    let lists = async |cluster: &Cluster, wanted: bool| {
-        let asked = retry(WITHIN, Duration::from_millis(100), async || {
-            let server = cluster.connect_name_server(leader).await;
-            let reply = server.call(Frame::request(206)).await;
-            (reply.is_ok() == wanted).then_some(()).ok_or(reply)
-        });
-        asked.await.unwrap();
+    // A name server rejects a request by closing the connection.
+    let lists = async |cluster: &Cluster| {
+        let server = cluster.connect_name_server(leader).await;
+        server.call(Frame::request(206)).await.is_ok()
     };
+    assert!(lists(&cluster).await);
     followers.iter().for_each(|at| cluster.pause(*at));
-    lists(&cluster, false).await;
+    until("the list is rejected", async || !lists(&cluster).await).await;
     cluster.kill(&followers);
-    lists(&cluster, true).await;
+    until("the list is served", async || lists(&cluster).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore]
 async fn a_node_is_reached_by_its_name_on_the_vip_channel_and_over_ipv6() {
     let setup = Setup {
         nodes: 1,
         overrides: Vec::new(),
-        ..Setup::default()
     };
     let cluster = Cluster::start_with(
         setup

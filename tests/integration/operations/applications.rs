@@ -16,8 +16,18 @@ const EARLY_REFRESH: &str = "27";
 /// A seed that puts the route refresh 28 s after the fault.
 const LATE_REFRESH: &str = "20";
 
-/// Runs one repetition, and asserts that the guarantees about messages held.
-fn run(drill: &str, seed: &str) -> Run {
+/// The times of one repetition, in milliseconds.
+#[derive(Debug)]
+struct Times {
+    /// A lower bound of the time from the fault to the route refresh.
+    refresh: f64,
+    producer_pause: f64,
+    ordered_pause: f64,
+    consumer_pause: f64,
+}
+
+/// Runs one repetition, and asserts that all guarantees held.
+fn run(drill: &str, seed: &str) -> Times {
     let out = tempfile::tempdir().expect("a directory");
     let real_store = out.path().join("real");
     let output = Command::new(PROGRAM)
@@ -33,53 +43,56 @@ fn run(drill: &str, seed: &str) -> Run {
         !real_store.exists(),
         "a temporary node inherited a variable"
     );
-    let mut drill = read_report(out.path()).drills.remove(0);
-    for promise in &drill.promises {
-        let is_slow = promise.verdict == Verdict::Slow;
-        assert!(promise.verdict == Verdict::Held || is_slow, "{promise:?}");
-    }
+    let drill = read_report(out.path()).drills.remove(0);
+    assert_eq!(drill.verdict, Verdict::Held, "{:?}", drill.promises);
     assert!(text.contains("ordered producer paused"));
-    drill.runs.remove(0)
+    let run = &drill.runs[0];
+    Times {
+        refresh: refresh_ms(run),
+        producer_pause: run.producer_pause_ms.expect("a producer's pause"),
+        ordered_pause: run.ordered_pause_ms.expect("an ordered producer's pause"),
+        consumer_pause: run.consumer_pause_ms.expect("a consumer's pause"),
+    }
 }
 
-/// Returns the time in milliseconds from the fault to the route refresh, as the report states it.
+/// Returns a lower bound of the time in milliseconds from the fault to the route refresh. The
+/// report rounds that time to 100 ms.
 fn refresh_ms(run: &Run) -> f64 {
-    let (_, time) = run.hit.rsplit_once(", ").expect("a time");
-    let seconds = time.split(' ').next().and_then(|it| it.parse::<f64>().ok());
-    // On a very slow machine, the refresh precedes the fault.
-    seconds.unwrap_or(0.0) * 1000.0 - 100.0
+    let before = run.hit.strip_suffix(" s before a route refresh");
+    let seconds = before.and_then(|text| text.rsplit(' ').next()?.parse::<f64>().ok());
+    seconds.unwrap_or_else(|| panic!("no time until the refresh in {:?}", run.hit)) * 1000.0 - 100.0
 }
 
 #[test]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 fn without_a_group_address_consumers_and_ordered_producers_wait_for_their_route() {
-    let run = run("direct", EARLY_REFRESH);
-    let refresh = Some(refresh_ms(&run));
-    assert!(run.ordered_pause_ms >= refresh && run.consumer_pause_ms >= refresh);
-    assert!(run.producer_pause_ms < run.consumer_pause_ms);
+    let times = run("direct", EARLY_REFRESH);
+    assert!(times.ordered_pause >= times.refresh, "{times:?}");
+    assert!(times.consumer_pause >= times.refresh, "{times:?}");
+    assert!(times.producer_pause < times.consumer_pause, "{times:?}");
 }
 
 #[test]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 fn with_a_group_address_no_application_waits_for_its_route() {
-    let run = run("group-address", LATE_REFRESH);
-    let refresh = Some(refresh_ms(&run));
-    assert!(run.ordered_pause_ms < refresh && run.consumer_pause_ms < refresh);
+    let times = run("group-address", LATE_REFRESH);
+    assert!(times.ordered_pause < times.refresh, "{times:?}");
+    assert!(times.consumer_pause < times.refresh, "{times:?}");
     // The consumer lost its connection, and waited before it pulled again.
-    assert!(run.consumer_pause_ms >= Some(1000.0));
+    assert!(times.consumer_pause >= 1000.0, "{times:?}");
 }
 
 #[test]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 fn the_loss_of_a_group_pauses_only_ordered_producers() {
-    let run = run("group-loss", EARLY_REFRESH);
-    assert!(run.ordered_pause_ms >= Some(refresh_ms(&run)));
-    assert!(run.producer_pause_ms < run.ordered_pause_ms);
-    assert!(run.consumer_pause_ms < run.ordered_pause_ms);
+    let times = run("group-loss", EARLY_REFRESH);
+    assert!(times.ordered_pause >= times.refresh, "{times:?}");
+    assert!(times.producer_pause < times.ordered_pause, "{times:?}");
+    assert!(times.consumer_pause < times.ordered_pause, "{times:?}");
 }
 
 #[tokio::test]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 async fn a_watch_covers_every_group_and_does_not_overlook_a_lost_group() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut first = Deployment::create(Path::new(PROGRAM), dir.path()).expect("a name server");

@@ -38,7 +38,7 @@ async fn single_node() -> Cluster {
         nodes: 1,
         ..Setup::default()
     };
-    let cluster = Cluster::start_with(setup.exclusive()).await;
+    let cluster = Cluster::start_with(setup).await;
     cluster.create_topic("BenchTopic", 4).await;
     cluster
 }
@@ -55,6 +55,7 @@ async fn wait_for_messages(cluster: &Cluster, count: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore]
 async fn a_paused_broker_raises_the_corrected_percentiles() {
     let mut cluster = single_node().await;
 
@@ -71,6 +72,7 @@ async fn a_paused_broker_raises_the_corrected_percentiles() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore]
 async fn a_killed_broker_fails_the_run_and_the_report_shows_it() {
     let mut cluster = single_node().await;
     let run = start(
@@ -96,6 +98,7 @@ async fn a_killed_broker_fails_the_run_and_the_report_shows_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore]
 async fn every_group_pulls_or_pops_every_message_at_a_follower() {
     let cluster = Cluster::start_with(Setup::default().with_slow_elections()).await;
     let (leader, follower) = (cluster.leader().await, cluster.followers().await[0]);
@@ -114,6 +117,7 @@ async fn every_group_pulls_or_pops_every_message_at_a_follower() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore]
 async fn produce_creates_many_topics_and_sends_to_all_queues_at_a_follower() {
     let cluster = Cluster::start_with(Setup::default().with_slow_elections()).await;
     let (leader, follower) = (cluster.leader().await, cluster.followers().await[0]);

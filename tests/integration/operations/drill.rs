@@ -39,9 +39,12 @@ fn text(output: &Output) -> String {
     )
 }
 
-/// Asserts the guarantees that do not depend on the machine's speed. Downtime limits need a
-/// dedicated machine.
+/// Asserts that the group recovered, and the guarantees that do not depend on the machine's speed.
+/// The length of an outage is not judged here, but by the tests on virtual time.
 fn safety_held(drill: &Drill, output: &Output) {
+    let has_recovered = drill.runs.iter().all(|run| run.problem.is_none());
+    let has_rpo = drill.promises.iter().any(|one| one.id.starts_with("rpo"));
+    assert!(has_recovered && has_rpo, "{}", text(output));
     let of_speed = |id: &str| matches!(id, "rto" | "unnoticed");
     for promise in drill.promises.iter().filter(|one| !of_speed(&one.id)) {
         assert_eq!(
@@ -54,7 +57,7 @@ fn safety_held(drill: &Drill, output: &Output) {
 }
 
 #[test]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 fn the_leader_kill_drill_reports_downtime_and_no_loss() {
     let out = tempfile::tempdir().expect("a directory");
     let (output, report) = drill(&["leader-kill", "--repeat", "2"], out.path());
@@ -88,7 +91,7 @@ fn the_leader_kill_drill_reports_downtime_and_no_loss() {
 }
 
 #[test]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 fn the_majority_loss_drill_sees_every_write_refused() {
     let out = tempfile::tempdir().expect("a directory");
     let (output, report) = drill(&["majority-loss", "--repeat", "1"], out.path());
@@ -103,7 +106,7 @@ fn the_majority_loss_drill_sees_every_write_refused() {
 }
 
 #[test]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 fn the_drills_of_operator_procedures_report_rpo_and_rto() {
     for name in ["manual-switch", "handover", "last-survivor"] {
         let out = tempfile::tempdir().expect("a directory");
@@ -118,7 +121,7 @@ fn the_drills_of_operator_procedures_report_rpo_and_rto() {
 
 /// The drill and its nodes run for only a sixth of the time, as on an overloaded machine.
 #[test]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 fn a_slow_machine_is_not_reported_as_a_broken_guarantee() {
     let out = tempfile::tempdir().expect("a directory");
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlog"));
@@ -252,7 +255,7 @@ async fn an_interrupted_drill_undoes_its_fault() {
 }
 
 #[tokio::test]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 async fn a_drill_skips_the_replica_check_when_followers_serve_no_reads() {
     let setup = Setup::default().with("slaveReadEnable", "false");
     let cluster = Cluster::start_with(setup).await;

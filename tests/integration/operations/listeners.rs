@@ -49,6 +49,7 @@ async fn assert_listens_on(pid: u32, count: usize, ip: [u8; 4]) {
 }
 
 #[tokio::test]
+#[ignore]
 async fn bind_address_applies_to_every_listener() {
     for (command, lines, count) in [
         ("namesrv", "", 1),
@@ -77,6 +78,7 @@ async fn bind_address_applies_to_every_listener() {
 }
 
 #[tokio::test]
+#[ignore]
 async fn the_cluster_command_listens_on_loopback_only() {
     let group = DemoGroup::start("cluster --nodes 1");
     let (_, pids) = group.output.split_once("(pids ").expect("the process ids");

@@ -2,7 +2,7 @@
 //! writes, audit records, and the terms of master/slave mode.
 
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorumlog_chaos::wire::{
     Connection, Frame, Message, SendForm, SendOptions, SendOutcome, Topic, batch_body, code,
@@ -11,10 +11,10 @@ use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::process::Command;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::common::pair::{Pair, until};
-use crate::common::{BROKER, Cluster, Setup};
+use crate::common::{BROKER, Cluster, Setup, apply, simulated};
 
 const TOPIC: &str = "watched";
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -72,13 +72,12 @@ async fn seconds_without_writes(node: &Connection) -> Option<f64> {
     info["secondsWithoutWrites"].parse().ok()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_surviving_leader_is_not_listed_as_broker_0() {
     check_majority_loss(true).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn a_surviving_follower_is_not_listed_as_broker_0() {
     check_majority_loss(false).await;
 }
@@ -104,6 +103,7 @@ async fn check_majority_loss(leader_survives: bool) {
         until("the topic and its write fronts are routed", is_routed).await;
     }
 
+    let before = seconds_without_writes(&cluster.connect(left).await).await;
     cluster.kill(&[(left + 1) % 3, (left + 2) % 3]);
     let killed = Instant::now();
     for name_server in &name_servers {
@@ -117,30 +117,28 @@ async fn check_majority_loss(leader_survives: bool) {
         let refused = format!("{refused:?}");
         assert!(refused.contains("in-sync replicas not enough"), "{refused}");
     }
-    let nodes = Vec::from_iter((0..3).map(|at| cluster.address(at).to_string()));
-    let (_, status) = run(&format!("status --broker {}", nodes.join(","))).await;
-    for (at, address) in nodes.iter().enumerate() {
-        assert!(
-            status.contains(&format!("\nn{at}    {address}")),
-            "{status}"
-        );
-    }
 
+    sleep(Duration::from_secs(2)).await;
+    (1..3).for_each(|step| cluster.spawn((left + step) % 3));
+    cluster.wait_serving().await;
     let outage = killed.elapsed().as_secs_f64();
-    cluster.restart_dead().await;
     for name_server in &name_servers {
         let has_leader = async || listed_ids(name_server).await.contains(&0);
         until("a leader is listed again", has_leader).await;
     }
-    // The old leader accepts sends until its lease expires.
+    // The new leader merges the ledgers, and the followers copy the result.
+    sleep(Duration::from_millis(300)).await;
+    // The old leader accepts sends until its lease expires. A follower's copy of the ledger is up
+    // to 200 ms old.
     for at in 0..3 {
-        let node = cluster.connect(at).await;
-        let knows = async || seconds_without_writes(&node).await > Some(outage - 2.0);
-        until("each node reports the outage", knows).await;
+        let total = seconds_without_writes(&cluster.connect(at).await).await;
+        let reported = total.unwrap() - before.unwrap();
+        let error = (reported - outage).abs();
+        assert!(error <= 0.3, "n{at} reports {reported} s of {outage} s");
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_forwarded_send_is_counted_once_where_its_producer_is_connected() {
     let cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 1).await;
@@ -195,6 +193,7 @@ async fn until_send_ok(pair: &Pair) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore]
 async fn sends_that_lack_a_slave_are_counted_and_fail_the_send_command() {
     let (mut pair, web) = pair_with(0, "").await;
     let master = pair.connect(0).await;
@@ -255,7 +254,7 @@ fn assert_master_slave_terms(text: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 async fn a_manual_switch_is_measured_audited_and_shown_in_master_slave_terms() {
     let (mut pair, web) = pair_with(1, "").await;
     let (old, new) = (pair.address(0), pair.address(1));

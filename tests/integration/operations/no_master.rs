@@ -1,12 +1,13 @@
 //! Consumers keep working against a slave while its master is down.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorumlog_chaos::wire::{Connection, Consumer, Frame, Pull, Topic, WireError, code};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::common::pair::{BROKER, Pair, send, until};
 use crate::common::requests::{consumer_list, min_offset, search_offset};
+use crate::common::{apply, simulated};
 
 pub const TOPIC: &str = "orders";
 pub const GROUP: &str = "java_consumers";
@@ -14,8 +15,8 @@ pub const GROUP: &str = "java_consumers";
 pub const SENT: i64 = 40;
 /// The offset that [`GROUP`] has committed in queue 0.
 pub const CONSUMED: i64 = 20;
-/// Below the 2.6 s after which a request that waits for a master is refused.
-const WITHOUT_STALL: Duration = Duration::from_millis(2400);
+/// A slave serves consumers once its master has been silent for 1 s.
+const WITHOUT_STALL: Duration = Duration::from_millis(1100);
 const LONG_POLL: Duration = Duration::from_millis(300);
 
 /// Starts a pair without `slaveReadEnable`. Returns as soon as the last send is acknowledged, so
@@ -42,7 +43,7 @@ pub async fn half_consumed_pair() -> Pair {
 
 /// Returns the broker ids in the topic's route.
 pub async fn routed_ids(pair: &Pair) -> Vec<i64> {
-    let naming = Connection::open(pair.name_server, WITHOUT_STALL).await;
+    let naming = Connection::open(pair.name_server, Duration::from_secs(4)).await;
     let route = naming.expect("a name server").route(TOPIC).await;
     let route = route.unwrap_or_default();
     let brokers = route.broker(BROKER).into_iter();
@@ -122,8 +123,7 @@ async fn check_slave(pair: &mut Pair) {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn a_slave_serves_consumers_while_its_master_is_stopped() {
     let mut pair = half_consumed_pair().await;
     pair.kill(0);
@@ -142,8 +142,7 @@ async fn a_slave_serves_consumers_while_its_master_is_stopped() {
 }
 
 /// A paused process, like a powered-off machine, closes no connection and sends no response.
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn a_slave_serves_consumers_while_its_master_is_silent() {
     let mut pair = half_consumed_pair().await;
     pair.pause(0);

@@ -3,12 +3,12 @@
 use quorumlog_chaos::wire::Message;
 
 use crate::common::requests::{HeartbeatV2, registered_pull};
-use crate::common::{Cluster, Setup};
+use crate::common::{Cluster, Setup, apply, simulated};
 use crate::messaging::semantics::send;
 
 /// The members of one group subscribe to different topics, so one member's heartbeat does not
 /// supply the subscription of the other.
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn consumers_with_heartbeat_v2_are_served_after_their_first_heartbeat() {
     let setup = Setup {
         nodes: 1,

@@ -1,35 +1,33 @@
 //! Settings that change at run time. Each change applies to connected clients, in both directions.
 
+use std::fmt::Debug;
+use std::time::Duration;
+
 use quorumlog_chaos::wire::{Connection, Frame, Message, Pull, SendOptions, code};
 use serde_json::{Value, json};
 
-use crate::common::pair::until;
 use crate::common::requests::{HeartbeatV2, registered_pull, send_batch};
-use crate::common::{Cluster, Setup};
+use crate::common::{Cluster, Setup, apply, simulated};
 use crate::messaging::semantics::send;
 
 const TOPIC: &str = "t";
+/// A follower learns of a commit with the next heartbeat, which is sent every 50 ms.
+const APPLIED_WITHIN: Duration = Duration::from_millis(60);
 
-/// Alternates between two values of `key`, twice. After each change, waits until `observe` returns
-/// the result that belongs to the value. `observe` gets a name that no earlier call got.
-async fn alternate<T: PartialEq>(
+/// Alternates between two values of `key`, twice. After each change, `observe` must return the
+/// result that belongs to the value. `observe` gets a name that no earlier call got.
+async fn alternate<T: PartialEq + Debug>(
     broker: &Connection,
     key: &str,
     cases: [(&str, T); 2],
     observe: impl AsyncFn(String) -> T,
 ) {
-    let mut calls = 0;
-    for (value, expected) in cases.iter().chain(&cases) {
+    for (call, (value, expected)) in cases.iter().chain(&cases).enumerate() {
         let change = Frame::request(25).with_body(format!("{key}={value}"));
-        until("the change is committed", async || {
-            broker.call(change.clone()).await.is_ok()
-        })
-        .await;
-        until(&format!("{key}={value} applies"), async || {
-            calls += 1;
-            observe(format!("{key}{calls}")).await == *expected
-        })
-        .await;
+        broker.call(change).await.expect("a change");
+        tokio::time::sleep(APPLIED_WITHIN).await;
+        let observed = observe(format!("{key}{call}")).await;
+        assert_eq!(observed, *expected, "{key}={value}");
     }
 }
 
@@ -37,7 +35,7 @@ async fn code_of(broker: &Connection, request: Frame) -> i32 {
     broker.request(request).await.expect("a reply").code
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn enable_property_filter_applies_to_a_registered_consumer() {
     let setup = Setup {
         nodes: 1,
@@ -59,7 +57,7 @@ async fn enable_property_filter_applies_to_a_registered_consumer() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn request_settings_apply_through_a_follower() {
     let cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 1).await;
@@ -118,7 +116,7 @@ async fn request_settings_apply_through_a_follower() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn max_transfer_count_limits_a_pull() {
     let cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 1).await;

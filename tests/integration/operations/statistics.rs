@@ -5,9 +5,8 @@ use std::time::Duration;
 use quorumlog_chaos::wire::{Connection, Consumer, Frame, Message, Pull, Record, code};
 use serde_json::{Value, json};
 
-use crate::common::pair::until;
 use crate::common::requests::{SendBack, send_back};
-use crate::common::{BROKER, Cluster};
+use crate::common::{BROKER, Cluster, apply, simulated};
 use crate::messaging::semantics::send;
 
 const TOPIC: &str = "t";
@@ -35,7 +34,7 @@ async fn read(broker: &Connection, request: Frame) -> Value {
     serde_json::from_slice(&reply.body).expect("JSON")
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn time_spans_follow_the_consumer_offset() {
     let (_cluster, broker, records) = prepared().await;
     let request = |topic| {
@@ -61,7 +60,7 @@ async fn time_spans_follow_the_consumer_offset() {
     assert_eq!(unknown.expect("a reply").code, code::TOPIC_NOT_EXIST);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn request_modes_are_listed_until_their_topic_is_deleted() {
     let (_cluster, broker, _) = prepared().await;
     let mode =
@@ -74,7 +73,7 @@ async fn request_modes_are_listed_until_their_topic_is_deleted() {
     assert_eq!(modes().await, json!({}));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn retries_and_dead_letters_count_as_send_backs() {
     let (_cluster, broker, records) = prepared().await;
     for (record, delay_level) in records.iter().zip([1, -1]) {
@@ -92,7 +91,6 @@ async fn retries_and_dead_letters_count_as_send_backs() {
         let request = Frame::request(315).with("statsName", "SNDBCK_PUT_NUMS");
         read(&broker, request.with("statsKey", key)).await["statsDay"]["sum"].take()
     };
-    // The follower omits the leader's count if the leader responds too slowly.
-    until("both are counted", async || sum("t@g").await == 2).await;
+    assert_eq!(sum("t@g").await, 2);
     assert_eq!(sum("t@other").await, 0);
 }

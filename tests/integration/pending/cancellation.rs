@@ -1,33 +1,29 @@
 //! Cancellation of timer messages with `TIMER_DEL_UNIQKEY`.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
+use quorumlog_chaos::simulator::wall_ms;
 use quorumlog_chaos::wire::{Message, SendOptions};
+use tokio::time::sleep;
 
 use super::{TOPIC, keys_in, message, send, start, try_send};
 use crate::common::pair::until;
 use crate::common::requests::send_batch;
+use crate::common::{apply, simulated};
 
-fn timer(key: &str, due_ms: u128) -> Message {
+fn timer(key: &str, due_ms: i64) -> Message {
     message(key).with_property("TIMER_DELIVER_MS", &due_ms.to_string())
 }
 
-fn cancellation(named: &str, due_ms: u128) -> Message {
+fn cancellation(named: &str, due_ms: i64) -> Message {
     timer("cancellation", due_ms).with_property("TIMER_DEL_UNIQKEY", named)
 }
 
-fn now_ms() -> u128 {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap()
-        .as_millis()
-}
-
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_cancellation_removes_only_the_timers_with_its_topic_key_and_time() {
     let (cluster, to) = start(1, &[]).await;
     cluster.create_topic("other", 1).await;
-    let due_ms = now_ms() + 3_600_000;
+    let due_ms = wall_ms() + 3_600_000;
     for key in ["retried", "retried", "prefixed", "later", "unnamed"] {
         send(&to, timer(key, due_ms)).await;
     }
@@ -69,10 +65,10 @@ async fn a_cancellation_removes_only_the_timers_with_its_topic_key_and_time() {
     assert_eq!(to.max_offset(TOPIC, 0).await, Ok(0));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_cancellation_finds_its_timer_among_many_keys_and_spares_a_later_one() {
     let (_cluster, to) = start(1, &[("mappedFileSizeCommitLog", "1048576")]).await;
-    let due_ms = now_ms() + 3_600_000;
+    let due_ms = wall_ms() + 3_600_000;
     send(&to, timer("timer", due_ms)).await;
     send(&to, Message::new(TOPIC, 0, "large", vec![7; 1 << 20])).await;
     let many = message("many").with_property("KEYS", &["key"; 16].join(" "));
@@ -90,17 +86,25 @@ async fn a_cancellation_finds_its_timer_among_many_keys_and_spares_a_later_one()
     assert_eq!(to.query_messages(TOPIC, "later").await.unwrap().len(), 1);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn neither_a_cancelled_timer_nor_its_cancellation_is_delivered_by_the_next_leader() {
-    let (mut cluster, _) = start(3, &[]).await;
-    let (leader, follower) = (cluster.leader().await, cluster.followers().await[0]);
-    let to = cluster.connect(follower).await;
-    let due_ms = now_ms() + 8_000;
-    send(&to, timer("cancelled", due_ms)).await;
-    send(&to, timer("kept", due_ms + 1)).await;
-    send(&to, cancellation("cancelled", due_ms)).await;
-    cluster.kill(&[leader]);
-    let to = cluster.connect_leader().await;
-    assert_eq!(keys_in(&to, TOPIC, 1).await, ["kept"]);
+    // The leader dies before it has processed the cancellation, or afterwards.
+    for killed_after_ms in [0, 500] {
+        let (mut cluster, _) = start(3, &[]).await;
+        let (leader, follower) = (cluster.leader().await, cluster.followers().await[0]);
+        let to = cluster.connect(follower).await;
+        let due_ms = wall_ms() + 2_000;
+        send(&to, timer("cancelled", due_ms)).await;
+        send(&to, timer("kept", due_ms + 1)).await;
+        send(&to, cancellation("cancelled", due_ms)).await;
+        sleep(Duration::from_millis(killed_after_ms)).await;
+        assert!(wall_ms() < due_ms, "the timers are due before the kill");
+        cluster.kill(&[leader]);
+        let to = cluster.connect_leader().await;
+        until("no timer is pending", async || {
+            to.runtime_info().await.unwrap()["timerCongestNum"] == "0"
+        })
+        .await;
+        assert_eq!(keys_in(&to, TOPIC, 1).await, ["kept"]);
+    }
 }

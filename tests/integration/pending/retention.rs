@@ -1,20 +1,21 @@
 //! Pending messages are copied out of deleted segments, and their total size is bounded.
 
-use std::time::{Duration, Instant};
-
 use futures_util::future::join_all;
 use quorumlog_chaos::wire::{Frame, Message, Pull, WireError, decode_records};
+use tokio::time::Instant;
 
 use super::{PATIENCE, TOPIC, keys_in, message, send, start, try_send};
 use crate::common::pair::until;
 use crate::common::requests::{SendBack, send_back};
+use crate::common::{apply, simulated};
+use crate::messaging::assert_elapsed;
 use crate::messaging::retention::displace;
 
 const SEGMENTS: (&str, &str) = ("mappedFileSizeCommitLog", "1048576");
 const ROUNDS: (&str, &str) = ("cleanResourceInterval", "50");
 const SMALL_LOG: (&str, &str) = ("fileReservedBytes", "1048576");
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn one_long_timer_does_not_stop_the_expiry_of_segments() {
     let hours = Vec::from_iter((0..24).map(|hour| format!("{hour:02}"))).join(";");
     let keys = [
@@ -49,7 +50,7 @@ async fn one_long_timer_does_not_stop_the_expiry_of_segments() {
     to.call(timer.recall(TOPIC)).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_recall_finds_its_timer_among_large_moved_timers_with_the_same_key() {
     let keys = [
         SEGMENTS,
@@ -70,7 +71,7 @@ async fn a_recall_finds_its_timer_among_large_moved_timers_with_the_same_key() {
     assert_eq!(to.query_messages(TOPIC, "same").await.unwrap().len(), 1);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_moved_delayed_message_keeps_its_due_time() {
     let keys = [SEGMENTS, ROUNDS, SMALL_LOG, ("messageDelayLevel", "4s")];
     let (mut cluster, to) = start(1, &keys).await;
@@ -84,10 +85,10 @@ async fn a_moved_delayed_message_keeps_its_due_time() {
         to.max_offset(TOPIC, 0).await == Ok(1)
     })
     .await;
-    assert!(begun.elapsed() >= Duration::from_millis(3_999));
+    assert_elapsed(begun, 4_000..=4_110);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_moved_half_message_keeps_its_handle_and_check_count_across_a_leader_change() {
     let keys = [
         SEGMENTS,
@@ -104,8 +105,6 @@ async fn a_moved_half_message_keeps_its_handle_and_check_count_across_a_leader_c
     let first = to.server_request(PATIENCE).await.unwrap();
     displace(&to).await;
     displace(&to).await;
-    // If the leader has changed, this producer would survive and receive the second check.
-    drop(to);
     cluster.kill(&[cluster.leader().await]);
     cluster.restart_dead().await;
 
@@ -137,7 +136,7 @@ async fn a_moved_half_message_keeps_its_handle_and_check_count_across_a_leader_c
     assert_eq!(keys_in(&follower, TOPIC, 2).await, ["unchecked", "checked"]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn the_limit_on_pending_bytes_covers_every_kind_and_leaves_room_for_the_others() {
     let keys = [
         SEGMENTS,

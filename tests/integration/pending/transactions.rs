@@ -8,8 +8,8 @@ use quorumlog_chaos::wire::{Connection, Frame, Message, decode_records};
 use serde_json::{Value, json};
 
 use super::{PATIENCE, TOPIC, keys_in, message, send, start, try_send};
-use crate::common::Cluster;
 use crate::common::pair::until;
+use crate::common::{Cluster, apply, simulated};
 
 const GIVEN_UP: &str = "TRANS_CHECK_MAX_TIME_TOPIC";
 
@@ -35,6 +35,7 @@ async fn open_count(to: &Connection) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore]
 async fn an_admin_lists_resolves_and_resumes_transactions_through_a_follower() {
     let (cluster, to) = start(3, &[]).await;
     let follower = cluster.followers().await[0];
@@ -80,7 +81,7 @@ async fn an_admin_lists_resolves_and_resumes_transactions_through_a_follower() {
     assert_eq!(keys_in(&to, TOPIC, 2).await, ["committed", "abandoned"]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn only_an_abandoned_transaction_can_be_resumed_and_its_checks_start_again() {
     let keys = [
         ("transactionTimeOut", "1"),
@@ -120,7 +121,7 @@ async fn only_an_abandoned_transaction_can_be_resumed_and_its_checks_start_again
     assert_eq!(keys_in(&to, TOPIC, 2).await, ["plain", "half"]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_deleted_topic_or_group_loses_the_transactions_that_have_no_producer() {
     let keys = [
         ("transactionTimeOut", "1"),
@@ -174,7 +175,7 @@ async fn cpu_ticks(pid: u32) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 async fn abandoned_transactions_neither_block_other_groups_nor_keep_a_node_busy() {
     let (cluster, to) = start(1, &[("flushDiskType", "ASYNC_FLUSH")]).await;
     let idle_ticks = cpu_ticks(cluster.pid(0)).await;

@@ -69,25 +69,25 @@ async fn correct_all_clocks(ahead_ms: i64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Java and faketime; run by .ci/run --full"]
+#[ignore]
 async fn a_start_with_clocks_two_minutes_behind_is_corrected() {
     correct_all_clocks(-120_000).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Java and faketime; run by .ci/run --full"]
+#[ignore]
 async fn the_group_follows_a_step_of_all_clocks_forward() {
     correct_all_clocks(-8 * HOUR_MS).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Java and faketime; run by .ci/run --full"]
+#[ignore]
 async fn the_group_follows_a_step_of_all_clocks_backward() {
     correct_all_clocks(8 * HOUR_MS).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Java and faketime; run by .ci/run --full"]
+#[ignore]
 async fn a_step_of_the_leaders_clock_changes_nothing_but_the_status() {
     let (cluster, clocks) = clocks::start(Setup::default(), 0).await;
     let client = start_client(&cluster).await;

@@ -106,7 +106,7 @@ fn check_duplicates(sent: &[Value], killed: f64, delivered: &[Value]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Java, Python and root; run by .ci/run --full"]
+#[ignore]
 async fn the_cpp_client_sends_and_consumes_by_tag_through_a_leader_kill() {
     let mut cluster = Cluster::start().await;
     cluster.create_topic("cpp_push", 4).await;
@@ -149,7 +149,7 @@ async fn the_cpp_client_sends_and_consumes_by_tag_through_a_leader_kill() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Java, Python and root; run by .ci/run --full"]
+#[ignore]
 async fn the_cpp_client_consumes_in_order_through_a_leader_kill() {
     let mut cluster = Cluster::start().await;
     cluster.create_topic("cpp_order", 4).await;
@@ -194,7 +194,7 @@ async fn the_cpp_client_consumes_in_order_through_a_leader_kill() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Java, Python and root; run by .ci/run --full"]
+#[ignore]
 async fn a_failed_delivery_to_the_cpp_client_is_retried() {
     let cluster = Cluster::start().await;
     cluster.create_topic("cpp_retry", 2).await;

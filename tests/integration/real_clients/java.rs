@@ -33,7 +33,7 @@ const PROGRESS: usize = 500;
 type Result<T> = std::result::Result<T, ClusterError>;
 
 #[test]
-#[ignore = "needs Java, Python and root; run by .ci/run"]
+#[ignore]
 fn send_results_of_the_java_client_match_the_stored_messages() {
     // Fetch the libraries first, because the network namespaces cannot reach Maven's repository.
     java_libraries();

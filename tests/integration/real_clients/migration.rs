@@ -95,7 +95,7 @@ impl Old {
 /// Prepares the new group, and starts the name server of both groups.
 async fn prepare() -> (Cluster, Old) {
     let setup = setup().with("transactionCheckInterval", "2000");
-    let mut cluster = Cluster::prepare(setup.exclusive()).await;
+    let mut cluster = Cluster::prepare(setup).await;
     let old = Old::start();
     for at in 0..cluster.len() {
         cluster.configure(at, &format!("namesrvAddr={}", old.name_server));
@@ -139,7 +139,7 @@ fn wait_for_all(clients: &mut Script, count: usize) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Java, Python and root; run by .ci/run --full"]
+#[ignore]
 async fn a_dledger_group_is_imported_and_replaced_under_running_clients() {
     let (mut cluster, old) = prepare().await;
     let brokers = cluster.iter().enumerate().map(|(at, node)| {
@@ -241,7 +241,7 @@ fn check_order(rows: &[Value]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Java, Python and root; run by .ci/run --full"]
+#[ignore]
 async fn a_broker_is_drained_without_a_failed_send() {
     let ((mut cluster, old), port) = (prepare().await, free_port());
     let keys = format!(

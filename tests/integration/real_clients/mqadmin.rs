@@ -35,7 +35,7 @@ fn rows<'a>(told: &'a str, first: &str) -> Vec<Vec<&'a str>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Java, Python and root; run by .ci/run --full"]
+#[ignore]
 async fn mqadmin_shows_the_master_and_its_slave() {
     let pair = Pair::start(1, "").await;
     let home = tempfile::tempdir().expect("a directory");
@@ -88,7 +88,7 @@ async fn mqadmin_shows_the_master_and_its_slave() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Java, Python and root; run by .ci/run --full"]
+#[ignore]
 async fn mqadmin_reports_the_lag_without_a_majority() {
     let mut cluster = Cluster::start().await;
     let left = cluster.leader().await;

@@ -32,7 +32,7 @@ async fn route_to(name_server: &Connection, leader: &str) -> Route {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Java, Python and root; run by .ci/run --full"]
+#[ignore]
 async fn a_real_name_server_knows_the_leader_and_its_successor() {
     let port = free_port();
     let dir = tempfile::tempdir().expect("a directory");
@@ -104,7 +104,7 @@ async fn a_real_name_server_knows_the_leader_and_its_successor() {
 
 /// The name server drops the group address with the connection of the node that registered it last.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Java, Python and root; run by .ci/run --full"]
+#[ignore]
 async fn a_real_name_server_keeps_the_group_address_when_any_node_dies() {
     const GROUP_ADDRESS: &str = "balancer.example:10911";
     let (port, dir) = (free_port(), tempfile::tempdir().expect("a directory"));

@@ -9,7 +9,7 @@ use crate::operations::no_master::{CONSUMED, GROUP, SENT, TOPIC, half_consumed_p
 const PATIENCE: Duration = Duration::from_secs(90);
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Java, Python and root; run by .ci/run --full"]
+#[ignore]
 async fn a_java_consumer_continues_at_a_slave_and_then_at_the_master() {
     let mut pair = half_consumed_pair().await;
     pair.pause(0);

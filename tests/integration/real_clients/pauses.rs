@@ -137,7 +137,7 @@ async fn sum_of_pauses(slave_read: bool, kills: usize) -> Duration {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Java, Python and root; run by .ci/run"]
+#[ignore]
 async fn consumers_miss_nothing_when_nodes_die() {
     let kills = std::env::var("KILLS").ok();
     let kills = kills.map_or(KILLS, |kills| kills.parse().expect("a number"));

@@ -17,7 +17,7 @@ const PATIENCE: Duration = Duration::from_secs(90);
 const PROGRESS: usize = 300;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Java, Python and root; run by .ci/run --full"]
+#[ignore]
 async fn nothing_acknowledged_is_missing_after_switches() {
     let rounds = std::env::var("SWITCHES").ok();
     let rounds = rounds.map_or(ROUNDS, |rounds| rounds.parse().expect("a number"));

@@ -2,18 +2,19 @@
 //! send is acknowledged, for RocketMQ's configuration keys and a follower that is up, dead or
 //! paused.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorumlog_chaos::wire::{Connection, Frame, Message, SendOptions, SendOutcome, code};
 use serde_json::Value;
+use tokio::time::{Instant, sleep};
 
-use crate::common::pair::until;
-use crate::common::{BROKER, Cluster, Setup, free_port};
+use crate::common::pair::until_stored;
+use crate::common::{BROKER, Cluster, Setup, apply, free_port, simulated};
 
 const TOPIC: &str = "acks";
 /// Time until the loss of a follower has taken effect. A node leaves the in-sync set 2.5 s after
 /// its last response, and the leader waits another second before it rejects sends.
-const SETTLED: Duration = Duration::from_secs(6);
+const SETTLED: Duration = Duration::from_secs(4);
 const CLIENT_LIMIT: Duration = Duration::from_secs(3);
 
 /// State of one of the two followers.
@@ -24,9 +25,8 @@ enum Follower {
     Paused,
 }
 
-/// Expected send results: the results allowed right after the fault, and the result once the
-/// in-sync set has changed.
-type Outcome = (&'static [Option<i32>], Option<i32>);
+/// Expected send results: right after the fault, and once the in-sync set has changed.
+type Outcome = (Option<i32>, Option<i32>);
 
 /// Sends a message. Returns the response code if it was stored, or `None` if it was rejected for
 /// lack of replicas.
@@ -52,7 +52,7 @@ async fn check_results(keys: &[(&str, &str)], rows: &[(Follower, Outcome)]) {
     let setup = keys.iter().fold(Setup::default(), |setup, (key, value)| {
         setup.with(key, value)
     });
-    let mut cluster = Cluster::start_with(setup.with_slow_elections()).await;
+    let mut cluster = Cluster::start_with(setup).await;
     cluster.create_topic(TOPIC, 1).await;
     let at = cluster.leader().await;
     let follower = (at + 1) % cluster.len();
@@ -62,16 +62,11 @@ async fn check_results(keys: &[(&str, &str)], rows: &[(Follower, Outcome)]) {
     for (number, (state, told)) in rows.iter().enumerate() {
         match state {
             Follower::Up => {}
-            Follower::Dead => {
-                cluster.kill(&[follower]);
-                // A send that overtakes the end of the connection is stored, not refused.
-                until("the leader has noticed the loss", async || {
-                    leader.runtime_info().await.expect("an answer")["inSyncReplicas"] == "2"
-                })
-                .await;
-            }
+            Follower::Dead => cluster.kill(&[follower]),
             Follower::Paused => cluster.pause(follower),
         }
+        // A send that overtakes the end of the connection is stored, not refused.
+        sleep(Duration::from_millis(10)).await;
         let keys = ["first", "later"].map(|when| format!("{number}-{when}"));
         let first = send(&leader, &keys[0], "true").await;
         // Sends with WAIT=false are not blocked by a missing replica.
@@ -81,11 +76,10 @@ async fn check_results(keys: &[(&str, &str)], rows: &[(Follower, Outcome)]) {
             send(&other, &alone[1], "false"),
         );
         if *state != Follower::Up {
-            tokio::time::sleep(SETTLED).await;
+            sleep(SETTLED).await;
         }
         let later = send(&leader, &keys[1], "true").await;
-        assert!(told.0.contains(&first), "{state:?}: {first:?} at first");
-        assert_eq!(later, told.1, "{state:?}");
+        assert_eq!((first, later), *told, "{state:?}");
         assert_eq!(does_not_wait, (STORED, STORED), "{state:?}");
         for (key, told) in keys.into_iter().zip([first, later]) {
             stored.push((key, told.is_some()));
@@ -96,10 +90,7 @@ async fn check_results(keys: &[(&str, &str)], rows: &[(Follower, Outcome)]) {
             Follower::Paused => cluster.resume(follower),
         }
         // Sends succeed again once the follower has recovered.
-        let back = Instant::now();
-        while send(&leader, "again", "true").await != Some(0) {
-            assert!(back.elapsed() < Duration::from_secs(30), "{state:?}");
-        }
+        until_stored(&leader, TOPIC).await;
     }
     // Messages reported as stored exist; rejected messages do not.
     for (key, is_stored) in stored {
@@ -109,24 +100,21 @@ async fn check_results(keys: &[(&str, &str)], rows: &[(Follower, Outcome)]) {
 }
 
 const STORED: Option<i32> = Some(0);
-const SLAVE_TIMEOUT: Option<i32> = Some(code::FLUSH_SLAVE_TIMEOUT);
 const NO_SLAVE: Option<i32> = Some(code::SLAVE_NOT_AVAILABLE);
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn sends_that_require_three_replicas_are_rejected_when_one_is_down() {
     let keys = [("totalReplicas", "3"), ("inSyncReplicas", "3")];
     let rows: [(Follower, Outcome); 3] = [
-        (Follower::Up, (&[STORED], STORED)),
-        (Follower::Dead, (&[None], None)),
-        // The follower leaves the in-sync set while the send waits, or just afterwards.
-        (Follower::Paused, (&[SLAVE_TIMEOUT, NO_SLAVE], None)),
+        (Follower::Up, (STORED, STORED)),
+        (Follower::Dead, (None, None)),
+        // The follower leaves the in-sync set while the first send waits.
+        (Follower::Paused, (NO_SLAVE, None)),
     ];
     check_results(&keys, &rows).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn auto_in_sync_replicas_lowers_the_required_acks() {
     let keys = [
         ("inSyncReplicas", "3"),
@@ -134,31 +122,19 @@ async fn auto_in_sync_replicas_lowers_the_required_acks() {
         ("enableAutoInSyncReplicas", "true"),
     ];
     let rows: [(Follower, Outcome); 2] = [
-        (Follower::Dead, (&[STORED], STORED)),
-        (Follower::Paused, (&[SLAVE_TIMEOUT, STORED], STORED)),
+        (Follower::Dead, (STORED, STORED)),
+        (Follower::Paused, (STORED, STORED)),
     ];
     check_results(&keys, &rows).await;
 }
 
 /// The three configurations differ only in ports and paths. Each node finds its own address in
 /// `controllerAddr` and keeps it across restarts.
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn brokers_find_their_own_address_in_controller_addr() {
     let port = free_port();
-    let addresses = format!("127.0.0.1:{port};127.0.0.2:{port};127.0.0.3:{port}");
-    let mut setup = Setup::default()
-        .with("enableControllerMode", "true")
-        .with("controllerAddr", &addresses)
-        .with("minInSyncReplicas", "3");
-    for key in [
-        "enableDLegerCommitLog",
-        "dLegerGroup",
-        "dLegerPeers",
-        "dLegerSelfId",
-    ] {
-        setup = setup.with(key, "");
-    }
-    let mut cluster = Cluster::start_with(setup).await;
+    let setup = Setup::default().in_controller_mode(port);
+    let mut cluster = Cluster::start_with(setup.with("minInSyncReplicas", "3")).await;
     cluster.create_topic(TOPIC, 1).await;
     // `mqadmin getSyncStateSet -a` takes an address from `controllerAddr`.
     let controller = Connection::open(([127, 0, 0, 2], port).into(), Duration::from_secs(10)).await;
@@ -178,7 +154,7 @@ async fn brokers_find_their_own_address_in_controller_addr() {
                 return reply.ext;
             }
             assert!(begun.elapsed() < Duration::from_secs(30), "{reply:?}");
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            sleep(Duration::from_millis(20)).await;
         }
     };
     let before = metadata(&cluster).await;
@@ -195,36 +171,30 @@ async fn brokers_find_their_own_address_in_controller_addr() {
     assert_eq!(metadata(&cluster).await["peers"], before["peers"]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn admin_requests_report_the_in_sync_set() {
-    let mut cluster = Cluster::start_with(Setup::default().with_slow_elections()).await;
+    let mut cluster = Cluster::start().await;
     let at = cluster.leader().await;
     let leader = cluster.connect(at).await;
-    let begun = Instant::now();
-    let mut wanted = 3;
-    while wanted > 1 {
+    let follower = (at + 1) % cluster.len();
+    for wanted in [3, 2] {
+        if wanted == 2 {
+            cluster.kill(&[follower]);
+        }
+        sleep(Duration::from_millis(500)).await;
         let request = Frame::request(1006).with_body(format!("[\"{BROKER}\"]"));
         let body = leader.call(request).await.expect("an answer").body;
         let states: Value = serde_json::from_slice(&body).expect("JSON");
         let state = &states["replicasInfoTable"][BROKER];
-        let in_sync = state["inSyncReplicas"].as_array().map_or(0, Vec::len);
-        let others = state["notInSyncReplicas"].as_array().map_or(0, Vec::len);
-        if (in_sync, others) == (wanted, 3 - wanted) {
-            let status = leader.call(Frame::request(907)).await.expect("an answer");
-            let status: Value = serde_json::from_slice(&status.body).expect("JSON");
-            assert_eq!(status["inSyncSlaveNums"], wanted - 1);
-            assert_eq!(status["master"], true);
-            if wanted == 3 {
-                cluster.kill(&[(at + 1) % cluster.len()]);
-            }
-            wanted -= 1;
-        }
-        assert!(begun.elapsed() < Duration::from_secs(60), "{states}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        let counts = ["inSyncReplicas", "notInSyncReplicas"]
+            .map(|list| state[list].as_array().map_or(0, Vec::len));
+        assert_eq!(counts, [wanted, 3 - wanted], "{states}");
+        let status = leader.call(Frame::request(907)).await.expect("an answer");
+        let status: Value = serde_json::from_slice(&status.body).expect("JSON");
+        assert_eq!(status["inSyncSlaveNums"], wanted - 1);
+        assert_eq!(status["master"], true);
     }
-    let gone = format!("n{} (not connected)", (at + 1) % cluster.len());
-    until("the change is reported with its reason", async || {
-        leader.runtime_info().await.expect("an answer")["inSyncChanges"].contains(&gone)
-    })
-    .await;
+    let changes = &leader.runtime_info().await.expect("an answer")["inSyncChanges"];
+    let gone = format!("n{follower} (not connected)");
+    assert!(changes.contains(&gone), "{changes}");
 }

@@ -1,26 +1,18 @@
 //! Example configurations from RocketMQ's documentation, unchanged except for ports and paths. The
-//! master/slave examples that differ in their send results are tested in `pairs`.
+//! master/slave examples that differ in their send results are tested in `pairs`. Nodes also report
+//! settings that must be equal but differ.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use quorumlog_chaos::wire::{Connection, Pull};
-use tokio::time::sleep;
+use quorumlog_chaos::wire::Pull;
+use tokio::time::{Instant, sleep};
 
-use crate::common::free_port;
-use crate::common::pair::{Pair, conf, create_topic, send, until};
+use crate::common::pair::{Pair, conf, controller_file, create_topic, send, until, until_stored};
+use crate::common::{Cluster, apply, free_port, simulated};
 
 const TOPIC: &str = "configured";
-const PATIENCE: Duration = Duration::from_secs(60);
 /// Configuration lines that let several brokers run on one machine.
 const PLACE: &str = "\nlistenPort=LISTEN\nstorePathRootDir=STORE\n";
-
-async fn until_stored(broker: &Connection) {
-    let begun = Instant::now();
-    while send(broker, TOPIC, "again").await != Some(0) {
-        assert!(begun.elapsed() < PATIENCE);
-        sleep(Duration::from_millis(50)).await;
-    }
-}
 
 /// Checks a group of three with elections: writes continue after one node dies, and are rejected
 /// when only one node is left. A follower keeps its `brokerId` across the election.
@@ -30,11 +22,11 @@ async fn elects(files: Vec<String>) {
     let ids = group.ids().await;
     let leader = group.connect(first).await;
     create_topic(&leader, TOPIC).await;
-    until_stored(&leader).await;
+    until_stored(&leader, TOPIC).await;
     group.kill(first);
     let second = group.master_of(2).await;
     assert_ne!(second, first);
-    until_stored(&group.connect(second).await).await;
+    until_stored(&group.connect(second).await, TOPIC).await;
     group.spawn(first);
     assert_eq!(group.master_of(3).await, second);
     let now = group.ids().await;
@@ -53,11 +45,11 @@ async fn elects(files: Vec<String>) {
     let left = group.connect(second).await;
     group.kill(first);
     group.kill(3 - first - second);
-    sleep(Duration::from_secs(2)).await;
+    sleep(Duration::from_millis(400)).await;
     assert_eq!(send(&left, TOPIC, "refused").await, None);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_dledger_group_elects_its_leader() {
     let port = free_port();
     let peers = ["40911", "40912", "40913"];
@@ -74,35 +66,25 @@ async fn a_dledger_group_elects_its_leader() {
 }
 
 /// Covers the files 07, 09, 10 and 14 of `tests/conf`.
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn a_group_in_controller_mode_elects_its_leader() {
-    let port = free_port().to_string();
     let more = [
         "09-controller-in-namesrv.conf",
         "10-no-unclean-leader.conf",
         "14-old-keys.conf",
     ];
-    let file = [conf("07-controller.conf"), more.map(conf).concat()].concat();
-    let file = format!("{}brokerName=broker-a{PLACE}", file.replace("9878", &port));
+    let file = controller_file() + &more.map(conf).concat();
     elects(vec![file; 3]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn controller_mode_can_wait_for_all_in_sync_replicas() {
-    let port = free_port().to_string();
-    let file = [
-        conf("07-controller.conf").replace("9878", &port),
-        conf("08-all-in-sync.conf"),
-    ]
-    .concat();
-    let file = format!("{file}inSyncReplicas=1\nbrokerName=broker-a{PLACE}");
+    let file = controller_file() + &conf("08-all-in-sync.conf") + "inSyncReplicas=1\n";
     let group = Pair::of_files(vec![file; 3]).await;
-    let first = group.connect(group.master_of(3).await).await;
-    create_topic(&first, TOPIC).await;
-    until_stored(&first).await;
     let at = group.master_with_in_sync(3).await;
     let leader = group.connect(at).await;
+    create_topic(&leader, TOPIC).await;
+    until_stored(&leader, TOPIC).await;
     // A paused follower stays in sync for 2.5 s, so the send waits although a majority has it.
     let paused = (at + 1) % 3;
     group.pause(paused);
@@ -110,12 +92,13 @@ async fn controller_mode_can_wait_for_all_in_sync_replicas() {
     let told = send(&leader, TOPIC, "all").await;
     let waited = begun.elapsed();
     group.resume(paused);
-    assert!(waited > Duration::from_secs(1), "{told:?} after {waited:?}");
+    assert_eq!(told, Some(0));
+    assert!((2400..=2600).contains(&waited.as_millis()), "{waited:?}");
 }
 
 /// Covers RocketMQ's quick start and file 13 of `tests/conf`: the slave serves consumers that are
 /// far behind, and serves all reads when the master is down.
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_slave_serves_reads() {
     let lines = conf("13-reads-from-slaves.conf").replace("=40", "=0");
     let mut pair = Pair::start(1, &lines).await;
@@ -123,7 +106,7 @@ async fn a_slave_serves_reads() {
     assert_eq!(pair.ids().await[&1], pair.address(1).port());
     let master = pair.connect(0).await;
     create_topic(&master, TOPIC).await;
-    until_stored(&master).await;
+    until_stored(&master, TOPIC).await;
     for key in ["a", "b", "c"] {
         assert_eq!(send(&master, TOPIC, key).await, Some(0));
     }
@@ -140,18 +123,22 @@ async fn a_slave_serves_reads() {
     assert_eq!((pulled.code, pulled.suggested), (0, 1));
     pair.until_filled(1).await;
     let slave = pair.connect(1).await;
-    let applied = async |broker: &Connection| {
-        let table = broker.runtime_info().await.expect("runtime info");
-        table["raftApplied"].parse::<u64>().expect("an index")
-    };
     // The slave learns from the next heartbeat that the last message is committed.
-    let last = applied(&master).await;
-    until("the slave has applied the messages", async || {
-        applied(&slave).await >= last
-    })
-    .await;
+    sleep(Duration::from_millis(100)).await;
     pair.kill(0);
     let all = slave.pull_up_to(Pull::new("g", TOPIC, 0, 0), 4).await;
     let all = all.expect("all messages");
     assert_eq!(all.last().and_then(|last| last.key()), Some("c"));
+}
+
+/// The usual mistake is a copied file with one changed line. Clients would then see different
+/// behaviour on each node.
+#[apply(simulated)]
+async fn a_configuration_mismatch_is_logged() {
+    let mut cluster = Cluster::start().await;
+    cluster.restart_with(2, "messageDelayLevel=1s 2s").await;
+    let log = || cluster[2].log_text().expect("the node's log");
+    let is_logged = async || log().contains("configuration mismatch with node n0");
+    until("the mismatch is logged", is_logged).await;
+    assert!(log().contains("messageDelayLevel"), "{}", log());
 }

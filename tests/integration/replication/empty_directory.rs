@@ -5,20 +5,21 @@
 //! the node with the messages returns, no message is missing, and the empty node resyncs and votes
 //! again.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorumlog_chaos::checker::Options;
 use quorumlog_chaos::wire::Message;
+use tokio::time::{Instant, sleep};
 
-use crate::common::Cluster;
+use crate::common::pair::until;
+use crate::common::{Cluster, apply, simulated};
 use crate::messaging::semantics::send;
 
 const TOPIC: &str = "emptied";
 /// Observation period, long enough for several elections.
 const WATCHED: Duration = Duration::from_secs(4);
-const FILLED_WITHIN: Duration = Duration::from_secs(30);
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_wiped_node_and_an_outdated_node_elect_no_leader() {
     let mut cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 1).await;
@@ -41,16 +42,12 @@ async fn a_wiped_node_and_an_outdated_node_elect_no_leader() {
             !cluster.anyone_leads().await,
             "a node without the messages leads"
         );
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        sleep(Duration::from_millis(50)).await;
     }
 
     cluster.restart_dead().await;
     assert_eq!(cluster.leader().await, full);
-    let begun = Instant::now();
-    while dir.join("unfilled").exists() {
-        assert!(begun.elapsed() < FILLED_WITHIN, "the resync did not finish");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    until("the resync ends", async || !dir.join("unfilled").exists()).await;
     cluster
         .drain_and_check(&recorder, TOPIC, 1, &Options::default())
         .await;

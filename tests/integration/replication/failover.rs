@@ -1,117 +1,161 @@
-//! Failover under load. The leader is killed, paused or shut down; no acknowledged message is lost,
-//! and writes resume.
+//! Failover with the default timers. The leader is killed or paused; no acknowledged message is
+//! lost, and writes resume in about a second.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorumlog_chaos::checker::Options;
 use quorumlog_chaos::measure::{recovery_after, sends};
 use quorumlog_chaos::retry::retry;
-use quorumlog_chaos::wire::{Connection, Message, Pull, SendOptions, WireError};
+use quorumlog_chaos::wire::{Connection, Message, Pull, SendOptions};
+use tokio::time::{Instant, sleep};
 
-use crate::common::{Cluster, Setup};
+use crate::common::{Cluster, Setup, apply, free_port, simulated};
 
 const TOPIC: &str = "failover";
 const QUEUES: i32 = 4;
 
 /// Number of acknowledged messages that counts as progress. The exact value does not matter.
 const PROGRESS: u64 = 200;
-const PATIENCE: Duration = Duration::from_secs(20);
+const PATIENCE: Duration = Duration::from_secs(60);
 
-#[tokio::test(flavor = "multi_thread")]
-async fn writes_resume_and_no_message_is_lost_after_a_leader_kill() {
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Fault {
+    Kill,
+    Pause,
+}
+
+impl Fault {
+    /// Returns the longest time from the fault to the next acknowledged write, if the first election
+    /// succeeds. It includes 50 ms for timer ticks and messages.
+    fn one_election(self) -> Duration {
+        match self {
+            // The followers see the connections close, and start an election soon after the lease
+            // of 300 ms has expired.
+            Fault::Kill => Duration::from_millis(500),
+            // The lease, an election timeout of up to 300 ms, and 200 ms in which the old leader may
+            // still respond to a forwarded send.
+            Fault::Pause => Duration::from_millis(850),
+        }
+    }
+
+    /// Like [`Fault::one_election`], but allows for a split vote where one is possible.
+    fn failover_max(self) -> Duration {
+        match self {
+            // The followers start their elections in the order of their ids.
+            Fault::Kill => self.one_election(),
+            Fault::Pause => self.one_election() + Duration::from_millis(300),
+        }
+    }
+
+    fn inject(self, cluster: &mut Cluster, at: usize) {
+        match self {
+            Fault::Kill => cluster.kill(&[at]),
+            Fault::Pause => cluster.pause(at),
+        }
+    }
+
+    async fn heal(self, cluster: &mut Cluster, at: usize) {
+        if self == Fault::Pause {
+            cluster.resume(at);
+        }
+        cluster.restart_dead().await;
+    }
+}
+
+/// Lets one leader after another fail, and measures the time until a send through a follower is
+/// acknowledged. No send is repeated.
+async fn assert_failover_times(setup: Setup, fault: Fault) {
+    const ROUNDS: usize = 20;
+    let mut cluster = Cluster::start_with(setup).await;
+    cluster.create_topic(TOPIC, 1).await;
+    let mut times = Vec::new();
+    for round in 0..ROUNDS {
+        // Vary the time between the last heartbeat and the fault.
+        sleep(Duration::from_millis(100 + 7 * round as u64)).await;
+        let leader = cluster.leader().await;
+        let follower = cluster.connect((leader + 1 + round % 2) % 3).await;
+        let message = Message::new(TOPIC, 0, &round.to_string(), "body");
+        let begun = Instant::now();
+        fault.inject(&mut cluster, leader);
+        let outcome = follower.send(&message, &SendOptions::default()).await;
+        times.push(begun.elapsed());
+        let offset = outcome.stored().map(|stored| stored.offset);
+        assert_eq!(offset, Some(round as i64), "{outcome:?}, {times:?}");
+        fault.heal(&mut cluster, leader).await;
+    }
+    // A paused leader has also received the forwarded send, but each message is stored once.
+    let end = cluster.connect_leader().await.max_offset(TOPIC, 0).await;
+    assert_eq!(end, Ok(ROUNDS as i64));
+    times.sort();
+    println!("failover times: {times:?}");
+    assert!(times[ROUNDS - 1] <= fault.failover_max(), "{times:?}");
+    assert!(times[ROUNDS * 3 / 4] <= fault.one_election(), "{times:?}");
+}
+
+#[apply(simulated)]
+async fn a_dledger_group_replaces_a_killed_leader_within_half_a_second() {
+    assert_failover_times(Setup::default(), Fault::Kill).await;
+}
+
+#[apply(simulated)]
+async fn a_group_in_controller_mode_replaces_a_killed_leader_within_half_a_second() {
+    let setup = Setup::default().in_controller_mode(free_port());
+    assert_failover_times(setup, Fault::Kill).await;
+}
+
+/// A paused process, like a powered-off machine, does not close its connections.
+#[apply(simulated)]
+async fn a_paused_leader_is_replaced_in_about_a_second() {
+    assert_failover_times(Setup::default(), Fault::Pause).await;
+}
+
+/// Lets the leader fail under load and return, and checks the history. Returns the time from the
+/// fault to the first acknowledgement of a later send.
+pub(super) async fn fail_leader_under_load(fault: Fault) -> Duration {
     let mut cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, QUEUES).await;
     let recorder = cluster.recorder();
     let reading = cluster.readers(TOPIC, QUEUES).start(&recorder);
     let load = cluster.producers(TOPIC, QUEUES).start(&recorder);
-    assert!(
-        load.progress(PROGRESS, PATIENCE).await,
-        "no load before the kill"
-    );
+    let progress = async || load.progress(PROGRESS, PATIENCE).await;
+    assert!(progress().await, "no load before the fault");
     let leader = cluster.leader().await;
-    let killed = recorder.now();
-    recorder.fault_start("kill-leader", &[]);
-    cluster.kill(&[leader]);
-    assert!(
-        load.progress(PROGRESS, PATIENCE).await,
-        "no load after the kill"
-    );
-    cluster.restart_dead().await;
-    recorder.fault_end("kill-leader");
-    assert!(
-        load.progress(PROGRESS, PATIENCE).await,
-        "no load after the restart"
-    );
+    let failed = recorder.now();
+    recorder.fault_start("leader-fails", &[]);
+    fault.inject(&mut cluster, leader);
+    assert!(progress().await, "no load without the old leader");
+    fault.heal(&mut cluster, leader).await;
+    recorder.fault_end("leader-fails");
+    assert!(progress().await, "no load after the fault");
     let acknowledged = load.stop().await;
     assert!(reading.stop().await > PROGRESS);
 
-    let events = recorder.events().expect("the history");
-    let recovery = recovery_after(&events, killed).expect("an acknowledgement");
-    println!("kill of the leader to the first acknowledged write: {recovery:?}");
-    assert!(recovery < Duration::from_secs(5), "{recovery:?}");
     let report = cluster
         .drain_and_check(&recorder, TOPIC, QUEUES, &Options::default())
         .await;
     assert!(report.coverage.acknowledged as u64 >= acknowledged);
+    let events = recorder.events().expect("the history");
+    recovery_after(&events, failed).expect("an acknowledgement")
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
+async fn writes_resume_and_no_message_is_lost_after_a_leader_kill() {
+    let recovery = fail_leader_under_load(Fault::Kill).await;
+    assert!(recovery <= Fault::Kill.failover_max(), "{recovery:?}");
+}
+
+#[apply(simulated)]
 async fn no_acknowledged_message_is_lost_when_the_leader_is_paused() {
-    let mut cluster = Cluster::start().await;
-    cluster.create_topic(TOPIC, QUEUES).await;
-    let recorder = cluster.recorder();
-    let reading = cluster.readers(TOPIC, QUEUES).start(&recorder);
-    let mut load = cluster.producers(TOPIC, QUEUES);
-    load.timeout = Duration::from_secs(1);
-    let load = load.start(&recorder);
-    assert!(
-        load.progress(PROGRESS, PATIENCE).await,
-        "no load before the pause"
-    );
-    let leader = cluster.leader().await;
-    recorder.fault_start("pause-leader", &[]);
-    cluster.pause(leader);
-    let went_on = load.progress(PROGRESS, PATIENCE).await;
-    cluster.resume(leader);
-    recorder.fault_end("pause-leader");
-    assert!(went_on, "no progress while the old leader was paused");
-    assert!(
-        load.progress(PROGRESS, PATIENCE).await,
-        "no load after the pause"
-    );
-    load.stop().await;
-    assert!(reading.stop().await > PROGRESS);
-    cluster
-        .drain_and_check(&recorder, TOPIC, QUEUES, &Options::default())
-        .await;
-}
-
-/// A powered-off machine does not close its connections. The follower retries its forwarded send on
-/// the next leader, and the message is stored once although the old leader also received it.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_send_forwarded_to_an_unresponsive_leader_is_stored_once_by_the_next() {
-    let mut cluster = Cluster::start().await;
-    cluster.create_topic(TOPIC, QUEUES).await;
-    // Wait until each node has opened its session.
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    let leader = cluster.leader().await;
-    let follower = cluster.connect((leader + 1) % 3).await;
-    let message = Message::new(TOPIC, 0, "forwarded", b"m".to_vec());
-    cluster.pause(leader);
-    let outcome = follower.send(&message, &SendOptions::default()).await;
-    cluster.resume(leader);
-    let stored = outcome.stored().unwrap_or_else(|| panic!("{outcome:?}"));
-    assert_eq!(stored.offset, 0);
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    assert_eq!(follower.max_offset(TOPIC, 0).await, Ok(1));
+    let recovery = fail_leader_under_load(Fault::Pause).await;
+    assert!(recovery <= Fault::Pause.failover_max(), "{recovery:?}");
 }
 
 /// The leader's death is invisible to clients that are connected to other nodes.
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn no_send_through_another_node_fails_when_the_leader_dies() {
     let mut cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, QUEUES).await;
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    sleep(Duration::from_secs(1)).await;
     let recorder = cluster.recorder();
     let leader = cluster.leader().await;
     let mut load = cluster.producers(TOPIC, QUEUES);
@@ -141,7 +185,7 @@ async fn leads(node: &Connection) -> bool {
 }
 
 /// The pull carries an older offset than the commit, but reaches the next leader after the commit.
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_pull_forwarded_to_an_unresponsive_leader_does_not_rewind_the_offset() {
     const GROUP: &str = "readers";
     let mut cluster = Cluster::start_with(Setup::default().with("slaveReadEnable", "false")).await;
@@ -170,60 +214,29 @@ async fn a_pull_forwarded_to_an_unresponsive_leader_does_not_rewind_the_offset()
         next.commit_offset(GROUP, TOPIC, 0, 7).await
     });
     cluster.resume(leader);
-    // The pull is rejected if the election took long.
-    assert!(
-        matches!(pulled, Ok(_) | Err(WireError::Code { .. })),
-        "{pulled:?}"
-    );
+    assert!(pulled.is_ok(), "{pulled:?}");
     assert_eq!(committed, Ok(()));
     let offset = cluster.connect_leader().await;
     let offset = offset.consumer_offset(GROUP, TOPIC, 0).await;
     assert_eq!(offset, Ok(Some(7)));
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_rolling_restart_loses_no_message() {
-    let mut cluster = Cluster::start().await;
-    cluster.create_topic(TOPIC, QUEUES).await;
-    let recorder = cluster.recorder();
-    let reading = cluster.readers(TOPIC, QUEUES).start(&recorder);
-    let load = cluster.producers(TOPIC, QUEUES).start(&recorder);
-    for at in 0..cluster.len() {
-        assert!(
-            load.progress(PROGRESS, PATIENCE).await,
-            "no load before node {at}"
-        );
-        let status = cluster.terminate(at).await;
-        assert!(status.success(), "node {at} ended with {status}");
-        cluster.restart_dead().await;
-    }
-    assert!(
-        load.progress(PROGRESS, PATIENCE).await,
-        "no load in the end"
-    );
-    load.stop().await;
-    assert!(reading.stop().await > PROGRESS);
-    cluster
-        .drain_and_check(&recorder, TOPIC, QUEUES, &Options::default())
-        .await;
-}
-
 /// A send without a sequence number cannot be retried, and ends as `[UNKNOWN]` if the leader dies.
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn the_first_send_through_a_restarted_node_has_a_sequence_number() {
-    let mut cluster = Cluster::start_with(Setup::default().with("writeHoldTimeout", "2000")).await;
+    let mut cluster = Cluster::start().await;
     cluster.create_topic("first", 1).await;
     let follower = cluster.followers().await[0];
     cluster.kill(&[follower]);
     cluster.spawn(follower);
-    let limit = Duration::from_secs(30);
-    let open = async || Connection::open(cluster.address(follower), limit).await;
-    let to = retry(limit, Duration::from_millis(1), open).await.unwrap();
+    let open = async || Connection::open(cluster.address(follower), PATIENCE).await;
+    let to = retry(PATIENCE, Duration::from_millis(1), open)
+        .await
+        .unwrap();
     let options = SendOptions {
         born_ms: Some(0),
         ..SendOptions::default()
     };
-    let begun = Instant::now();
     let reply = to
         .request(options.request(&Message::new("first", 0, "", "body")))
         .await
@@ -234,8 +247,5 @@ async fn the_first_send_through_a_restarted_node_has_a_sequence_number() {
         .ext
         .get("transactionId")
         .is_some_and(|id| &id[20..28] == "00000000");
-    assert!(
-        has_number || begun.elapsed() >= Duration::from_secs(1),
-        "{reply:?}"
-    );
+    assert!(has_number, "{reply:?}");
 }

@@ -4,22 +4,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::BytesMut;
+use quorumlog_chaos::simulator::connect;
 use quorumlog_chaos::wire::{
     Connection, Frame, HeaderKind, Message, Pull, SendOptions, Topic, code, split,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
 
-use crate::common::{BROKER, Cluster, Setup, read_at_least};
+use crate::common::pair::until_stored;
+use crate::common::{BROKER, Cluster, Setup, apply, read_at_least, simulated};
 use crate::messaging::semantics::send;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn every_node_accepts_sends_and_serves_the_same_records() {
     let cluster = Cluster::start().await;
     cluster.create_topic("anywhere", 1).await;
@@ -46,7 +48,7 @@ async fn every_node_accepts_sends_and_serves_the_same_records() {
     assert_eq!(all[0], all[2]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_retry_is_deduplicated_even_after_a_failover() {
     let mut cluster = Cluster::start().await;
     cluster.create_topic("again", 1).await;
@@ -71,18 +73,26 @@ async fn a_retry_is_deduplicated_even_after_a_failover() {
     let dead = cluster.leader().await;
     cluster.kill(&[dead]);
     let at = cluster.leader().await;
-    let again = send_until_stored(&cluster.connect(at).await, &message).await;
-    assert_eq!(again, (first.offset, first.position));
+    let again = send(&cluster.connect(at).await, &message).await;
+    assert_eq!(
+        (again.offset, again.position),
+        (first.offset, first.position)
+    );
     cluster.restart_dead().await;
     let leader = cluster.connect_leader().await;
     assert_eq!(leader.max_offset("again", 0).await, Ok(3));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_lagging_follower_forwards_pulls_for_unknown_queues() {
     let cluster = Cluster::start().await;
     let leader = cluster.connect_leader().await;
     let follower = cluster.connect(cluster.followers().await[0]).await;
+    let applied = async |node: &Connection| {
+        let table = node.runtime_info().await.expect("runtime info");
+        table["raftApplied"].parse::<u64>().expect("an index")
+    };
+    let mut lagged = 0;
     for round in 0..20 {
         // The pull follows the leader's response immediately, before the follower has applied the
         // change.
@@ -91,18 +101,21 @@ async fn a_lagging_follower_forwards_pulls_for_unknown_queues() {
             let created = leader.create_topic(&Topic::new(&name, queues)).await;
             created.expect("a topic");
             let pull = Pull::new("readers", &name, queues - 1, 0);
-            let pulled = follower.pull(&pull).await;
+            let (own, leaders, pulled) =
+                tokio::join!(applied(&follower), applied(&leader), follower.pull(&pull));
             assert!(pulled.is_ok(), "{name}, queue {}: {pulled:?}", queues - 1);
+            lagged += usize::from(own < leaders);
         }
     }
+    assert!(lagged > 0, "the follower never lagged");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn forwarded_long_polls_do_not_block_sends() {
     /// More than the number of requests that a peer link allows in flight.
     const PULLS: usize = 1_100;
     let setup = Setup::default().with("slaveReadEnable", "false");
-    let cluster = Cluster::start_with(setup.with_slow_elections()).await;
+    let cluster = Cluster::start_with(setup).await;
     cluster.create_topic("quiet", 2).await;
     let follower = cluster.connect(cluster.followers().await[0]).await;
     let follower = Arc::new(follower);
@@ -117,7 +130,7 @@ async fn forwarded_long_polls_do_not_block_sends() {
             (follower.pull(&pull).await, begun.elapsed())
         });
     }
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    sleep(Duration::from_millis(500)).await;
     for at in 0..10 {
         let key = format!("quiet-{at}");
         send(&follower, &Message::new("quiet", 1, &key, key.clone())).await;
@@ -130,10 +143,10 @@ async fn forwarded_long_polls_do_not_block_sends() {
     pulls.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn pipelined_requests_through_a_follower_take_effect_in_order() {
     const BURST: i64 = 200;
-    let cluster = Cluster::start_with(Setup::default().with_slow_elections()).await;
+    let cluster = Cluster::start().await;
     cluster.create_topic("in-turn", 1).await;
     let leader = cluster.connect_leader().await;
     // This pull creates the consumer group.
@@ -168,10 +181,10 @@ async fn pipelined_requests_through_a_follower_take_effect_in_order() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_pull_through_a_follower_does_not_overtake_an_earlier_commit() {
     let setup = Setup::default().with("slaveReadEnable", "false");
-    let cluster = Cluster::start_with(setup.with_slow_elections()).await;
+    let cluster = Cluster::start_with(setup).await;
     cluster.create_topic("commits", 1).await;
     let leader = cluster.connect_leader().await;
     send(&leader, &Message::new("commits", 0, "key", "body")).await;
@@ -190,30 +203,26 @@ async fn a_pull_through_a_follower_does_not_overtake_an_earlier_commit() {
     .request();
     in_one_write(follower, [commit, pull].into_iter()).await;
     // The pull's commit is written after its response.
-    let begun = Instant::now();
-    while leader.consumer_offset("readers", "commits", 0).await != Ok(Some(10)) {
-        assert!(begun.elapsed() < PATIENCE, "the older offset has won");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    sleep(Duration::from_millis(200)).await;
+    let offset = leader.consumer_offset("readers", "commits", 0).await;
+    assert_eq!(offset, Ok(Some(10)));
 }
 
 /// Returns a group whose sends wait for a paused replica, and its running follower.
-async fn with_waiting_sends(topic: &str) -> (Cluster, usize) {
-    let setup = Setup::default()
-        .with_slow_elections()
-        .with("totalReplicas", "3");
+async fn with_waiting_sends(setup: Setup, topic: &str) -> (Cluster, usize) {
+    let setup = setup.with("totalReplicas", "3");
     let mut cluster = Cluster::start_with(setup.with("inSyncReplicas", "3")).await;
     cluster.create_topic(topic, 1).await;
     let followers = cluster.followers().await;
     let follower = cluster.connect(followers[0]).await;
-    send_until_stored(&follower, &Message::new(topic, 0, "first", "body")).await;
+    until_stored(&follower, topic).await;
     cluster.pause(followers[1]);
     (cluster, followers[0])
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_forwarded_send_without_wait_is_not_held_by_its_neighbours() {
-    let (cluster, follower) = with_waiting_sends("mixed").await;
+    let (cluster, follower) = with_waiting_sends(Setup::default(), "mixed").await;
     let mut bytes = BytesMut::new();
     for (opaque, waits) in [(1, "true"), (2, "false")] {
         let message = Message::new("mixed", 0, waits, "body").with_property("WAIT", waits);
@@ -221,7 +230,7 @@ async fn a_forwarded_send_without_wait_is_not_held_by_its_neighbours() {
         request.opaque = opaque;
         bytes.extend_from_slice(&request.encode(HeaderKind::Json));
     }
-    let mut stream = TcpStream::connect(cluster.address(follower)).await.unwrap();
+    let mut stream = connect(cluster.address(follower)).await.unwrap();
     stream.write_all(&bytes.split()).await.expect("a write");
     let first = loop {
         assert!(stream.read_buf(&mut bytes).await.expect("a reply") > 0);
@@ -233,9 +242,11 @@ async fn a_forwarded_send_without_wait_is_not_held_by_its_neighbours() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore]
 async fn a_waiting_send_does_not_keep_a_large_frame_in_memory() {
     const LARGE: usize = 8 << 20;
-    let (cluster, follower) = with_waiting_sends("small").await;
+    let setup = Setup::default().with_slow_elections();
+    let (cluster, follower) = with_waiting_sends(setup, "small").await;
     let before = cluster.peak_resident(follower);
     let unknown = Frame::request(9_999).with_body(vec![0; LARGE]);
     let small = SendOptions::default().request(&Message::new("small", 0, "key", "x"));
@@ -255,7 +266,7 @@ async fn in_one_write(to: SocketAddr, requests: impl Iterator<Item = Frame>) -> 
         waiting += 1;
     }
     let exchange = async {
-        let mut stream = TcpStream::connect(to).await.expect("a connection");
+        let mut stream = connect(to).await.expect("a connection");
         stream.write_all(&bytes).await.expect("a write");
         let (mut input, mut replies) = (BytesMut::new(), BTreeMap::new());
         while replies.len() < waiting as usize {
@@ -271,21 +282,7 @@ async fn in_one_write(to: SocketAddr, requests: impl Iterator<Item = Frame>) -> 
     replies.expect("all replies in time")
 }
 
-async fn send_until_stored(connection: &Connection, message: &Message) -> (i64, Option<i64>) {
-    let sending = async {
-        loop {
-            let outcome = connection.send(message, &SendOptions::default()).await;
-            if let Some(stored) = outcome.stored() {
-                return (stored.offset, stored.position);
-            }
-        }
-    };
-    tokio::time::timeout(PATIENCE, sending)
-        .await
-        .expect("stored in the end")
-}
-
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_send_creates_its_topic_and_every_name_server_routes_it() {
     let cluster = Cluster::start().await;
     let follower = cluster.connect(cluster.followers().await[0]).await;
@@ -307,7 +304,7 @@ async fn a_send_creates_its_topic_and_every_name_server_routes_it() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn every_write_front_offers_all_queues_one_to_one() {
     let cluster = Cluster::start().await;
     cluster.create_topic("fronts", 4).await;

@@ -1,11 +1,11 @@
 //! Adding brokers to a deployment that has messages: a slave, a third voter, or a learner in
 //! controller mode.
 
-use quorumlog_chaos::wire::{Connection, Message, Pull, SendOptions, Topic};
+use quorumlog_chaos::wire::{Connection, Message, Pull, SendOptions};
 use quorumlog_raft::log::identity_of;
 
-use crate::common::free_port;
-use crate::common::pair::{Pair, conf, until};
+use crate::common::pair::{Pair, controller_file, create_topic, until};
+use crate::common::{apply, free_port, simulated};
 
 const TOPIC: &str = "grown";
 const BROKER: &str = "brokerName=broker-a\nbrokerIP1=127.0.0.1\nlistenPort=LISTEN\nstorePathRootDir=STORE\nslaveReadEnable=true\n";
@@ -41,11 +41,7 @@ impl Sent {
 }
 
 async fn first_message(broker: &Connection) -> Sent {
-    let topic = Topic::new(TOPIC, 1);
-    until("a topic", async || {
-        broker.create_topic(&topic).await.is_ok()
-    })
-    .await;
+    create_topic(broker, TOPIC).await;
     let mut sent = Sent::default();
     sent.add(broker, "first").await;
     sent.are_served_by(broker).await;
@@ -77,8 +73,7 @@ async fn make_group(brokers: &mut Pair) {
     brokers.until_filled(2).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn a_single_broker_grows_into_a_pair_and_a_group_with_its_messages_and_offsets() {
     let mut brokers = Pair::of_files(vec![BROKER.to_owned()]).await;
     let single = brokers.connect(0).await;
@@ -117,13 +112,12 @@ async fn a_single_broker_grows_into_a_pair_and_a_group_with_its_messages_and_off
     sent.are_served_by(&brokers.connect(0).await).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn a_pair_grows_into_a_group_after_a_promotion() {
     let mut brokers = Pair::start(1, "").await;
     let mut sent = first_message(&brokers.connect(0).await).await;
     brokers.until_filled(1).await;
-    brokers.promote_by_command(1).await;
+    brokers.promote(1).await;
     sent.add(&brokers.connect(1).await, "switched").await;
     brokers.until_filled(0).await;
 
@@ -136,10 +130,9 @@ async fn a_pair_grows_into_a_group_after_a_promotion() {
     sent.are_served_by(&third).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn a_broker_outside_the_controllers_joins_as_a_learner() {
-    let file = conf("07-controller.conf").replace("9878", &free_port().to_string()) + BROKER;
+    let file = controller_file() + "brokerIP1=127.0.0.1\nslaveReadEnable=true\n";
     let mut brokers = Pair::of_files(vec![file.clone(); 3]).await;
     let first = brokers.master_of(3).await;
     let mut sent = first_message(&brokers.connect(first).await).await;
@@ -174,7 +167,7 @@ async fn a_broker_outside_the_controllers_joins_as_a_learner() {
     sent.are_served_by(&learner).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_duplicate_broker_id_is_logged_for_a_member_and_refused_for_a_new_slave() {
     let mut brokers = Pair::start(1, "").await;
     brokers.until_filled(1).await;
@@ -187,8 +180,7 @@ async fn a_duplicate_broker_id_is_logged_for_a_member_and_refused_for_a_new_slav
         brokers.until_said(at, "both have brokerId=1").await;
     }
 
-    brokers.kill(2);
-    std::fs::remove_dir_all(brokers.store(2)).expect("the slave's directory");
+    brokers.empty(2);
     brokers.spawn(2);
     brokers.until_said(2, "has brokerId=1 too").await;
 }

@@ -1,47 +1,56 @@
-//! Repeated kills of all nodes under load. Every acknowledged message must keep its offset on every
-//! node. This does not simulate a power cut, because the page cache survives a killed process.
+//! Restarts of all nodes under load. Every acknowledged message must keep its offset on every node.
+//! This does not simulate a power cut, because the page cache survives a killed process.
 
 use std::time::Duration;
 
 use quorumlog_chaos::checker::Options;
 
-use crate::common::{Cluster, Setup};
+use crate::common::{Cluster, Setup, apply, simulated};
 
 const TOPIC: &str = "kill_all";
 const QUEUES: i32 = 4;
+/// Number of messages that are acknowledged before each restart.
+const MESSAGES: usize = 100;
 
-/// Environment variable that overrides the number of rounds.
-const ROUNDS: &str = "QUORUMLOG_KILL_ALL_ROUNDS";
-
-#[tokio::test(flavor = "multi_thread")]
-async fn killing_all_nodes_loses_no_acknowledged_message() {
-    let rounds: usize = match std::env::var(ROUNDS) {
-        Ok(text) => text.parse().expect("a number of rounds"),
-        Err(_) => 5,
-    };
+/// Restarts all nodes under load, `kills` times after SIGKILL and then once after SIGTERM, and checks
+/// the history.
+pub(super) async fn restart_all_under_load(kills: usize) {
     // With small segments and large bodies, a kill can coincide with the creation of a segment.
-    let setup = Setup::default().with("mappedFileSizeCommitLog", "8388608");
+    let setup = Setup::default().with("mappedFileSizeCommitLog", "1048576");
     let mut cluster = Cluster::start_with(setup).await;
     cluster.create_topic(TOPIC, QUEUES).await;
     let recorder = cluster.recorder();
     let reading = cluster.readers(TOPIC, QUEUES).start(&recorder);
-    for round in 0..rounds {
+    for round in 0..=kills {
         let mut load = cluster.producers(TOPIC, QUEUES);
         load.prefix = format!("r{round}p");
         load.seed = round as u64;
         load.body = (32, 32 * 1024);
         let load = load.start(&recorder);
-        let progress = load.progress(200, Duration::from_secs(20)).await;
-        assert!(progress, "no load in round {round}");
-        recorder.fault_start("kill-all", &[]);
-        cluster.kill(&[0, 1, 2]);
+        let progress = load.progress(MESSAGES as u64, Duration::from_secs(60));
+        assert!(progress.await, "no load in round {round}");
+        recorder.fault_start("restart-all", &[]);
+        if round < kills {
+            cluster.kill(&[0, 1, 2]);
+        } else {
+            for at in 0..3 {
+                let status = cluster.terminate(at).await;
+                assert!(status.success(), "node {at} ended with {status}");
+            }
+        }
         load.stop().await;
         cluster.restart_dead().await;
-        recorder.fault_end("kill-all");
+        recorder.fault_end("restart-all");
     }
     reading.stop().await;
     let report = cluster
         .drain_and_check(&recorder, TOPIC, QUEUES, &Options::default())
         .await;
-    assert!(report.coverage.acknowledged >= 200 * rounds, "{report}");
+    let acknowledged = report.coverage.acknowledged;
+    assert!(acknowledged >= MESSAGES * (kills + 1), "{report}");
+}
+
+#[apply(simulated)]
+async fn killing_all_nodes_loses_no_acknowledged_message() {
+    restart_all_under_load(5).await;
 }

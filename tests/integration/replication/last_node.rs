@@ -1,14 +1,16 @@
 //! Behaviour of the last reachable node of three. It serves committed data, rejects sends with a
 //! reason, and never reports a topic or offset as nonexistent.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use quorumlog_chaos::retry::retry;
 use quorumlog_chaos::wire::{
     Connection, Consumer, Message, Pull, SendOptions, SendOutcome, WireError,
 };
+use tokio::time::{Instant, sleep};
 
 use crate::common::pair::until;
-use crate::common::{BROKER, Cluster, Setup, read_at_least};
+use crate::common::{BROKER, Cluster, Setup, apply, read_at_least, simulated};
 use crate::messaging::semantics::send;
 
 const TOPIC: &str = "one_left";
@@ -16,7 +18,7 @@ const GROUP: &str = "readers";
 const MESSAGES: usize = 3;
 const PATIENCE: Duration = Duration::from_secs(20);
 /// Acceptable latency of an offset query. A starting consumer sends one per queue.
-const SOON: Duration = Duration::from_secs(1);
+const QUERY_MAX: Duration = Duration::from_millis(250);
 
 /// Starts a cluster with a topic, and waits until each node knows all client addresses.
 async fn start(setup: Setup) -> Cluster {
@@ -31,12 +33,12 @@ async fn start(setup: Setup) -> Cluster {
     cluster
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_surviving_leader_serves_committed_data() {
     check_last_node(true).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_surviving_follower_serves_committed_data() {
     check_last_node(false).await;
 }
@@ -64,49 +66,27 @@ async fn check_last_node(leader_survives: bool) {
     };
     let node = cluster.connect(left).await;
     read_at_least(&node, Pull::new(GROUP, TOPIC, 0, 0), MESSAGES, PATIENCE).await;
-    let index = async |node: &Connection, key: &str| {
-        let table = node.runtime_info().await.expect("an answer");
-        table[key].parse::<u64>().expect("an index")
-    };
-    let committed = index(&connection, "raftApplied").await;
-    until("the surviving node has applied the offset", async || {
-        index(&node, "raftApplied").await >= committed
-    })
-    .await;
+    // A follower learns from the next heartbeat that the offset is committed.
+    sleep(Duration::from_millis(100)).await;
     let others: Vec<usize> = (0..3).filter(|at| *at != left).collect();
     cluster.kill(&others);
-    tokio::time::sleep(SOON).await;
+    sleep(Duration::from_secs(1)).await;
 
     let pulled = node.pull(&Pull::new(GROUP, TOPIC, 0, 0)).await;
-    let pulled = pulled.map(|pulled| pulled.records.len());
+    assert_eq!(pulled.map(|pulled| pulled.records.len()), Ok(MESSAGES));
     let begun = Instant::now();
-    let known = node.consumer_offset(GROUP, TOPIC, 0).await;
-    let took = begun.elapsed();
-    let none = node.consumer_offset(GROUP, TOPIC, 1).await;
+    assert_eq!(node.consumer_offset(GROUP, TOPIC, 0).await, Ok(Some(2)));
+    assert!(begun.elapsed() < QUERY_MAX, "{:?}", begun.elapsed());
+    let unknown = node.consumer_offset(GROUP, TOPIC, 1).await;
+    assert!(unknown.is_err(), "{unknown:?}");
     // Every broker name in the route points to the surviving node.
     let own = cluster.address(left).to_string();
-    let begun = Instant::now();
-    let name_server = cluster.connect_name_server(left).await;
-    let route = loop {
-        let route = name_server.route(TOPIC).await.expect("a route");
-        let first = |name: &str| {
-            route
-                .broker(name)
-                .and_then(|b| b.broker_addrs.get(&0).cloned())
-        };
-        let mut fronts = (0..3).map(|at| first(&format!("{BROKER}-front-n{at}")));
-        let front = first(&format!("{BROKER}-front-n{left}"));
-        let at = (first(BROKER), fronts.all(|at| at == front));
-        if at == (Some(own.clone()), true) || begun.elapsed() > PATIENCE / 2 {
-            break at;
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    };
-    let got = (pulled, known, took < SOON, none.is_err(), route);
-    assert_eq!(
-        got,
-        (Ok(MESSAGES), Ok(Some(2)), true, true, (Some(own), true))
-    );
+    let routed = cluster.wait_route_where(left, TOPIC, |route| {
+        let first = |name: &str| route.broker(name)?.broker_addrs.get(&0).cloned();
+        let front = |at| first(&format!("{BROKER}-front-n{at}"));
+        first(BROKER).as_ref() == Some(&own) && (0..3).all(|at| front(at) == front(left))
+    });
+    routed.await;
     let refused = node
         .send(
             &Message::new(TOPIC, 0, "late", "text"),
@@ -119,7 +99,7 @@ async fn check_last_node(leader_survives: bool) {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_node_that_restarts_without_a_majority_serves_committed_data() {
     let mut cluster = start(Setup::default()).await;
     let node = cluster.connect(0).await;
@@ -131,17 +111,14 @@ async fn a_node_that_restarts_without_a_majority_serves_committed_data() {
     cluster.kill(&[1, 2]);
     assert!(cluster.terminate(0).await.success());
     cluster.spawn(0);
-    let node = loop {
-        match Connection::open(cluster.address(0), PATIENCE).await {
-            Ok(connection) => break connection,
-            Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
-        }
-    };
+    let open = async || Connection::open(cluster.address(0), PATIENCE).await;
+    let node = retry(PATIENCE, Duration::from_millis(20), open).await;
+    let node = node.expect("the node accepts connections");
     read_at_least(&node, Pull::new(GROUP, TOPIC, 0, 0), 1, PATIENCE).await;
 }
 
 /// The other nodes may have elected a new leader.
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn an_isolated_leader_does_not_list_itself_as_master() {
     for slave_read in ["true", "false"] {
         let setup = Setup::default().with("slaveReadEnable", slave_read);
@@ -161,7 +138,7 @@ async fn an_isolated_leader_does_not_list_itself_as_master() {
 
 /// A client that gets TOPIC_NOT_EXIST (17) gives up or recreates the topic. A client whose
 /// connection is closed tries the next name server.
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_wiped_name_server_does_not_report_topics_as_missing() {
     let mut cluster = start(Setup::default()).await;
     let (emptied, off, left) = (0, 1, 2);
@@ -190,17 +167,14 @@ async fn a_wiped_name_server_does_not_report_topics_as_missing() {
 }
 
 /// Operators copy from this log line, so no log field may look like a part of the command.
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_node_waiting_for_peers_logs_a_usable_command_and_claims_no_resync() {
     let mut cluster = Cluster::prepare(Setup::default()).await;
     cluster.spawn(0);
     let log = cluster[0].log.clone();
     let lines = || std::fs::read_to_string(&log).expect("the log");
-    let begun = Instant::now();
-    while !lines().contains("`quorumlog recover`") {
-        assert!(begun.elapsed() < PATIENCE, "{}", lines());
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    let is_logged = async || lines().contains("`quorumlog recover`");
+    until("the node logs the command", is_logged).await;
     let status = cluster.terminate(0).await;
     assert!(status.success());
     let lines = lines();

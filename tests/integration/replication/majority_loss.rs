@@ -1,83 +1,75 @@
 //! Loss of two of three nodes. Every send fails in time as `[REFUSED]` or `[UNKNOWN]`, and no
 //! refused message appears after the group has recovered.
 
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorumlog_chaos::checker::Options;
-use quorumlog_chaos::history::{Call, Event, QUORUM_LOSS, Recorder, What};
+use quorumlog_chaos::history::{Call, Event, QUORUM_LOSS, What};
 use quorumlog_chaos::wire::{Consumer, Frame, Message, SendOptions, SendOutcome, WireError, code};
 use quorumlog_chaos::workload::Producers;
+use tokio::time::sleep;
 
-use crate::common::Cluster;
+use crate::common::{Cluster, apply, simulated};
 
 const TOPIC: &str = "majority_loss";
 const QUEUES: i32 = 2;
 /// Time for which a leader may still accept or acknowledge writes after it has lost its majority.
 const LEASE: Duration = Duration::from_millis(400);
-/// Default send timeout of clients. Every response must arrive earlier.
-const CLIENT_LIMIT: Duration = Duration::from_secs(3);
-/// Longer than any response takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// The documented deadline of 2.6 s for the response to a write, plus the network's latency.
+const RESPONSE_MAX: Duration = Duration::from_millis(2605);
+const PATIENCE: Duration = Duration::from_secs(60);
 
-#[tokio::test(flavor = "multi_thread")]
+/// Pauses the followers and sends five messages on one connection. Two messages are then in flight,
+/// two are queued in the proposer, and the last arrives after the lease of 300 ms has lapsed. The
+/// followers resume before they can start an election, which is at least 400 ms after the pause.
+#[apply(simulated)]
 async fn a_short_lapse_of_the_lease_keeps_the_order_of_a_connection() {
     let mut cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 1).await;
-    for round in 0..20 {
-        if let Some(offsets) = send_during_a_lapse(&mut cluster, round).await {
-            assert!(offsets.is_sorted(), "{offsets:?}");
-            return;
-        }
+    let (leader, followers) = (cluster.connect_leader().await, cluster.followers().await);
+    let number = async |key: &str| -> u64 {
+        let table = leader.runtime_info().await.expect("runtime info");
+        table[key].parse().expect("a number")
+    };
+    let term = number("raftTerm").await;
+    for round in 0..10_i64 {
+        // Vary the time between the last heartbeat and the pause.
+        sleep(Duration::from_millis(100 + 7 * round as u64)).await;
+        followers.iter().for_each(|at| cluster.pause(*at));
+        let send = async |after_ms: u64| {
+            sleep(Duration::from_millis(after_ms)).await;
+            let message = Message::new(TOPIC, 0, &format!("{round}-{after_ms}"), "body");
+            let outcome = leader.send(&message, &SendOptions::default()).await;
+            outcome.stored().map(|stored| stored.offset)
+        };
+        let resume = async {
+            sleep(Duration::from_millis(320)).await;
+            let silence_ms = number("raftSinceQuorumMs").await;
+            assert!(silence_ms > number("raftLeaseMs").await, "no lapse");
+            sleep(Duration::from_millis(60)).await;
+            followers.iter().for_each(|at| cluster.resume(*at));
+        };
+        let (offsets, ()) = tokio::join!(join_all([0, 30, 60, 90, 350].map(send)), resume);
+        assert_eq!(number("raftTerm").await, term, "round {round}");
+        let expected: Vec<_> = (5 * round..5 * (round + 1)).map(Some).collect();
+        assert_eq!(offsets, expected);
     }
-    panic!("every pause of the followers caused an election or a refusal");
 }
 
-/// Pauses the followers and sends five messages on one connection. Two messages are then in flight,
-/// two are queued in the proposer, and the last arrives after the lease has lapsed.
-///
-/// Returns their queue offsets, or `None` if a send has failed or the term has changed.
-async fn send_during_a_lapse(cluster: &mut Cluster, round: usize) -> Option<Vec<i64>> {
-    let leader = cluster.connect_leader().await;
-    let term = async || Some(leader.runtime_info().await.ok()?["raftTerm"].clone());
-    let (first_term, followers) = (term().await?, cluster.followers().await);
-    followers.iter().for_each(|at| cluster.pause(*at));
-    let send = async |after: Duration| {
-        tokio::time::sleep(after).await;
-        let key = format!("{round}-{after:?}");
-        let message = Message::new(TOPIC, 0, &key, key.clone());
-        let options = SendOptions::default();
-        let reply = leader.send_reply(&message, &options).await.ok()?;
-        reply
-            .number("queueOffset")
-            .filter(|_| reply.code == code::SUCCESS)
-    };
-    let step = Duration::from_millis(30);
-    let sends = join_all([Duration::ZERO, step, 2 * step, 3 * step, LEASE + step].map(send));
-    let resume = async {
-        tokio::time::sleep(LEASE + 3 * step).await;
-        followers.iter().for_each(|at| cluster.resume(*at));
-    };
-    let (offsets, ()) = tokio::join!(sends, resume);
-    let offsets = offsets.into_iter().collect::<Option<_>>()?;
-    (term().await? == first_term).then_some(offsets)
-}
-
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_leader_without_followers_refuses_writes_that_then_never_appear() {
-    run(true).await;
+    lose_majority_under_load(true, RESPONSE_MAX).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_follower_alone_refuses_writes_that_then_never_appear() {
-    run(false).await;
+    lose_majority_under_load(false, RESPONSE_MAX).await;
 }
 
 /// Java clients before 5.0 interpret any error response as "this group has no offset", and then
 /// restart from the beginning or skip unread messages. After a timeout they retry instead.
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn old_clients_get_no_error_for_an_offset_query_without_a_majority() {
     const GROUP: &str = "majority_loss_readers";
     let mut cluster = Cluster::start().await;
@@ -91,12 +83,12 @@ async fn old_clients_get_no_error_for_an_offset_query_without_a_majority() {
     committed.expect("a commit");
     let others: Vec<usize> = (0..cluster.len()).filter(|at| *at != leader).collect();
     cluster.kill(&others);
-    tokio::time::sleep(LEASE).await;
+    sleep(LEASE).await;
     let ask = |version, queue| {
         let request = Frame::request(code::QUERY_OFFSET).with("consumerGroup", GROUP);
         let request = request.with("topic", TOPIC).with("queueId", queue);
         let request = Frame { version, ..request };
-        connection.request_within(request, PATIENCE)
+        connection.request_within(request, Duration::from_secs(10))
     };
     // V4_9_7 and V5_1_2 query a queue without an offset. Its absence cannot be confirmed.
     let (old, new) = tokio::join!(ask(407, 1), ask(437, 1));
@@ -111,30 +103,26 @@ async fn old_clients_get_no_error_for_an_offset_query_without_a_majority() {
 
 /// Under load, earlier sends use up the in-flight limit and few later sends reach the log. A leader
 /// that wrongly accepts writes without a majority is therefore easiest to detect when it is idle.
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn an_idle_leader_without_followers_refuses_the_first_send() {
     let mut cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, QUEUES).await;
-    let recorder = cluster.recorder();
-    load(&cluster, "before").start(&recorder).finish().await;
+    let mut before = cluster.producers(TOPIC, QUEUES);
+    before.messages = 25;
+    before.start(&cluster.recorder()).finish().await;
     let leader = cluster.leader().await;
     let others: Vec<usize> = (0..cluster.len()).filter(|at| *at != leader).collect();
     cluster.kill(&others);
-    tokio::time::sleep(3 * LEASE).await;
-    assert_sends_refused(&cluster, leader).await;
+    sleep(LEASE).await;
+    assert_send_refused(&cluster, leader, RESPONSE_MAX).await;
 }
 
-async fn run(leader_survives: bool) {
+/// Kills two nodes under load, and checks the responses of the survivor and the history. Every
+/// response must arrive within `timeout`.
+pub(super) async fn lose_majority_under_load(leader_survives: bool, timeout: Duration) {
     let mut cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, QUEUES).await;
     let recorder = cluster.recorder();
-    let mut before = load(&cluster, "before");
-    before.messages = u64::MAX;
-    let before = before.start(&recorder);
-    // The timeout allows for leases that expire on a busy machine.
-    assert!(before.progress(100, CLIENT_LIMIT * 5).await, "no load");
-    before.stop().await;
-
     let leader = cluster.leader().await;
     let survivor = if leader_survives {
         leader
@@ -142,91 +130,70 @@ async fn run(leader_survives: bool) {
         cluster.followers().await[0]
     };
     let others: Vec<usize> = (0..cluster.len()).filter(|at| *at != survivor).collect();
+    let load = Producers {
+        nodes: vec![cluster.node(survivor)],
+        attempts: 1,
+        timeout,
+        ..cluster.producers(TOPIC, QUEUES)
+    };
     // Sends are in flight while the other nodes die.
-    let mut during = load(&cluster, "during");
-    during.nodes = vec![cluster.node(survivor)];
-    during.messages = u64::MAX;
-    let during = during.start(&recorder);
-    assert!(
-        during.progress(20, CLIENT_LIMIT * 5).await,
-        "no load at the survivor"
-    );
+    let during = load.start(&recorder);
+    assert!(during.progress(100, PATIENCE).await, "no load");
     cluster.kill(&others);
-    let lost_at = Instant::now();
     let lost = recorder.now();
     recorder.fault_start(QUORUM_LOSS, &[]);
-    // Wait until the in-flight sends have failed and new sends have started.
-    tokio::time::sleep_until((lost_at + CLIENT_LIMIT).into()).await;
+    sleep(LEASE).await;
     during.stop().await;
-    assert!(lost_at.elapsed() > LEASE);
-    assert_sends_refused(&cluster, survivor).await;
-    late_sends(&cluster, survivor, &recorder).await;
+    assert_send_refused(&cluster, survivor, timeout).await;
+    // Send concurrently, because the survivor may hold each send for a second.
+    let late = Producers {
+        messages: 1,
+        connections: 20,
+        prefix: "late".to_owned(),
+        ..load
+    };
+    let acknowledged = late.start(&recorder).finish().await;
+    assert_eq!(acknowledged, 0, "acknowledged without a majority");
     recorder.fault_end(QUORUM_LOSS);
     assert_outcome_prefixes(&recorder.events().expect("the history"), lost);
 
     cluster.restart_dead().await;
-    let options = Options {
-        lease: LEASE,
-        ..Options::default()
-    };
     let report = cluster
-        .drain_and_check(&recorder, TOPIC, QUEUES, &options)
+        .drain_and_check(&recorder, TOPIC, QUEUES, &Options::default())
         .await;
     assert!(report.coverage.refused >= 20, "{report}");
     assert!(report.coverage.acknowledged >= 100, "{report}");
 }
 
-fn load(cluster: &Cluster, prefix: &str) -> Producers {
-    Producers {
-        messages: 25,
-        attempts: 1,
-        timeout: CLIENT_LIMIT,
-        prefix: prefix.to_owned(),
-        ..cluster.producers(TOPIC, QUEUES)
-    }
-}
-
-/// Checks that sends which start after the lease has expired are `[REFUSED]`, not `[UNKNOWN]`.
-async fn assert_sends_refused(cluster: &Cluster, survivor: usize) {
+/// Checks that a send which starts after the lease has expired is `[REFUSED]`, not `[UNKNOWN]`. The
+/// send is not recorded in the history, so a drain fails if it finds the message.
+async fn assert_send_refused(cluster: &Cluster, survivor: usize, timeout: Duration) {
     let connection = cluster.connect(survivor).await;
-    // These sends are not recorded in the history. The final drain checks that they are absent.
-    for at in 0..3 {
-        let message = Message::new(TOPIC, 0, &format!("certain-{at}"), &b"refused"[..]);
-        let options = SendOptions {
-            timeout: Some(CLIENT_LIMIT),
-            ..SendOptions::default()
-        };
-        match connection.send(&message, &options).await {
-            SendOutcome::Fail { code: 1, remark } => assert!(
-                remark.starts_with("[REFUSED] in-sync replicas not enough"),
-                "{remark}"
-            ),
-            outcome => panic!("a send without a majority ended as {outcome:?}"),
-        }
+    let message = Message::new(TOPIC, 0, "certain", "refused");
+    let options = SendOptions {
+        timeout: Some(timeout),
+        ..SendOptions::default()
+    };
+    match connection.send(&message, &options).await {
+        SendOutcome::Fail { code: 1, remark } => assert!(
+            remark.starts_with("[REFUSED] in-sync replicas not enough"),
+            "{remark}"
+        ),
+        outcome => panic!("a send without a majority ended as {outcome:?}"),
     }
 }
 
-async fn late_sends(cluster: &Cluster, survivor: usize, recorder: &Arc<Recorder>) {
-    let mut late = load(cluster, "late");
-    late.nodes = vec![cluster.node(survivor)];
-    // Send concurrently, because the survivor may hold each send for a second.
-    late.messages = 1;
-    late.connections = 20;
-    let acknowledged = late.start(recorder).finish().await;
-    assert_eq!(acknowledged, 0, "acknowledged without a majority");
-}
-
-/// Checks that every send started after the loss got code 1 and an outcome prefix, within the
-/// client's timeout.
+/// Checks that every send started after the loss got code 1 and an outcome prefix. A send
+/// that timed out has no code.
 fn assert_outcome_prefixes(events: &[Event], lost: u64) {
     let mut begun = std::collections::BTreeMap::new();
     let mut answers = 0;
     for event in events.iter().filter(|event| event.t >= lost) {
         if let What::Invoke(Call::Send { key, .. }) = &event.what {
-            begun.insert(event.op, (event.t, key));
+            begun.insert(event.op, key);
             continue;
         }
-        let Some((t, key)) = begun.remove(&event.op) else {
+        let Some(key) = begun.remove(&event.op) else {
             continue;
         };
         answers += 1;
@@ -240,8 +207,6 @@ fn assert_outcome_prefixes(events: &[Event], lost: u64) {
             text.starts_with("[REFUSED]") || text.starts_with("[UNKNOWN]"),
             "{key}: {text}"
         );
-        let took = Duration::from_nanos(event.t - t);
-        assert!(took < CLIENT_LIMIT, "{key} took {took:?}");
     }
     assert!(begun.is_empty(), "never answered: {begun:?}");
     assert!(answers >= 20, "only {answers} answers");

@@ -1,7 +1,6 @@
 //! Replication, failover and membership changes, in Raft groups and in master/slave mode.
 
 mod acks;
-mod config_mismatch;
 mod configurations;
 mod empty_directory;
 mod failover;
@@ -11,6 +10,7 @@ mod kill_all;
 mod last_node;
 mod majority_loss;
 mod pairs;
+mod processes;
 mod promotion;
 mod shutdown;
 mod takeover;

@@ -1,12 +1,13 @@
 //! Send results in master/slave mode with RocketMQ's example configurations, while slaves are up,
 //! dead or paused.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use quorumlog_chaos::wire::{Connection, code};
+use quorumlog_chaos::wire::code;
 use tokio::time::sleep;
 
-use crate::common::pair::{Pair, conf, create_topic, send};
+use crate::common::pair::{Pair, conf, create_topic, send, until_stored};
+use crate::common::{apply, simulated};
 
 const TOPIC: &str = "pairs";
 /// Time until the loss of a slave has taken effect. A slave leaves the in-sync set 2.5 s after its
@@ -14,7 +15,6 @@ const TOPIC: &str = "pairs";
 const SETTLED: Duration = Duration::from_secs(4);
 
 const STORED: Option<i32> = Some(0);
-const SLAVE_TIMEOUT: Option<i32> = Some(code::FLUSH_SLAVE_TIMEOUT);
 const NO_SLAVE: Option<i32> = Some(code::SLAVE_NOT_AVAILABLE);
 const REFUSED: Option<i32> = None;
 
@@ -24,69 +24,39 @@ enum Slaves {
     Paused(usize),
 }
 
-/// Expected send results: the results allowed right after the fault, and the result once the
-/// in-sync set has changed.
-type Outcome = (&'static [Option<i32>], Option<i32>);
-
-/// A configuration file, the number of slaves, and the faults with their expected results.
-type Row = (&'static str, usize, &'static [(Slaves, Outcome)]);
+/// A configuration file, the number of slaves, and the faults with their expected results. A send
+/// right after the fault has the same result as a later send, because a paused slave leaves the
+/// in-sync set before the send's deadline. `truth_table` covers a shorter `slaveTimeout`.
+type Row = (&'static str, usize, &'static [(Slaves, Option<i32>)]);
 
 const ROWS: [Row; 6] = [
     (
         "11-master.conf",
         1,
-        &[
-            (Slaves::Dead(1), (&[NO_SLAVE], NO_SLAVE)),
-            (Slaves::Paused(1), (&[SLAVE_TIMEOUT, NO_SLAVE], NO_SLAVE)),
-        ],
+        &[(Slaves::Dead(1), NO_SLAVE), (Slaves::Paused(1), NO_SLAVE)],
     ),
     (
         "02-quorum-write.conf",
         2,
-        &[
-            (Slaves::Paused(1), (&[STORED], STORED)),
-            (Slaves::Dead(2), (&[REFUSED, NO_SLAVE], REFUSED)),
-        ],
+        &[(Slaves::Paused(1), STORED), (Slaves::Dead(2), REFUSED)],
     ),
     (
         "03-adaptive.conf",
         2,
-        &[
-            (Slaves::Dead(1), (&[STORED], STORED)),
-            (Slaves::Dead(2), (&[STORED], STORED)),
-        ],
+        &[(Slaves::Dead(1), STORED), (Slaves::Dead(2), STORED)],
     ),
     (
         "04-adaptive-pair.conf",
         1,
-        &[
-            (Slaves::Dead(1), (&[STORED], STORED)),
-            (Slaves::Paused(1), (&[SLAVE_TIMEOUT, STORED], STORED)),
-        ],
+        &[(Slaves::Dead(1), STORED), (Slaves::Paused(1), STORED)],
     ),
-    (
-        "05-not-adaptive.conf",
-        2,
-        &[(Slaves::Dead(1), (&[REFUSED, NO_SLAVE], REFUSED))],
-    ),
+    ("05-not-adaptive.conf", 2, &[(Slaves::Dead(1), REFUSED)]),
     (
         "06-four-replicas.conf",
         3,
-        &[
-            (Slaves::Dead(1), (&[STORED], STORED)),
-            (Slaves::Dead(2), (&[REFUSED, NO_SLAVE], REFUSED)),
-        ],
+        &[(Slaves::Dead(1), STORED), (Slaves::Dead(2), REFUSED)],
     ),
 ];
-
-/// Waits until enough slaves are in sync for a send to succeed.
-async fn until_stored(master: &Connection, file: &str) {
-    let begun = Instant::now();
-    while send(master, TOPIC, "again").await != STORED {
-        assert!(begun.elapsed() < Duration::from_secs(60), "{file}");
-        sleep(Duration::from_millis(50)).await;
-    }
-}
 
 async fn check_results((file, slaves, rows): Row) {
     let lines = match file {
@@ -96,13 +66,14 @@ async fn check_results((file, slaves, rows): Row) {
     let mut pair = Pair::start(slaves, &lines).await;
     let master = pair.connect(0).await;
     create_topic(&master, TOPIC).await;
-    until_stored(&master, file).await;
+    until_stored(&master, TOPIC).await;
     let mut sent = Vec::new();
-    for (state, (at_first, expected_later)) in rows {
+    for (state, expected) in rows {
         // Wait for all slaves, even if no send has needed them so far.
         for at in 1..=slaves {
             pair.until_filled(at).await;
         }
+        pair.until_in_sync(0, 1 + slaves).await;
         let gone = match *state {
             Slaves::Dead(count) | Slaves::Paused(count) => 1..=count,
         };
@@ -112,15 +83,13 @@ async fn check_results((file, slaves, rows): Row) {
                 Slaves::Paused(_) => pair.pause(at),
             }
         }
+        // A send that overtakes the end of a connection would be stored.
+        sleep(Duration::from_millis(10)).await;
         let keys = ["first", "later"].map(|when| format!("{state:?}-{when}"));
         let first = send(&master, TOPIC, &keys[0]).await;
         sleep(SETTLED).await;
         let later = send(&master, TOPIC, &keys[1]).await;
-        assert!(
-            at_first.contains(&first),
-            "{file}, {state:?}: {first:?} at first"
-        );
-        assert_eq!(later, *expected_later, "{file}, {state:?}");
+        assert_eq!([first, later], [*expected; 2], "{file}, {state:?}");
         sent.extend(keys.into_iter().zip([first, later]));
         for at in gone {
             match state {
@@ -128,7 +97,7 @@ async fn check_results((file, slaves, rows): Row) {
                 Slaves::Paused(_) => pair.resume(at),
             }
         }
-        until_stored(&master, file).await;
+        until_stored(&master, TOPIC).await;
     }
     // Messages reported as stored exist; rejected messages do not.
     for (key, told) in sent {
@@ -138,25 +107,22 @@ async fn check_results((file, slaves, rows): Row) {
 }
 
 /// RocketMQ's documentation recommends this role to get `SEND_OK` from the last broker of a pair.
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn a_slave_promoted_to_async_master_acknowledges_alone() {
     let mut pair = Pair::start(1, "totalReplicas=2\ninSyncReplicas=2").await;
     let master = pair.connect(0).await;
     create_topic(&master, TOPIC).await;
-    until_stored(&master, "two of two").await;
+    until_stored(&master, TOPIC).await;
     pair.until_filled(1).await;
     pair.lose_master(0, 1).await;
     pair.restart_with(1, "brokerId=0\nbrokerRole=ASYNC_MASTER");
-    until_stored(&pair.connect(1).await, "ASYNC_MASTER").await;
+    until_stored(&pair.connect(1).await, TOPIC).await;
     assert!(pair.log(1).contains("inSyncReplicas=2 has no effect"));
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn send_results_match_the_rocketmq_documentation() {
-    // Run two at a time. With more, timing depends on the machine's load.
-    for two in ROWS.chunks(2) {
-        futures_util::future::join_all(two.iter().copied().map(check_results)).await;
+    for row in ROWS {
+        check_results(row).await;
     }
 }

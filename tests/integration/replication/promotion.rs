@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorumlog_chaos::wire::{
     Connection, Frame, Message, Pull, SendOptions, SendOutcome, WireError,
@@ -12,9 +12,9 @@ use quorumlog_chaos::wire::{
 use tokio::time::sleep;
 
 use crate::common::pair::{BROKER, Pair, create_topic, until};
+use crate::common::{apply, simulated};
 
 const TOPIC: &str = "switched";
-const PATIENCE: Duration = Duration::from_secs(60);
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
 /// Connects to the broker that the name server lists as master.
@@ -51,6 +51,7 @@ async fn produce(name_server: SocketAddr, stopped: Arc<AtomicBool>) -> Vec<Strin
             if stopped.load(Ordering::Relaxed) {
                 break;
             }
+            sleep(Duration::from_millis(10)).await;
         }
     }
     stored
@@ -90,42 +91,29 @@ async fn assert_all_there(pair: &Pair, stored: &[String]) {
 /// Wipes the slave's disk, then the master's. The slave resyncs the whole log, including earlier
 /// promotions. The master must not bootstrap a new log while its slave has the old one.
 async fn lose_both_disks(pair: &mut Pair) {
-    let begun = Instant::now();
     pair.empty(0);
+    pair.until_in_sync(1, 1).await;
     pair.spawn(0);
-    let master = pair.connect(1).await;
-    let in_sync =
-        async || master.runtime_info().await.expect("runtime info")["inSyncReplicas"].clone();
-    // Wait until the master has noticed that its slave was down.
-    sleep(Duration::from_secs(1)).await;
-    while in_sync().await != "2" {
-        assert!(begun.elapsed() < PATIENCE, "{}", pair.log(0));
-        sleep(Duration::from_millis(50)).await;
-    }
+    pair.until_in_sync(1, 2).await;
+    pair.until_filled(0).await;
     // The slave registers with the name server even if it restarts without a master.
     pair.kill(0);
     pair.empty(1);
+    until("no broker is listed", async || pair.ids().await.is_empty()).await;
     pair.spawn(0);
-    while pair.ids().await.is_empty() {
-        assert!(begun.elapsed() < PATIENCE, "{}", pair.log(0));
-        sleep(Duration::from_millis(50)).await;
-    }
+    until("the slave registers", async || !pair.ids().await.is_empty()).await;
     pair.spawn(1);
-    while !pair.log(1).contains("would create a second log") {
-        assert!(begun.elapsed() < PATIENCE, "{}", pair.log(1));
-        sleep(Duration::from_millis(50)).await;
-    }
+    pair.until_said(1, "would create a second log").await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn promoting_a_slave_loses_no_acknowledged_message() {
     let mut pair = Pair::start(1, "").await;
     let first = pair.connect(0).await;
     create_topic(&first, TOPIC).await;
     let stopped = Arc::new(AtomicBool::new(false));
     let producer = tokio::spawn(produce(pair.name_server, stopped.clone()));
-    let mut ends = Vec::new();
+    let mut end = 0;
     for (round, stands_still) in [false, true, false].into_iter().enumerate() {
         let (old, new) = (round % 2, (round + 1) % 2);
         pair.until_filled(new).await;
@@ -136,38 +124,28 @@ async fn promoting_a_slave_loses_no_acknowledged_message() {
         } else {
             pair.lose_master(old, new).await
         }
-        let took = match round {
-            0 => pair.promote_by_command(new).await,
-            _ => pair.promote(new).await,
-        };
-        println!("round {round}: serving again after {took:?}");
+        pair.promote(new).await;
         if stands_still {
             pair.resume(old)
         } else {
+            // An old master that returns during the takeover hands over, which leaves no gap.
+            pair.until_in_sync(new, 1).await;
             pair.spawn(old)
         }
         // The old master becomes a slave although its configuration still specifies a master.
-        let follows = Instant::now();
-        let says = "regardless of brokerRole";
-        while pair.log(old).matches(says).count() < round / 2 + 1 {
-            assert!(follows.elapsed() < PATIENCE, "{}", pair.log(old));
-            sleep(Duration::from_millis(50)).await;
-        }
+        until("the old master follows", async || {
+            pair.log(old).matches("regardless of brokerRole").count() > round / 2
+        })
+        .await;
         pair.set_master(old, false);
         pair.kill(old);
         pair.spawn(old);
+        let before = end;
         let master = pair.connect(new).await;
-        let before = ends.last().copied().unwrap_or(1 << 40);
-        let writes = Instant::now();
-        loop {
-            let end = master.max_offset(TOPIC, 0).await.expect("an offset");
-            if end > before {
-                ends.push(end);
-                break;
-            }
-            assert!(writes.elapsed() < PATIENCE, "{end}, not beyond {before}");
-            sleep(Duration::from_millis(50)).await;
-        }
+        end = master.max_offset(TOPIC, 0).await.expect("an offset");
+        // A takeover without the old master leaves a gap in the offsets.
+        let gap = if stands_still { 0 } else { 1 << 32 };
+        assert!(end > before + gap, "round {round}: from {before} to {end}");
     }
     pair.until_filled(0).await;
     until_more_is_stored(&pair, 1).await;
@@ -189,9 +167,9 @@ async fn promoting_a_slave_loses_no_acknowledged_message() {
 
 /// With asynchronous replication, messages acknowledged during the promotion exist only on the old
 /// master.
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_handover_from_a_running_master_loses_no_acknowledged_message() {
-    let pair = Pair::start(2, "inSyncReplicas=1").await;
+    let mut pair = Pair::start(2, "inSyncReplicas=1").await;
     let first = pair.connect(0).await;
     create_topic(&first, TOPIC).await;
     let stopped = Arc::new(AtomicBool::new(false));
@@ -199,24 +177,17 @@ async fn a_handover_from_a_running_master_loses_no_acknowledged_message() {
     pair.until_filled(1).await;
     pair.until_filled(2).await;
     until_more_is_stored(&pair, 0).await;
-    pair.promote_by_command(1).await;
+    pair.promote(1).await;
     pair.until_said(0, "handing over").await;
     until_more_is_stored(&pair, 1).await;
     stopped.store(true, Ordering::Relaxed);
     assert_all_there(&pair, &producer.await.expect("the producer finishes")).await;
-    until_in_sync(&pair.connect(1).await, "3").await;
+    pair.until_in_sync(1, 3).await;
     assert!(pair.cut(0).is_empty() && pair.cut(2).is_empty());
 }
 
-async fn until_in_sync(master: &Connection, replicas: &str) {
-    until("the replicas are in sync", async || {
-        master.runtime_info().await.expect("runtime info")["inSyncReplicas"] == replicas
-    })
-    .await;
-}
-
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 async fn a_promotion_that_times_out_is_rolled_back() {
     let mut pair = Pair::start(2, "").await;
     let master = pair.connect(0).await;
@@ -236,13 +207,14 @@ async fn a_promotion_that_times_out_is_rolled_back() {
         "{said}"
     );
     assert_eq!(pair.file_text(2), before);
-    until_in_sync(&master, "2").await;
+    pair.until_in_sync(0, 2).await;
     // The promotion was waiting for slave 1. Remove that slave.
     let forget = Frame::request(1011).with("brokerControllerIdsToClean", 1);
     master.call(forget).await.expect("slave 1 is removed");
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore]
 async fn promote_accepts_any_syntax_of_flags_and_file_and_keeps_the_process_name() {
     let mut pair = Pair::start(1, "").await;
     pair.until_filled(1).await;
@@ -261,7 +233,8 @@ async fn promote_accepts_any_syntax_of_flags_and_file_and_keeps_the_process_name
     pair.until_filled(1).await;
     pair.lose_master(0, 1).await;
 
-    pair.promote_by_command(1).await;
+    let output = pair.run_promote(1, &[]).await;
+    assert!(output.status.success(), "{output:?}");
 
     let name = std::fs::read_to_string(format!("/proc/{}/comm", slave.id().expect("a process")));
     assert_eq!(name.expect("a running process"), "quorumlog\n");

@@ -2,34 +2,23 @@
 
 use std::time::Duration;
 
-use quorumlog_chaos::wire::Topic;
+use quorumlog::node::role::RoleFiles;
+use quorumlog_raft::env::Env;
 use tokio::time::sleep;
 
-use crate::common::pair::{Pair, send, until};
+use crate::common::pair::{Pair, create_topic, send, until};
+use crate::common::{apply, simulated};
 
 const TOPIC: &str = "takeover";
 const SEND_OK: Option<i32> = Some(0);
 
-/// Starts a master and one slave, with `lines` in both files, and creates the topic.
-async fn pair(lines: &str) -> Pair {
-    let pair = Pair::start(1, lines).await;
+/// Starts a master and one slave, and creates the topic.
+async fn pair() -> Pair {
+    let pair = Pair::start(1, "").await;
     pair.until_filled(1).await;
-    let master = pair.connect(0).await;
-    let topic = Topic::new(TOPIC, 1);
-    master.create_topic(&topic).await.expect("a topic");
-    until_in_sync(&pair, 0, 2).await;
+    create_topic(&pair.connect(0).await, TOPIC).await;
+    pair.until_in_sync(0, 2).await;
     pair
-}
-
-/// Waits until broker `at` serves as the master with `count` replicas in sync, including itself.
-async fn until_in_sync(pair: &Pair, at: usize, count: usize) {
-    until("the replicas are in sync", async || {
-        let table = pair.connect(at).await.runtime_info().await;
-        let table = table.unwrap_or_default();
-        table.get("inSyncReplicas") == Some(&count.to_string())
-            && table.get("raftReady").is_some_and(|ready| ready == "true")
-    })
-    .await;
 }
 
 async fn store(pair: &Pair, at: usize, keys: std::ops::Range<usize>) {
@@ -52,42 +41,29 @@ async fn max_offset(pair: &Pair, at: usize) -> i64 {
     offset.expect("an offset")
 }
 
-async fn status(pair: &Pair) -> String {
-    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_quorumlog"));
-    command.args(["status", "--namesrv", &pair.name_server.to_string()]);
-    let output = command.output().await.expect("the program starts");
-    String::from_utf8_lossy(&output.stdout).into_owned()
-}
-
-async fn until_status_has(pair: &Pair, text: &str) {
-    until(text, async || status(pair).await.contains(text)).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn a_stale_slave_fetches_from_a_slave_that_only_the_name_server_knows() {
-    let mut pair = pair("").await;
+    let mut pair = pair().await;
     pair.kill(1);
     pair.add_slave(2).await;
-    until_in_sync(&pair, 0, 2).await;
+    pair.until_in_sync(0, 2).await;
     pair.master_of(2).await;
     store(&pair, 0, 0..20).await;
     pair.kill(0);
 
     pair.promote(1).await;
 
-    until_in_sync(&pair, 1, 2).await;
+    pair.until_in_sync(1, 2).await;
     assert_stored(&pair, 1, 20).await;
     assert!(pair.cut(2).is_empty());
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn swapped_roles_wait_for_the_old_master_and_keep_the_offsets() {
-    let mut pair = pair("").await;
+    let mut pair = pair().await;
     pair.lose_master(0, 1).await;
     pair.restart_with(0, "brokerRole=ASYNC_MASTER");
-    until_in_sync(&pair, 0, 2).await;
+    pair.until_in_sync(0, 2).await;
     // The record of the master's restart would let the slave take over alone.
     let is_removed = async || !pair.store(1).join("lost-master").exists();
     until("the slave has removed its record of the loss", is_removed).await;
@@ -97,18 +73,17 @@ async fn swapped_roles_wait_for_the_old_master_and_keep_the_offsets() {
     pair.set_master(0, false);
 
     pair.promote(1).await;
-    until_status_has(&pair, "quorumlog promote --alone").await;
+    pair.until_said(1, "no response from the old master").await;
     pair.spawn(0);
 
-    until_in_sync(&pair, 1, 2).await;
+    pair.until_in_sync(1, 2).await;
     assert_stored(&pair, 1, 22).await;
     assert_eq!(max_offset(&pair, 1).await, 22);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn a_wiped_master_that_starts_before_the_name_server_creates_no_second_log() {
-    let mut pair = pair("").await;
+    let mut pair = pair().await;
     store(&pair, 0, 0..5).await;
     pair.stop_name_server();
     pair.empty(0);
@@ -121,77 +96,83 @@ async fn a_wiped_master_that_starts_before_the_name_server_creates_no_second_log
     assert!(!pair.store(0).join("node.id").exists());
 }
 
-/// Follows the runbook "Resolve two different logs".
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn two_different_logs_are_reported_and_the_old_one_can_be_kept() {
-    let mut pair = pair("").await;
+    let mut pair = pair().await;
     store(&pair, 0, 0..5).await;
     pair.kill(1);
     pair.empty(0);
     pair.spawn(0);
-    until_in_sync(&pair, 0, 1).await;
+    pair.until_in_sync(0, 1).await;
     pair.spawn(1);
     for at in [0, 1] {
         pair.until_said(at, "has a different log").await;
     }
-    until_status_has(&pair, "has a different log").await;
 
     pair.empty(0);
-    let promoted = pair.run_promote(1, &["--alone"]).await;
-    assert!(promoted.status.success(), "{promoted:?}");
+    // `quorumlog promote --alone` writes the same request.
+    let requested = RoleFiles::new(&Env::real(), &pair.store(1)).request_promotion(true);
+    requested.expect("a writable directory");
+    pair.promote(1).await;
+    pair.until_in_sync(1, 1).await;
     pair.set_master(0, false);
     pair.spawn(0);
 
-    until_in_sync(&pair, 1, 2).await;
+    pair.until_in_sync(1, 2).await;
     assert_stored(&pair, 1, 5).await;
     assert!(max_offset(&pair, 1).await > 1 << 32);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn brokers_return_with_their_disks_under_new_addresses() {
-    let mut pair = pair("").await;
+    let mut pair = pair().await;
     store(&pair, 0, 0..5).await;
     [0, 1].into_iter().for_each(|at| pair.kill(at));
     for at in [0, 1] {
         pair.move_to_new_ports(at).await;
     }
 
-    until_in_sync(&pair, 0, 2).await;
+    pair.until_in_sync(0, 2).await;
     assert_eq!(pair.master_of(2).await, 0);
     store(&pair, 0, 5..10).await;
     assert_stored(&pair, 0, 10).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn an_empty_slave_at_a_new_address_replaces_the_member_with_its_broker_id() {
-    let mut pair = pair("").await;
-    until_status_has(&pair, "healthy").await;
+    let mut pair = pair().await;
+    let master = pair.connect(0).await;
+    let info = async |key: &str| master.runtime_info().await.expect("runtime info")[key].clone();
+    until("the slave has announced its address", async || {
+        let address = pair.address(1).to_string();
+        info("raftAddresses").await.contains(&address)
+    })
+    .await;
     pair.empty(1);
     pair.move_to_new_ports(1).await;
     pair.until_filled(1).await;
-    until_status_has(&pair, "2 of 2 in sync").await;
+    pair.until_in_sync(0, 2).await;
+    let slaves = info("raftReplicas").await;
+    assert_eq!(slaves.matches(';').count(), 1, "{slaves}");
     store(&pair, 0, 0..5).await;
 
     pair.restart_with(0, "");
 
-    until_in_sync(&pair, 0, 2).await;
+    pair.until_in_sync(0, 2).await;
     assert_stored(&pair, 0, 5).await;
     assert_eq!(max_offset(&pair, 0).await, 5);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn a_slave_that_has_confirmed_a_send_can_be_promoted_at_once() {
-    let mut pair = pair("").await;
+    let mut pair = pair().await;
     store(&pair, 0, 0..20).await;
     pair.lose_master(0, 1).await;
     // A slave still has this marker in the first moments after it joins.
     std::fs::write(pair.store(1).join("unfilled"), "").expect("a file");
 
-    pair.promote_by_command(1).await;
+    pair.promote(1).await;
+    pair.until_in_sync(1, 1).await;
 
     assert_stored(&pair, 1, 20).await;
 }

@@ -1,22 +1,18 @@
-//! Runs `tests/conf/truth-table.txt` on real brokers: the send result for each configuration and
+//! Runs `tests/conf/truth-table.txt` on running brokers: the send result for each configuration and
 //! number of in-sync replicas.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use futures_util::{StreamExt, stream};
 use quorumlog_chaos::wire::{Connection, Message, SendOptions, code};
 use tokio::time::sleep;
 
-use crate::common::free_port;
-use crate::common::pair::{Pair, conf, create_topic, send_with};
+use crate::common::pair::{Pair, conf, controller_file, create_topic, send_with, until};
+use crate::common::{apply, simulated};
 
 const TOPIC: &str = "truth";
 const BROKERS: usize = 3;
-const PATIENCE: Duration = Duration::from_secs(60);
-const LEASE: Duration = Duration::from_millis(500);
-/// Number of groups that run concurrently. They mostly wait for timeouts.
-const CONCURRENCY: usize = 3;
+const LEASE: Duration = Duration::from_millis(300);
 
 struct Row {
     in_sync: usize,
@@ -89,25 +85,7 @@ async fn start(keys: &str) -> Pair {
     if !is_elected(keys) {
         return Pair::start(BROKERS - 1, &lines).await;
     }
-    let port = free_port().to_string();
-    let file = conf("07-controller.conf").replace("9878", &port);
-    let place = "brokerName=broker-a\nlistenPort=LISTEN\nstorePathRootDir=STORE\n";
-    Pair::of_files(vec![format!("{file}{place}{lines}\n"); BROKERS]).await
-}
-
-async fn until_in_sync(leader: &Connection, wanted: usize) {
-    let begun = Instant::now();
-    loop {
-        let table = leader.runtime_info().await.expect("runtime info");
-        let in_sync = table
-            .get("inSyncReplicas")
-            .and_then(|count| count.parse().ok());
-        if in_sync == Some(wanted) {
-            return;
-        }
-        assert!(begun.elapsed() < PATIENCE, "{in_sync:?}, not {wanted}");
-        sleep(Duration::from_millis(20)).await;
-    }
+    Pair::of_files(vec![format!("{}{lines}\n", controller_file()); BROKERS]).await
 }
 
 async fn write_beyond_the_gap(leader: &Connection) {
@@ -122,11 +100,9 @@ async fn write_beyond_the_gap(leader: &Connection) {
 
 async fn check_results(keys: String, rows: Vec<Row>) {
     let mut group = start(&keys).await;
-    let first = group.master_with_in_sync(BROKERS).await;
-    create_topic(&group.connect(first).await, TOPIC).await;
-    // An election may have replaced the first leader.
     let at = group.master_with_in_sync(BROKERS).await;
     let leader = group.connect(at).await;
+    create_topic(&leader, TOPIC).await;
     let mut others: Vec<usize> = (0..BROKERS).filter(|other| *other != at).collect();
     for (number, row) in rows.iter().enumerate() {
         while others.len() + 1 > row.in_sync {
@@ -140,7 +116,11 @@ async fn check_results(keys: String, rows: Vec<Row>) {
         if row.lagging {
             write_beyond_the_gap(&leader).await;
         }
-        until_in_sync(&leader, row.in_sync).await;
+        until("the in-sync set has changed", async || {
+            let table = leader.runtime_info().await.expect("runtime info");
+            table["inSyncReplicas"] == row.in_sync.to_string()
+        })
+        .await;
         // A leader notices the loss of its majority only when its lease expires.
         if row.in_sync <= BROKERS / 2 {
             sleep(LEASE).await;
@@ -153,15 +133,9 @@ async fn check_results(keys: String, rows: Vec<Row>) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn send_results_match_the_truth_table() {
-    let tried = async |(keys, rows)| {
-        tokio::spawn(check_results(keys, rows))
-            .await
-            .expect("results match the table")
-    };
-    stream::iter(table())
-        .for_each_concurrent(CONCURRENCY, tried)
-        .await;
+    for (keys, rows) in table() {
+        check_results(keys, rows).await;
+    }
 }

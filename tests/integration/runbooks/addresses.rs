@@ -41,19 +41,19 @@ async fn move_all_and_then_one(mode: Mode) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 async fn move_a_dledger_group() {
     move_all_and_then_one(Mode::DLedger).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 async fn move_a_group_in_controller_mode() {
     move_all_and_then_one(Mode::Controller).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 async fn move_a_master_and_its_slave() {
     move_all_and_then_one(PAIR).await;
 }

@@ -35,19 +35,19 @@ async fn replace_all_disks(mode: Mode) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 async fn replace_the_disks_of_a_dledger_group() {
     replace_all_disks(Mode::DLedger).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 async fn replace_the_disks_in_controller_mode() {
     replace_all_disks(Mode::Controller).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 async fn replace_the_disks_of_a_slave_and_then_of_its_master() {
     let mut site = Site::start(PAIR).await;
     replace_disk(&mut site, 1).await;
@@ -95,7 +95,7 @@ async fn fill_log(site: &Site) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs root; run by .ci/run"]
+#[ignore]
 async fn free_disk_space() {
     let runbook = Runbook::of("Free disk space");
     let parent = tempfile::tempdir().expect("a directory");
@@ -165,7 +165,7 @@ fn segments(store: &Path) -> Vec<PathBuf> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 async fn restore_a_segment_that_no_node_has_from_a_backup() {
     let runbook = Runbook::of("Restore a lost segment");
     let mut site = site_with_segments(Mode::DLedger).await;
@@ -191,7 +191,7 @@ async fn restore_a_segment_that_no_node_has_from_a_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 async fn replace_a_master_that_has_lost_its_newest_segment() {
     let mut site = site_with_segments(PAIR).await;
     site.lose_master(0, 1).await;

@@ -12,7 +12,7 @@ fn slave_keys() -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 async fn promote_a_slave_after_the_master_has_failed() {
     let runbook = Runbook::of("Promote a slave");
     let mut site = Site::start(PAIR).await;
@@ -37,7 +37,7 @@ async fn promote_a_slave_after_the_master_has_failed() {
 
 /// An asynchronous master acknowledges messages that its slave lacks, so the handover must wait.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 async fn promote_a_slave_while_the_master_is_running() {
     let runbook = Runbook::of("Promote a slave");
     let promote = [runbook.code("quorumlog promote /"), runbook.code("--role")].join(" ");
@@ -52,7 +52,7 @@ async fn promote_a_slave_while_the_master_is_running() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 async fn accept_writes_without_a_slave() {
     let runbook = Runbook::of("Accept writes without a slave");
     let alone = Runbook::of("Start a master without its slaves");
@@ -79,7 +79,7 @@ async fn accept_writes_without_a_slave() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 async fn start_a_master_without_its_slaves() {
     let runbook = Runbook::of("Start a master without its slaves");
     let mut site = Site::start(PAIR).await;
@@ -105,7 +105,7 @@ async fn start_a_master_without_its_slaves() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 async fn resolve_two_different_logs() {
     let runbook = Runbook::of("Resolve two different logs");
     let keys = "autoCreateTopicEnable=false";

@@ -24,7 +24,7 @@ async fn add_slave(site: &mut Site) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 async fn add_a_slave() {
     let mut site = Site::start(Mode::Single).await;
     add_slave(&mut site).await;
@@ -42,7 +42,7 @@ async fn add_a_slave() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 async fn grow_a_pair_into_a_group() {
     let runbook = Runbook::of("Grow a pair into a group");
     let mut site = Site::start(PAIR).await;
@@ -92,7 +92,7 @@ async fn restart_all_with(site: &mut Site, nodes: [usize; 3], keys: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 async fn replace_a_voter() {
     let runbook = Runbook::of("Add or remove a voter");
     let mut site = Site::start(Mode::DLedger).await;
@@ -117,7 +117,7 @@ async fn replace_a_voter() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 async fn add_a_learner() {
     let runbook = Runbook::of("Add a learner");
     let mut site = Site::start(Mode::Controller).await;

@@ -22,7 +22,7 @@ async fn recover(site: &mut Site, at: usize, runbook: &Runbook) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 async fn recover_from_a_survivor_that_lags() {
     let runbook = Runbook::of("Recover from the last surviving node");
     let mut site = Site::start(Mode::DLedger).await;
@@ -46,7 +46,7 @@ async fn recover_from_a_survivor_that_lags() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 async fn back_up_and_restore() {
     let mut site = Site::start(Mode::DLedger).await;
     let leader = site.in_sync().await;

@@ -19,19 +19,19 @@ async fn restart_one_at_a_time(mode: Mode) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 async fn restart_a_dledger_group() {
     restart_one_at_a_time(Mode::DLedger).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 async fn restart_a_group_in_controller_mode() {
     restart_one_at_a_time(Mode::Controller).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 async fn restart_a_master_and_its_slave() {
     restart_one_at_a_time(PAIR).await;
 }

@@ -11,9 +11,7 @@ use quorumlog_chaos::retry::retry;
 use quorumlog_chaos::wire::Connection;
 use quorumlog_chaos::workload::{Application, Audit, SendResult, Sent};
 use tempfile::TempDir;
-use tokio::sync::SemaphorePermit;
 
-use crate::common::CLUSTERS;
 use crate::common::pair::until_master_is_lost;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_quorumlog");
@@ -40,7 +38,6 @@ pub struct Site {
     brokers: Deployment,
     started: Instant,
     dir: TempDir,
-    _permit: SemaphorePermit<'static>,
 }
 
 #[track_caller]
@@ -59,7 +56,6 @@ impl Site {
 
     /// Like [`Site::start`], with all files under `parent` and with additional `keys`.
     pub async fn start_in(parent: &Path, mode: Mode, keys: &str) -> Site {
-        let permit = CLUSTERS.acquire().await.expect("never closed");
         let mut dir = TempDir::with_prefix_in("quorumlog-test-", parent).expect("a directory");
         // A failed start keeps its files too.
         dir.disable_cleanup(true);
@@ -89,7 +85,6 @@ impl Site {
             brokers,
             started,
             dir,
-            _permit: permit,
         };
         site.load().await;
         site

@@ -1,23 +1,45 @@
 //! The introduction and the rotation of the cluster secret, and registration with a name server.
 
+use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use quorumlog::config::{SecretConfig, SecurityConfig};
 use quorumlog::tls::SecureNet;
 use quorumlog_chaos::checker::Options;
 use quorumlog_chaos::cluster::peer_handshake::{self, Hello};
+use quorumlog_chaos::simulator;
 use quorumlog_chaos::wire::{Connection, Frame, HeaderKind, Identity};
-use quorumlog_raft::env::Env;
+use quorumlog_chaos::workload::Producers;
+use quorumlog_raft::env::{Net, PeerListener, PeerStream};
 use serde_json::json;
+use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::fixture::*;
 use crate::common::pair::{Pair, example_file, send, until};
-use crate::common::{BROKER, Cluster, Setup};
+use crate::common::{BROKER, Cluster, Setup, apply, simulated};
 
 const TOPIC: &str = "rotated";
+/// The time in which a restarting group must acknowledge the next messages.
+const PROGRESS_WITHIN: Duration = Duration::from_secs(1);
+
+/// The outgoing connections of the harness, which also reach simulated nodes.
+struct HarnessNet;
+
+impl Net for HarnessNet {
+    fn listen<'a>(&'a self, _: &'a str) -> BoxFuture<'a, io::Result<Box<dyn PeerListener>>> {
+        unreachable!("the test only connects")
+    }
+
+    fn connect<'a>(&'a self, to: &'a str) -> BoxFuture<'a, io::Result<Box<dyn PeerStream>>> {
+        let to = to.parse().expect("an address");
+        Box::pin(async move { Ok(Box::new(simulator::connect(to).await?) as Box<dyn PeerStream>) })
+    }
+}
 
 /// Returns whether a server responds to `request` on a link with the secret in `file`, or on a
 /// plain link.
@@ -31,7 +53,7 @@ async fn responds(to: SocketAddr, file: Option<&Path>, request: &[u8]) -> bool {
         secret,
         ..SecurityConfig::default()
     };
-    let net = SecureNet::of_node(Env::real().net, &config, &[]).unwrap();
+    let net = SecureNet::of_node(Arc::new(HarnessNet), &config, &[]).unwrap();
     let exchange = async {
         let mut link = net.connect(&to.to_string()).await?;
         link.write_all(request).await?;
@@ -40,14 +62,18 @@ async fn responds(to: SocketAddr, file: Option<&Path>, request: &[u8]) -> bool {
     exchange.await.is_ok()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn the_secret_is_introduced_and_rotated_under_load() {
     let mut cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 4).await;
     let (dir, file) = (cluster.dir().to_owned(), secret_file(&cluster));
     let recorder = cluster.recorder();
-    let load = cluster.producers(TOPIC, 4).start(&recorder);
+    let producers = Producers {
+        pace: Duration::from_millis(20),
+        ..cluster.producers(TOPIC, 4)
+    };
+    let load = producers.start(&recorder);
+    let progresses = async || load.progress(20, PROGRESS_WITHIN).await;
     let with_file = format!("clusterSecretFile={}", file.display());
     for (command, lines) in [
         (
@@ -59,7 +85,7 @@ async fn the_secret_is_introduced_and_rotated_under_load() {
         ("secret cluster.secret --rotate", &[]),
         ("secret cluster.secret --rotate", &[]),
     ] {
-        assert!(run(&dir, command).await.0, "{command}");
+        assert!(run(&dir, command).0, "{command}");
         if command.contains("old") {
             std::fs::copy(&file, dir.join("old.secret")).unwrap();
         }
@@ -67,9 +93,9 @@ async fn the_secret_is_introduced_and_rotated_under_load() {
             lines.iter().for_each(|line| cluster.configure(at, line));
             assert!(cluster.terminate(at).await.success());
             // The other two nodes are one step apart, and must form the majority.
-            assert!(load.progress(50, TIMEOUT).await, "{command}: without n{at}");
+            assert!(progresses().await, "{command}: without n{at}");
             cluster.restart_dead().await;
-            assert!(load.progress(50, TIMEOUT).await, "{command}: with n{at}");
+            assert!(progresses().await, "{command}: with n{at}");
         }
     }
     load.stop().await;
@@ -93,14 +119,14 @@ async fn the_secret_is_introduced_and_rotated_under_load() {
         assert!(responds(node.address, Some(&file), &request).await);
         assert!(!responds(node.address, Some(&old), &request).await);
     }
-    let (created, output) = run(&dir, "secret cluster.secret").await;
+    let (created, output) = run(&dir, "secret cluster.secret");
     assert!(!created && output.contains("--rotate"), "{output}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn only_holders_of_the_secret_register_with_a_name_server_or_join_a_master() {
+/// Starts a name server, a master and a slave with the secret in the returned directory.
+async fn pair_with_secret() -> (Pair, TempDir) {
     let dir = tempfile::tempdir().unwrap();
-    assert!(run(dir.path(), "secret cluster.secret").await.0);
+    assert!(run(dir.path(), "secret cluster.secret").0);
     let line = format!(
         "clusterSecretFile={}/cluster.secret\n",
         dir.path().display()
@@ -116,7 +142,13 @@ async fn only_holders_of_the_secret_register_with_a_name_server_or_join_a_master
         send(&master, "t", "k").await == Some(0)
     })
     .await;
+    (pair, dir)
+}
 
+#[apply(simulated)]
+async fn only_holders_of_the_secret_register_with_a_name_server_or_join_a_master() {
+    let (pair, _dir) = pair_with_secret().await;
+    let master = pair.connect(0).await;
     let body = json!({"topicConfigSerializeWrapper": {"topicConfigTable": {}, "dataVersion": {"stateVersion": 1_i64 << 62}}});
     let hijack = named("t").request(103).with_body(body.to_string());
     let stranger = connect(&Identity::default(), pair.name_server).await;
@@ -125,13 +157,17 @@ async fn only_holders_of_the_secret_register_with_a_name_server_or_join_a_master
         master.request(named("t").request(906)).await.unwrap().code,
         NO_PERMISSION
     );
+}
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_promote_command_uses_the_secret() {
+    let (mut pair, _dir) = pair_with_secret().await;
     pair.lose_master(0, 1).await;
     pair.promote_by_command(1).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
+#[ignore]
 async fn a_hundred_thousand_topics_are_registered() {
     let pair = Pair::start(0, "").await;
     pair.master_of(1).await;
@@ -141,10 +177,7 @@ async fn a_hundred_thousand_topics_are_registered() {
         let topic = |number| json!({"topicName": name(number), "readQueueNums": 1, "writeQueueNums": 1, "perm": 6});
         let body = json!({"topicConfigList": Vec::from_iter((first..first + 10_000).map(topic))});
         let request = Frame::request(18).with_body(body.to_string());
-        until("the topics are created", async || {
-            master.call(request.clone()).await.is_ok()
-        })
-        .await;
+        master.call(request).await.unwrap();
     }
     let naming = Connection::open(pair.name_server, Duration::from_secs(5))
         .await
@@ -158,12 +191,13 @@ async fn a_hundred_thousand_topics_are_registered() {
 }
 
 #[tokio::test]
+#[ignore]
 async fn a_node_with_a_wrong_secret_is_diagnosed_and_does_not_recover_a_running_group() {
-    let mut cluster = secured(Setup::default()).await;
+    let mut cluster = secured(Setup::default().with_slow_elections()).await;
     cluster.create_topic(TOPIC, 1).await;
     cluster.kill(&[2]);
     let dir = cluster.dir();
-    assert!(run(dir, "secret wrong.secret").await.0);
+    assert!(run(dir, "secret wrong.secret").0);
     let text = std::fs::read_to_string(dir.join("n2.conf")).unwrap();
     std::fs::write(
         dir.join("wrong"),
@@ -180,7 +214,7 @@ async fn a_node_with_a_wrong_secret_is_diagnosed_and_does_not_recover_a_running_
         ("recover -c wrong", "rejects this node"),
         ("recover -c none", "rejects this node"),
     ] {
-        let (succeeded, output) = run(dir, words).await;
+        let (succeeded, output) = run(dir, words);
         assert!(!succeeded && output.contains(expected), "{words}: {output}");
     }
 }

@@ -1,11 +1,12 @@
 //! A cluster with authentication, and the clients of the security tests.
 //!
-//! The harness connects as the Super user on the test's thread, so tests that use [`secured`] need
-//! a single-threaded runtime.
+//! The harness connects as the Super user on the test's thread, so tests that use [`secured`] are
+//! simulated or have a single-threaded runtime.
 
 use std::ffi::OsStr;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use base64::Engine;
@@ -14,9 +15,8 @@ use quorumlog_chaos::wire::{Connection, Frame, Identity, Signer, Subject};
 use serde_json::json;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::process::Command;
 
-use crate::common::{BROKER, Cluster, SLOW_ELECTIONS, Setup, grpc};
+use crate::common::{BROKER, Cluster, Setup, grpc};
 
 pub const TIMEOUT: Duration = Duration::from_secs(20);
 pub const NO_PERMISSION: i32 = 16;
@@ -56,10 +56,6 @@ pub fn secure(cluster: &mut Cluster) {
         cluster.configure(at, &format!("clusterSecretFile={}", file.display()));
         cluster.configure(at, "authenticationEnabled=true");
         cluster.configure(at, "authorizationEnabled=true");
-        // An election on a busy machine would end held requests and fail admin requests.
-        for (key, value) in SLOW_ELECTIONS {
-            cluster.configure(at, &format!("{key}={value}"));
-        }
         cluster.configure(at, &format!("initAuthenticationUser={root}"));
     }
     Identity::set_for_thread(identity("root"));
@@ -136,21 +132,21 @@ pub async fn http_over(
 }
 
 /// Runs a `quorumlog` command in `dir`. Returns whether it succeeded, and all of its output.
-pub async fn run(dir: &Path, words: &str) -> (bool, String) {
-    run_with(dir, words, [("", ""); 0]).await
+pub fn run(dir: &Path, words: &str) -> (bool, String) {
+    run_with(dir, words, [("", ""); 0])
 }
 
-pub async fn run_with(
+pub fn run_with(
     dir: &Path,
     words: &str,
-    variables: impl IntoIterator<Item = (&str, impl AsRef<OsStr>)>,
+    variables: impl IntoIterator<Item = (&'static str, impl AsRef<OsStr>)>,
 ) -> (bool, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlog"));
     command
         .current_dir(dir)
         .args(words.split(' '))
         .envs(variables);
-    let output = command.output().await.unwrap();
+    let output = command.output().unwrap();
     let text = [output.stdout, output.stderr].concat();
     (
         output.status.success(),

@@ -219,9 +219,7 @@ async fn misbehave(attack: &Attack, to: SocketAddr, progress: &Progress) -> std:
 }
 
 async fn populated(attack: &Attack) -> Cluster {
-    let mut setup = Setup::default()
-        .exclusive()
-        .with("enablePropertyFilter", "true");
+    let mut setup = Setup::default().with("enablePropertyFilter", "true");
     if let Some(limit) = attack.limit {
         setup = setup.with(attack.key, &limit.to_string());
     }
@@ -371,7 +369,7 @@ fn every_limit_has_a_row_in_the_documentation_and_an_attack() {
 
 /// `ATTACKS=3,4` selects attacks by their index.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run --full"]
+#[ignore]
 async fn a_hostile_client_does_not_harm_other_clients() {
     let selected = std::env::var("ATTACKS").ok();
     for (at, attack) in attacks().into_iter().enumerate() {

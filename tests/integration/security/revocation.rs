@@ -1,6 +1,6 @@
 //! Changes of users while their clients are connected, across leader changes and restarts.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorumlog_chaos::wire::{Frame, Message, Pull, SendOptions};
 use tokio::time::{sleep, timeout};
@@ -8,22 +8,9 @@ use tokio::time::{sleep, timeout};
 use super::fixture::*;
 use crate::common::pair::until;
 use crate::common::requests::consumer_list;
-use crate::common::{Cluster, Setup};
+use crate::common::{Setup, apply, simulated};
 
-/// The longest time for which a change of a user waits until the other nodes have applied it.
-const PEER_WAIT_MAX: Duration = Duration::from_millis(500);
-
-/// Waits until all nodes report the same applied index.
-async fn until_applied(cluster: &Cluster) {
-    until("all nodes have applied the same entries", async || {
-        let views = cluster.views().await;
-        let applied = |at: usize| views[at].1.as_ref().and_then(|view| view.applied);
-        applied(0).is_some() && (1..views.len()).all(|at| applied(at) == applied(0))
-    })
-    .await;
-}
-
-#[tokio::test]
+#[apply(simulated)]
 async fn a_revocation_ends_held_requests_and_memberships_on_every_node() {
     let cluster = secured(Setup::default()).await;
     cluster.create_topic("own", 1).await;
@@ -42,7 +29,6 @@ async fn a_revocation_ends_held_requests_and_memberships_on_every_node() {
     ] {
         root.call(of_user(3003)).await.unwrap();
         add_user(&root, "ann", Some("own")).await;
-        until_applied(&cluster).await;
         let (mut held, mut clients) = (tokio::task::JoinSet::new(), Vec::new());
         let mut pull = Pull::new("own", "own", 0, 0);
         pull.suspend = Some(Duration::from_secs(15));
@@ -62,12 +48,7 @@ async fn a_revocation_ends_held_requests_and_memberships_on_every_node() {
             None,
             "{revocation:?}"
         );
-        let begun = Instant::now();
         root.call(revocation).await.unwrap();
-        // Only a response within `PEER_WAIT_MAX` guarantees that every node enforces the change.
-        if begun.elapsed() >= PEER_WAIT_MAX {
-            until_applied(&cluster).await;
-        }
         for client in &clients {
             assert_eq!(
                 client
@@ -78,7 +59,7 @@ async fn a_revocation_ends_held_requests_and_memberships_on_every_node() {
                 NO_PERMISSION
             );
         }
-        for response in timeout(Duration::from_secs(5), held.join_all())
+        for response in timeout(Duration::from_millis(100), held.join_all())
             .await
             .unwrap()
         {
@@ -91,7 +72,7 @@ async fn a_revocation_ends_held_requests_and_memberships_on_every_node() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn users_survive_a_restart_and_work_without_a_majority() {
     let mut cluster = secured(Setup::default()).await;
     cluster.create_topic("own", 1).await;
@@ -109,7 +90,7 @@ async fn users_survive_a_restart_and_work_without_a_majority() {
     assert_eq!(code("other").await.code, NO_PERMISSION);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_borrowed_producer_name_receives_no_checks_and_no_replies() {
     let keys = [
         ("transactionTimeOut", "100"),

@@ -4,7 +4,7 @@ use quorumlog::protocol::codes::request::ALL;
 use quorumlog_chaos::wire::{Frame, Identity, Signer, Subject};
 
 use super::fixture::*;
-use super::tls::Authority;
+use super::tls::{Authority, ECDSA};
 use crate::common::Setup;
 
 /// The text that every secret contains, and its Base64 forms at the three alignments.
@@ -37,10 +37,10 @@ fn with_passwords() -> Vec<Frame> {
 
 #[tokio::test]
 async fn no_secret_appears_in_any_output() {
-    let mut cluster = prepare(Setup::default()).await;
+    let mut cluster = prepare(Setup::default().with_slow_elections()).await;
     secure(&mut cluster);
     let dir = cluster.dir().to_owned();
-    let key = Authority::new(&dir).issue("server", 2100);
+    let key = Authority::new(&dir, ECDSA).issue("server", 2100);
     for at in 0..3 {
         for line in [
             r#"innerClientAuthenticationCredentials={"accessKey":"inner","secretKey":"planted-7"}"#,
@@ -99,10 +99,10 @@ async fn no_secret_appears_in_any_output() {
     }
     let bundle = format!("bundle -c n{follower}.conf --log n{follower}.log");
     for words in ["config check n0.conf", "doctor -c n0.conf", &bundle] {
-        outputs.push(run(&dir, words).await.1);
+        outputs.push(run(&dir, words).1);
     }
     cluster.kill(&[0, 1, 2]);
-    outputs.push(run(&dir, "log dump n0 --messages").await.1);
+    outputs.push(run(&dir, "log dump n0 --messages").1);
     let files = (0..3).flat_map(|at| [format!("n{at}.log"), format!("audit{at}.log")]);
     for file in files.chain(["quorumlog-bundle.tar".into()]) {
         outputs.push(String::from_utf8_lossy(&std::fs::read(dir.join(file)).unwrap()).into());

@@ -5,12 +5,19 @@ use std::path::{Path, PathBuf};
 
 use quorumlog::config::{ClientTlsConfig, IdentityFiles};
 use quorumlog_chaos::wire::{Connection, Frame, Identity};
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SignatureAlgorithm,
+};
 use tokio::net::TcpStream;
 
 use super::fixture::*;
 use crate::common::pair::until;
-use crate::common::{Cluster, Setup};
+use crate::common::{Cluster, Setup, apply, simulated};
+
+/// The key type of the tests on real processes.
+pub const ECDSA: &SignatureAlgorithm = &rcgen::PKCS_ECDSA_P256_SHA256;
+/// The key type of simulated tests. Its signatures have a fixed length, so every run is the same.
+const ED25519: &SignatureAlgorithm = &rcgen::PKCS_ED25519;
 
 /// A certificate authority with the file `ca.pem`.
 pub struct Authority {
@@ -19,14 +26,14 @@ pub struct Authority {
 }
 
 impl Authority {
-    pub fn new(dir: &Path) -> Authority {
+    pub fn new(dir: &Path, algorithm: &'static SignatureAlgorithm) -> Authority {
         let mut parameters = CertificateParams::default();
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         parameters
             .distinguished_name
             .push(DnType::CommonName, "authority");
-        let issuer =
-            CertifiedIssuer::self_signed(parameters, KeyPair::generate().unwrap()).unwrap();
+        let key = KeyPair::generate_for(algorithm).unwrap();
+        let issuer = CertifiedIssuer::self_signed(parameters, key).unwrap();
         std::fs::write(dir.join("ca.pem"), issuer.pem()).unwrap();
         Authority {
             issuer,
@@ -38,7 +45,9 @@ impl Authority {
     pub fn issue(&self, name: &str, until_year: i32) -> String {
         let mut parameters = CertificateParams::new(["127.0.0.1".to_string()]).unwrap();
         parameters.not_after = rcgen::date_time_ymd(until_year, 1, 1);
-        let key = KeyPair::generate().unwrap();
+        // The default serial number varies in length.
+        parameters.serial_number = Some(u64::from(until_year.unsigned_abs()).into());
+        let key = KeyPair::generate_for(self.issuer.key().algorithm()).unwrap();
         let certificate = parameters.signed_by(&key, &self.issuer).unwrap();
         std::fs::write(self.dir.join(format!("{name}.pem")), certificate.pem()).unwrap();
         std::fs::write(self.dir.join(format!("{name}.key")), key.serialize_pem()).unwrap();
@@ -64,9 +73,9 @@ impl Authority {
 }
 
 /// Makes a cluster accept only TLS, with a certificate of the returned authority.
-pub fn enforce(cluster: &mut Cluster) -> Authority {
+pub fn enforce(cluster: &mut Cluster, algorithm: &'static SignatureAlgorithm) -> Authority {
     let (authority, dir) = (
-        Authority::new(cluster.dir()),
+        Authority::new(cluster.dir(), algorithm),
         cluster.dir().display().to_string(),
     );
     authority.issue("server", 2100);
@@ -95,10 +104,10 @@ fn one_node() -> Setup {
     }
 }
 
-#[tokio::test]
-async fn each_mode_accepts_only_its_connections_on_every_port() {
+#[apply(simulated)]
+async fn each_mode_accepts_only_its_connections_on_every_client_port() {
     let mut cluster = prepare(one_node()).await;
-    let client = enforce(&mut cluster).client(None);
+    let client = enforce(&mut cluster, ED25519).client(None);
     for (mode, plain, tls) in [
         ("disabled", true, false),
         ("permissive", true, true),
@@ -119,18 +128,14 @@ async fn each_mode_accepts_only_its_connections_on_every_port() {
             );
             assert_eq!(is_served(&client, to).await, tls, "{mode} {to}");
         }
-        assert_eq!(
-            http(web(&cluster, 0), "/metrics", None).await.0 == 200,
-            plain
-        );
         cluster.kill(&[0]);
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_required_client_certificate_is_verified() {
     let mut cluster = prepare(one_node()).await;
-    let (authority, dir) = (enforce(&mut cluster), cluster.dir().to_owned());
+    let (authority, dir) = (enforce(&mut cluster, ED25519), cluster.dir().to_owned());
     cluster.configure(0, "tls.server.need.client.auth=require");
     cluster.configure(
         0,
@@ -138,7 +143,7 @@ async fn a_required_client_certificate_is_verified() {
     );
     authority.issue("valid", 2100);
     authority.issue("expired", 2000);
-    Authority::new(&dir.join("n0")).issue("../foreign", 2100);
+    Authority::new(&dir.join("n0"), ED25519).issue("../foreign", 2100);
     std::fs::remove_file(dir.join("n0/ca.pem")).unwrap();
     Identity::set_for_thread(authority.client(Some(dir.join("valid"))));
     cluster.restart_dead().await;
@@ -155,11 +160,13 @@ async fn a_required_client_certificate_is_verified() {
 #[tokio::test]
 async fn a_renewed_certificate_takes_effect_without_a_restart() {
     let mut cluster = prepare(one_node()).await;
-    let (authority, dir) = (enforce(&mut cluster), cluster.dir().to_owned());
+    let (authority, dir) = (enforce(&mut cluster, ECDSA), cluster.dir().to_owned());
     let client = authority.client(None);
     Identity::set_for_thread(client.clone());
     cluster.restart_dead().await;
     let open = cluster.connect(0).await;
+    let (status, text) = http(web(&cluster, 0), "/metrics", None).await;
+    assert_ne!(status, 200, "a request without TLS is served: {text}");
     let expires_at = async |seconds: &str| {
         let to = web(&cluster, 0);
         let stream = client
@@ -188,7 +195,7 @@ async fn a_renewed_certificate_takes_effect_without_a_restart() {
     .await;
     open.runtime_info().await.unwrap();
     authority.issue("server", 2000);
-    let (passed, output) = run(&dir, "doctor -c n0.conf").await;
+    let (passed, output) = run(&dir, "doctor -c n0.conf");
     assert!(
         !passed && output.contains("server.pem has expired"),
         "{output}"

@@ -4,7 +4,7 @@ use quorumlog_chaos::drill::report::Verdict;
 use quorumlog_chaos::wire::Identity;
 
 use super::fixture::*;
-use super::tls;
+use super::tls::{self, ECDSA};
 use crate::common::Setup;
 use crate::common::drills::read_report;
 
@@ -14,9 +14,9 @@ const PLAIN_ACL: &str = "accounts:\n- accessKey: legacy\n  secretKey: 12345678\n
 
 #[tokio::test]
 async fn the_commands_use_credentials_and_tls() {
-    let mut cluster = prepare(Setup::default()).await;
+    let mut cluster = prepare(Setup::default().with_slow_elections()).await;
     secure(&mut cluster);
-    let tls = tls::enforce(&mut cluster).client(None).tls;
+    let tls = tls::enforce(&mut cluster, ECDSA).client(None).tls;
     Identity::set_for_thread(Identity {
         tls,
         ..identity("root")
@@ -34,7 +34,7 @@ async fn the_commands_use_credentials_and_tls() {
         &format!("{TLS}accessKey: legacy\nsecretKey: 12345678\n"),
     );
     write("plain_acl.yml", PLAIN_ACL);
-    let call = async |user: &str, words: &str| {
+    let call = |user: &str, words: &str| {
         run_with(
             dir,
             words,
@@ -43,9 +43,8 @@ async fn the_commands_use_credentials_and_tls() {
                 ("QUORUMLOG_CLIENT_CONFIG", user),
             ],
         )
-        .await
     };
-    let (_, created) = call("root", "user create shop").await;
+    let (_, created) = call("root", "user create shop");
     write("shop", &format!("{TLS}{created}"));
     for (user, words, succeeds, expected) in [
         ("anonymous", "topic list", false, "--client-config"),
@@ -98,13 +97,13 @@ async fn the_commands_use_credentials_and_tls() {
             "msg/s",
         ),
     ] {
-        let (succeeded, output) = call(user, &words.replace("NAMING", &naming)).await;
+        let (succeeded, output) = call(user, &words.replace("NAMING", &naming));
         assert!(
             succeeded == succeeds && output.contains(expected),
             "{user}: {words}: {output}"
         );
     }
-    let (_, output) = call("root", &format!("drill watch --namesrv {naming} --for 2s")).await;
+    let (_, output) = call("root", &format!("drill watch --namesrv {naming} --for 2s"));
     let watch = read_report(&dir.join("drill-report")).drills.remove(0);
     let no_loss = watch.promises.iter().find(|promise| promise.id == "rpo");
     assert_eq!(no_loss.expect(&output).verdict, Verdict::Held, "{output}");
@@ -112,10 +111,9 @@ async fn the_commands_use_credentials_and_tls() {
         "plain_acl.yml",
         &PLAIN_ACL.replace("  defaultTopicPerm: PUB\n", ""),
     );
-    assert!(call("root", "acl import plain_acl.yml").await.0);
+    assert!(call("root", "acl import plain_acl.yml").0);
     assert!(
         call("legacy", "send other four")
-            .await
             .1
             .contains("no permission")
     );
@@ -125,16 +123,16 @@ async fn the_commands_use_credentials_and_tls() {
         ("QUORUMLOG_SECRET_KEY", &secret),
     ];
     let words = format!("user list --namesrv {naming} --client-config anonymous");
-    assert!(run_with(dir, &words, variables).await.1.contains("legacy"));
-    let (_, output) = run(dir, "doctor -c n0.conf").await;
+    assert!(run_with(dir, &words, variables).1.contains("legacy"));
+    let (_, output) = run(dir, "doctor -c n0.conf");
     assert!(
         output.contains("; running") && output.contains("every user of this machine"),
         "{output}"
     );
 }
 
-#[tokio::test]
-async fn an_exposed_node_without_authentication_causes_a_warning() {
+#[test]
+fn an_exposed_node_without_authentication_causes_a_warning() {
     let dir = tempfile::tempdir().unwrap();
     for (lines, warns) in [("", true), ("bindAddress=127.0.0.1", false)] {
         std::fs::write(
@@ -143,7 +141,7 @@ async fn an_exposed_node_without_authentication_causes_a_warning() {
         )
         .unwrap();
         for words in ["config check f", "doctor -c f"] {
-            let (_, output) = run(dir.path(), words).await;
+            let (_, output) = run(dir.path(), words);
             assert_eq!(
                 output.contains("Set authenticationEnabled"),
                 warns,

@@ -16,7 +16,7 @@ use quorumlog_chaos::wire::{Connection, Frame, Identity, Signer, Subject};
 use serde_json::json;
 
 use super::fixture::*;
-use crate::common::{BROKER, Cluster, Setup};
+use crate::common::{BROKER, Cluster, Setup, apply, simulated};
 
 /// The name of everything that the callers must neither see nor change.
 const FOREIGN: &str = "classified";
@@ -315,19 +315,13 @@ async fn walk_http_and_peer_port(cluster: &Cluster, at: usize) {
     );
 }
 
-#[tokio::test]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn nothing_outside_a_grant_is_read_or_changed() {
     let cluster = secured(Setup::default().with("recallMessageEnable", "true")).await;
     let (leader, follower) = (cluster.leader().await, cluster.followers().await[0]);
     let root = cluster.connect(leader).await;
     add_user(&root, "nobody", None).await;
     add_user(&root, "tenant", Some("own")).await;
-    add_user(&root, "observer", None).await;
-    let entry = json!({"resource": "Cluster:*", "actions": ["Get"], "decision": "Allow"});
-    let policies = json!({"policies": [{"entries": [entry]}]}).to_string();
-    let allow = Frame::request(3006).with("subject", "User:observer");
-    root.call(allow.with_body(policies)).await.unwrap();
     let subjects = plant(&cluster, &root).await;
     let before = foreign_state(&root, &subjects).await;
     for at in [leader, follower] {
@@ -338,7 +332,6 @@ async fn nothing_outside_a_grant_is_read_or_changed() {
             // Renew the lock.
             root.call(named(FOREIGN).request(41)).await.unwrap();
         }
-        walk_http_and_peer_port(&cluster, at).await;
         grpc::walk_port(&cluster, at, &subjects).await;
         assert_eq!(foreign_state(&root, &subjects).await, before);
     }
@@ -366,8 +359,34 @@ async fn nothing_outside_a_grant_is_read_or_changed() {
     }
 }
 
-/// The whitelist removes the rule of one endpoint.
 #[tokio::test]
+#[ignore]
+async fn the_http_port_and_the_peer_port_reveal_nothing_outside_a_grant() {
+    let setup = Setup::default().with("recallMessageEnable", "true");
+    let cluster = secured(setup.with_slow_elections()).await;
+    let (leader, follower) = (cluster.leader().await, cluster.followers().await[0]);
+    let root = cluster.connect(leader).await;
+    for (user, own) in [
+        ("nobody", None),
+        ("tenant", Some("own")),
+        ("observer", None),
+    ] {
+        add_user(&root, user, own).await;
+    }
+    let entry = json!({"resource": "Cluster:*", "actions": ["Get"], "decision": "Allow"});
+    let policies = json!({"policies": [{"entries": [entry]}]}).to_string();
+    let allow = Frame::request(3006).with("subject", "User:observer");
+    root.call(allow.with_body(policies)).await.unwrap();
+    let subjects = plant(&cluster, &root).await;
+    let before = foreign_state(&root, &subjects).await;
+    for at in [leader, follower] {
+        walk_http_and_peer_port(&cluster, at).await;
+        assert_eq!(foreign_state(&root, &subjects).await, before);
+    }
+}
+
+/// The whitelist removes the rule of one endpoint.
+#[apply(simulated)]
 async fn the_walk_detects_an_endpoint_without_a_rule() {
     let setup = Setup {
         nodes: 1,

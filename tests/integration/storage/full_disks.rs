@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorumlog_chaos::wire::{Connection, Frame, Message, Pull, SendOptions, Topic, code};
 
 use super::lost_files::send_large;
-use crate::common::pair::{Pair, conf, send, until};
+use crate::common::pair::{Pair, example_file, send, until, until_stored};
 use crate::common::small_disk::SmallDisk;
 use crate::common::{Cluster, Setup, read_at_least};
 
@@ -15,21 +15,17 @@ const KEYS: &str = "mappedFileSizeCommitLog=1048576\ndiskReserveBytes=8388608\n"
 const MESSAGES: usize = 160;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs root; run by .ci/run"]
+#[ignore]
 async fn a_full_slave_is_out_of_sync_and_recovers_when_the_master_has_deleted_enough() {
     let mut pair = Pair::start(0, KEYS).await;
     let disk = SmallDisk::mount(pair.store(1));
-    let slave = conf("12-slave.conf").replace("10921", "LISTEN");
-    let slave = slave.replace("10922", "HA").replace("store/slave", "STORE");
+    let slave = example_file(1);
     pair.add(&format!("{slave}\n{KEYS}slaveReadEnable=true\n"))
         .await;
     pair.until_filled(1).await;
     let master = pair.connect(0).await;
     master.create_topic(&Topic::new(TOPIC, 1)).await.unwrap();
-    until("the slave is in sync", async || {
-        send(&master, TOPIC, "first").await == Some(0)
-    })
-    .await;
+    until_stored(&master, TOPIC).await;
     send_large(&master, TOPIC, MESSAGES).await;
 
     disk.fill();
@@ -43,11 +39,7 @@ async fn a_full_slave_is_out_of_sync_and_recovers_when_the_master_has_deleted_en
     pair.restart_with(0, "fileReservedBytes=2097152");
     pair.until_said(1, "restarting to install").await;
     pair.until_filled(1).await;
-    let master = pair.connect(0).await;
-    until("the slave is in sync again", async || {
-        send(&master, TOPIC, "last").await == Some(0)
-    })
-    .await;
+    until_stored(&pair.connect(0).await, TOPIC).await;
     assert!(disk.path().join("ballast").exists());
     // The slave has kept the newest messages that it had confirmed.
     let pull = Pull::new("readers", TOPIC, 0, MESSAGES as i64 - 4);
@@ -79,7 +71,7 @@ async fn start_on_small_disk(forces_deletion: bool) -> (Cluster, SmallDisk, Conn
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs root; run by .ci/run"]
+#[ignore]
 async fn popped_messages_whose_copies_do_not_fit_can_still_be_acknowledged() {
     let (_cluster, disk, to) = start_on_small_disk(false).await;
     send_large(&to, TOPIC, MESSAGES).await;
@@ -111,7 +103,7 @@ async fn popped_messages_whose_copies_do_not_fit_can_still_be_acknowledged() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs root; run by .ci/run"]
+#[ignore]
 async fn retention_copies_and_deletes_on_a_disk_that_refuses_all_client_writes() {
     let (_cluster, disk, to) = start_on_small_disk(false).await;
     let delayed = Message::new(TOPIC, 0, "delayed", vec![7; 700_000]).with_property("DELAY", "18");
@@ -135,7 +127,7 @@ async fn retention_copies_and_deletes_on_a_disk_that_refuses_all_client_writes()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs root; run by .ci/run"]
+#[ignore]
 async fn timers_that_hold_back_forced_deletion_do_not_block_other_pending_messages() {
     let (_cluster, disk, to) = start_on_small_disk(true).await;
     disk.fill_except(48 << 20);

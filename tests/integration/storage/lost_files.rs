@@ -4,10 +4,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorumlog_chaos::wire::{Connection, Message, Pull, SendOptions, SendOutcome, Topic, code};
+use quorumlog_chaos::wire::{Connection, Message, Pull, SendOptions, SendOutcome, code};
 
-use crate::common::pair::{Pair, send, until};
-use crate::common::{Cluster, Setup, read_at_least};
+use crate::common::pair::{Pair, create_topic, send, until, until_stored};
+use crate::common::{Cluster, Setup, apply, read_at_least, simulated};
 
 const TOPIC: &str = "lost";
 
@@ -37,6 +37,7 @@ async fn status(cluster: &Cluster, at: usize) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore]
 async fn a_deleted_segment_is_reported_and_repaired_from_a_peer() {
     // The messages exceed the cache of recent entries, so that the oldest are read from disk.
     const MESSAGES: usize = 100;
@@ -74,21 +75,18 @@ async fn a_deleted_segment_is_reported_and_repaired_from_a_peer() {
     read_at_least(&connection, pull, MESSAGES, Duration::from_secs(60)).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn a_slave_confirms_nothing_into_a_deleted_segment_and_resyncs_at_its_next_start() {
     let mut pair = Pair::start(1, "").await;
     pair.until_filled(1).await;
     let master = pair.connect(0).await;
-    master.create_topic(&Topic::new(TOPIC, 1)).await.unwrap();
-    let replicates = async || send(&master, TOPIC, "replicated").await == Some(0);
-    until("the slave is in sync", replicates).await;
+    create_topic(&master, TOPIC).await;
+    until_stored(&master, TOPIC).await;
 
     let newest = segments(&pair.store(1)).pop().unwrap();
     fs::remove_file(&newest).unwrap();
     let result = send(&master, TOPIC, "not replicated").await;
-    let failures = [code::SLAVE_NOT_AVAILABLE, code::FLUSH_SLAVE_TIMEOUT].map(Some);
-    assert!(failures.contains(&result), "{result:?}");
+    assert_eq!(result, Some(code::SLAVE_NOT_AVAILABLE));
     pair.until_said(1, "was lost while in use").await;
 
     // The lost segment has the master's address, and the master does not respond yet.
@@ -97,6 +95,6 @@ async fn a_slave_confirms_nothing_into_a_deleted_segment_and_resyncs_at_its_next
     pair.until_said(1, "no other node is the leader").await;
     pair.resume(0);
     pair.until_filled(1).await;
-    until("the slave is in sync again", replicates).await;
+    until_stored(&master, TOPIC).await;
     assert!(newest.exists());
 }

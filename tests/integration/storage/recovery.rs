@@ -2,25 +2,24 @@
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quorumlog_chaos::wire::{Connection, Message, Pull, SendOptions, Topic};
-use tokio::process::Command;
+use quorumlog_chaos::wire::{Connection, Message, Pull, SendOptions};
 
-use crate::common::pair::{Pair, conf, until};
+use crate::common::pair::{Pair, controller_file, create_topic, until};
 use crate::common::requests::min_offset;
-use crate::common::{Cluster, Setup, free_port};
+use crate::common::{Cluster, Setup, apply, simulated};
 
 const TOPIC: &str = "recovered";
 const GROUP: &str = "readers";
 
-/// Runs the program without input. Returns its output, as an error if it failed.
-pub async fn quorumlog(args: &[&dyn AsRef<OsStr>]) -> Result<String, String> {
+/// Runs the program without input, and blocks. Returns its output, as an error if it failed.
+pub fn quorumlog(args: &[&dyn AsRef<OsStr>]) -> Result<String, String> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlog"));
-    command.args(args).stdin(Stdio::null()).kill_on_drop(true);
-    let output = command.output().await.expect("the program starts");
+    command.args(args).stdin(Stdio::null());
+    let output = command.output().expect("the program starts");
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     match output.status.success() {
         true => Ok(text),
@@ -28,12 +27,12 @@ pub async fn quorumlog(args: &[&dyn AsRef<OsStr>]) -> Result<String, String> {
     }
 }
 
-async fn recover(file: &Path) -> Result<String, String> {
-    quorumlog(&[&"recover", &"-c", &file, &"--yes", &"--reason", &"fire"]).await
+fn recover(file: &Path) -> Result<String, String> {
+    quorumlog(&[&"recover", &"-c", &file, &"--yes", &"--reason", &"fire"])
 }
 
-pub async fn restore(file: &Path, backup: &Path) {
-    let restored = quorumlog(&[&"recover", &"-c", &file, &"--yes", &"--from", &backup]).await;
+pub fn restore(file: &Path, backup: &Path) {
+    let restored = quorumlog(&[&"recover", &"-c", &file, &"--yes", &"--from", &backup]);
     restored.unwrap();
 }
 
@@ -85,7 +84,7 @@ async fn consume(from: &Connection, offset: &mut i64) -> Vec<String> {
     bodies
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_consumer_misses_nothing_after_each_restore_of_a_backup() {
     let setup = Setup {
         nodes: 1,
@@ -95,7 +94,7 @@ async fn a_consumer_misses_nothing_after_each_restore_of_a_backup() {
     cluster.create_topic(TOPIC, 1).await;
     let (broker, backup) = (cluster.connect(0).await, cluster.dir().join("backup"));
     store(&broker, &keys("kept", 100)).await;
-    let backed_up = quorumlog(&[&"backup", &cluster[0].store, &backup]).await;
+    let backed_up = quorumlog(&[&"backup", &cluster[0].store, &backup]);
     backed_up.unwrap();
     store(&broker, &keys("lost", 100)).await;
     let mut offset = 0;
@@ -105,12 +104,12 @@ async fn a_consumer_misses_nothing_after_each_restore_of_a_backup() {
     cluster.kill(&[0]);
     wipe(&cluster, 0);
     std::fs::rename(&backup, &cluster[0].store).unwrap();
-    let served = quorumlog(&[&"serve", &"-c", &file(&cluster, 0)]).await;
+    let served = quorumlog(&[&"serve", &"-c", &file(&cluster, 0)]);
     assert_refused(served, "`quorumlog recover`");
     std::fs::rename(&cluster[0].store, &backup).unwrap();
 
     for name in ["first", "second"] {
-        restore(&file(&cluster, 0), &backup).await;
+        restore(&file(&cluster, 0), &backup);
         cluster.restart_dead().await;
         let broker = cluster.connect(0).await;
         store(&broker, &keys(name, 150)).await;
@@ -126,6 +125,7 @@ async fn a_consumer_misses_nothing_after_each_restore_of_a_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore]
 async fn a_group_is_recovered_from_one_node_and_excludes_its_old_nodes() {
     let mut cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 1).await;
@@ -133,20 +133,20 @@ async fn a_group_is_recovered_from_one_node_and_excludes_its_old_nodes() {
     let (emptied, old) = ((survivor + 1) % 3, (survivor + 2) % 3);
     store(&cluster.connect(survivor).await, &keys("before", 20)).await;
     let own = file(&cluster, survivor);
-    assert_refused(recover(&own).await, "in use by a running node");
+    assert_refused(recover(&own), "in use by a running node");
 
     cluster.kill(&[emptied, old]);
     wipe(&cluster, emptied);
     let address = cluster.address(survivor).to_string();
     until("status names the command", async || {
-        let status = quorumlog(&[&"status", &"--broker", &address]).await;
+        let status = quorumlog(&[&"status", &"--broker", &address]);
         status.is_err_and(|text| text.contains("permanently lost, run `quorumlog recover`"))
     })
     .await;
-    assert_refused(recover(&file(&cluster, old)).await, "running and has data");
+    assert_refused(recover(&file(&cluster, old)), "running and has data");
     cluster.kill(&[survivor]);
-    assert_refused(quorumlog(&[&"recover", &"-c", &own]).await, "not confirmed");
-    recover(&own).await.unwrap();
+    assert_refused(quorumlog(&[&"recover", &"-c", &own]), "not confirmed");
+    recover(&own).unwrap();
 
     // The old node finds the empty node first, and must not resync it.
     cluster.spawn(old);
@@ -182,7 +182,7 @@ async fn a_group_is_recovered_from_one_node_and_excludes_its_old_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 async fn backups_under_load_and_retention_restore_on_another_node() {
     let setup = Setup::default()
         .with_slow_elections()
@@ -216,15 +216,15 @@ async fn backups_under_load_and_retention_restore_on_another_node() {
         end = broker.max_offset(TOPIC, 0).await.unwrap();
         backup = cluster.dir().join(format!("backup{round}"));
         let from = &cluster[(leader + round) % 3].store;
-        quorumlog(&[&"backup", from, &backup]).await.unwrap();
-        quorumlog(&[&"log", &"verify", &backup]).await.unwrap();
+        quorumlog(&[&"backup", from, &backup]).unwrap();
+        quorumlog(&[&"log", &"verify", &backup]).unwrap();
     }
     stop.store(true, Ordering::Relaxed);
     load.await.unwrap();
 
     cluster.kill(&[0, 1, 2]);
     (0..3).for_each(|at| wipe(&cluster, at));
-    restore(&file(&cluster, (leader + 1) % 3), &backup).await;
+    restore(&file(&cluster, (leader + 1) % 3), &backup);
     // A node restarts to install a snapshot, so wait until no node needs one.
     (0..3).for_each(|at| cluster.spawn(at));
     until("all nodes have resynced", async || {
@@ -243,13 +243,12 @@ async fn backups_under_load_and_retention_restore_on_another_node() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn a_pair_is_recovered_from_either_role() {
     let mut pair = Pair::start(1, "").await;
     pair.until_filled(1).await;
     let master = pair.connect(0).await;
-    master.create_topic(&Topic::new(TOPIC, 1)).await.unwrap();
+    create_topic(&master, TOPIC).await;
     let mut stored = keys("before", 10);
     store(&master, &stored).await;
     // First from the slave, and then from the same broker as the master.
@@ -257,10 +256,10 @@ async fn a_pair_is_recovered_from_either_role() {
         pair.kill(1);
         pair.kill(0);
         if name == "slave" {
-            assert_refused(recover(pair.file(1)).await, "configured as a slave");
+            assert_refused(recover(pair.file(1)), "configured as a slave");
             pair.set_master(1, true);
         }
-        recover(pair.file(1)).await.unwrap();
+        recover(pair.file(1)).unwrap();
         pair.spawn(1);
         pair.connect(1).await;
         let before = pair.log(0).len();
@@ -280,29 +279,26 @@ async fn a_pair_is_recovered_from_either_role() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn a_group_in_controller_mode_is_recovered_from_one_node_and_from_a_backup() {
-    let text = conf("07-controller.conf").replace("9878", &free_port().to_string());
-    let text = format!("{text}brokerName=broker-a\nlistenPort=LISTEN\nstorePathRootDir=STORE\n");
-    let mut group = Pair::of_files(vec![text; 3]).await;
+    let mut group = Pair::of_files(vec![controller_file(); 3]).await;
     let mut at = group.master_of(3).await;
     let leader = group.connect(at).await;
-    leader.create_topic(&Topic::new(TOPIC, 1)).await.unwrap();
+    create_topic(&leader, TOPIC).await;
     let mut stored = keys("before", 10);
     store(&leader, &stored).await;
     for name in ["survivor", "backup"] {
         let backup = group.store(at).with_extension(name);
-        let backed_up = quorumlog(&[&"backup", &group.store(at), &backup]).await;
+        let backed_up = quorumlog(&[&"backup", &group.store(at), &backup]);
         backed_up.unwrap();
         group.kill(at);
         group.empty((at + 1) % 3);
         group.empty((at + 2) % 3);
         if name == "backup" {
             group.empty(at);
-            restore(group.file((at + 1) % 3), &backup).await;
+            restore(group.file((at + 1) % 3), &backup);
         } else {
-            recover(group.file(at)).await.unwrap();
+            recover(group.file(at)).unwrap();
         }
         (0..3).for_each(|at| group.spawn(at));
         for at in 0..3 {

@@ -2,17 +2,17 @@
 //! checks do not depend on the state that nodes report.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use quorumlog_chaos::offline::{SEGMENT_HEADER_BYTES, Vote, vote};
 use quorumlog_chaos::workload::hash;
 use quorumlog_raft::env::faulty::FaultyFiles;
 
-use crate::host::{AppliedEntry, DIR, Host};
+use crate::host::process::DIR;
+use crate::host::voter::{AppliedEntry, Host};
 
 /// Returns the number of nodes whose disks hold an identical durable copy of `entry`. `start` is
 /// the log position of the entry's first byte.
-pub(crate) fn durable_copies(entry: &AppliedEntry, start: u64, hosts: &[Arc<Host>]) -> usize {
+pub(crate) fn durable_copies(entry: &AppliedEntry, start: u64, hosts: &[Host]) -> usize {
     let payload = (entry.payload_position - start) as usize;
     let payload = payload..payload + entry.payload_bytes as usize;
     let is_entry = |image: &Vec<u8>| {
@@ -20,9 +20,9 @@ pub(crate) fn durable_copies(entry: &AppliedEntry, start: u64, hosts: &[Arc<Host
         let found = image.get(payload.clone());
         written && found.is_some_and(|found| hash(found) == entry.payload_hash)
     };
-    let image_on = |host: &Arc<Host>| {
-        let image = |disk| durable_log(&disk, start, (entry.end - start) as usize);
-        disks_of(host).into_iter().filter_map(image).find(is_entry)
+    let image_on = |host: &Host| {
+        let image = |disk| durable_log(disk, start, (entry.end - start) as usize);
+        disks_of(host).filter_map(image).find(is_entry)
     };
     let images: Vec<Vec<u8>> = hosts.iter().filter_map(image_on).collect();
     let same = |image: &Vec<u8>| images.iter().filter(|other| *other == image).count();
@@ -30,11 +30,8 @@ pub(crate) fn durable_copies(entry: &AppliedEntry, start: u64, hosts: &[Arc<Host
 }
 
 /// Returns a host's disk, followed by its states before each loss of a file, newest first.
-fn disks_of(host: &Host) -> Vec<FaultyFiles> {
-    let mut disks = host.before_losses().clone();
-    disks.push(host.disk.clone());
-    disks.reverse();
-    disks
+fn disks_of(host: &Host) -> impl Iterator<Item = &FaultyFiles> {
+    host.before_losses.iter().chain([&host.disk]).rev()
 }
 
 /// Returns whether a file on `disk` durably covers the byte before log position `end`.
@@ -44,8 +41,7 @@ pub(crate) fn holds_log_end(disk: &FaultyFiles, end: u64) -> bool {
 
 /// Checks that a running node which has lost files has all of its segments again.
 pub(crate) fn has_all_segments(host: &Host) -> Result<(), String> {
-    let running = host.process().running.clone();
-    let Some(running) = running.filter(|_| host.has_lost_files()) else {
+    let Some(running) = host.running().filter(|_| host.has_lost_files()) else {
         return Ok(());
     };
     let reader = running.group.reader();
@@ -76,7 +72,7 @@ fn durable_log(disk: &FaultyFiles, position: u64, len: usize) -> Option<Vec<u8>>
 
 /// Returns the host's last durable vote, even if a fault has since deleted the file.
 pub(crate) fn durable_vote(host: &Host) -> Option<Vote> {
-    let file = |disk: FaultyFiles| disk.durable(&Path::new(DIR).join("vote"), 0, 2 * 4096);
-    let file = disks_of(host).into_iter().find_map(file)?;
+    let file = |disk: &FaultyFiles| disk.durable(&Path::new(DIR).join("vote"), 0, 2 * 4096);
+    let file = disks_of(host).find_map(file)?;
     vote(&file).ok()?
 }

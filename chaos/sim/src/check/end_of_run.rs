@@ -1,7 +1,6 @@
 //! End-of-run checks: reads all queues from every node, compares the nodes' state, and runs the
 //! history checker.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorumlog_chaos::checker::{self, Options};
@@ -13,27 +12,22 @@ use crate::check::step::{Verdict, violated};
 use crate::clients::TOPIC;
 use crate::counts::Counts;
 use crate::host::broker::NodeHandles;
-use crate::host::{Host, host_name};
+use crate::host::voter::{Host, host_name};
 use crate::plan::Plan;
 use crate::trace::Trace;
 
 /// Runs the end-of-run checks, and stores the history checker's coverage in `counts`.
-pub(crate) fn check(
-    plan: &Plan,
-    hosts: &[Arc<Host>],
-    trace: &Trace,
-    counts: &mut Counts,
-) -> Verdict {
+pub(crate) fn check(plan: &Plan, hosts: &[Host], trace: &Trace, counts: &mut Counts) -> Verdict {
     let mut views = Vec::new();
     for host in hosts {
-        let Some(running) = host.process().running.clone() else {
+        let Some(running) = host.running() else {
             return violated(
                 "I-20 all nodes are up at the end",
                 format!("n{} is down", host.node),
             );
         };
-        drain(plan, host, &running, trace)?;
-        views.push((host.node, view(&running, plan)));
+        drain(plan, host, running, trace)?;
+        views.push((host.node, view(running, plan)));
     }
     if let Some((node, other)) = views.iter().find(|(_, view)| *view != views[0].1) {
         return violated(

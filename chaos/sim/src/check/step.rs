@@ -5,17 +5,19 @@
 //! of the run.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use futures_util::FutureExt;
 use quorumlog::store::ClockState;
-use quorumlog_chaos::history::{NODE, WIPE};
+use quorumlog_chaos::history::{NODE, Recorder, WIPE};
 use quorumlog_chaos::offline::Vote;
 use quorumlog_raft::{Role, Status};
 
 use super::disks::{durable_copies, durable_vote, holds_log_end};
 use crate::host::broker::NodeHandles;
-use crate::host::{AppliedEntry, Host, host_name};
+use crate::host::simulation::Simulation;
+use crate::host::voter::{AppliedEntry, Host, host_name};
 use crate::plan::Node;
 
 /// A violated invariant.
@@ -36,6 +38,14 @@ pub(crate) fn violated(invariant: &str, evidence: impl Into<String>) -> Verdict 
     })
 }
 
+/// Runs every process for `step_ms`, and reports a panic as a violation.
+pub(crate) fn step_processes(simulation: &mut Simulation, step_ms: u64) -> Verdict {
+    catch_unwind(AssertUnwindSafe(|| simulation.step(step_ms))).or_else(|_| {
+        let evidence = crate::panics::take().unwrap_or_default();
+        violated("I-22 nothing panics", evidence)
+    })
+}
+
 /// Latest observed state of one node.
 #[derive(Default)]
 struct LastObserved {
@@ -49,8 +59,8 @@ struct LastObserved {
 }
 
 /// Checks the per-step invariants against all earlier observations of the run.
-#[derive(Default)]
 pub(crate) struct StepChecker {
+    recorder: Arc<Recorder>,
     /// Terms in which a leader was observed.
     led: BTreeSet<u64>,
     entries: BTreeMap<u64, AppliedEntry>,
@@ -64,6 +74,19 @@ pub(crate) struct StepChecker {
 }
 
 impl StepChecker {
+    /// Creates a checker that records the nodes' status changes with `recorder`.
+    pub fn new(recorder: Arc<Recorder>) -> StepChecker {
+        StepChecker {
+            recorder,
+            led: BTreeSet::new(),
+            entries: BTreeMap::new(),
+            nodes: BTreeMap::new(),
+            committed: None,
+            counted: Vec::new(),
+            has_stepped_back: false,
+        }
+    }
+
     /// Returns the number of committed entries observed so far.
     pub fn entries(&self) -> usize {
         self.entries.len()
@@ -80,24 +103,20 @@ impl StepChecker {
         if host.has_lost_files() {
             // The next process may lack entries or a vote that this process has reported.
             last.durable_floor = None;
-            let recorder = &host.trace.recorder;
+            let recorder = &self.recorder;
             recorder.fault_start(WIPE, &[(NODE, &host_name(host.node))]);
             recorder.fault_end(WIPE);
         }
     }
 
     /// Checks the current state of all nodes.
-    pub fn check(&mut self, hosts: &[Arc<Host>]) -> Verdict {
+    pub fn check(&mut self, hosts: &[Host]) -> Verdict {
         for host in hosts {
-            let (applied, running) = {
-                let mut seen = host.process();
-                (std::mem::take(&mut seen.applied), seen.running.clone())
-            };
-            for entry in applied {
+            for entry in host.applied.try_iter() {
                 self.applied(host, entry, hosts)?;
             }
-            if let Some(running) = running {
-                self.node(host, &running, hosts)?;
+            if let Some(running) = host.running() {
+                self.node(host, running, hosts)?;
             }
         }
         self.check_commit_terms()
@@ -130,7 +149,7 @@ impl StepChecker {
 
     /// Checks a newly applied entry: it follows the previous entry, matches the other nodes' entry
     /// at that index, and is durable on a majority.
-    fn applied(&mut self, host: &Host, entry: AppliedEntry, hosts: &[Arc<Host>]) -> Verdict {
+    fn applied(&mut self, host: &Host, entry: AppliedEntry, hosts: &[Host]) -> Verdict {
         let index = entry.id.index;
         let last = self.nodes.entry(host.node).or_default();
         if let Some(before) = last.applied.replace(index)
@@ -169,7 +188,7 @@ impl StepChecker {
         }
     }
 
-    fn node(&mut self, host: &Host, running: &NodeHandles, hosts: &[Arc<Host>]) -> Verdict {
+    fn node(&mut self, host: &Host, running: &NodeHandles, hosts: &[Host]) -> Verdict {
         let Some(status) = running.group.status().now_or_never() else {
             return violated("harness", "Group::status did not complete immediately");
         };
@@ -185,7 +204,7 @@ impl StepChecker {
             Some(before) => before,
             None => {
                 check_restart(host.node, &running.boot, last)?;
-                record(host, &running.boot);
+                record(&self.recorder, host, &running.boot);
                 running.boot.clone()
             }
         };
@@ -195,7 +214,7 @@ impl StepChecker {
             return Ok(());
         }
         if before.role != status.role || status_fields(&before) != status_fields(&status) {
-            record(host, &status);
+            record(&self.recorder, host, &status);
         }
         let led = |status: &Status| status.role == Role::Leader;
         // Only advances within a term count: a new leader may still learn a commit index from a
@@ -219,8 +238,8 @@ impl StepChecker {
 }
 
 /// Checks that a majority of the disks hold a vote for the new leader, or a vote of a later term.
-fn check_election(node: Node, term: u64, hosts: &[Arc<Host>]) -> Verdict {
-    let votes: Vec<_> = hosts.iter().map(|host| durable_vote(host)).collect();
+fn check_election(node: Node, term: u64, hosts: &[Host]) -> Verdict {
+    let votes: Vec<_> = hosts.iter().map(durable_vote).collect();
     let agree = |vote: &&Option<Vote>| {
         vote.is_some_and(|vote| vote.term > term || (vote.term == term && vote.voted_for == node))
     };
@@ -274,12 +293,12 @@ fn status_fields(status: &Status) -> [(&'static str, Option<u64>); 7] {
 }
 
 /// Records a node's status in the history.
-fn record(host: &Host, status: &Status) {
+fn record(recorder: &Recorder, host: &Host, status: &Status) {
     let known = status_fields(status).into_iter();
     let known = known.filter_map(|(name, value)| Some((name.to_owned(), value?.to_string())));
     let role = format!("{:?}", status.role).to_lowercase();
     let more = [("raftRole", role), ("raftNode", host.node.to_string())];
     let more = more.map(|(name, value)| (name.to_owned(), value));
     let table = known.chain(more).collect();
-    host.trace.recorder.observe(&host_name(host.node), table);
+    recorder.observe(&host_name(host.node), table);
 }

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use quorumlog_chaos::rng::Rng;
 
-pub use crate::host::process::Ending;
+pub use crate::host::simulation::Ending;
 use crate::plan::pick;
 
 /// Number of voters.
@@ -21,6 +21,8 @@ pub(super) const RETRIES_MAX: i32 = 2;
 /// Time in milliseconds without faults after which group wall time must have reached the median
 /// clock. It includes an election.
 pub(super) const CLOCKS_SETTLE_MS: u64 = 17_000;
+/// Pause in milliseconds after a clock step, long enough to check the settled clocks.
+const SETTLING_PAUSE_MS: u64 = CLOCKS_SETTLE_MS + 6000;
 
 /// Parameters of one run.
 #[derive(Clone, Debug, PartialEq)]
@@ -129,9 +131,11 @@ impl Plan {
     pub fn new(seed: u64, seconds: u64) -> Plan {
         let rng = &mut Rng::new(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x6465_6c69);
         let fault_phase_ms = seconds * 1000;
+        // Choices by the remainder of the seed give every range of seeds its share of each case.
         let retentions = [
             Retention::Unlimited,
             Retention::Bytes(32 << 10),
+            Retention::Unlimited,
             Retention::Bytes(64 << 10),
             Retention::Expired,
         ];
@@ -141,9 +145,9 @@ impl Plan {
             latency_max_ms: *pick(&[1, 1, 50], rng),
             disk_latency_max_ms: *pick(&[0, 5, 50], rng),
             segment_bytes: *pick(&[8 << 10, 16 << 10], rng),
-            retention: *pick(&retentions, rng),
+            retention: retentions[seed as usize % retentions.len()],
             fault_phase_ms,
-            faults: faults(rng, fault_phase_ms),
+            faults: faults(seed, rng, fault_phase_ms),
             actions: actions(rng, fault_phase_ms),
         }
     }
@@ -155,15 +159,28 @@ pub(super) fn between(rng: &mut Rng, range: Range<u64>) -> u64 {
 }
 
 /// Generates bursts of overlapping faults, with pauses in which the group can recover.
-fn faults(rng: &mut Rng, end_ms: u64) -> Vec<(u64, Fault)> {
-    let clock_percent = *pick(&[0, 30, 50], rng);
+fn faults(seed: u64, rng: &mut Rng, end_ms: u64) -> Vec<(u64, Fault)> {
+    let clock_percent = [30, 50, 0][seed as usize % 3];
     let (mut faults, mut now_ms) = (Vec::new(), between(rng, 1000..8000));
+    if seed.is_multiple_of(3) {
+        let sign = if seed.is_multiple_of(2) { 1 } else { -1 };
+        faults.push((
+            now_ms,
+            Fault::SetClocks(Target::All, sign * step_size_ms(rng)),
+        ));
+        // In every ninth seed, group wall time must follow this step before the next fault.
+        now_ms += if seed.is_multiple_of(9) {
+            SETTLING_PAUSE_MS
+        } else {
+            between(rng, 0..2500)
+        };
+    }
     while now_ms < end_ms {
         let mut pause_ms = between(rng, 4000..12_000);
         for _ in 0..=rng.below(3) {
             let fault = if rng.percent(clock_percent) {
                 if rng.percent(30) {
-                    pause_ms = CLOCKS_SETTLE_MS + 6000;
+                    pause_ms = SETTLING_PAUSE_MS;
                 }
                 clock_step(rng)
             } else {
@@ -178,9 +195,13 @@ fn faults(rng: &mut Rng, end_ms: u64) -> Vec<(u64, Fault)> {
     faults
 }
 
+fn step_size_ms(rng: &mut Rng) -> i64 {
+    *pick(&[3000, 120_000, 8 * 3_600_000], rng)
+}
+
 fn clock_step(rng: &mut Rng) -> Fault {
     let targets = [Target::All, Target::All, Target::Leader, Target::Follower];
-    let size_ms = *pick(&[3000, 120_000, 8 * 3_600_000], rng);
+    let size_ms = step_size_ms(rng);
     Fault::SetClocks(*pick(&targets, rng), size_ms * *pick(&[-1, 1], rng))
 }
 

@@ -7,27 +7,21 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use quorumlog::config::Config;
 use quorumlog::store::Store;
-use quorumlog_raft::Role;
 use quorumlog_raft::env::Files;
 use quorumlog_raft::env::faulty::FaultyFiles;
-use turmoil::Sim;
 
 use super::clients;
 use super::ledger::{Ledger, Phase, UNBOUNDED};
 use super::observer::Observer;
 use super::plan::{Ending, Fault, LEVELS_MS, NODES, Plan, Retention, Target};
-use crate::check::step::{Verdict, violated};
+use crate::check::step::{Verdict, step_processes, violated};
 use crate::counts::Counters;
-use crate::host::DIR;
-use crate::host::process::{
-    BrokerProcess, CLIENT_PORT, Control, Exit, Launcher, SLOW_HEARTBEATS, new_sim,
-};
-use crate::host::tcp::{Machine, Network};
+use crate::host::process::{BrokerProcess, CLIENT_PORT, DIR, Exit, SLOW_HEARTBEATS, broker_config};
+use crate::host::simulation::{Process, Simulation};
+use crate::host::tcp::Machine;
 use crate::trace::Trace;
-use crate::world::step_hosts;
 
 /// Time limit of the phases before and after the faults, in milliseconds. It exceeds the sum of the
 /// operator's own limits.
@@ -40,12 +34,9 @@ const IDLE_CHECKPOINT_BYTES_MAX: usize = 3072;
 
 /// The machine of one voter.
 struct Node {
-    launcher: Launcher,
     disk: FaultyFiles,
     /// The running process, if there is one.
-    control: Option<Arc<Control>>,
-    /// Set once the process has begun to end: the way, and the time at which it is destroyed.
-    ending: Option<(Ending, u64)>,
+    process: Option<Process>,
     /// The earliest start of the next process.
     start_ms: u64,
 }
@@ -53,15 +44,12 @@ struct Node {
 impl Node {
     /// Returns the store of the running node, unless a power loss has made it unreadable.
     fn store(&self) -> Option<&Store> {
-        let router = self.control.as_ref()?.router.get()?;
-        (!self.disk.is_off()).then_some(&router.node.cluster.store)
+        let running = self.process.as_ref()?.running()?;
+        (!self.disk.is_off()).then_some(&running.store)
     }
 
     fn leader_term(&self) -> Option<u64> {
-        let router = self.control.as_ref()?.router.get()?;
-        let view = router.node.cluster.group.view();
-        let view = view.borrow();
-        (view.role == Role::Leader).then_some(view.term)
+        self.process.as_ref()?.running()?.leader_term()
     }
 
     /// Returns the size in bytes of the newest checkpoint, or 0 if there is none.
@@ -75,8 +63,7 @@ impl Node {
 
 pub(super) struct World {
     plan: Plan,
-    sim: Sim<'static>,
-    network: Network,
+    simulation: Simulation,
     nodes: Vec<Node>,
     /// The cut links, each with the time at which it is restored.
     cuts: Vec<(u64, Machine, Machine)>,
@@ -96,19 +83,16 @@ fn config(plan: &Plan, node: Machine) -> Config {
     let peers = (0..NODES).map(|peer| format!("n{peer}-{}:40911", address(peer).ip()));
     let levels = LEVELS_MS.map(|delay_ms| format!("{}s", delay_ms / 1000));
     // No transaction uses up its checks, because the producer answers them in the end.
-    let text = format!(
-        "brokerName=sim\nbrokerIP1={}\nlistenPort={CLIENT_PORT}\nnamesrvListenPort=0\n\
-         storePathRootDir={DIR}\nenableDLegerCommitLog=true\ndLegerGroup=sim\ndLegerPeers={}\n\
-         dLegerSelfId=n{node}\nwriteFronts=false\nautoCreateTopicEnable=false\n\
-         messageDelayLevel={}\nrecallMessageEnable=true\ntransactionTimeOut=2000\n\
-         transactionCheckInterval=3000\ntransactionCheckMax=1000\n{SLOW_HEARTBEATS}",
-        address(node).ip(),
+    let keys = format!(
+        "enableDLegerCommitLog=true\ndLegerGroup=sim\ndLegerPeers={}\ndLegerSelfId=n{node}\n\
+         writeFronts=false\nautoCreateTopicEnable=false\nmessageDelayLevel={}\n\
+         recallMessageEnable=true\ntransactionTimeOut=2000\ntransactionCheckInterval=3000\n\
+         transactionCheckMax=1000\n{SLOW_HEARTBEATS}",
         Vec::from_iter(peers).join(";"),
         levels.join(" "),
     );
-    let mut config = Config::parse(&text, "sim").expect("the generated configuration is valid");
+    let mut config = broker_config(address(node).ip(), plan.segment_bytes, &keys);
     // These sizes are below the minimums that the parser accepts.
-    config.segment_bytes = plan.segment_bytes;
     match plan.retention {
         Retention::Unlimited => {}
         Retention::Bytes(bytes) => config.retention.bytes = Some(bytes),
@@ -121,30 +105,25 @@ fn config(plan: &Plan, node: Machine) -> Config {
 
 impl World {
     pub fn new(plan: Plan, trace: Arc<Trace>) -> World {
-        quorumlog_raft::env::random::seed_this_thread(plan.seed ^ 0x0072_6166_7400);
-        let mut sim = new_sim(plan.seed, plan.step_ms);
-        let network = Network::new(plan.seed, plan.latency_max_ms);
+        let mut simulation = Simulation::new(plan.seed, plan.latency_max_ms);
         let nodes = Vec::from_iter((0..NODES).map(|node| {
             let disk = FaultyFiles::new(plan.seed.wrapping_mul(31).wrapping_add(node as u64));
             let latency = Duration::from_millis(plan.disk_latency_max_ms);
             disk.set_pace(Duration::ZERO, latency);
             Node {
-                launcher: Launcher::new(&mut sim, node, format!("n{node}")),
                 disk,
-                control: None,
-                ending: None,
+                process: None,
                 start_ms: 0,
             }
         }));
         let ledger = Rc::new(RefCell::new(Ledger::new(plan.retention, trace.clone())));
-        let interface = network.attach(NODES, address(NODES).ip(), false);
+        let interface = (simulation.network).attach(NODES, address(NODES).ip(), false);
         let brokers = std::array::from_fn(address);
         let clients = clients::run(plan.clone(), interface, brokers, ledger.clone());
-        sim.client("clients", clients);
+        simulation.scheduler.spawn(clients);
         World {
             plan,
-            sim,
-            network,
+            simulation,
             nodes,
             cuts: Vec::new(),
             leader: (0, 0),
@@ -170,6 +149,7 @@ impl World {
     }
 
     pub fn into_counts(self) -> Counters {
+        self.trace.note_traffic(&self.simulation.network);
         let mut counts = std::mem::take(&mut self.ledger.borrow_mut().counts);
         counts.set("simulated_ms", self.now_ms);
         counts
@@ -198,7 +178,7 @@ impl World {
     fn step(&mut self) -> Verdict {
         let now_ms = self.now_ms;
         for (_, a, b) in self.cuts.extract_if(.., |cut| cut.0 <= now_ms) {
-            self.network.restore(a, b);
+            self.simulation.network.restore(a, b);
         }
         for node in 0..NODES {
             self.reap_if_ended(node)?;
@@ -206,8 +186,7 @@ impl World {
         }
         self.now_ms += self.plan.step_ms;
         self.ledger.borrow_mut().now_ms = self.now_ms;
-        self.network.advance(self.now_ms);
-        step_hosts(&mut self.sim, &self.trace)?;
+        step_processes(&mut self.simulation, self.plan.step_ms)?;
         self.observe()
     }
 
@@ -236,41 +215,35 @@ impl World {
 
     fn reap_if_ended(&mut self, machine: Machine) -> Verdict {
         let node = &mut self.nodes[machine];
-        let Some(control) = &node.control else {
+        let Some(process) = node.process.take_if(|process| process.has_ended()) else {
             return Ok(());
         };
-        let is_due = node.ending.is_some_and(|(_, at_ms)| at_ms <= self.now_ms);
-        let exit = control.exit.get();
-        if exit.is_none() && !is_due && !node.disk.is_off() {
-            return Ok(());
-        }
-        let loses_power = matches!(node.ending, Some((Ending::PowerLoss(_), _)));
+        let (exit, loses_power) = (process.exit(), process.loses_power());
         if let Some(Exit::Failed(why) | Exit::Refused(why)) = exit.filter(|_| !loses_power) {
             let evidence = format!("n{machine}: {why}");
             return violated("I-22 a node exits only after a disk error", evidence);
         }
         self.trace.note(format_args!("n{machine} ends: {exit:?}"));
-        (node.launcher).destroy(&mut self.sim, &self.network, Some(&node.disk), loses_power);
-        (node.control, node.ending) = (None, None);
+        self.simulation.destroy(process, loses_power);
         Ok(())
     }
 
     fn start_if_due(&mut self, machine: Machine) {
         let node = &mut self.nodes[machine];
-        if node.control.is_some() || node.start_ms > self.now_ms {
+        if node.process.is_some() || node.start_ms > self.now_ms {
             return;
         }
         self.trace.note(format_args!("n{machine} starts"));
-        let process = BrokerProcess {
+        let broker = BrokerProcess {
             config: config(&self.plan, machine),
             alone: false,
+            repairs: false,
+            cache_bytes: None,
             disk: node.disk.clone(),
-            interface: self.network.attach(machine, address(machine).ip(), true),
             clock_offset: self.ledger.borrow().clocks.offsets[machine].clone(),
-            control: node.control.insert(Arc::default()).clone(),
             on_apply: Box::new(|_| {}),
         };
-        (node.launcher).start(&mut self.sim, process.run().boxed_local());
+        node.process = Some(self.simulation.start_broker(machine, broker));
     }
 
     fn select(&self, target: Target) -> Vec<Machine> {
@@ -292,7 +265,7 @@ impl World {
                 self.count("partitions");
                 for a in self.select(target) {
                     for b in (0..NODES).filter(|b| *b != a) {
-                        self.network.cut(a, b);
+                        self.simulation.network.cut(a, b);
                         self.cuts.push((self.now_ms + for_ms, a, b));
                     }
                 }
@@ -319,9 +292,8 @@ impl World {
         for machine in machines {
             let node = &mut self.nodes[machine];
             node.start_ms = self.now_ms + for_ms;
-            if let Some(control) = node.control.as_ref().filter(|_| node.ending.is_none()) {
-                let at_ms = control.begin_ending(ending, Some(&node.disk), self.now_ms);
-                node.ending = Some((ending, at_ms));
+            if let Some(process) = &mut node.process {
+                process.begin_ending(ending);
             }
         }
     }

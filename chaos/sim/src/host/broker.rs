@@ -1,46 +1,42 @@
-//! Adapter between the simulation and the broker crate: read access to a running node, and a client
-//! port on the simulated network.
+//! Read access to a running node, for the checks.
 
-use std::io;
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
-use quorumlog::api::{Listener, Principal};
+use bytes::Bytes;
 use quorumlog::broker::context::node::Node;
-use quorumlog::cluster::router::Router;
 use quorumlog::node::RunningNode;
 use quorumlog::protocol::filter::Filter;
-use quorumlog::protocol::frame::{Frame, Reply};
-use quorumlog::server::remoting::{Origin, dispatch};
 use quorumlog::store::{ClockState, ReadLimits, ReadOutcome, Store, Wait};
-use quorumlog_raft::{Group, Status};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::sync::{mpsc, oneshot};
-use tokio::time::Instant;
-use turmoil::net::TcpListener;
-
-/// Request router of one node.
-pub(crate) type Broker = Router<Node>;
+use quorumlog_raft::{Group, Role, Status};
 
 /// Handles through which the checks observe a running node.
-#[derive(Clone)]
 pub(crate) struct NodeHandles {
+    pub node: Arc<Node>,
     pub group: Group,
+    pub store: Store,
     /// Status right after the start, before the node has received any message.
     pub boot: Status,
-    store: Store,
 }
 
 impl NodeHandles {
     /// Takes the handles of a node that has just started.
     pub async fn of(node: &RunningNode) -> NodeHandles {
-        let cluster = &node.router().node.cluster;
+        let node = &node.router().node;
+        let cluster = &node.cluster;
         NodeHandles {
+            node: node.clone(),
             boot: cluster.group.status().await,
             group: cluster.group.clone(),
             store: cluster.store.clone(),
         }
+    }
+
+    /// Returns the term in which the node leads, or `None` if it is not the leader.
+    pub fn leader_term(&self) -> Option<u64> {
+        let view = self.group.view();
+        let view = view.borrow();
+        (view.role == Role::Leader).then_some(view.term)
     }
 
     /// Returns the first offset of a queue and the offset after its last message.
@@ -88,88 +84,5 @@ impl NodeHandles {
             store.groups(),
             store.nodes()
         )
-    }
-}
-
-/// Accepts client connections and passes their requests to the broker's router. This replaces the
-/// production listeners, so the simulation does not test their connection limits.
-pub(crate) async fn serve(port: u16, broker: &Arc<Broker>) -> io::Result<()> {
-    let listener = TcpListener::bind(("0.0.0.0", port)).await?;
-    loop {
-        let (stream, from) = listener.accept().await?;
-        let (read, write) = stream.into_split();
-        let broker = broker.clone();
-        let handler = move |frame| handle(&broker, from, frame);
-        tokio::spawn(serve_connection(read, write, handler));
-    }
-}
-
-/// Starts the writer of a remoting connection, and returns the future that passes its requests to
-/// `handler`. The future completes when the connection has closed.
-pub(crate) fn serve_connection(
-    read: impl AsyncRead + Unpin,
-    write: impl AsyncWrite + Unpin + Send + 'static,
-    handler: impl Fn(Frame) -> oneshot::Receiver<Reply>,
-) -> impl Future<Output = ()> {
-    let (replies, queued) = mpsc::unbounded_channel();
-    tokio::spawn(write_replies(write, queued));
-    read_requests(read, handler, replies)
-}
-
-async fn read_requests(
-    mut read: impl AsyncRead + Unpin,
-    handler: impl Fn(Frame) -> oneshot::Receiver<Reply>,
-    replies: mpsc::UnboundedSender<oneshot::Receiver<Reply>>,
-) {
-    let mut buffer = BytesMut::new();
-    loop {
-        match Frame::decode(&mut buffer) {
-            Ok(Some(frame)) => {
-                // Stop reading once the writer has failed.
-                let Ok(()) = replies.send(handler(frame)) else {
-                    return;
-                };
-                continue;
-            }
-            Ok(None) => {}
-            Err(_) => return,
-        }
-        match read.read_buf(&mut buffer).await {
-            Ok(0) | Err(_) => return,
-            Ok(_) => {}
-        }
-    }
-}
-
-/// Passes a request to the router, and returns the receiver of its response.
-fn handle(broker: &Arc<Broker>, address: SocketAddr, frame: Frame) -> oneshot::Receiver<Reply> {
-    let (reply, replied) = oneshot::channel();
-    let origin = Origin {
-        principal: Principal::Admin,
-        is_peer: true,
-        address,
-        listener: Listener::Broker,
-        channel: None,
-    };
-    dispatch(broker, origin, frame, Instant::now(), |frame| {
-        drop(reply.send(frame))
-    });
-    replied
-}
-
-/// Writes responses in request order. That is sufficient, because each simulated client has at most
-/// one request in flight.
-async fn write_replies(
-    mut write: impl AsyncWrite + Unpin,
-    mut queued: mpsc::UnboundedReceiver<oneshot::Receiver<Reply>>,
-) {
-    while let Some(replied) = queued.recv().await {
-        // If a handler drops a request without a response, the client times out.
-        let Ok(reply) = replied.await else { continue };
-        let mut frame = BytesMut::new();
-        reply.encode(&mut frame);
-        if write.write_all(&frame).await.is_err() {
-            return;
-        }
     }
 }

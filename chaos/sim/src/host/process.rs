@@ -1,59 +1,63 @@
-//! Processes on the network of [`super::tcp`]: their start, their end, and `quorumlog serve`
-//! without its command line and its production listener.
+//! The process of a broker: `quorumlog serve` without its command line and its HTTP port.
 
-use std::cell::RefCell;
-use std::io;
-use std::net::SocketAddr;
-use std::rc::Rc;
-use std::sync::atomic::AtomicI64;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
-use futures_util::future::LocalBoxFuture;
-use quorumlog::api::next_id;
+use bytes::Bytes;
 use quorumlog::config::Config;
 use quorumlog::node::{self, StartOptions};
-use quorumlog_raft::Committed;
 use quorumlog_raft::env::faulty::FaultyFiles;
-use quorumlog_raft::env::{Env, PeerListener, PeerStream, WriterMode};
+use quorumlog_raft::env::{Clock, Env, WriterMode};
+use quorumlog_raft::{AppliedMark, Committed, RaftConfig, StateMachine};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
-use turmoil::Sim;
 
-use super::broker::Broker;
-use super::tcp::{Interface, Machine, Network};
-use super::{RecordingMachine, SimClock, channel, grpc};
-use quorumlog::server::grpc::Service;
+use super::broker::NodeHandles;
+use super::scheduler::elapsed;
+use super::tcp::Interface;
 
 pub(crate) const CLIENT_PORT: u16 = 10911;
+/// Data directory of every node on its simulated disk.
+pub(crate) const DIR: &str = "/node";
+/// Wall-clock time at the start of every run, in milliseconds since the Unix epoch.
+pub(crate) const WALL_START_MS: i64 = 1_700_000_000_000;
 /// Raft timers for coarse steps. The default heartbeats would take most of a run's CPU time.
 pub(crate) const SLOW_HEARTBEATS: &str =
     "raftHeartbeatInterval=300\nraftElectionTimeoutMin=600\nraftElectionTimeoutMax=900\n";
-/// Longest time in milliseconds for which a scheduled power loss waits for disk operations.
-const POWER_LOSS_WITHIN_MS: u64 = 500;
+/// Keys of every simulated server. Without them, a server would generate a random certificate, and
+/// would ask the real machine whether the address of a client is local.
+pub(crate) const ACCESS_KEYS: &str = "tls.server.mode=disabled\nadminWhitelist=10.0.0.0/8\n";
 
 /// A function that is called for each entry that a broker applies.
 pub(crate) type OnApply = Box<dyn Fn(&Committed) + Send + Sync>;
 
-/// The way in which a process ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ending {
-    /// The process is killed. The page cache survives, and its sockets are closed.
-    Crash,
-    /// The power fails after the given number of disk operations. The peers are not notified.
-    PowerLoss(u64),
-    /// The process shuts down gracefully.
-    Stop,
+/// Returns the configuration of the broker at `ip`, which has the further `keys`.
+pub(crate) fn broker_config(ip: IpAddr, segment_bytes: u64, keys: &str) -> Config {
+    let text = format!(
+        "brokerName=sim\nbrokerIP1={ip}\nlistenPort={CLIENT_PORT}\nnamesrvListenPort=0\n\
+         storePathRootDir={DIR}\n{ACCESS_KEYS}{keys}"
+    );
+    let mut config = Config::parse(&text, "sim").expect("the generated configuration is valid");
+    // The HTTP port does not go through `Env`.
+    config.web = None;
+    // The size is below the minimum that the parser accepts.
+    config.segment_bytes = segment_bytes;
+    // `deleteWhen` uses the time zone of the real machine, which would break determinism.
+    config.retention.delete_hours.clear();
+    config
 }
 
-impl Ending {
-    /// Returns the name of the coverage counter for this ending.
-    pub(crate) fn counter(self) -> &'static str {
-        match self {
-            Ending::Crash => "crashes",
-            Ending::PowerLoss(_) => "power_losses",
-            Ending::Stop => "stops",
-        }
+/// Returns the environment of a process. `clock_offset` is the offset of the system clock from
+/// simulated time, in milliseconds.
+pub(crate) fn env(disk: FaultyFiles, interface: Interface, clock_offset: Arc<AtomicI64>) -> Env {
+    let interface = Arc::new(interface);
+    Env {
+        files: Arc::new(disk),
+        net: interface.clone(),
+        ports: interface,
+        clock: Arc::new(SimClock(clock_offset)),
+        writer: WriterMode::Task,
     }
 }
 
@@ -78,96 +82,14 @@ pub(crate) struct Control {
     /// Tokio runtime of the process. Its paused clock is the node's monotonic clock.
     pub runtime: OnceLock<Handle>,
     /// Set when the node has started.
-    pub router: OnceLock<Arc<Broker>>,
+    pub running: OnceLock<NodeHandles>,
     /// Set when the process has exited.
     pub exit: OnceLock<Exit>,
 }
 
 impl Control {
-    /// Begins to end the process. Returns the time in milliseconds at which the driver must destroy
-    /// the process, unless the process has exited or its disk has lost power before.
-    pub fn begin_ending(&self, ending: Ending, disk: Option<&FaultyFiles>, now_ms: u64) -> u64 {
-        match (ending, disk) {
-            (Ending::Stop, Some(_)) => {
-                self.stop.notify_one();
-                u64::MAX
-            }
-            (Ending::PowerLoss(operations @ 1..), Some(disk)) => {
-                disk.cut_after(operations);
-                now_ms + POWER_LOSS_WITHIN_MS
-            }
-            _ => now_ms,
-        }
-    }
-
     fn exit(&self, exit: Exit) {
         self.exit.get_or_init(|| exit);
-    }
-}
-
-/// Creates a simulation without hosts that advances by `step_ms` per step.
-pub(crate) fn new_sim(seed: u64, step_ms: u64) -> Sim<'static> {
-    turmoil::Builder::new()
-        .rng_seed(seed)
-        .tick_duration(Duration::from_millis(step_ms))
-        .simulation_duration(Duration::from_secs(1 << 30))
-        .build()
-}
-
-/// The turmoil host of one machine. The host runs one process at a time.
-pub(crate) struct Launcher {
-    machine: Machine,
-    name: String,
-    /// The main future of the next process, which turmoil takes when it starts the host.
-    program: Rc<RefCell<Option<LocalBoxFuture<'static, ()>>>>,
-}
-
-impl Launcher {
-    /// Adds a host without a process to the simulation.
-    pub fn new(sim: &mut Sim<'static>, machine: Machine, name: String) -> Launcher {
-        let launcher = Launcher {
-            machine,
-            name,
-            program: Rc::default(),
-        };
-        let program = launcher.program.clone();
-        sim.host(launcher.name.as_str(), move || {
-            let program = program.take();
-            async move {
-                if let Some(program) = program {
-                    program.await;
-                }
-                // turmoil cannot crash a host whose main future has returned.
-                std::future::pending().await
-            }
-        });
-        sim.crash(launcher.name.as_str());
-        launcher
-    }
-
-    /// Starts a process with the next step.
-    pub fn start(&self, sim: &mut Sim<'static>, program: LocalBoxFuture<'static, ()>) {
-        self.program.replace(Some(program));
-        sim.bounce(self.name.as_str());
-    }
-
-    /// Destroys the process, with or without a power loss.
-    pub fn destroy(
-        &self,
-        sim: &mut Sim<'static>,
-        network: &Network,
-        disk: Option<&FaultyFiles>,
-        loses_power: bool,
-    ) {
-        // Handles are invalidated first, so that destructors cannot change the disk or the network.
-        if loses_power {
-            disk.into_iter().for_each(FaultyFiles::power_cycle);
-            network.power_off(self.machine);
-        } else {
-            disk.into_iter().for_each(FaultyFiles::crash);
-            network.close_all(self.machine);
-        }
-        sim.crash(self.name.as_str());
     }
 }
 
@@ -176,34 +98,34 @@ pub(crate) struct BrokerProcess {
     pub config: Config,
     /// The `--alone` flag.
     pub alone: bool,
+    /// Whether the node repairs damage. Without faults that damage files, damage is a bug that
+    /// repair must not hide.
+    pub repairs: bool,
+    /// Size in bytes of the cache of recent log entries, or `None` for the production size.
+    pub cache_bytes: Option<usize>,
     pub disk: FaultyFiles,
-    pub interface: Interface,
     /// Offset of the system clock from simulated time, in milliseconds.
     pub clock_offset: Arc<AtomicI64>,
-    pub control: Arc<Control>,
     pub on_apply: OnApply,
 }
 
 impl BrokerProcess {
     /// Runs the node until it exits, and then sets [`Control::exit`].
-    pub async fn run(self) {
-        let (control, failing, record) = (&self.control, self.control.clone(), self.on_apply);
+    pub async fn run(self, interface: Interface, control: Arc<Control>) {
         control.runtime.get_or_init(Handle::current);
-        let env = Env {
-            files: Arc::new(self.disk),
-            net: Arc::new(self.interface.clone()),
-            clock: Arc::new(SimClock(self.clock_offset)),
-            writer: WriterMode::Task,
-        };
+        let (failing, record) = (control.clone(), self.on_apply);
+        let (repairs, cache_bytes) = (self.repairs, self.cache_bytes);
         let options = StartOptions {
             alone: self.alone,
-            open_ports: false,
             on_fatal: Box::new(move |why| failing.exit(Exit::Failed(why))),
             wrap_machine: Box::new(|machine| Box::new(RecordingMachine { machine, record })),
-            // No fault corrupts data, so a damaged file is a bug that repair must not hide.
-            adjust_raft: Box::new(|raft| raft.repairs = false),
+            adjust_raft: Box::new(move |raft: &mut RaftConfig| {
+                raft.repairs = repairs;
+                raft.cache_bytes = cache_bytes.unwrap_or(raft.cache_bytes);
+            }),
             ..StartOptions::default()
         };
+        let env = env(self.disk, interface, self.clock_offset);
         let node = tokio::select! {
             biased;
             () = control.stop.notified() => return control.exit(Exit::Stopped),
@@ -213,47 +135,54 @@ impl BrokerProcess {
             Ok(node) => node,
             Err(error) => return control.exit(Exit::Refused(error.to_string())),
         };
-        let router = control.router.get_or_init(|| node.router().clone());
-        let clients = serve(&self.interface, CLIENT_PORT, |id, client, stream| {
-            channel::serve(router.clone(), id, client, stream)
-        });
-        let service = Service::new(router.clone());
-        let grpc_clients = serve(&self.interface, grpc::GRPC_PORT, |_, client, stream| {
-            grpc::serve(service.clone(), client, stream)
-        });
+        let handles = NodeHandles::of(&node).await;
+        control.running.get_or_init(|| handles);
         let exit = tokio::select! {
             biased;
             () = control.stop.notified() => Exit::Stopped,
             why = node.must_restart() => Exit::Restart(why.to_string()),
-            error = clients => Exit::Failed(format!("the client port failed: {error}")),
-            error = grpc_clients => Exit::Failed(format!("the gRPC port failed: {error}")),
         };
         node.shutdown().await;
         control.exit(exit);
     }
 }
 
-/// Accepts connections on `port` until the listener fails.
-///
-/// `connected` receives the id, the client address and the stream of a connection. It returns
-/// the task that serves the connection.
-pub(crate) async fn serve<F: Future<Output = ()> + Send + 'static>(
-    interface: &Interface,
-    port: u16,
-    connected: impl Fn(u64, SocketAddr, Box<dyn PeerStream>) -> F,
-) -> io::Error {
-    let listener = match interface.bind(port) {
-        Ok(listener) => listener,
-        Err(error) => return error,
-    };
-    let mut client_port: u16 = 0;
-    loop {
-        let (stream, ip) = match listener.accept().await {
-            Ok(accepted) => accepted,
-            Err(error) => return error,
-        };
-        client_port = client_port.wrapping_add(1);
-        let client = SocketAddr::new(ip, client_port);
-        tokio::spawn(connected(next_id(), client, stream));
+/// Simulated time, plus the node's wall-clock offset in milliseconds.
+struct SimClock(Arc<AtomicI64>);
+
+impl Clock for SimClock {
+    fn wall_ms(&self) -> i64 {
+        WALL_START_MS + self.boot_ms() + self.0.load(Ordering::Relaxed)
+    }
+
+    fn boot_ms(&self) -> i64 {
+        elapsed().as_millis() as i64
+    }
+
+    fn now(&self) -> tokio::time::Instant {
+        tokio::time::Instant::now()
+    }
+}
+
+/// State machine wrapper that passes every applied entry to `record`.
+struct RecordingMachine<M> {
+    machine: M,
+    record: OnApply,
+}
+
+impl<M: StateMachine> StateMachine for RecordingMachine<M> {
+    fn restored(&self) -> Option<AppliedMark> {
+        self.machine.restored()
+    }
+
+    fn apply(&mut self, entry: &Committed) -> Bytes {
+        let result = self.machine.apply(entry);
+        (self.record)(entry);
+        result
+    }
+
+    fn advance(&mut self, entry: &Committed) {
+        self.machine.advance(entry);
+        (self.record)(entry);
     }
 }

@@ -1,8 +1,7 @@
-//! Simulated TCP for the master/slave and delivery simulations.
+//! Simulated TCP.
 //!
-//! turmoil's TCP ties an address to a host, does not retransmit, and closes the sockets of a host
-//! that loses power. Promotion and registration depend on these details, so this network follows
-//! Linux instead:
+//! Failover, promotion and registration depend on the way in which connections fail, so this
+//! network follows Linux:
 //!
 //! - A partition delays data until it ends. Only a socket with `TCP_USER_TIMEOUT` gives up, and
 //!   its peer is not notified.
@@ -12,16 +11,19 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes};
 use futures_util::future::BoxFuture;
 use quorumlog_chaos::rng::Rng;
-use quorumlog_raft::env::{Net, PeerListener, PeerStream};
+use quorumlog_raft::env::{
+    BoundPort, ClientListener, ClientSocket, Net, PeerListener, PeerStream, Ports,
+};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Index of a simulated machine, such as a broker, a name server or the machine of the clients.
@@ -30,9 +32,23 @@ pub type Machine = usize;
 /// The `TCP_USER_TIMEOUT` that the production network sets on a node's sockets, in milliseconds.
 const USER_TIMEOUT_MS: u64 = 2500;
 
+/// One write to a socket.
+pub struct Written<'a> {
+    /// Identifies the socket. Ids are never reused.
+    pub socket: u64,
+    /// Address of the sender.
+    pub from: IpAddr,
+    /// Address of the receiver.
+    pub to: IpAddr,
+    /// The data.
+    pub bytes: &'a [u8],
+}
+
+type Tap = Box<dyn FnMut(Written<'_>) + Send>;
+
 /// Handle to the network of one run. Clones share the same state.
 #[derive(Clone)]
-pub(crate) struct Network(Arc<Mutex<State>>);
+pub struct Network(Arc<Mutex<State>>);
 
 struct State {
     now_ms: u64,
@@ -40,11 +56,15 @@ struct State {
     latency_max_ms: usize,
     /// The machine that answers at each address.
     addresses: BTreeMap<IpAddr, Machine>,
+    /// The state of each direction, by sender and receiver.
     links: BTreeMap<(Machine, Machine), Link>,
     listeners: BTreeMap<SocketAddr, Backlog>,
     /// The endpoints of all connections. The ids of two peers differ only in the lowest bit.
     endpoints: BTreeMap<u64, Endpoint>,
     next_id: u64,
+    /// Hash of the times, endpoints and lengths of all segments with data.
+    digest: DefaultHasher,
+    tap: Option<Tap>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -74,7 +94,7 @@ struct Endpoint {
     remote: IpAddr,
     /// Segments in flight, each with the time at which it arrives unless the link is cut.
     outgoing: VecDeque<(u64, Segment)>,
-    incoming: BytesMut,
+    incoming: VecDeque<Bytes>,
     is_established: bool,
     is_at_end: bool,
     /// Whether the process has closed the socket. The endpoint remains until its data is delivered.
@@ -86,12 +106,13 @@ struct Endpoint {
 enum Segment {
     Syn { port: u16 },
     SynAck,
-    Data(Vec<u8>),
+    Data(Bytes),
     Fin,
 }
 
 impl Network {
     /// Creates a network in which a segment takes up to `latency_max_ms`, rounded up to a step.
+    /// With 0, a segment arrives immediately.
     pub fn new(seed: u64, latency_max_ms: usize) -> Network {
         Network(Arc::new(Mutex::new(State {
             now_ms: 0,
@@ -102,6 +123,8 @@ impl Network {
             listeners: BTreeMap::new(),
             endpoints: BTreeMap::new(),
             next_id: 0,
+            digest: DefaultHasher::new(),
+            tap: None,
         })))
     }
 
@@ -128,6 +151,23 @@ impl Network {
         Interface { network, owner }
     }
 
+    /// Returns an interface at 127.0.0.1, which any number of processes share. `machine` then
+    /// identifies one process for [`Network::close_all`].
+    pub fn loopback(&self, machine: Machine) -> Interface {
+        let owner = Owner {
+            machine,
+            ip: Ipv4Addr::LOCALHOST.into(),
+            has_user_timeout: false,
+        };
+        let network = self.clone();
+        Interface { network, owner }
+    }
+
+    /// Returns a hash of the times, endpoints and lengths of all data sent so far.
+    pub fn digest(&self) -> u64 {
+        self.state().digest.finish()
+    }
+
     /// Removes the address and the sockets of a machine without notifying its peers.
     pub fn power_off(&self, machine: Machine) {
         let mut state = self.state();
@@ -147,24 +187,61 @@ impl Network {
         }
     }
 
+    /// Changes the maximum latency of the segments that are sent from now on.
+    pub fn set_latency(&self, latency_max_ms: usize) {
+        self.state().latency_max_ms = latency_max_ms;
+    }
+
+    /// Passes all later writes to `tap`, which must not use the network.
+    pub fn tap(&self, tap: impl FnMut(Written<'_>) + Send + 'static) {
+        self.state().tap = Some(Box::new(tap));
+    }
+
     /// Cuts the link between two machines until the matching call of [`Network::restore`].
     pub fn cut(&self, a: Machine, b: Machine) {
-        self.state().links.entry(pair(a, b)).or_default().cuts += 1;
+        self.cut_one_way(a, b);
+        self.cut_one_way(b, a);
     }
 
     /// Undoes one call of [`Network::cut`].
     pub fn restore(&self, a: Machine, b: Machine) {
+        self.restore_one_way(a, b);
+        self.restore_one_way(b, a);
+    }
+
+    /// Cuts one direction of a link until the matching call of [`Network::restore_one_way`].
+    pub fn cut_one_way(&self, from: Machine, to: Machine) {
+        self.state().links.entry((from, to)).or_default().cuts += 1;
+    }
+
+    /// Undoes one call of [`Network::cut_one_way`].
+    pub fn restore_one_way(&self, from: Machine, to: Machine) {
         let mut state = self.state();
         let now_ms = state.now_ms;
-        let link = state.links.entry(pair(a, b)).or_default();
+        let link = state.links.entry((from, to)).or_default();
         link.cuts -= 1;
         link.restored_ms = now_ms;
     }
 
-    /// Returns the time since which the link between two machines has worked, or `None` if it is
-    /// cut.
+    /// Resets all connections between two machines. Their data in flight is lost.
+    pub fn reset(&self, a: Machine, b: Machine) {
+        let state = &mut *self.state();
+        for endpoint in state.endpoints.values_mut() {
+            let ends = (
+                endpoint.owner.machine,
+                state.addresses.get(&endpoint.remote),
+            );
+            if ends == (a, Some(&b)) || ends == (b, Some(&a)) {
+                endpoint.fail(ErrorKind::ConnectionReset);
+            }
+        }
+    }
+
+    /// Returns the time since which the link between two machines has worked in both directions, or
+    /// `None` if a direction is cut.
     pub fn link_since(&self, a: Machine, b: Machine) -> Option<u64> {
-        self.state().link_since(a, b)
+        let state = self.state();
+        Some(state.open_since(a, b)?.max(state.open_since(b, a)?))
     }
 
     /// Advances the time, and delivers the segments that have arrived.
@@ -174,9 +251,7 @@ impl Network {
         let busy = state.endpoints.iter();
         let busy = busy.filter(|(_, endpoint)| endpoint.is_closed || !endpoint.outgoing.is_empty());
         for id in Vec::from_iter(busy.map(|(id, _)| *id)) {
-            while let Some(segment) = state.next_arrival(id) {
-                state.deliver(id, segment);
-            }
+            state.deliver_arrivals(id);
             let endpoint = &state.endpoints[&id];
             if endpoint.is_closed && endpoint.outgoing.is_empty() {
                 state.endpoints.remove(&id);
@@ -185,13 +260,9 @@ impl Network {
     }
 }
 
-fn pair(a: Machine, b: Machine) -> (Machine, Machine) {
-    (a.min(b), a.max(b))
-}
-
 impl State {
-    fn link_since(&self, a: Machine, b: Machine) -> Option<u64> {
-        let link = self.links.get(&pair(a, b)).copied().unwrap_or_default();
+    fn open_since(&self, from: Machine, to: Machine) -> Option<u64> {
+        let link = self.links.get(&(from, to)).copied().unwrap_or_default();
         (link.cuts == 0).then_some(link.restored_ms)
     }
 
@@ -201,9 +272,19 @@ impl State {
     }
 
     fn send(&mut self, id: u64, segment: Segment) {
-        let arrives_ms = self.now_ms + 1 + self.rng.below(self.latency_max_ms) as u64;
+        let latency_ms = self.latency_max_ms.min(1) + self.rng.below(self.latency_max_ms);
+        let arrives_ms = self.now_ms + latency_ms as u64;
         if let Some(endpoint) = self.endpoints.get_mut(&id) {
             endpoint.outgoing.push_back((arrives_ms, segment));
+        }
+        if latency_ms == 0 {
+            self.deliver_arrivals(id);
+        }
+    }
+
+    fn deliver_arrivals(&mut self, from: u64) {
+        while let Some(segment) = self.next_arrival(from) {
+            self.deliver(from, segment);
         }
     }
 
@@ -225,9 +306,9 @@ impl State {
         let endpoint = self.endpoints.get(&id)?;
         let late_ms = self.now_ms.checked_sub(endpoint.outgoing.front()?.0)?;
         let to = self.addresses.get(&endpoint.remote);
-        let link = to.and_then(|to| self.link_since(endpoint.owner.machine, *to));
+        let link = to.and_then(|to| self.open_since(endpoint.owner.machine, *to));
         let endpoint = self.endpoints.get_mut(&id)?;
-        if link.is_some() {
+        if link.is_some() || endpoint.remote.is_loopback() {
             return endpoint.outgoing.pop_front().map(|(_, segment)| segment);
         }
         if endpoint.is_established && endpoint.owner.has_user_timeout && late_ms >= USER_TIMEOUT_MS
@@ -245,7 +326,7 @@ impl State {
             (_, None) => Err(ErrorKind::ConnectionReset),
             (segment, Some(peer)) => {
                 match segment {
-                    Segment::Data(bytes) => peer.incoming.extend_from_slice(&bytes),
+                    Segment::Data(bytes) => peer.incoming.push_back(bytes),
                     Segment::Fin => peer.is_at_end = true,
                     Segment::Syn { .. } | Segment::SynAck => peer.is_established = true,
                 }
@@ -261,7 +342,11 @@ impl State {
     /// Creates the peer of the connecting endpoint `from`, if a process listens on `port`.
     fn accept(&mut self, from: u64, port: u16) -> Result<(), ErrorKind> {
         let (caller, ip) = (self.endpoints[&from].owner.ip, self.endpoints[&from].remote);
-        let backlog = self.listeners.get_mut(&SocketAddr::new(ip, port));
+        let mut address = SocketAddr::new(ip, port);
+        if ip.is_loopback() && !self.listeners.contains_key(&address) {
+            address.set_ip(Ipv4Addr::UNSPECIFIED.into());
+        }
+        let backlog = self.listeners.get_mut(&address);
         let backlog = backlog.ok_or(ErrorKind::ConnectionRefused)?;
         backlog.connections.push_back((from ^ 1, caller));
         wake(&mut backlog.waker);
@@ -290,7 +375,7 @@ impl Endpoint {
             owner,
             remote,
             outgoing: VecDeque::new(),
-            incoming: BytesMut::new(),
+            incoming: VecDeque::new(),
             is_established: false,
             is_at_end: false,
             is_closed: false,
@@ -314,7 +399,7 @@ fn wake(waker: &mut Option<Waker>) {
 
 /// Network interface of one process.
 #[derive(Clone)]
-pub(crate) struct Interface {
+pub struct Interface {
     network: Network,
     owner: Owner,
 }
@@ -322,9 +407,31 @@ pub(crate) struct Interface {
 impl Interface {
     /// Starts listening on `port`.
     pub fn bind(&self, port: u16) -> io::Result<Listener> {
-        let address = SocketAddr::new(self.owner.ip, port);
+        self.listen_at(SocketAddr::new(self.owner.ip, port))
+    }
+
+    /// Starts listening on a loopback address, or else on the port of `address` at this interface.
+    /// Port 0 selects a free port.
+    fn listen_at(&self, mut address: SocketAddr) -> io::Result<Listener> {
+        if !address.ip().is_loopback() {
+            // On the loopback interface, a wildcard listener has all addresses of 127.0.0.0/8.
+            address.set_ip(match self.owner.ip {
+                ip if ip.is_loopback() => Ipv4Addr::UNSPECIFIED.into(),
+                ip => ip,
+            });
+        }
         let mut state = self.network.state();
-        if state.listeners.contains_key(&address) {
+        if address.port() == 0 {
+            let with_port = |port| SocketAddr::new(address.ip(), port);
+            let mut addresses = (1..=u16::MAX).rev().map(with_port);
+            let free = addresses.find(|address| !state.listeners.contains_key(address));
+            address = free.ok_or(ErrorKind::AddrInUse)?;
+        }
+        let overlaps = |open: &SocketAddr| {
+            let is_wildcard = open.ip().is_unspecified() || address.ip().is_unspecified();
+            open.port() == address.port() && (is_wildcard || open.ip() == address.ip())
+        };
+        if state.listeners.keys().any(overlaps) {
             return Err(ErrorKind::AddrInUse.into());
         }
         let id = state.new_id();
@@ -373,7 +480,7 @@ fn parse(address: &str) -> io::Result<SocketAddr> {
 
 impl Net for Interface {
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn PeerListener>>> {
-        Box::pin(async move { Ok(Box::new(self.bind(parse(address)?.port())?) as _) })
+        Box::pin(async move { Ok(Box::new(self.listen_at(parse(address)?)?) as _) })
     }
 
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn PeerStream>>> {
@@ -381,26 +488,71 @@ impl Net for Interface {
     }
 }
 
+impl Ports for Interface {
+    fn bind(&self, address: SocketAddr) -> io::Result<Box<dyn BoundPort>> {
+        // As with `SO_REUSEADDR`, only a port that listens is in use.
+        self.listen_at(address)?;
+        Ok(Box::new(Bound(self.clone(), address)))
+    }
+}
+
+/// A port of an interface that does not listen yet.
+struct Bound(Interface, SocketAddr);
+
+impl BoundPort for Bound {
+    fn listen(self: Box<Self>) -> io::Result<Box<dyn ClientListener>> {
+        Ok(Box::new(self.0.listen_at(self.1)?))
+    }
+}
+
 /// A listening socket.
-pub(crate) struct Listener {
+pub struct Listener {
     network: Network,
     address: SocketAddr,
     id: u64,
 }
 
-impl PeerListener for Listener {
-    fn accept(&self) -> BoxFuture<'_, io::Result<(Box<dyn PeerStream>, IpAddr)>> {
-        Box::pin(poll_fn(|cx| {
+impl Listener {
+    /// Waits for a connection, and returns it with the caller's address.
+    async fn next(&self) -> io::Result<(Socket, SocketAddr)> {
+        let accepted = poll_fn(|cx| -> Poll<io::Result<_>> {
             let mut state = self.network.state();
             let backlog = state.listeners.get_mut(&self.address);
+            let backlog = backlog.filter(|backlog| backlog.id == self.id);
             let backlog = backlog.ok_or(ErrorKind::NotConnected)?;
-            let Some((id, caller)) = backlog.connections.pop_front() else {
+            let Some(connection) = backlog.connections.pop_front() else {
                 backlog.waker = Some(cx.waker().clone());
                 return Poll::Pending;
             };
-            let network = self.network.clone();
-            Poll::Ready(Ok((Box::new(Socket { network, id }) as _, caller)))
-        }))
+            Poll::Ready(Ok(connection))
+        });
+        let (id, caller) = accepted.await?;
+        let (network, ephemeral_port) = (self.network.clone(), 0x8000 | (id / 2) as u16);
+        Ok((Socket { network, id }, (caller, ephemeral_port).into()))
+    }
+}
+
+impl PeerListener for Listener {
+    fn accept(&self) -> BoxFuture<'_, io::Result<(Box<dyn PeerStream>, IpAddr)>> {
+        Box::pin(async {
+            let (socket, caller) = self.next().await?;
+            Ok((Box::new(socket) as _, caller.ip()))
+        })
+    }
+}
+
+impl ClientListener for Listener {
+    fn accept(&self) -> BoxFuture<'_, io::Result<ClientSocket>> {
+        Box::pin(async {
+            let (socket, peer) = self.next().await?;
+            let (read, write) = tokio::io::split(socket);
+            Ok(ClientSocket {
+                read: Box::new(read),
+                write: Box::new(write),
+                peer,
+                descriptor: None,
+            })
+        })
     }
 }
 
@@ -419,7 +571,7 @@ impl Drop for Listener {
 }
 
 /// A connected socket. Its send buffer has no limit.
-pub(crate) struct Socket {
+pub struct Socket {
     network: Network,
     id: u64,
 }
@@ -436,9 +588,16 @@ impl AsyncRead for Socket {
             endpoint.waker = Some(cx.waker().clone());
             return Poll::Pending;
         }
-        let count = endpoint.incoming.len().min(buf.remaining());
-        buf.put_slice(&endpoint.incoming[..count]);
-        endpoint.incoming.advance(count);
+        while buf.remaining() > 0
+            && let Some(segment) = endpoint.incoming.front_mut()
+        {
+            let count = segment.len().min(buf.remaining());
+            buf.put_slice(&segment[..count]);
+            segment.advance(count);
+            if segment.is_empty() {
+                endpoint.incoming.pop_front();
+            }
+        }
         Poll::Ready(Ok(()))
     }
 }
@@ -450,8 +609,22 @@ impl AsyncWrite for Socket {
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
         let mut state = self.network.state();
-        state.usable(self.id)?;
-        state.send(self.id, Segment::Data(buf.to_vec()));
+        let endpoint = state.usable(self.id)?;
+        if buf.is_empty() {
+            // The reader would take an empty segment for the end of the stream.
+            return Poll::Ready(Ok(0));
+        }
+        let written = Written {
+            socket: self.id,
+            from: endpoint.owner.ip,
+            to: endpoint.remote,
+            bytes: buf,
+        };
+        if let Some(tap) = &mut state.tap {
+            tap(written);
+        }
+        (state.now_ms, self.id, buf.len()).hash(&mut state.digest);
+        state.send(self.id, Segment::Data(Bytes::copy_from_slice(buf)));
         Poll::Ready(Ok(buf.len()))
     }
 
@@ -506,8 +679,8 @@ mod tests {
         let network = Network::new(1, 1);
         let listener = attach(&network, SERVER).bind(1).unwrap();
         let client = dial(&network).unwrap().unwrap();
-        let (server, _) = listener.accept().now_or_never().unwrap().unwrap();
-        (network, client, server)
+        let (server, _) = listener.next().now_or_never().unwrap().unwrap();
+        (network, client, Box::new(server))
     }
 
     fn read(
@@ -538,6 +711,23 @@ mod tests {
         drop(client);
         network.restore(CLIENT, SERVER);
         assert_eq!(read(&network, 3000, &mut *server), None);
+    }
+
+    #[test]
+    fn a_one_way_cut_delays_one_direction_and_a_reset_loses_its_data() {
+        let (network, mut client, mut server) = connected();
+        network.cut_one_way(CLIENT, SERVER);
+        assert_eq!(network.link_since(SERVER, CLIENT), None);
+        write(&mut client, 1);
+        server.write_u8(2).now_or_never().unwrap().unwrap();
+        assert_eq!(read(&network, 1, &mut client), Some(Ok(2)));
+        assert_eq!(read(&network, 1000, &mut *server), None);
+
+        network.restore_one_way(CLIENT, SERVER);
+        network.reset(SERVER, CLIENT);
+        let reset = Some(Err(ErrorKind::ConnectionReset));
+        assert_eq!(read(&network, 1, &mut *server), reset);
+        assert_eq!(read(&network, 1, &mut client), reset);
     }
 
     #[test]

@@ -22,6 +22,8 @@ pub(super) const TWO_MASTERS_MS: u64 = 5000;
 #[derive(Default)]
 pub(super) struct Checker {
     pub takeovers: Takeovers,
+    /// Whether no exception excuses a loss or a reused offset.
+    is_strict: bool,
     /// Number of takeovers that have been checked.
     checked: usize,
     stored: BTreeMap<MessageId, Stored>,
@@ -36,6 +38,13 @@ pub(super) struct Checker {
 }
 
 impl Checker {
+    pub fn new(is_strict: bool) -> Checker {
+        Checker {
+            is_strict,
+            ..Checker::default()
+        }
+    }
+
     /// Examines the events of the last step.
     pub fn step(&mut self, site: &Site, counts: &mut Counters) -> Verdict {
         let before = self.takeovers.leading.clone();
@@ -60,7 +69,7 @@ impl Checker {
                     site.trace.note(format_args!("{observation:?}"));
                     self.check_offset(message, offset, counts)?;
                     if is_ok {
-                        counts.add("acknowledged");
+                        self.count(counts, "acknowledged");
                         self.check_acknowledgement(site, message)?;
                     }
                 }
@@ -75,13 +84,21 @@ impl Checker {
         Ok(())
     }
 
+    /// Counts an event. A strict run also counts it as `strict_name`.
+    fn count(&self, counts: &mut Counters, name: &str) {
+        counts.add(name);
+        if self.is_strict {
+            counts.add(&format!("strict_{name}"));
+        }
+    }
+
     /// Counts the masters that stepped down while only a name server could inform them.
     fn count_fencing(&self, site: &Site, before: &BTreeMap<Machine, usize>, counts: &mut Counters) {
         for master in before.keys().copied() {
             let mut others = site.brokers().filter(|other| *other != master);
             if !self.takeovers.leading.contains_key(&master)
                 && site.up_since(master).is_some()
-                && others.all(|other| site.network.link_since(master, other).is_none())
+                && others.all(|other| site.link_since(master, other).is_none())
             {
                 counts.add("fenced_by_name_server");
             }
@@ -100,14 +117,17 @@ impl Checker {
             return self.check_new_log(site, index);
         };
         let old_master = takeover.replicas.get(&previous.directory);
-        counts.add(match old_master.map(|replica| replica.standing) {
-            _ if previous.directory == takeover.directory => "master_restarts",
-            Some(Standing::Reachable) => "handovers",
-            _ => "promotions_without_master",
-        });
+        self.count(
+            counts,
+            match old_master.map(|replica| replica.standing) {
+                _ if previous.directory == takeover.directory => "master_restarts",
+                Some(Standing::Reachable) => "handovers",
+                _ => "promotions_without_master",
+            },
+        );
         for replica in takeover.replicas.values() {
             if let Standing::Waived(exception) = replica.standing {
-                counts.add_exception("waived", exception);
+                counts.add(&format!("waived_{}", exception.name()));
             }
         }
         Ok(())
@@ -116,6 +136,9 @@ impl Checker {
     /// An empty master may begin a log only if a name server knows no replica with data.
     fn check_new_log(&self, site: &Site, index: usize) -> Verdict {
         let takeover = &self.takeovers.all[index];
+        if self.is_strict && index > 0 {
+            return violated(NO_LOSS, format!("second log {}", describe(takeover)));
+        }
         let master = takeover.broker;
         let has_asked = self.takeovers.saw_name_server.contains(&master);
         let lasts = |since| has_lasted(site, since, REACHABLE_AFTER_MS);
@@ -179,13 +202,13 @@ impl Checker {
         }
         let others = Vec::from_iter(messages.iter().copied().filter(|other| *other != id));
         for other in others.iter().map(|other| &self.stored[other]) {
-            let Some(exception) = allowed_reuse(&self.takeovers.all, message, other) else {
+            let allowed = allowed_reuse(&self.takeovers.all, message, other);
+            let Some(exception) = allowed.filter(|_| !self.is_strict) else {
                 let (first, second) = (self.describe(other), self.describe(message));
                 let evidence = format!("offset {offset} has {first}\nand {second}");
                 return violated(UNIQUE_OFFSETS, evidence);
             };
-            counts.add_exception("reused", exception);
-            counts.mark("seeds_with_reused_offsets");
+            counts.mark(&exception.reuse_counter());
         }
         Ok(())
     }
@@ -232,7 +255,7 @@ impl Checker {
         if log.messages.contains(&message.id) {
             return Ok(None);
         }
-        let allowed = allowed_loss(&self.takeovers.all, message, log);
+        let allowed = allowed_loss(&self.takeovers.all, message, log).filter(|_| !self.is_strict);
         if allowed.is_none() {
             let mut evidence = format!("lost {}", self.describe(message));
             let master = &self.takeovers.all[message.takeover];
@@ -272,18 +295,19 @@ impl Checker {
     /// Checks the log of the final master against all acknowledged messages.
     pub fn finish(&self, site: &Site, log: &Log, counts: &mut Counters) -> Verdict {
         let all = &self.takeovers.all;
-        // A consumer that has followed an abandoned master has offsets that mean nothing here.
-        let is_linear = all.iter().all(|it| it.leads_to(log) && !it.has_stand_in);
+        // A consumer that has followed an abandoned master has offsets that mean nothing here. In
+        // a strict run, even that consumer must receive every acknowledged message.
+        let is_linear = self.is_strict || all.iter().all(|it| it.leads_to(log) && !it.has_stand_in);
         let consumed_ms = self.pulled.iter().map(|id| self.stored[id].at_ms).max();
         let survivors = Vec::from_iter(site.brokers().filter_map(|it| site.directory(it)?.log()));
         for message in self.acknowledged.iter().map(|id| &self.stored[id]) {
-            let exception = match is_destroyed(all, message, log, &survivors) {
+            let exception = match !self.is_strict && is_destroyed(all, message, log, &survivors) {
                 true if all[message.takeover].log.name == log.name => Some(Exception::Wiped),
                 _ => self.check_survival(message, log)?,
             };
             if let Some(exception) = exception {
                 counts.add("lost");
-                counts.add_exception("lost", exception);
+                counts.mark(&exception.loss_counter());
                 counts.mark("seeds_with_losses");
             } else if is_linear
                 && Some(message.at_ms) < consumed_ms

@@ -9,11 +9,10 @@ use std::time::Duration;
 
 use futures_util::join;
 use quorumlog_chaos::wire::{Connection, Message, Pull, SendOptions, Topic, WireError, code};
-use tokio::io::split;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::plan::Machine;
-use crate::clients::{REQUEST_TIMEOUT, TOPIC};
+use crate::clients::{TOPIC, connect};
 use crate::host::tcp::Interface;
 
 /// A message's number, which is unique within a run.
@@ -22,7 +21,6 @@ pub(super) type MessageId = u64;
 /// Start of every message body. The message's number follows it.
 const BODY_PREFIX: &str = "sim-message-";
 const ID_DIGITS: usize = 6;
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const MASTER_ID: i64 = 0;
 
 /// Returns the messages whose bodies occur in `bytes`.
@@ -77,7 +75,7 @@ pub(super) async fn run(
     interface: Interface,
     name_servers: Vec<SocketAddr>,
     observations: Observations,
-) -> turmoil::Result {
+) {
     let client = |first_name_server, route_lifetime| Client {
         interface: interface.clone(),
         name_servers: name_servers.clone(),
@@ -94,7 +92,6 @@ pub(super) async fn run(
         client(0, 30).produce(&ids, Duration::from_millis(650)),
         client(0, 5).consume(Duration::from_millis(700)),
     );
-    Ok(())
 }
 
 struct Client {
@@ -211,11 +208,7 @@ impl Client {
         let open = self.connections.remove(&server);
         let connection = match open.filter(|connection| connection.closed().is_none()) {
             Some(connection) => connection,
-            None => {
-                let socket = timeout(CONNECT_TIMEOUT, self.interface.dial(server)).await;
-                let (read, write) = split(socket.ok()?.ok()?);
-                Connection::over(read, write, server, REQUEST_TIMEOUT)
-            }
+            None => connect(&self.interface, server).await.ok()?,
         };
         let response = request(&connection).await?;
         self.connections.insert(server, connection);

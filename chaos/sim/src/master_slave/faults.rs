@@ -69,7 +69,9 @@ impl World {
                 }
             }
             FaultKind::Recover(target) => {
-                for broker in self.select(target) {
+                let log = |broker: &Machine| self.site.directory(*broker)?.log();
+                let candidates = self.select(target).into_iter().chain(self.site.brokers());
+                if let Some(broker) = candidates.min_by_key(|broker| log(broker).is_none()) {
                     self.recover_on(broker, for_ms);
                 }
             }
@@ -225,7 +227,7 @@ impl World {
         let mut links = Vec::new();
         for b in others.into_iter().filter(|b| !side.contains(b)) {
             for a in &side {
-                self.site.network.cut(*a, b);
+                self.site.simulation.network.cut(*a, b);
                 links.push((*a, b));
             }
         }

@@ -2,55 +2,38 @@
 //!
 //! Both commands run to completion. Their own tests interrupt them after every disk operation.
 
-use std::future::pending;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use futures_util::future::BoxFuture;
 use quorumlog::node::recover::{self, RecoverError, Recovery};
 use quorumlog_raft::env::faulty::FaultyFiles;
-use quorumlog_raft::env::{Env, Files, Net, PeerListener, PeerStream, WriterMode};
+use quorumlog_raft::env::{Env, Files};
 use quorumlog_raft::offline::OfflineError;
 
 use super::plan::{Ending, Machine};
 use super::processes::{self, CLOCK_OFFSET_MS, ConfiguredRole};
 use super::world::{Backup, World};
-use crate::host::{DIR, SimClock};
+use crate::host::process::{DIR, env};
+use crate::host::tcp::Network;
 
 const BACKUP_DIR: &str = "/backup";
 
-/// A network on which nothing responds. All brokers are stopped during a recovery.
-struct Silent;
-
-impl Net for Silent {
-    fn listen<'a>(&'a self, _: &'a str) -> BoxFuture<'a, io::Result<Box<dyn PeerListener>>> {
-        Box::pin(pending())
-    }
-
-    fn connect<'a>(&'a self, _: &'a str) -> BoxFuture<'a, io::Result<Box<dyn PeerStream>>> {
-        Box::pin(pending())
-    }
+/// Returns the environment of a command. All brokers are stopped during a recovery, so the command
+/// gets a network on which nothing responds.
+fn offline_env(disk: &FaultyFiles) -> Env {
+    let interface = Network::new(0, 1).attach(0, [10, 0, 0, 0].into(), false);
+    env(disk.clone(), interface, Arc::new(CLOCK_OFFSET_MS.into()))
 }
 
 impl World {
-    fn offline_env(&self, disk: &FaultyFiles) -> Env {
-        let now_ms = CLOCK_OFFSET_MS + self.site.now_ms as i64;
-        Env {
-            files: Arc::new(disk.clone()),
-            net: Arc::new(Silent),
-            clock: Arc::new(SimClock(Arc::new(now_ms.into()))),
-            writer: WriterMode::Task,
-        }
-    }
-
     /// Backs up a broker, which may be running. Does nothing if the broker has no complete log.
     pub(super) fn back_up(&mut self, broker: Machine) {
         let Some(directory) = self.site.directory(broker) else {
             return;
         };
         let (disk, log) = (directory.disk.fork(), directory.log());
-        let env = self.offline_env(&disk);
+        let env = offline_env(&disk);
         match recover::backup(&env, Path::new(DIR), Path::new(BACKUP_DIR)) {
             Ok(_) => {
                 self.counts.add("backups");
@@ -106,7 +89,7 @@ impl World {
         let (ip, role) = (self.site.servers[broker].ip, ConfiguredRole::Master);
         let name_servers = self.site.name_server_addresses();
         let config = processes::config(&self.site.plan, broker, ip, role, &name_servers);
-        let env = self.offline_env(&self.disk_of(broker));
+        let env = offline_env(&self.disk_of(broker));
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_time().start_paused(true).build();
         runtime.expect("a runtime").block_on(async {

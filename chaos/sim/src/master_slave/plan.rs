@@ -1,11 +1,14 @@
 //! Plan of a master/slave run: the mode, the sizes, and the schedule of faults and operator
 //! actions. The plan is a pure function of the seed.
+//!
+//! Rare kinds of runs are selected by the remainder of the seed instead of by chance, so every
+//! range of consecutive seeds has its share of them.
 
 use std::ops::Range;
 
 use quorumlog_chaos::rng::Rng;
 
-pub use crate::host::process::Ending;
+pub use crate::host::simulation::Ending;
 pub use crate::host::tcp::Machine;
 use crate::plan::pick;
 
@@ -20,6 +23,10 @@ pub(super) const CLIENTS: Machine = 6;
 pub struct Plan {
     /// Seed of all randomness in the run.
     pub seed: u64,
+    /// Whether the run must lose no acknowledged message and reuse no offset. Every even seed is
+    /// strict: replication is synchronous, the members are fixed, and the operator neither destroys
+    /// or copies a directory nor accepts a loss.
+    pub is_strict: bool,
     /// Acknowledgement policy in the configuration files of all brokers.
     pub mode: Mode,
     /// Start time in milliseconds of each broker that the group starts with. The first is the
@@ -145,22 +152,27 @@ pub enum FaultKind {
     /// Takes a backup of one broker.
     BackUp(Target),
     /// Recovers the group on one broker, from the latest backup if there is one. The other brokers
-    /// are emptied.
+    /// are emptied. A broker with a log is preferred to a target without one.
     Recover(Target),
 }
 
 /// Number of cases in [`Schedule::add`].
 const KINDS: usize = 14;
-/// Share of the seeds with a recovery, in percent.
-const RECOVERY_PERCENT: usize = 12;
+/// The cases of [`Schedule::add`] that a strict run may use. They exclude a new slave, because a
+/// promotion cannot know a slave that joined the lost master (`docs/limitations.md`).
+const STRICT_KINDS: [usize; 9] = [0, 1, 2, 3, 4, 5, 6, 11, 12];
 
 impl Plan {
     /// Derives the plan of `seed`, with a fault phase of `seconds` simulated seconds.
     pub fn new(seed: u64, seconds: u64) -> Plan {
         let mut rng = Rng::new(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x6d61_7374);
         let rng = &mut rng;
-        let (two, three) = (Mode::Quorum(2), Mode::Quorum(3));
-        let mode = *pick(&[Mode::Sync, two, three, Mode::Adaptive, Mode::Async], rng);
+        let is_strict = seed.is_multiple_of(2);
+        let mode = if is_strict || rng.percent(40) {
+            *pick(&[Mode::Sync, Mode::Quorum(2), Mode::Quorum(3)], rng)
+        } else {
+            *pick(&[Mode::Adaptive, Mode::Async], rng)
+        };
         let brokers = match mode {
             Mode::Quorum(total) => total,
             _ => *pick(&[2, 2, 3], rng),
@@ -168,11 +180,12 @@ impl Plan {
         let name_servers = *pick(&[1, 2], rng);
         let mut starts = |count| Vec::from_iter((0..count).map(|_| rng.below(1500) as u64));
         let (broker_starts_ms, name_server_starts_ms) = (starts(brokers), starts(name_servers));
-        // One run in ten is long enough for a master to stop waiting for its slaves.
-        let is_long = rng.percent(10);
+        // One run in eleven is long enough for a master to stop waiting for its slaves.
+        let is_long = seed.is_multiple_of(11);
         let fault_phase_ms = seconds * 1000 + if is_long { LONG_MS } else { 0 };
         Plan {
             seed,
+            is_strict,
             mode,
             broker_starts_ms,
             name_server_starts_ms,
@@ -182,49 +195,68 @@ impl Plan {
             segment_bytes: *pick(&[16 << 10, 64 << 10], rng),
             slave_reads: rng.percent(50),
             fault_phase_ms,
-            faults: Schedule::generate(rng, fault_phase_ms, is_long),
+            faults: Schedule::new(rng, is_strict).generate(seed, fault_phase_ms, is_long),
         }
     }
 }
 
+/// Time in milliseconds by which all slaves have joined a group without faults.
+const FORMED_MS: usize = 8000;
 /// Duration of a fault that outlasts the longest timeout of the protocol, in milliseconds.
 const LONG_MS: u64 = 35_000;
 
 /// Generates bursts of overlapping faults, with pauses in which the group can recover.
 struct Schedule<'a> {
     rng: &'a mut Rng,
+    is_strict: bool,
     now_ms: u64,
     faults: Vec<Fault>,
 }
 
-impl Schedule<'_> {
-    fn generate(rng: &mut Rng, end_ms: u64, is_long: bool) -> Vec<Fault> {
-        // Each seed enables a random subset of the kinds, so that rare combinations occur.
-        let mut kinds = Vec::from_iter((0..KINDS).filter(|_| rng.percent(50)));
-        kinds.extend([0, 1]);
-        let mut schedule = Schedule {
+impl<'a> Schedule<'a> {
+    fn new(rng: &'a mut Rng, is_strict: bool) -> Schedule<'a> {
+        Schedule {
             rng,
+            is_strict,
             now_ms: 0,
             faults: Vec::new(),
-        };
-        schedule.wait(4000..9000);
+        }
+    }
+
+    fn generate(mut self, seed: u64, end_ms: u64, is_long: bool) -> Vec<Fault> {
+        // Each seed enables a random subset of the kinds, so that rare combinations occur.
+        let mut kinds = Vec::from_iter((0..KINDS).filter(|_| self.rng.percent(50)));
+        kinds.extend([0, 1]);
+        kinds.retain(|kind| !self.is_strict || STRICT_KINDS.contains(kind));
+        // These seeds are odd, so none of them is strict.
+        let (has_recovery, has_backup) = (seed % 8 == 1, seed % 16 == 1);
+        // A strict run needs all of its members, and a recovery needs a log.
+        let is_formed = self.is_strict || has_recovery;
+        self.wait(if is_formed {
+            FORMED_MS..10_000
+        } else {
+            4000..9000
+        });
+        if seed.is_multiple_of(7) {
+            self.replace_a_running_master();
+        }
         if is_long {
-            schedule.restart_without_a_slave();
+            self.restart_without_a_slave();
         }
-        while schedule.now_ms < end_ms {
-            for _ in 0..=schedule.rng.below(4) {
-                let kind = *pick(&kinds, schedule.rng);
-                schedule.add(kind);
-                schedule.wait(0..2500);
+        while self.now_ms < end_ms {
+            for _ in 0..=self.rng.below(4) {
+                let kind = *pick(&kinds, self.rng);
+                self.add(kind);
+                self.wait(0..2500);
             }
-            schedule.wait(2000..8000);
+            self.wait(2000..8000);
         }
-        if schedule.rng.percent(RECOVERY_PERCENT) {
-            schedule.recoveries(end_ms as usize);
+        if has_recovery {
+            self.recoveries(end_ms as usize, has_backup);
         }
-        schedule.faults.retain(|fault| fault.at_ms < end_ms);
-        schedule.faults.sort_by_key(|fault| fault.at_ms);
-        schedule.faults
+        self.faults.retain(|fault| fault.at_ms < end_ms);
+        self.faults.sort_by_key(|fault| fault.at_ms);
+        self.faults
     }
 
     fn add(&mut self, kind: usize) {
@@ -281,7 +313,7 @@ impl Schedule<'_> {
             0 | 1 => FaultKind::Partition(Partition::FromBrokers(Target::Master)),
             2 => FaultKind::Partition(Partition::FromServers(Target::Master)),
             3 => FaultKind::Partition(Partition::Sites),
-            4 => FaultKind::Retire(Target::Master),
+            4 if !self.is_strict => FaultKind::Retire(Target::Master),
             _ => FaultKind::Down(Target::Master, self.ending()),
         };
         let for_ms = self.between(4000..20_000);
@@ -293,6 +325,16 @@ impl Schedule<'_> {
             // Leave time for the promotion, and for the old master to exceed its bound.
             self.wait(8000..11_000);
         }
+    }
+
+    /// Promotes a slave while only the name servers can inform the master of its successor.
+    fn replace_a_running_master(&mut self) {
+        let partition = Partition::FromBrokers(Target::Master);
+        self.push(16_000, FaultKind::Partition(partition));
+        self.wait(1000..3000);
+        let promotion = self.promotion();
+        self.push(0, promotion);
+        self.wait(11_000..13_000);
     }
 
     /// Restarts the master while a slave is unavailable for longer than the master waits for it.
@@ -313,12 +355,16 @@ impl Schedule<'_> {
         self.now_ms += LONG_MS;
     }
 
-    /// Adds one or two recoveries before `end_ms`. In half of the seeds they restore a backup.
-    fn recoveries(&mut self, end_ms: usize) {
+    /// Adds one or two recoveries before `end_ms`, from a backup or from a broker's directory.
+    fn recoveries(&mut self, end_ms: usize, has_backup: bool) {
         let one = |rng: &mut Rng| *pick(&[Target::Master, Target::Slave(0)], rng);
-        self.now_ms = 0;
-        self.wait(4000..end_ms / 2);
-        if self.rng.percent(50) {
+        self.now_ms = FORMED_MS as u64 - 1;
+        if has_backup {
+            // This backup precedes all faults. It is used if the later backup finds no log.
+            self.push(0, FaultKind::BackUp(Target::Master));
+        }
+        self.wait(0..end_ms / 3);
+        if has_backup {
             let target = one(self.rng);
             self.push(0, FaultKind::BackUp(target));
         }
@@ -332,8 +378,8 @@ impl Schedule<'_> {
     fn promotion(&mut self) -> FaultKind {
         FaultKind::Promote {
             slave: self.rng.below(6),
-            alone: self.rng.percent(20),
-            asynchronous: self.rng.percent(25),
+            alone: !self.is_strict && self.rng.percent(20),
+            asynchronous: !self.is_strict && self.rng.percent(25),
             demotes: self.rng.percent(60),
         }
     }
@@ -384,5 +430,35 @@ mod tests {
             kinds.extend(plan.faults.iter().map(|fault| discriminant(&fault.kind)));
         }
         assert_eq!(kinds.len(), 14);
+    }
+
+    #[test]
+    fn strict_plans_are_synchronous_and_use_every_harmless_fault_and_no_other() {
+        let plans = (0..400).map(|seed| Plan::new(seed, 40));
+        let strict: Vec<Plan> = plans.filter(|plan| plan.is_strict).collect();
+        assert_eq!(strict.len(), 200);
+        let mut kinds = HashSet::new();
+        for plan in &strict {
+            assert!(matches!(plan.mode, Mode::Sync | Mode::Quorum(_)));
+            for Fault { kind, .. } in &plan.faults {
+                let is_harmless = match kind {
+                    FaultKind::Promote {
+                        alone,
+                        asynchronous,
+                        ..
+                    } => !alone && !asynchronous,
+                    FaultKind::Down(..)
+                    | FaultKind::NameServerDown(..)
+                    | FaultKind::Partition(_)
+                    | FaultKind::SwapRoles(_)
+                    | FaultKind::Readdress(..)
+                    | FaultKind::RotateAddresses(_) => true,
+                    _ => false,
+                };
+                assert!(is_harmless, "seed {}: {kind:?}", plan.seed);
+                kinds.insert(discriminant(kind));
+            }
+        }
+        assert_eq!(kinds.len(), 7);
     }
 }

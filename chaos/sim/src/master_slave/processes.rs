@@ -1,24 +1,18 @@
 //! The processes of the master/slave simulation: `quorumlog serve` and `quorumlog namesrv`, each
-//! without its command line and its production listener.
+//! without its command line.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use quorumlog::config::{Config, NameServerConfig};
-use quorumlog::protocol::frame::Frame;
 use quorumlog::server::name_server::Service;
 use quorumlog_raft::Committed;
-use tokio::io::split;
-use tokio::sync::oneshot;
 
 use super::clients::{Observation, Observations, messages_in};
 use super::plan::{Machine, Mode, Plan};
-use crate::host::DIR;
-use crate::host::broker::serve_connection;
-use crate::host::process::{CLIENT_PORT, OnApply, SLOW_HEARTBEATS, serve};
+use crate::host::process::{ACCESS_KEYS, OnApply, SLOW_HEARTBEATS, broker_config};
 use crate::host::tcp::Interface;
 
-pub(super) const BROKER_NAME: &str = "sim";
 pub(super) const NAME_SERVER_PORT: u16 = 9876;
 pub(super) const HA_PORT: u16 = 10912;
 /// Offset of the wall clocks in milliseconds. It moves them past 2026, where offset epochs begin.
@@ -54,20 +48,13 @@ pub(super) fn config(
         Mode::Adaptive => counts(3) + "enableAutoInSyncReplicas=true\nminInSyncReplicas=1\n",
     };
     let name_servers = Vec::from_iter(name_servers.iter().map(SocketAddr::to_string));
-    let text = format!(
-        "brokerName={BROKER_NAME}\nbrokerRole={role}\nbrokerId={id}\n{policy}brokerIP1={ip}\n\
-         listenPort={CLIENT_PORT}\nhaListenPort={HA_PORT}\nnamesrvListenPort=0\nnamesrvAddr={}\n\
-         storePathRootDir={DIR}\nflushDiskType=SYNC_FLUSH\nslaveReadEnable={}\n\
-         adminWhitelist=10.0.0.0/8\n{SLOW_HEARTBEATS}",
+    let keys = format!(
+        "brokerRole={role}\nbrokerId={id}\n{policy}haListenPort={HA_PORT}\nnamesrvAddr={}\n\
+         flushDiskType=SYNC_FLUSH\nslaveReadEnable={}\n{SLOW_HEARTBEATS}",
         name_servers.join(";"),
         plan.slave_reads,
     );
-    let mut config = Config::parse(&text, "sim").expect("the generated configuration is valid");
-    // This value is below the minimum that the parser accepts.
-    config.segment_bytes = plan.segment_bytes;
-    // `deleteWhen` uses the time zone of the real machine, which would break determinism.
-    config.retention.delete_hours.clear();
-    config
+    broker_config(ip, plan.segment_bytes, &keys)
 }
 
 /// Returns the function that reports the messages in each entry that `broker` applies.
@@ -86,35 +73,10 @@ pub(super) fn observe_applied(broker: Machine, observations: Observations) -> On
 
 /// Runs a name server until its process is killed.
 pub(super) async fn name_server(interface: Interface) {
-    let keys =
-        format!("listenPort={NAME_SERVER_PORT}\npeerWhitelist=0.0.0.0/0\ntls.server.mode=disabled");
+    let keys = format!("listenPort={NAME_SERVER_PORT}\n{ACCESS_KEYS}");
     let config = NameServerConfig::parse(&keys, "namesrv.conf").expect("the keys are valid");
     let service = Arc::new(Service::new(&config).expect("the name server reads no file"));
-    let clients = serve(
-        &interface,
-        NAME_SERVER_PORT,
-        |connection, client, stream| {
-            let (answering, closing) = (service.clone(), service.clone());
-            let answer = move |frame: Frame| {
-                let (reply, replied) = oneshot::channel();
-                let is_oneway = frame.header.is_oneway();
-                let answer = answering.answer_on(connection, client, frame);
-                if !is_oneway {
-                    drop(reply.send(answer));
-                }
-                replied
-            };
-            let (read, write) = split(stream);
-            let served = serve_connection(read, write, answer);
-            async move {
-                served.await;
-                closing.connection_closed(connection);
-            }
-        },
-    );
-    tokio::select! {
-        biased;
-        error = clients => panic!("the name server's port failed: {error}"),
-        never = service.expire_brokers() => match never {},
-    }
+    let listener = interface.bind(NAME_SERVER_PORT).expect("the port is free");
+    service.serve(Box::new(listener)).await;
+    panic!("the name server's port failed");
 }

@@ -32,8 +32,19 @@ impl World {
             self.add_slave();
         }
         for attempt in 0.. {
-            if let Some(master) = self.await_service()? {
+            if let Some(master) = self.await_service(0)? {
                 return Ok(master);
+            }
+            // The operator of a strict run accepts no loss. All brokers are reachable, so only the
+            // old address of a broker that lost power and moved can block a promotion.
+            if self.site.plan.is_strict && self.advises_a_loss() {
+                self.counts.add("strict_waits_for_expiry");
+                if let Some(master) = self.await_service(EXPIRES_AFTER_MS)? {
+                    return Ok(master);
+                }
+                if self.advises_a_loss() {
+                    break;
+                }
             }
             if attempt == REMEDIES_MAX || !self.apply_remedy() {
                 break;
@@ -64,12 +75,18 @@ impl World {
     /// Returns the status reports of the brokers that run a node.
     fn reports(&self) -> Vec<(Machine, NodeReport)> {
         let report = |broker: Machine| {
-            let control = &self.site.servers[broker].process.as_ref()?.control;
+            let control = &self.site.servers[broker].process.as_ref()?.handle.control;
             let _runtime = control.runtime.get()?.enter();
-            let report = report::of_node(&control.router.get()?.node).now_or_never()?;
+            let report = report::of_node(&control.running.get()?.node).now_or_never()?;
             Some((broker, report))
         };
         self.site.brokers().filter_map(report).collect()
+    }
+
+    /// Returns whether `status` advises a promotion with `--alone`.
+    fn advises_a_loss(&self) -> bool {
+        let (_, reports): (Vec<_>, Vec<_>) = self.reports().into_iter().unzip();
+        remedy::of(&reports).is_some_and(|remedy| remedy.accepts_loss)
     }
 
     /// Does what `status` or a broker's refusal to start advises. Returns false if there is no
@@ -84,11 +101,18 @@ impl World {
         let has_conflict = reports.iter().any(|report| !report.conflicts.is_empty());
         let remedy = remedy::of(&reports);
         (self.site.trace).note(format_args!("remedy: {remedy:?}, conflict: {has_conflict}"));
+        if has_conflict && self.site.plan.is_strict {
+            // No directory was copied or destroyed, so there is nothing to discard.
+            return false;
+        }
         let mut is_applied = has_conflict && self.resolve_conflicts();
         if let Some(remedy) = remedy.filter(|_| !is_applied)
             && let Some(at) = reports.iter().position(|it| it.address == remedy.address)
         {
             self.counts.add("remedies");
+            if remedy.accepts_loss {
+                self.counts.add("remedies_with_alone");
+            }
             self.kill(brokers[at], false);
             if let Some(directory) = self.site.directory(brokers[at]) {
                 directory.request_promotion(remedy.accepts_loss);
@@ -148,12 +172,13 @@ impl World {
         !surplus.is_empty()
     }
 
-    /// Steps until one master acknowledges new messages and the consumer receives them.
-    fn await_service(&mut self) -> Result<Option<Machine>, Violation> {
+    /// Steps until one master acknowledges new messages and the consumer receives them. The time
+    /// limit is extended by `extra_ms`.
+    fn await_service(&mut self, extra_ms: u64) -> Result<Option<Machine>, Violation> {
         let since_ms = self.site.now_ms + SETTLES_WITHIN_MS;
         // If all data is gone, a new master must wait until the old brokers are no longer listed.
         let expiry_ms = if self.has_data() { 0 } else { EXPIRES_AFTER_MS };
-        let late_ms = self.site.now_ms + SERVES_WITHIN_MS + expiry_ms;
+        let late_ms = self.site.now_ms + SERVES_WITHIN_MS + expiry_ms + extra_ms;
         while self.site.now_ms < late_ms {
             self.step()?;
             if let Some((master, _)) = self.checker.serving_master(since_ms)
@@ -169,9 +194,8 @@ impl World {
         let server = &self.site.servers[broker];
         let log = self.site.directory(broker).and_then(|it| it.log());
         let log = log.map(|log| (log.name, log.node, log.terms.last().copied(), log.members));
-        let router = (server.process.as_ref()).and_then(|process| process.control.router.get());
-        let state = match router {
-            Some(router) => format!("{:?}", router.node.cluster.group.view().borrow().role),
+        let state = match self.site.running(broker) {
+            Some(running) => format!("{:?}", running.group.view().borrow().role),
             None if server.process.is_some() => "starting".to_string(),
             None => format!("refused: {:?}", server.refusal),
         };

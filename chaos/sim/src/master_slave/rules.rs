@@ -35,6 +35,32 @@ pub(super) enum Exception {
     SecondLog,
 }
 
+impl Exception {
+    /// Returns the counter of the seeds in which the exception excuses a loss.
+    pub fn loss_counter(self) -> String {
+        format!("seeds_lost_{}", self.name())
+    }
+
+    /// Returns the counter of the seeds in which the exception excuses a reused offset.
+    pub fn reuse_counter(self) -> String {
+        format!("seeds_reused_{}", self.name())
+    }
+
+    /// Returns the name of the exception in coverage counters.
+    pub fn name(self) -> &'static str {
+        match self {
+            Exception::Wiped => "wiped",
+            Exception::LostMaster => "lost_master",
+            Exception::JoinedLostMaster => "joined_lost_master",
+            Exception::CopiedDirectory => "copied_directory",
+            Exception::Timeout => "timeout",
+            Exception::Alone => "alone",
+            Exception::Recovered => "recovered",
+            Exception::SecondLog => "second_log",
+        }
+    }
+}
+
 /// Relation of a directory to a broker that becomes master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Standing {

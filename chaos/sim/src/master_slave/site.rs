@@ -9,21 +9,19 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use quorumlog::node::role::RoleFiles;
 use quorumlog_chaos::offline::{self, Kind};
 use quorumlog_raft::NodeId;
 use quorumlog_raft::env::faulty::FaultyFiles;
 use quorumlog_raft::env::{Env, Files};
 use quorumlog_raft::log::identity_in;
-use turmoil::Sim;
 
 use super::clients::{self, MessageId, Observations, messages_in};
 use super::plan::{BROKERS, CLIENTS, Ending, Machine, Mode, NAME_SERVERS, Plan};
 use super::processes::{self, CLOCK_OFFSET_MS, ConfiguredRole, NAME_SERVER_PORT};
-use crate::host::DIR;
-use crate::host::process::{BrokerProcess, Control, Launcher, new_sim};
-use crate::host::tcp::Network;
+use crate::host::broker::NodeHandles;
+use crate::host::process::{BrokerProcess, DIR};
+use crate::host::simulation::{self, Simulation};
 use crate::trace::Trace;
 
 /// Index of a data directory in [`Site::directories`].
@@ -102,7 +100,6 @@ pub(super) struct Server {
     pub process: Option<Process>,
     /// The error with which the previous process refused to start.
     pub refusal: Option<String>,
-    launcher: Launcher,
 }
 
 /// A running process.
@@ -111,16 +108,13 @@ pub(super) struct Process {
     pub ip: IpAddr,
     pub role: ConfiguredRole,
     pub alone: bool,
-    /// Set once the process has begun to end: the way, and the latest time of a power loss.
-    pub ending: Option<(Ending, u64)>,
-    pub control: Arc<Control>,
+    pub handle: simulation::Process,
 }
 
 /// All machines of a run, and the network between them.
 pub(super) struct Site {
     pub plan: Plan,
-    pub sim: Sim<'static>,
-    pub network: Network,
+    pub simulation: Simulation,
     /// The brokers and the name servers, indexed by [`Machine`].
     pub servers: Vec<Server>,
     /// All directories that have ever existed.
@@ -143,8 +137,7 @@ impl Site {
     /// Creates the machines. Only the clients are running.
     pub fn new(plan: Plan, trace: Arc<Trace>) -> Site {
         let mut site = Site {
-            network: Network::new(plan.seed, plan.latency_max_ms),
-            sim: new_sim(plan.seed, plan.step_ms),
+            simulation: Simulation::new(plan.seed, plan.latency_max_ms),
             plan,
             servers: Vec::new(),
             directories: Vec::new(),
@@ -153,8 +146,8 @@ impl Site {
             now_ms: 0,
             next_address: 0,
         };
-        for machine in BROKERS.chain(NAME_SERVERS) {
-            site.add_machine(machine);
+        for _ in BROKERS.chain(NAME_SERVERS) {
+            site.add_machine();
         }
         for (machine, start_ms) in BROKERS.zip(site.plan.broker_starts_ms.clone()) {
             site.replace_directory(machine, None);
@@ -165,14 +158,14 @@ impl Site {
             site.servers[machine].start_ms = Some(*start_ms);
         }
         let ip = site.new_address();
-        let interface = site.network.attach(CLIENTS, ip, false);
+        let interface = site.simulation.network.attach(CLIENTS, ip, false);
         let name_servers = site.name_server_addresses();
         let clients = clients::run(interface, name_servers, site.observations.clone());
-        site.sim.client("clients", clients);
+        site.simulation.scheduler.spawn(clients);
         site
     }
 
-    fn add_machine(&mut self, machine: Machine) {
+    fn add_machine(&mut self) {
         let server = Server {
             ip: self.new_address(),
             directory: None,
@@ -181,7 +174,6 @@ impl Site {
             start_ms: None,
             process: None,
             refusal: None,
-            launcher: Launcher::new(&mut self.sim, machine, name(machine)),
         };
         self.servers.push(server);
     }
@@ -229,15 +221,26 @@ impl Site {
             || matches!(self.plan.mode, Mode::Adaptive | Mode::Async)
     }
 
+    /// Returns the handles of the node that runs on `machine`, once it has started.
+    pub fn running(&self, machine: Machine) -> Option<&NodeHandles> {
+        self.servers[machine].process.as_ref()?.handle.running()
+    }
+
+    /// Returns the time since which the link between two machines has worked, or `None` if it is
+    /// cut.
+    pub fn link_since(&self, a: Machine, b: Machine) -> Option<u64> {
+        self.simulation.network.link_since(a, b)
+    }
+
     /// Returns the start time of a machine's process, unless the process is ending.
     pub fn up_since(&self, machine: Machine) -> Option<u64> {
         let process = self.servers[machine].process.as_ref()?;
-        process.ending.is_none().then_some(process.started_ms)
+        (!process.handle.is_ending()).then_some(process.started_ms)
     }
 
     /// Returns the time since which the process on `to` has been reachable from the machine `from`.
     pub fn reachable_since(&self, from: Machine, to: Machine) -> Option<u64> {
-        Some(self.up_since(to)?.max(self.network.link_since(from, to)?))
+        Some(self.up_since(to)?.max(self.link_since(from, to)?))
     }
 
     /// Returns the time since which one name server has been reachable from both machines.
@@ -262,24 +265,25 @@ impl Site {
         {
             return false;
         }
-        let control = Arc::new(Control::default());
-        let interface = (self.network).attach(machine, ip, BROKERS.contains(&machine));
-        let program = match self.directory(machine) {
+        let handle = match self.directory(machine) {
             Some(directory) => {
                 let name_servers = self.name_server_addresses();
-                let process = BrokerProcess {
+                let broker = BrokerProcess {
                     config: processes::config(&self.plan, machine, ip, role, &name_servers),
                     alone,
+                    repairs: false,
+                    cache_bytes: None,
                     disk: directory.disk.clone(),
-                    interface,
-                    control: control.clone(),
                     // No two machines have exactly the same time.
                     clock_offset: Arc::new((CLOCK_OFFSET_MS + machine as i64).into()),
                     on_apply: processes::observe_applied(machine, self.observations.clone()),
                 };
-                process.run().boxed_local()
+                self.simulation.start_broker(machine, broker)
             }
-            None => processes::name_server(interface).boxed_local(),
+            None => {
+                let interface = self.simulation.network.attach(machine, ip, false);
+                (self.simulation).start(machine, processes::name_server(interface))
+            }
         };
         let server = &mut self.servers[machine];
         let details = server.directory.map(|directory| {
@@ -288,51 +292,28 @@ impl Site {
         });
         let (name, details) = (name(machine), details.unwrap_or_default());
         (self.trace).note(format_args!("{name} starts at {ip}{details}"));
-        server.launcher.start(&mut self.sim, program);
         (server.start_ms, server.alone) = (None, false);
         server.process = Some(Process {
             started_ms: self.now_ms,
             ip,
             role,
             alone,
-            ending: None,
-            control,
+            handle,
         });
         true
     }
 
-    /// Begins to end the process of a machine. [`Site::has_ended`] reports when it is over.
+    /// Begins to end the process of a machine, if it has one.
     pub fn begin_ending(&mut self, machine: Machine, ending: Ending) {
-        let disk = self.directory(machine).map(|it| it.disk.clone());
-        let Some(process) = &mut self.servers[machine].process else {
-            return;
-        };
-        if process.ending.is_some() {
-            return;
+        if let Some(process) = &mut self.servers[machine].process {
+            process.handle.begin_ending(ending);
         }
-        let latest_ms = (process.control).begin_ending(ending, disk.as_ref(), self.now_ms);
-        process.ending = Some((ending, latest_ms));
-    }
-
-    /// Returns whether a machine has a process that must be removed.
-    pub fn has_ended(&self, machine: Machine) -> bool {
-        self.servers[machine]
-            .process
-            .as_ref()
-            .is_some_and(|process| {
-                process.control.exit.get().is_some()
-                    || process
-                        .ending
-                        .is_some_and(|(_, latest)| latest <= self.now_ms)
-                    || self.directory(machine).is_some_and(|it| it.disk.is_off())
-            })
     }
 
     /// Destroys the process of a machine, with or without a power loss.
     pub fn remove_process(&mut self, machine: Machine, loses_power: bool) {
-        let disk = self.directory(machine).map(|it| it.disk.clone());
-        let server = &mut self.servers[machine];
-        (server.launcher).destroy(&mut self.sim, &self.network, disk.as_ref(), loses_power);
-        server.process = None;
+        if let Some(process) = self.servers[machine].process.take() {
+            self.simulation.destroy(process.handle, loses_power);
+        }
     }
 }

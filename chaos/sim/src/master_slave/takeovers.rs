@@ -5,12 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumlog_raft::Role;
-
 use super::plan::{BROKERS, Machine};
 use super::processes::HA_PORT;
 use super::rules::{Exception, Replica, Standing, Takeover};
 use super::site::{DirectoryId, Log, Site, name};
+use crate::host::broker::NodeHandles;
 
 /// A replica counts as reachable once it has been reachable for this long, in milliseconds. That
 /// gives it time to start, to register, and to retry both once.
@@ -39,7 +38,7 @@ impl Takeovers {
     /// Updates the state after a step.
     pub fn observe(&mut self, site: &Site) {
         for broker in BROKERS {
-            let term = leader_term(site, broker);
+            let term = site.running(broker).and_then(NodeHandles::leader_term);
             if term != self.leading.get(&broker).map(|index| self.all[*index].term) {
                 if self.leading.remove(&broker).is_some() {
                     (site.trace).note(format_args!("{} no longer leads", name(broker)));
@@ -70,14 +69,14 @@ impl Takeovers {
         in_touch.retain(|index| {
             let master = self.all[*index].broker;
             let stays = self.leading.get(&master) == Some(index)
-                && site.network.link_since(slave, master).is_some();
+                && site.link_since(slave, master).is_some();
             if !stays {
                 lost.insert(*index);
             }
             stays
         });
         for (master, index) in self.leading.iter().filter(|(master, _)| **master != slave) {
-            if site.network.link_since(slave, *master).is_some() {
+            if site.link_since(slave, *master).is_some() {
                 in_touch.insert(*index);
             }
             let connected_since = || {
@@ -182,13 +181,6 @@ fn are_copies(site: &Site, a: DirectoryId, b: DirectoryId) -> bool {
 /// Returns whether a condition that has held `since` a time has lasted for `duration_ms`.
 pub(super) fn has_lasted(site: &Site, since: Option<u64>, duration_ms: u64) -> bool {
     since.is_some_and(|since| since + duration_ms <= site.now_ms)
-}
-
-fn leader_term(site: &Site, broker: Machine) -> Option<u64> {
-    let process = site.servers[broker].process.as_ref()?;
-    let view = process.control.router.get()?.node.cluster.group.view();
-    let view = view.borrow();
-    (view.role == Role::Leader).then_some(view.term)
 }
 
 /// Returns the replicas of `log` as the broker `candidate` finds them, before any exception.

@@ -10,15 +10,13 @@ use quorumlog_raft::env::faulty::FaultyFiles;
 
 use super::check::Checker;
 use super::clients::MessageId;
-use super::plan::{Ending, Machine, Plan};
+use super::plan::{Machine, Plan};
 use super::processes::ConfiguredRole;
 use super::site::{Site, name};
-use crate::check::step::{Verdict, violated};
+use crate::check::step::{Verdict, step_processes, violated};
 use crate::counts::Counters;
-use crate::host::DIR;
-use crate::host::process::Exit;
+use crate::host::process::{DIR, Exit};
 use crate::trace::Trace;
-use crate::world::step_hosts;
 
 /// Delay in milliseconds before a broker that refused to start is started again, as by systemd.
 const RETRY_START_AFTER_MS: u64 = 3000;
@@ -51,11 +49,10 @@ pub(super) struct World {
 
 impl World {
     pub fn new(plan: Plan, trace: Arc<Trace>) -> World {
-        quorumlog_raft::env::random::seed_this_thread(plan.seed ^ 0x0072_6166_7400);
         World {
             rng: Rng::new(plan.seed),
+            checker: Checker::new(plan.is_strict),
             site: Site::new(plan, trace),
-            checker: Checker::default(),
             counts: Counters::default(),
             cuts: Vec::new(),
             backup: None,
@@ -68,30 +65,28 @@ impl World {
         for cut in self.cuts.extract_if(.., |cut| cut.until_ms <= now_ms) {
             (self.site.trace).note(format_args!("partition ends: {:?}", cut.links));
             for (a, b) in cut.links {
-                self.site.network.restore(a, b);
+                self.site.simulation.network.restore(a, b);
             }
         }
         for machine in 0..self.site.servers.len() {
-            if self.site.has_ended(machine) {
-                self.reap(machine)?;
-            }
+            self.reap_if_ended(machine)?;
             self.site.start_if_due(machine);
             self.count_if_blocked(machine);
         }
         self.site.now_ms += self.site.plan.step_ms;
-        self.site.network.advance(self.site.now_ms);
-        step_hosts(&mut self.site.sim, &self.site.trace)?;
+        step_processes(&mut self.site.simulation, self.site.plan.step_ms)?;
         self.checker.step(&self.site, &mut self.counts)
     }
 
     /// Removes a process that has ended, and schedules a restart if the process exited by itself.
-    fn reap(&mut self, machine: Machine) -> Verdict {
+    fn reap_if_ended(&mut self, machine: Machine) -> Verdict {
         let server = &mut self.site.servers[machine];
-        let Some(process) = &server.process else {
+        let process = server.process.as_ref().map(|process| &process.handle);
+        let Some(process) = process.filter(|process| process.has_ended()) else {
             return Ok(());
         };
-        let loses_power = matches!(process.ending, Some((Ending::PowerLoss(_), _)));
-        let exit = process.control.exit.get().filter(|_| !loses_power);
+        let loses_power = process.loses_power();
+        let exit = process.exit().filter(|_| !loses_power);
         let mut restart_after_ms = None;
         match exit.cloned() {
             Some(Exit::Failed(why)) => {
@@ -122,7 +117,7 @@ impl World {
         let Some(process) = &self.site.servers[machine].process else {
             return;
         };
-        let loses_power = loses_power || matches!(process.ending, Some((Ending::PowerLoss(_), _)));
+        let loses_power = loses_power || process.handle.loses_power();
         let how = if loses_power { "loses power" } else { "exits" };
         (self.site.trace).note(format_args!("{} {how}", name(machine)));
         self.checker.takeovers.process_ends(&self.site, machine);
@@ -146,6 +141,7 @@ impl World {
 
     /// Returns the counters, completed by those that are known only at the end.
     pub fn into_counts(mut self) -> Counters {
+        self.site.trace.note_traffic(&self.site.simulation.network);
         let copies = Path::new(DIR).join("cut");
         let directories = self.site.directories.iter();
         let truncated = directories.filter(|it| it.disk.exists(&copies).unwrap_or(false));

@@ -1,14 +1,15 @@
 //! Starts and ends the faults of a plan.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::{Event, Process, RESTART_AFTER_MS, World, lost_files};
-use crate::host::{RESERVE, host_name, leader};
-use crate::plan::{CLIENTS, Fault, FaultKind, Node};
+use super::{Event, RESTART_AFTER_MS, State, World, lost_files};
+use crate::host::simulation::Ending;
+use crate::host::tcp::Machine;
+use crate::host::voter::{RESERVE, leader};
+use crate::plan::{Fault, FaultKind, Node};
 
-impl World<'_> {
+impl World {
     pub(super) fn begin(&mut self, number: usize) {
         let Fault { for_ms, kind, .. } = self.plan.faults[number].clone();
         self.trace
@@ -18,7 +19,7 @@ impl World<'_> {
             FaultKind::Crash(nodes) => {
                 for node in self.running_among(nodes) {
                     self.counts.crashes += 1;
-                    self.kill_process(&self.host(node));
+                    self.kill_process(node);
                     self.at(end_ms, Event::Restart(node));
                 }
             }
@@ -26,29 +27,30 @@ impl World<'_> {
                 for node in self.running_among(nodes) {
                     self.host(node).disk.cut_after(operations);
                     let latest_ms = end_ms;
-                    self.processes
-                        .insert(node, Process::LosingPower { latest_ms });
+                    self.states.insert(node, State::LosingPower { latest_ms });
                     self.at(end_ms + RESTART_AFTER_MS, Event::Restart(node));
                 }
             }
             FaultKind::Stop(node) => {
-                if self.up(node) {
+                if self.up(node)
+                    && let Some(process) = &mut self.hosts[node as usize - 1].process
+                {
+                    process.begin_ending(Ending::Stop);
                     self.counts.stops += 1;
-                    self.processes.insert(node, Process::Stopping);
-                    self.host(node).stop.notify_one();
+                    self.states.insert(node, State::Stopping);
                     self.at(end_ms + 1000, Event::Restart(node));
                 }
             }
-            FaultKind::Cut(_) | FaultKind::Hold(..) => {
-                match kind {
-                    FaultKind::Cut(_) => self.counts.partitions += 1,
-                    _ => self.counts.holds += 1,
-                }
-                self.network.insert(number);
-                self.apply_network();
+            FaultKind::Cut(links) => {
+                self.counts.partitions += 1;
+                self.cut(number, links);
+            }
+            FaultKind::Hold(a, b) => {
+                self.counts.holds += 1;
+                self.cut(number, vec![(a, b), (b, a)]);
             }
             FaultKind::IsolateLeader => self.isolate_leader(number),
-            FaultKind::Latency(ms) => self.sim.set_max_message_latency(Duration::from_millis(ms)),
+            FaultKind::Latency(ms) => self.latency_max_ms = ms,
             FaultKind::ClockJump(node, ms) => {
                 self.counts.clock_jumps += 1;
                 self.host(node)
@@ -70,11 +72,11 @@ impl World<'_> {
             }
             FaultKind::Lose(node, file) => {
                 self.counts.disk_faults += 1;
-                let host = self.host(node);
-                lost_files::inject(&host, file);
+                let host = &mut self.hosts[node as usize - 1];
+                lost_files::inject(host, file);
                 // A node that is down has already been recorded with its files intact.
-                if host.process().running.is_none() {
-                    self.checker.on_process_exit(&host);
+                if host.running().is_none() {
+                    self.checker.on_process_exit(host);
                 }
             }
             FaultKind::Fail(node, op, skip) => {
@@ -106,30 +108,20 @@ impl World<'_> {
             "leader n{node} is isolated, clock rates {:?}",
             self.clocks.rates()
         ));
-        self.stranded.insert(number, node);
-        self.apply_network();
-        self.reset(&self.plan.links_of(node, 1));
+        let links = self.plan.links_of(node, 1);
+        self.reset(&links);
+        self.cut(number, links);
     }
 
     /// Reverts a network or disk fault. Restarts of nodes are scheduled separately.
     pub(super) fn end(&mut self, number: usize) {
         match self.plan.faults[number].kind.clone() {
-            FaultKind::Cut(_) | FaultKind::Hold(..) => {
-                self.trace.note(format_args!("end {number}"));
-                self.network.remove(&number);
-                self.apply_network();
-                if let FaultKind::Cut(pairs) = &self.plan.faults[number].kind {
-                    self.reset(pairs);
-                }
+            FaultKind::Cut(_) | FaultKind::IsolateLeader => {
+                let links = self.restore(number);
+                self.reset(&links);
             }
-            FaultKind::IsolateLeader => {
-                self.trace.note(format_args!("end {number}"));
-                if let Some(node) = self.stranded.remove(&number) {
-                    self.apply_network();
-                    self.reset(&self.plan.links_of(node, 1));
-                }
-            }
-            FaultKind::Latency(_) => self.sim.set_max_message_latency(self.plan.latency.1),
+            FaultKind::Hold(..) => drop(self.restore(number)),
+            FaultKind::Latency(_) => self.latency_max_ms = self.plan.latency_max_ms,
             FaultKind::NearlyFull(node) | FaultKind::Full(node) => {
                 self.host(node).disk.set_free(None);
                 self.host(node).disk.set_full(false);
@@ -143,55 +135,32 @@ impl World<'_> {
         }
     }
 
-    /// Sets the state of every link according to the active network faults.
-    fn apply_network(&mut self) {
-        let mut cuts = BTreeSet::new();
-        let mut holds = BTreeSet::new();
-        for number in &self.network {
-            match &self.plan.faults[*number].kind {
-                FaultKind::Cut(pairs) => cuts.extend(pairs.iter().copied()),
-                FaultKind::Hold(a, b) => {
-                    holds.insert((*a.min(b), *a.max(b)));
-                }
-                _ => {}
-            }
+    /// Blocks the `(from, to)` directions in `links` for the fault `number`.
+    fn cut(&mut self, number: usize, links: Vec<(Node, Node)>) {
+        for (from, to) in &links {
+            (self.simulation.network).cut_one_way(*from as Machine, *to as Machine);
         }
-        for node in self.stranded.values() {
-            cuts.extend(self.plan.links_of(*node, 1));
-        }
-        self.cuts = cuts;
-        let nodes = CLIENTS..=self.plan.nodes;
-        for a in nodes.clone() {
-            for b in nodes.clone().filter(|b| *b > a) {
-                let (left, right) = (host_name(a), host_name(b));
-                if holds.contains(&(a, b)) {
-                    if self.held.insert((a, b)) {
-                        self.sim.hold(left, right);
-                    }
-                    continue;
-                }
-                if self.held.remove(&(a, b)) {
-                    self.sim.release(left.as_str(), right.as_str());
-                }
-                for (from, to, cut) in [
-                    (&left, &right, self.cuts.contains(&(a, b))),
-                    (&right, &left, self.cuts.contains(&(b, a))),
-                ] {
-                    if cut {
-                        self.sim.partition_oneway(from.as_str(), to.as_str());
-                    } else {
-                        self.sim.repair_oneway(from.as_str(), to.as_str());
-                    }
-                }
-            }
-        }
+        self.cuts.insert(number, links);
+        self.has_changed = true;
     }
 
-    /// Resets the peer connections on links that may have dropped messages.
-    fn reset(&self, pairs: &[(Node, Node)]) {
-        for (a, b) in pairs.iter().filter(|(a, b)| *a != CLIENTS && *b != CLIENTS) {
-            let ip = |node: Node| self.host(node).ip();
-            self.hosts[0].connections.reset(ip(*a), ip(*b));
+    /// Restores and returns the directions that the fault `number` still blocks.
+    fn restore(&mut self, number: usize) -> Vec<(Node, Node)> {
+        let Some(links) = self.cuts.remove(&number) else {
+            return Vec::new();
+        };
+        self.trace.note(format_args!("end {number}"));
+        for (from, to) in &links {
+            (self.simulation.network).restore_one_way(*from as Machine, *to as Machine);
+        }
+        self.has_changed = true;
+        links
+    }
+
+    /// Resets the connections on `links`, and discards their data in flight.
+    fn reset(&self, links: &[(Node, Node)]) {
+        for (a, b) in links {
+            self.simulation.network.reset(*a as Machine, *b as Machine);
         }
     }
 
@@ -201,11 +170,11 @@ impl World<'_> {
         for number in 0..self.plan.faults.len() {
             self.end(number);
         }
-        for host in self.hosts.clone() {
-            if let Process::LosingPower { .. } = self.processes[&host.node] {
-                self.cut_power(&host);
+        for node in 1..=self.plan.nodes {
+            if let State::LosingPower { .. } = self.states[&node] {
+                self.cut_power(node);
             }
-            host.disk.forget_failure();
+            self.host(node).disk.forget_failure();
         }
         self.due.clear();
         for node in 1..=self.plan.nodes {

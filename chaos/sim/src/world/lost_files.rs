@@ -4,14 +4,15 @@ use std::path::Path;
 
 use quorumlog_raft::env::faulty::FaultyFiles;
 
-use crate::host::{DIR, Host};
+use crate::host::process::DIR;
+use crate::host::voter::Host;
 use crate::plan::LostFile;
 
 /// Applies the fault to a host's disk, if the file exists. The host keeps a copy of its disk from
 /// before the fault, because the node was right to acknowledge what it had stored by then.
-pub(super) fn inject(host: &Host, file: LostFile) {
+pub(super) fn inject(host: &mut Host, file: LostFile) {
     let disk = &host.disk;
-    host.before_losses().push(disk.fork());
+    host.before_losses.push(disk.fork());
     let dir = Path::new(DIR).join("log");
     let names = disk.durable_names(&dir).into_iter();
     let names = names.filter(|name| name.ends_with(".seg"));

@@ -14,31 +14,17 @@ use crate::plan::Node;
 /// paired with itself.
 pub(crate) type Connectivity = BTreeSet<(Node, Node)>;
 
-/// Computes the connectivity of the nodes in `up`. `cuts` lists the directions that drop messages,
-/// and `held` lists the pairs whose messages are delayed.
-pub(crate) fn connectivity(
-    up: &[Node],
-    cuts: &BTreeSet<(Node, Node)>,
-    held: &BTreeSet<(Node, Node)>,
-) -> Connectivity {
-    let mut connectivity = Connectivity::new();
-    for a in up {
-        for b in up {
-            let apart = [(*a, *b), (*b, *a)]
-                .iter()
-                .any(|pair| cuts.contains(pair) || held.contains(pair));
-            if !apart {
-                connectivity.insert((*a, *b));
-            }
-        }
-    }
-    connectivity
+/// Computes the connectivity of the nodes in `up`. `is_linked` returns whether the link between two
+/// nodes works in both directions.
+pub(crate) fn connectivity(up: &[Node], is_linked: impl Fn(Node, Node) -> bool) -> Connectivity {
+    let pairs = up.iter().flat_map(|a| up.iter().map(|b| (*a, *b)));
+    pairs.filter(|(a, b)| is_linked(*a, *b)).collect()
 }
 
 /// Returns the connectivity of a group without faults.
 pub(crate) fn fully_connected(nodes: u64) -> Connectivity {
     let up: Vec<Node> = (1..=nodes).collect();
-    connectivity(&up, &BTreeSet::new(), &BTreeSet::new())
+    connectivity(&up, |_, _| true)
 }
 
 /// Returns whether some node reaches a majority, counting itself.
@@ -55,30 +41,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_majority_needs_running_nodes_and_links_in_both_directions() {
-        let none = BTreeSet::new;
-        for (up, cuts, held, majority) in [
-            (vec![1, 2, 3], none(), none(), true),
-            (vec![1, 2], none(), none(), true),
-            (vec![2], none(), none(), false),
-            (vec![], none(), none(), false),
-            // A one-way partition or a held link disconnects the pair.
-            (vec![1, 2], [(2, 1)].into(), none(), false),
-            (vec![1, 2], none(), [(1, 2)].into(), false),
+    fn a_majority_needs_running_nodes_and_working_links() {
+        for (up, cuts, majority) in [
+            (vec![1, 2, 3], vec![], true),
+            (vec![1, 2], vec![], true),
+            (vec![2], vec![], false),
+            (vec![], vec![], false),
+            (vec![1, 2], vec![(1, 2)], false),
             // In a bridge partition, the node in the middle reaches a majority.
-            (vec![1, 2, 3], [(1, 3), (3, 1)].into(), none(), true),
-            (
-                vec![1, 2, 3],
-                [(1, 2), (2, 3), (3, 1)].into(),
-                none(),
-                false,
-            ),
+            (vec![1, 2, 3], vec![(1, 3)], true),
+            (vec![1, 2, 3], vec![(1, 2), (2, 3), (1, 3)], false),
             // Partitions between clients and nodes do not affect the quorum.
-            (vec![1, 2], [(0, 1), (1, 0)].into(), none(), true),
+            (vec![1, 2], vec![(0, 1)], true),
         ] {
-            let connectivity = connectivity(&up, &cuts, &held);
-            let case = format!("{up:?} {cuts:?} {held:?}");
-            assert_eq!(has_majority(&connectivity, 3), majority, "{case}");
+            let connectivity = connectivity(&up, |a, b| !cuts.contains(&(a.min(b), a.max(b))));
+            assert_eq!(has_majority(&connectivity, 3), majority, "{up:?} {cuts:?}");
         }
         let pairs = fully_connected(3);
         assert!(has_majority(&pairs, 5));

@@ -1,31 +1,35 @@
 //! Simulation driver. It steps the hosts, injects the planned faults, and checks the safety
 //! invariants after every step. It then heals all faults and checks that the group recovers.
 
+mod clocks;
 mod faults;
 mod lost_files;
 mod majority;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
+use futures_util::FutureExt;
 use quorumlog_chaos::history::QUORUM_LOSS;
-use turmoil::Sim;
+use quorumlog_chaos::rng::Rng;
 
+use self::clocks::Clocks;
 use self::majority::Connectivity;
-use crate::check::step::{StepChecker, Verdict, Violation, violated};
+use crate::check::step::{StepChecker, Verdict, Violation, step_processes, violated};
 use crate::check::{disks, end_of_run};
 use crate::clients::{self, Signals};
 use crate::counts::Counts;
 use crate::delayed;
-use crate::host::clocks::Clocks;
-use crate::host::{self, Host, host_name};
-use crate::plan::{CLIENTS, Node, Plan};
+use crate::host::process::Exit;
+use crate::host::simulation::Simulation;
+use crate::host::tcp::Machine;
+use crate::host::voter::{Host, clients_interface, host_name};
+use crate::plan::{Node, Plan};
 use crate::trace::Trace;
 
-/// Simulated time per step.
-pub(crate) const TICK: Duration = Duration::from_millis(1);
+/// Simulated milliseconds per step.
+const STEP_MS: u64 = 1;
 /// Delay in milliseconds before a node that exited without being killed is restarted.
 const RESTART_AFTER_MS: u64 = 300;
 /// A healed group must acknowledge this many sends within `SERVES_WITHIN_MS` milliseconds.
@@ -55,7 +59,7 @@ enum Event {
 
 /// State of a node's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Process {
+enum State {
     Up,
     /// The power fails when the disk has completed its remaining operations, or at `latest_ms`.
     LosingPower {
@@ -65,25 +69,26 @@ enum Process {
     Down,
 }
 
-struct World<'a> {
+struct World {
     plan: Arc<Plan>,
-    sim: Sim<'a>,
-    hosts: Vec<Arc<Host>>,
+    /// Dropped before `hosts`, which must outlive their processes.
+    simulation: Simulation,
+    hosts: Vec<Host>,
     trace: Arc<Trace>,
     signals: Arc<Signals>,
     checker: StepChecker,
-    processes: BTreeMap<Node, Process>,
+    states: BTreeMap<Node, State>,
     due: BTreeMap<(u64, u64), Event>,
     due_number: u64,
-    /// Active network faults, by index in the plan.
-    network: BTreeSet<usize>,
-    held: BTreeSet<(Node, Node)>,
-    /// `(from, to)` directions in which messages are dropped.
-    cuts: BTreeSet<(Node, Node)>,
+    /// The blocked `(from, to)` directions of each active network fault, by its index in the plan.
+    cuts: BTreeMap<usize, Vec<(Node, Node)>>,
     connectivity: Connectivity,
+    /// Whether a link or a process has changed since `connectivity` was computed.
+    has_changed: bool,
+    /// Current maximum latency of a network message, in milliseconds.
+    latency_max_ms: usize,
+    latency_rng: Rng,
     clocks: Clocks,
-    /// Isolated leaders, by index of the fault in the plan.
-    stranded: BTreeMap<usize, Node>,
     counts: Counts,
     now_ms: u64,
 }
@@ -95,6 +100,7 @@ pub fn run(plan: Plan, trace: Arc<Trace>) -> Outcome {
     if let Err(violation) = &verdict {
         world.trace.note(format_args!("violation: {violation:?}"));
     }
+    world.trace.note_traffic(&world.simulation.network);
     world.counts.simulated_ms = world.now_ms;
     world.counts.entries = world.checker.entries() as u64;
     world.counts.pulled = world.signals.pulled.load(Ordering::Relaxed);
@@ -104,43 +110,48 @@ pub fn run(plan: Plan, trace: Arc<Trace>) -> Outcome {
     }
 }
 
-impl World<'_> {
+impl World {
     fn new(plan: Plan, trace: Arc<Trace>) -> Self {
-        quorumlog_raft::env::random::seed_this_thread(plan.seed ^ 0x0072_6166_7400);
-        let mut sim = turmoil::Builder::new()
-            .rng_seed(plan.seed)
-            .tick_duration(TICK)
-            .simulation_duration(Duration::from_secs(1 << 30))
-            .min_message_latency(plan.latency.0)
-            .max_message_latency(plan.latency.1)
-            .tcp_capacity(1024)
-            .build();
+        let mut simulation = Simulation::new(plan.seed, plan.latency_max_ms);
         let plan = Arc::new(plan);
-        let hosts = host::add_nodes(&mut sim, &plan, &trace);
+        let hosts: Vec<Host> = (1..=plan.nodes)
+            .map(|node| Host::new(&plan, node))
+            .collect();
         let signals = Arc::new(Signals::default());
-        let nodes: Vec<_> = hosts.iter().map(|host| host.address()).collect();
-        sim.client("later", delayed::send(nodes.clone(), signals.clone()));
-        let load = clients::run(plan.clone(), nodes, trace.clone(), signals.clone());
-        sim.client(host_name(CLIENTS), load);
+        let nodes: Vec<_> = hosts.iter().map(Host::address).collect();
+        let interface = clients_interface(&simulation);
+        let delayed = delayed::send(interface.clone(), nodes.clone(), signals.clone());
+        let load = clients::run(
+            interface,
+            plan.clone(),
+            nodes,
+            trace.clone(),
+            signals.clone(),
+        );
+        simulation.scheduler.spawn(async {
+            tokio::task::spawn_local(delayed);
+            load.await;
+        });
         let mut world = World {
-            sim,
+            simulation,
             hosts,
+            checker: StepChecker::new(trace.recorder.clone()),
             trace,
             signals,
-            checker: StepChecker::default(),
-            processes: (1..=plan.nodes).map(|node| (node, Process::Up)).collect(),
+            states: (1..=plan.nodes).map(|node| (node, State::Down)).collect(),
             due: BTreeMap::new(),
             due_number: 0,
-            network: BTreeSet::new(),
-            held: BTreeSet::new(),
-            cuts: BTreeSet::new(),
+            cuts: BTreeMap::new(),
             connectivity: majority::fully_connected(plan.nodes),
+            has_changed: false,
+            latency_max_ms: plan.latency_max_ms,
+            latency_rng: Rng::new(!plan.seed),
             clocks: Clocks::new(&plan.clock_rates),
-            stranded: BTreeMap::new(),
             counts: Counts::default(),
             now_ms: 0,
             plan: plan.clone(),
         };
+        (1..=plan.nodes).for_each(|node| world.restart(node));
         for (number, fault) in plan.faults.iter().enumerate() {
             world.at(fault.at_ms, Event::Begin(number));
         }
@@ -178,13 +189,13 @@ impl World<'_> {
         let late = self.now_ms + CONVERGES_WITHIN_MS;
         while let Err(why) = self.converged() {
             if self.now_ms > late {
-                let states: Vec<String> = self.hosts.iter().map(|host| state_of(host)).collect();
+                let states: Vec<String> = self.hosts.iter().map(state_of).collect();
                 let evidence = format!("{why}; {states:?}");
                 return violated("I-20 all nodes converge without new writes", evidence);
             }
             self.step()?;
         }
-        if let Some(running) = &self.hosts[0].process().running {
+        if let Some(running) = self.hosts[0].running() {
             delayed::check(running, &self.signals, self.checker.has_stepped_back)?;
         }
         end_of_run::check(&self.plan, &self.hosts, &self.trace, &mut self.counts)
@@ -196,7 +207,7 @@ impl World<'_> {
         let (goal, late) = (acknowledged(self) + fresh, self.now_ms + within_ms);
         while acknowledged(self) < goal {
             if self.now_ms > late {
-                let states: Vec<String> = self.hosts.iter().map(|host| state_of(host)).collect();
+                let states: Vec<String> = self.hosts.iter().map(state_of).collect();
                 let missing = goal - acknowledged(self);
                 let evidence = format!("{missing} of {fresh} acknowledgements missing: {states:?}");
                 return violated(what, evidence);
@@ -209,20 +220,14 @@ impl World<'_> {
     /// Succeeds if all nodes are up and have applied the same complete log. The error describes the
     /// difference.
     fn converged(&self) -> Result<(), String> {
-        use futures_util::FutureExt;
         let mut states = Vec::new();
         for host in &self.hosts {
-            let running = host.process().running.clone();
+            let running = host.running();
             let status = running.and_then(|running| running.group.status().now_or_never());
             let Some(status) = status else {
                 return Err(format!("n{} is not up", host.node));
             };
-            if !host
-                .process()
-                .running
-                .as_ref()
-                .is_some_and(delayed::is_done)
-            {
+            if !running.is_some_and(delayed::is_done) {
                 return Err(format!("n{} has undelivered delayed messages", host.node));
             }
             disks::has_all_segments(host)?;
@@ -237,7 +242,7 @@ impl World<'_> {
     }
 
     fn step(&mut self) -> Verdict {
-        self.now_ms += TICK.as_millis() as u64;
+        self.now_ms += STEP_MS;
         while let Some(entry) = self.due.first_entry() {
             if entry.key().0 > self.now_ms {
                 break;
@@ -248,9 +253,19 @@ impl World<'_> {
                 Event::Restart(node) => self.restart(node),
             }
         }
-        self.record_quorum_loss();
-        self.clocks.step(&self.hosts);
-        step_hosts(&mut self.sim, &self.trace)?;
+        if std::mem::take(&mut self.has_changed) {
+            self.record_quorum_loss();
+        }
+        for host in &self.hosts {
+            if let Some(process) = &host.process {
+                let drift = self.clocks.drift(host.node);
+                self.simulation.scheduler.advance_clock(process.id, drift);
+            }
+        }
+        // A random limit for each step makes most messages fast and a few of them slow.
+        let limit_ms = 1 + self.latency_rng.below(self.latency_max_ms);
+        self.simulation.network.set_latency(limit_ms);
+        step_processes(&mut self.simulation, STEP_MS)?;
         self.checker.check(&self.hosts)?;
         self.reap_processes()
     }
@@ -258,9 +273,10 @@ impl World<'_> {
     /// Records the start and end of quorum loss in the history. Must be called after the step's
     /// faults are applied and before any host runs.
     fn record_quorum_loss(&mut self) {
-        let runs = |node: &Node| self.processes[node] != Process::Down;
+        let runs = |node: &Node| self.states[node] != State::Down;
         let up: Vec<Node> = (1..=self.plan.nodes).filter(runs).collect();
-        let now = majority::connectivity(&up, &self.cuts, &self.held);
+        let link = |a, b| (self.simulation.network).link_since(a as Machine, b as Machine);
+        let now = majority::connectivity(&up, |a, b| link(a, b).is_some());
         if now == self.connectivity {
             return;
         }
@@ -280,114 +296,92 @@ impl World<'_> {
 
     /// Takes down the hosts whose power has failed or whose process has exited.
     fn reap_processes(&mut self) -> Verdict {
-        for host in self.hosts.clone() {
-            let node = host.node;
-            let ended = host.process().ended.clone();
-            match self.processes[&node] {
-                Process::Down => {}
-                Process::LosingPower { latest_ms } => {
-                    if host.disk.is_off() || self.now_ms >= latest_ms || ended.is_some() {
-                        self.cut_power(&host);
-                    }
+        for node in 1..=self.plan.nodes {
+            let Some(process) = &self.host(node).process else {
+                continue;
+            };
+            if let State::LosingPower { latest_ms } = self.states[&node] {
+                if process.has_ended() || self.now_ms >= latest_ms {
+                    self.cut_power(node);
                 }
-                Process::Up | Process::Stopping => match ended {
-                    None => {}
-                    Some((_, true)) => {
-                        if self.up(node) {
-                            self.counts.snapshots += 1;
-                            self.at(self.now_ms + RESTART_AFTER_MS, Event::Restart(node));
-                        }
-                        self.kill_process(&host);
-                    }
-                    Some((why, false)) if host.disk_explains(&why) => {
-                        self.counts.ended_by_disk += 1;
-                        self.trace
-                            .note(format_args!("n{node} exited after a disk error: {why}"));
-                        self.cut_power(&host);
-                        self.at(self.now_ms + RESTART_AFTER_MS, Event::Restart(node));
-                    }
-                    Some((why, false)) => {
-                        return violated(
-                            "I-22 a node exits only after a disk error",
-                            format!("n{node}: {why}"),
-                        );
-                    }
-                },
+            } else if let Some(exit) = process.exit().cloned() {
+                self.reap(node, exit)?;
             }
         }
         Ok(())
     }
 
-    fn cut_power(&mut self, host: &Arc<Host>) {
+    /// Removes a process that has exited, and schedules a restart if no fault has stopped it.
+    fn reap(&mut self, node: Node, exit: Exit) -> Verdict {
+        self.trace.note(format_args!("n{node} exits: {exit:?}"));
+        match &exit {
+            Exit::Stopped | Exit::Restart(_) => {
+                if self.up(node) {
+                    self.counts.snapshots += 1;
+                    self.at(self.now_ms + RESTART_AFTER_MS, Event::Restart(node));
+                }
+                self.kill_process(node);
+            }
+            Exit::Refused(why) | Exit::Failed(why) => {
+                if !self.host(node).disk_explains(why) {
+                    let evidence = format!("n{node}: {exit:?}");
+                    return violated("I-22 a node exits only after a disk error", evidence);
+                }
+                self.counts.ended_by_disk += 1;
+                self.cut_power(node);
+                self.at(self.now_ms + RESTART_AFTER_MS, Event::Restart(node));
+            }
+        }
+        Ok(())
+    }
+
+    fn cut_power(&mut self, node: Node) {
         self.counts.power_losses += 1;
-        self.trace.note(format_args!("n{} loses power", host.node));
-        self.checker.on_process_exit(host);
-        host.disk.power_cycle();
-        self.remove(host);
+        self.trace.note(format_args!("n{node} loses power"));
+        self.destroy(node, true);
     }
 
-    fn kill_process(&mut self, host: &Arc<Host>) {
-        self.trace.note(format_args!("n{} is killed", host.node));
-        self.checker.on_process_exit(host);
-        host.disk.crash();
-        self.remove(host);
+    fn kill_process(&mut self, node: Node) {
+        self.trace.note(format_args!("n{node} is killed"));
+        self.destroy(node, false);
     }
 
-    /// Destroys the host's tasks. The caller has already invalidated the process's file handles, so
-    /// destructors cannot change the disk.
-    fn remove(&mut self, host: &Arc<Host>) {
-        self.sim.crash(host_name(host.node));
-        let mut seen = host.process();
-        let running = seen.running.take();
-        seen.runtime = None;
-        seen.applied.clear();
-        seen.ended = None;
-        drop(seen);
-        drop(running);
-        self.processes.insert(host.node, Process::Down);
+    fn destroy(&mut self, node: Node, loses_power: bool) {
+        let host = &mut self.hosts[node as usize - 1];
+        self.checker.on_process_exit(host);
+        let process = host.process.take().expect("the node is not down");
+        self.simulation.destroy(process, loses_power);
+        self.states.insert(node, State::Down);
+        self.has_changed = true;
     }
 
     fn restart(&mut self, node: Node) {
-        match self.processes[&node] {
-            Process::Down => {
-                self.processes.insert(node, Process::Up);
-                self.sim.bounce(host_name(node));
+        match self.states[&node] {
+            State::Down => {
+                self.trace.recorder.boot(&host_name(node));
+                self.hosts[node as usize - 1].start(&mut self.simulation, &self.plan);
+                self.states.insert(node, State::Up);
+                self.has_changed = true;
             }
-            Process::Up => {}
+            State::Up => {}
             // The previous process has not exited yet.
-            Process::Stopping | Process::LosingPower { .. } => {
+            State::Stopping | State::LosingPower { .. } => {
                 self.at(self.now_ms + RESTART_AFTER_MS, Event::Restart(node));
             }
         }
     }
 
-    fn host(&self, node: Node) -> Arc<Host> {
-        self.hosts[node as usize - 1].clone()
+    fn host(&self, node: Node) -> &Host {
+        &self.hosts[node as usize - 1]
     }
 
     fn up(&self, node: Node) -> bool {
-        self.processes[&node] == Process::Up
-    }
-}
-
-/// Runs every host for one step, and reports a panic or a failed host as a violation.
-pub(crate) fn step_hosts(sim: &mut Sim<'_>, trace: &Trace) -> Verdict {
-    let stepped = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| sim.step()));
-    trace.tick(sim.elapsed());
-    match stepped {
-        Ok(Ok(_)) => Ok(()),
-        Ok(Err(error)) => violated("I-22 no host fails", error.to_string()),
-        Err(_) => violated(
-            "I-22 nothing panics",
-            crate::panics::take().unwrap_or_default(),
-        ),
+        self.states[&node] == State::Up
     }
 }
 
 fn state_of(host: &Host) -> String {
-    use futures_util::FutureExt;
-    let running = host.process().running.clone();
-    match running.and_then(|running| running.group.status().now_or_never()) {
+    match (host.running()).and_then(|running| running.group.status().now_or_never()) {
         Some(status) => format!("{status:?}"),
         None => format!("n{} is not up", host.node),
     }

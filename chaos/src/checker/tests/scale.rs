@@ -1,5 +1,4 @@
-//! Measures the checker's memory use on a long history. Run it with `cargo test -p quorumlog-chaos
-//! --release -- --ignored --nocapture five_million`.
+//! Checks the checker's memory use on a long history. The test needs about 5 GiB of memory.
 
 use crate::checker::{Options, check};
 use crate::history::sample::{drain, drained, event, got, send, stored};
@@ -31,7 +30,7 @@ fn mib(name: &str) -> u64 {
 }
 
 #[test]
-#[ignore = "takes gigabytes; measured by hand"]
+#[ignore]
 fn five_million_events_are_checked_in_bounded_memory() {
     let events = long(2_500_000);
     let (count, before) = (events.len(), mib("VmRSS:"));

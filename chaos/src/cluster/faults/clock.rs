@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::cluster::{ClusterError, Launch};
+use crate::simulator;
 
 /// Path of the thread-safe library in Debian's `libfaketime` package.
 const LIBRARY: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
@@ -24,9 +25,11 @@ impl WallClock {
     ///
     /// Fails if libfaketime is missing, or if the control file cannot be written.
     pub fn create(path: &Path) -> Result<WallClock, ClusterError> {
-        fs_err::metadata(LIBRARY).map_err(ClusterError::io(format!(
-            "{LIBRARY} (install the package faketime)"
-        )))?;
+        // A simulator reads the control file itself.
+        if simulator::installed().is_none() {
+            let what = format!("{LIBRARY} (install the package faketime)");
+            fs_err::metadata(LIBRARY).map_err(ClusterError::io(what))?;
+        }
         let clock = WallClock {
             path: path.to_owned(),
             written: AtomicU64::new(0),

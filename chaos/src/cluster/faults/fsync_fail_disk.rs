@@ -11,19 +11,37 @@ use crate::cluster::host::tool;
 /// The apparent size of the file system, in bytes.
 const IMAGE_BYTES: u64 = 300 << 20;
 
+/// The way in which ext4 writes cached pages to blocks that were never written. In both modes, the
+/// page cache keeps the data of a failed write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Writeback {
+    /// The default, `dioread_nolock`. Once the pages of a failed write have left the cache, Linux
+    /// 7.3 fails every read of their blocks with EIO, until the next mount.
+    Default,
+    /// The mount option `dioread_lock`. The blocks of a failed write read as zeros.
+    DioreadLock,
+}
+
 /// The disk, mounted at [`FsyncFailDisk::path`] and unmounted on drop.
 #[derive(Debug)]
 pub struct FsyncFailDisk {
     backing: PathBuf,
     mount: PathBuf,
+    writeback: Writeback,
 }
 
 impl FsyncFailDisk {
     /// Creates the disk under `dir`. `real_bytes` is the capacity of the backing tmpfs.
-    pub fn create(dir: &Path, name: &str, real_bytes: u64) -> Result<FsyncFailDisk, ClusterError> {
+    pub fn create(
+        dir: &Path,
+        name: &str,
+        real_bytes: u64,
+        writeback: Writeback,
+    ) -> Result<FsyncFailDisk, ClusterError> {
         let disk = FsyncFailDisk {
             backing: dir.join(format!("{name}.tmpfs")),
             mount: dir.join(name),
+            writeback,
         };
         for path in [&disk.backing, &disk.mount] {
             fs_err::create_dir_all(path)?;
@@ -54,9 +72,10 @@ impl FsyncFailDisk {
             fs_err::write(&longest, "4").map_err(ClusterError::io(longest))
         };
         let image = self.backing.join("img");
-        // With the default, `dioread_nolock`, Linux 7.3 fails every read of a block whose first
-        // write has failed, until the next mount. The page cache would then hide nothing.
-        let options = "-o errors=continue,dioread_lock";
+        let options = match self.writeback {
+            Writeback::Default => "-o errors=continue",
+            Writeback::DioreadLock => "-o errors=continue,dioread_lock",
+        };
         mount_image(&image, "", page_wise, options, &self.mount)
     }
 

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{owner, usage};
+use crate::simulator::{self, SimulatedProcess};
 
 /// The environment variable that names the process that started a server. Leftover cleanup uses it
 /// to find paused servers, which cannot notice that their parent has exited.
@@ -31,7 +32,12 @@ pub(in crate::cluster) fn without_inherited_keys(command: &mut Command) -> &mut 
 }
 
 /// A running broker or name server. Dropping it kills the process and waits for the exit.
-pub struct ServerProcess(Child);
+pub struct ServerProcess(Process);
+
+enum Process {
+    Real(Child),
+    Simulated(Box<dyn SimulatedProcess>),
+}
 
 impl ServerProcess {
     /// Starts `command` and appends its output to the file `log`.
@@ -45,18 +51,25 @@ impl ServerProcess {
     pub fn spawn(command: &mut Command, log: &Path) -> io::Result<ServerProcess> {
         let mut options = fs_err::OpenOptions::new();
         let log = options.create(true).append(true).open(log)?.into_file();
+        if let Some(simulator) = simulator::installed() {
+            let process = simulator.spawn(command, log);
+            return Ok(ServerProcess(Process::Simulated(process)));
+        }
         without_inherited_keys(command)
             .env(OWNER, owner::name("node"))
             .stdin(Stdio::piped())
             .stdout(log.try_clone()?)
             .stderr(log)
             .spawn()
-            .map(ServerProcess)
+            .map(|child| ServerProcess(Process::Real(child)))
     }
 
-    /// Returns the process id.
+    /// Returns the process id, or 0 for a simulated process.
     pub fn id(&self) -> u32 {
-        self.0.id()
+        match &self.0 {
+            Process::Real(child) => child.id(),
+            Process::Simulated(_) => 0,
+        }
     }
 
     /// Sends a signal. Do not call this after the exit status was returned: the id may be reused.
@@ -65,7 +78,11 @@ impl ServerProcess {
     ///
     /// Returns the error of `kill(2)`.
     pub fn signal(&self, signal: Signal) -> io::Result<()> {
-        Ok(kill_process(Pid::from_child(&self.0), signal)?)
+        match &self.0 {
+            Process::Real(child) => kill_process(Pid::from_child(child), signal)?,
+            Process::Simulated(process) => process.signal(signal),
+        }
+        Ok(())
     }
 
     /// Sends SIGSTOP and blocks until no thread of the process is running.
@@ -75,6 +92,9 @@ impl ServerProcess {
     /// Fails if the process is gone or is still running after two seconds.
     pub fn pause(&self) -> io::Result<()> {
         self.signal(Signal::STOP)?;
+        if let Process::Simulated(_) = self.0 {
+            return Ok(());
+        }
         // All threads keep running until one thread is scheduled and handles the signal.
         let started = Instant::now();
         while !usage::is_stopped(self.id()).map_err(io::Error::other)? {
@@ -92,19 +112,27 @@ impl ServerProcess {
     ///
     /// Returns the error of `waitpid(2)`.
     pub fn try_wait(&mut self) -> io::Result<Option<ExitStatus>> {
-        self.0.try_wait()
+        match &mut self.0 {
+            Process::Real(child) => child.try_wait(),
+            Process::Simulated(process) => Ok(process.status()),
+        }
     }
 
-    /// Blocks until the process exits, and returns its exit status.
+    /// Blocks until a killed process exits, and returns its exit status.
     pub(crate) fn wait(&mut self) -> io::Result<ExitStatus> {
-        self.0.wait()
+        match &mut self.0 {
+            Process::Real(child) => child.wait(),
+            Process::Simulated(process) => process.status().ok_or(io::ErrorKind::WouldBlock.into()),
+        }
     }
 }
 
 impl Drop for ServerProcess {
     fn drop(&mut self) {
-        // Both calls fail only if the process has already exited.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        match &mut self.0 {
+            // Both calls fail only if the process has already exited.
+            Process::Real(child) => drop((child.kill(), child.wait())),
+            Process::Simulated(process) => process.signal(Signal::KILL),
+        }
     }
 }

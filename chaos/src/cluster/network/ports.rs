@@ -7,8 +7,12 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::cluster::ClusterError;
+use crate::simulator;
 
 const FIRST: u32 = 12_000;
+/// First port of a simulated machine. Offline commands such as `quorumlog recover` probe the ports
+/// of its nodes on the real machine, and must not find the nodes of another test there.
+const FIRST_SIMULATED: u32 = 10_000;
 const BLOCKS: u32 = 2_000;
 /// Number of ports below a node's first port that are reserved too, because the node listens there
 /// for the VIP channel.
@@ -20,12 +24,17 @@ static GIVEN: AtomicU32 = AtomicU32::new(0);
 /// Returns the first of eight free ports. Each process starts its search at a different block, so
 /// that concurrent test runs rarely collide.
 pub fn block() -> Result<u16, ClusterError> {
-    let start = start();
+    // A simulated machine has its own ports, and must get the same ones in every run.
+    let is_simulated = simulator::installed().is_some();
+    let (first, start) = match is_simulated {
+        true => (FIRST_SIMULATED, 0),
+        false => (FIRST, start()),
+    };
     for _ in 0..BLOCKS {
         let number = (start + GIVEN.fetch_add(1, Ordering::Relaxed)) % BLOCKS;
-        let base = FIRST + number * u32::from(BLOCK);
+        let base = first + number * u32::from(BLOCK);
         let base = u16::try_from(base).unwrap_or(u16::MAX - BLOCK);
-        if (base..base + BLOCK).all(is_free) {
+        if is_simulated || (base..base + BLOCK).all(is_free) {
             return Ok(base + BELOW);
         }
     }

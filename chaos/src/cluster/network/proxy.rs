@@ -42,6 +42,10 @@ impl Proxy {
         let listener = TcpListener::bind(listen)
             .await
             .map_err(ClusterError::io(format!("a proxy at {listen}")))?;
+        Ok(Proxy::over(listener, to, seed))
+    }
+
+    fn over(listener: TcpListener, to: SocketAddr, seed: u64) -> Proxy {
         let shared = Arc::new(Shared {
             armed: AtomicU64::new(0),
             flipped: AtomicU64::new(0),
@@ -50,10 +54,10 @@ impl Proxy {
         });
         let mut task = JoinSet::new();
         task.spawn(accept(listener, to, Arc::clone(&shared)));
-        Ok(Proxy {
+        Proxy {
             shared,
             _task: task,
-        })
+        }
     }
 
     /// Flips one bit of the next large enough chunk, in either direction.
@@ -142,10 +146,9 @@ mod tests {
     async fn each_request_flips_exactly_one_bit() {
         let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let to = server.local_addr().unwrap();
-        let free = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let listen = free.local_addr().unwrap();
-        drop(free);
-        let proxy = Proxy::start(listen, to, 1).await.unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listen = listener.local_addr().unwrap();
+        let proxy = Proxy::over(listener, to, 1);
         let mut client = TcpStream::connect(listen).await.unwrap();
         let (mut peer, _) = server.accept().await.unwrap();
         for (orders, wrong_bits) in [(0, 0), (1, 1)] {

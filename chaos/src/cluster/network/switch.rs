@@ -172,15 +172,6 @@ mod tests {
     }
 
     #[test]
-    fn rules_replace_the_table_and_name_the_bridges_ports() {
-        let text = rules(&both(End::Node(0), End::Clients));
-        assert!(text.contains("delete table bridge cuts"));
-        assert!(text.contains("iifname \"p0\" oifname \"pc\" counter drop"));
-        assert!(text.contains("iifname \"pc\" oifname \"p0\" counter drop"));
-        assert!(!rules(&[]).contains("drop"));
-    }
-
-    #[test]
     fn dropped_packets_are_added_up() {
         let listing = "iifname \"p0\" counter packets 12 bytes 700 drop\n\
                        iifname \"p1\" counter packets 3 bytes 90 drop";

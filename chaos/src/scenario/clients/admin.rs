@@ -1,4 +1,4 @@
-//! Malicious admin requests (R8): commands that would modify or reveal files, and names that are
+//! Malicious admin requests (R8): commands that would modify files, and names that are
 //! file paths.
 
 use super::neighbour::Neighbour;
@@ -19,10 +19,15 @@ pub async fn malicious_commands(run: &mut Run) -> Result {
     let before = foreign_files(run)?;
 
     let fault = run.fault("malicious-commands", format!("n{leader}"));
+    for (port, address) in [
+        ("broker", run.cluster[leader].address),
+        ("name server", run.cluster[leader].name_server),
+    ] {
+        let stranger = connect_as_stranger(address).await?;
+        require_no_administration(run, &stranger, port, &target).await;
+    }
+    // Even an administrator must not be able to use these names.
     let broker = run.cluster.connect(leader).await?;
-    require_no_administration(run, &broker, "broker", &target).await;
-    let name_server = run.cluster.connect_name_server(leader).await?;
-    require_no_administration(run, &name_server, "name server", &target).await;
     paths_as_names(run, &broker, &target).await;
     system_topics(run, &broker).await;
     drop(fault);
@@ -37,18 +42,24 @@ pub async fn malicious_commands(run: &mut Run) -> Result {
     neighbour.end(run).await
 }
 
-/// RocketMQ admin request codes that an unauthorized client must not be able to run.
+/// Opens a connection without admin rights. A loopback client has those rights, unless its PROXY
+/// header names another machine.
+async fn connect_as_stranger(to: SocketAddr) -> Result<Connection> {
+    let (read, mut write) = TcpStream::connect(to).await?.into_split();
+    let header = format!("PROXY TCP4 203.0.113.9 {} 40000 {}\r\n", to.ip(), to.port());
+    write.write_all(header.as_bytes()).await?;
+    Ok(Connection::over(read, write, to, CLIENT_LIMIT))
+}
+
+/// RocketMQ admin request codes that are restricted or not supported.
 const COMMANDS: &[(i32, &str)] = &[
     (25, "update the broker's configuration"),
-    (26, "get the broker's configuration"),
     (43, "get all consumer offsets"),
     (45, "get all delay offsets"),
     (100, "put a name server's key"),
-    (101, "get a name server's key"),
     (103, "register a broker"),
     (104, "unregister a broker"),
     (200, "update a subscription group"),
-    (201, "get all subscription groups"),
     (205, "wipe a broker's write permission"),
     (207, "delete a subscription group"),
     (220, "reset a client's offsets"),
@@ -56,7 +67,6 @@ const COMMANDS: &[(i32, &str)] = &[
     (306, "clean expired queues"),
     (316, "clean unused topics"),
     (318, "update the name server's configuration"),
-    (319, "get the name server's configuration"),
     (329, "delete expired log files"),
     (901, "notify of a new minimum broker id"),
     (1001, "controller: alter the in-sync set"),

@@ -87,10 +87,11 @@ async fn rejoin(run: &mut Run, leader: usize, old: &Connection) -> Result {
     let begun = Instant::now();
     run.cluster.spawn(follower)?;
     let goal = view(old).await?.committed;
+    let goal = goal.ok_or_else(|| invalid("the leader reports no commit index"))?;
     let cluster = &run.cluster;
     wait_until(PROGRESS_TIMEOUT, async || {
         match cluster.view(follower).await {
-            Some(view) if view.applied >= goal => Ok(()),
+            Some(view) if view.applied >= Some(goal) => Ok(()),
             _ => Err(format!(
                 "n{follower} does not catch up while clients take descriptors"
             )),

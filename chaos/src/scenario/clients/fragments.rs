@@ -16,13 +16,13 @@ pub async fn one_byte_fragments(run: &mut Run) -> Result {
     let neighbour = Neighbour::start(run, leader).await?;
     let fault = run.fault("one-byte-fragments", format!("n{leader}"));
     let dials: [Dial; 2] = [
-        |to, within| Box::pin(connect(to, within, HeaderKind::Json)),
-        |to, within| Box::pin(connect(to, within, HeaderKind::Binary)),
+        Arc::new(|to, within| Box::pin(connect(to, within, HeaderKind::Json))),
+        Arc::new(|to, within| Box::pin(connect(to, within, HeaderKind::Binary))),
     ];
     let clients = (0..CONNECTIONS).map(async |id| {
         let environment = Environment {
             recorder: Arc::clone(&run.recorder),
-            dial: dials[id % 2],
+            dial: dials[id % 2].clone(),
         };
         let node = [run.cluster[leader].node()];
         let actor = format!("fragments{id}");

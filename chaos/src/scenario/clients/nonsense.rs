@@ -3,9 +3,9 @@
 
 use futures_util::stream::{self, StreamExt as _};
 
-use super::malformed::{self, Malformed};
 use super::neighbour::{Neighbour, bounded_growth};
 use crate::scenario::prelude::*;
+use crate::wire::malformed::{self, Malformed};
 use crate::wire::{Reaction, poke};
 
 const CONCURRENCY: usize = 16;

@@ -164,9 +164,11 @@ pub async fn orderly(run: &mut Run) -> Result {
                 .filter(|offset| *offset < end),
         );
         kill_leader(run).await?;
-        counts.early += usize::from(is_granted(
-            &ask(&follower(run).await?, lock(code::LOCK, other)).await?,
-        ));
+        let contested = ask(&follower(run).await?, lock(code::LOCK, other)).await?;
+        run.require(contested.reply.code == code::SUCCESS, || {
+            format!("a lock request failed: {:?}", contested.reply)
+        });
+        counts.early += usize::from(is_granted(&contested));
         let commit = Frame::request(code::UPDATE_OFFSET)
             .with("consumerGroup", GROUP)
             .with("topic", TOPIC);

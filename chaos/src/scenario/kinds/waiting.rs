@@ -60,18 +60,21 @@ impl Reader {
         Reader { got, _task: task }
     }
 
-    /// Waits for `messages` distinct messages. Messages that do not arrive in time later count as
-    /// lost.
-    async fn wait_for(&mut self, messages: usize) {
+    /// Waits for `messages` distinct messages. A timeout is recorded as a finding, because a later
+    /// leader could still deliver the messages.
+    async fn wait_for(&mut self, run: &mut Run, messages: usize) {
         let enough = self.got.wait_for(|got| {
             BTreeSet::from_iter(got.iter().map(|(_, record)| record.key())).len() >= messages
         });
-        drop(tokio::time::timeout(PROGRESS_TIMEOUT, enough).await);
+        let arrived = tokio::time::timeout(PROGRESS_TIMEOUT, enough).await;
+        run.require_in_time(matches!(arrived, Ok(Ok(_))), || {
+            format!("fewer than {messages} messages arrived within {PROGRESS_TIMEOUT:?}")
+        });
     }
 
     async fn judge(mut self, run: &mut Run, expected: &Expected, sent: &[Answered]) -> Result {
         let wanted = expected.iter().flatten().count();
-        self.wait_for(wanted).await;
+        self.wait_for(run, wanted).await;
         // The next leader must not redeliver any message.
         kill_leader(run).await?;
         sleep(secs(2)).await;
@@ -107,7 +110,7 @@ impl Reader {
             ));
         }
         kill_leader(run).await?;
-        self.wait_for(1).await;
+        self.wait_for(run, 1).await;
         kill_leader(run).await
     }
 }
@@ -162,11 +165,11 @@ pub async fn retries(run: &mut Run) -> Result {
     start(run, with_one_level(run)).await?;
     let mut first = Reader::start(run, TOPIC);
     all_with_kill(run, sends(|message| message)).await?;
-    first.wait_for(MESSAGES).await;
+    first.wait_for(run, MESSAGES).await;
     let mut second = Reader::start(run, &format!("%RETRY%{GROUP}"));
     let sent_back = all_with_kill(run, send_back(&first)?).await?;
     second.kill_before_and_while_due(run).await?;
-    second.wait_for(MESSAGES).await;
+    second.wait_for(run, MESSAGES).await;
     let dead_letters = Reader::start(run, &format!("%DLQ%{GROUP}"));
     let given_up = all_with_kill(run, send_back(&second)?).await?;
     second

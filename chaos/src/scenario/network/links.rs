@@ -117,6 +117,8 @@ pub async fn thin_link(run: &mut Run) -> Result {
         });
         run.network()?.heal()?;
         run.end(thin).await?;
+        // The follower's backlog must not use up the leader's bandwidth in the next round.
+        run.catches_up(victim, PROGRESS_TIMEOUT).await?;
     }
     Ok(())
 }

@@ -10,38 +10,51 @@ use crate::scenario::prelude::*;
 
 /// How long a route may still name a former leader.
 const ROUTES_AGREE_WITHIN: Duration = secs(10);
-/// Time allowed for closing a connection after a corrupt or invalid frame.
+/// Time allowed for closing a connection after a corrupt frame.
 const CUT_OFF_WITHIN: Duration = secs(10);
+/// Time allowed for closing a connection after an invalid request. It must be below the 5 s after
+/// which a node closes any silent connection.
+const REJECTED_WITHIN: Duration = secs(3);
 
 pub async fn strangers(run: &mut Run) -> Result {
     run.start_loaded(run.setup(), 200).await?;
     for at in 0..3 {
         strangers::require_refusals(run, at).await;
-        nonsense(run, at).await;
+        nonsense(run, at).await?;
         run.wait_acknowledged_within(20, RECOVERS_WITHIN).await?;
     }
     Ok(())
 }
 
-/// Completes a valid handshake as an existing member, sends an invalid request, and requires the
-/// node to close the connection.
-async fn nonsense(run: &mut Run, at: usize) {
+/// Kills a member, completes a valid handshake in its place, sends an invalid request, and requires
+/// the node to close the connection.
+async fn nonsense(run: &mut Run, at: usize) -> Result {
     let _fault = run.fault("stranger", "nonsense");
-    let hello = strangers::member(at).frame();
-    let (answer, stream) = call(run.cluster[at].peer, &hello).await;
-    let Some(mut stream) = stream else {
-        run.require(false, || format!("n{at} answered a member with {answer:?}"));
-        return;
+    let (member, to) = (strangers::member(at), run.cluster[at].peer);
+    run.cluster.kill(&[usize::from(member.from) - 1])?;
+    let hello = member.frame();
+    // The node rejects the id until it has noticed the end of the member's connection.
+    let open = async || {
+        let (answer, stream) = call(to, &hello).await;
+        stream.ok_or(answer)
+    };
+    let mut stream = match retry(REJECTED_WITHIN, ms(20), open).await {
+        Ok(stream) => stream,
+        Err(answer) => {
+            run.require(false, || format!("n{at} answered a member with {answer:?}"));
+            return Ok(run.cluster.restart_dead().await?);
+        }
     };
     let mut body = [0; 200];
     run.rng.fill(&mut body);
     // The frame type is an append, but the payload is random.
     let sent = stream.write_all(&frame(21, &body)).await;
     let mut rest = Vec::new();
-    let closed = tokio::time::timeout(CUT_OFF_WITHIN, stream.read_to_end(&mut rest)).await;
+    let closed = tokio::time::timeout(REJECTED_WITHIN, stream.read_to_end(&mut rest)).await;
     run.require(sent.is_err() || closed.is_ok(), || {
         format!("n{at} kept the connection of a peer that sent an invalid request")
     });
+    Ok(run.cluster.restart_dead().await?)
 }
 
 pub async fn other_groups_node(run: &mut Run) -> Result {

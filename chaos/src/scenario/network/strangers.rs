@@ -20,10 +20,11 @@ pub fn member(at: usize) -> Hello<'static> {
 }
 
 /// Returns well-formed hellos with a wrong identity, which the node must reject explicitly.
-fn wrong_hellos(at: usize) -> [(&'static str, Hello<'static>); 5] {
+fn wrong_hellos(at: usize) -> [(&'static str, Hello<'static>); 6] {
     let right = member(at);
     let (group, version) = ("other-group", VERSION + 1);
     [
+        ("a second process of a running member", member(at)),
         ("a node of another group", Hello { group, ..right }),
         ("another version", Hello { version, ..right }),
         ("a hello for another node", Hello { to: 99, ..right }),

@@ -63,7 +63,10 @@ pub async fn jumps(run: &mut Run) -> Result {
     });
     let records = records(run, TOPIC).await?;
     let times = records.iter().map(|record| record.store_ms);
-    let span = times.clone().max().unwrap_or(0) - times.min().unwrap_or(0);
+    let (Some(earliest), Some(latest)) = (times.clone().min(), times.max()) else {
+        return Err(violated("the leader returned no messages"));
+    };
+    let span = latest - earliest;
     run.require(span < HOUR.as_millis() as i64, || {
         format!("the stored times jumped, too: they span {span} ms")
     });

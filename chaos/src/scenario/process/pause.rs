@@ -2,7 +2,7 @@
 //! short pauses of the leader. A pause simulates a suspended virtual machine.
 
 use crate::scenario::prelude::*;
-use crate::scenario::refusal::{LEASE, without_majority};
+use crate::scenario::refusal::without_majority;
 use crate::workload::group;
 
 /// Length of a pause, in milliseconds, after which another node is certainly the leader.
@@ -47,8 +47,7 @@ pub async fn majority_pause(run: &mut Run) -> Result {
     run.start_loaded(run.setup(), 200).await?;
     let leader = run.cluster.leader().await?;
     let followers = Fault::Pause(run.cluster.followers().await?);
-    let time = CLIENT_LIMIT + LEASE;
-    without_majority(run, followers, &[leader], time).await?;
+    without_majority(run, followers, &[leader], secs(5)).await?;
     Ok(())
 }
 

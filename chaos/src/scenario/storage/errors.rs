@@ -4,11 +4,11 @@
 
 use super::readback::{read_all, read_back};
 use super::{
-    DIRECT_IO, exits_with_error, kill_one, may_exit, small_segments, start, start_large,
+    DIRECT_IO, exits_with_error, kill_one, may_exit, note_loss, small_segments, start_large,
     start_on_disks, wait_segments, wipe,
 };
 use crate::cluster::disk::DiskHome;
-use crate::cluster::fsync_fail_disk::FsyncFailDisk;
+use crate::cluster::fsync_fail_disk::{FsyncFailDisk, Writeback};
 use crate::cluster::tool;
 use crate::scenario::prelude::*;
 
@@ -29,7 +29,9 @@ async fn node(run: &mut Run, leads: bool) -> Result<usize> {
 }
 
 pub async fn write_or_sync(run: &mut Run) -> Result {
-    start(run).await?;
+    // The fault names the active segment, which must therefore not be sealed before the injection.
+    let setup = small_segments(run).with("mappedFileSizeCommitLog", "67108864");
+    run.start_loaded(setup, 200).await?;
     for (leads, calls) in [
         (true, "fdatasync"),
         (false, "fdatasync"),
@@ -60,20 +62,33 @@ pub async fn write_or_sync(run: &mut Run) -> Result {
 /// The real capacity of the disk, in bytes.
 const REAL_BYTES: u64 = 64 << 20;
 
+/// Fails an fsync of n0, restarts n0, and then drops its page cache. The disk must have every entry
+/// that n0 reported durable. Three consecutive seeds cover all variants.
 pub async fn fsyncgate(run: &mut Run) -> Result {
+    // Buffered writes leave the lost entries in the page cache. With the default options, n0 may be
+    // unable to read their blocks, so only `dioread_lock` is certain to test the truncation.
+    let (is_direct, writeback) = match run.seed % 3 {
+        1 => (false, Writeback::DioreadLock),
+        2 => (true, Writeback::Default),
+        _ => (false, Writeback::Default),
+    };
     let home = DiskHome::create()?;
-    let disk = Arc::new(FsyncFailDisk::create(home.path(), "n0", REAL_BYTES)?);
+    let disk = Arc::new(FsyncFailDisk::create(
+        home.path(),
+        "n0",
+        REAL_BYTES,
+        writeback,
+    )?);
     run.keep((Arc::clone(&disk), home));
-    // Only buffered writes can leave lost data in the page cache. Even seeds use direct I/O.
-    let is_direct = run.seed.is_multiple_of(2);
     let mut setup = small_segments(run).with(DIRECT_IO, &is_direct.to_string());
     setup.overrides.extend(run.long_timeouts().overrides);
     let store = disk.path().join("store");
     setup.stores = vec![store.clone(), run.dir.join("n1"), run.dir.join("n2")];
     run.start(setup).await?;
     // A failed append must lose a whole page, because the next append rewrites a partial page.
-    // Large messages also soon pass the zeroed blocks, whose writes cannot fail on this disk.
-    run.begin_load_of(|load| load.body = (8192, 9216));
+    // Large messages also soon pass the zeroed blocks, whose writes cannot fail on this disk. The
+    // pace keeps the log within the real capacity.
+    run.begin_load_of(|load| (load.body, load.pace) = ((8192, 9216), ms(10)));
     run.wait_acknowledged(200).await?;
     let failing = run.fault("fsyncgate", "n0");
     let undo = Arc::clone(&disk);
@@ -82,10 +97,14 @@ pub async fn fsyncgate(run: &mut Run) -> Result {
     exits_with_error(&mut run.cluster, 0).await?;
     disk.stop_failing()?;
     run.wait_acknowledged(50).await?;
+    if writeback == Writeback::Default {
+        // A node gives up an unreadable newest segment, and resyncs from the leader.
+        note_loss(run, 0);
+    }
     // The lost pages are still in the page cache, marked as clean.
     run.end(failing).await?;
-    let reported = async || run.cluster.view(0).await.ok_or("n0 does not respond");
-    let promised = wait_until(PROGRESS_TIMEOUT, reported).await?.durable;
+    run.catches_up(0, PROGRESS_TIMEOUT).await?;
+    let promised = Some(run.durable(0).await?);
     let cache_gone = run.inject(Fault::Kill(vec![0])).await?;
     disk.drop_page_cache()?;
     let has = damage::read_node(&store)?.last();
@@ -162,6 +181,9 @@ pub async fn interrupted(run: &mut Run) -> Result {
     // A file size limit does not shorten a direct write: the kernel rejects the unaligned length.
     let setup = small_segments(run).with(DIRECT_IO, "false");
     run.start_loaded(setup, 200).await?;
+    // Restart all nodes, so that the first entries are read from the file and not from memory.
+    run.cluster.kill(&[0, 1, 2])?;
+    run.cluster.restart_dead().await?;
     let leader = run.cluster.leader().await?;
     for at in [leader, (leader + 1) % 3] {
         let pid = run.cluster[at].pid()?;
@@ -186,32 +208,42 @@ pub async fn interrupted(run: &mut Run) -> Result {
 /// Delay of each write's return during the short write test.
 const LINGER: Duration = ms(500);
 
-/// Causes a short write by setting a file size limit within the next write. The limit is removed
-/// before the node retries the rest.
+/// Causes a short write, after which the node must continue.
 async fn short_write(run: &mut Run, at: usize, pid: u32) -> Result {
-    let path = damage::last_segment(&run.cluster[at].store)?.path;
-    let linger = SyscallFault::new(WRITES, Effect::Linger(LINGER)).on(&path);
-    let injected = linger.inject(pid)?;
-    let entries = damage::active(&run.cluster[at].store)?.entries;
-    let end = entries
-        .last()
-        .map_or(damage::HEADER_BYTES, |last| last.bytes.end);
-    let limit = end + 60;
-    limit_file_size(pid, &format!("{limit}:unlimited"))?;
-    let begun = Instant::now();
-    let mut happened = false;
-    while !happened && begun.elapsed() < secs(10) {
-        let written = damage::read(&path, end..limit)?;
-        happened = written.iter().any(|byte| *byte != 0);
-    }
-    limit_file_size(pid, "unlimited:unlimited")?;
-    let short = happened.then(|| run.fault("short-write", format!("n{at}")));
-    if !happened {
-        run.fault_skipped("short-write", "no write began where one was expected");
-    }
+    let injected = SyscallFault::new(WRITES, Effect::Linger(LINGER)).inject(pid)?;
+    let store = &run.cluster[at].store;
+    let shortened = async || shorten_next_write(store, pid);
+    retry(PROGRESS_TIMEOUT, ms(20), shortened).await?;
+    let short = run.fault("short-write", format!("n{at}"));
     sleep(2 * LINGER).await;
     drop((injected, short));
     run.wait_acknowledged(50).await
+}
+
+/// Sets a file size limit within the next append, and removes the limit before the node retries the
+/// rest. Fails if no append was shortened. Blocks for up to four times [`LINGER`].
+fn shorten_next_write(store: &Path, pid: u32) -> Result {
+    let active = damage::active(store)?;
+    let last = active.entries.last();
+    let end = last.map_or(damage::HEADER_BYTES, |last| last.bytes.end);
+    let limit = end + 60;
+    let is_written = || {
+        let bytes = damage::read(&active.segment.path, end..limit);
+        bytes.is_ok_and(|bytes| bytes.iter().any(|byte| *byte != 0))
+    };
+    if is_written() {
+        return Err(invalid("each append preceded the file size limit"));
+    }
+    limit_file_size(pid, &format!("{limit}:unlimited"))?;
+    let (begun, is_in_time) = (Instant::now(), !is_written());
+    while !is_written() && begun.elapsed() < 4 * LINGER {
+        std::thread::sleep(ms(1));
+    }
+    let is_shortened = is_in_time && is_written();
+    limit_file_size(pid, "unlimited:unlimited")?;
+    is_shortened
+        .then_some(())
+        .ok_or_else(|| invalid("no append was shortened"))
 }
 
 fn limit_file_size(pid: u32, limit: &str) -> Result<(), ClusterError> {

@@ -66,11 +66,11 @@ pub async fn leader(run: &mut Run) -> Result {
     let at = run.cluster.leader().await?;
     let full = run.fault("disk-full", format!("n{at}"));
     fill_up(run, &[at]).await?;
-    sleep(secs(6)).await;
-    let next = run.cluster.leader().await?;
-    run.require(next != at, || {
-        format!("n{at} still leads, with a full disk")
-    });
+    wait_until(secs(6), async || match run.cluster.leader().await? {
+        next if next == at => Err(violated(format!("n{at} still leads, with a full disk"))),
+        _ => Ok(()),
+    })
+    .await?;
     run.wait_acknowledged(100).await?;
     let begun = Instant::now();
     let back = read_through(run, at).await?;
@@ -81,6 +81,10 @@ pub async fn leader(run: &mut Run) -> Result {
         format!("the lagging n{at} needed {took:?} to forward {whole} messages")
     });
     require_all(run, at, "with a full disk", &back);
+    let next = run.cluster.leader().await?;
+    run.require(next != at, || {
+        format!("n{at} leads again, with a full disk")
+    });
     run.disks[at].empty()?;
     run.end(full).await?;
     run.catches_up(at, PROGRESS_TIMEOUT).await

@@ -122,23 +122,28 @@ fn segments(run: &Run, at: usize) -> Result<usize> {
 
 /// Runs the workload until a node has `count` segment files.
 async fn wait_segments(run: &mut Run, at: usize, count: usize) -> Result {
+    let begun = Instant::now();
     while segments(run, at)? < count {
+        if begun.elapsed() > PROGRESS_TIMEOUT {
+            let text = format!("n{at} has fewer than {count} segments after {PROGRESS_TIMEOUT:?}");
+            return Err(ScenarioError::Late(text));
+        }
         run.wait_acknowledged(100).await?;
     }
     Ok(())
 }
 
-/// Requires that neither of `nodes` becomes the leader for 10 s. `why` is the reason that they must
-/// not.
-async fn require_no_leader(run: &Run, nodes: [usize; 2], why: &str) -> Result {
+/// Requires that neither `damaged` nor `intact` becomes the leader for 10 s. `why` is the reason
+/// that they must not. The damaged node may be unable to start, but the intact node must respond.
+async fn require_no_leader(run: &Run, [damaged, intact]: [usize; 2], why: &str) -> Result {
     let begun = Instant::now();
     while begun.elapsed() < secs(10) {
-        for at in nodes {
+        for at in [damaged, intact] {
             if run.cluster.view(at).await.is_some_and(|view| view.leads) {
                 return Err(violated(format!("n{at} became the leader, although {why}")));
             }
         }
         sleep(ms(50)).await;
     }
-    Ok(())
+    run.durable(intact).await.map(drop)
 }

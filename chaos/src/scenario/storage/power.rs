@@ -20,7 +20,8 @@ pub async fn one(run: &mut Run) -> Result {
     let leader = run.cluster.leader().await?;
     for at in [(leader + 1) % 3, (leader + 2) % 3, leader, leader] {
         let view = run.cluster.view(at).await;
-        let view = view.ok_or_else(|| invalid(format!("n{at} does not answer")))?;
+        let view = view.filter(|view| view.durable.is_some());
+        let view = view.ok_or_else(|| invalid(format!("n{at} reports no durable index")))?;
         let cut = run.inject(Fault::CutPower(vec![at])).await?;
         // The disk is mounted again, and the node is not running yet.
         let files = read_node(&run.cluster[at].store)?;

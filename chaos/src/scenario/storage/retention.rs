@@ -1,6 +1,8 @@
 //! Logs that are continuously trimmed (O3 to O6): nodes that need a snapshot, crashes during its
 //! transfer, and full disks.
 
+use std::os::unix::process::ExitStatusExt as _;
+
 use super::{kill_one, small_segments, wait_segments, wipe};
 use crate::scenario::prelude::*;
 
@@ -156,7 +158,10 @@ pub async fn crashes(run: &mut Run) -> Result {
         } else {
             traced = Some(kill.inject(run.cluster[at].pid()?)?);
         }
-        run.cluster.wait_end(at, PROGRESS_TIMEOUT).await?;
+        let status = run.cluster.wait_end(at, PROGRESS_TIMEOUT).await?;
+        run.require(status.signal() == Some(9), || {
+            format!("n{at} exited with {status} instead of being killed at {call} {file}")
+        });
         drop(traced);
         run.disks[at].cut()?;
         run.disks[at].power_on()?;
@@ -286,11 +291,15 @@ pub async fn disk_ratios(run: &mut Run) -> Result {
     (0..3).try_for_each(|at| fill(run, at, 87))?;
     is_purged(run, leader).await?;
     run.wait_acknowledged(200).await?;
-    loop {
+    wait_until(PROGRESS_TIMEOUT, async || {
         (0..3).try_for_each(|at| fill(run, at, 96))?;
         sleep(secs(1)).await;
-        if run.acknowledged_in(secs(1)).await == 0 {
-            return Ok(());
+        match run.acknowledged_in(secs(1)).await {
+            0 => Ok(()),
+            count => Err(violated(format!(
+                "{count} sends were acknowledged on full disks"
+            ))),
         }
-    }
+    })
+    .await
 }

@@ -97,7 +97,8 @@ pub async fn flips(run: &mut Run, count: usize) -> Result {
         setup = setup.with("fileReservedBytes", "4194304");
     }
     run.start(setup).await?;
-    run.begin_load_of(|load| (load.connections, load.body) = (3, (256, 2048)));
+    // The pace keeps the log short, because the pause between scrub rounds grows with the log.
+    run.begin_load_of(|load| (load.connections, load.body, load.pace) = (3, (256, 2048), ms(5)));
     wait_segments(run, 0, 3).await?;
     let mut flips: Vec<Flip> = Vec::new();
     let mut counts: BTreeMap<String, f64> = BTreeMap::new();

@@ -95,10 +95,11 @@ mod tests {
 
     use bytes::Bytes;
     use futures_util::future::BoxFuture;
-    use tokio::time::Instant;
 
     use super::*;
-    use crate::env::Env;
+    use crate::env::faulty::FaultyFiles;
+    use crate::env::memory::MemoryNet;
+    use crate::env::{Env, seeded_tokio};
     use crate::group::{Group, RaftConfig};
     use crate::types::{AppliedMark, Committed, NodeId, PeerService, StateMachine};
 
@@ -124,10 +125,8 @@ mod tests {
     }
 
     /// Starts a single-node group. Also returns the slot that receives its fatal error.
-    async fn alone(dir: &std::path::Path) -> (Group, Arc<Mutex<Option<String>>>) {
-        // Find a free port and release it for the node.
-        let free = std::net::TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr());
-        let listen = free.unwrap().to_string();
+    async fn alone() -> (Group, Arc<Mutex<Option<String>>>) {
+        let (listen, dir) = ("n0:1".to_string(), std::path::Path::new("/data"));
         let config = RaftConfig {
             segment_bytes: 1 << 20,
             cache_bytes: 1 << 20,
@@ -140,7 +139,7 @@ mod tests {
         });
         let group = Group::start(
             config,
-            Env::real(),
+            Env::in_memory(FaultyFiles::new(1), &MemoryNet::default()),
             |_| Ok(Box::new(Empty)),
             Arc::new(Empty),
             on_fatal,
@@ -148,18 +147,17 @@ mod tests {
         (group.await.unwrap(), logged)
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(start_paused = true, crate = "seeded_tokio")]
     async fn a_panic_inside_the_raft_core_ends_the_node() {
-        let dir = tempfile::tempdir().unwrap();
-        let (group, logged) = alone(dir.path()).await;
-        let begun = Instant::now();
+        let (group, logged) = alone().await;
         let gone = group.inner.raft.with_raft_state(|_| panic!("on purpose"));
         assert!(gone.await.is_err(), "the core survived its panic");
-        while logged.lock().unwrap().is_none() {
-            assert!(begun.elapsed() < HANGS_AFTER, "the panic was not detected");
-            sleep(Duration::from_millis(5)).await;
-        }
-        let logged = logged.lock().unwrap().clone().unwrap_or_default();
+        sleep(PROBE_EVERY).await;
+        let logged = logged
+            .lock()
+            .unwrap()
+            .clone()
+            .expect("the panic is detected");
         assert!(logged.contains("the Raft core"), "{logged}");
     }
 }

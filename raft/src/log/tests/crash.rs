@@ -278,7 +278,7 @@ async fn survives(seed: u64, segment: u64, rounds: Vec<(Vec<Step>, u64)>) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_new_directory_needs_resync_wherever_its_first_start_is_interrupted() {
     for power in 0..60 {
         let files = FaultyFiles::new(power);

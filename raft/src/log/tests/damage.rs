@@ -367,7 +367,7 @@ fn segments(files: &FaultyFiles) -> Vec<String> {
     names.filter(|name| name.ends_with(".seg")).collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn missing_newest_segments_are_detected() {
     let files = three_segments().await;
     let names = segments(&files);
@@ -389,7 +389,7 @@ async fn missing_newest_segments_are_detected() {
     assert_eq!(contents(&open(&files, 120).expect("opens")).await.len(), 6);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_segment_removed_by_truncation_is_not_reported_missing() {
     let files = three_segments().await;
     let log = open(&files, 120).expect("opens");

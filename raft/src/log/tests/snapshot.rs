@@ -29,7 +29,7 @@ async fn start(files: &FaultyFiles) -> Result<Log, String> {
     Ok(log)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn startup_completes_a_snapshot_installation_interrupted_by_power_loss() {
     let entry = framed(2);
     // Columns: received from a leader, the snapshot, expected entry count, expected first position.
@@ -77,7 +77,7 @@ async fn startup_completes_a_snapshot_installation_interrupted_by_power_loss() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn one_intact_snapshot_copy_is_enough() {
     let files = three_segments().await;
     start(&files)

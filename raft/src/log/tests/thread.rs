@@ -157,9 +157,11 @@ async fn async_flush_never_makes_an_append_wait_for_an_fsync() {
         flush,
         ..options(Path::new(DIR))
     };
-    let log = Log::open(options, &env).expect("opens");
+    let log = Log::open(options.clone(), &env).expect("opens");
     append_all(&log, 1, 0, &["the first segment is there"]).await;
-    until(|| log.durable() == log.appended()).await;
+    // Closing updates the durable mark. An idle writer would otherwise fsync it after a timeout.
+    log.close().await.expect("closes");
+    let log = Log::open(options, &env).expect("opens");
     files.set_hanging(true);
     // Append for long enough that the timer starts an fsync.
     for index in 1..20 {

@@ -1,26 +1,38 @@
-//! The real file system, with configurable free space and fsyncs that can be made to hang.
+//! The real file system, with configurable free space and latency. Fsyncs are skipped, because no
+//! test here cuts the power.
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::BytesMut;
 use quorumlog_raft::env::{DirLock, Files, LogFile};
 
-/// Free bytes of a node's disk.
-pub type Free = Arc<AtomicU64>;
+/// The settings of a node's disk.
+pub struct Disk {
+    pub free_bytes: AtomicU64,
+    /// Latency of each write batch of the log, in milliseconds.
+    pub write_ms: AtomicU64,
+}
+
+impl Default for Disk {
+    fn default() -> Disk {
+        Disk {
+            free_bytes: u64::MAX.into(),
+            write_ms: 0.into(),
+        }
+    }
+}
 
 pub struct TestFiles {
     pub real: Arc<dyn Files>,
-    pub free: Free,
-    pub hanging: Arc<AtomicBool>,
+    pub disk: Arc<Disk>,
 }
 
 struct TestFile {
     real: Arc<dyn LogFile>,
-    hanging: Arc<AtomicBool>,
 }
 
 impl LogFile for TestFile {
@@ -42,10 +54,7 @@ impl LogFile for TestFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        while self.hanging.load(Ordering::SeqCst) {
-            std::thread::sleep(Duration::from_millis(1));
-        }
-        self.real.sync_data()
+        Ok(())
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
@@ -73,7 +82,6 @@ impl Files for TestFiles {
     fn open(&self, path: &Path, create: bool) -> io::Result<Arc<dyn LogFile>> {
         Ok(Arc::new(TestFile {
             real: self.real.open(path, create)?,
-            hanging: self.hanging.clone(),
         }))
     }
 
@@ -93,8 +101,8 @@ impl Files for TestFiles {
         self.real.exists(path)
     }
 
-    fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        self.real.sync_dir(path)
+    fn sync_dir(&self, _: &Path) -> io::Result<()> {
+        Ok(())
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DirLock>> {
@@ -102,6 +110,10 @@ impl Files for TestFiles {
     }
 
     fn free_bytes(&self, _: &Path) -> io::Result<u64> {
-        Ok(self.free.load(Ordering::SeqCst))
+        Ok(self.disk.free_bytes.load(Ordering::SeqCst))
+    }
+
+    fn write_time(&self) -> Duration {
+        Duration::from_millis(self.disk.write_ms.load(Ordering::SeqCst))
     }
 }

@@ -1,20 +1,19 @@
-//! Test harness: groups of real nodes in one process, on real files and sockets, with a network
-//! that can be partitioned.
-#![allow(dead_code)]
+//! Test harness: groups of real nodes on one thread with paused time. The nodes use real files, and
+//! an in-memory network that can be partitioned.
 
 pub mod disks;
-pub mod memory;
 pub mod net;
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use quorumlog_raft::env::{Env, WriterMode};
+use quorumlog_raft::env::Env;
+use quorumlog_raft::env::memory::MemoryNet;
 use quorumlog_raft::group::Timers;
 use quorumlog_raft::{
     AppliedMark, Checkpoint, Committed, EntryId, Group, NodeId, PeerService, Proposal,
@@ -23,12 +22,11 @@ use quorumlog_raft::{
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
 
-use self::disks::{Free, TestFiles};
-use self::memory::MemoryNet;
+use self::disks::{Disk, TestFiles};
 use self::net::{Cuts, TestNet};
 
-/// Timeout for events that should happen promptly, with a margin for busy machines.
-pub const PATIENCE: Duration = Duration::from_secs(40);
+/// Timeout for events that must happen, in simulated time.
+pub const PATIENCE: Duration = Duration::from_secs(20);
 
 /// A state machine that records the applied entries and returns each entry's index.
 #[derive(Clone, Default)]
@@ -101,30 +99,11 @@ pub struct Cluster {
     pub peers: BTreeMap<NodeId, String>,
     pub nodes: BTreeMap<NodeId, Node>,
     pub poison: Option<Bytes>,
-    /// Free bytes on each node's disk, initially unlimited.
-    pub free: BTreeMap<NodeId, Free>,
+    pub disks: BTreeMap<NodeId, Arc<Disk>>,
     /// Free bytes below which a node refuses messages.
     pub disk_reserve: u64,
     pub timers: Timers,
-    /// If set, replaces real sockets.
-    pub memory: Option<Arc<MemoryNet>>,
-    /// For each node, whether its fsyncs hang.
-    pub hanging: BTreeMap<NodeId, Arc<AtomicBool>>,
-}
-
-fn plenty() -> Free {
-    Arc::new(AtomicU64::new(u64::MAX))
-}
-
-/// Returns `count` loopback addresses with unused ports.
-pub fn free_addresses(count: usize) -> Vec<String> {
-    let listeners: Vec<std::net::TcpListener> = (0..count)
-        .map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap())
-        .collect();
-    listeners
-        .iter()
-        .map(|listener| listener.local_addr().unwrap().to_string())
-        .collect()
+    pub net: MemoryNet,
 }
 
 pub fn config(
@@ -144,7 +123,9 @@ pub fn config(
 impl Cluster {
     /// Allocates addresses and a directory for `count` nodes, without starting them.
     pub fn new(count: u64) -> Cluster {
-        let peers: BTreeMap<NodeId, String> = (1..).zip(free_addresses(count as usize)).collect();
+        let peers: BTreeMap<NodeId, String> = (1..=count)
+            .map(|node| (node, format!("127.0.0.1:{node}")))
+            .collect();
         let cuts = Arc::new(Cuts::new(&peers));
         Cluster {
             dir: tempfile::tempdir().unwrap(),
@@ -152,35 +133,16 @@ impl Cluster {
             peers,
             nodes: BTreeMap::new(),
             poison: None,
-            free: (1..=count).map(|node| (node, plenty())).collect(),
+            disks: (1..=count).map(|node| (node, Arc::default())).collect(),
             disk_reserve: 0,
             timers: Timers::default(),
-            memory: None,
-            hanging: (1..=count).map(|node| (node, Arc::default())).collect(),
+            net: MemoryNet::default(),
         }
-    }
-
-    /// Like [`Cluster::new`], but without threads or sockets, for tests with paused time.
-    pub fn in_memory(count: u64) -> Cluster {
-        let mut cluster = Cluster::new(count);
-        cluster.memory = Some(Arc::default());
-        cluster
     }
 
     /// Returns the number of replication requests that all nodes have sent.
     pub fn requests(&self) -> usize {
-        self.memory.as_ref().unwrap().requests()
-    }
-
-    /// Like [`Cluster::new`], with timeouts long enough that a busy machine causes no election.
-    pub fn calm(count: u64) -> Cluster {
-        let mut cluster = Cluster::new(count);
-        cluster.timers = Timers {
-            heartbeat: Duration::from_millis(200),
-            election_min: Duration::from_millis(500),
-            election_max: Duration::from_millis(2000),
-        };
-        cluster
+        self.cuts.requests.load(Ordering::SeqCst)
     }
 
     /// Starts `count` nodes.
@@ -205,16 +167,11 @@ impl Cluster {
     }
 
     pub fn env(&self, node: NodeId) -> Env {
-        let mut env = Env::real();
-        env.files = Arc::new(TestFiles {
-            real: env.files,
-            free: self.free.get(&node).cloned().unwrap_or_else(plenty),
-            hanging: self.hanging.get(&node).cloned().unwrap_or_default(),
-        });
-        if let Some(net) = &self.memory {
-            env.net = net.clone();
-            env.writer = WriterMode::Task;
-        }
+        let files = TestFiles {
+            real: Env::real().files,
+            disk: self.disks.get(&node).cloned().unwrap_or_default(),
+        };
+        let mut env = Env::in_memory(files, &self.net);
         env.net = Arc::new(TestNet::new(node, env.net, self.cuts.clone()));
         env
     }
@@ -252,7 +209,7 @@ impl Cluster {
 
     /// Sets the free bytes that a node's disk reports.
     pub fn set_free(&self, node: NodeId, bytes: u64) {
-        self.free[&node].store(bytes, Ordering::SeqCst);
+        self.disks[&node].free_bytes.store(bytes, Ordering::SeqCst);
     }
 
     /// Starts nodes 1 and 2 with `bootstraps`, so that they bootstrap without node 3.

@@ -1,9 +1,10 @@
-//! A network wrapper that can partition links in either direction without closing them, and can
-//! hold back responses.
+//! A network wrapper that can partition links in either direction without closing them, can
+//! hold back responses, and counts replication requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -14,12 +15,19 @@ use quorumlog_raft::env::{Net, PeerListener, PeerStream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
+/// Frame kind of a replication request.
+const STREAM_APPEND: u8 = 21;
+/// Byte offset of the kind in a frame.
+const KIND_AT: usize = 8;
+
 /// The current partitions, shared by all nodes of a group.
 pub struct Cuts {
     nodes: BTreeMap<String, NodeId>,
     cut: Mutex<BTreeSet<(NodeId, NodeId)>>,
     /// For each (requester, responder) whose responses are held, the bytes that may still pass.
     held: Mutex<BTreeMap<(NodeId, NodeId), usize>>,
+    /// Number of replication requests that all nodes have sent.
+    pub requests: AtomicUsize,
 }
 
 impl Cuts {
@@ -28,6 +36,7 @@ impl Cuts {
             nodes: peers.iter().map(|(id, at)| (at.clone(), *id)).collect(),
             cut: Mutex::default(),
             held: Mutex::default(),
+            requests: AtomicUsize::new(0),
         }
     }
 
@@ -89,33 +98,35 @@ impl Cuts {
 
 pub struct TestNet {
     me: NodeId,
-    real: Arc<dyn Net>,
+    inner: Arc<dyn Net>,
     cuts: Arc<Cuts>,
 }
 
 impl TestNet {
-    pub fn new(me: NodeId, real: Arc<dyn Net>, cuts: Arc<Cuts>) -> TestNet {
-        TestNet { me, real, cuts }
+    pub fn new(me: NodeId, inner: Arc<dyn Net>, cuts: Arc<Cuts>) -> TestNet {
+        TestNet { me, inner, cuts }
     }
 }
 
 impl Net for TestNet {
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn PeerListener>>> {
-        self.real.listen(address)
+        self.inner.listen(address)
     }
 
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn PeerStream>>> {
         Box::pin(async move {
-            let to = self.cuts.nodes[&address.replace("127.1", "127.0.0.1")];
+            let address = &address.replace("localhost", "127.0.0.1");
+            let to = self.cuts.nodes[address];
             while self.cuts.is_cut(self.me, to) || self.cuts.is_cut(to, self.me) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
-            let stream = self.real.connect(address).await?;
+            let stream = self.inner.connect(address).await?;
             let stream = CutStream {
                 from: self.me,
                 to,
                 cuts: self.cuts.clone(),
                 stream,
+                partial: Vec::new(),
                 read_later: None,
                 write_later: None,
             };
@@ -132,8 +143,26 @@ struct CutStream {
     to: NodeId,
     cuts: Arc<Cuts>,
     stream: Box<dyn PeerStream>,
+    /// The bytes of a partly written frame.
+    partial: Vec<u8>,
     read_later: Option<Pin<Box<Sleep>>>,
     write_later: Option<Pin<Box<Sleep>>>,
+}
+
+impl CutStream {
+    fn count_requests(&mut self, written: &[u8]) {
+        self.partial.extend_from_slice(written);
+        while let Some(length) = self.partial.first_chunk() {
+            let frame = KIND_AT + u32::from_le_bytes(*length) as usize;
+            if self.partial.len() < frame {
+                return;
+            }
+            if self.partial[KIND_AT] == STREAM_APPEND {
+                self.cuts.requests.fetch_add(1, Ordering::SeqCst);
+            }
+            self.partial.drain(..frame);
+        }
+    }
 }
 
 /// Returns `Ready` once `stopped` is false.
@@ -191,7 +220,9 @@ impl AsyncWrite for CutStream {
         let this = &mut *self;
         let stopped = || this.cuts.is_cut(this.from, this.to);
         std::task::ready!(passes(stopped, &mut this.write_later, cx));
-        Pin::new(&mut this.stream).poll_write(cx, buf)
+        let written = std::task::ready!(Pin::new(&mut this.stream).poll_write(cx, buf))?;
+        this.count_requests(&buf[..written]);
+        Poll::Ready(Ok(written))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

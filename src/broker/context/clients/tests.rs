@@ -204,9 +204,11 @@ fn a_heartbeat_does_not_scan_the_topics_of_other_members() {
     let clients = registry();
     let topics = (0..TOPICS_PER_GROUP_MAX).map(|n| subscription(&format!("t{n}"), "*", 1));
     beat(&clients, &channel(0), "wide", topics.collect());
-    // This takes milliseconds, or minutes if each heartbeat compares all topics with all members.
-    let started = std::time::Instant::now();
-    let in_time = || assert!(started.elapsed() < Duration::from_secs(10));
+    // This takes milliseconds of CPU time, or minutes if each heartbeat compares all topics with
+    // all members.
+    let cpu_seconds = || rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime).tv_sec;
+    let started = cpu_seconds();
+    let in_time = || assert!(cpu_seconds() - started < 10);
     for n in 1..=1_000 {
         beat(&clients, &channel(n), &format!("c{n}"), any("t0"));
         in_time();

@@ -90,18 +90,28 @@ impl Timer {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::*;
 
     #[tokio::test]
     async fn the_timer_is_never_early_and_resolves_less_than_a_millisecond() {
-        let (mut timer, mut lateness) = (Timer::new().unwrap(), Vec::new());
-        for _ in 0..1000 {
+        let mut timer = Timer::new().unwrap();
+        for _ in 0..100 {
             let deadline = Instant::now() + Duration::from_micros(100);
             timer.sleep_until(deadline).await.unwrap();
-            lateness.push(Instant::now().checked_duration_since(deadline).unwrap());
+            assert!(Instant::now() >= deadline);
         }
-        lateness.sort();
-        // Tokio's timer is about 1 ms late here. The fifth percentile tolerates a busy machine.
-        assert!(lateness[50] < Duration::from_micros(400), "{lateness:?}");
+        // The kernel's timer is not rounded up to a millisecond, as Tokio's timer would be.
+        let wait = Duration::from_micros(3_600_000_100);
+        assert!(
+            timer
+                .sleep_until(Instant::now() + wait)
+                .now_or_never()
+                .is_none()
+        );
+        let left = rustix::time::timerfd_gettime(&timer.0).unwrap().it_value;
+        let left = Duration::try_from(left).unwrap();
+        assert!(!left.is_zero() && left <= wait, "{left:?}");
     }
 }

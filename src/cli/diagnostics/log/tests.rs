@@ -3,7 +3,6 @@
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-use std::sync::mpsc;
 use std::time::Duration;
 
 use super::*;
@@ -11,6 +10,8 @@ use quorumlog::config::Config;
 use quorumlog::node::{self, StartOptions};
 use quorumlog::protocol::message::{NewRecord, push_property};
 use quorumlog::store::{EntryBuilder, TopicConfig, WriteOutcome};
+use quorumlog_raft::env::{Env, WriterMode, seeded_tokio};
+use tokio::sync::oneshot;
 
 fn topic(name: &str) -> TopicConfig {
     TopicConfig {
@@ -32,9 +33,11 @@ async fn written_log(dir: &Path) {
         ..StartOptions::default()
     };
     let config = Config::parse(&text, "test").unwrap();
-    let running = node::start(config, quorumlog_raft::env::Env::real(), options)
-        .await
-        .unwrap();
+    let env = Env {
+        writer: WriterMode::Task,
+        ..Env::real()
+    };
+    let running = node::start(config, env, options).await.unwrap();
     let cluster = &running.router().node.cluster;
     let mut view = cluster.group.view();
     let leads = view.wait_for(|view| view.ready && view.leader == Some(1));
@@ -63,7 +66,7 @@ async fn written_log(dir: &Path) {
         body: b"hello body",
         properties: &properties,
     };
-    let (done, outcome) = mpsc::channel();
+    let (done, outcome) = oneshot::channel();
     let encode = |(): &(), entry: &mut EntryBuilder| {
         entry.push_send(
             &[record.clone(), record],
@@ -74,10 +77,7 @@ async fn written_log(dir: &Path) {
     let done = move |(), result| done.send(result).unwrap();
     let write_kind = quorumlog_raft::WriteKind::Messages;
     cluster.proposer.put(write_kind, deadline, (), encode, done);
-    let outcome = tokio::task::spawn_blocking(move || outcome.recv())
-        .await
-        .unwrap();
-    let stored = outcome.unwrap().unwrap();
+    let stored = outcome.await.unwrap().unwrap();
     assert!(matches!(
         stored,
         WriteOutcome::Stored {
@@ -116,7 +116,7 @@ fn place_of(dir: &Path, content: &[u8]) -> (PathBuf, u64) {
     (segment, at as u64)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn dump_and_verify_read_a_log_and_locate_damage() {
     let dir = tempfile::tempdir().unwrap();
     written_log(dir.path()).await;

@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use quorumlog::protocol::header::LANGUAGE_GO;
+use quorumlog_chaos::simulator::{Stream, connect};
 use quorumlog_chaos::wire::{
     self, Connection, Consumer, Frame, HeaderKind, Message, Pull, SendOptions, code, decode_records,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::sleep;
 
 use super::{PATIENCE, TOPIC, route_at};
 use crate::common::pair::{Pair, until};
 use crate::common::requests::{consumer_list, registered_pull, unregister};
-use crate::common::{BROKER, Cluster, Setup};
+use crate::common::{BROKER, Cluster, Setup, apply, simulated};
 
 const ADDRESS: &str = "balancer.example:10911";
 
@@ -47,20 +47,20 @@ async fn until_members(to: &Connection, members: &[&str]) {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn routes_have_only_the_group_address_and_the_cluster_table_has_the_nodes() {
     let apart = Pair::of_files(Vec::new()).await;
     let mut cluster =
         start(Setup::default().with("namesrvAddr", &apart.name_server.to_string())).await;
-    let follower = cluster.followers().await[0];
-    for server in [cluster.name_server(follower), apart.name_server] {
+    let (leader, follower) = (cluster.leader().await, cluster.followers().await[0]);
+    let servers = [cluster.name_server(follower), apart.name_server];
+    for server in servers {
         until("the topic has a route", async || {
             route_at(server, TOPIC).await.is_ok()
         })
         .await;
         let naming = Connection::open(server, PATIENCE).await.unwrap();
         until("the table has all nodes", async || {
-            let leader = cluster.leader().await;
             let table = naming.cluster().await.unwrap().broker_addr_table;
             let addresses = &table[BROKER].broker_addrs;
             (table.len(), addresses.len()) == (1, 3)
@@ -68,8 +68,6 @@ async fn routes_have_only_the_group_address_and_the_cluster_table_has_the_nodes(
         })
         .await;
     }
-    let leader = cluster.leader().await;
-    let servers = [cluster.name_server((leader + 1) % 3), apart.name_server];
     cluster.kill(&[leader]);
     for server in servers.repeat(20) {
         let brokers = route_at(server, TOPIC).await.unwrap().broker_datas;
@@ -78,7 +76,7 @@ async fn routes_have_only_the_group_address_and_the_cluster_table_has_the_nodes(
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_consumer_keeps_its_membership_and_its_filter_when_its_node_dies() {
     let mut cluster = start(Setup::default()).await;
     let (leader, others) = (cluster.leader().await, cluster.followers().await);
@@ -126,7 +124,7 @@ async fn a_consumer_keeps_its_membership_and_its_filter_when_its_node_dies() {
     until_members(&third, &["third"]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_producer_without_a_heartbeat_receives_transaction_checks() {
     let cluster = start(Setup::default().with("transactionTimeOut", "100")).await;
     let producer = cluster.connect(cluster.followers().await[0]).await;
@@ -151,27 +149,23 @@ async fn a_producer_without_a_heartbeat_receives_transaction_checks() {
 }
 
 /// RocketMQ's tools compare the store host with broker 0 to find out whether a message is consumed.
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_follower_names_the_leader_as_the_store_host_of_a_queried_message() {
     let cluster = start(Setup::default()).await;
     let follower = cluster.connect(cluster.followers().await[0]).await;
     let message = Message::new(TOPIC, 0, "id", "body").with_property("KEYS", "k");
     let sent = follower.send(&message, &SendOptions::default()).await;
     assert!(sent.stored().is_some(), "{sent:?}");
-    until("the result names the leader", async || {
-        let leader = cluster.address(cluster.leader().await);
-        let found = follower.query_messages(TOPIC, "k").await;
-        found.is_ok_and(|found| found.iter().any(|it| it.store_host == leader))
-    })
-    .await;
+    let found = follower.query_messages(TOPIC, "k").await.unwrap();
+    assert_eq!(found[0].store_host, cluster.address(cluster.leader().await));
 }
 
 /// The Go client waits 30 s for a pull whose connection closes, but only 3 s after an error.
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_node_that_stops_fails_the_long_polls_of_go_clients() {
     let mut cluster = start(Setup::default()).await;
     let follower = cluster.followers().await[0];
-    let mut client = TcpStream::connect(cluster.address(follower)).await.unwrap();
+    let mut client = connect(cluster.address(follower)).await.unwrap();
     let poll = Pull::new("g", TOPIC, 0, 0)
         .request()
         .with("sysFlag", 6)
@@ -180,7 +174,7 @@ async fn a_node_that_stops_fails_the_long_polls_of_go_clients() {
     // The language follows two lengths and the request code.
     poll[10] = LANGUAGE_GO;
     client.write_all(&poll).await.unwrap();
-    let receive = async |client: &mut TcpStream| {
+    let receive = async |client: &mut Box<dyn Stream>| {
         let mut received = BytesMut::with_capacity(4096);
         client.read_buf(&mut received).await.unwrap();
         wire::split(&mut received).unwrap().expect("a response")

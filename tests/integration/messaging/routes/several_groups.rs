@@ -6,7 +6,7 @@ use quorumlog_chaos::wire::{Connection, Frame, Topic, code};
 
 use super::{PATIENCE, TOPIC, route_at};
 use crate::common::pair::{Pair, until};
-use crate::common::{BROKER, Cluster, Setup};
+use crate::common::{BROKER, Cluster, Setup, apply, simulated};
 
 fn single(cluster: &str, name: &str) -> String {
     format!(
@@ -34,7 +34,7 @@ async fn until_routed(server: SocketAddr, wanted: &[&str]) {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_built_in_name_server_routes_another_group_and_then_has_no_fronts() {
     let mut cluster = Cluster::prepare(Setup::default()).await;
     let server = cluster.name_server(0);
@@ -58,7 +58,7 @@ async fn a_built_in_name_server_routes_another_group_and_then_has_no_fronts() {
     assert_eq!(table.ext["lostBrokers"], "DefaultCluster/other");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_built_in_name_server_rejects_another_group_with_its_own_broker_name() {
     let cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 4).await;
@@ -88,7 +88,7 @@ async fn two_clusters() -> Pair {
     brokers
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn deleting_a_topic_in_one_cluster_keeps_the_route_of_another() {
     let brokers = two_clusters().await;
     let naming = Connection::open(brokers.name_server, PATIENCE)
@@ -101,7 +101,7 @@ async fn deleting_a_topic_in_one_cluster_keeps_the_route_of_another() {
     assert_eq!(names(brokers.name_server).await.unwrap(), ["b"]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[apply(simulated)]
 async fn a_restarted_name_server_returns_no_route_before_brokers_can_have_registered() {
     let mut brokers = two_clusters().await;
     (0..2).for_each(|at| brokers.pause(at));

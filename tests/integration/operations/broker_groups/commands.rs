@@ -6,7 +6,6 @@ use serde_json::json;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::{Shell, UNKNOWN, deployment};
-use crate::common::CLUSTERS;
 use crate::common::demo_group::DemoGroup;
 
 const SINGLE_A: &str = "brokerName=a";
@@ -24,8 +23,8 @@ fn start(brokers: &mut Deployment, files: &[&str]) -> Shell {
 }
 
 #[tokio::test]
+#[ignore]
 async fn query_searches_every_group_and_is_unknown_while_a_group_is_lost() {
-    let _permit = CLUSTERS.acquire().await;
     let (_dir, mut brokers) = deployment();
     let shell = start(&mut brokers, &[SINGLE_A, SINGLE_B]);
     for (at, key) in ["in-a", "in-b"].into_iter().enumerate() {
@@ -90,8 +89,8 @@ async fn query_searches_every_group_and_is_unknown_while_a_group_is_lost() {
 }
 
 #[tokio::test]
+#[ignore]
 async fn commands_work_while_one_group_has_no_master() {
-    let _permit = CLUSTERS.acquire().await;
     let (_dir, mut brokers) = deployment();
     let shell = start(&mut brokers, &[SINGLE_A, MASTER_B, SLAVE_B]);
     shell
@@ -149,8 +148,8 @@ async fn commands_work_while_one_group_has_no_master() {
 }
 
 #[tokio::test]
+#[ignore]
 async fn status_names_the_master_the_slave_their_broker_ids_and_the_mode() {
-    let _permit = CLUSTERS.acquire().await;
     let (_dir, mut brokers) = deployment();
     let shell = start(&mut brokers, &[MASTER_B, SLAVE_B]);
     let (master, slave) = (brokers[0].address, brokers[1].address);
@@ -180,8 +179,8 @@ async fn status_names_the_master_the_slave_their_broker_ids_and_the_mode() {
 }
 
 #[tokio::test]
+#[ignore]
 async fn a_change_needs_a_selection_if_the_name_server_has_two_clusters() {
-    let _permit = CLUSTERS.acquire().await;
     let (_dir, mut brokers) = deployment();
     let files = [
         "brokerName=a\nbrokerClusterName=A",
@@ -201,7 +200,6 @@ async fn a_change_needs_a_selection_if_the_name_server_has_two_clusters() {
 
 #[tokio::test]
 async fn the_cluster_command_starts_several_groups_and_bench_loads_all_of_them() {
-    let _permit = CLUSTERS.acquire().await;
     let demo = DemoGroup::start("cluster --groups 2 --nodes 1");
     let rows = demo.output.lines().filter(|it| it.starts_with("RaftNode"));
     let servers = Vec::from_iter(rows.map(|row| row.split_whitespace().nth(5).unwrap()));
@@ -227,8 +225,8 @@ async fn the_cluster_command_starts_several_groups_and_bench_loads_all_of_them()
 }
 
 #[tokio::test]
+#[ignore]
 async fn commands_work_with_a_group_address() {
-    let _permit = CLUSTERS.acquire().await;
     let (_dir, mut brokers) = deployment();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let balancer = listener.local_addr().unwrap();

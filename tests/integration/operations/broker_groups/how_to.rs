@@ -4,7 +4,6 @@ use quorumlog_chaos::cluster::Deployment;
 use serde_json::json;
 
 use super::{Shell, UNKNOWN, deployment};
-use crate::common::CLUSTERS;
 
 const PAGE: &str = include_str!("../../../../docs/broker-groups.md");
 const PASSWORD: &str = "password-of-root";
@@ -53,8 +52,8 @@ fn configure(brokers: &mut Deployment, secret: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore]
 async fn a_cluster_is_set_up_and_a_group_is_added_drained_and_removed() {
-    let _permit = CLUSTERS.acquire().await;
     let (dir, mut brokers) = deployment();
     let secret = dir.path().join("cluster.secret").display().to_string();
     let mut shell = Shell::of(configure(&mut brokers, &secret));

@@ -7,6 +7,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 
 use bytes::{BufMut, BytesMut};
 use quorumlog::protocol::message::{NewRecord, fill_in, push_property};
+use quorumlog_chaos::simulator::wall_ms;
 use serde_json::{Map, json};
 
 use super::fixture::Site;
@@ -15,10 +16,6 @@ const HOST: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 10911);
 const FILLER: u32 = 0xCBD4_3194;
 /// The number of queues of every topic.
 pub const QUEUES: i32 = 8;
-
-pub fn now_ms() -> i64 {
-    chrono::Utc::now().timestamp_millis()
-}
 
 /// A writer of the store `n0` of a site.
 pub struct Generator<'a> {
@@ -41,8 +38,8 @@ impl Generator<'_> {
             file: None,
             position: 0,
             slots: BTreeMap::new(),
-            store_ms: now_ms(),
-            born_ms: now_ms(),
+            store_ms: wall_ms(),
+            born_ms: wall_ms(),
         }
     }
 

@@ -41,7 +41,7 @@ fn refusal(site: &Site, arguments: &str) -> String {
 }
 
 #[test]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 fn a_killed_import_leaves_nothing_that_can_start() {
     let (site, messages) = generate(8);
     site.append("new.conf", "mappedFileSizeCommitLog=1048576\n");
@@ -86,7 +86,7 @@ fn a_killed_import_leaves_nothing_that_can_start() {
 
 /// `IMPORT_MIB` sets the size of the store, and `TEST_SERVER` selects an optimized build.
 #[test]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 fn memory_does_not_grow_with_the_store() {
     let mib = std::env::var("IMPORT_MIB").map_or(256, |text| text.parse().expect("a number"));
     let (site, _) = generate(mib);

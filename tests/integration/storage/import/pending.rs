@@ -1,15 +1,21 @@
 //! Imported messages keep their due times and their ages, in each mode of the new group.
 
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog::config::Config;
+use quorumlog::import::{BrokerConf, Import};
 use quorumlog_chaos::retry::retry;
+use quorumlog_chaos::simulator::wall_ms;
 use quorumlog_chaos::wire::{Frame, Pull};
+use quorumlog_raft::env::{Clock, Env};
 use serde_json::json;
 
-use super::fixture::{PATIENCE, POLL, Site, report_of, setup};
-use super::generator::{Generator, now_ms};
+use super::fixture::{PATIENCE, POLL, Site};
+use super::generator::Generator;
 use crate::common::requests::min_offset;
-use crate::common::{Cluster, Setup, read_at_least};
+use crate::common::{Cluster, Setup, apply, read_at_least, simulated};
 
 const HOUR_MS: i64 = 3_600_000;
 const REVIVE: &str = "REAL_TOPIC=rmq_sys_REVIVE_LOG_Old REAL_QID=0";
@@ -18,7 +24,7 @@ const TIMERS: (&str, i32) = ("rmq_sys_wheel_timer", 0);
 /// Writes a store with 2 MiB of messages that are 100 hours old, and one delayed, timer and popped
 /// message each that is due at `due_ms`. The popped message 1 is invisible for an hour.
 fn generate(site: &Site, due_ms: i64) {
-    let (mut store, now_ms) = (Generator::new(site, 1 << 20), now_ms());
+    let (mut store, now_ms) = (Generator::new(site, 1 << 20), wall_ms());
     store.store_ms = now_ms - 100 * HOUR_MS;
     store.fill("Old", 2);
     store.store_ms = now_ms - HOUR_MS;
@@ -55,23 +61,58 @@ fn generate(site: &Site, due_ms: i64) {
     );
 }
 
+/// The wall clock of a simulation whose time stands still.
+struct StoppedClock(i64);
+
+impl Clock for StoppedClock {
+    fn wall_ms(&self) -> i64 {
+        self.0
+    }
+
+    fn boot_ms(&self) -> i64 {
+        0
+    }
+
+    fn now(&self) -> tokio::time::Instant {
+        tokio::time::Instant::now()
+    }
+}
+
+/// Imports the store at the simulated time. `quorumlog import` would read the system clock.
+fn import(site: &Site, conf: &Path) {
+    let config = Config::load(conf, "", &|_: &Path| None).expect("a valid file");
+    let import = Import {
+        conf: BrokerConf::load(&site.path("old.conf")).expect("a valid file"),
+        dirs: Vec::new(),
+        excluded: Vec::new(),
+        is_dry_run: false,
+    };
+    let env = Env {
+        clock: Arc::new(StoppedClock(wall_ms())),
+        ..Env::real()
+    };
+    // The import starts a runtime, so it needs a thread of its own.
+    let thread = std::thread::spawn(move || import.run(&config, &env, &mut |_| {}).1.obstacles);
+    let obstacles = thread.join().expect("the import ends");
+    assert!(obstacles.is_empty(), "{obstacles:?}");
+}
+
 /// Imports the generated store into node 0, and checks the running group.
 async fn import_and_wait(mut cluster: Cluster) {
-    let (site, due_ms) = (Site::empty(), now_ms() + 6_000);
+    let (site, due_ms) = (Site::empty(), wall_ms() + 6_000);
     generate(&site, due_ms);
     let conf = cluster[0].write_configuration().unwrap().to_owned();
-    let report = report_of(&mut site.command_for(&conf, ""));
-    assert_eq!(report["imported"], true, "{report:#}");
+    import(&site, &conf);
     cluster.restart_dead().await;
     let node = cluster.connect(0).await;
 
     let later = read_at_least(&node, Pull::new("r", "Later", 0, 0), 2, PATIENCE).await;
     let retried = read_at_least(&node, Pull::new("r", "%RETRY%g+Popped", 0, 0), 1, PATIENCE).await;
     for record in later.iter().chain(&retried) {
+        let late_ms = record.store_ms - due_ms;
         assert!(
-            record.store_ms >= due_ms,
-            "{} ms early: {record:?}",
-            due_ms - record.store_ms
+            (0..=100).contains(&late_ms),
+            "{late_ms} ms late: {record:?}"
         );
     }
     // The receipt that RocketMQ issued is valid, and no other receipt is.
@@ -116,17 +157,19 @@ async fn import_and_wait(mut cluster: Cluster) {
 }
 
 fn small_segments(nodes: usize) -> Setup {
-    let setup = Setup { nodes, ..setup() };
+    let setup = Setup {
+        nodes,
+        ..Setup::default()
+    };
     (setup.with("fileReservedTime", "72")).with("mappedFileSizeCommitLog", "1048576")
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn pending_messages_arrive_once_and_not_early() {
     import_and_wait(Cluster::prepare(small_segments(1)).await).await;
 }
 
-#[tokio::test]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn the_new_group_can_be_in_controller_mode() {
     let setup = small_segments(3).with("enableDLegerCommitLog", "false");
     let mut cluster = Cluster::prepare(setup.with("enableControllerMode", "true")).await;
@@ -137,8 +180,7 @@ async fn the_new_group_can_be_in_controller_mode() {
     import_and_wait(cluster).await;
 }
 
-#[tokio::test]
-#[ignore = "slow; run by .ci/run"]
+#[apply(simulated)]
 async fn the_new_group_can_be_a_master_and_a_slave() {
     let mut cluster =
         Cluster::prepare(small_segments(2).with("enableDLegerCommitLog", "false")).await;

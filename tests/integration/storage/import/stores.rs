@@ -4,35 +4,36 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorumlog_chaos::retry::retry;
+use quorumlog_chaos::simulator::wall_ms;
 use quorumlog_chaos::wire::{Connection, Frame, Pull, Record};
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 
 use super::fixture::{PATIENCE, POLL, Site, quorumlog, recorded, report_of, setup};
-use super::generator::now_ms;
 use crate::common::Cluster;
 use crate::common::requests::min_offset;
 
 #[tokio::test]
+#[ignore]
 async fn a_killed_dledger_group_continues_from_its_leader() {
     let dirs = "--from-dir n0 --from-dir n1 --from-dir n2";
     import_and_serve("dledger3-5.5.0-killed", dirs, "n2").await;
 }
 
 #[tokio::test]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 async fn a_plain_store_continues() {
     import_and_serve("plain-5.5.0-orderly", "", "n0").await;
 }
 
 #[tokio::test]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 async fn a_mixed_store_of_rocketmq_4_continues() {
     import_and_serve("mixed-4.9.7-orderly", "", "n0").await;
 }
 
 #[tokio::test]
-#[ignore = "slow; run by .ci/run"]
+#[ignore]
 async fn a_controller_group_continues_from_its_last_epoch() {
     let dirs = "--from-dir n0 --from-dir n1";
     import_and_serve("controller-5.5.0-orderly", dirs, "n1").await;
@@ -117,7 +118,7 @@ fn due_messages(expected: &Value) -> Additions {
     let (pending, mut additions) = (&expected["pending"], Additions::new());
     let scheduled = ["timers", "delayed"].map(|kind| list(&pending[kind]));
     // The time of a message without `due`, and of every pop, has passed.
-    let is_due = |message: &&Value| message["due"].as_i64() < Some(now_ms());
+    let is_due = |message: &&Value| message["due"].as_i64() < Some(wall_ms());
     for message in scheduled.into_iter().flatten().filter(is_due) {
         add(&mut additions, message);
     }

@@ -8,15 +8,13 @@ use std::time::Duration;
 
 use quorumlog_chaos::rng::Rng;
 use quorumlog_chaos::wire::{Connection, Frame, Message, SendOptions, code};
-use tokio::io::split;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use crate::clients::REQUEST_TIMEOUT;
+use crate::clients::{REQUEST_TIMEOUT, connect};
 use crate::delivery::ledger::{Ledger, Phase};
 use crate::delivery::plan::{NODES, between};
 use crate::host::tcp::Interface;
 
-pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Pause in milliseconds before a failed request is repeated.
 pub(super) const RETRY_DELAY_MS: u64 = 300;
 
@@ -126,10 +124,9 @@ impl Client {
 
     async fn connect(&mut self) -> Option<&Connection> {
         if self.connection.is_none() {
-            let broker = self.brokers[self.broker];
-            let socket = timeout(CONNECT_TIMEOUT, self.interface.dial(broker)).await;
-            let (read, write) = split(socket.ok()?.ok()?);
-            self.connection = Some(Connection::over(read, write, broker, REQUEST_TIMEOUT));
+            self.connection = connect(&self.interface, self.brokers[self.broker])
+                .await
+                .ok();
         }
         self.connection.as_ref()
     }

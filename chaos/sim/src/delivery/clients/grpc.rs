@@ -4,21 +4,24 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use quorumlog::protocol::grpc::{self, Code, Content, Resource, Status};
+use http_body_util::{BodyExt, Full};
+use hyper::Request;
+use hyper::client::conn::http2::{SendRequest, handshake};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use quorumlog::protocol::grpc::{self, Code, Content, PATH_PREFIX, Resource, Status};
 use quorumlog_chaos::wire::Topic;
-use quorumlog_raft::env::PeerStream;
-use tokio::io::AsyncWriteExt;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 
-use super::client::{CONNECT_TIMEOUT, Client, RETRY_DELAY_MS, sleep_ms};
+use super::client::{Client, RETRY_DELAY_MS, sleep_ms};
 use super::operator::insist;
-use crate::clients::REQUEST_TIMEOUT;
+use crate::clients::{CONNECT_TIMEOUT, REQUEST_TIMEOUT};
 use crate::delivery::grpc_messages::{GROUP, Held, TOPIC};
 use crate::delivery::message::Expectation;
 use crate::delivery::plan::{Fault, NODES, Plan, QUEUES};
-use crate::host::grpc::{GRPC_PORT, chunk, read_chunk};
 
+/// The default of `grpcServerPort`.
+const GRPC_PORT: u16 = 8081;
 const POLL: Duration = Duration::from_secs(5);
 /// Longest time in milliseconds for which the consumer processes a message. It exceeds the invisible
 /// time without a renewal.
@@ -43,12 +46,12 @@ pub(super) async fn start(client: &mut Client, plan: &Plan) {
     });
 }
 
-/// A connection that moves to the next node after a failure.
+/// An HTTP/2 connection that moves to the next node after a failure.
 struct Channel {
     client: Client,
     id: String,
     node: usize,
-    stream: Option<Box<dyn PeerStream>>,
+    connection: Option<SendRequest<Full<Bytes>>>,
 }
 
 impl Channel {
@@ -58,12 +61,12 @@ impl Channel {
             client,
             id,
             node,
-            stream: None,
+            connection: None,
         }
     }
 
     fn move_on(&mut self) {
-        (self.stream, self.node) = (None, (self.node + 1) % NODES);
+        (self.connection, self.node) = (None, (self.node + 1) % NODES);
     }
 
     /// Makes a call, and returns the messages of its response. There are none after a failure.
@@ -73,11 +76,16 @@ impl Channel {
         request: &impl prost::Message,
         limit: Duration,
     ) -> Vec<R> {
-        let body = [&[0], &chunk(&request.encode_to_vec())[..]].concat();
-        let bytes = [method.as_bytes(), self.id.as_bytes(), &body]
-            .map(chunk)
-            .concat();
-        let Ok(Some(mut body)) = timeout(limit, self.exchange(&bytes)).await else {
+        let message = request.encode_to_vec();
+        // The flag for compression and the length precede each message.
+        let body = [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
+        let request = Request::post(format!("http://broker{PATH_PREFIX}{method}"))
+            .header("content-type", "application/grpc")
+            .header("x-mq-client-id", &self.id)
+            .header("x-mq-language", "JAVA")
+            .body(Full::new(body.into()))
+            .expect("the headers are valid");
+        let Ok(Some(mut body)) = timeout(limit, self.exchange(request)).await else {
             self.move_on();
             return Vec::new();
         };
@@ -89,15 +97,19 @@ impl Channel {
         messages
     }
 
-    async fn exchange(&mut self, request: &[u8]) -> Option<Bytes> {
-        if self.stream.is_none() {
+    /// Returns the body of the response, or `None` if the connection fails.
+    async fn exchange(&mut self, request: Request<Full<Bytes>>) -> Option<Bytes> {
+        if self.connection.as_ref().is_none_or(SendRequest::is_closed) {
             let address = SocketAddr::new(self.client.brokers[self.node].ip(), GRPC_PORT);
             let dialled = timeout(CONNECT_TIMEOUT, self.client.interface.dial(address)).await;
-            self.stream = Some(Box::new(dialled.ok()?.ok()?));
+            let socket = TokioIo::new(dialled.ok()?.ok()?);
+            let (connection, driver) = handshake(TokioExecutor::new(), socket).await.ok()?;
+            // The task closes the socket when `connection` is dropped.
+            spawn_local(driver);
+            self.connection = Some(connection);
         }
-        let stream = self.stream.as_mut()?;
-        stream.write_all(request).await.ok()?;
-        read_chunk(stream).await.ok()
+        let response = self.connection.as_mut()?.send_request(request).await.ok()?;
+        Some(response.into_body().collect().await.ok()?.to_bytes())
     }
 }
 
@@ -156,7 +168,7 @@ async fn consume(mut channel: Channel) {
     let mut in_progress = Vec::new();
     for attempt in 0.. {
         let is_draining = channel.client.is_draining();
-        if !is_draining && channel.client.rng.percent(4) {
+        if !is_draining && channel.client.rng.percent(8) {
             break;
         }
         for (id, handle) in receive(&mut channel, attempt).await {
@@ -228,7 +240,7 @@ async fn receive(channel: &mut Channel, attempt: u64) -> Vec<(usize, String)> {
             _ => {}
         }
     }
-    if channel.stream.is_none() {
+    if channel.connection.is_none() {
         sleep_ms(RETRY_DELAY_MS).await;
     }
     received

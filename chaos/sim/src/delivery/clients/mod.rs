@@ -17,13 +17,13 @@ use super::ledger::Ledger;
 use super::plan::{Group, NODES, Plan, Retention};
 use crate::host::tcp::Interface;
 
-/// Sets the group up, starts the other clients, and acts as the operator. Never returns.
+/// Sets the group up, starts the other clients, and acts as the operator.
 pub(super) async fn run(
     plan: Plan,
     interface: Interface,
     brokers: [SocketAddr; NODES],
     ledger: Rc<RefCell<Ledger>>,
-) -> turmoil::Result {
+) {
     let mut client = Client::new(interface, brokers, ledger, plan.seed);
     operator::set_up(&mut client).await;
     let distant_timer = producer::send_distant_timer(&mut client).await;
@@ -37,6 +37,4 @@ pub(super) async fn run(
         grpc::start(&mut client, &plan).await;
     }
     operator::run(&mut client, &plan, distant_timer).await;
-    // turmoil stops all tasks of a client whose main future has returned.
-    std::future::pending().await
 }

@@ -65,7 +65,7 @@ async fn shake(
     )
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_handshake_identifies_each_side_to_the_other() {
     let (caller, accepting) = shake(hello()).await;
     let welcome = Welcome {
@@ -76,7 +76,7 @@ async fn a_handshake_identifies_each_side_to_the_other() {
     assert_eq!(accepting.unwrap(), hello());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_rejected_peer_receives_the_reason() {
     let mut stranger = hello();
     stranger.group = "another".into();
@@ -89,7 +89,7 @@ async fn a_rejected_peer_receives_the_reason() {
     assert!(matches!(accepting, Err(HandshakeError::Refused(_))));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_earlier_generation_learns_of_the_later_one_whichever_dials() {
     const LATER: &str = "g.recovered-5";
     for (calling, accepting) in [("g", LATER), (LATER, "g")] {
@@ -126,7 +126,7 @@ fn flat(frame: &OutFrame) -> Vec<u8> {
     frame.pieces.concat()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn another_protocol_version_is_rejected_with_a_reason_whatever_its_body() {
     let mut payload = MAGIC.to_vec();
     payload.put_u16_le(FORMAT_VERSION + 1);
@@ -141,7 +141,7 @@ async fn another_protocol_version_is_rejected_with_a_reason_whatever_its_body() 
     assert!(text.contains("same version"), "{text}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_invalid_greeting_gets_no_response() {
     let http = b"GET / HTTP/1.1\r\nHost: broker\r\n\r\n".to_vec();
     let no_magic = flat(&OutFrame::new(Kind::Hello, 0, &[0; 40], &[]).unwrap());

@@ -19,7 +19,7 @@ async fn read_ids(from: impl tokio::io::AsyncRead + Unpin, count: usize) -> Vec<
     ids
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn control_frames_overtake_queued_bulk_frames() {
     let (near, far) = tokio::io::duplex(4096);
     let (lanes, ends) = lanes();
@@ -43,7 +43,7 @@ async fn control_frames_overtake_queued_bulk_frames() {
     writer.abort();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_withdrawn_request_is_never_written_and_a_taken_one_cannot_be_withdrawn() {
     let (near, far) = tokio::io::duplex(1 << 20);
     let (lanes, ends) = lanes();
@@ -65,7 +65,7 @@ async fn a_withdrawn_request_is_never_written_and_a_taken_one_cannot_be_withdraw
     writer.abort();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn frames_of_an_abandoned_stream_are_skipped() {
     let (near, far) = tokio::io::duplex(1 << 20);
     let (lanes, ends) = lanes();
@@ -84,7 +84,7 @@ async fn frames_of_an_abandoned_stream_are_skipped() {
     writer.abort();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn many_small_frames_arrive_whole_and_in_order_over_short_writes() {
     let (near, far) = tokio::io::duplex(7);
     let (lanes, ends) = lanes();
@@ -100,7 +100,7 @@ async fn many_small_frames_arrive_whole_and_in_order_over_short_writes() {
     writer.abort();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_writer_stops_when_the_peer_disconnects() {
     let (near, far) = tokio::io::duplex(64);
     drop(far);

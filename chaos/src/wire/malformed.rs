@@ -1,12 +1,14 @@
 //! A corpus of malformed requests: invalid lengths, header encodings, headers and strings, and
 //! other protocols.
 
+use super::{HeaderKind, Message, SendOptions, frame_bytes};
 use crate::rng::Rng;
-use crate::wire::{HeaderKind, Message, SendOptions, frame_bytes};
 
 /// One malformed input with its description.
 pub struct Malformed {
+    /// The defect of the input.
     pub what: String,
+    /// The bytes to send.
     pub bytes: Vec<u8>,
     /// Whether no further bytes can make the input valid. The server must then close the connection
     /// without waiting.

@@ -5,13 +5,17 @@
 
 use std::process::{Command, Output};
 
+use quorumlog_chaos::scenario;
+
+use super::{functions, worlds};
+
 /// Source of the registry, which defines all sabotage names.
-const REGISTRY: &str = include_str!("../../raft/src/sabotage.rs");
+const REGISTRY: &str = include_str!("../../../raft/src/sabotage.rs");
 /// Table of the check that detects each sabotage.
-const TABLE: &str = include_str!("../../chaos/mutation-tests.tsv");
+const TABLE: &str = include_str!("../../../chaos/mutation-tests.tsv");
 /// Patch that adds sabotages to dependencies.
-const PATCH: &str = include_str!("../../chaos/mutation-tests.patch");
-const PAGE: &str = include_str!("../../chaos/README.md");
+const PATCH: &str = include_str!("../../../chaos/mutation-tests.patch");
+const PAGE: &str = include_str!("../../../chaos/README.md");
 const VARIABLE: &str = "QUORUMLOG_SABOTAGE";
 const PROGRAM: &str = env!("CARGO_BIN_EXE_quorumlog");
 
@@ -56,19 +60,35 @@ fn the_table_has_exactly_one_row_per_sabotage() {
     assert_eq!(listed, names);
 }
 
+/// Returns whether the sources contain the test `package/target/path`.
+fn test_exists(test: &str) -> bool {
+    let (target, path) = test.rsplit_once('/').expect(test);
+    let folder = match target {
+        "quorumlog/integration" => "tests/integration/",
+        "quorumlog-broker/lib" => "src/",
+        "quorumlog-raft/lib" => "raft/src/",
+        "quorumlog-raft/group" => "raft/tests/group/",
+        _ => panic!("unknown test executable {target}"),
+    };
+    let name = path.rsplit(':').next().expect(test);
+    let mut found = functions::in_files_with(name).into_iter();
+    found.any(|function| function.file.starts_with(folder) && function.path == path)
+}
+
+/// Only `chaos/mutation-tests` shows that the check detects the sabotage.
 #[test]
-fn every_row_of_the_table_can_be_run() {
+fn every_row_of_the_table_names_an_existing_check() {
     for cells in rows() {
         let [name, _, kind, check, allowed, needed, complaint] = cells[..] else {
             panic!("seven cells, separated by tabs: {cells:?}");
         };
-        assert!(["sim", "scenario", "test"].contains(&kind), "{name}");
-        assert_eq!(kind == "test", check.contains('/'), "{name}");
-        assert_eq!(
-            kind == "sim",
-            ["-", "master-slave", "delivery"].contains(&check),
-            "{name}"
-        );
+        let exists = match kind {
+            "sim" => worlds().iter().any(|world| world == check),
+            "scenario" => scenario::find(check).is_some(),
+            "test" => test_exists(check),
+            _ => false,
+        };
+        assert!(exists, "{name}: there is no {kind} {check}");
         let allowed: u32 = allowed.parse().expect(name);
         let needed = needed.parse().unwrap_or(allowed); // "?": not measured
         assert!(1 <= needed && needed <= allowed, "{name}");

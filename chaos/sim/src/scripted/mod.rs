@@ -1,0 +1,100 @@
+//! Scripted tests on virtual time.
+//!
+//! A scripted test is an ordinary `async` test that starts servers with the harness of
+//! `quorumlog-chaos`. [`test`] replaces the operating system below that harness: the servers run in
+//! this thread, on a simulated loopback network on which a segment takes 1 ms. Configuration files,
+//! logs and data directories are real files, so the test can read and change them. Disk operations
+//! take no time.
+//!
+//! `chaos/sim/README.md` lists the variables that change a run.
+
+mod files;
+mod machine;
+mod programs;
+
+use std::cell::Cell;
+use std::env::{current_exe, var, var_os};
+use std::process::Command;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::future::LocalBoxFuture;
+use rustix::process::{Resource, Rlimit, setrlimit};
+
+pub use self::files::FREE_BYTES;
+use self::machine::Machine;
+use crate::host::scheduler::{Scheduler, elapsed};
+
+/// The variable that marks the process in which a test runs.
+const IS_CHILD: &str = "TEST_IS_SIMULATED";
+/// The start of the line with which that process reports a pass.
+const PASSED: &str = "simulation passed: ";
+/// Limit of simulated time, for a test that waits forever.
+const DURATION_MAX: Duration = Duration::from_secs(3600);
+/// Limit of CPU time in seconds, for a test that never lets time advance.
+const CPU_SECONDS_MAX: u64 = 300;
+
+/// Runs the test `name` of this executable on virtual time. `body` returns the test's future.
+///
+/// The test runs in a process of its own, so that the broker's statics, such as its connection ids,
+/// do not depend on other tests.
+///
+/// # Panics
+///
+/// Panics if the test or a server panics.
+pub fn test(name: &str, body: fn() -> LocalBoxFuture<'static, ()>) {
+    if var_os(IS_CHILD).is_some() {
+        return simulate(body);
+    }
+    if is_real_time() {
+        let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+        return runtime.block_on(body());
+    }
+    let summary = run_in_child(name);
+    if var_os("TEST_DETERMINISM").is_some() {
+        assert_eq!(summary, run_in_child(name), "two runs differ");
+    }
+}
+
+/// Returns whether `TEST_CLOCK=real` is set.
+pub fn is_real_time() -> bool {
+    var("TEST_CLOCK").is_ok_and(|clock| clock == "real")
+}
+
+/// Runs one test in a new process, and returns its summary of the run.
+fn run_in_child(name: &str) -> String {
+    let output = Command::new(current_exe().expect("the path of the tests"))
+        .args(["--exact", name, "--include-ignored", "--nocapture"])
+        .env(IS_CHILD, "1")
+        .env("TZ", "UTC")
+        .output()
+        .expect("the tests start");
+    let printed = String::from_utf8_lossy(&output.stdout);
+    println!("{printed}{}", String::from_utf8_lossy(&output.stderr));
+    let summary = printed.lines().find_map(|line| line.split_once(PASSED));
+    match summary {
+        Some((_, summary)) if output.status.success() => summary.to_owned(),
+        _ => panic!("the simulation failed with {}", output.status),
+    }
+}
+
+fn simulate(body: fn() -> LocalBoxFuture<'static, ()>) {
+    let limit = Rlimit {
+        current: Some(CPU_SECONDS_MAX),
+        maximum: Some(CPU_SECONDS_MAX),
+    };
+    setrlimit(Resource::Cpu, limit).expect("a lower limit");
+    let seed = var("TEST_SEED").map_or(1, |seed| seed.parse().expect("TEST_SEED is a number"));
+    let (machine, mut scheduler) = (Machine::install(seed), Scheduler::new(seed));
+    let has_ended = Rc::new(Cell::new(false));
+    let ends = has_ended.clone();
+    scheduler.spawn(async move {
+        body().await;
+        ends.set(true);
+    });
+    while !has_ended.get() {
+        assert!(elapsed() < DURATION_MAX, "the test does not end");
+        machine.step(&mut scheduler);
+    }
+    println!("{PASSED}{:?}, traffic {:x}", elapsed(), machine.traffic());
+}
