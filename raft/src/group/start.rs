@@ -171,6 +171,7 @@ async fn run(
         lost_data: lost_data.clone(),
         disk_space: disk_space.clone(),
         log: log.clone(),
+        links: links.clone(),
         replica: replica.clone(),
         is_expanding: config.expands_to_voters(),
         campaigns,

@@ -138,7 +138,7 @@ impl Group {
         }
     }
 
-    /// Follows the runbook for all nodes at once.
+    /// Follows the runbook for all nodes together.
     async fn move_all(&mut self, hosts: &[u8]) {
         let ids = self.node_ids();
         self.stop();
@@ -150,9 +150,6 @@ impl Group {
 
     /// Follows the runbook for one node.
     async fn move_first(&mut self, host: u8) {
-        // The other nodes have a leader before the moved node starts.
-        self.brokers.kill(0);
-        self.send_through(1).await;
         self.hosts[0] = host;
         for at in 0..self.hosts.len() {
             self.restart(at);
