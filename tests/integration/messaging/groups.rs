@@ -95,7 +95,7 @@ async fn notifications_for_200_joins_are_coalesced() {
     {
         times += 1;
     }
-    // The first four joins are announced at once, and the others once a second.
+    // The first four joins are announced immediately, and the others once a second.
     assert_eq!(times, 4 + begun.elapsed().as_secs());
 }
 

@@ -15,7 +15,7 @@ pub const GROUP: &str = "java_consumers";
 pub const SENT: i64 = 40;
 /// The offset that [`GROUP`] has committed in queue 0.
 pub const CONSUMED: i64 = 20;
-/// A slave serves consumers once its master has been silent for 1 s.
+/// A slave serves consumers once its master has been unreachable for 1 s.
 const WITHOUT_STALL: Duration = Duration::from_millis(1100);
 const LONG_POLL: Duration = Duration::from_millis(300);
 

@@ -56,7 +56,10 @@ pub(crate) fn env(disk: FaultyFiles, interface: Interface, clock_offset: Arc<Ato
         files: Arc::new(disk),
         net: interface.clone(),
         ports: interface,
-        clock: Arc::new(SimClock(clock_offset)),
+        clock: Arc::new(SimClock {
+            start_ms: WALL_START_MS,
+            offset: clock_offset,
+        }),
         writer: WriterMode::Task,
     }
 }
@@ -147,12 +150,17 @@ impl BrokerProcess {
     }
 }
 
-/// Simulated time, plus the node's wall-clock offset in milliseconds.
-struct SimClock(Arc<AtomicI64>);
+/// Simulated time as a node's clock.
+pub(crate) struct SimClock {
+    /// Wall-clock time at the start of the run, in milliseconds since the Unix epoch.
+    pub start_ms: i64,
+    /// Error of the node's wall clock, in milliseconds.
+    pub offset: Arc<AtomicI64>,
+}
 
 impl Clock for SimClock {
     fn wall_ms(&self) -> i64 {
-        WALL_START_MS + self.boot_ms() + self.0.load(Ordering::Relaxed)
+        self.start_ms + self.boot_ms() + self.offset.load(Ordering::Relaxed)
     }
 
     fn boot_ms(&self) -> i64 {

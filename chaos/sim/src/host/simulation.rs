@@ -117,7 +117,7 @@ impl Process {
         self.control.running.get()
     }
 
-    /// Returns the reason why the process has exited by itself or after a request to stop.
+    /// Returns the reason why the process has exited, with or without a request to stop.
     pub fn exit(&self) -> Option<&Exit> {
         self.control.exit.get()
     }

@@ -1,6 +1,6 @@
 //! Limits of the coverage counters in a master/slave sweep.
 //!
-//! A sweep may begin at any seed. Each limit therefore leaves so much room that 60 consecutive
+//! A sweep may begin at any seed. Each limit therefore has a margin, so that 60 consecutive
 //! seeds miss it by chance in about one of 10,000 sweeps, as estimated by resampling 240 seeds.
 
 /// Minimum totals of the counters per 100 seeds.

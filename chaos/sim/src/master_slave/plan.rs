@@ -152,7 +152,7 @@ pub enum FaultKind {
     /// Takes a backup of one broker.
     BackUp(Target),
     /// Recovers the group on one broker, from the latest backup if there is one. The other brokers
-    /// are emptied. A broker with a log is preferred to a target without one.
+    /// are wiped. A broker with a log is preferred to a target without one.
     Recover(Target),
 }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use quorumlog_chaos::simulator::{self, SimulatedProcess, Simulator, Stream};
-use quorumlog_raft::env::{Clock, Env, WriterMode};
+use quorumlog_raft::env::{Env, WriterMode};
 use rustix::process::Signal;
 use tokio::sync::Notify;
 use tracing_subscriber::EnvFilter;
@@ -21,6 +21,7 @@ use tracing_subscriber::fmt::format::Writer;
 
 use super::files::ProcessFiles;
 use super::programs::{self, Context, Exit};
+use crate::host::process::SimClock;
 use crate::host::scheduler::{self, ProcessId, Scheduler, elapsed};
 use crate::host::tcp::Network;
 
@@ -49,7 +50,7 @@ struct Process {
     log: File,
     /// The control file of libfaketime, if the process was started with that library.
     clock_file: Option<PathBuf>,
-    clock: Arc<WallClock>,
+    clock_offset: Arc<AtomicI64>,
     state: Mutex<State>,
 }
 
@@ -62,24 +63,6 @@ struct State {
     is_paused: bool,
     exit: Option<Exit>,
     restarts: usize,
-}
-
-/// Simulated time, plus an offset in milliseconds.
-#[derive(Default)]
-struct WallClock(AtomicI64);
-
-impl Clock for WallClock {
-    fn wall_ms(&self) -> i64 {
-        WALL_START_MS + self.boot_ms() + self.0.load(Ordering::Relaxed)
-    }
-
-    fn boot_ms(&self) -> i64 {
-        elapsed().as_millis() as i64
-    }
-
-    fn now(&self) -> tokio::time::Instant {
-        tokio::time::Instant::now()
-    }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -155,7 +138,7 @@ impl Simulator for Machine {
             arguments: arguments.collect(),
             log,
             clock_file: clock_file.and_then(|(_, path)| path).map(PathBuf::from),
-            clock: Arc::default(),
+            clock_offset: Arc::default(),
             state: Mutex::default(),
         });
         processes.push(process.clone());
@@ -167,7 +150,7 @@ impl Simulator for Machine {
     }
 
     fn wall_ms(&self) -> i64 {
-        WallClock::default().wall_ms()
+        WALL_START_MS + elapsed().as_millis() as i64
     }
 }
 
@@ -202,7 +185,7 @@ impl Process {
         let text = self.clock_file.as_ref().map(std::fs::read_to_string);
         if let Some(Ok(text)) = text {
             let seconds: i64 = text.trim().parse().expect("an offset in seconds");
-            self.clock.0.store(seconds * 1000, Ordering::Relaxed);
+            self.clock_offset.store(seconds * 1000, Ordering::Relaxed);
         }
     }
 
@@ -214,7 +197,10 @@ impl Process {
                 files: Arc::new(state.files.clone()),
                 net: interface.clone(),
                 ports: interface,
-                clock: self.clock.clone(),
+                clock: Arc::new(SimClock {
+                    start_ms: WALL_START_MS,
+                    offset: self.clock_offset.clone(),
+                }),
                 writer: WriterMode::Task,
             },
             is_restart: state.restarts > 0,

@@ -61,7 +61,7 @@ fn generate(site: &Site, due_ms: i64) {
     );
 }
 
-/// The wall clock of a simulation whose time stands still.
+/// The wall clock of a simulation whose time is paused.
 struct StoppedClock(i64);
 
 impl Clock for StoppedClock {
