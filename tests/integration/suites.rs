@@ -114,10 +114,44 @@ fn rows_have_unique_names_and_kinds_that_the_runner_knows() {
     let patterns = cases.filter_map(|line| Some(line.split_once(')')?.0.trim()));
     let kinds: Vec<&str> = patterns.flat_map(|text| text.split(" | ")).collect();
     let mut names = BTreeSet::new();
-    for Row { name, kind, .. } in rows() {
+    for Row {
+        name, kind, words, ..
+    } in rows()
+    {
+        assert!(
+            kind == "scenario" || !words.is_empty(),
+            "{name} runs nothing"
+        );
         assert!(names.insert(name), "two rows have the name {name}");
         assert!(kinds.contains(&kind), "{name} has an unknown kind");
     }
+}
+
+#[test]
+fn the_gate_has_the_tests_and_the_essential_faults_on_real_processes() {
+    let required = "format lints tests leader-isolated power-cut-all fsyncgate clients-java-5";
+    let gate: Vec<&str> = (rows().filter(|row| row.when == "gate"))
+        .map(|row| row.name)
+        .collect();
+    for name in required.split(' ') {
+        assert!(gate.contains(&name), "{name} is not in the gate");
+    }
+    assert!(rows_of("sweep").all(|row| row.when == "gate"));
+}
+
+#[test]
+fn every_script_and_test_mode_has_a_row() {
+    let commands = rows().filter(|row| ["lint", "shell"].contains(&row.kind));
+    let words: Vec<&str> = commands.flat_map(|row| row.words).collect();
+    let required = "chaos/mutation-tests tests/ops/run tests/ops/container.js \
+                    TEST_DETERMINISM=1 TEST_CLOCK=real";
+    for word in required.split(' ') {
+        assert!(words.contains(&word), "no row runs {word}");
+    }
+    let script = read("chaos/soak");
+    let soaks = section(&script, "choices=[\"", "\"]").split("\", \"");
+    let listed: Vec<&str> = rows_of("soak").map(|row| row.words[0]).collect();
+    assert_listed_once(&soaks.collect::<Vec<_>>(), &listed);
 }
 
 #[test]

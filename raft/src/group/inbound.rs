@@ -29,7 +29,7 @@ use super::membership::lost_data::LostDataGuard;
 use super::promotion::replica::Replica;
 use super::view::LeaderCommitIndex;
 use crate::log::{Log, Wanted};
-use crate::peer::{ConfigChecksum, Inbound, Links, PeerStatus, Report, SnapshotPart};
+use crate::peer::{ConfigChecksum, Inbound, PeerStatus, Report, SnapshotPart};
 use crate::sabotage::{self, Sabotage};
 use crate::storage::RaftNode;
 use crate::storage::entry::TypeConfig;
@@ -38,10 +38,6 @@ use crate::types::{NodeId, PeerService, Role, View, epoch_of};
 /// Delay between the campaigns of successive followers after the leader disconnects. It lets the
 /// first candidate collect durable votes before the next one starts.
 const CAMPAIGN_STEP: Duration = Duration::from_millis(60);
-
-/// Number of leases without a leader after which a node also supports a candidate that it cannot
-/// connect to. The other nodes need about two leases for an election.
-const LEASES_BEFORE_ANY_CANDIDATE: u32 = 10;
 
 /// Handler for the peer requests of a running node.
 pub(crate) struct RaftInbound {
@@ -52,7 +48,6 @@ pub(crate) struct RaftInbound {
     pub lost_data: Arc<LostDataGuard>,
     pub disk_space: Arc<DiskSpace>,
     pub log: Log,
-    pub links: Links,
     pub install: Arc<Install>,
     /// The state of the master/slave protocol, or `None` in other modes.
     pub replica: Option<Arc<Replica>>,
@@ -119,15 +114,6 @@ fn previous_lease_may_last(age: Duration, lease: Duration) -> bool {
 /// Reason for rejecting a vote request within one lease of startup.
 const LEASE_MAY_HOLD: &str =
     "this node has just started, and a lease that it granted before may still be valid";
-
-/// Returns whether a node that has had no leader for `silence` may grant a pre-vote.
-///
-/// A follower forwards writes over its own connection to the leader. A candidate can reach this
-/// node without being reachable, for example from a new address. Such a leader is better than none,
-/// so the preference for other candidates expires.
-fn supports_candidate(is_connected: bool, silence: Duration, lease: Duration) -> bool {
-    is_connected || silence >= lease * LEASES_BEFORE_ANY_CANDIDATE
-}
 
 /// Returns the delay before this node campaigns after the leader `lost` disconnects, or `None` if
 /// it should not campaign.
@@ -272,12 +258,6 @@ impl Inbound for RaftInbound {
         }
         if let Err(why) = self.lost_data.check_vote(&request) {
             return Box::pin(async { Err(why) });
-        }
-        let silence = self.leader_contact.silence();
-        if let Some(link) = self.links.get(request.vote.leader_id.voted_for)
-            && !supports_candidate(link.current().is_some(), silence, self.lease)
-        {
-            return Box::pin(async move { Err(link.down()) });
         }
         let raft = self.raft.clone();
         Box::pin(async move {
@@ -457,21 +437,6 @@ mod tests {
         for (age_ms, bound) in [(0, true), (299, true), (300, true), (301, false)] {
             let age = Duration::from_millis(age_ms);
             assert_eq!(previous_lease_may_last(age, lease), bound, "{age_ms}");
-        }
-    }
-
-    #[test]
-    fn an_unreachable_candidate_is_supported_only_after_a_long_time_without_a_leader() {
-        let lease = Duration::from_millis(300);
-        for (is_connected, ms, expected) in
-            [(true, 0, true), (false, 2999, false), (false, 3000, true)]
-        {
-            let silence = Duration::from_millis(ms);
-            assert_eq!(
-                supports_candidate(is_connected, silence, lease),
-                expected,
-                "{ms}"
-            );
         }
     }
 

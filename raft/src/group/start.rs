@@ -20,7 +20,7 @@ use super::inner::Inner;
 use super::maintenance::install::{self, Install};
 use super::maintenance::repair::{self, Starting};
 use super::maintenance::watchdog::{self, OnFatal};
-use super::maintenance::{purge, scrub};
+use super::maintenance::{purge, reachability, scrub};
 use super::membership::lost_data::LostDataGuard;
 use super::membership::{bootstrap, generation};
 use super::promotion::replica::Replica;
@@ -171,7 +171,6 @@ async fn run(
         lost_data: lost_data.clone(),
         disk_space: disk_space.clone(),
         log: log.clone(),
-        links: links.clone(),
         replica: replica.clone(),
         is_expanding: config.expands_to_voters(),
         campaigns,
@@ -226,6 +225,8 @@ async fn run(
             config.timers.election_max,
         ));
         tasks.spawn(bootstrap::connect_learners(raft.clone(), links.clone()));
+        let (space, lease) = (disk_space.clone(), config.timers.election_max);
+        tasks.spawn(reachability::run(raft.clone(), links.clone(), space, lease));
     }
     tasks.spawn(disk_space.clone().watch(env.clone()));
     tasks.spawn(

@@ -60,6 +60,8 @@ pub struct NodeReport {
     pub disk_free: u64,
     /// The size of the data directory's file system in bytes, if known.
     pub disk_bytes: Option<u64>,
+    /// Whether the node knows a leader, but has had no connection to it for a second.
+    pub misses_leader: bool,
     /// Whether the disk is too full to store messages.
     pub disk_full: bool,
     /// The number of damaged log segments awaiting repair.
@@ -269,6 +271,11 @@ const BEHIND: Problem = (
     "are behind",
     "If the lag does not shrink, run `quorumlog doctor` on {}.",
 );
+const CUT_OFF: Problem = (
+    "cannot connect to the leader",
+    "cannot connect to the leader",
+    "Check the leader's address in the configuration of {}, and the firewall.",
+);
 const SKEWED: Problem = (
     "has a system clock that differs from group wall time",
     "have system clocks that differ from group wall time",
@@ -283,6 +290,7 @@ fn problem(member: &Member, leader: Option<&NodeReport>) -> Option<Problem> {
         Some(report) if report.disk_full => Some(FULL),
         Some(report) if report.damaged_segments > 0 => Some(DAMAGED),
         Some(_) if is_behind => Some(BEHIND),
+        Some(report) if report.misses_leader && leader.is_some() => Some(CUT_OFF),
         Some(report) => {
             let skew_ms = report.clock_skew_ms.unwrap_or(0);
             (skew_ms.unsigned_abs() > SKEW_WARNING_MS).then_some(SKEWED)
@@ -295,7 +303,8 @@ pub(crate) fn assess(members: &[Member]) -> Health {
     let leader = leader(members);
     let (state, first, otherwise) = writes(members, leader);
     let (mut summary, mut advice) = (vec![first], Vec::new());
-    for kind @ (of_one, of_several, to_do) in [UNREACHABLE, FULL, DAMAGED, BEHIND, SKEWED] {
+    for kind @ (of_one, of_several, to_do) in [UNREACHABLE, FULL, DAMAGED, BEHIND, CUT_OFF, SKEWED]
+    {
         let hit = members
             .iter()
             .filter(|member| problem(member, leader) == Some(kind));

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::process::Command;
 use std::time::Duration;
 
-use quorumlog_chaos::wire::{Connection, Message, Pull, SendOptions, Topic};
+use quorumlog_chaos::wire::{Connection, Frame, Message, Pull, SendOptions, Topic, code};
 use quorumlog_raft::log::identity_of;
 
 use crate::common::pair::{Pair, until};
@@ -176,6 +176,33 @@ async fn voters_and_learners_in_controller_mode_move_to_new_addresses() {
     [0, 2, 3].into_iter().for_each(|at| group.restart(at));
     group.check().await;
     assert_eq!(group.node_ids(), ids);
+}
+
+#[apply(simulated)]
+async fn a_leader_at_an_unknown_address_hands_over_to_the_nodes_that_cannot_reach_it() {
+    let mut group = Group::start(Mode::DLedger, &[1, 2, 3]).await;
+    // The moved node is the only possible leader while one of its peers is paused.
+    group.brokers.kill(0);
+    group.brokers.pause(2);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    group.hosts[0] = 10;
+    group.restart(0);
+    group.send_through(0).await;
+    let broker = group.brokers.connect(0).await;
+    until(
+        "the status names the node that cannot forward",
+        async || {
+            let report = Frame::request(code::RUNTIME_INFO).with("report", "group");
+            let report = broker.call(report).await.expect("a report").body;
+            String::from_utf8_lossy(&report).contains("n1 cannot connect to the leader")
+        },
+    )
+    .await;
+    group.brokers.resume(2);
+    let resumed = tokio::time::Instant::now();
+    group.send_through(1).await;
+    group.send_through(2).await;
+    assert!(resumed.elapsed() < Duration::from_secs(3));
 }
 
 #[apply(simulated)]

@@ -46,6 +46,8 @@ pub(crate) struct Link {
     /// Time of the last connect or disconnect; initially, the time the link was created.
     changed: watch::Receiver<Instant>,
     refused: Arc<AtomicBool>,
+    /// Each connection that this node has accepted from the peer holds a reference.
+    pub accepted: Arc<()>,
     latest_grant: LatestGrant,
     matched: watch::Sender<Matched>,
     /// A lock held by the next call to enter the call lane, which preserves the order of calls.
@@ -83,6 +85,7 @@ impl Link {
             conn: receiver,
             changed,
             refused,
+            accepted: Arc::default(),
             latest_grant: LatestGrant::default(),
             matched: watch::Sender::default(),
             turn: Mutex::default(),
@@ -115,6 +118,11 @@ impl Link {
             .as_ref()
             .filter(|conn| !conn.ended())
             .cloned()
+    }
+
+    /// Returns whether this node is connected to the peer, but the peer not to this node.
+    pub(crate) fn is_one_way(&self) -> bool {
+        Arc::strong_count(&self.accepted) == 1 && self.current().is_some()
     }
 
     /// Returns how long the link has been disconnected; zero while it is connected.

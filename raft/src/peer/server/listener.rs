@@ -163,6 +163,7 @@ async fn connection(
     };
     drop(token);
     let from = hello.from;
+    let _counted = acceptor.links.get(from).map(|link| link.accepted.clone());
     let session = session::run(reader, writer, from, acceptor.inbound.clone());
     // Run the session as a separate task, so that a newer connection can abort it. Dropping the set
     // aborts it too.
