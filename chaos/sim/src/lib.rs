@@ -9,6 +9,7 @@
 //!   one in `quorumlog-chaos`, which also checks real processes.
 //! - [`master_slave`] is a second simulation, of a master, its slaves, name servers and an operator.
 //! - [`delivery`] is a third simulation, of timers, transactions, retries and POP.
+//! - [`writes`] is a fourth simulation, of pipelined writes under lost responses and late packets.
 //! - [`scripted`] runs integration tests on virtual time.
 //! - [`trace`] records the events of a run.
 //! - [`sweep`] runs many seeds, and [`report`] sums up their coverage.
@@ -27,5 +28,6 @@ pub mod scripted;
 pub mod sweep;
 pub mod trace;
 pub mod world;
+pub mod writes;
 
 pub use check::step::Violation;

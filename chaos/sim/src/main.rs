@@ -14,7 +14,7 @@ use quorumlog_sim::plan::Plan;
 use quorumlog_sim::report::SeedResult;
 use quorumlog_sim::sweep::{self, Settings, Sweep, World};
 use quorumlog_sim::trace::Trace;
-use quorumlog_sim::{delivery, master_slave};
+use quorumlog_sim::{delivery, master_slave, writes};
 use rustix::process::{Resource, Rlimit, setrlimit};
 use tracing_subscriber::fmt::format::Writer;
 
@@ -95,6 +95,12 @@ fn run_seed(args: Seed) -> std::io::Result<ExitCode> {
             let plan = delivery::plan::Plan::new(seed, settings.seconds());
             show(&plan);
             let outcome = delivery::run(plan, trace.clone());
+            SeedResult::new(seed, &outcome, trace.digest())
+        }
+        World::Writes => {
+            let plan = writes::plan::Plan::new(seed, settings.seconds());
+            show(&plan);
+            let outcome = writes::run(plan, trace.clone());
             SeedResult::new(seed, &outcome, trace.digest())
         }
         World::MasterSlave => {

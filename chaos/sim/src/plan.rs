@@ -403,6 +403,11 @@ pub(crate) fn pick<'a, T>(values: &'a [T], rng: &mut Rng) -> &'a T {
     &values[rng.below(values.len())]
 }
 
+/// Returns a random number in `range`.
+pub(crate) fn between(rng: &mut Rng, range: std::ops::Range<u64>) -> u64 {
+    range.start + rng.below((range.end - range.start) as usize) as u64
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::HashSet;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use crate::report::{FLOORS, SeedResult, Totals};
-use crate::{delivery, master_slave};
+use crate::{delivery, master_slave, writes};
 
 /// The kind of group that a run simulates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -17,6 +17,8 @@ pub enum World {
     MasterSlave,
     /// A group with timers, transactions, retries and POP, under retention and clock steps
     Delivery,
+    /// A group whose clients pipeline writes, under lost responses and delayed packets
+    Writes,
 }
 
 /// Settings that determine a run together with its seed.
@@ -26,7 +28,7 @@ pub struct Settings {
     #[arg(long, value_enum, default_value_t = World::Raft)]
     pub world: World,
     /// Minimum length of a run in simulated seconds [default: 20 for raft, 40 for master-slave, 30
-    /// for delivery]
+    /// for delivery, 8 for writes]
     #[arg(long)]
     seconds: Option<u64>,
 }
@@ -38,6 +40,7 @@ impl Settings {
             World::Raft => 20,
             World::MasterSlave => 40,
             World::Delivery => 30,
+            World::Writes => 8,
         })
     }
 
@@ -47,6 +50,7 @@ impl Settings {
             World::Raft => "",
             World::MasterSlave => " --world master-slave",
             World::Delivery => " --world delivery",
+            World::Writes => " --world writes",
         };
         format!("seed {seed}{world} --seconds {}", self.seconds())
     }
@@ -64,6 +68,7 @@ impl Settings {
             World::Raft => totals.missing(FLOORS, &[]),
             World::MasterSlave => totals.missing(counts::FLOORS, counts::CEILINGS),
             World::Delivery => totals.missing(delivery::FLOORS, &[]),
+            World::Writes => totals.missing(writes::FLOORS, &[]),
         }
     }
 }

@@ -7,7 +7,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use super::plan::{CLOCKS_SETTLE_MS, NODES};
+use super::plan::CLOCKS_SETTLE_MS;
+use crate::host::member::NODES;
 use crate::host::process::WALL_START_MS;
 
 /// Permitted distance in milliseconds between group wall time and the median clock: the threshold

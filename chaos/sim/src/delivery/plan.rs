@@ -1,15 +1,11 @@
 //! Plan of a delivery run: the sizes, and the schedules of faults and operator actions. The plan is
 //! a pure function of the seed. Its times count from the moment at which the topic is ready.
 
-use std::ops::Range;
-
 use quorumlog_chaos::rng::Rng;
 
 pub use crate::host::simulation::Ending;
-use crate::plan::pick;
+use crate::plan::{between, pick};
 
-/// Number of voters.
-pub(super) const NODES: usize = 3;
 /// The topic that the groups consume.
 pub(super) const TOPIC: &str = "events";
 /// Number of queues of the topic, except while the operator has lowered it.
@@ -151,11 +147,6 @@ impl Plan {
             actions: actions(rng, fault_phase_ms),
         }
     }
-}
-
-/// Returns a random number in `range`.
-pub(super) fn between(rng: &mut Rng, range: Range<u64>) -> u64 {
-    range.start + rng.below((range.end - range.start) as usize) as u64
 }
 
 /// Generates bursts of overlapping faults, with pauses in which the group can recover.

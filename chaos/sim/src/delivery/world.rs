@@ -1,25 +1,24 @@
 //! The nodes of a delivery run, the injection of faults, and the step function.
 
 use std::cell::RefCell;
-use std::net::SocketAddr;
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use quorumlog::config::Config;
 use quorumlog::store::Store;
 use quorumlog_raft::env::Files;
-use quorumlog_raft::env::faulty::FaultyFiles;
 
 use super::clients;
 use super::ledger::{Ledger, Phase, UNBOUNDED};
 use super::observer::Observer;
-use super::plan::{Ending, Fault, LEVELS_MS, NODES, Plan, Retention, Target};
+use super::plan::{Ending, Fault, LEVELS_MS, Plan, Retention, Target};
 use crate::check::step::{Verdict, step_processes, violated};
 use crate::counts::Counters;
-use crate::host::process::{BrokerProcess, CLIENT_PORT, DIR, Exit, SLOW_HEARTBEATS, broker_config};
-use crate::host::simulation::{Process, Simulation};
+use crate::host::broker::NodeHandles;
+use crate::host::member::{self, Member, NODES, address};
+use crate::host::process::DIR;
+use crate::host::simulation::Simulation;
 use crate::host::tcp::Machine;
 use crate::trace::Trace;
 
@@ -32,39 +31,24 @@ const LEFTOVERS_MAX_MS: u64 = 20_000;
 /// offsets of a run take about two thirds of it.
 const IDLE_CHECKPOINT_BYTES_MAX: usize = 3072;
 
-/// The machine of one voter.
-struct Node {
-    disk: FaultyFiles,
-    /// The running process, if there is one.
-    process: Option<Process>,
-    /// The earliest start of the next process.
-    start_ms: u64,
+/// Returns the store of a running node, unless a power loss has made it unreadable.
+fn store(node: &Member) -> Option<&Store> {
+    let running = node.running()?;
+    (!node.disk.is_off()).then_some(&running.store)
 }
 
-impl Node {
-    /// Returns the store of the running node, unless a power loss has made it unreadable.
-    fn store(&self) -> Option<&Store> {
-        let running = self.process.as_ref()?.running()?;
-        (!self.disk.is_off()).then_some(&running.store)
-    }
-
-    fn leader_term(&self) -> Option<u64> {
-        self.process.as_ref()?.running()?.leader_term()
-    }
-
-    /// Returns the size in bytes of the newest checkpoint, or 0 if there is none.
-    fn checkpoint_bytes(&self) -> usize {
-        let dir = Path::new(DIR).join("checkpoint");
-        let names = self.disk.list(&dir).unwrap_or_default().into_iter();
-        let newest = names.filter(|name| name.ends_with(".ckpt")).max();
-        (newest.and_then(|name| self.disk.bytes(&dir.join(name)))).map_or(0, |bytes| bytes.len())
-    }
+/// Returns the size in bytes of a node's newest checkpoint, or 0 if there is none.
+fn checkpoint_bytes(node: &Member) -> usize {
+    let dir = Path::new(DIR).join("checkpoint");
+    let names = node.disk.list(&dir).unwrap_or_default().into_iter();
+    let newest = names.filter(|name| name.ends_with(".ckpt")).max();
+    (newest.and_then(|name| node.disk.bytes(&dir.join(name)))).map_or(0, |bytes| bytes.len())
 }
 
 pub(super) struct World {
     plan: Plan,
     simulation: Simulation,
-    nodes: Vec<Node>,
+    nodes: Vec<Member>,
     /// The cut links, each with the time at which it is restored.
     cuts: Vec<(u64, Machine, Machine)>,
     /// The highest term that has had a leader, and that leader.
@@ -75,23 +59,15 @@ pub(super) struct World {
     now_ms: u64,
 }
 
-fn address(machine: Machine) -> SocketAddr {
-    ([10, 0, 0, 1 + machine as u8], CLIENT_PORT).into()
-}
-
 fn config(plan: &Plan, node: Machine) -> Config {
-    let peers = (0..NODES).map(|peer| format!("n{peer}-{}:40911", address(peer).ip()));
     let levels = LEVELS_MS.map(|delay_ms| format!("{}s", delay_ms / 1000));
     // No transaction uses up its checks, because the producer answers them in the end.
     let keys = format!(
-        "enableDLegerCommitLog=true\ndLegerGroup=sim\ndLegerPeers={}\ndLegerSelfId=n{node}\n\
-         writeFronts=false\nautoCreateTopicEnable=false\nmessageDelayLevel={}\n\
-         recallMessageEnable=true\ntransactionTimeOut=2000\ntransactionCheckInterval=3000\n\
-         transactionCheckMax=1000\n{SLOW_HEARTBEATS}",
-        Vec::from_iter(peers).join(";"),
+        "messageDelayLevel={}\nrecallMessageEnable=true\ntransactionTimeOut=2000\n\
+         transactionCheckInterval=3000\ntransactionCheckMax=1000\n",
         levels.join(" "),
     );
-    let mut config = broker_config(address(node).ip(), plan.segment_bytes, &keys);
+    let mut config = member::config(node, plan.segment_bytes, &keys);
     // These sizes are below the minimums that the parser accepts.
     match plan.retention {
         Retention::Unlimited => {}
@@ -106,16 +82,8 @@ fn config(plan: &Plan, node: Machine) -> Config {
 impl World {
     pub fn new(plan: Plan, trace: Arc<Trace>) -> World {
         let mut simulation = Simulation::new(plan.seed, plan.latency_max_ms);
-        let nodes = Vec::from_iter((0..NODES).map(|node| {
-            let disk = FaultyFiles::new(plan.seed.wrapping_mul(31).wrapping_add(node as u64));
-            let latency = Duration::from_millis(plan.disk_latency_max_ms);
-            disk.set_pace(Duration::ZERO, latency);
-            Node {
-                disk,
-                process: None,
-                start_ms: 0,
-            }
-        }));
+        let member = |machine| Member::new(plan.seed, machine, plan.disk_latency_max_ms);
+        let nodes = (0..NODES).map(member).collect();
         let ledger = Rc::new(RefCell::new(Ledger::new(plan.retention, trace.clone())));
         let interface = (simulation.network).attach(NODES, address(NODES).ip(), false);
         let brokers = std::array::from_fn(address);
@@ -180,9 +148,13 @@ impl World {
         for (_, a, b) in self.cuts.extract_if(.., |cut| cut.0 <= now_ms) {
             self.simulation.network.restore(a, b);
         }
-        for node in 0..NODES {
-            self.reap_if_ended(node)?;
-            self.start_if_due(node);
+        for (machine, node) in self.nodes.iter_mut().enumerate() {
+            node.reap_if_ended(&mut self.simulation, &self.trace)?;
+            if node.is_due(now_ms) {
+                let clock_offset = self.ledger.borrow().clocks.offsets[machine].clone();
+                let config = config(&self.plan, machine);
+                node.start(&mut self.simulation, &self.trace, config, clock_offset);
+            }
         }
         self.now_ms += self.plan.step_ms;
         self.ledger.borrow_mut().now_ms = self.now_ms;
@@ -192,12 +164,13 @@ impl World {
 
     fn observe(&mut self) -> Verdict {
         let ledger = &mut *self.ledger.borrow_mut();
-        let stores = self.nodes.iter().filter_map(Node::store);
+        let stores = self.nodes.iter().filter_map(store);
         if let Some(store) = stores.max_by_key(|store| store.applied_index()) {
             self.observer.observe(store, ledger);
         }
         for (machine, node) in self.nodes.iter().enumerate() {
-            if let Some(term) = node.leader_term().filter(|term| *term > self.leader.0) {
+            let term = node.running().and_then(NodeHandles::leader_term);
+            if let Some(term) = term.filter(|term| *term > self.leader.0) {
                 ledger.note(format_args!("n{machine} leads in term {term}"));
                 if self.leader.0 > 0 {
                     ledger.counts.add("leader_changes");
@@ -207,43 +180,10 @@ impl World {
                 ledger.clocks.during_fault(self.now_ms);
             }
         }
-        if !self.cuts.is_empty() || self.nodes.iter().any(|node| node.store().is_none()) {
+        if !self.cuts.is_empty() || self.nodes.iter().any(|node| store(node).is_none()) {
             ledger.clocks.during_fault(self.now_ms);
         }
         ledger.violation.take().map_or(Ok(()), Err)
-    }
-
-    fn reap_if_ended(&mut self, machine: Machine) -> Verdict {
-        let node = &mut self.nodes[machine];
-        let Some(process) = node.process.take_if(|process| process.has_ended()) else {
-            return Ok(());
-        };
-        let (exit, loses_power) = (process.exit(), process.loses_power());
-        if let Some(Exit::Failed(why) | Exit::Refused(why)) = exit.filter(|_| !loses_power) {
-            let evidence = format!("n{machine}: {why}");
-            return violated("I-22 a node exits only after a disk error", evidence);
-        }
-        self.trace.note(format_args!("n{machine} ends: {exit:?}"));
-        self.simulation.destroy(process, loses_power);
-        Ok(())
-    }
-
-    fn start_if_due(&mut self, machine: Machine) {
-        let node = &mut self.nodes[machine];
-        if node.process.is_some() || node.start_ms > self.now_ms {
-            return;
-        }
-        self.trace.note(format_args!("n{machine} starts"));
-        let broker = BrokerProcess {
-            config: config(&self.plan, machine),
-            alone: false,
-            repairs: false,
-            cache_bytes: None,
-            disk: node.disk.clone(),
-            clock_offset: self.ledger.borrow().clocks.offsets[machine].clone(),
-            on_apply: Box::new(|_| {}),
-        };
-        node.process = Some(self.simulation.start_broker(machine, broker));
     }
 
     fn select(&self, target: Target) -> Vec<Machine> {
@@ -290,11 +230,7 @@ impl World {
             self.count("majority_restarts");
         }
         for machine in machines {
-            let node = &mut self.nodes[machine];
-            node.start_ms = self.now_ms + for_ms;
-            if let Some(process) = &mut node.process {
-                process.begin_ending(ending);
-            }
+            self.nodes[machine].take_down(ending, self.now_ms + for_ms);
         }
     }
 
@@ -317,8 +253,8 @@ impl World {
         loop {
             let leader = &self.nodes[self.leader.1];
             let (pending, checkpoint) = (
-                leader.store().map(Store::pending_bytes),
-                leader.checkpoint_bytes(),
+                store(leader).map(Store::pending_bytes),
+                checkpoint_bytes(leader),
             );
             (self.ledger.borrow_mut().counts).set("checkpoint_bytes", checkpoint as u64);
 

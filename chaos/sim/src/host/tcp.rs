@@ -44,6 +44,15 @@ pub struct Written<'a> {
     pub bytes: &'a [u8],
 }
 
+/// One direction of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Direction {
+    /// From the machine that opened the connection.
+    Requests,
+    /// To the machine that opened the connection.
+    Responses,
+}
+
 type Tap = Box<dyn FnMut(Written<'_>) + Send>;
 
 /// Handle to the network of one run. Clones share the same state.
@@ -94,6 +103,8 @@ struct Endpoint {
     remote: IpAddr,
     /// Segments in flight, each with the time at which it arrives unless the link is cut.
     outgoing: VecDeque<(u64, Segment)>,
+    /// The time before which no outgoing segment arrives.
+    held_until_ms: u64,
     incoming: VecDeque<Bytes>,
     is_established: bool,
     is_at_end: bool,
@@ -225,15 +236,24 @@ impl Network {
 
     /// Resets all connections between two machines. Their data in flight is lost.
     pub fn reset(&self, a: Machine, b: Machine) {
-        let state = &mut *self.state();
-        for endpoint in state.endpoints.values_mut() {
-            let ends = (
-                endpoint.owner.machine,
-                state.addresses.get(&endpoint.remote),
-            );
-            if ends == (a, Some(&b)) || ends == (b, Some(&a)) {
-                endpoint.fail(ErrorKind::ConnectionReset);
-            }
+        self.reset_calls(a, b);
+        self.reset_calls(b, a);
+    }
+
+    /// Resets the connections that `caller` has opened to `callee`.
+    pub fn reset_calls(&self, caller: Machine, callee: Machine) {
+        let mut state = self.state();
+        for direction in [Direction::Requests, Direction::Responses] {
+            let senders = state.senders(caller, callee, direction);
+            senders.for_each(|endpoint| endpoint.fail(ErrorKind::ConnectionReset));
+        }
+    }
+
+    /// Holds back one direction of the connections that `caller` has opened to `callee`. The data
+    /// arrives at `until_ms`, even if its sender has closed the socket. New connections work.
+    pub fn delay_calls(&self, caller: Machine, callee: Machine, direction: Direction, until_ms: u64) {
+        for endpoint in self.state().senders(caller, callee, direction) {
+            endpoint.held_until_ms = until_ms;
         }
     }
 
@@ -264,6 +284,25 @@ impl State {
     fn open_since(&self, from: Machine, to: Machine) -> Option<u64> {
         let link = self.links.get(&(from, to)).copied().unwrap_or_default();
         (link.cuts == 0).then_some(link.restored_ms)
+    }
+
+    /// Returns the endpoints that send in one direction of the connections from `caller` to
+    /// `callee`. The endpoint that opened a connection has the even id.
+    fn senders(
+        &mut self,
+        caller: Machine,
+        callee: Machine,
+        direction: Direction,
+    ) -> impl Iterator<Item = &mut Endpoint> {
+        let (parity, from, to) = match direction {
+            Direction::Requests => (0, caller, callee),
+            Direction::Responses => (1, callee, caller),
+        };
+        let (addresses, endpoints) = (&self.addresses, self.endpoints.iter_mut());
+        endpoints.filter_map(move |(id, endpoint)| {
+            let ends = (endpoint.owner.machine, addresses.get(&endpoint.remote));
+            (id % 2 == parity && ends == (from, Some(&to))).then_some(endpoint)
+        })
     }
 
     fn new_id(&mut self) -> u64 {
@@ -304,6 +343,7 @@ impl State {
     /// has been undeliverable for the user timeout.
     fn next_arrival(&mut self, id: u64) -> Option<Segment> {
         let endpoint = self.endpoints.get(&id)?;
+        self.now_ms.checked_sub(endpoint.held_until_ms)?;
         let late_ms = self.now_ms.checked_sub(endpoint.outgoing.front()?.0)?;
         let to = self.addresses.get(&endpoint.remote);
         let link = to.and_then(|to| self.open_since(endpoint.owner.machine, *to));
@@ -375,6 +415,7 @@ impl Endpoint {
             owner,
             remote,
             outgoing: VecDeque::new(),
+            held_until_ms: 0,
             incoming: VecDeque::new(),
             is_established: false,
             is_at_end: false,

@@ -12,7 +12,8 @@ use tokio::time::sleep;
 
 use crate::clients::{REQUEST_TIMEOUT, connect};
 use crate::delivery::ledger::{Ledger, Phase};
-use crate::delivery::plan::{NODES, between};
+use crate::host::member::NODES;
+use crate::plan::between;
 use crate::host::tcp::Interface;
 
 /// Pause in milliseconds before a failed request is repeated.

@@ -18,7 +18,8 @@ use super::operator::insist;
 use crate::clients::{CONNECT_TIMEOUT, REQUEST_TIMEOUT};
 use crate::delivery::grpc_messages::{GROUP, Held, TOPIC};
 use crate::delivery::message::Expectation;
-use crate::delivery::plan::{Fault, NODES, Plan, QUEUES};
+use crate::delivery::plan::{Fault, Plan, QUEUES};
+use crate::host::member::NODES;
 
 /// The default of `grpcServerPort`.
 const GRPC_PORT: u16 = 8081;

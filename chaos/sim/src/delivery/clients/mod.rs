@@ -14,7 +14,8 @@ use tokio::task::spawn_local;
 
 use self::client::Client;
 use super::ledger::Ledger;
-use super::plan::{Group, NODES, Plan, Retention};
+use super::plan::{Group, Plan, Retention};
+use crate::host::member::NODES;
 use crate::host::tcp::Interface;
 
 /// Sets the group up, starts the other clients, and acts as the operator.
