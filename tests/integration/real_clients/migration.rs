@@ -45,6 +45,7 @@ impl Old {
             "{keys}brokerIP1=127.0.0.1\nnamesrvAddr={}\nstorePathRootDir={}\n\
              mappedFileSizeCommitLog=8388608\nmappedFileSizeTimerLog=1048576\nmaxHashSlotNum=1000\n\
              maxIndexNum=100000\ntransactionCheckInterval=2000\ntransactionTimeOut=2000\n\
+             transactionCheckMax=1000\n\
              waitTimeMillsInSendQueue=15000\nosPageCacheBusyTimeOutMills=15000\n",
             self.name_server,
             self.site.path(&format!("n{at}")).display()

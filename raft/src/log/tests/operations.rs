@@ -467,6 +467,24 @@ async fn an_idle_log_updates_its_durable_mark() {
     assert!(matches!(open(&files, BIG), Err(OpenError::Damaged { .. })));
 }
 
+/// A busy log writes its durable mark with a batch, and a power loss can keep the mark alone.
+#[tokio::test(start_paused = true)]
+async fn a_batch_torn_by_a_power_loss_is_never_mistaken_for_damage() {
+    for (seed, changes) in (0..8).flat_map(|seed| (0..40).map(move |changes| (seed, changes))) {
+        let files = FaultyFiles::new(seed);
+        let log = open(&files, BIG).expect("opens");
+        files.cut_after(changes);
+        let mut durable = 0;
+        while append(&log, vec![entry(1, durable, "00")]).await.is_ok() {
+            durable += 1;
+        }
+        files.power_cycle();
+        drop(log);
+        let log = open(&files, BIG).expect("a torn tail is truncated");
+        assert!(contents(&log).await.len() as u64 >= durable);
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_new_segment_costs_three_file_fsyncs_and_one_directory_fsync() {
     let files = FaultyFiles::new(1);
