@@ -8,6 +8,7 @@ mod consume;
 mod drain;
 mod fixed_rate;
 mod payload;
+mod pipelined;
 mod produce;
 mod running;
 #[cfg(test)]
@@ -23,6 +24,7 @@ pub use drain::{DrainError, Drainer};
 pub(crate) use fixed_rate::FixedRate;
 pub(crate) use payload::key_of;
 pub use payload::{body, got_of, hash};
+pub(crate) use pipelined::Pipelines;
 pub use produce::Producers;
 pub use running::Running;
 pub use topic::create_topic;

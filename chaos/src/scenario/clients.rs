@@ -8,6 +8,7 @@ pub mod idle;
 mod neighbour;
 pub mod nonsense;
 pub mod offsets;
+pub mod order;
 pub mod pipelined;
 pub mod reconnect;
 pub mod retries;

@@ -167,8 +167,13 @@ impl Run {
         load.seed = self.rng.next_u64();
         load.prefix = format!("l{}p", self.loads_made);
         change(&mut load);
+        self.add_load(load.start(&self.recorder));
+    }
+
+    /// Makes `load` the latest workload.
+    pub fn add_load(&mut self, load: Running) {
         self.loads_made += 1;
-        self.loads.push(load.start(&self.recorder));
+        self.loads.push(load);
     }
 
     /// Starts a probe that sends to node `at` every 20 ms and queries its maximum offsets, without

@@ -98,6 +98,7 @@ pub async fn perform(name: &str, run: &mut Run) -> Result {
         "malicious-commands" => clients::admin::malicious_commands(run).await,
         "retry-after-unknown" => clients::retries::retry_after_unknown(run).await,
         "first-commits" => clients::offsets::first_commits(run).await,
+        "pipelined-faults" => clients::order::pipelined_faults(run).await,
         "voters-changed" => operator::voters(run).await,
         "hand-overs" => operator::hand_overs(run).await,
         "snapshot-for-emptied" => storage::retention::emptied(run).await,
