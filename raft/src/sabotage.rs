@@ -110,8 +110,23 @@ registry! {
     EndsNotRestored = "ends-not-restored";
     /// A consumer offset is stored only on the node that received it.
     OffsetLocal = "offset-local";
-    /// The results of sequenced sends are not kept, so a retry is stored again.
+    /// Apply ignores the recorded outcome of a write.
     NumbersForgotten = "numbers-forgotten";
+    /// Apply accepts a copy of a write whose number its node has closed.
+    SettledApplied = "settled-applied";
+    /// Apply accepts a write whose predecessor the log has lost.
+    PredecessorUnchecked = "predecessor-unchecked";
+    /// Apply accepts a write after its deadline.
+    LateApplied = "late-applied";
+    /// Apply accepts a write whose deadline belongs to another generation of log time.
+    GenerationIgnored = "generation-ignored";
+    /// Apply accepts a write behind a later one, and a node sends its open writes again in reverse
+    /// order.
+    OrderUnchecked = "order-unchecked";
+    /// Apply lets a late or superseded copy of a pop take messages.
+    StalePopApplied = "stale-pop-applied";
+    /// The leader accepts a batch of writes although an earlier batch is missing or was returned.
+    PassUnchecked = "pass-unchecked";
     /// Log time follows each leader's wall clock.
     ClockFollows = "clock-follows";
     /// A delayed message is dropped if its queue no longer exists when it is due.

@@ -18,6 +18,13 @@ pub trait Responder: Send + Sync {
     fn respond(self: Box<Self>, outcome: Outcome);
 }
 
+impl Responder for tokio::sync::oneshot::Sender<Outcome> {
+    fn respond(self: Box<Self>, outcome: Outcome) {
+        // The caller may have stopped waiting.
+        let _ = self.send(outcome);
+    }
+}
+
 /// Returns a number that is unique within this process. All transports must take the ids of their
 /// connections from here, because they share one registry of clients.
 pub(crate) fn next_id() -> u64 {

@@ -40,5 +40,7 @@ pub use produce::{
     ReplyRequest, SendBackRequest, SendRequest, SendResponse, TypedSend,
 };
 pub use refusal::{Cause, Outcome, Refusal};
-pub use request::{ClientRequest, NodeReportRequest, Payload, RequestKind, RouteRequest};
+pub use request::{
+    ClientRequest, NodeReportRequest, Payload, ProposeRequest, RequestKind, RouteRequest,
+};
 pub use response::ClientResponse;

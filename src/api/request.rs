@@ -99,6 +99,7 @@ requests! {
     Renew(RenewRequest),
     Release(ReleaseRequest),
     DeadLetter(DeadLetterRequest),
+    Propose(ProposeRequest),
 }
 
 impl RequestKind {
@@ -150,6 +151,10 @@ pub struct RouteRequest {
 /// Asks a peer for its status report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeReportRequest;
+
+/// Writes an encoded command of the state machine on behalf of a node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProposeRequest(pub Vec<u8>);
 
 impl ClientRequest {
     /// The maximum time that a long poll waits for a message, even if the request asks for more.

@@ -57,6 +57,8 @@ pub enum ClientResponse {
     Layout(LayoutResponse),
     /// The response to an admin request, as a remoting reply.
     Admin(Box<Reply>),
+    /// A node's command was applied at or before this log index.
+    Applied(u64),
 }
 
 impl ClientResponse {

@@ -24,7 +24,7 @@ use self::context::long_poll::LongPolls;
 use self::context::node::Node;
 use crate::cluster::endpoint::Endpoints;
 use crate::cluster::router::Router;
-use crate::cluster::{Cluster, availability, joining, timekeeping};
+use crate::cluster::{Cluster, availability, timekeeping};
 use crate::config::Config;
 use crate::store::Store;
 
@@ -60,6 +60,7 @@ pub(crate) fn endpoints() -> Endpoints<Node> {
         admin::rates::ENDPOINTS,
         admin::settings::ENDPOINTS,
         admin::users::ENDPOINTS,
+        admin::node_commands::ENDPOINTS,
         admin::ha::ENDPOINTS,
         admin::controller::ENDPOINTS,
         status::runtime_info::ENDPOINTS,
@@ -82,7 +83,6 @@ pub(crate) fn start(
     store: Store,
     long_polls: Arc<LongPolls>,
 ) -> Arc<Router<Node>> {
-    let write_hold = config.write_hold;
     let view = group.view();
     store.count_while(move || {
         let view = view.borrow();
@@ -90,22 +90,25 @@ pub(crate) fn start(
     });
     let cluster = Cluster::new(&config, group, store);
     tokio::spawn(timekeeping::run(cluster.clone()));
-    tokio::spawn(joining::open_session(cluster.clone()));
     tokio::spawn(availability::run(cluster.clone(), config.dir.clone()));
     let node = Arc::new(Node::new(config, cluster.clone(), long_polls));
+    let router = Router::start(node.clone(), cluster, endpoints(), |node, request| {
+        consume::membership::identify(node, request);
+        consume::pull::commit_offset(node, request);
+    });
     tokio::spawn(naming::system_topics::run(node.clone()));
     tokio::spawn(status::runtime_keys::run(node.clone()));
-    tokio::spawn(scheduled::cancellation::run(node.clone()));
-    tokio::spawn(scheduled::delay::run(node.clone()));
+    tokio::spawn(scheduled::cancellation::run(router.proposing()));
+    tokio::spawn(scheduled::delay::run(router.proposing()));
     tokio::spawn(scheduled::recount::run(node.clone()));
-    tokio::spawn(scheduled::retention::run(node.clone()));
-    tokio::spawn(scheduled::retries::run(node.clone()));
-    tokio::spawn(scheduled::timers::run(node.clone()));
-    tokio::spawn(scheduled::transaction_checks::run(node.clone()));
-    tokio::spawn(consume::renewal::run(node.clone()));
+    tokio::spawn(scheduled::retention::run(router.proposing()));
+    tokio::spawn(scheduled::retries::run(router.proposing()));
+    tokio::spawn(scheduled::timers::run(router.proposing()));
+    tokio::spawn(scheduled::transaction_checks::run(router.proposing()));
+    tokio::spawn(consume::renewal::run(router.proposing()));
     tokio::spawn(consume::heartbeat::expire_clients(node.clone()));
     tokio::spawn(consume::heartbeat::remove_revoked_clients(node.clone()));
-    tokio::spawn(admin::users::initialize(node.clone()));
+    tokio::spawn(admin::users::initialize(router.proposing()));
     if node.config.group_address.is_some() {
         tokio::spawn(consume::membership::run(node.clone()));
     }
@@ -113,11 +116,5 @@ pub(crate) fn start(
         let server = node.clone();
         tokio::spawn(async move { naming::expire_brokers(&*server).await });
     }
-    Router::new(
-        node,
-        cluster,
-        endpoints(),
-        consume::membership::identify,
-        write_hold,
-    )
+    router
 }

@@ -289,13 +289,7 @@ impl Acks {
 
     fn out_of_sync_reason(&self, node: NodeId) -> String {
         match self.group.lag(node) {
-            _ if self
-                .group
-                .unreachable_peers(Duration::from_nanos(1))
-                .contains(&node) =>
-            {
-                "not connected".to_string()
-            }
+            _ if self.group.disconnected_peers().contains(&node) => "not connected".to_string(),
             _ if self.group.is_rejecting(node) => "rejects entries".to_string(),
             lag if lag >= self.policy.behind_max => format!("{lag} bytes behind"),
             _ => "not responding".to_string(),

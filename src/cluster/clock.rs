@@ -1,6 +1,6 @@
 //! This node's reading of the group's two clocks.
 //!
-//! *Log time* measures durations: delay levels, locks, invisible times, transaction checks, send
+//! *Log time* measures durations: delay levels, locks, invisible times, transaction checks, write
 //! deadlines and the age of segments. The leader stamps each entry with it. Between entries, a node
 //! estimates log time from its monotonic clock, and a follower keeps its estimate in step with the
 //! leader's. An estimate is never before the last applied entry, and a new leader applies all
@@ -19,6 +19,7 @@
 //! clocks run at about the same rate.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorumlog_raft::env;
@@ -26,7 +27,7 @@ use quorumlog_raft::sabotage::{self, Sabotage};
 use serde::{Deserialize, Serialize};
 use tokio::sync::SetOnce;
 
-use crate::store::{ClockState, Store};
+use crate::store::{ClockState, Deadline, Store};
 
 /// The difference in ms between a node's system clock and group wall time above which the node logs
 /// a warning and the group is degraded.
@@ -135,6 +136,21 @@ impl Clock {
     /// Returns log time in ms. It is never before the last applied entry.
     pub fn log_time_ms(&self) -> i64 {
         self.read().0.ms
+    }
+
+    /// Returns log time with its generation, as the base for deadlines.
+    pub fn now(&self) -> Deadline {
+        let LogTime { generation, ms } = self.read().0;
+        let generation = generation as u32;
+        Deadline { generation, ms }
+    }
+
+    /// Returns the time until `deadline`, or `None` if this node cannot compare it with its own
+    /// estimate.
+    pub fn time_until(&self, deadline: Deadline) -> Option<Duration> {
+        let now = self.is_known().then(|| self.now())?;
+        let left_ms = deadline.ms.saturating_sub(now.ms).max(0);
+        (now.generation == deadline.generation).then(|| Duration::from_millis(left_ms as u64))
     }
 
     /// Returns group wall time in ms since the Unix epoch. A node that has not learned it yet

@@ -15,6 +15,7 @@ use quorumlog_raft::WriteKind;
 
 use self::authorizer::Authorizer;
 use self::needs::Rule;
+use super::proposer::Proposing;
 use super::request::{REPLY_WITHIN, Request};
 use super::write::Write;
 use crate::api::{
@@ -75,7 +76,7 @@ impl Audience {
     }
 }
 
-/// The node that serves a request, and the consistency that the node must provide.
+/// The node that serves a read, and the consistency that the node must provide.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Placement {
     /// The receiving node serves the request, in any state.
@@ -100,24 +101,25 @@ pub(crate) enum Placement {
     /// known state with a remark. Otherwise `mqadmin` would print a consumer lag of 0, as it does
     /// when any request needed to compute the lag is refused.
     FreshOrLastKnown,
-    /// The leader serves the request with a handler that waits and then proposes its own write. The
-    /// response needs no lease, because it is based on a committed entry.
+    /// The leader serves the request while it can propose. The response needs no lease, because it
+    /// is based on a committed entry or is only a hint.
     Leader,
-    /// The leader serves the request and proposes the handler's write.
-    Write(WriteKind),
 }
 
 /// Merges the responses of the nodes that succeeded. The list is not empty.
 pub(crate) type Merge = fn(Vec<ClientResponse>) -> ClientResponse;
 /// Serves a read. The future is dropped when the client disconnects.
 pub(crate) type Read<N> = for<'a> fn(&'a N, &'a Request) -> BoxFuture<'a, Outcome>;
+/// Like [`Read`], for a handler that runs on the leader and proposes its own commands.
+pub(crate) type Lead<N> = for<'a> fn(&'a Proposing<N>, &'a Request) -> BoxFuture<'a, Outcome>;
 /// Validates a request and builds its write.
 pub(crate) type Prepare<N> = fn(&N, &Request) -> Result<Prepared, Refusal>;
 /// Like [`Prepare`], for a handler that must read messages first.
 pub(crate) type ReadAndPrepare<N> =
     for<'a> fn(&'a N, &'a Request) -> BoxFuture<'a, Result<Prepared, Refusal>>;
-/// Converts the result of an applied write into the request's outcome.
-pub(crate) type Finish<N> = fn(&N, &Request, &Write, WriteOutcome) -> Outcome;
+/// Converts the result of an applied write into the request's outcome. It does not get the write,
+/// because another leader may have prepared the copy that took effect.
+pub(crate) type Finish<N> = fn(&N, &Request, WriteOutcome) -> Outcome;
 /// Decides what the client receives for a refusal. `None` ends the request without a response.
 pub(crate) type Refuse<N> = fn(&N, &Request, Refusal) -> Option<Outcome>;
 
@@ -129,8 +131,14 @@ pub(crate) fn admin_read<'a>(
 }
 
 /// The [`Finish`] step of a write that has no result and cannot fail at apply.
-pub(crate) fn done<N>(_: &N, _: &Request, _: &Write, _: WriteOutcome) -> Outcome {
+pub(crate) fn done<N>(_: &N, _: &Request, _: WriteOutcome) -> Outcome {
     Ok(ClientResponse::Done)
+}
+
+/// Returns the error for an outcome that belongs to another kind of write. Only a faulty peer can
+/// cause it, by using one number twice.
+pub(crate) fn unexpected(outcome: &WriteOutcome) -> Refusal {
+    Refusal::Unknown(format!("the write had the unexpected outcome {outcome:?}"))
 }
 
 /// The result of validating a write request.
@@ -165,20 +173,23 @@ impl From<Command> for Prepared {
 
 /// The functions that serve an endpoint.
 pub(crate) enum Handler<N> {
-    /// The router proposes nothing for this request.
-    Read(Read<N>),
+    /// A request that is safe to repeat. Its handler cannot propose.
+    Read(Placement, Read<N>),
+    /// A pop. It has no number, because a long poll would hold the window of the write stream.
+    Pop(Lead<N>),
+    /// A change that is not one operation of the log, such as a transfer of leadership. It is never
+    /// repeated, so a lost response means an unknown outcome.
+    Action(Lead<N>),
     /// A write that is prepared without waiting, so it keeps the order of its connection.
-    Write(Prepare<N>, Finish<N>),
-    /// A write that is prepared after a read of stored messages.
-    ReadThenWrite(ReadAndPrepare<N>, Finish<N>),
+    Write(WriteKind, Prepare<N>, Finish<N>),
+    /// A write that is prepared after a read of stored messages. It is unordered.
+    ReadThenWrite(WriteKind, ReadAndPrepare<N>, Finish<N>),
 }
 
 /// One row of the endpoint table.
 pub(crate) struct Endpoint<N> {
     /// The kind of request that the endpoint serves.
     pub kind: RequestKind,
-    /// The node that serves the request.
-    pub placement: Placement,
     /// The callers that may send the request.
     pub audience: Audience,
     /// The time until the response is due, not counting a long poll.
@@ -188,26 +199,44 @@ pub(crate) struct Endpoint<N> {
     pub is_expensive: bool,
     /// The functions that serve the request.
     pub handler: Handler<N>,
-    /// The function that decides what the client receives for a refusal.
+    /// The function that decides what the client receives for the refusal of a read.
     pub refuse: Refuse<N>,
+    /// The cause that a write reports if apply rejects its command.
+    pub rejection: Cause,
+    /// Whether a write responds only when the reachable nodes have applied it.
+    pub waits_for_peers: bool,
 }
 
 impl<N> Endpoint<N> {
+    const fn new(kind: RequestKind, audience: Audience, handler: Handler<N>) -> Endpoint<N> {
+        Endpoint {
+            kind,
+            audience,
+            time_limit: REPLY_WITHIN,
+            is_expensive: false,
+            handler,
+            refuse: |_, _, refusal| Some(Err(refusal.for_read())),
+            rejection: Cause::InvalidParameter,
+            waits_for_peers: false,
+        }
+    }
+
     pub(crate) const fn read(
         kind: RequestKind,
         placement: Placement,
         audience: Audience,
         read: Read<N>,
     ) -> Endpoint<N> {
-        Endpoint {
-            kind,
-            placement,
-            audience,
-            time_limit: REPLY_WITHIN,
-            is_expensive: false,
-            handler: Handler::Read(read),
-            refuse: |_, _, refusal| Some(Err(refusal.for_read())),
-        }
+        Endpoint::new(kind, audience, Handler::Read(placement, read))
+    }
+
+    pub(crate) const fn pop(audience: Audience, pop: Lead<N>) -> Endpoint<N> {
+        Endpoint::new(RequestKind::Pop, audience, Handler::Pop(pop))
+    }
+
+    pub(crate) const fn action(kind: RequestKind, audience: Audience, act: Lead<N>) -> Endpoint<N> {
+        Endpoint::new(kind, audience, Handler::Action(act))
+            .refusing(|_, _, refusal| Some(Err(refusal)))
     }
 
     pub(crate) const fn write(
@@ -217,7 +246,7 @@ impl<N> Endpoint<N> {
         prepare: Prepare<N>,
         finish: Finish<N>,
     ) -> Endpoint<N> {
-        Endpoint::writing(kind, write_kind, audience, Handler::Write(prepare, finish))
+        Endpoint::new(kind, audience, Handler::Write(write_kind, prepare, finish))
     }
 
     pub(crate) const fn read_then_write(
@@ -227,24 +256,29 @@ impl<N> Endpoint<N> {
         prepare: ReadAndPrepare<N>,
         finish: Finish<N>,
     ) -> Endpoint<N> {
-        let handler = Handler::ReadThenWrite(prepare, finish);
-        Endpoint::writing(kind, write_kind, audience, handler)
+        let handler = Handler::ReadThenWrite(write_kind, prepare, finish);
+        Endpoint::new(kind, audience, handler)
     }
 
-    const fn writing(
-        kind: RequestKind,
-        write_kind: WriteKind,
-        audience: Audience,
-        handler: Handler<N>,
-    ) -> Endpoint<N> {
-        Endpoint {
-            kind,
-            placement: Placement::Write(write_kind),
-            audience,
-            time_limit: REPLY_WITHIN,
-            is_expensive: false,
-            handler,
-            refuse: |_, _, refusal| Some(Err(refusal)),
+    /// Returns whether the endpoint's requests go through the write stream.
+    pub(crate) fn is_write(&self) -> bool {
+        matches!(
+            self.handler,
+            Handler::Write(..) | Handler::ReadThenWrite(..)
+        )
+    }
+
+    pub(crate) fn is_action(&self) -> bool {
+        matches!(self.handler, Handler::Action(_))
+    }
+
+    /// Returns the node that serves the request.
+    pub(crate) fn placement(&self) -> Placement {
+        match self.handler {
+            Handler::Read(placement, _) => placement,
+            // An action needs no disk space, and may be the remedy for a full disk.
+            Handler::Action(_) => Placement::FreshRead,
+            Handler::Pop(_) | Handler::Write(..) | Handler::ReadThenWrite(..) => Placement::Leader,
         }
     }
 

@@ -1,9 +1,8 @@
-//! Calls to other nodes: forwarded client requests, commands for the leader, and time queries.
+//! Calls to other nodes: forwarded reads, passes of the write stream, and time queries.
 //!
 //! This module shares the calls of a peer link between writes, reads and long polls. It also
 //! holds the monotonic read index, which `router::reads` explains.
 
-mod cancel;
 pub(super) mod validate;
 pub(super) mod wire;
 
@@ -11,19 +10,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::join_all;
-use quorumlog_raft::{CALL_BYTES_MAX, CALLS_PER_LINK, CallError, Group, NodeId, NodeName, View};
+use quorumlog_raft::{CALLS_PER_LINK, CallError, Group, NodeId, NodeName, View};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use self::cancel::{CancelOnDrop, Cancellations};
-use self::wire::{BatchedWrite, Forwarded, PeerAnswer, PeerRequest};
+use self::wire::{Forwarded, OpenPass, OpenedPass, PeerAnswer, PeerRequest};
 use super::clock::PeerTime;
-use super::request::{PeerReply, Request};
+use super::request::{REPLY_WITHIN, RESPONSE_MARGIN, Request};
 use super::stats::downtime::Ledger;
+use super::stream::{CopyResult, Stall};
 use crate::api::{Cause, Outcome, Principal, Refusal};
 use crate::limits::{Limits, Permit};
-use crate::store::Command;
 
 /// A waiting write counts as at least this many bytes, and a waiting read counts once more for each
 /// multiple.
@@ -35,19 +34,16 @@ const READS_MAX: usize = CALLS_PER_LINK / 4;
 /// capacity for writes.
 const LONG_POLLS_MAX: usize = CALLS_PER_LINK / 2;
 const LONG_POLL_REQUEST_BYTES_MAX: usize = 16 * 1024;
-/// The grace period in which a former leader may still respond to forwarded requests.
+/// The grace period in which a former leader may still respond to forwarded reads.
 const FORMER_LEADER_GRACE: Duration = Duration::from_millis(200);
 /// A peer that has been disconnected for this long is skipped when all nodes are queried.
 const UNREACHABLE_AFTER: Duration = Duration::from_millis(300);
-/// The part of a call's timeout that is reserved for the response to travel back.
-pub(super) const RESPONSE_MARGIN: Duration = Duration::from_millis(100);
 
 pub(super) struct Forwarding {
     group: Group,
     limits: Arc<Limits>,
     reads: Semaphore,
     long_polls: Arc<Semaphore>,
-    pub cancellations: Cancellations,
     /// The highest applied index that a peer reported with a read response for a client of this
     /// node. Later local reads must reflect at least this index.
     monotonic_read_index: AtomicU64,
@@ -60,7 +56,6 @@ impl Forwarding {
             limits,
             reads: Semaphore::new(READS_MAX),
             long_polls: Arc::new(Semaphore::new(LONG_POLLS_MAX)),
-            cancellations: Cancellations::default(),
             monotonic_read_index: AtomicU64::new(0),
         }
     }
@@ -85,8 +80,8 @@ impl Forwarding {
     }
 
     /// Forwards a read to `node`. Returns the outcome and the node's applied index, or `None` if
-    /// the node cannot serve the request and has changed nothing. Dropping the future cancels a
-    /// long poll at `node`.
+    /// the node cannot serve the request and has changed nothing. Dropping the future cancels the
+    /// read at `node`.
     ///
     /// # Errors
     ///
@@ -106,22 +101,16 @@ impl Forwarding {
             timeout_at(give_up, self.reads.acquire()).await.ok()
         };
         let left = time_left(give_up)?;
-        let is_long_poll = !request.long_poll().is_zero();
-        let long_poll = is_long_poll.then(|| self.cancellations.next_number());
         let forwarded = Forwarded {
-            long_poll,
-            ..routing_state(request, left)
+            caller: request.caller,
+            id: request.forwarded_id,
+            budget_ms: wire::budget_ms(give_up, Instant::now()),
         };
-        let call = PeerRequest::Forward(&request.body, forwarded).encode();
-        if let Err(too_large) = check_size(&call) {
-            return Ok(Some((Err(too_large), self.monotonic_read_index())));
-        }
-        let guard = long_poll.map(|number| CancelOnDrop::new(&self.group, node, number));
-        let answer = self.group.call(node, call, left).await;
-        if let Some(guard) = guard {
-            guard.disarm();
-        }
-        match PeerAnswer::decode(answer?) {
+        let call = match PeerRequest::Forward(&request.body, forwarded).encode_checked() {
+            Ok(call) => call,
+            Err(too_large) => return Ok(Some((Err(too_large), self.monotonic_read_index()))),
+        };
+        match PeerAnswer::decode(self.group.call(node, call, left).await?) {
             Ok(PeerAnswer::Served { applied, outcome }) => Ok(Some((outcome, applied))),
             Ok(_) => Ok(None),
             Err(why) => Err(CallError::NoAnswer(why.to_string())),
@@ -136,57 +125,55 @@ impl Forwarding {
         request: &Request,
         give_up: Instant,
     ) -> Result<Option<(Outcome, u64)>, CallError> {
-        self.unless_replaced(leader, self.ask(leader, request, give_up))
-            .await
+        tokio::select! {
+            biased;
+            answer = self.ask(leader, request, give_up) => answer,
+            () = self.replaced(leader) => {
+                Err(CallError::NoAnswer("another node has become the leader".to_string()))
+            }
+        }
     }
 
-    /// Forwards writes to `leader` in one call, and returns the result of each. The call ends at the
-    /// earliest deadline, or soon after another node becomes the leader. Calls reach the leader in
-    /// the order in which they were first polled.
-    ///
-    /// # Errors
-    ///
-    /// Like [`Forwarding::ask`]. An error applies to all writes.
-    pub async fn ask_batch(
+    /// Asks `leader` to open a pass of this node's write stream.
+    pub async fn open_pass(
         &self,
         leader: NodeId,
-        requests: &[&Request],
-    ) -> Result<Vec<PeerReply>, CallError> {
-        let deadlines = requests.iter().map(|request| request.deadline);
-        let give_up = deadlines.min().expect("a batch has at least one write");
-        let left = time_left(give_up)?;
-        let writes = requests.iter().map(|request| {
-            let own = left + (request.deadline - give_up);
-            BatchedWrite::new(&request.body, routing_state(request, own))
-        });
-        let call = PeerRequest::Batch(writes.collect()).encode();
-        if let Err(too_large) = check_size(&call) {
-            return Ok(vec![PeerReply::Served(Err(too_large)); requests.len()]);
-        }
-        let call = self.group.call(leader, call, left);
-        let answer = self.unless_replaced(leader, call).await?;
-        match PeerAnswer::decode(answer) {
-            Ok(PeerAnswer::Batch(replies)) if replies.len() == requests.len() => Ok(replies),
-            Ok(PeerAnswer::NotServed) => Ok(vec![PeerReply::NotServed; requests.len()]),
-            Ok(_) => Err(CallError::NoAnswer(
-                "the response does not match the batch".into(),
+        open: OpenPass,
+    ) -> Result<Result<OpenedPass, Stall>, CallError> {
+        let call = PeerRequest::OpenPass(open).encode();
+        match PeerAnswer::decode(self.group.call(leader, call, REPLY_WITHIN).await?) {
+            Ok(PeerAnswer::Pass(opened)) => Ok(opened),
+            Ok(_) => Err(CallError::NotSent(
+                "the node is not ready to serve requests".into(),
             )),
             Err(why) => Err(CallError::NoAnswer(why.to_string())),
         }
     }
 
-    /// Waits for a call to `leader`, but fails soon after another node becomes the leader.
-    async fn unless_replaced<T>(
+    /// Sends `call`, the encoded batch of `copies`, and returns the result of each copy. The call
+    /// ends at the earliest deadline. Calls reach the leader in the order in which they were first
+    /// polled.
+    ///
+    /// # Errors
+    ///
+    /// Like [`Forwarding::ask`]. An error applies to all copies.
+    pub async fn ask_batch(
         &self,
         leader: NodeId,
-        call: impl Future<Output = Result<T, CallError>>,
-    ) -> Result<T, CallError> {
-        tokio::select! {
-            biased;
-            answer = call => answer,
-            () = self.replaced(leader) => {
-                Err(CallError::NoAnswer("another node has become the leader".to_string()))
-            }
+        call: Bytes,
+        copies: &[Arc<Request>],
+    ) -> Result<Vec<CopyResult>, CallError> {
+        let give_up = copies.iter().map(|copy| copy.deadline).min();
+        let left = give_up
+            .expect("a batch has a write")
+            .duration_since(Instant::now());
+        match PeerAnswer::decode(self.group.call(leader, call, left).await?) {
+            Ok(PeerAnswer::Batch(results)) if results.len() == copies.len() => Ok(results),
+            Ok(PeerAnswer::NotServed) => Ok(vec![CopyResult::Returned(None); copies.len()]),
+            Ok(_) => Err(CallError::NoAnswer(
+                "the response does not match the batch".into(),
+            )),
+            Err(why) => Err(CallError::NoAnswer(why.to_string())),
         }
     }
 
@@ -277,29 +264,6 @@ impl Forwarding {
         }
     }
 
-    /// Asks the leader to propose a command. Returns a log index at or after the command's entry.
-    pub async fn write(
-        &self,
-        leader: NodeId,
-        command: &Command,
-        deadline: Instant,
-    ) -> Result<u64, Refusal> {
-        let call = PeerRequest::Write(command).encode();
-        check_size(&call)?;
-        let left = deadline.saturating_duration_since(Instant::now());
-        let call = self.group.call(leader, call, left);
-        let answer = self.unless_replaced(leader, call).await;
-        match answer.map(PeerAnswer::decode) {
-            Ok(Ok(PeerAnswer::Written { applied })) => Ok(applied),
-            Ok(Ok(_)) => Err(Refusal::NotLeader { leader: None }),
-            Ok(Err(error)) => Err(Refusal::Unknown(error.to_string())),
-            Err(CallError::NotSent(why)) => {
-                Err(Refusal::NoQuorum(format!("{}: {why}", NodeName(leader))))
-            }
-            Err(CallError::NoAnswer(why)) => Err(Refusal::Unknown(why)),
-        }
-    }
-
     /// Raises the monotonic read index. Must be called before a client receives a peer's response
     /// that reflects the log up to `applied`.
     pub fn raise_monotonic_read_index(&self, applied: u64) {
@@ -330,25 +294,4 @@ fn time_left(give_up: Instant) -> Result<Duration, CallError> {
         return Err(CallError::NotSent(why.to_string()));
     }
     Ok(left)
-}
-
-/// Returns the routing state of a request whose response is due after `left`.
-fn routing_state(request: &Request, left: Duration) -> Forwarded {
-    Forwarded {
-        long_poll: None,
-        caller: request.caller,
-        id: request.id,
-        is_retry: request.is_retry,
-        was_delayed: request.was_delayed,
-        budget_ms: (left - RESPONSE_MARGIN).as_millis() as u32,
-    }
-}
-
-/// Refuses a request that is larger than the peer link accepts.
-fn check_size(call: &[u8]) -> Result<(), Refusal> {
-    let (bytes, limit) = (call.len() as u64, CALL_BYTES_MAX as u64);
-    if bytes > limit {
-        return Err(Refusal::TooLarge { bytes, limit });
-    }
-    Ok(())
 }

@@ -1,11 +1,12 @@
 //! Request routing and write replication within one Raft group.
 //!
 //! The router looks up the endpoint of each request and runs its handler on a node that may serve
-//! it, forwarding the request if necessary. The proposer batches writes into log entries. The
-//! handlers themselves are in `broker`.
+//! it, forwarding the request if necessary. Every write goes through the `stream` of the node that
+//! received it, and the leader's proposer batches writes into log entries. The handlers themselves
+//! are in `broker`.
 //!
-//! Two invariants hold throughout: no write is acknowledged before it is committed, and a write
-//! whose outcome is unknown is never reported as refused.
+//! Three invariants hold throughout: no write is acknowledged before it is committed, no write takes
+//! effect twice, and a write whose outcome is unknown is never reported as refused.
 
 pub(crate) mod acks;
 pub(crate) mod availability;
@@ -13,23 +14,24 @@ mod barrier;
 pub(crate) mod clock;
 pub(crate) mod endpoint;
 mod forwarding;
-pub(crate) mod joining;
 pub(crate) mod names;
 pub mod proposer;
 pub(crate) mod request;
 pub mod router;
-mod session;
 pub mod stats;
+mod stream;
 pub(crate) mod timekeeping;
 pub(crate) mod write;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use prometheus::Histogram;
 use quorumlog_raft::{Group, NodeId, Refusal as LogRefusal, Role, View, WriteKind};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::acks::Acks;
@@ -39,14 +41,17 @@ use self::endpoint::authorizer::Authorizer;
 use self::forwarding::Forwarding;
 use self::names::NodeNames;
 use self::proposer::Proposer;
-use self::request::Request;
-use self::session::{OpenSequenceNumber, Session};
+use self::request::{RESPONSE_MARGIN, Request};
 use self::stats::Stats;
 use self::stats::downtime::Downtime;
-use crate::api::{Caller, ClientRequest, ClientResponse, Refusal};
+use self::stream::{OpenWrite, Stream};
+use crate::api::{
+    Caller, ClientRequest, ClientResponse, Owner, ProposeRequest, Refusal, Responder,
+};
 use crate::config::Config;
 use crate::limits::{Backlog, Limits};
-use crate::store::{Command, Store};
+use crate::store::format::codec;
+use crate::store::{Command, Deadline, ForwardedId, Store};
 
 /// The interval at which this node checks whether its state is current.
 const FRESHNESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -56,8 +61,6 @@ const UNCERTAIN_INTERVAL: Duration = Duration::from_millis(20);
 const LOST_AFTER: Duration = Duration::from_secs(1);
 /// The timeout of a query to all peers.
 const PEER_QUERY_TIMEOUT: Duration = Duration::from_millis(500);
-/// The delay before a refused command is retried.
-const WRITE_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The time that a local read waits for this node to reach the monotonic read index, and the time
 /// for which reads skip that wait after it has timed out.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
@@ -68,8 +71,8 @@ const CATCH_UP_BACKOFF: Duration = Duration::from_secs(2);
 pub struct Cluster {
     /// The Raft group.
     pub group: Group,
-    /// The queue through which the leader proposes writes.
-    pub proposer: Proposer,
+    /// The queue through which the leader proposes writes. See [`proposer::Proposing`].
+    proposer: Proposer,
     pub(crate) acks: Arc<Acks>,
     /// The send statistics of this node.
     pub(crate) stats: Arc<Stats>,
@@ -87,7 +90,11 @@ pub struct Cluster {
     /// The replicated state.
     pub store: Store,
     pub(crate) clock: Arc<Clock>,
-    session: Arc<Session>,
+    stream: Arc<Stream>,
+    /// The longest time that a client's write waits for a leader or a lease (`writeHoldTimeout`).
+    write_hold: Duration,
+    /// The id of the next request that this node forwards to the leader.
+    next_request: Arc<AtomicU64>,
     slave_read: bool,
     /// In master/slave mode, the time without a request from a master after which this node serves
     /// reads from its own state. `None` in the other modes.
@@ -115,6 +122,46 @@ pub(crate) enum Freshness {
     NotServing,
 }
 
+/// This node's knowledge of the group's leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Leadership {
+    /// This node is the leader, or is connected to it.
+    Known(NodeId),
+    /// A leader is expected soon.
+    Electing,
+    /// See [`Cluster::has_no_master`]. `is_certain` states whether the master is known to be stopped.
+    NoMaster { is_certain: bool },
+    /// This node has not reached a majority for a second. `is_certain` states whether so many voters
+    /// are known to be stopped that no leader can exist. A partitioned node cannot know that.
+    NoQuorum { is_certain: bool },
+}
+
+impl Leadership {
+    pub fn leader(self) -> Option<NodeId> {
+        match self {
+            Leadership::Known(leader) => Some(leader),
+            _ => None,
+        }
+    }
+
+    /// Returns whether a request should stop waiting for a leader.
+    pub fn is_lost(self) -> bool {
+        matches!(
+            self,
+            Leadership::NoMaster { .. } | Leadership::NoQuorum { .. }
+        )
+    }
+
+    /// Returns whether no leader can exist anywhere.
+    pub fn is_certainly_lost(self) -> bool {
+        use Leadership::{NoMaster, NoQuorum};
+        matches!(
+            self,
+            NoMaster { is_certain: true } | NoQuorum { is_certain: true }
+        )
+    }
+}
+
 impl Cluster {
     /// Creates the handle and spawns its background tasks on the current runtime.
     pub(crate) fn new(config: &Config, group: Group, store: Store) -> Cluster {
@@ -138,7 +185,9 @@ impl Cluster {
             downtime: Arc::new(Downtime::new(group.env().clock.clone())),
             names,
             clock,
-            session: Arc::default(),
+            stream: Arc::new(Stream::new(group.incarnation())),
+            write_hold: config.write_hold,
+            next_request: Arc::new(group.incarnation().into()),
             forwarding: Arc::new(Forwarding::new(group.clone(), limits.clone())),
             limits,
             peer_backlog: Arc::default(),
@@ -192,11 +241,35 @@ impl Cluster {
         self.acks.check().map_err(|(refusal, _)| refusal)
     }
 
-    /// Returns the leader, unless this node is disconnected from it or from a majority.
-    pub(crate) fn reachable_leader(&self) -> Option<NodeId> {
-        let leader = self.group.view().borrow().leader?;
-        let disconnected = self.group.unreachable_peers(Duration::from_nanos(1));
-        (!disconnected.contains(&leader) && !self.has_lost_majority()).then_some(leader)
+    /// Returns this node's knowledge of the leader.
+    pub(crate) fn leadership(&self) -> Leadership {
+        let is_certain = || {
+            let stopped = self.group.stopped(LOST_AFTER);
+            leave_no_majority(&stopped, &self.group.view().borrow().voters)
+        };
+        if self.has_no_master() {
+            return Leadership::NoMaster {
+                is_certain: is_certain(),
+            };
+        }
+        if self.master_timeout.is_none() && self.has_lost_majority() {
+            return Leadership::NoQuorum {
+                is_certain: is_certain(),
+            };
+        }
+        let leader = self.group.view().borrow().leader;
+        let leader = leader.filter(|leader| !self.group.disconnected_peers().contains(leader));
+        leader.map_or(Leadership::Electing, Leadership::Known)
+    }
+
+    /// Sets the histogram that records the seconds from each entry's proposal to its result.
+    pub(crate) fn time_commits(&self, seconds: &Histogram) {
+        self.proposer.time_commits(seconds);
+    }
+
+    #[cfg(test)]
+    pub(crate) fn set_window_max(&self, writes: usize) {
+        self.stream.set_window_max(writes);
     }
 
     /// Checks that this node may propose a write of the given kind now.
@@ -209,36 +282,52 @@ impl Cluster {
         }
     }
 
-    /// Replicates a command through the current leader, retrying until `deadline`. Returns a log
-    /// index at or after the command's entry.
-    ///
-    /// The command must be idempotent, because a retry can apply it twice.
+    /// Appends an admitted write to the write stream. Without a `responder`, no one learns the
+    /// outcome.
+    pub(crate) fn submit(&self, request: Request, responder: Option<Box<dyn Responder>>) {
+        let is_own = request.caller.owner() == Owner::Node;
+        // The connections' flow control bounds the writes that go straight to the proposer.
+        let permit =
+            (!is_own && !self.stream.flows_locally()).then(|| self.forwarding.admit(&request));
+        let held_until = (!is_own).then(|| request.arrived + self.write_hold);
+        match (permit.transpose(), responder) {
+            (Ok(permit), responder) => {
+                (self.stream).push(OpenWrite::new(request, responder, held_until, permit));
+            }
+            (Err(refusal), Some(responder)) => responder.respond(Err(refusal)),
+            (Err(_), None) => {}
+        }
+    }
+
+    /// Appends a command of this node to the write stream. The future resolves to a log index at or
+    /// after the command's entry. Dropping it does not withdraw the command.
     ///
     /// # Errors
     ///
-    /// Returns the last refusal at the deadline, or the first refusal that is not retryable.
-    pub(crate) async fn write(&self, command: &Command, deadline: Instant) -> Result<u64, Refusal> {
-        let mut view = self.group.view();
-        loop {
-            let leader = view.borrow_and_update().leader;
-            let written = match leader {
-                Some(leader) if leader != self.node() => {
-                    self.forwarding.write(leader, command, deadline).await
-                }
-                _ => match self.gate(WriteKind::State) {
-                    Ok(()) => {
-                        let written = self.proposer.command(deadline, command).await;
-                        written.map(|_| self.store.applied_index())
-                    }
-                    Err(refusal) => Err(refusal.into()),
-                },
-            };
-            match written {
-                Err(refusal) if refusal.is_retryable() && Instant::now() < deadline => {
-                    wait_for_change(&mut view, WRITE_RETRY_DELAY.min(deadline - Instant::now()))
-                        .await;
-                }
-                written => return written,
+    /// The future resolves to a refusal, or to an unknown outcome after `deadline`.
+    pub(crate) fn write(
+        &self,
+        command: &Command,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<u64, Refusal>> + Send + use<> {
+        let (command, (sender, outcome)) = (codec::encode(command), oneshot::channel());
+        let request = Request {
+            deadline,
+            wire_bytes: command.len(),
+            ..Request::new(
+                ClientRequest::Propose(ProposeRequest(command)),
+                Caller::NODE,
+                Instant::now(),
+            )
+        };
+        self.submit(request, Some(Box::new(sender)));
+        async move {
+            match outcome.await {
+                Ok(Ok(ClientResponse::Applied(index))) => Ok(index),
+                Ok(Err(refusal)) => Err(refusal),
+                _ => Err(Refusal::Unknown(
+                    "the command ended without a result".into(),
+                )),
             }
         }
     }
@@ -254,20 +343,11 @@ impl Cluster {
     /// Returns a refusal if the entry is not committed and applied locally by `deadline`.
     pub(crate) async fn read_barrier(&self, deadline: Instant) -> Result<(), Refusal> {
         let write = async {
-            loop {
-                let left = || deadline.saturating_duration_since(Instant::now());
-                match self.write(&Command::Noop, deadline).await {
-                    // A no-op is safe to repeat.
-                    Err(Refusal::Unknown(_)) if !left().is_zero() => {}
-                    Err(refusal) => return Err(refusal),
-                    Ok(applied) if self.group.wait_applied(applied, left()).await => return Ok(()),
-                    Ok(_) => {
-                        return Err(Refusal::Busy(
-                            "this node has not caught up with the leader".to_string(),
-                        ));
-                    }
-                }
-            }
+            let applied = self.write(&Command::Noop, deadline).await?;
+            let left = deadline.duration_since(Instant::now());
+            let behind = || Refusal::Busy("this node has not caught up with the leader".into());
+            let is_applied = self.group.wait_applied(applied, left).await;
+            is_applied.then_some(()).ok_or_else(behind)
         };
         let late = |_| {
             Err(Refusal::NoQuorum(
@@ -313,15 +393,34 @@ impl Cluster {
         call.await.ok()??.0.ok()
     }
 
-    /// Assigns a sequence number to a send whose response is due within `time_limit`.
-    fn next_sequence_number(&self, time_limit: Duration) -> Option<OpenSequenceNumber> {
-        self.session.number(self.clock.log_time_ms(), time_limit)
+    /// Returns the id for the next copy of a read that this node forwards to the leader, or `None` if
+    /// this node does not know log time yet.
+    fn next_forwarded_id(&self, request: &Request) -> Option<ForwardedId> {
+        let now = self.clock.is_known().then(|| self.clock.now())?;
+        // Apply rejects all copies of an earlier generation.
+        if let Some(id) = request
+            .forwarded_id
+            .filter(|id| id.deadline.generation == now.generation)
+        {
+            let repeats = id.repeats + 1;
+            return Some(ForwardedId { repeats, ..id });
+        }
+        let give_up = request.deadline + request.long_poll();
+        let left = give_up.duration_since(Instant::now() + RESPONSE_MARGIN);
+        Some(ForwardedId {
+            request: self.next_request.fetch_add(1, Ordering::Relaxed),
+            repeats: 0,
+            deadline: Deadline {
+                ms: now.ms + left.as_millis() as i64,
+                ..now
+            },
+        })
     }
 
     /// Returns whether this node may serve pulls as a follower: `slaveReadEnable` is set, and the
     /// node has replayed its log since it started, as far as it can without a majority.
     pub(crate) fn follower_serves(&self) -> bool {
-        self.slave_read && (self.has_replayed() || self.has_lost_majority())
+        self.slave_read && (self.has_replayed() || self.leadership().is_lost())
     }
 
     /// Returns whether this node is a slave, or a master that does not lead, and has had no request
@@ -357,33 +456,9 @@ impl Cluster {
     }
 
     /// Returns whether this node has been unable to reach a majority of the voters for a second.
-    pub(crate) fn has_lost_majority(&self) -> bool {
+    fn has_lost_majority(&self) -> bool {
         let unreachable = self.group.unreachable_peers(LOST_AFTER);
         leave_no_majority(&unreachable, &self.group.view().borrow().voters)
-    }
-
-    /// Returns whether a request should stop waiting for a leader, because this node has lost its
-    /// master or cannot reach a majority.
-    pub(crate) fn has_no_leader(&self) -> bool {
-        match self.master_timeout {
-            Some(_) => self.has_no_master(),
-            None => self.has_lost_majority(),
-        }
-    }
-
-    /// Returns whether so many voters are known to be stopped that no leader can exist. A
-    /// partitioned node cannot know this, so it returns `false`.
-    pub(crate) fn is_without_majority(&self) -> bool {
-        let stopped = self.group.stopped(LOST_AFTER);
-        leave_no_majority(&stopped, &self.group.view().borrow().voters)
-    }
-
-    /// Returns whether admin tools may be given the last known state because they can reach no
-    /// leader. An external name server would have directed them to a leader beyond a partition.
-    fn may_serve_last_known(&self) -> bool {
-        let has_no_leader =
-            self.is_without_majority() || (self.registers && self.has_lost_majority());
-        self.has_no_master() || (self.has_replayed() && has_no_leader)
     }
 
     /// Waits briefly for this node to reach the monotonic read index, and returns whether it did.

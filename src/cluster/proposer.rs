@@ -5,6 +5,7 @@
 //! exactly one outcome. Batch size, queued bytes and entries in flight are all bounded.
 
 use std::collections::VecDeque;
+use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -18,10 +19,10 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::acks::Acks;
-use super::write::Write;
+use super::write::{self, Write};
 use crate::api::{AckStatus, Cause, Refusal};
 use crate::store::format::entry::decode_outcomes;
-use crate::store::{Command, CommandOutcome, EntryBuilder, SendId, WriteOutcome};
+use crate::store::{Command, CommandOutcome, EntryBuilder, Numbered, WriteOutcome};
 
 /// A partly filled batch is proposed only while fewer entries than this are in flight.
 const IN_FLIGHT_MAX: usize = 2;
@@ -81,6 +82,29 @@ impl Log for Group {
 #[derive(Clone)]
 pub struct Proposer {
     shared: Arc<Shared>,
+}
+
+/// The context of a node together with its proposer.
+///
+/// Only the leader's background tasks, pops and actions get this type. Other handlers get just the
+/// context, from which the proposer cannot be reached, so their writes go through the write stream.
+pub(crate) struct Proposing<N> {
+    node: Arc<N>,
+    pub proposer: Proposer,
+}
+
+impl<N> Proposing<N> {
+    pub(super) fn new(node: Arc<N>, proposer: Proposer) -> Proposing<N> {
+        Proposing { node, proposer }
+    }
+}
+
+impl<N> Deref for Proposing<N> {
+    type Target = N;
+
+    fn deref(&self) -> &N {
+        &self.node
+    }
 }
 
 struct Shared {
@@ -201,8 +225,8 @@ impl Proposer {
         self.shared.commits.get_or_init(|| seconds.clone());
     }
 
-    /// Queues a write, preceded by the commands in [`Write::first`], and calls `done` exactly once
-    /// with the result.
+    /// Queues a write, and calls `done` exactly once with the result. Returns false if the write was
+    /// refused immediately.
     ///
     /// If a deadline passes before its batch is proposed, the whole batch is refused. If it passes
     /// afterwards, the outcome of that write is unknown. `done` runs on the calling thread or on a
@@ -210,27 +234,13 @@ impl Proposer {
     pub(crate) fn submit(
         &self,
         write: Write,
-        id: Option<SendId>,
+        copy: Option<Numbered>,
         deadline: Instant,
         done: impl FnOnce(Write, Result<Written, Refusal>) + Send + 'static,
-    ) {
+    ) -> bool {
         let (write_kind, waits) = (write.change.write_kind(), write.change.waits());
-        for command in &write.first {
-            let encode = |(): &(), entry: &mut EntryBuilder| entry.push_command(command);
-            // The result can be ignored. If the command fails, the main write also fails or
-            // reports the missing topic.
-            self.put(
-                write_kind.min(WriteKind::State),
-                deadline,
-                (),
-                encode,
-                |(), _| {},
-            );
-        }
-        let encode = |write: &Write, entry: &mut EntryBuilder| {
-            write.change.encode(id.as_ref(), entry);
-        };
-        self.enqueue(write_kind, waits, deadline, write, encode, done);
+        let encode = |write: &Write, entry: &mut EntryBuilder| write.encode(copy.as_ref(), entry);
+        self.enqueue(write_kind, waits, deadline, write, encode, done)
     }
 
     /// Queues the single write that `encode` appends, and calls `done` exactly once with the result.
@@ -264,10 +274,11 @@ impl Proposer {
         kept: K,
         encode: impl FnOnce(&K, &mut EntryBuilder),
         done: impl FnOnce(K, Result<Written, Refusal>) + Send + 'static,
-    ) {
+    ) -> bool {
         if deadline <= Instant::now() {
             let why = "the request timed out before the write was proposed";
-            return done(kept, Err(Refusal::NoQuorum(why.to_string())));
+            done(kept, Err(Refusal::NoQuorum(why.to_string())));
+            return false;
         }
         let mut queue = self.shared.lock();
         if queue.waiting_bytes > WAITING_BYTES_MAX {
@@ -275,7 +286,8 @@ impl Proposer {
             let why = format!(
                 "the write queue is full: more than {WAITING_BYTES_MAX} bytes are waiting to be replicated"
             );
-            return done(kept, Err(Refusal::Busy(why)));
+            done(kept, Err(Refusal::Busy(why)));
+            return false;
         }
         if queue.builder.is_empty() {
             let now_ms = (self.shared.now_ms)();
@@ -294,7 +306,8 @@ impl Proposer {
             queue.builder.remove_last(before);
             drop(queue);
             let (bytes, limit) = (bytes as u64, ENCODED_WRITE_BYTES_MAX as u64);
-            return done(kept, Err(Refusal::TooLarge { bytes, limit }));
+            done(kept, Err(Refusal::TooLarge { bytes, limit }));
+            return false;
         }
         queue.waiting_bytes += bytes;
         queue.writes.push(Queued {
@@ -312,6 +325,7 @@ impl Proposer {
         if wake {
             self.shared.driver.notify_one();
         }
+        true
     }
 
     /// Simulates one loss of leadership between the leader check and the proposal.
@@ -346,7 +360,7 @@ impl Proposer {
         let (sender, receiver) = oneshot::channel();
         let encode = |(): &(), entry: &mut EntryBuilder| entry.push_command(command);
         self.put(
-            WriteKind::State,
+            write::kind_of(command),
             deadline,
             (),
             encode,
@@ -479,23 +493,19 @@ async fn complete_entry(
         let Some(deadline) = deadline else {
             break outcome.await;
         };
-        tokio::select! {
-                    result = &mut outcome => break result,
-                    () = sleep_until(deadline) => {
-                        let now = Instant::now();
-                        for write in writes.iter_mut() {
-                            if let Some(write) = write.take_if(|write| write.deadline <= now) {
-                                let why = "no majority confirmed the write in time".to_string();
-                                (write.done)(Err(if sabotage::on(Sabotage::LateRefused) {
+        if let Ok(result) = timeout_at(deadline, &mut outcome).await {
+            break result;
+        }
+        let (now, why) = (Instant::now(), "no majority confirmed the write in time");
+        let late = writes
+            .iter_mut()
+            .filter_map(|write| write.take_if(|write| write.deadline <= now));
         // Fault injection: refuses a write that may still be committed.
-        Refusal::NoQuorum(why)
-        } else {
-        Refusal::Unknown(why)
-        }));
-                            }
-                        }
-                    }
-                }
+        let refusal = match sabotage::on(Sabotage::LateRefused) {
+            true => Refusal::NoQuorum(why.to_string()),
+            false => Refusal::Unknown(why.to_string()),
+        };
+        fail(late.collect(), &refusal);
     };
     shared.lock().in_flight -= 1;
     shared.driver.notify_one();

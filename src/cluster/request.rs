@@ -1,22 +1,23 @@
-//! A request with its routing state, and the destination of its outcome.
+//! A request with its routing state.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorumlog_raft::NodeId;
-use serde::{Deserialize, Serialize};
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::api::{Caller, ClientChannel, ClientRequest, Outcome, Payload, Refusal, Responder};
+use crate::api::{Caller, ClientChannel, ClientRequest, Payload};
 use crate::protocol::frame::Frame;
-use crate::store::SendId;
+use crate::store::{ForwardedId, WriteId};
 
 /// The default time from the arrival of a request to its response. It is below the clients'
 /// default timeout of 3 s.
 pub(crate) const REPLY_WITHIN: Duration = Duration::from_millis(2600);
+/// The part of a request's time that is reserved for the leader's response to travel back.
+pub(crate) const RESPONSE_MARGIN: Duration = Duration::from_millis(100);
 
 /// A decoded request on its way through the router and a handler.
+#[derive(Clone)]
 pub(crate) struct Request {
     /// The operation and its arguments.
     pub body: ClientRequest,
@@ -34,13 +35,12 @@ pub(crate) struct Request {
     pub deadline: Instant,
     /// The longest permitted long poll. A forwarding peer may lower it.
     pub long_poll_max: Duration,
-    /// Whether the request waited for a leader, a lease or a catch-up. Later requests of the same
-    /// client may have overtaken it.
-    pub was_delayed: bool,
-    /// The idempotency key of a send. It is the same on every attempt.
-    pub id: Option<SendId>,
-    /// Whether a previous leader may already have proposed this write.
+    /// The idempotency key of a write. It is the same for every copy.
+    pub id: Option<WriteId>,
+    /// Whether a leader may already have proposed another copy of this write.
     pub is_retry: bool,
+    /// The id of the latest copy of a read that was forwarded to the leader.
+    pub forwarded_id: Option<ForwardedId>,
 }
 
 impl Request {
@@ -55,9 +55,9 @@ impl Request {
             arrived,
             deadline: arrived + REPLY_WITHIN,
             long_poll_max: ClientRequest::LONG_POLL_MAX,
-            was_delayed: false,
             id: None,
             is_retry: false,
+            forwarded_id: None,
         }
     }
 
@@ -92,15 +92,13 @@ impl Request {
         1 + self.wire_bytes as u64 / 4096
     }
 
-    /// Returns the refusal to report when this attempt fails with `refusal`. The refusal of a retry
-    /// is never definite: a previous leader may have proposed the write, and a later leader may
-    /// commit it.
-    pub fn reportable(&self, refusal: Refusal) -> Refusal {
-        if self.is_retry && refusal.is_definite() {
-            Refusal::Unknown(refusal.to_string())
-        } else {
-            refusal
-        }
+    /// Returns the id of a write.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the request is not a write. The stream numbers every write before its handler runs.
+    pub fn write_id(&self) -> WriteId {
+        self.id.expect("a write has an id")
     }
 
     /// Returns how long the handler may wait for a message.
@@ -121,66 +119,10 @@ impl Request {
     }
 }
 
-/// The result of a request that a peer forwarded to this node.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) enum PeerReply {
-    /// This node served the request that a peer forwarded.
-    Served(Outcome),
-    /// This node cannot serve the forwarded request now and has changed nothing.
-    NotServed,
-    /// This node lost leadership before the outcome of the write was known.
-    Lost,
-}
-
-/// The destination of a request's outcome. Dropping it ends the request without a response.
-pub(crate) enum ReplyTo {
-    /// A client that is connected to this node.
-    Client(Box<dyn Responder>),
-    /// The peer that forwarded the request.
-    Peer(oneshot::Sender<PeerReply>),
-}
-
-impl ReplyTo {
-    pub(super) fn send(self, outcome: Outcome) {
-        match self {
-            ReplyTo::Client(responder) => responder.respond(outcome),
-            // A peer that stopped waiting has already answered its client.
-            ReplyTo::Peer(peer) => drop(peer.send(PeerReply::Served(outcome))),
-        }
-    }
-
-    /// Returns a forwarded request to its peer, which then looks for another leader.
-    pub(super) fn reject_forwarded(self, reason: PeerReply) {
-        match self {
-            ReplyTo::Peer(peer) => drop(peer.send(reason)),
-            ReplyTo::Client(_) => unreachable!("only forwarded requests are returned to a peer"),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::{BatchAckRequest, Cause, QueueAck};
-
-    #[test]
-    fn the_refusal_of_a_retry_is_never_definite() {
-        let denied = Cause::Denied.refusal("the permission was revoked");
-        let unknown = Refusal::Unknown("no response".into());
-        for (is_retry, refusal, expected) in [
-            (false, &denied, &denied),
-            (true, &denied, &Refusal::Unknown(denied.to_string())),
-            (false, &unknown, &unknown),
-            (true, &unknown, &unknown),
-        ] {
-            let body = ClientRequest::BatchAck(BatchAckRequest(Vec::new()));
-            let request = Request {
-                is_retry,
-                ..Request::new(body, Caller::NODE, Instant::now())
-            };
-            assert_eq!(&request.reportable(refusal.clone()), expected);
-        }
-    }
+    use crate::api::{BatchAckRequest, QueueAck};
 
     #[test]
     fn a_request_that_decoding_expanded_counts_with_its_decoded_size() {

@@ -9,12 +9,11 @@ use quorumlog_raft::WriteKind;
 use crate::protocol::message::{NewRecord, Record};
 use crate::protocol::names;
 use crate::store::format::pop::Requeue;
-use crate::store::{Command, Deduplication, EntryBuilder, PendingMessage, SendId};
+use crate::store::{Command, Deduplication, EntryBuilder, Numbered, PendingMessage};
 
-/// A prepared write. It is kept until its outcome is known, because the response depends on both
-/// the write and the outcome.
+/// A prepared write. It is kept until its outcome is known.
 pub(crate) struct Write {
-    /// Idempotent commands that create missing topics and groups. Each is proposed before `change`.
+    /// Commands that create missing topics and groups. They are part of the operation of `change`.
     pub first: Vec<Command>,
     /// The change to the replicated state.
     pub change: Change,
@@ -23,6 +22,8 @@ pub(crate) struct Write {
     pub guards: Vec<Guard>,
     /// The transaction that the write ends. Metrics count it once the write is applied.
     pub ends: Option<Box<TransactionEnd>>,
+    /// Called once the write has stored its message.
+    pub on_stored: Option<Box<dyn FnOnce() + Send>>,
 }
 
 /// A value that a write holds until its outcome is known, such as its share of a limit.
@@ -48,6 +49,8 @@ pub(crate) enum Change {
     Requeue(Box<Requeue>, Messages),
     /// A command that changes the replicated metadata.
     Command(Command),
+    /// No change. `waits` states whether the acknowledgement policy applies.
+    Empty { waits: bool },
 }
 
 /// The messages of one request. They all go to the same queue.
@@ -62,10 +65,6 @@ pub(crate) struct Messages {
     pub deduplicate: Deduplication,
     /// Whether the acknowledgement policy applies (the `WAIT` property).
     pub waits: bool,
-    /// The queue id to report to the client. For a pending message this is its target queue.
-    pub queue: i32,
-    /// The unique key that the response returns as `transactionId`.
-    pub transaction_id: Option<String>,
 }
 
 /// The fields that differ between the messages of a batch.
@@ -85,6 +84,7 @@ impl From<Change> for Write {
             change,
             guards: Vec::new(),
             ends: None,
+            on_stored: None,
         }
     }
 }
@@ -92,6 +92,22 @@ impl From<Change> for Write {
 impl From<Command> for Write {
     fn from(command: Command) -> Write {
         Change::Command(command).into()
+    }
+}
+
+impl Write {
+    /// Appends the write to an entry, as one operation.
+    pub fn encode(&self, copy: Option<&Numbered>, entry: &mut EntryBuilder) {
+        self.change.encode(entry.prefix(copy, &self.first));
+    }
+}
+
+/// Returns the disk space class of a command.
+pub(super) fn kind_of(command: &Command) -> WriteKind {
+    match command {
+        // A request that frees space needs the session of its node.
+        Command::Trim { .. } | Command::OpenSession { .. } => WriteKind::Reclaim,
+        _ => WriteKind::State,
     }
 }
 
@@ -104,9 +120,9 @@ impl Change {
                 WriteKind::Reclaim
             }
             Change::Requeue(from, _) if from.is_eviction() => WriteKind::Reclaim,
-            Change::Command(Command::Trim { .. }) => WriteKind::Reclaim,
+            Change::Empty { .. } => WriteKind::Reclaim,
             Change::Messages(_) | Change::Delivery(..) | Change::Requeue(..) => WriteKind::Messages,
-            Change::Command(_) => WriteKind::State,
+            Change::Command(command) => kind_of(command),
         }
     }
 
@@ -116,26 +132,25 @@ impl Change {
             Change::Messages(messages)
             | Change::Delivery(.., messages)
             | Change::Requeue(_, messages) => messages.body_bytes(),
-            Change::Command(_) => 0,
+            Change::Command(_) | Change::Empty { .. } => 0,
         }
     }
 
     /// Returns whether the acknowledgement policy applies to the change.
     pub fn waits(&self) -> bool {
         match self {
-            Change::Messages(messages) => messages.waits,
+            Change::Messages(Messages { waits, .. }) | Change::Empty { waits } => *waits,
             // A promoted slave that has the message but not its recall would deliver the message.
             Change::Command(Command::Recall(..)) => true,
             _ => false,
         }
     }
 
-    /// Appends the change to an entry. `id` is the idempotency key of a send.
-    pub fn encode(&self, id: Option<&SendId>, entry: &mut EntryBuilder) {
+    fn encode(&self, entry: &mut EntryBuilder) {
         match self {
             Change::Messages(messages) => {
                 let records: SmallVec<[NewRecord<'_>; 1]> = messages.records().collect();
-                entry.push_send(&records, messages.deduplicate, id);
+                entry.push_send(&records, messages.deduplicate);
             }
             Change::Delivery(waiting, bytes, copy) => {
                 entry.push_delivery(
@@ -148,6 +163,7 @@ impl Change {
                 entry.push_requeue(from, &copy.records().next().expect("a copy is one message"));
             }
             Change::Command(command) => entry.push_command(command),
+            Change::Empty { .. } => entry.push_empty(),
         }
     }
 }
@@ -176,8 +192,6 @@ impl Messages {
             }]),
             deduplicate: Deduplication::Off,
             waits: false,
-            queue,
-            transaction_id: None,
         }
     }
 

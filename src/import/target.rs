@@ -209,7 +209,7 @@ impl Sink for Target {
     }
 
     fn message(&mut self, record: &NewRecord<'_>, offset: Option<i64>) -> Result<(), ImportError> {
-        (self.entry).push_send(std::slice::from_ref(record), Deduplication::Off, None);
+        (self.entry).push_send(std::slice::from_ref(record), Deduplication::Off);
         self.added(offset)
     }
 }

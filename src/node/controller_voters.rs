@@ -186,7 +186,7 @@ pub(super) async fn follow(config: Config, group: Group, conflict: Arc<Notify>) 
     };
     let mut recorded = Voters::new();
     loop {
-        let unreachable = group.unreachable_peers(Duration::from_nanos(1));
+        let unreachable = group.disconnected_peers();
         if voters.keys().any(|voter| unreachable.contains(voter)) {
             let answers = ask_all(&config, env, list).await;
             let own = Own {

@@ -146,7 +146,7 @@ fn has_master(group: &Group) -> bool {
 /// Returns the client addresses of the members that this node is connected to.
 fn connected_members(node: &Node) -> BTreeSet<String> {
     let group = &node.cluster.group;
-    let unreachable = group.unreachable_peers(Duration::from_nanos(1));
+    let unreachable = group.disconnected_peers();
     let members = group.view().borrow().members.clone();
     let mut nodes = node.store.nodes();
     nodes.retain(|info| {

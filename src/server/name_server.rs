@@ -84,16 +84,19 @@ impl Service {
     fn handle(&self, request: &Request) -> Outcome {
         let endpoint = self.endpoints.admit(request, &self.authorizer)?;
         let outcome = match endpoint.handler {
-            Handler::Read(read) => read(&self.server, request).now_or_never(),
-            Handler::Write(prepare, _) => match prepare(&self.server, request)? {
+            Handler::Read(_, read) => read(&self.server, request).now_or_never(),
+            Handler::Write(_, prepare, _) => match prepare(&self.server, request)? {
                 Prepared::Response(response) => Some(Ok(*response)),
                 Prepared::Write(_) => None,
             },
-            Handler::ReadThenWrite(..) => None,
+            Handler::ReadThenWrite(..) | Handler::Pop(_) | Handler::Action(_) => None,
         };
         let outcome = outcome.expect("without a local group, no handler waits or writes to a log");
         // The endpoint may close the connection instead of responding, which discards the reply.
         outcome.or_else(|refusal| {
+            if endpoint.is_write() {
+                return Err(refusal);
+            }
             (endpoint.refuse)(&self.server, request, refusal.clone()).unwrap_or(Err(refusal))
         })
     }

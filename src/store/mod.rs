@@ -49,7 +49,7 @@ pub use self::format::command::{
 };
 pub use self::format::entry::{Deduplication, EntryBuilder, WriteOutcome, begin_epoch_payload};
 pub use self::format::pending::{PendingMessage, TimerKind};
-pub use self::format::send_id::SendId;
+pub use self::format::write_id::{Deadline, ForwardedId, Numbered, OPEN_NUMBERS_MAX, WriteId};
 pub use self::index::key_item::KeyKind;
 pub(crate) use self::persist::files::read_file;
 pub use self::persist::files::replace_file;
@@ -60,7 +60,6 @@ pub use self::read::stats::QueueLag;
 pub use self::read::trim::PendingQueue;
 pub use self::state::pending::PendingBytes;
 pub use self::state::pending::transactions::{Half, Stage, TransactionScope};
-pub use self::state::sessions::OPEN_NUMBERS_MAX;
 pub use arriving::MessageArrivingListener;
 pub use clock::ClockState;
 pub use error::StoreError;
@@ -256,7 +255,7 @@ impl Store {
         state.resume_offset(group, topic, queue, offset)
     }
 
-    /// Returns the id of a node's open send session, if any.
+    /// Returns the id of a node's open session, if any.
     pub fn session_of(&self, node: u64) -> Option<u64> {
         self.shared.read().metadata.sessions.open_of(node)
     }

@@ -21,7 +21,7 @@ pub fn run(data: &[u8]) {
                 requests::step(node, input).await;
             } else if let Some(command) = input.value::<Command>() {
                 let deadline = Instant::now() + Duration::from_millis(200);
-                let proposer = &node.running.router().node.cluster.proposer;
+                let proposer = node.running.router().proposer();
                 let _any_outcome = proposer.command(deadline, &command).await;
             }
         }

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bincode::Options;
-use quorumlog::api::{Caller, ClientRequest};
+use quorumlog::api::{Caller, ClientRequest, ProposeRequest};
 use quorumlog::server::remoting::decode;
-use quorumlog::store::{Command, SendId};
+use quorumlog::store::{Command, Deadline, ForwardedId, WriteId};
 use quorumlog_chaos::cluster::peer_handshake::{self, Hello, frame};
 use serde::Serialize;
 use tokio::io::AsyncWriteExt;
@@ -17,12 +17,16 @@ use crate::requests;
 
 const STEPS_MAX: usize = 24;
 const CALL: u8 = 32;
-const FORWARDING_VERSION: u8 = 13;
-/// The variant of a call that holds a batch of writes.
-const BATCH: u32 = 6;
+const FORWARDING_VERSION: u8 = 14;
+const COMMAND_VERSION: u8 = 5;
+/// The variants of the calls that open a pass, and that hold a batch of writes.
+const OPEN_PASS: u32 = 1;
+const BATCH: u32 = 5;
+/// The session and the number of the only pass.
+const PASS: (u64, u64) = (7, 1);
 
-/// The routing state of a forwarded request: caller, send id, two flags, time budget, poll number.
-type Forwarded = (Caller, Option<SendId>, bool, bool, u32, Option<u64>);
+/// The routing state of a forwarded read: caller, id and time budget.
+type Forwarded = (Caller, Option<ForwardedId>, u32);
 
 pub fn run(data: &[u8]) {
     let input = &mut Input(data);
@@ -69,7 +73,16 @@ fn next_frame(node: &Node, input: &mut Input<'_>) -> Option<Vec<u8>> {
             frame(kind - 50, &Vec::from_iter(numbers))
         }
         100..110 => input.bytes().to_vec(),
-        110..140 => call(&(1u32, input.value::<Command>()?), &[]),
+        110..140 => {
+            let command = [&[COMMAND_VERSION][..], &encoded(&input.value::<Command>()?)].concat();
+            batch(
+                &ClientRequest::Propose(ProposeRequest(command)),
+                Caller::NODE,
+                &[],
+                1,
+                input,
+            )
+        }
         140..150 => call(&(input.below(8) as u32, input.number() as u64), &[]),
         150..200 => call(
             &(0u32, input.value::<(ClientRequest, Forwarded)>()?),
@@ -82,12 +95,52 @@ fn next_frame(node: &Node, input: &mut Input<'_>) -> Option<Vec<u8>> {
             if kind < 230 {
                 return Some(call(&(0u32, request, forwarded), &body));
             }
-            // The length of each body may be wrong by one byte.
-            let write = (&request, forwarded, body.len() + usize::from(kind == 255));
-            let count = usize::from(kind % 4);
-            call(&(BATCH, vec![write; count]), &body.repeat(count))
+            batch(&request, forwarded.0, &body, usize::from(kind % 4), input)
         }
     })
+}
+
+/// Returns the calls that open a new pass, and send `count` writes in it. The numbers of the writes
+/// can repeat, and the length of each body may be wrong by one byte.
+fn batch(
+    request: &ClientRequest,
+    caller: Caller,
+    body: &[u8],
+    count: usize,
+    input: &mut Input<'_>,
+) -> Vec<u8> {
+    let (first, is_retry, is_longer) = (
+        u64::from(input.byte()),
+        input.byte() > 128,
+        input.byte() == 255,
+    );
+    let write = |number| {
+        let deadline = Deadline {
+            generation: 1,
+            ms: 1 << 40,
+        };
+        let id = WriteId {
+            session: PASS.0,
+            number: first + number,
+            lowest: 1,
+            deadline,
+        };
+        (
+            request,
+            caller,
+            id,
+            is_retry,
+            1000u32,
+            body.len() + usize::from(is_longer),
+        )
+    };
+    let writes = Vec::from_iter((1..=count as u64).map(write));
+    let open = call(&(OPEN_PASS, PASS, None::<u64>), &[]);
+    [
+        open,
+        call(&(BATCH, PASS, 0u64, writes), &body.repeat(count)),
+    ]
+    .concat()
 }
 
 fn encoded(value: &impl Serialize) -> Vec<u8> {
@@ -109,8 +162,7 @@ fn a_forwarded_send_is_stored() {
     with_node(async |node| {
         let send = decode(received(&node.subject.request(310)).unwrap()).unwrap();
         let caller = Input(&[]).value().unwrap();
-        let forwarded: Forwarded = (caller, None, false, false, 1000, None);
-        let batch = call(&(BATCH, vec![(&send, forwarded, 4usize); 2]), b"textmore");
+        let batch = batch(&send, caller, b"text", 2, &mut Input(&[]));
         let bytes = [hello(node), batch].concat();
         let mut link = node.connect_as_peer();
         link.write_all(&bytes).await.unwrap();

@@ -21,6 +21,7 @@ mod delayed;
 pub mod delivery;
 pub mod host;
 pub mod master_slave;
+mod member;
 pub mod panics;
 pub mod plan;
 pub mod report;

@@ -8,11 +8,11 @@ use std::time::Duration;
 use quorumlog::config::Config;
 use quorumlog_raft::env::faulty::FaultyFiles;
 
-use super::broker::NodeHandles;
-use super::process::{BrokerProcess, CLIENT_PORT, Exit, SLOW_HEARTBEATS, broker_config};
-use super::simulation::{Ending, Process, Simulation};
-use super::tcp::Machine;
 use crate::check::step::{Verdict, violated};
+use crate::host::broker::NodeHandles;
+use crate::host::process::{BrokerProcess, CLIENT_PORT, Exit, SLOW_HEARTBEATS, broker_config};
+use crate::host::simulation::{Ending, Process, Simulation};
+use crate::host::tcp::Machine;
 use crate::trace::Trace;
 
 /// Number of voters. The machine after them belongs to the clients.

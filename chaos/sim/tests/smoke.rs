@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorumlog_sim::plan::{Fault, FaultKind, LostFile, MAX_RATE, NORMAL_RATE, Plan};
 use quorumlog_sim::trace::Trace;
-use quorumlog_sim::{delivery, master_slave, world};
+use quorumlog_sim::{delivery, master_slave, world, writes};
 
 fn trace() -> Arc<Trace> {
     Arc::new(Trace::new(None).unwrap())
@@ -55,6 +55,14 @@ fn a_short_delivery_run_has_no_violation() {
     assert_eq!(outcome.violation, None);
     assert!(counts.get("acknowledged_pops") > 0, "{counts:?}");
     assert!(counts.get("grpc_repeated_sends") > 0, "{counts:?}");
+}
+
+#[test]
+fn a_short_run_of_pipelined_writes_has_no_violation() {
+    let outcome = writes::run(writes::plan::Plan::new(1, 10), trace());
+    let counts = &outcome.counts;
+    assert_eq!(outcome.violation, None);
+    assert!(counts.get("acknowledged") > 100, "{counts:?}");
 }
 
 /// A leader whose clock runs at half the rate of its followers' clocks is isolated repeatedly while

@@ -18,7 +18,6 @@ pub const HALF_TOPIC: &str = "RMQ_SYS_TRANS_HALF_TOPIC";
 #[derive(Clone, Debug)]
 pub enum Unit {
     Send {
-        id: Option<SendId>,
         deduplicate: bool,
         /// The idempotency key of a gRPC send.
         key: Option<[u64; 2]>,
@@ -33,6 +32,15 @@ pub enum Unit {
     /// A popped message, and its copy in a retry or dead-letter topic.
     Requeue(Requeue, Placed),
     Command(Command),
+    Empty,
+}
+
+/// An operation with its id, and with the commands that precede it.
+#[derive(Clone, Debug)]
+pub struct Write {
+    pub id: Option<WriteId>,
+    pub first: Vec<Command>,
+    pub unit: Unit,
 }
 
 /// The popped message that a requeue operation replaces.
@@ -51,12 +59,15 @@ pub enum Expected {
     Waiting,
 }
 
-/// The idempotency key of a send, with its session's window and its deadline.
+/// The idempotency key of a write, with its session's window and its deadline.
 #[derive(Clone, Copy, Debug)]
-pub struct SendId {
+pub struct WriteId {
     pub session: u64,
     pub number: u64,
     pub lowest: u64,
+    /// For an ordered write, the number of its predecessor, or 0.
+    pub after: Option<u64>,
+    pub generation: u32,
     pub latest_ms: i64,
 }
 
@@ -82,7 +93,7 @@ pub enum Command {
     AnnounceNode(u64, u64, [String; 4], bool, NodeSettings),
     /// Resumes log time. Holds the offset of group wall time.
     ResumeClock(i64),
-    /// Opens a send session. Holds the node id, the session id, and the id of the replaced session.
+    /// Opens a session. Holds the node id, the session id, and the id of the replaced session.
     OpenSession(u64, u64, Option<u64>),
     /// Begins an offset epoch. Holds the wall-clock time and the audit text.
     BeginEpoch(i64, String),
@@ -91,13 +102,7 @@ pub enum Command {
     RollBack(i64, u64),
     CheckHalves(u64, Vec<(i64, u64)>),
     EnsureOffsets(String, String, Vec<(i64, i64)>),
-    Pop(
-        [String; 2],
-        [i64; 5],
-        Option<i64>,
-        [Option<u64>; 2],
-        Vec<Take>,
-    ),
+    Pop(Pop),
     Acknowledge(Vec<Receipt>),
     ChangeInvisibleTime(Receipt, i64, bool),
     SetRequestMode(String, String, u64, i64),
@@ -118,6 +123,8 @@ pub enum Command {
     BeginQueues(String, Vec<(i32, i64)>),
     Renew(Vec<Receipt>, i64),
     Release(String, u64, i64, bool),
+    /// The id of the request, its number of repeats, its deadline, and the pop.
+    ForwardedPop(u64, u32, (u32, i64), Pop),
 }
 
 /// A value that fails to decode.
@@ -166,6 +173,13 @@ pub enum PopQueue {
     Retry,
 }
 
+type Pop = (
+    [String; 2],
+    [i64; 5],
+    Option<i64>,
+    [Option<u64>; 2],
+    Vec<Take>,
+);
 type Take = (PopQueue, Vec<i64>, Option<(i64, i64)>);
 pub type Receipt = (String, String, i64, Vec<i64>, i64);
 
@@ -173,7 +187,7 @@ pub type Receipt = (String, String, i64, Vec<i64>, i64);
 #[derive(Clone, Debug, Default)]
 pub struct Units {
     pub time_ms: i64,
-    pub units: Vec<Unit>,
+    pub units: Vec<Write>,
 }
 
 /// Decodes a payload. The error describes the invalid part.
@@ -182,7 +196,7 @@ pub fn units(payload: &Bytes) -> Result<Units, String> {
         return Ok(Units::default());
     }
     let mut fields = Fields(payload);
-    if fields.u8() != Some(5) {
+    if fields.u8() != Some(6) {
         return Err("unknown payload version".to_owned());
     }
     let count = fields.u32().ok_or("truncated unit count")?;
@@ -196,15 +210,7 @@ pub fn units(payload: &Bytes) -> Result<Units, String> {
             return Err(format!("unit {number} is truncated"));
         }
         let content = payload.slice(start..start + len);
-        let unit = match kind {
-            Some(1) => send(&content, start),
-            Some(kind @ (2 | 4 | 5)) => delivery(kind, &content, start),
-            Some(7) => requeue(&content, start),
-            Some(3) => versioned(&content)
-                .map(Unit::Command)
-                .ok_or_else(|| "invalid command".to_owned()),
-            _ => Err("unknown kind".to_owned()),
-        };
+        let unit = write(kind.unwrap_or(0), &content, start);
         units.push(unit.map_err(|what| format!("unit {number}: {what}"))?);
     }
     if !fields.is_empty() {
@@ -220,12 +226,8 @@ fn send(content: &Bytes, start: usize) -> Result<Unit, String> {
     let mut fields = Fields(content);
     let flags = fields
         .u8()
-        .filter(|flags| *flags <= 7)
+        .filter(|flags| matches!(flags, 0 | 1 | 4))
         .ok_or("invalid flags")?;
-    let id = match flags & 2 {
-        0 => None,
-        _ => Some(send_id(&mut fields).ok_or("truncated send id")?),
-    };
     let key = match flags & 4 {
         0 => None,
         _ => Some(
@@ -248,18 +250,50 @@ fn send(content: &Bytes, start: usize) -> Result<Unit, String> {
         return Err("trailing bytes after the last record".to_owned());
     }
     Ok(Unit::Send {
-        id,
         deduplicate: flags & 1 == 1,
         key,
         records,
     })
 }
 
-fn send_id(fields: &mut Fields<'_>) -> Option<SendId> {
-    Some(SendId {
-        session: fields.u64()?,
-        number: fields.u64()?,
-        lowest: fields.u64()?,
+/// Decodes the content of a unit, which starts at byte `start` of its payload.
+fn write(kind: u8, content: &Bytes, start: usize) -> Result<Write, String> {
+    let mut fields = Fields(content);
+    let id = match kind & 0x80 {
+        0 => None,
+        _ => Some(write_id(&mut fields, kind & 0x40 != 0).ok_or("truncated id")?),
+    };
+    let first = match kind & 0x20 {
+        0 => Vec::new(),
+        _ => (fields.u32())
+            .and_then(|len| versioned(fields.take(len as usize)?))
+            .ok_or("invalid preceding commands")?,
+    };
+    let at = content.len() - fields.0.len();
+    let (content, start) = (content.slice(at..), start + at);
+    let unit = match kind & 0x1f {
+        1 => send(&content, start)?,
+        kind @ (2 | 4 | 5) => delivery(kind, &content, start)?,
+        3 => Unit::Command(versioned(&content).ok_or("invalid command")?),
+        7 => requeue(&content, start)?,
+        8 if content.is_empty() => Unit::Empty,
+        _ => return Err("unknown kind".to_owned()),
+    };
+    Ok(Write { id, first, unit })
+}
+
+fn write_id(fields: &mut Fields<'_>, is_ordered: bool) -> Option<WriteId> {
+    let (session, number, distances) = (fields.u64()?, fields.u64()?, fields.u32()?);
+    let after = match distances >> 16 {
+        0 => 0,
+        distance => number.checked_sub(distance.into())?,
+    };
+    Some(WriteId {
+        session,
+        number,
+        lowest: number.checked_sub((distances & 0xffff).into())?,
+        after: is_ordered.then_some(after),
+        generation: fields.u32()?,
         latest_ms: fields.i64()?,
     })
 }

@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use super::index_file::Key;
 use super::payload::{
-    Command, DELAY_TOPIC, Expected, HALF_TOPIC, Placed, Receipt, Requeue, SendId, TIMER_TOPIC,
-    Topic, Unit, Units,
+    Command, DELAY_TOPIC, Expected, HALF_TOPIC, Placed, Receipt, Requeue, TIMER_TOPIC, Topic, Unit,
+    Units, WriteId,
 };
 use super::segment::Entry;
 use crate::history::Got;
@@ -124,6 +124,8 @@ impl Window {
 struct Session {
     id: u64,
     lowest: u64,
+    /// The highest number of an ordered write in `ended`, now or earlier.
+    last: u64,
     ended: BTreeSet<u64>,
 }
 
@@ -139,6 +141,8 @@ pub struct Replay {
     first_offset: i64,
     /// Group wall time minus log time, in milliseconds.
     wall_offset_ms: i64,
+    /// The number of times that log time has resumed.
+    generation: u32,
     /// By topic and queue, the offsets of messages that were neither delivered nor discarded.
     waiting: BTreeMap<(&'static str, i32), BTreeSet<i64>>,
     /// The current offsets of moved half messages, by their first offsets.
@@ -161,20 +165,22 @@ impl Replay {
     /// Applies one entry's units.
     pub fn apply(&mut self, entry: &Entry, units: Units) {
         self.window.advance(units.time_ms);
-        for unit in units.units {
-            match unit {
+        for write in units.units {
+            if write.id.is_some_and(|id| !self.takes_effect(&id)) {
+                continue;
+            }
+            for command in write.first {
+                self.command(entry, command);
+            }
+            match write.unit {
+                Unit::Empty => {}
                 Unit::Command(command) => self.command(entry, command),
                 Unit::Requeue(from, record) => self.requeue(entry, from, record),
                 Unit::Send {
-                    id,
                     deduplicate,
                     key,
                     records,
-                } => {
-                    if id.is_none_or(|id| self.is_first(&id)) {
-                        self.send(entry, (deduplicate, key), records);
-                    }
-                }
+                } => _ = self.send(entry, (deduplicate, key), records),
                 Unit::Delivery {
                     from,
                     offset,
@@ -256,17 +262,25 @@ impl Replay {
         self.waiting.entry(queue).or_default()
     }
 
-    /// Returns whether a numbered send must be applied: it is not a duplicate and has not expired.
-    fn is_first(&mut self, id: &SendId) -> bool {
+    /// Returns whether a numbered write must be applied: it is not a duplicate, is in order and has
+    /// not expired.
+    fn takes_effect(&mut self, id: &WriteId) -> bool {
         let mut sessions = self.sessions.values_mut();
         let Some(session) = sessions.find(|session| session.id == id.session) else {
             return false;
         };
         session.lowest = session.lowest.max(id.lowest);
         session.ended = session.ended.split_off(&session.lowest);
-        id.number >= session.lowest
-            && self.window.seen_ms <= id.latest_ms
-            && session.ended.insert(id.number)
+        let is_missing = |before| before > session.last && before >= session.lowest;
+        if id.number < session.lowest
+            || id.after.is_some_and(is_missing)
+            || !session.ended.insert(id.number)
+        {
+            return false;
+        }
+        let is_in_order = id.after.is_none() || id.number > session.last;
+        session.last = session.last.max(id.after.map_or(0, |_| id.number));
+        is_in_order && id.generation == self.generation && self.window.seen_ms <= id.latest_ms
     }
 
     fn command(&mut self, entry: &Entry, command: Command) {
@@ -278,7 +292,10 @@ impl Replay {
             Command::EnsureTopic(topic) if !self.topics.contains_key(&topic.name) => {
                 self.put_topic(topic);
             }
-            Command::ResumeClock(ms) | Command::StepClock(ms) => self.wall_offset_ms = ms,
+            Command::ResumeClock(ms) => {
+                (self.wall_offset_ms, self.generation) = (ms, self.generation + 1)
+            }
+            Command::StepClock(ms) => self.wall_offset_ms = ms,
             Command::BeginEpoch(wall_ms, _) => self.begin_epoch(wall_ms),
             Command::BeginQueues(name, firsts) => {
                 if let Some(topic) = self.topics.get_mut(&name) {

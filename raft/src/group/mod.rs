@@ -247,7 +247,7 @@ impl Group {
     }
 
     /// Calls the [`PeerService`] of the node `to`, which may be this node, and waits up to
-    /// `deadline` for the response.
+    /// `deadline` for the response. If the caller stops waiting, the peer drops its handler.
     ///
     /// # Errors
     ///
@@ -288,6 +288,11 @@ impl Group {
         let links = self.inner.links.all();
         let down = links.iter().filter(|(_, link)| link.down_for() >= at_least);
         down.map(|(node, _)| *node).collect()
+    }
+
+    /// Returns the peers that are not connected now. Cheap.
+    pub fn disconnected_peers(&self) -> BTreeSet<NodeId> {
+        self.unreachable_peers(Duration::from_nanos(1))
     }
 
     /// Returns the unreachable peers whose hosts refuse connections. These processes are not
@@ -485,10 +490,7 @@ impl Group {
         if !inner.view.borrow().voters.contains(&node) {
             return Err(format!("{name} is not a voter"));
         }
-        if self
-            .unreachable_peers(Duration::from_nanos(1))
-            .contains(&node)
-        {
+        if self.disconnected_peers().contains(&node) {
             return Err(format!("{name} is not connected"));
         }
         let lag = self.lag(node);

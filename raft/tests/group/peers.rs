@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::support::{Cluster, Echo, PATIENCE, Recorder, config, eventually};
 use bytes::Bytes;
 use quorumlog_raft::env::{Net, seeded_tokio};
-use quorumlog_raft::{CallError, Group, Role, StartError, WriteKind};
+use quorumlog_raft::{CALLS_PER_LINK, CallError, Group, Role, StartError, WriteKind};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
 
@@ -24,7 +24,7 @@ async fn closed_after(cluster: &Cluster, address: &str, bytes: &[u8]) -> Vec<u8>
 /// Waits until node 1 is connected to node `to`. An election does not need this connection.
 async fn wait_connected(cluster: &Cluster, to: u64) {
     eventually("node 1 is connected", || {
-        let down = cluster.group(1).unreachable_peers(Duration::from_nanos(1));
+        let down = cluster.group(1).disconnected_peers();
         !down.contains(&to)
     })
     .await;
@@ -81,11 +81,7 @@ async fn a_second_process_with_the_id_of_a_connected_voter_is_rejected() {
     let mut cluster = Cluster::start(3).await;
     cluster.acknowledge(b"before").await;
     eventually("all voters are connected", || {
-        let down = |node| {
-            cluster
-                .group(node)
-                .unreachable_peers(Duration::from_nanos(1))
-        };
+        let down = |node| cluster.group(node).disconnected_peers();
         (1..=3).all(|node| down(node).is_empty())
     })
     .await;
@@ -192,6 +188,22 @@ async fn a_call_error_reports_whether_the_call_may_have_been_executed() {
     cluster.stop_node(2).await;
     let lost = timeout(PATIENCE, lost).await.unwrap().unwrap();
     assert!(matches!(lost, Err(CallError::NoAnswer(_))), "{lost:?}");
+}
+
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
+async fn cancelled_calls_do_not_make_the_peer_refuse_later_calls() {
+    let cluster = Cluster::start(3).await;
+    wait_connected(&cluster, 2).await;
+    let call = |text: &'static str, ms| {
+        cluster
+            .group(1)
+            .call(2, text.into(), Duration::from_millis(ms))
+    };
+    let abandoned = (0..CALLS_PER_LINK).map(|_| call("sleep 20000", 100));
+    for result in futures_util::future::join_all(abandoned).await {
+        assert!(matches!(result, Err(CallError::NoAnswer(_))), "{result:?}");
+    }
+    assert_eq!(call("next", 100).await.unwrap(), "1>2:next");
 }
 
 #[tokio::test(start_paused = true, crate = "seeded_tokio")]

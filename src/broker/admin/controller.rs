@@ -4,7 +4,6 @@
 //! leadership, and remove slaves. `SET_VOTER` is an extension that adds or removes a voter.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use quorumlog_raft::group::VoterError;
 use quorumlog_raft::{NodeId, NodeName, epoch_of};
@@ -23,15 +22,13 @@ use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[
-    Endpoint::read(
+    Endpoint::action(
         RequestKind::Admin(code::SET_VOTER),
-        Placement::FreshRead,
         Audience::Admin(needs::update_cluster),
         |node, request| admin_read(set_voter(node, request)),
     ),
-    Endpoint::read(
+    Endpoint::action(
         RequestKind::Admin(code::CONTROLLER_ELECT_MASTER),
-        Placement::FreshRead,
         Audience::Admin(needs::update_cluster),
         |node, request| admin_read(elect(node, request)),
     ),
@@ -41,9 +38,8 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
         Audience::Observer(needs::get_cluster),
         |node, _| admin_read(epochs(node)),
     ),
-    Endpoint::read(
+    Endpoint::action(
         RequestKind::Admin(code::CONTROLLER_CLEAN_BROKER_DATA),
-        Placement::FreshRead,
         Audience::Admin(needs::update_cluster),
         |node, request| admin_read(remove_slaves(node, request)),
     ),
@@ -191,10 +187,7 @@ async fn remove_slaves(node: &Node, request: &Request) -> Result<Reply, Refusal>
             "no broker to remove is specified: pass the broker ids with -b".to_string(),
         ));
     }
-    let unreachable = node
-        .cluster
-        .group
-        .unreachable_peers(Duration::from_nanos(1));
+    let unreachable = node.cluster.group.disconnected_peers();
     for id in ids.split(';').map(str::trim).filter(|id| !id.is_empty()) {
         let known = id.parse().ok().and_then(|id| node_of(node, id));
         let slave = known.ok_or_else(|| invalid(format!("no broker has the id {id}")))?;
@@ -211,7 +204,7 @@ async fn remove_slaves(node: &Node, request: &Request) -> Result<Reply, Refusal>
 
 /// Describes the group as a controller cluster (`mqadmin getControllerMetaData`).
 fn metadata(node: &Node) -> Reply {
-    let leader = node.cluster.reachable_leader();
+    let leader = node.cluster.leadership().leader();
     let addresses = addresses(node);
     let name = |id: &NodeId| node.config.group.names.get(id).cloned().unwrap_or_default();
     let peers = addresses.iter();
@@ -250,7 +243,7 @@ fn sync_states(node: &Node, request: &Request) -> Result<Reply, Refusal> {
 fn sync_state(node: &Node) -> SyncState {
     let group = &node.cluster.group;
     let in_sync = node.cluster.acks.in_sync();
-    let unreachable = group.unreachable_peers(Duration::from_nanos(1));
+    let unreachable = group.disconnected_peers();
     let addresses = addresses(node);
     let broker_id = |id: NodeId| {
         if id == node.id() && node.config.is_master_slave() {

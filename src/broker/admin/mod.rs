@@ -6,6 +6,7 @@ pub(super) mod consume_stats;
 pub(super) mod controller;
 pub(super) mod groups;
 pub(super) mod ha;
+pub(super) mod node_commands;
 pub(super) mod query_message;
 pub(super) mod rates;
 pub(super) mod reset;

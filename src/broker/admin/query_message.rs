@@ -110,7 +110,7 @@ async fn query(node: &Node, request: &Request) -> Result<Reply, Refusal> {
 /// name the leader, provided that it has announced an IPv4 address.
 fn store_host(node: &Node) -> SocketAddrV4 {
     if node.config.group_address.is_some()
-        && let Some(leader) = node.cluster.reachable_leader()
+        && let Some(leader) = node.cluster.leadership().leader()
         && let Some(leader) = node.cluster.names.announced(leader)
         && let Ok(address) = leader.address.parse::<SocketAddrV4>()
     {

@@ -10,7 +10,6 @@ use crate::broker::context::errors::{truncate_for_remark, unreadable};
 use crate::broker::context::node::Node;
 use crate::cluster::endpoint::{Audience, Endpoint, Prepared, needs};
 use crate::cluster::request::Request;
-use crate::cluster::write::{Change, Write};
 use crate::protocol::body::{MessageQueue, offsets};
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
@@ -110,24 +109,16 @@ async fn offsets_by_time(
     found.await?.map_err(unreadable)
 }
 
-fn answer(node: &Node, request: &Request, write: &Write, outcome: WriteOutcome) -> Outcome {
-    let Change::Command(Command::ResetOffsets {
-        topic,
-        offsets,
-        by_pull,
-        ..
-    }) = &write.change
-    else {
-        unreachable!("a reset writes a ResetOffsets command");
-    };
-    if !matches!(outcome, WriteOutcome::Command(CommandOutcome::Done)) {
+fn answer(node: &Node, request: &Request, outcome: WriteOutcome) -> Outcome {
+    let WriteOutcome::Command(CommandOutcome::Reset(offsets, by_pull)) = outcome else {
         let remark = "the topic, one of its queues or the group was deleted during the reset";
         return Err((response::TOPIC_NOT_EXIST, remark.to_string()).into());
-    }
+    };
+    let asked = ResetOffset::read(&request.frame().header.ext)?;
     let mut table = Vec::new();
-    for &(queue_id, offset) in offsets {
-        node.long_polls.wake(topic, queue_id);
-        let (broker_name, topic) = (node.config.broker_name.clone(), topic.clone());
+    for (queue_id, offset) in offsets {
+        node.long_polls.wake(asked.topic, queue_id);
+        let (broker_name, topic) = (node.config.broker_name.clone(), asked.topic.to_string());
         table.push((
             MessageQueue {
                 broker_name,
@@ -138,11 +129,7 @@ fn answer(node: &Node, request: &Request, write: &Write, outcome: WriteOutcome) 
         ));
     }
     if !by_pull {
-        notify_members(
-            node,
-            &ResetOffset::read(&request.frame().header.ext)?,
-            &table,
-        );
+        notify_members(node, &asked, &table);
     }
     Ok(reply(&table).into())
 }

@@ -11,7 +11,7 @@ use super::query_message::message_at;
 use crate::access::Actions;
 use crate::api::{ClientResponse, Outcome, Refusal, RequestKind};
 use crate::broker::context::errors::{truncate_for_remark, unreadable};
-use crate::broker::context::node::Node;
+use crate::broker::context::node::{Node, Proposing};
 use crate::broker::scheduled::capacity;
 use crate::broker::scheduled::delivery::PIPELINE;
 use crate::broker::scheduled::transactions::{self, Resolution};
@@ -36,14 +36,11 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
         Audience::Observer(needs::get_cluster),
         |node, request| admin_read(list(node, request)),
     ),
-    Endpoint::read(
+    Endpoint::action(
         RequestKind::Admin(code::RESOLVE_TRANSACTIONS),
-        Placement::Leader,
         Audience::Admin(needs::update_cluster),
         |node, request| admin_read(resolve(node, request)),
-    )
-    // A failed batch may have ended some transactions, so its refusal is not that of a read.
-    .refusing(|_, _, refusal| Some(Err(refusal))),
+    ),
     Endpoint::read_then_write(
         RequestKind::Admin(code::RESUME_CHECK_HALF_MESSAGE),
         WriteKind::Messages,
@@ -117,7 +114,7 @@ fn describe(half: &Half, message: &Bytes) -> Value {
 }
 
 /// Ends one batch of the selected transactions, and reports how many remain.
-async fn resolve(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+async fn resolve(node: &Proposing, request: &Request) -> Result<Reply, Refusal> {
     let resolution = match request.frame().header.ext.required("outcome")? {
         "commit" => Resolution::Commit,
         "rollback" => Resolution::Rollback,
@@ -130,7 +127,7 @@ async fn resolve(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     };
     let (halves, selected) = select(node, request, PIPELINE.messages_max).await?;
     let first = halves.first().cloned();
-    let resolved = transactions::resolve(node, halves, resolution).await?;
+    let resolved = transactions::resolve(node, halves, resolution, request.deadline).await?;
     if let Some(first) = first.filter(|_| resolved > 0) {
         tracing::warn!(
             group = &*first.group,
@@ -208,9 +205,9 @@ async fn is_open(node: &Node, topic: &str, abandoned: &Record<'_>) -> Result<boo
     Ok(!found.await?.map_err(unreadable)?.is_empty())
 }
 
-fn resumed(_: &Node, _: &Request, _: &Write, outcome: WriteOutcome) -> Outcome {
+fn resumed(_: &Node, _: &Request, outcome: WriteOutcome) -> Outcome {
     match outcome {
-        WriteOutcome::Stored { .. } => Ok(ClientResponse::Done),
+        stored if stored.is_stored() => Ok(ClientResponse::Done),
         other => Err((
             response::SYSTEM_ERROR,
             format!("the half message was not stored: {other:?}"),

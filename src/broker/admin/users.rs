@@ -10,9 +10,9 @@ use tokio::time::Instant;
 use crate::access::wire::{self, AclInfo, UserInfo};
 use crate::access::{Change, Credentials, PolicyError, User, UserFields, Users};
 use crate::api::{Cause, Refusal, RequestKind};
-use crate::broker::context::node::Node;
+use crate::broker::context::node::{Node, Proposing};
 use crate::cluster::endpoint::authorizer::Knowledge;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, admin_read, needs};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin_read, done, needs};
 use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::cluster::wait_for_change;
 use crate::protocol::body::{from_json, json};
@@ -39,14 +39,17 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
 ];
 
 const fn changing(code: i32) -> Endpoint<Node> {
-    Endpoint::read(
+    let (kind, audience) = (
         RequestKind::Admin(code),
-        Placement::Leader,
         Audience::Admin(needs::update_cluster),
-        |node, request| admin_read(change(node, request)),
-    )
-    // The change may have been applied, so its refusal is not that of a read.
-    .refusing(|_, _, refusal| Some(Err(refusal)))
+    );
+    Endpoint {
+        // RocketMQ rejects a change with this code.
+        rejection: Cause::Forbidden,
+        // The reachable nodes enforce the change before its response.
+        waits_for_peers: true,
+        ..Endpoint::write(kind, WriteKind::State, audience, change, done)
+    }
 }
 
 const fn showing(code: i32) -> Endpoint<Node> {
@@ -63,8 +66,7 @@ fn invalid(error: impl ToString) -> Refusal {
     Cause::InvalidParameter.refusal(error.to_string())
 }
 
-/// Applies a change, and responds when the reachable nodes enforce it.
-async fn change(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+fn change(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
     let (name, change) = requested_change(request)?;
     Users::check_name(&name).map_err(invalid)?;
     let (cluster, login) = (&node.cluster, request.caller.login);
@@ -76,14 +78,7 @@ async fn change(node: &Node, request: &Request) -> Result<Reply, Refusal> {
         change,
         by_super,
     };
-    let deadline = request.deadline.min(request.arrived + REPLY_WITHIN / 2);
-    match cluster.proposer.command(deadline, &command).await {
-        Ok(_) => cluster.wait_applied_by_peers().await,
-        // RocketMQ rejects a change with this code.
-        Err(Refusal::Invalid { message, .. }) => return Err(Cause::Forbidden.refusal(message)),
-        Err(refusal) => return Err(refusal),
-    }
-    Ok(Reply::new(response::SUCCESS))
+    Ok(command.into())
 }
 
 fn requested_change(request: &Request) -> Result<(String, Change), Refusal> {
@@ -167,7 +162,7 @@ fn show(node: &Node, request: &Request) -> Result<Reply, Refusal> {
 
 /// Tracks what this node knows about the users, and creates the initial users of its configuration
 /// once it is the leader. Ends when they have existed, so that an admin can delete them.
-pub(crate) async fn initialize(node: Arc<Node>) {
+pub(crate) async fn initialize(node: Arc<Proposing>) {
     let (cluster, authorizer) = (&node.cluster, &node.cluster.authorizer);
     let mut missing = authorizer.config.initial_users.clone();
     if !authorizer.config.authenticates && missing.is_empty() {
@@ -187,14 +182,14 @@ pub(crate) async fn initialize(node: Arc<Node>) {
                 Some(user) if cluster.accepts(WriteKind::State) => create_super(&node, user).await,
                 Some(_) => {}
             }
-        } else if cluster.has_no_leader() {
+        } else if cluster.leadership().is_lost() {
             authorizer.knowledge.send_replace(Knowledge::LastKnown);
         }
         wait_for_change(&mut view, POLL_INTERVAL).await;
     }
 }
 
-async fn create_super(node: &Node, user: &Credentials) {
+async fn create_super(node: &Proposing, user: &Credentials) {
     let command = Command::ChangeUser {
         name: user.username.clone(),
         change: Change::Create(UserFields {
@@ -205,7 +200,7 @@ async fn create_super(node: &Node, user: &Credentials) {
         by_super: true,
     };
     let deadline = Instant::now() + REPLY_WITHIN;
-    match node.cluster.proposer.command(deadline, &command).await {
+    match node.proposer.command(deadline, &command).await {
         Ok(_) => {
             tracing::info!(target: "audit", user = user.username, "audit: created a Super user from the configuration file");
         }

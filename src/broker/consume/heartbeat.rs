@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::join_all;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::membership;
@@ -20,7 +21,7 @@ use crate::broker::context::clients::ClientsError;
 use crate::broker::context::node::Node;
 use crate::broker::context::subscription::compile;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, needs};
-use crate::cluster::request::{REPLY_WITHIN, Request};
+use crate::cluster::request::Request;
 use crate::limits::Pacer;
 use crate::protocol::body::{CheckClientConfig, EXPRESSION_TAG, Heartbeat};
 use crate::protocol::names;
@@ -130,50 +131,55 @@ async fn unregister(node: &Node, request: &Request, leaving: &UnregisterRequest)
         leave(group, false);
     }
     if let Some(group) = &leaving.consumer_group {
-        unlock_all(node, request, group, &leaving.client_id);
+        let unlocked = unlock_all(node, request, group, &leaving.client_id);
         if leave(group, true) {
             notify_members_changed(node, std::slice::from_ref(group));
         }
         let record = membership::update(node, |shared| shared.leave(group, &leaving.client_id));
-        membership::push(node, Vec::from_iter(record.flatten())).await;
+        let pushed = membership::push(node, Vec::from_iter(record.flatten()));
+        // After the response, the client may lock again at another node.
+        tokio::join!(unlocked, pushed);
     }
     Ok(ClientResponse::Done)
 }
 
 /// Releases the queue locks of a consumer that unregistered, so other members need not wait for the
-/// locks to expire. The write runs in the background.
-fn unlock_all(node: &Node, request: &Request, group: &str, client: &str) {
+/// locks to expire. The writes begin immediately, and the future waits until they have ended.
+fn unlock_all(
+    node: &Node,
+    request: &Request,
+    group: &str,
+    client: &str,
+) -> impl Future<Output = ()> + use<> {
     let mut queues = node.store.locked_by(group, client);
     queues.retain(|it| {
         node.check_message(&request.caller, &it.topic, Actions::SUB)
             .is_ok()
     });
-    if queues.is_empty() {
-        return;
-    }
     let bytes: usize = queues
         .iter()
         .map(|it| size_of_val(it) + it.topic.len())
         .sum();
     let write_queue = &node.cluster.limits.write_queue;
-    let Ok(permit) = write_queue.acquire(request.caller.owner(), bytes as u64) else {
-        return;
+    let permit = write_queue.acquire(request.caller.owner(), bytes as u64);
+    let unlock = |queues: &[_]| {
+        let command = Command::Unlock {
+            group: group.to_string(),
+            client: client.to_string(),
+            queues: queues.to_vec(),
+        };
+        node.cluster.write(&command, request.deadline)
     };
-    let (group, client) = (group.to_string(), client.to_string());
-    let cluster = node.cluster.clone();
-    tokio::spawn(async move {
+    let chunks = queues
+        .chunks(UNLOCKS_PER_COMMAND)
+        .filter(|_| permit.is_ok());
+    let writes = join_all(chunks.map(unlock));
+    async move {
         let _counted = permit;
-        for queues in queues.chunks(UNLOCKS_PER_COMMAND) {
-            let command = Command::Unlock {
-                group: group.clone(),
-                client: client.clone(),
-                queues: queues.to_vec(),
-            };
-            if let Err(error) = cluster.write(&command, Instant::now() + REPLY_WITHIN).await {
-                return tracing::debug!(%error, "cannot release the queue locks of an unregistered consumer; they will expire");
-            }
+        if let Some(error) = writes.await.into_iter().find_map(Result::err) {
+            tracing::debug!(%error, "cannot release the queue locks of an unregistered consumer; they will expire");
         }
-    });
+    }
 }
 
 /// Removes the registrations of a closed connection and notifies the affected consumer groups.

@@ -9,7 +9,7 @@ use crate::api::{
 };
 use crate::broker::context::clients::check_name;
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Prepared, done, needs};
+use crate::cluster::endpoint::{Audience, Endpoint, Prepared, done, needs, unexpected};
 use crate::cluster::request::Request;
 use crate::cluster::write::Write;
 use crate::limits::Resource;
@@ -67,9 +67,9 @@ fn lock(
     }))
 }
 
-fn locked(_: &Node, request: &Request, _: &Write, outcome: WriteOutcome) -> Outcome {
+fn locked(_: &Node, request: &Request, outcome: WriteOutcome) -> Outcome {
     let WriteOutcome::Command(CommandOutcome::Locked(granted)) = outcome else {
-        unreachable!("a lock command had the unexpected outcome {outcome:?}");
+        return Err(unexpected(&outcome));
     };
     let LockRequest(batch) = request.payload();
     let granted = granted_of(batch.queues.clone(), &granted.into_iter().collect());

@@ -10,12 +10,11 @@ use crate::api::{
 };
 use crate::broker::context::errors::{truncate_for_remark, unreadable};
 use crate::broker::context::node::Node;
-use crate::broker::context::offset_commits::OffsetKey;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, needs};
 use crate::cluster::request::Request;
 use crate::cluster::write::Write;
 use crate::protocol::names;
-use crate::store::{CommandOutcome, Store, WriteOutcome};
+use crate::store::{Command, CommandOutcome, Store, WriteOutcome};
 
 pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[
     Endpoint::read(
@@ -174,8 +173,8 @@ fn refuse_consumer_offset(node: &Node, request: &Request, refusal: Refusal) -> O
     }
     let (args, sdk): (&QueryOffsetRequest, _) = (request.payload(), request.caller.sdk);
     let meaning = error_meaning(sdk.language, sdk.version);
-    let may_be_stale =
-        meaning == ErrorMeaning::NoOffsetEvenOnTimeout || node.cluster.is_without_majority();
+    let may_be_stale = meaning == ErrorMeaning::NoOffsetEvenOnTimeout
+        || node.cluster.leadership().is_certainly_lost();
     let known = if node.cluster.has_no_master() {
         offset_without_master(node, args)
     } else {
@@ -195,29 +194,33 @@ fn offset_response(offset: i64, confirmed: bool) -> ClientResponse {
 }
 
 fn commit(node: &Node, request: &Request, args: &CommitOffsetRequest) -> Result<Prepared, Refusal> {
-    let (key, offset) = commit_of(node, args)?;
+    let offset = check_commit(node, args)?;
+    // The Go client commits -1 for queues that it never consumed.
+    if offset < 0 {
+        return Ok(ClientResponse::Done.into());
+    }
+    // An offset that equals the stored one is written too, because an earlier commit may be queued.
+    let command = Command::CommitOffset {
+        group: args.group.clone(),
+        topic: args.topic.clone(),
+        queue: args.queue,
+        offset,
+    };
     // Fault injection: breaks the invariant that a committed offset survives a node failure.
     #[cfg(feature = "sabotage")]
     if sabotage::on(Sabotage::OffsetLocal) {
-        node.store.apply_locally(key.command(offset));
+        node.store.apply_locally(command);
         return Ok(ClientResponse::Done.into());
     }
-    let counted = node.charge_offsets(request, &key.group, &key.topic, &[key.queue])?;
-    // The Go client commits -1 for queues that it never consumed.
-    let begun = (offset >= 0)
-        .then(|| node.offset_commits.begin(&key, offset))
-        .flatten();
-    let Some(in_flight) = begun else {
-        return Ok(ClientResponse::Done.into());
-    };
+    let counted = node.charge_offsets(request, &args.group, &args.topic, &[args.queue])?;
     Ok(Prepared::Write(Write {
-        guards: vec![Box::new((in_flight, counted))],
-        ..key.command(offset).into()
+        guards: vec![Box::new(counted)],
+        ..command.into()
     }))
 }
 
-/// Validates an offset commit, and returns its queue and offset.
-fn commit_of(node: &Node, args: &CommitOffsetRequest) -> Result<(OffsetKey, i64), Refusal> {
+/// Validates an offset commit, and returns its offset.
+fn check_commit(node: &Node, args: &CommitOffsetRequest) -> Result<i64, Refusal> {
     let (group, topic) = (
         truncate_for_remark(&args.group),
         truncate_for_remark(&args.topic),
@@ -235,19 +238,11 @@ fn commit_of(node: &Node, args: &CommitOffsetRequest) -> Result<(OffsetKey, i64)
         let remark = format!("queueId[{}] is illegal, topic:[{topic}]", args.queue);
         return Err(Cause::IllegalQueue.refusal(remark));
     }
-    let Some(offset) = args.offset else {
-        let remark = format!("Offset is null, topic is {topic}");
-        return Err(Cause::InvalidParameter.refusal(remark));
-    };
-    let key = OffsetKey {
-        group: args.group.to_string(),
-        topic: args.topic.to_string(),
-        queue: args.queue,
-    };
-    Ok((key, offset))
+    let missing = || Cause::InvalidParameter.refusal(format!("Offset is null, topic is {topic}"));
+    args.offset.ok_or_else(missing)
 }
 
-fn committed(_: &Node, _: &Request, _: &Write, outcome: WriteOutcome) -> Outcome {
+fn committed(_: &Node, _: &Request, outcome: WriteOutcome) -> Outcome {
     let (cause, what) = match outcome {
         WriteOutcome::Command(CommandOutcome::NoSuchTopic) => (Cause::TopicNotFound, "topic"),
         WriteOutcome::Command(CommandOutcome::NoSuchGroup) => (Cause::GroupNotFound, "group"),

@@ -25,10 +25,11 @@ use crate::api::{
 };
 use crate::broker::context::errors::unreadable;
 use crate::broker::context::long_poll::{ANY_QUEUE, LongPoll};
-use crate::broker::context::node::{Node, read_queue};
+use crate::broker::context::node::{Node, Proposing, read_queue};
 use crate::broker::context::pop_claims::{Claim, WaitQueue};
 use crate::broker::context::subscription::compile;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, needs};
+use crate::cluster::proposer::Proposer;
 use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::limits::Resource;
 use crate::protocol::filter::Filter;
@@ -38,12 +39,9 @@ use crate::store::state::popped::Available;
 use crate::store::{Command, CommandOutcome, ReadLimits, ReadOutcome, Wait};
 
 pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[
-    Endpoint::read(
-        RequestKind::Pop,
-        Placement::Leader,
-        Audience::Client(needs::client),
-        |node, request| Box::pin(pop(node, request, request.payload())),
-    )
+    Endpoint::pop(Audience::Client(needs::client), |node, request| {
+        Box::pin(pop(node, request, request.payload()))
+    })
     .within(TIME_LIMIT),
     Endpoint::read(
         RequestKind::Peek,
@@ -79,7 +77,7 @@ struct Plan<'a> {
 /// The long polls of a request: one on its topic, and one on its retry queue.
 type LongPolls = [LongPoll; 2];
 
-async fn pop(node: &Node, request: &Request, args: &PopRequest) -> Outcome {
+async fn pop(node: &Proposing, request: &Request, args: &PopRequest) -> Outcome {
     let limits = rules::limits(args.max_messages)?;
     let is_orderly_group = || {
         node.store
@@ -93,7 +91,8 @@ async fn pop(node: &Node, request: &Request, args: &PopRequest) -> Outcome {
     let plan = Plan::check(node, request, &source).await?;
     let invisible_ms = rules::invisible_ms(args.invisible_ms)?;
     let filter = filter_of(node, args)?;
-    plan.ensure_offsets(args.start_at_first).await?;
+    plan.ensure_offsets(&node.proposer, args.start_at_first)
+        .await?;
     let poll = plan.register_long_poll();
     let mut claim = node.pop_claims.enter(&node.long_polls, plan.source);
     while let Some(claims) = plan.claim(&mut claim, &poll, limits.messages_max).await {
@@ -108,7 +107,7 @@ async fn pop(node: &Node, request: &Request, args: &PopRequest) -> Outcome {
         };
         let count = messages.len() as u64;
         let _counted = node.charge(Resource::PopInFlight, request, &pop.group, count)?;
-        let popped = match propose_pop(node, &pop, selections, messages).await {
+        let popped = match propose_pop(node, request, &pop, selections, messages).await {
             Ok(popped) => popped,
             // Return an empty response, because an error pauses the client for 3 s. If the command
             // was applied, its messages become visible again after the invisible time.
@@ -145,19 +144,24 @@ fn filter_of(node: &Node, args: &PopRequest) -> Result<Filter, Refusal> {
 
 /// Proposes the `Pop` command and returns the messages that it granted.
 async fn propose_pop(
-    node: &Node,
+    node: &Proposing,
+    request: &Request,
     pop: &Pop,
     selections: Vec<PopSelection>,
     messages: Vec<Bytes>,
 ) -> Result<Vec<PoppedMessage>, Refusal> {
-    let command = Command::Pop(pop.clone(), selections);
+    let command = match request.forwarded_id {
+        Some(id) => Command::ForwardedPop(id, pop.clone(), selections),
+        None => Command::Pop(pop.clone(), selections),
+    };
     let outcome = node
-        .cluster
         .proposer
         .command(Instant::now() + REPLY_WITHIN, &command)
         .await?;
     let CommandOutcome::Popped(retries) = outcome else {
-        unreachable!("a pop command had the unexpected outcome {outcome:?}");
+        return Err(Refusal::Unknown(
+            "the forwarding node no longer awaits this pop".into(),
+        ));
     };
     assert_eq!(
         retries.len(),
@@ -282,7 +286,9 @@ impl<'a> Plan<'a> {
             now_ms: self.node.log_time_ms(),
             invisible_ms,
             orderly: source.orderly.then_some(self.retries_max),
-            attempt: source.attempt.as_ref().map(|id| xxh3_64(id.as_bytes())),
+            // A pop that is forwarded again gets the messages of its earlier copy.
+            attempt: (source.attempt.as_ref().map(|id| xxh3_64(id.as_bytes())))
+                .or(self.request.forwarded_id.map(|id| id.request)),
             holder: None,
         }
     }
@@ -325,7 +331,11 @@ impl<'a> Plan<'a> {
     /// Initializes missing consumer offsets as RocketMQ does. A new group starts at the first
     /// message if `start_at_first` is set or the queue has only recent messages, and otherwise at
     /// the last message. Also records that the group pops the topic.
-    async fn ensure_offsets(&self, start_at_first: bool) -> Result<(), Refusal> {
+    async fn ensure_offsets(
+        &self,
+        proposer: &Proposer,
+        start_at_first: bool,
+    ) -> Result<(), Refusal> {
         let (store, PopSource { group, topic, .. }) = (&self.node.store, self.source);
         let new = self.queues.clone().filter(|&queue| {
             let end = || store.queue_bounds(topic, queue).map_or(0, |(_, end)| end);
@@ -355,11 +365,7 @@ impl<'a> Plan<'a> {
                 topic: topic.to_string(),
                 offsets,
             };
-            self.node
-                .cluster
-                .proposer
-                .command(self.request.deadline, &command)
-                .await?;
+            proposer.command(self.request.deadline, &command).await?;
         }
         Ok(())
     }

@@ -7,13 +7,12 @@ use super::pop_rules::invisible_ms;
 use super::pull_rules::check_queue;
 use crate::api::{
     AckRequest, BatchAckRequest, Cause, ChangeInvisibleRequest, ChangeInvisibleResponse,
-    ClientResponse, MessageReceipt, Outcome, QueueAck, Refusal, RequestKind,
+    ClientRequest, ClientResponse, MessageReceipt, Outcome, QueueAck, Refusal, RequestKind,
 };
 use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::node::Node;
 use crate::cluster::endpoint::{Audience, Endpoint, Prepare, Prepared, needs};
 use crate::cluster::request::Request;
-use crate::cluster::write::{Change, Write};
 use crate::store::format::pop::Receipt;
 use crate::store::{Command, CommandOutcome, WriteOutcome};
 
@@ -121,29 +120,32 @@ fn check(node: &Node, request: &Request, receipt: &Receipt) -> Result<(), Refusa
     Err(Cause::InvalidReceipt.refusal(remark))
 }
 
-fn finish(node: &Node, request: &Request, write: &Write, outcome: WriteOutcome) -> Outcome {
-    let receipts = match &write.change {
-        Change::Command(Command::Acknowledge(receipts)) => receipts,
-        Change::Command(Command::ChangeInvisibleTime { receipt, .. }) => {
-            std::slice::from_ref(receipt)
-        }
-        _ => unreachable!("these endpoints propose only commands with receipts"),
-    };
+fn finish(node: &Node, request: &Request, outcome: WriteOutcome) -> Outcome {
     // Wake waiting pops: an orderly queue may be unblocked, or a message visible earlier.
-    for receipt in receipts {
-        node.long_polls.wake(&receipt.topic, receipt.queue);
+    match &request.body {
+        ClientRequest::BatchAck(batch) => {
+            (batch.0.iter()).for_each(|ack| node.long_polls.wake(&ack.topic, ack.queue));
+        }
+        ClientRequest::Ack(ack)
+        | ClientRequest::ChangeInvisible(ChangeInvisibleRequest { message: ack, .. }) => {
+            node.long_polls.wake(&ack.topic, ack.queue);
+        }
+        _ => {}
     }
-    if outcome != WriteOutcome::Command(CommandOutcome::Done) {
-        let remark = "invalid receipt: the message was already acknowledged, retried or popped again, or was never popped";
-        return Err(Cause::InvalidReceipt.refusal(remark));
-    }
-
-    let Change::Command(Command::ChangeInvisibleTime { until_ms, .. }) = &write.change else {
-        return Ok(ClientResponse::Done);
+    let (change, until_ms) = match (&request.body, outcome) {
+        (_, WriteOutcome::Command(CommandOutcome::Done)) => return Ok(ClientResponse::Done),
+        (
+            ClientRequest::ChangeInvisible(change),
+            WriteOutcome::Command(CommandOutcome::InvisibleUntil(until_ms)),
+        ) => (change, until_ms),
+        _ => {
+            let remark = "invalid receipt: the message was already acknowledged, retried or popped again, or was never popped";
+            return Err(Cause::InvalidReceipt.refusal(remark));
+        }
     };
     // The receipt keeps its time, so clients that ignore this response can still use it. Clients
     // add the two fields to find the end of the invisible time.
-    let receipt = decoded_receipt(&request.payload::<ChangeInvisibleRequest>().message)?;
+    let receipt = decoded_receipt(&change.message)?;
     let until_ms = until_ms + node.store.clock().wall_offset_ms;
     Ok(ClientResponse::ChangeInvisible(ChangeInvisibleResponse {
         receipt,

@@ -13,10 +13,10 @@ use tokio::time::{Instant, sleep_until};
 
 use super::pull_rules::{check, limits, response as to_response};
 use crate::api::{
-    ClientResponse, Outcome, PullRequest, PullResponse, PullStatus, Refusal, RequestKind,
+    ClientRequest, ClientResponse, CommitOffsetRequest, Outcome, PullRequest, PullResponse,
+    PullStatus, Refusal, RequestKind,
 };
 use crate::broker::context::node::{Node, read_queue};
-use crate::broker::context::offset_commits::OffsetKey;
 use crate::broker::context::subscription::{filter_of, may_serve_unfiltered};
 use crate::cluster::Freshness;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, needs};
@@ -49,14 +49,47 @@ struct Plan {
     topic_sys_flag: i32,
 }
 
+/// Appends the consumer offset that a local client's pull carries to the write stream, where it keeps
+/// its place among the connection's commits. This is best effort: the pull does not wait for it, and
+/// clients also send explicit commits.
+pub(crate) fn commit_offset(node: &Node, request: &Request) {
+    let ClientRequest::Pull(pull) = &request.body else {
+        return;
+    };
+    let (store, group, topic, queue) = (&node.store, &pull.group, &pull.topic, pull.queue);
+    let is_new = |offset| offset >= 0 && store.consumer_offset(group, topic, queue) != Some(offset);
+    if !pull.commit_offset.is_some_and(is_new)
+        || store.pending_reset(group, topic, queue).is_some()
+        || node.cluster.leadership().is_lost()
+        || check(
+            pull,
+            store.group(group),
+            store.topic(topic),
+            request.caller.address,
+        )
+        .is_err()
+    {
+        return;
+    }
+    let commit = ClientRequest::CommitOffset(CommitOffsetRequest {
+        group: group.to_string(),
+        topic: topic.to_string(),
+        queue,
+        offset: pull.commit_offset,
+    });
+    (node.cluster).submit(Request::new(commit, request.caller, request.arrived), None);
+}
+
 async fn pull(node: &Node, request: &Request, pull: &PullRequest) -> Outcome {
     if !node.cluster.has_no_master() {
         node.ensure_group(&pull.group, request).await?;
     }
     // This precedes the checks, because the retry topic may not exist before retries move there.
-    if node.store.is_switch_to_pull(&pull.group, &pull.topic) && !node.cluster.has_no_leader() {
+    if node.store.is_switch_to_pull(&pull.group, &pull.topic)
+        && !node.cluster.leadership().is_lost()
+    {
         // The future is boxed to keep the future of an ordinary pull small.
-        Box::pin(switch_to_pull(node, pull)).await;
+        Box::pin(switch_to_pull(node, request, pull)).await;
     }
     let plan = plan(node, pull, request).map_err(Refusal::not_here)?;
     if let Some(moved) = follow_reset(node, pull, &plan).await? {
@@ -90,12 +123,12 @@ async fn pull(node: &Node, request: &Request, pull: &PullRequest) -> Outcome {
 
 /// Records that a group pulls a topic that it has popped, so that its retries reach the puller. A
 /// failure does not fail the pull, because the next pull tries again.
-async fn switch_to_pull(node: &Node, pull: &PullRequest) {
+async fn switch_to_pull(node: &Node, request: &Request, pull: &PullRequest) {
     let command = Command::SwitchToPull {
         group: pull.group.to_string(),
         topic: pull.topic.to_string(),
     };
-    let deadline = Instant::now() + REPLY_WITHIN;
+    let deadline = request.deadline.min(request.arrived + REPLY_WITHIN);
     if let Err(error) = node.cluster.write(&command, deadline).await {
         tracing::debug!(%error, "cannot record that a POP group has switched to pull");
     }
@@ -119,8 +152,7 @@ fn redirect(node: &Node, plan: &Plan, found: PullResponse) -> ClientResponse {
     })
 }
 
-/// Validates a pull in RocketMQ's order of checks and selects its filter. Also commits the consumer
-/// offset that the pull carries.
+/// Validates a pull in RocketMQ's order of checks and selects its filter.
 fn plan(node: &Node, pull: &PullRequest, request: &Request) -> Result<Plan, Refusal> {
     let group = if node.cluster.has_no_master() {
         node.group_or_new(&pull.group).ok()
@@ -142,17 +174,6 @@ fn plan(node: &Node, pull: &PullRequest, request: &Request) -> Result<Plan, Refu
             Err(refusal)
         }
     })?;
-    if let Some(offset) = pull.commit_offset.filter(|_| !request.was_delayed) {
-        let key = OffsetKey {
-            group: pull.group.to_string(),
-            topic: pull.topic.to_string(),
-            queue: pull.queue,
-        };
-        // A commit beyond the limit is dropped. The consumer's own commit reports the error.
-        if let Ok(_counted) = node.charge_offsets(request, &key.group, &key.topic, &[key.queue]) {
-            node.offset_commits.commit_by_pull(&key, offset);
-        }
-    }
     Ok(Plan {
         group,
         topic: Arc::from(pull.topic.as_str()),

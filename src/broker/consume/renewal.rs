@@ -22,10 +22,9 @@ use super::consumer_list::all_members;
 use crate::api::{
     Caller, ClientResponse, Outcome, Refusal, ReleaseRequest, RenewRequest, RequestKind,
 };
-use crate::broker::context::node::Node;
+use crate::broker::context::node::{Node, Proposing};
 use crate::cluster::endpoint::{Audience, Endpoint, Prepared, done, needs};
 use crate::cluster::request::{REPLY_WITHIN, Request};
-use crate::cluster::write::Write;
 use crate::store::format::pop::Receipt;
 use crate::store::{Command, WriteOutcome};
 
@@ -93,7 +92,7 @@ fn release_command(node: &Node, group: &str, holder: u64, suspend: bool) -> Comm
     }
 }
 
-fn released(node: &Node, request: &Request, _: &Write, _: WriteOutcome) -> Outcome {
+fn released(node: &Node, request: &Request, _: WriteOutcome) -> Outcome {
     wake_polls(node, &request.payload::<ReleaseRequest>().group);
     Ok(ClientResponse::Done)
 }
@@ -106,7 +105,7 @@ fn wake_polls(node: &Node, group: &str) {
 }
 
 /// Releases the messages of failed holders while this node is the leader. Never returns.
-pub(crate) async fn run(node: Arc<Node>) {
+pub(crate) async fn run(node: Arc<Proposing>) {
     let mut absent_since = BTreeMap::new();
     loop {
         sleep(SCAN_INTERVAL).await;
@@ -119,7 +118,6 @@ pub(crate) async fn run(node: Arc<Node>) {
             if since.elapsed() >= ABSENCE_MAX || sabotage::on(Sabotage::LiveHolderReleased) {
                 let command = release_command(&node, group, *holder, false);
                 let written = node
-                    .cluster
                     .proposer
                     .command(Instant::now() + REPLY_WITHIN, &command);
                 // After a failure, the next scan finds the holder again.

@@ -8,7 +8,6 @@ pub(super) mod errors;
 pub(crate) mod lag;
 pub(crate) mod long_poll;
 pub mod node;
-pub(super) mod offset_commits;
 pub(super) mod pop_claims;
 pub(super) mod read_replica;
 pub(super) mod subscription;

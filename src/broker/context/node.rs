@@ -18,7 +18,6 @@ use super::clients::shared::SharedMembers;
 use super::disk_reads::DiskReads;
 use super::errors::unreadable;
 use super::long_poll::LongPolls;
-use super::offset_commits::OffsetCommits;
 use super::pop_claims::PopClaims;
 use super::traffic::Traffic;
 use crate::access::Actions;
@@ -47,6 +46,9 @@ const CONCURRENT_COMMANDS_MAX: usize = 64;
 /// The maximum number of concurrent calls of [`Node::blocking`]. Each may hold a large message.
 const BLOCKING_THREADS_MAX: usize = 8;
 
+/// The context of the background tasks and handlers that propose their own commands.
+pub(crate) type Proposing = crate::cluster::proposer::Proposing<Node>;
+
 /// The state of one broker node, shared by all handlers and background tasks.
 pub struct Node {
     /// The configuration from the file, without run-time changes. `Node::live` includes them.
@@ -69,7 +71,6 @@ pub struct Node {
     pub(crate) long_polls: Arc<LongPolls>,
     pub(crate) pop_claims: PopClaims,
     pub(crate) disk_reads: DiskReads,
-    pub(crate) offset_commits: Arc<OffsetCommits>,
     pub(crate) traffic: Arc<Traffic>,
     blocking_threads: Semaphore,
     /// Locked while a runtime info request reads message ages, so a hung disk blocks at most one
@@ -112,7 +113,6 @@ impl Node {
                 cluster.group.env().writer,
                 cluster.limits.queued_reads.clone(),
             ),
-            offset_commits: OffsetCommits::new(cluster.clone()),
             pop_claims: PopClaims::default(),
             traffic: Arc::default(),
             age_read_lock: Arc::default(),
@@ -376,7 +376,7 @@ impl Node {
                 commands.push(Command::EnsureTopic(topic));
             }
         }
-        if !commands.is_empty() && self.cluster.has_no_leader() {
+        if !commands.is_empty() && self.cluster.leadership().is_lost() {
             let why = "a consumer group cannot be created without a leader";
             return Err(Refusal::NoQuorum(why.to_string()));
         }

@@ -63,7 +63,7 @@ macro_rules! change {
             WriteKind::State,
             Audience::Admin(needs::update_cluster),
             $prepare,
-            |server, request, _, _| Ok($reply(server, request).into()),
+            |server, request, _| Ok($reply(server, request).into()),
         )
     };
 }

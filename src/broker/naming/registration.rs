@@ -134,7 +134,7 @@ pub(crate) fn registration(
         (name, server, &node.config.group_address)
     {
         // A partitioned node could restore the settings that the majority has changed since.
-        let is_current = inputs.reaches_majority() || node.cluster.is_without_majority();
+        let is_current = inputs.reaches_majority() || node.cluster.leadership().is_certainly_lost();
         // The later repetitions cover a name server that notices the loss after this node.
         let times = [
             Duration::from_nanos(1),

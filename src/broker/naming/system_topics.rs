@@ -65,7 +65,7 @@ fn overridden_keys(node: &Node) -> Vec<String> {
 fn shared_broker_ids(node: &Node) -> Vec<String> {
     let group = &node.cluster.group;
     let view = group.view().borrow().clone();
-    let unreachable = group.unreachable_peers(Duration::from_nanos(1));
+    let unreachable = group.disconnected_peers();
     let mut slaves = node.store.nodes();
     slaves.retain(|NodeInfo { node, .. }| {
         view.ready

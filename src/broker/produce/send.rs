@@ -19,12 +19,11 @@ use crate::broker::context::topic_settings::template;
 
 use crate::broker::naming::system_topics::delay_topic;
 use crate::broker::scheduled::capacity;
-use crate::cluster::endpoint::{Audience, Endpoint, Prepared, needs};
+use crate::cluster::endpoint::{Audience, Endpoint, Prepared, needs, unexpected};
 use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::cluster::write::{Change, Message, Messages, Write};
 use crate::protocol::message::{
-    NewRecord, Properties, SYS_FLAG_TRANSACTION_MASK, new_unique_key, property, split_batch,
-    unique_key_of,
+    BatchItem, NewRecord, SYS_FLAG_TRANSACTION_MASK, split_batch, unique_key_of,
 };
 use crate::protocol::names;
 use crate::protocol::permission::PERM_READ_WRITE;
@@ -69,10 +68,10 @@ pub(crate) fn admit(
     request: &Request,
     mut ensure: Vec<Command>,
     messages: Messages,
-) -> Result<Prepared, Refusal> {
+) -> Result<Write, Refusal> {
     ensure_pending_topic(node, &messages, &mut ensure);
     let mut guards = Vec::new();
-    // The first attempt of a retry may be committed, and apply deduplicates by `SendId`.
+    // An earlier copy of a retry may be committed, and has then been counted.
     if !request.is_retry {
         let rate = &node.cluster.limits.send_rate;
         rate.admit(request.caller.owner(), || messages.body_bytes())?;
@@ -81,11 +80,11 @@ pub(crate) fn admit(
             guards.push(Box::new(node.charge_creations(request, &ensure)?));
         }
     }
-    Ok(Prepared::Write(Write {
+    Ok(Write {
         first: ensure,
         guards,
         ..Change::Messages(messages).into()
-    }))
+    })
 }
 
 fn prepare(node: &Node, request: &Request, send: &SendRequest) -> Result<Prepared, Refusal> {
@@ -95,7 +94,7 @@ fn prepare(node: &Node, request: &Request, send: &SendRequest) -> Result<Prepare
     } else {
         single(node, send, request, &target)?
     };
-    admit(node, request, target.ensure, messages)
+    admit(node, request, target.ensure, messages).map(Prepared::Write)
 }
 
 /// Resolves the topic and the queue of a send, in RocketMQ's order of checks.
@@ -127,11 +126,10 @@ fn target<'a>(
     };
     let queue = match rules::choose_queue(requested, &topic) {
         QueueChoice::Queue(queue) => queue,
-        QueueChoice::Any => match request.id {
-            // Derive the queue from the sequence number, so every retry chooses the same queue.
-            Some(id) => (id.number % u64::from(topic.write_queues.max(1))) as i32,
-            None => node.next_queue(topic.write_queues),
-        },
+        // Every copy of the send chooses the same queue.
+        QueueChoice::Any => {
+            (request.write_id().number % u64::from(topic.write_queues.max(1))) as i32
+        }
         QueueChoice::Closed => {
             let remark = format!(
                 "topic[{}] has no write queues: sending to it is forbidden",
@@ -215,21 +213,11 @@ fn single(
     let found = rules::scan(send.properties.as_bytes());
     check_supported(found.unsupported, send.sys_flag)?;
     let mut common = common(node, send, request);
-    let unique_key = match (found.unique_key, request.id) {
-        (Some(key), _) => key.to_string(),
-        // Derive the key from the send id, so every retry gets the same key.
-        (None, Some(id)) => unique_key_of(
-            request.caller.born_host(),
-            send.born_ms,
-            id.session,
-            id.number,
-        ),
-        (None, None) => new_unique_key(node.address(), common.store_ms),
-    };
+    let generated = || Cow::Owned(generated_key(send, request));
+    let unique_key = found.unique_key.map_or_else(generated, Cow::Borrowed);
     let (now_ms, log_time_ms) = (common.store_ms, node.log_time_ms());
-    let waited_ms = request.id.map_or(0, |id| {
-        log_time_ms - (id.latest_ms - REPLY_WITHIN.as_millis() as i64)
-    });
+    let waited_ms =
+        log_time_ms - (request.write_id().deadline.ms - REPLY_WITHIN.as_millis() as i64);
     let arrived_ms = now_ms - waited_ms.max(0);
     let hold = if target.dead_letter {
         None
@@ -270,8 +258,6 @@ fn single(
             rules::deduplicates(&destination, found.pulled, &node.config),
         ),
         waits: found.waits,
-        queue: target.queue,
-        transaction_id: Some(unique_key),
     })
 }
 
@@ -298,12 +284,7 @@ fn batch(
         queue: target.queue,
         hold: None,
     };
-    let each = items.iter().map(|item| Message {
-        flag: item.flag,
-        // The broker adds no properties to the messages of a batch.
-        properties: rules::without_receipt(body.slice_ref(item.properties)),
-        body: body.slice_ref(item.body),
-    });
+    let each = items.iter().map(|item| batched(body, item));
     let messages = Messages {
         topic: target.topic.as_ref().into(),
         common: NewRecord {
@@ -316,11 +297,29 @@ fn batch(
             rules::deduplicates(&destination, pulled, &node.config),
         ),
         waits: found.waits,
-        queue: target.queue,
-        transaction_id: found.unique_key.map(str::to_string),
     };
     rules::check_stored_bytes(messages.records())?;
     Ok(messages)
+}
+
+/// Returns the message for an item of the batch `body`. The broker adds no properties to it.
+fn batched(body: &Bytes, item: &BatchItem<'_>) -> Message {
+    Message {
+        flag: item.flag,
+        properties: rules::without_receipt(body.slice_ref(item.properties)),
+        body: body.slice_ref(item.body),
+    }
+}
+
+/// Returns the unique key for a message without one. Every copy of the send gets the same key.
+fn generated_key(send: &SendRequest, request: &Request) -> String {
+    let id = request.write_id();
+    unique_key_of(
+        request.caller.born_host(),
+        send.born_ms,
+        id.session,
+        id.number,
+    )
 }
 
 /// Returns the way in which retries of a send are recognized. The content of a typed send never
@@ -351,73 +350,74 @@ fn common(node: &Node, send: &SendRequest, request: &Request) -> NewRecord<'stat
     }
 }
 
-fn finish(node: &Node, _: &Request, write: &Write, outcome: WriteOutcome) -> Outcome {
-    let Change::Messages(messages) = &write.change else {
-        unreachable!("a send is made of messages");
-    };
-    match outcome {
+fn finish(node: &Node, request: &Request, outcome: WriteOutcome) -> Outcome {
+    let send: &SendRequest = request.payload();
+    // A deduplicated retry reports the queue of the stored copy.
+    let (queue, queue_offset, position, due_ms) = match outcome {
         WriteOutcome::Stored {
             queue,
             queue_offset,
             position,
-            duplicate: _,
-        } => {
-            // A deduplicated retry reports the queue of the stored copy. A pending message reports
-            // its target queue, because its queue in the system topic is internal.
-            let queue = if names::is_pending_topic(&messages.topic) {
-                messages.queue
-            } else {
-                queue
-            };
-            Ok(ClientResponse::Send(SendResponse {
-                status: AckStatus::Replicated,
-                store_host: node.address(),
-                positions: positions(messages, position),
-                queue,
-                queue_offset,
-                recall_handle: recall_handle(node, messages, queue_offset).map(Box::new),
-                unique_key: messages.transaction_id.clone(),
-            }))
-        }
+            ..
+        } => (queue, queue_offset, position, None),
+        WriteOutcome::Held {
+            queue,
+            queue_offset,
+            position,
+            due_ms,
+            ..
+        } => (queue, queue_offset, position, due_ms),
         WriteOutcome::NoSuchTopic => {
-            let remark = format!("topic[{}] not exist, apply first please!", messages.topic);
-            Err(Cause::TopicNotFound.refusal(remark))
+            let remark = format!("topic[{}] not exist, apply first please!", send.topic);
+            return Err(Cause::TopicNotFound.refusal(remark));
         }
         WriteOutcome::NoSuchQueue => {
             let remark = format!(
                 "request queueId[{}] is illegal: topic {} no longer has this queue",
-                messages.queue, messages.topic
+                send.queue_id, send.topic
             );
-            Err(Cause::IllegalQueue.refusal(remark))
+            return Err(Cause::IllegalQueue.refusal(remark));
         }
-        other => unreachable!("a send had an unexpected outcome: {other:?}"),
-    }
-}
-
-/// Returns the recall handle if the send is a timer message. `offset` is its offset in the timer
-/// queue.
-fn recall_handle(node: &Node, messages: &Messages, offset: i64) -> Option<RecallHandle> {
-    let timer = messages
-        .each
-        .first()
-        .filter(|_| messages.topic == names::TIMER_TOPIC)?;
-    let properties = Properties(&timer.properties);
-    Some(RecallHandle {
-        topic: properties.value(property::REAL_TOPIC)?.to_string(),
+        other => return Err(unexpected(&other)),
+    };
+    let unique_key = (rules::scan(send.properties.as_bytes())
+        .unique_key
+        .map(str::to_string))
+    .or_else(|| (!send.batch).then(|| generated_key(send, request)));
+    let recall_handle = due_ms.map(|due_ms| RecallHandle {
+        topic: send.topic.to_string(),
         broker_name: node.config.broker_name.clone(),
-        due_ms: properties.number(property::TIMER_OUT_MS)?,
-        unique_key: properties.value(property::UNIQ_KEY)?.to_string(),
-        offset,
-    })
+        due_ms,
+        unique_key: unique_key.clone().unwrap_or_default(),
+        offset: queue_offset,
+    });
+    Ok(ClientResponse::Send(SendResponse {
+        status: AckStatus::Replicated,
+        store_host: node.address(),
+        positions: positions(node, send, request, position),
+        queue,
+        queue_offset,
+        recall_handle: recall_handle.map(Box::new),
+        unique_key,
+    }))
 }
 
 /// Returns the log position of each message. The records of one send are contiguous.
-fn positions(messages: &Messages, first: u64) -> Vec<u64> {
-    let mut next = first;
-    let position = |record: NewRecord<'_>| {
-        let at = next;
+fn positions(node: &Node, send: &SendRequest, request: &Request, first: u64) -> Vec<u64> {
+    let Some(Ok(items)) = send.batch.then(|| split_batch(&send.body)) else {
+        return vec![first];
+    };
+    let (common, mut next) = (common(node, send, request), first);
+    let position = |item| {
+        let (message, at) = (batched(&send.body, item), next);
+        let record = NewRecord {
+            topic: &send.topic,
+            properties: &message.properties,
+            body: &message.body,
+            ..common
+        };
         next += (record.encoded_len() + RECORD_PREFIX_BYTES) as u64;
         at
     };
-    messages.records().map(position).collect()
+    items.iter().map(position).collect()
 }

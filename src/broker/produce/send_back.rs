@@ -12,7 +12,7 @@ use crate::broker::context::node::Node;
 use crate::broker::context::system_properties::reserved_value;
 use crate::cluster::endpoint::{Audience, Endpoint, Prepared, needs};
 use crate::cluster::request::Request;
-use crate::cluster::write::{Change, Messages, Write};
+use crate::cluster::write::{Messages, Write};
 use crate::protocol::message::{Properties, Record, offset_message_id, property, push_property};
 use crate::protocol::names;
 use crate::protocol::permission::PERM_READ_WRITE;
@@ -97,6 +97,7 @@ async fn prepare(
     let mut properties = sent_back_properties(&record, &origin_id, &destination);
     rules::push_delay_start(&mut properties, &destination, node.log_time_ms());
     rules::check_properties(&properties)?;
+    let on_stored = counter(node, &back.group, &properties);
     let (stored_topic, queue_id) = destination.stored_at();
     let mut messages = Messages::copy_of(
         &message,
@@ -107,7 +108,10 @@ async fn prepare(
     );
     messages.common.reconsume_times = record.reconsume_times().saturating_add(1);
     messages.common.prepared_transaction_offset = 0;
-    admit(node, request, ensure, messages)
+    Ok(Prepared::Write(Write {
+        on_stored,
+        ..admit(node, request, ensure, messages)?
+    }))
 }
 
 async fn look_up(node: &Node, request: &Request, offset: i64) -> Result<Bytes, Refusal> {
@@ -148,29 +152,20 @@ fn destination_of(
     }
 }
 
-fn finish(node: &Node, request: &Request, write: &Write, outcome: WriteOutcome) -> Outcome {
-    match outcome {
-        WriteOutcome::Stored { .. } => {
-            count(node, request.payload(), write);
-            Ok(ClientResponse::Done)
-        }
-        _ => {
-            let remark = "the retry topic was deleted before the message was stored".to_string();
-            Err(Cause::Failed.refusal(remark))
-        }
+fn finish(_: &Node, _: &Request, outcome: WriteOutcome) -> Outcome {
+    if outcome.is_stored() {
+        return Ok(ClientResponse::Done);
     }
+    Err(Cause::Failed.refusal("the retry topic was deleted before the message was stored"))
 }
 
-/// Counts a stored send-back under its original topic. A client can forge that name, so only
-/// existing topics are counted.
-fn count(node: &Node, back: &SendBackRequest, write: &Write) {
-    if let Change::Messages(messages) = &write.change
-        && let Some(message) = messages.each.first()
-        && let Some(topic) = Properties(&message.properties).value(property::RETRY_TOPIC)
-        && node.store.topic(topic).is_some()
-    {
-        node.traffic.count_send_back(&back.group, topic);
-    }
+/// Returns the function that counts a stored send-back under its original topic. A client can forge
+/// that name, so only existing topics are counted.
+fn counter(node: &Node, group: &str, properties: &[u8]) -> Option<Box<dyn FnOnce() + Send>> {
+    let topic = Properties(properties).value(property::RETRY_TOPIC)?;
+    let topic = node.store.has_topic(topic).then(|| topic.to_string())?;
+    let (traffic, group) = (node.traffic.clone(), group.to_string());
+    Some(Box::new(move || traffic.count_send_back(&group, &topic)))
 }
 
 /// Returns the properties of a sent-back message: the original ones, its origin and its

@@ -14,7 +14,7 @@ use super::copy_forward::first_offset;
 use super::delivery::{self, POLL_INTERVAL, RETRY_DELAY};
 use crate::api::Refusal;
 use crate::broker::context::errors::unreadable;
-use crate::broker::context::node::Node;
+use crate::broker::context::node::{Node, Proposing};
 use crate::cluster::write::Write;
 use crate::protocol::message::{Record, property};
 use crate::protocol::names::TIMER_TOPIC;
@@ -30,7 +30,7 @@ const BATCH_MAX: usize = 64;
 ///
 /// This is a task of its own, because a recall waits for the replicas that the acknowledgement
 /// policy requires, and must not delay unrelated timers.
-pub(crate) async fn run(node: Arc<Node>) {
+pub(crate) async fn run(node: Arc<Proposing>) {
     loop {
         match process_batch(&node).await {
             Ok(true) => {}
@@ -51,7 +51,7 @@ pub(super) fn unaffected_before_ms(store: &Store) -> Result<i64, StoreError> {
 }
 
 /// Processes one batch of cancellations, the most urgent first. Returns `true` if there were any.
-async fn process_batch(node: &Node) -> Result<bool, Refusal> {
+async fn process_batch(node: &Proposing) -> Result<bool, Refusal> {
     if node.store.pending_timers() == 0 || !node.cluster.accepts(WriteKind::State) {
         return Ok(false);
     }

@@ -19,7 +19,7 @@ use super::delay;
 use super::delivery::{self, PIPELINE};
 use crate::api::Refusal;
 use crate::broker::context::errors::unreadable;
-use crate::broker::context::node::Node;
+use crate::broker::context::node::{Node, Proposing};
 use crate::cluster::write::{Change, Messages, Write};
 use crate::protocol::message::Record;
 use crate::protocol::names::TIMER_TOPIC;
@@ -118,7 +118,7 @@ fn segments_to_copy(candidates: &Candidates, pending: &[u64], budget: u64) -> us
 }
 
 /// Copies the pending messages that are located before position `before`.
-pub(super) async fn copy_before(node: &Node, before: Position) -> Result<(), Refusal> {
+pub(super) async fn copy_before(node: &Proposing, before: Position) -> Result<(), Refusal> {
     loop {
         let (mut copies, host) = (Vec::new(), node.address());
         for pending in node.store.pending_queues(PIPELINE.messages_max) {

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::delivery::{self, PIPELINE, POLL_INTERVAL, RETRY_DELAY};
 use crate::api::Refusal;
 use crate::broker::context::errors::unreadable;
-use crate::broker::context::node::Node;
+use crate::broker::context::node::{Node, Proposing};
 use crate::cluster::wait_for_change;
 use crate::protocol::filter::Filter;
 use crate::protocol::message::{Record, property, split_records};
@@ -35,7 +35,7 @@ fn is_to_be_read(next: Option<Next>, progress: i64, end: i64, now_ms: i64) -> bo
 }
 
 /// Delivers the due messages of all delay levels. Never returns.
-pub(crate) async fn run(node: Arc<Node>) {
+pub(crate) async fn run(node: Arc<Proposing>) {
     let mut view = node.cluster.group.view();
     loop {
         if !node.cluster.accepts(WriteKind::Messages) {
@@ -81,7 +81,7 @@ pub(super) fn due_ms(node: &Node, record: &Record<'_>) -> i64 {
 
 /// Delivers one batch of a level's due messages. Returns `true` if more messages may be due.
 async fn deliver_level(
-    node: &Node,
+    node: &Proposing,
     index: usize,
     next: &mut Option<Next>,
 ) -> Result<bool, Refusal> {

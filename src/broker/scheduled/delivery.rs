@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use crate::api::Refusal;
 use crate::broker::context::errors::unreadable;
-use crate::broker::context::node::Node;
+use crate::broker::context::node::{Node, Proposing};
 use crate::cluster::request::REPLY_WITHIN;
 use crate::cluster::write::{Change, Messages, Write};
 use crate::protocol::message::{Properties, Record, property, push_property};
@@ -142,17 +142,24 @@ pub fn when_due(node: &Node, message: &Bytes) -> Write {
 /// Proposes the deliveries in order and waits for their outcomes. Returns the number that took
 /// effect, or the first error. A message whose destination topic changed in the meantime stays
 /// pending.
-pub async fn deliver(node: &Node, deliveries: Vec<Write>) -> Result<usize, Refusal> {
-    let deadline = Instant::now() + REPLY_WITHIN;
+pub async fn deliver(node: &Proposing, deliveries: Vec<Write>) -> Result<usize, Refusal> {
+    deliver_by(node, deliveries, Instant::now() + REPLY_WITHIN).await
+}
+
+/// Like [`deliver`], but proposes nothing after `deadline`.
+pub async fn deliver_by(
+    node: &Proposing,
+    deliveries: Vec<Write>,
+    deadline: Instant,
+) -> Result<usize, Refusal> {
     let mut outcomes = Vec::new();
     for delivery in deliveries {
         let (sender, outcome) = oneshot::channel();
         let stats = node.cluster.stats.clone();
-        node.cluster
-            .proposer
+        node.proposer
             .submit(delivery, None, deadline, move |write, written| {
-                if let (Some(metrics), Ok(written)) = (stats.metrics.get(), &written) {
-                    metrics.written(&write, &written.outcome);
+                if let Ok(written) = &written {
+                    stats.count_write(write, &written.outcome);
                 }
                 // The receiver is gone if an earlier delivery has failed.
                 let _ = sender.send(written);

@@ -15,7 +15,7 @@ use super::copy_forward::{self, Candidates, Planner};
 use super::{capacity, delivery};
 use crate::api::Refusal;
 use crate::broker::context::errors::unreadable;
-use crate::broker::context::node::Node;
+use crate::broker::context::node::{Node, Proposing};
 use crate::cluster::endpoint::Prepared;
 use crate::config::RetentionConfig;
 use crate::store::{Command, Store, StoreError};
@@ -51,7 +51,7 @@ fn deletes_expired(keys: &RetentionConfig, disk_percent: u8, hour: u32) -> bool 
 }
 
 /// Runs a retention round on the leader at the configured interval. Never returns.
-pub(crate) async fn run(node: Arc<Node>) {
+pub(crate) async fn run(node: Arc<Proposing>) {
     let (mut planner, mut last_error) = (Planner::default(), None);
     loop {
         sleep(node.config.retention.interval).await;
@@ -95,7 +95,7 @@ fn is_purged(node: &Node) -> bool {
     oldest.is_some_and(|(_, end)| end > node.store.trimmed())
 }
 
-async fn round(node: &Node, planner: &mut Planner) -> Result<Progress, Refusal> {
+async fn round(node: &Proposing, planner: &mut Planner) -> Result<Progress, Refusal> {
     if node.cluster.group.reader().first_position() > node.store.trimmed()
         && let Some(command) = node
             .blocking(Store::trim_purged)
@@ -142,7 +142,7 @@ async fn round(node: &Node, planner: &mut Planner) -> Result<Progress, Refusal> 
 /// Deletes segments up to position `wanted`, as far as one round of copies permits. The segments up
 /// to position `forced` are deleted even if that frees little space.
 async fn delete_up_to(
-    node: &Node,
+    node: &Proposing,
     planner: &mut Planner,
     forced: Position,
     wanted: Position,
@@ -222,7 +222,7 @@ async fn trim_command(
 }
 
 /// Proposes the trim of [`trim_command`]. Returns whether `room` holds back a segment.
-async fn trim(node: &Node, wanted: Position, room: Room) -> Result<bool, Refusal> {
+async fn trim(node: &Proposing, wanted: Position, room: Room) -> Result<bool, Refusal> {
     let (command, is_held) = trim_command(node, wanted, room).await?;
     delivery::deliver(node, Vec::from_iter(command.map(Into::into))).await?;
     Ok(is_held)

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::delivery::{self, PIPELINE, POLL_INTERVAL, RETRY_DELAY};
 use crate::api::{Cause, ClientResponse, DeadLetterRequest, Outcome, Refusal, RequestKind};
 use crate::broker::context::errors::unreadable;
-use crate::broker::context::node::Node;
+use crate::broker::context::node::{Node, Proposing};
 use crate::broker::context::system_properties::reserved_value;
 use crate::cluster::endpoint::{Audience, Endpoint, Prepared, needs};
 use crate::cluster::request::{REPLY_WITHIN, Request};
@@ -60,7 +60,7 @@ fn targets(failures: Option<i32>, retries_max: i32, pops: bool) -> &'static [Tar
 }
 
 /// Requeues due messages while this node is the leader. Never returns.
-pub(crate) async fn run(node: Arc<Node>) {
+pub(crate) async fn run(node: Arc<Proposing>) {
     let mut view = node.cluster.group.view();
     let mut next_warning = Instant::now();
     loop {
@@ -97,7 +97,7 @@ fn warn_about_full_groups(node: &Node) -> bool {
 
 /// Requeues some due messages of every queue, and then proposes the trim that waited for them.
 /// Returns `true` if more messages may be due. A queue that cannot be read does not stop the rest.
-async fn round(node: &Node) -> Result<bool, Refusal> {
+async fn round(node: &Proposing) -> Result<bool, Refusal> {
     let has_space = node.cluster.accepts(WriteKind::Messages);
     let (mut batch, mut more, mut evicts, mut failed) = (Batch::default(), false, false, None);
     let now_ms = node.log_time_ms();
@@ -109,7 +109,8 @@ async fn round(node: &Node) -> Result<bool, Refusal> {
         }
         evicts |= due.messages.iter().any(|(_, it)| is_evicted(*it));
         match read(node, &due).await {
-            Ok(messages) => {
+            Ok(None) => failed = discard_purged(node, &due).await.err().or(failed),
+            Ok(Some(messages)) => {
                 let added = batch.add(node, &due, &messages);
                 more |= added > 0 && (added < due.messages.len() || added == PIPELINE.messages_max);
             }
@@ -130,8 +131,8 @@ fn is_evicted(delivery: Option<InFlight>) -> bool {
     delivery.is_some_and(|delivery| delivery.until_ms == EVICTED)
 }
 
-/// Reads a prefix of the due messages of a queue.
-async fn read(node: &Node, due: &DueRetries) -> Result<Vec<Bytes>, Refusal> {
+/// Reads a prefix of the due messages of a queue. Returns `None` if their segment no longer exists.
+async fn read(node: &Node, due: &DueRetries) -> Result<Option<Vec<Bytes>>, Refusal> {
     let (topic, queue, host) = (due.topic.clone(), due.queue, node.address());
     let offsets = Vec::from_iter(due.messages.iter().map(|(offset, _)| *offset));
     let read = node.blocking(move |store| {
@@ -140,15 +141,14 @@ async fn read(node: &Node, due: &DueRetries) -> Result<Vec<Bytes>, Refusal> {
     let read = read.await?;
     let is_purged = node.cluster.group.reader().first_position() > node.store.trimmed();
     if is_purged && !read.as_ref().is_ok_and(|messages| !messages.is_empty()) {
-        discard_purged(node, due).await?;
-        return Ok(Vec::new());
+        return Ok(None);
     }
-    read.map_err(unreadable)
+    read.map(Some).map_err(unreadable)
 }
 
 /// Ends the delivery of the first due message, whose segment no longer exists. This happens only if
 /// a master purged the segment and then lost the end of its log, including the copy and the trim.
-async fn discard_purged(node: &Node, due: &DueRetries) -> Result<(), Refusal> {
+async fn discard_purged(node: &Proposing, due: &DueRetries) -> Result<(), Refusal> {
     let Some(&(offset, Some(delivery))) = due.messages.first() else {
         return Ok(());
     };
@@ -162,7 +162,7 @@ async fn discard_purged(node: &Node, due: &DueRetries) -> Result<(), Refusal> {
         pop_ms: delivery.pop_ms,
     }]);
     let deadline = Instant::now() + REPLY_WITHIN;
-    let written = node.cluster.proposer.command(deadline, &command);
+    let written = node.proposer.command(deadline, &command);
     written.await.map(drop)
 }
 
@@ -193,12 +193,14 @@ async fn dead_letter(
     };
     let mut failed = delivery;
     failed.suspended = false;
-    let message = read(node, &due).await?.pop();
+    let message = read(node, &due)
+        .await?
+        .and_then(|mut messages| messages.pop());
     let write = message.and_then(|message| requeue(node, &group, &message, Some(failed)));
     write.map(Prepared::Write).ok_or_else(not_requeued)
 }
 
-fn dead_lettered(node: &Node, request: &Request, _: &Write, outcome: WriteOutcome) -> Outcome {
+fn dead_lettered(node: &Node, request: &Request, outcome: WriteOutcome) -> Outcome {
     let DeadLetterRequest(popped) = request.payload();
     node.long_polls.wake(&popped.topic, popped.queue);
     match outcome {
@@ -235,7 +237,7 @@ impl Batch {
         self.writes.len() - before
     }
 
-    async fn propose(self, node: &Node) -> Result<(), Refusal> {
+    async fn propose(self, node: &Proposing) -> Result<(), Refusal> {
         let proposed = delivery::deliver(node, self.writes).await;
         // An orderly pop may be waiting for these messages to leave their queues.
         for (topic, queue) in &self.sources {

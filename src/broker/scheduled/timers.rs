@@ -17,11 +17,10 @@ use crate::api::{
     RequestKind,
 };
 use crate::broker::context::errors::{truncate_for_remark, unreadable};
-use crate::broker::context::node::Node;
+use crate::broker::context::node::{Node, Proposing};
 use crate::broker::naming::relay_recall;
 use crate::cluster::endpoint::{Audience, Endpoint, Prepared, needs};
 use crate::cluster::request::Request;
-use crate::cluster::write::Write;
 use crate::protocol::message::Record;
 use crate::protocol::names::TIMER_TOPIC;
 use crate::protocol::recall::RecallHandle;
@@ -39,7 +38,7 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
 const CLOCK_SKEW_MAX_MS: i64 = 3_000;
 
 /// Delivers timer messages when they are due. Never returns.
-pub(crate) async fn run(node: Arc<Node>) {
+pub(crate) async fn run(node: Arc<Proposing>) {
     loop {
         match deliver_due(&node).await {
             Ok(true) => {}
@@ -53,7 +52,7 @@ pub(crate) async fn run(node: Arc<Node>) {
 }
 
 /// Delivers one batch of due timer messages. Returns `true` if more messages may be due.
-async fn deliver_due(node: &Node) -> Result<bool, Refusal> {
+async fn deliver_due(node: &Proposing) -> Result<bool, Refusal> {
     if node.store.pending_timers() == 0 {
         return Ok(false);
     }
@@ -195,7 +194,7 @@ async fn moved(node: &Node, handle: &RecallHandle) -> Result<Option<Bytes>, Refu
     Ok(found.await?.map_err(unreadable)?.pop())
 }
 
-fn recalled(_: &Node, request: &Request, _: &Write, outcome: WriteOutcome) -> Outcome {
+fn recalled(_: &Node, request: &Request, outcome: WriteOutcome) -> Outcome {
     if outcome != WriteOutcome::Command(CommandOutcome::Done) {
         return Err(concurrent_change());
     }

@@ -19,7 +19,7 @@ use super::transactions::{self, Resolution, push_checks};
 use crate::access::Actions;
 use crate::api::{ClientChannel, Refusal, ServerCommand};
 use crate::broker::context::clients::Connected;
-use crate::broker::context::node::Node;
+use crate::broker::context::node::{Node, Proposing};
 use crate::cluster::request::REPLY_WITHIN;
 use crate::config::TransactionConfig;
 use crate::limits::Pacer;
@@ -70,7 +70,7 @@ fn abandon_cutoff_ms(
 }
 
 /// Periodically checks and abandons the transactions that are due. Never returns.
-pub(crate) async fn run(node: Arc<Node>) {
+pub(crate) async fn run(node: Arc<Proposing>) {
     node.cluster.clock.becomes_known().await;
     loop {
         match step(&node).await {
@@ -86,8 +86,9 @@ pub(crate) async fn run(node: Arc<Node>) {
 
 /// Processes at most one batch of each producer group, so that no group delays the others for long.
 /// Returns `true` if more transactions may be due.
-async fn step(node: &Node) -> Result<bool, Refusal> {
-    if node.store.open_transactions(TransactionScope::All) == 0 || node.cluster.has_lost_majority()
+async fn step(node: &Proposing) -> Result<bool, Refusal> {
+    if node.store.open_transactions(TransactionScope::All) == 0
+        || node.cluster.leadership().is_lost()
     {
         return Ok(false);
     }
@@ -116,7 +117,11 @@ async fn step(node: &Node) -> Result<bool, Refusal> {
 }
 
 /// Abandons one batch of due transactions. Returns `true` if there were any.
-async fn abandon_due(node: &Node, keys: &TransactionConfig, now_ms: i64) -> Result<bool, Refusal> {
+async fn abandon_due(
+    node: &Proposing,
+    keys: &TransactionConfig,
+    now_ms: i64,
+) -> Result<bool, Refusal> {
     // After an outage, producers first need time to reconnect.
     let is_stable = !node.cluster.group.changed_within(PRODUCER_RECONNECT_GRACE);
     // A deleted topic or group may still have a producer, possibly at a follower. Its checks
@@ -138,7 +143,8 @@ async fn abandon_due(node: &Node, keys: &TransactionConfig, now_ms: i64) -> Resu
         let Some(first) = due.first().cloned() else {
             continue;
         };
-        let count = transactions::resolve(node, due, Resolution::Abandon).await?;
+        let deadline = Instant::now() + REPLY_WITHIN;
+        let count = transactions::resolve(node, due, Resolution::Abandon, deadline).await?;
         if count > 0 {
             has_abandoned = true;
             tracing::warn!(

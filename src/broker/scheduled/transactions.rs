@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use quorumlog_raft::WriteKind;
+use tokio::time::Instant;
 
 use super::delivery::{self, Delivery};
 use crate::access::Actions;
@@ -13,7 +14,7 @@ use crate::api::{
     Caller, Cause, ClientResponse, EndTransactionRequest, HalfMessageRef, Outcome, Refusal,
     RequestKind,
 };
-use crate::broker::context::node::Node;
+use crate::broker::context::node::{Node, Proposing};
 use crate::cluster::endpoint::{Audience, Endpoint, Prepared, needs};
 use crate::cluster::request::Request;
 use crate::cluster::write::{TransactionEnd, Write};
@@ -91,7 +92,7 @@ fn wrong(field: &str) -> Refusal {
     Cause::MessageNotFound.refusal(remark)
 }
 
-fn ended(_: &Node, _: &Request, _: &Write, outcome: WriteOutcome) -> Outcome {
+fn ended(_: &Node, _: &Request, outcome: WriteOutcome) -> Outcome {
     match outcome {
         WriteOutcome::Stored { .. } | WriteOutcome::Command(CommandOutcome::Done) => {
             Ok(ClientResponse::Done)
@@ -118,15 +119,16 @@ pub(crate) async fn read(node: &Node, halves: Vec<Half>) -> Result<Vec<(Half, By
 /// Ends the leading transactions, up to the byte limit of one batch. Returns the number of
 /// transactions that this call ended.
 pub(crate) async fn resolve(
-    node: &Node,
+    node: &Proposing,
     halves: Vec<Half>,
     resolution: Resolution,
+    deadline: Instant,
 ) -> Result<usize, Refusal> {
     let found = read(node, halves).await?;
     let writes = found
         .iter()
         .map(|(half, message)| ending(node, half, message, resolution));
-    delivery::deliver(node, writes.collect()).await
+    delivery::deliver_by(node, writes.collect(), deadline).await
 }
 
 /// Builds the log write that ends a transaction. `message` is its half message.

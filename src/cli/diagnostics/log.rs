@@ -188,7 +188,9 @@ fn command_text(command: &Command) -> String {
         Command::EnsureOffsets { group, topic, .. } => {
             format!("initialise offsets {group} {topic}")
         }
-        Command::Pop(pop, _) => format!("pop {} {}", pop.group, pop.topic),
+        Command::Pop(pop, _) | Command::ForwardedPop(_, pop, _) => {
+            format!("pop {} {}", pop.group, pop.topic)
+        }
         Command::Acknowledge(receipts) => format!("acknowledge {} receipts", receipts.len()),
         Command::ChangeInvisibleTime { receipt, .. } => {
             format!("change invisible time {} {}", receipt.group, receipt.topic)

@@ -83,6 +83,7 @@ pub(crate) fn client(request: &Request, grant: &Grant<'_>) -> Verdict {
         // These requests have other rules. No policy allows the empty set of actions.
         ClientRequest::DeliveryRate(_)
         | ClientRequest::NodeReport(_)
+        | ClientRequest::Propose(_)
         | ClientRequest::Members(_)
         | ClientRequest::Admin(_) => grant.cluster(Actions::default()),
     }

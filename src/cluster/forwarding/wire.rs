@@ -3,17 +3,22 @@
 //! A request or response consists of a version byte, a bincode header and a payload. The payload
 //! holds the message bodies of sends or the records of a pull, so the receiver does not copy them.
 
+use std::sync::Arc;
+
 use bincode::Options;
 use bytes::{Buf, Bytes};
+use quorumlog_raft::CALL_BYTES_MAX;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
-use crate::api::{Caller, ClientRequest, ClientResponse, Outcome};
-use crate::cluster::clock::PeerTime;
-use crate::cluster::request::PeerReply;
+use crate::api::{Caller, ClientRequest, ClientResponse, Outcome, Refusal};
+use crate::cluster::clock::{LogTime, PeerTime};
+use crate::cluster::request::{RESPONSE_MARGIN, Request};
 use crate::cluster::stats::downtime::Ledger;
-use crate::store::{Command, SendId};
+use crate::cluster::stream::{CopyResult, PassId, Stall};
+use crate::store::{ForwardedId, WriteId};
 
-const VERSION: u8 = 13;
+const VERSION: u8 = 14;
 /// The length in bytes of a peer message's prefix: the version byte and the header's length
 /// (`u64`).
 const PREFIX_BYTES: usize = 9;
@@ -27,53 +32,64 @@ pub(crate) const BATCH_WRITES_MAX: usize = 32;
 /// A request from one node to another. The sender encodes references, and the receiver decodes
 /// owned values.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum PeerRequest<R = ClientRequest, C = Command> {
+pub(crate) enum PeerRequest<R = ClientRequest> {
     /// Serve a read as if its caller had sent it to the receiving node.
     Forward(R, Forwarded),
-    /// Propose a command.
-    Write(C),
+    /// Open a pass of the sender's write stream, which ends the sender's previous pass.
+    OpenPass(OpenPass),
     /// Return the receiving node's clocks.
     Time,
     /// Return the receiving node's record of the group's outages.
     Downtime,
-    /// End the sender's forwarded long poll that has this [`Forwarded::long_poll`].
-    Cancel(u64),
     /// Respond when the log is applied up to this index.
     WaitApplied(u64),
     /// Serve writes in this order, and return all their results in one [`PeerAnswer::Batch`].
-    Batch(Vec<BatchedWrite<R>>),
+    Batch(Batch<R>),
 }
 
-/// One write of a [`PeerRequest::Batch`].
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct OpenPass {
+    pub pass: PassId,
+    /// The sender's session in the replicated state, as far as the sender knows.
+    pub replaces: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct OpenedPass {
+    /// The sender's session in the leader's state.
+    pub session: Option<u64>,
+    pub log_time: Option<LogTime>,
+}
+
+/// Consecutive writes of a pass.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Batch<R = ClientRequest> {
+    pub pass: PassId,
+    /// The number of earlier batches of the pass.
+    pub number: u64,
+    pub writes: Vec<BatchedWrite<R>>,
+}
+
+/// One write of a [`Batch`]. The fields mirror those of [`Request`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct BatchedWrite<R = ClientRequest> {
     pub request: R,
-    pub forwarded: Forwarded,
+    pub caller: Caller,
+    pub id: WriteId,
+    pub is_retry: bool,
+    /// The time that the receiver has for its response, in ms.
+    pub budget_ms: u32,
     /// The length of the message body. The payload holds the bodies in the order of the writes.
     body_bytes: usize,
 }
 
-impl BatchedWrite<&ClientRequest> {
-    pub fn new(request: &ClientRequest, forwarded: Forwarded) -> BatchedWrite<&ClientRequest> {
-        BatchedWrite {
-            request,
-            forwarded,
-            body_bytes: request.body().len(),
-        }
-    }
-}
-
-/// The routing state of a forwarded request. The fields mirror those of `Request`.
+/// The routing state of a forwarded read.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Forwarded {
     pub caller: Caller,
-    pub id: Option<SendId>,
-    pub is_retry: bool,
-    pub was_delayed: bool,
+    pub id: Option<ForwardedId>,
     /// The time that the receiver has for its response, long poll included, in ms.
     pub budget_ms: u32,
-    /// For a long poll, the number by which the sender can cancel it.
-    pub long_poll: Option<u64>,
 }
 
 /// The response to a [`PeerRequest`].
@@ -86,12 +102,9 @@ pub(crate) enum PeerAnswer {
     },
     /// The receiver cannot serve the request now and has changed nothing.
     NotServed,
-    /// The command was applied at or before log index `applied`.
-    Written {
-        applied: u64,
-    },
+    Pass(Result<OpenedPass, Stall>),
     /// The result of each write of a batch.
-    Batch(Vec<PeerReply>),
+    Batch(Vec<CopyResult>),
     Time(PeerTime),
     Downtime(Option<Ledger>),
 }
@@ -135,12 +148,50 @@ fn decode<T: for<'de> Deserialize<'de>>(mut bytes: Bytes) -> Result<(T, Bytes), 
     Ok((header, bytes))
 }
 
-impl PeerRequest<&ClientRequest, &Command> {
+/// Returns the time that a peer has for a response that is due at `give_up`, in ms.
+pub(crate) fn budget_ms(give_up: Instant, now: Instant) -> u32 {
+    give_up.duration_since(now + RESPONSE_MARGIN).as_millis() as u32
+}
+
+/// Encodes the batch `number` of a pass.
+pub(crate) fn encode_batch(
+    pass: PassId,
+    number: u64,
+    copies: &[Arc<Request>],
+) -> Result<Bytes, Refusal> {
+    let now = Instant::now();
+    let writes = copies.iter().map(|copy| BatchedWrite {
+        request: &copy.body,
+        caller: copy.caller,
+        id: copy.write_id(),
+        is_retry: copy.is_retry,
+        budget_ms: budget_ms(copy.deadline, now),
+        body_bytes: copy.body.body().len(),
+    });
+    let writes = writes.collect();
+    PeerRequest::Batch(Batch {
+        pass,
+        number,
+        writes,
+    })
+    .encode_checked()
+}
+
+impl PeerRequest<&ClientRequest> {
+    /// Like [`PeerRequest::encode`], but refuses a request that is larger than a peer link accepts.
+    pub fn encode_checked(&self) -> Result<Bytes, Refusal> {
+        let call = self.encode();
+        let (bytes, limit) = (call.len() as u64, CALL_BYTES_MAX as u64);
+        (bytes <= limit)
+            .then_some(call)
+            .ok_or(Refusal::TooLarge { bytes, limit })
+    }
+
     pub fn encode(&self) -> Bytes {
         match self {
             PeerRequest::Forward(request, _) => encode(self, &[request.body()]),
-            PeerRequest::Batch(writes) => {
-                let bodies = writes.iter().map(|write| write.request.body());
+            PeerRequest::Batch(batch) => {
+                let bodies = batch.writes.iter().map(|write| write.request.body());
                 encode(self, &Vec::from_iter(bodies))
             }
             _ => encode(self, &[]),
@@ -171,8 +222,8 @@ impl PeerRequest {
         };
         match &mut decoded {
             PeerRequest::Forward(request, _) => restore(request, None)?,
-            PeerRequest::Batch(writes) => {
-                for write in writes {
+            PeerRequest::Batch(batch) => {
+                for write in &mut batch.writes {
                     restore(&mut write.request, Some(write.body_bytes))?;
                 }
             }
@@ -209,16 +260,14 @@ impl PeerAnswer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::{Cause, PeekResponse, Refusal, SendRequest};
+    use crate::api::{Cause, PeekResponse, SendRequest};
     use crate::protocol::frame::Reply;
+    use crate::store::Deadline;
 
     const FORWARDED: Forwarded = Forwarded {
         caller: Caller::NODE,
         id: None,
-        is_retry: true,
-        was_delayed: true,
         budget_ms: 1500,
-        long_poll: Some(7),
     };
 
     fn send() -> SendRequest {
@@ -247,9 +296,20 @@ mod tests {
             let body = Bytes::from_static(body.as_bytes());
             ClientRequest::Send(SendRequest { body, ..send() })
         });
-        let writes = requests.iter().map(|it| BatchedWrite::new(it, FORWARDED));
-        let bytes = PeerRequest::Batch(writes.collect()).encode();
-        let Ok(PeerRequest::Batch(writes)) = PeerRequest::decode(bytes.clone()) else {
+        let id = Some(WriteId {
+            session: 1,
+            number: 1,
+            lowest: 1,
+            deadline: Deadline {
+                generation: 0,
+                ms: 0,
+            },
+        });
+        let copy = |body| Request::new(body, Caller::NODE, Instant::now());
+        let copies = requests.map(|body| Arc::new(Request { id, ..copy(body) }));
+        let bytes = encode_batch(PassId::default(), 0, &copies).unwrap();
+        let Ok(PeerRequest::Batch(Batch { writes, .. })) = PeerRequest::decode(bytes.clone())
+        else {
             panic!("not a batch");
         };
         let bodies = Vec::from_iter(writes.iter().map(|write| write.request.body()));
@@ -258,16 +318,6 @@ mod tests {
         let cut = bytes.len() - 1;
         let decoded = PeerRequest::decode(bytes.slice(..cut));
         assert_eq!(decoded.err(), Some(WireError::Short(cut)));
-    }
-
-    #[test]
-    fn a_command_of_any_size_survives_a_round_trip() {
-        let command = Command::Trim {
-            position: 1,
-            mins: (0..100_000).map(|topic| ((topic, 0), 1 << 40)).collect(),
-        };
-        let decoded = PeerRequest::decode(PeerRequest::Write(&command).encode());
-        assert!(matches!(decoded, Ok(PeerRequest::Write(decoded)) if decoded == command));
     }
 
     #[test]
@@ -285,10 +335,10 @@ mod tests {
         let served = outcomes.map(|outcome| PeerAnswer::Served { applied, outcome });
         let others = [
             PeerAnswer::NotServed,
-            PeerAnswer::Written { applied },
+            PeerAnswer::Pass(Err(Stall::new(Refusal::ReplicasFull))),
             PeerAnswer::Batch(vec![
-                PeerReply::Lost,
-                PeerReply::Served(Ok(ClientResponse::Done)),
+                CopyResult::Returned(None),
+                CopyResult::Applied(Ok(ClientResponse::Done)),
             ]),
         ];
         for answer in served.into_iter().chain(others) {

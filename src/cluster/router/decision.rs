@@ -1,126 +1,203 @@
-//! The routing decision: serve locally, forward, wait or refuse. A pure function without I/O.
+//! The routing decisions for reads and writes, as pure functions.
 
 use std::time::Duration;
 
-use quorumlog_raft::{NodeId, Refusal};
+use quorumlog_raft::{NodeId, Refusal as LogRefusal};
 
-/// Whether a request reads or writes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::cluster) enum Access {
-    Read,
-    Write,
-}
+use crate::api::Refusal;
+use crate::cluster::Leadership;
+use crate::cluster::endpoint::{Merge, Placement};
+use crate::cluster::stream::Stall;
 
-/// The next step for a request.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::cluster) enum Decision {
-    Local,
-    Forward(NodeId),
-    /// No leader is known or ready, but an election may finish soon.
-    WaitForLeader,
-    /// This node is the leader, and can serve the request once a majority renews its lease.
-    WaitForLease(Refusal),
-    /// The condition is unlikely to clear before the client times out.
+/// The leader's decision about a write.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Admission {
+    Open,
+    /// No write can be proposed, so the write and the rest of its pass return to their node.
+    Wait(Stall),
+    /// Only this write is refused, so that smaller kinds of writes still pass on a full disk.
     Refuse(Refusal),
-    /// A peer forwarded the request, and this node cannot serve it. The peer must find the leader.
-    NotServed,
 }
 
-/// Chooses the next step from `gate`, the result of this node's write admission or lease check.
-///
-/// A `forwarded` request is never forwarded again. Writes are refused once no majority has
-/// responded for `write_hold`.
-pub(in crate::cluster) fn decide(
-    node: NodeId,
-    access: Access,
-    gate: Result<(), Refusal>,
-    forwarded: bool,
+/// Decides about a write from `gate`, the result of this node's admission check. `is_local` states
+/// whether this node has received the write from its client.
+pub(super) fn admit_write(
+    gate: Result<(), LogRefusal>,
+    is_local: bool,
     write_hold: Duration,
-) -> Decision {
-    match gate {
-        Ok(()) => Decision::Local,
-        Err(Refusal::NotLeader { .. } | Refusal::NotReady | Refusal::Stopping) if forwarded => {
-            Decision::NotServed
+    no_leader: impl FnOnce() -> Refusal,
+) -> Admission {
+    let Err(refusal) = gate else {
+        return Admission::Open;
+    };
+    let is_lasting = match refusal {
+        LogRefusal::Stopping if is_local => true,
+        LogRefusal::NotLeader { .. } | LogRefusal::NotReady | LogRefusal::Stopping => {
+            return Admission::Wait(Stall::new(no_leader()));
         }
-        Err(Refusal::NotLeader {
+        // A short lapse of the lease often means only a busy machine.
+        LogRefusal::NoLease { since_ms, .. } => u128::from(since_ms) >= write_hold.as_millis(),
+        LogRefusal::DiskFull { .. } | LogRefusal::ReplicasFull | LogRefusal::TooLarge { .. } => {
+            return Admission::Refuse(refusal.into());
+        }
+    };
+    Admission::Wait(Stall {
+        refusal: refusal.into(),
+        is_lasting,
+    })
+}
+
+/// The state of this node, as far as it decides where a read is served.
+#[derive(Clone, Debug)]
+pub(super) struct NodeState {
+    pub node: NodeId,
+    /// The reason why this node cannot serve the read as the leader.
+    pub gate: LogRefusal,
+    pub leadership: Leadership,
+    /// Whether this node has replayed its log since it started.
+    pub has_replayed: bool,
+    /// Whether this node is behind the monotonic read index.
+    pub is_behind: bool,
+    /// `slaveReadEnable`.
+    pub slave_read: bool,
+    /// Whether this node registers with external name servers.
+    pub registers: bool,
+}
+
+/// The history of one read.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Attempt {
+    /// Whether a peer has forwarded the read. Such a read is never forwarded again.
+    pub is_forwarded: bool,
+    /// The result of waiting for this node to catch up, if the read has waited.
+    pub has_caught_up: Option<bool>,
+    /// Whether this node's state lacks the item. Only the leader can confirm its absence.
+    pub lacks_item: bool,
+    /// Whether forwarding has failed since the last wait.
+    pub has_failed: bool,
+    /// Whether the deadline has passed.
+    pub is_late: bool,
+}
+
+/// The next step of a read that this node cannot serve as the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ReadStep {
+    /// Serve the read from this node's state, which may be stale.
+    ServeHere,
+    /// Wait briefly to reach the monotonic read index. Forwarding would raise that index further,
+    /// and a busy follower would never serve reads again.
+    CatchUp,
+    Forward(NodeId),
+    /// Wait for an election or for the lease. Reads wait even for a lasting lapse, because the C++
+    /// client treats any error of an offset query as "the group has never consumed".
+    Wait,
+    /// Return this node's state with a remark that no majority has confirmed it.
+    ServeLastKnown,
+    Refuse,
+    /// The peer must find the leader.
+    ReturnToPeer,
+}
+
+pub(super) fn next_read_step(
+    placement: Placement,
+    state: &NodeState,
+    attempt: Attempt,
+) -> ReadStep {
+    if let Some(step) = stale_step(placement, state, attempt) {
+        return step;
+    }
+    let is_hopeless = attempt.is_late || state.leadership.is_lost();
+    match state.gate {
+        // A call to a powered-off master would fail only when its connection times out.
+        _ if matches!(state.leadership, Leadership::NoMaster { .. }) => {}
+        LogRefusal::NotLeader { .. } | LogRefusal::NotReady | LogRefusal::Stopping
+            if attempt.is_forwarded => {}
+        LogRefusal::NotLeader {
             leader: Some(leader),
-        }) if leader != node => Decision::Forward(leader),
-        Err(Refusal::NotLeader { .. } | Refusal::NotReady) => Decision::WaitForLeader,
-        // A short lease lapse often means only a busy machine. Reads always wait, because the C++
-        // client treats any error of an offset query as "the group has never consumed".
-        Err(refusal @ Refusal::NoLease { since_ms, .. })
-            if access == Access::Read || u128::from(since_ms) < write_hold.as_millis() =>
+        } if leader != state.node && !attempt.has_failed => return ReadStep::Forward(leader),
+        LogRefusal::NotLeader { .. } | LogRefusal::NotReady | LogRefusal::NoLease { .. }
+            if !is_hopeless =>
         {
-            Decision::WaitForLease(refusal)
+            return ReadStep::Wait;
         }
-        // A majority that has been unreachable this long, or a full disk, will not recover before
-        // the client times out.
-        Err(
-            refusal @ (Refusal::NoLease { .. }
-            | Refusal::DiskFull { .. }
-            | Refusal::ReplicasFull
-            | Refusal::TooLarge { .. }
-            | Refusal::Stopping),
-        ) => Decision::Refuse(refusal),
+        LogRefusal::DiskFull { .. } | LogRefusal::ReplicasFull => return ReadStep::Refuse,
+        _ => {}
+    }
+    match (placement, state.leadership) {
+        _ if attempt.is_forwarded => ReadStep::ReturnToPeer,
+        (Placement::FreshOrSlave | Placement::FreshOrLastKnown, Leadership::NoMaster { .. }) => {
+            ReadStep::ServeLastKnown
+        }
+        // An external name server would have directed the tool to a leader beyond a partition.
+        (Placement::FreshOrLastKnown, Leadership::NoQuorum { is_certain })
+            if state.has_replayed && (is_certain || state.registers) =>
+        {
+            ReadStep::ServeLastKnown
+        }
+        _ => ReadStep::Refuse,
+    }
+}
+
+/// Returns the step of a read that this node may serve from its own state.
+fn stale_step(placement: Placement, state: &NodeState, attempt: Attempt) -> Option<ReadStep> {
+    let serves = match placement {
+        Placement::ThisNode | Placement::EachNode(_) | Placement::NodeOfClient => {
+            return Some(ReadStep::ServeHere);
+        }
+        _ if attempt.lacks_item => return None,
+        Placement::StaleRead => state.has_replayed,
+        Placement::SlaveRead => {
+            state.slave_read && (state.has_replayed || state.leadership.is_lost())
+        }
+        _ => return None,
+    };
+    if matches!(state.leadership, Leadership::NoMaster { .. }) {
+        return (serves || !attempt.is_forwarded).then_some(ReadStep::ServeHere);
+    }
+    match (serves, state.is_behind, attempt.has_caught_up) {
+        (false, ..) | (_, true, Some(false)) => None,
+        (_, true, None) => Some(ReadStep::CatchUp),
+        _ => Some(ReadStep::ServeHere),
+    }
+}
+
+/// The next step after the handler of a read has run on this node.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum AfterRead {
+    Respond,
+    /// The lease ended during the read, so a new leader may have acknowledged writes.
+    Repeat,
+    /// A follower may lag, so only the leader can confirm that something does not exist.
+    AskLeader,
+    /// Any node can return the item, but only the leader can confirm its absence.
+    LookUpOnPeers,
+    AskNodeOfClient,
+    Merge(Merge),
+    ReturnToPeer,
+}
+
+/// `lacks_item` states whether the handler returned [`Refusal::NotHere`]. `is_fresh` returns whether
+/// this node held the lease both before and after the read.
+pub(super) fn after_read(
+    placement: Placement,
+    is_forwarded: bool,
+    lacks_item: bool,
+    is_fresh: impl Fn() -> bool,
+) -> AfterRead {
+    use Placement::*;
+    match placement {
+        FreshRead | FreshOrSlave | FreshOrLastKnown if !is_fresh() => AfterRead::Repeat,
+        EachNode(merge) if !is_forwarded => AfterRead::Merge(merge),
+        NodeOfClient if lacks_item && is_forwarded => AfterRead::ReturnToPeer,
+        NodeOfClient if lacks_item => AfterRead::AskNodeOfClient,
+        ThisNode | StaleRead | SlaveRead if lacks_item && !is_fresh() => match placement {
+            _ if is_forwarded => AfterRead::ReturnToPeer,
+            ThisNode => AfterRead::LookUpOnPeers,
+            _ => AfterRead::AskLeader,
+        },
+        _ => AfterRead::Respond,
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_decision_follows_the_gate_and_the_origin_of_the_request() {
-        let hold = Duration::from_secs(1);
-        let no_lease = |since_ms| Refusal::NoLease {
-            since_ms,
-            lease_ms: 300,
-        };
-        let full = Refusal::DiskFull {
-            free: 1,
-            reserve: 2,
-        };
-        let not_leader = |leader| Err(Refusal::NotLeader { leader });
-        let refuse = |refusal: &Refusal| Decision::Refuse(refusal.clone());
-        let stopping = Refusal::Stopping;
-        let (wait, not_served) = (Decision::WaitForLeader, Decision::NotServed);
-        // The gate's result, then the decisions for a local and for a forwarded request.
-        let table = [
-            (Ok(()), Decision::Local, Decision::Local),
-            (
-                not_leader(Some(2)),
-                Decision::Forward(2),
-                not_served.clone(),
-            ),
-            (not_leader(Some(1)), wait.clone(), not_served.clone()),
-            (not_leader(None), wait.clone(), not_served.clone()),
-            (Err(Refusal::NotReady), wait, not_served.clone()),
-            (Err(full.clone()), refuse(&full), refuse(&full)),
-            (Err(stopping.clone()), refuse(&stopping), not_served),
-        ];
-        for access in [Access::Write, Access::Read] {
-            for (gate, of_a_client, of_a_peer) in &table {
-                let decision = |forwarded| decide(1, access, gate.clone(), forwarded, hold);
-                assert_eq!(decision(false), *of_a_client, "{access:?} {gate:?}");
-                assert_eq!(decision(true), *of_a_peer, "{access:?} {gate:?}");
-            }
-        }
-        for forwarded in [false, true] {
-            for (access, since_ms, waits) in [
-                (Access::Read, 400, true),
-                (Access::Read, 1_000, true),
-                (Access::Write, 400, true),
-                (Access::Write, 1_000, false),
-            ] {
-                let refusal = no_lease(since_ms);
-                let expected = if waits {
-                    Decision::WaitForLease(refusal.clone())
-                } else {
-                    refuse(&refusal)
-                };
-                let decision = decide(1, access, Err(refusal), forwarded, hold);
-                assert_eq!(decision, expected, "{access:?} after {since_ms} ms");
-            }
-        }
-    }
-}
+mod tests;

@@ -4,19 +4,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorumlog_raft::{NodeId, NodeName, WriteKind};
+use parking_lot::Mutex;
+use quorumlog_raft::{NodeId, NodeName};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::Router;
-use crate::api::{ClientRequest, Refusal};
-use crate::cluster::endpoint::Placement;
-use crate::cluster::forwarding::wire::{BatchedWrite, Forwarded, PeerAnswer, PeerRequest};
-use crate::cluster::forwarding::{RESPONSE_MARGIN, validate};
-use crate::cluster::request::{PeerReply, REPLY_WITHIN, ReplyTo, Request};
+use super::pass::Pass;
+use super::reads::ReplyTo;
+use super::writes::Origin;
+use crate::api::{Caller, ClientRequest, Outcome, Refusal};
+use crate::cluster::endpoint::Handler;
+use crate::cluster::forwarding::validate;
+use crate::cluster::forwarding::wire::{Batch, BatchedWrite, Forwarded, PeerAnswer, PeerRequest};
+use crate::cluster::request::{REPLY_WITHIN, Request};
+use crate::cluster::stream::CopyResult;
 use crate::limits::Pacer;
-use crate::store::Command;
 
+const UNANSWERED: &str = "the leader did not answer";
 const INLINE_BYTES_MAX: usize = 64 * 1024;
 
 impl<N: Send + Sync> Router<N> {
@@ -30,26 +35,25 @@ impl<N: Send + Sync> Router<N> {
         let decoded = sized(header_bytes, || PeerRequest::decode(call));
         let decoded = decoded.map_err(|error| error.to_string());
         let checked = decoded.and_then(|request| {
-            validate::check(&request, from)?;
+            validate::check(&request)?;
             self.check_placement(&request)?;
             Ok(request)
         });
         match checked {
             Ok(PeerRequest::Forward(body, forwarded)) => {
                 let start = || self.start_forwarded(from, body, forwarded, header_bytes);
-                self.serve_read(from, forwarded, sized(header_bytes, start))
-                    .await
+                self.finish_forwarded(sized(header_bytes, start)).await
             }
-            Ok(PeerRequest::Batch(writes)) => self.serve_batch(from, writes, header_bytes).await,
-            Ok(PeerRequest::Write(command)) => self.write_for_peer(command).await,
+            Ok(PeerRequest::OpenPass(open)) => {
+                let pass = Arc::new(Mutex::new(Pass::new(open.pass)));
+                self.passes.lock().insert(from, pass);
+                PeerAnswer::Pass(self.open_pass(from, open).await)
+            }
+            Ok(PeerRequest::Batch(batch)) => self.serve_batch(from, batch, header_bytes).await,
             Ok(PeerRequest::Time) => PeerAnswer::Time(self.cluster.clock.peer_time()),
             Ok(PeerRequest::Downtime) => PeerAnswer::Downtime(self.cluster.downtime.export()),
             Ok(PeerRequest::WaitApplied(index)) => {
                 self.cluster.group.wait_applied(index, REPLY_WITHIN).await;
-                PeerAnswer::NotServed
-            }
-            Ok(PeerRequest::Cancel(number)) => {
-                self.cluster.forwarding.cancellations.cancel(from, number);
                 PeerAnswer::NotServed
             }
             Err(error) => {
@@ -62,13 +66,15 @@ impl<N: Send + Sync> Router<N> {
     /// Checks that writes arrive in a batch and reads arrive alone. The response to a batch cannot
     /// carry records, and the response to a read cannot report an unknown outcome.
     fn check_placement(&self, request: &PeerRequest) -> Result<(), &'static str> {
-        let is_write = |body: &ClientRequest, forwarded: &Forwarded| {
-            let endpoint = self.endpoints.find(forwarded.caller.listener, body.kind());
-            endpoint.is_some_and(|endpoint| matches!(endpoint.placement, Placement::Write(_)))
+        let is_write = |body: &ClientRequest, caller: &Caller| {
+            let endpoint = self.endpoints.find(caller.listener, body.kind());
+            endpoint.is_some_and(|endpoint| endpoint.is_write())
         };
         let is_misplaced = match request {
-            PeerRequest::Forward(body, forwarded) => is_write(body, forwarded),
-            PeerRequest::Batch(all) => !all.iter().all(|it| is_write(&it.request, &it.forwarded)),
+            PeerRequest::Forward(body, forwarded) => is_write(body, &forwarded.caller),
+            PeerRequest::Batch(batch) => {
+                !(batch.writes.iter()).all(|write| is_write(&write.request, &write.caller))
+            }
             _ => false,
         };
         match is_misplaced {
@@ -77,51 +83,43 @@ impl<N: Send + Sync> Router<N> {
         }
     }
 
-    /// Starts a forwarded request whose fields took `header_bytes` on the wire. Dropping the
-    /// receiver ends a read. That also happens when the peer's connection closes.
+    /// Starts a forwarded read whose fields took `header_bytes` on the wire. Dropping the receiver
+    /// ends the read. That happens when the peer cancels its call, or its connection closes.
     fn start_forwarded(
         self: &Arc<Self>,
         from: NodeId,
         body: ClientRequest,
         forwarded: Forwarded,
         header_bytes: usize,
-    ) -> oneshot::Receiver<PeerReply> {
-        let budget = Duration::from_millis(forwarded.budget_ms.into());
-        let endpoint = self.endpoints.find(forwarded.caller.listener, body.kind());
-        let time_limit = endpoint.map_or(REPLY_WITHIN, |endpoint| endpoint.time_limit);
-        let arrived = Instant::now();
-        let request = Request {
+    ) -> oneshot::Receiver<Option<Outcome>> {
+        let mut request = Request {
             wire_bytes: header_bytes + body.body().len(),
             forwarded_by: Some(from),
-            deadline: arrived + budget.min(time_limit),
-            long_poll_max: budget.saturating_sub(time_limit),
-            was_delayed: forwarded.was_delayed,
-            id: forwarded.id,
-            is_retry: forwarded.is_retry,
-            ..Request::new(body, forwarded.caller, arrived)
+            forwarded_id: forwarded.id,
+            ..Request::new(body, forwarded.caller, Instant::now())
         };
-        let (peer, replied) = oneshot::channel();
-        self.handle(request, ReplyTo::Peer(peer));
+        let ((peer, replied), user_changes) = (oneshot::channel(), self.user_changes(&request));
+        // The time that the request has spent in the network counts against its budget.
+        let left = (forwarded.id).and_then(|id| self.cluster.clock.time_until(id.deadline));
+        let budget = Duration::from_millis(forwarded.budget_ms.into());
+        let budget = left.map_or(budget, |left| left.min(budget));
+        let is_timely = left.is_some_and(|left| !left.is_zero());
+        match self.endpoints.admit(&request, self.authorizer()) {
+            Err(refusal) => drop(peer.send(Some(Err(refusal)))),
+            Ok(endpoint) if is_timely || matches!(endpoint.handler, Handler::Read(..)) => {
+                request.deadline = request.arrived + budget.min(endpoint.time_limit);
+                request.long_poll_max = budget.saturating_sub(endpoint.time_limit);
+                self.start_read(endpoint, request, ReplyTo::Peer(peer), user_changes);
+            }
+            Ok(_) => drop(peer.send(None)),
+        }
         replied
     }
 
-    /// Waits for the result of a forwarded read, unless the peer cancels it.
-    async fn serve_read(
-        &self,
-        from: NodeId,
-        forwarded: Forwarded,
-        replied: oneshot::Receiver<PeerReply>,
-    ) -> PeerAnswer {
-        let cancellations = &self.cluster.forwarding.cancellations;
-        let reply = match forwarded.long_poll {
-            Some(number) => tokio::select! {
-                biased;
-                reply = reply(replied) => reply,
-                () = cancellations.cancelled(from, number) => PeerReply::NotServed,
-            },
-            None => reply(replied).await,
-        };
-        let PeerReply::Served(outcome) = reply else {
+    async fn finish_forwarded(&self, replied: oneshot::Receiver<Option<Outcome>>) -> PeerAnswer {
+        // A request that was dropped without a response has an unknown effect.
+        let unknown = |_| Some(Err(Refusal::Unknown(UNANSWERED.into())));
+        let Some(outcome) = replied.await.unwrap_or_else(unknown) else {
             return PeerAnswer::NotServed;
         };
         // The index is read after the outcome was produced, and from the store that produced it,
@@ -130,44 +128,49 @@ impl<N: Send + Sync> Router<N> {
         PeerAnswer::Served { applied, outcome }
     }
 
-    /// Starts the writes of a batch in their order, and waits for all results.
+    /// Starts the writes of a batch in their order, and waits for all results. A batch is returned
+    /// if it is not the next one of the peer's latest pass.
     async fn serve_batch(
         self: &Arc<Self>,
         from: NodeId,
-        writes: Vec<BatchedWrite>,
+        batch: Batch,
         header_bytes: usize,
     ) -> PeerAnswer {
-        let share = header_bytes / writes.len().max(1);
-        let start = |it: BatchedWrite| self.start_forwarded(from, it.request, it.forwarded, share);
+        let Batch {
+            pass: id,
+            number,
+            writes,
+        } = batch;
+        let (share, arrived) = (header_bytes / writes.len().max(1), Instant::now());
+        let start = |pass: &mut Pass, write: BatchedWrite| {
+            let budget = Duration::from_millis(write.budget_ms.into());
+            let request = Request {
+                wire_bytes: share + write.request.body().len(),
+                forwarded_by: Some(from),
+                deadline: arrived + budget.min(REPLY_WITHIN),
+                id: Some(write.id),
+                is_retry: write.is_retry,
+                ..Request::new(write.request, write.caller, arrived)
+            };
+            let (peer, result) = oneshot::channel();
+            self.start_copy(pass, Arc::new(request), Origin::Peer(peer));
+            result
+        };
+        let pass = self.passes.lock().get(&from).cloned();
         let started = sized(header_bytes, || {
-            Vec::from_iter(writes.into_iter().map(start))
+            let pass = &mut *pass.as_ref()?.lock();
+            let is_next = pass.admit_batch(id, number);
+            is_next.then(|| Vec::from_iter(writes.into_iter().map(|write| start(pass, write))))
         });
-        let mut replies = Vec::with_capacity(started.len());
-        for replied in started {
-            replies.push(reply(replied).await);
-        }
-        PeerAnswer::Batch(replies)
-    }
-
-    async fn write_for_peer(&self, command: Command) -> PeerAnswer {
-        if !self.cluster.accepts(WriteKind::State) {
+        let Some(started) = started else {
             return PeerAnswer::NotServed;
+        };
+        let mut results = Vec::with_capacity(started.len());
+        for result in started {
+            results.push((result.await).unwrap_or_else(|_| CopyResult::Lost(UNANSWERED.into())));
         }
-        let deadline = Instant::now() + REPLY_WITHIN - RESPONSE_MARGIN;
-        let written = self.cluster.proposer.command(deadline, &command).await;
-        match written {
-            Ok(_) => PeerAnswer::Written {
-                applied: self.cluster.store.applied_index(),
-            },
-            Err(_) => PeerAnswer::NotServed,
-        }
+        PeerAnswer::Batch(results)
     }
-}
-
-async fn reply(replied: oneshot::Receiver<PeerReply>) -> PeerReply {
-    // A request that was dropped without a response has an unknown effect.
-    let unknown = || Refusal::Unknown("the leader did not answer".to_string());
-    (replied.await).unwrap_or_else(|_| PeerReply::Served(Err(unknown())))
 }
 
 /// Runs work on a request with `bytes` bytes of fields. A large request leaves the runtime, which

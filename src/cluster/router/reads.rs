@@ -1,6 +1,9 @@
 //! The read path: serves a request locally, on the leader or on all nodes, as its placement
 //! requires.
 //!
+//! Pops and actions take the same path to the leader. A pop may be forwarded again, because apply
+//! recognizes its copies. An action is never repeated.
+//!
 //! # Monotonic reads
 //!
 //! A node serves some reads from its own state and forwards others to the leader. A client of that
@@ -30,23 +33,160 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
-use tokio::time::Instant;
+use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_raft::{CallError, NodeId, Refusal as LogRefusal, View, WriteKind, poll_once};
+use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, sleep};
 
-use super::decision::Decision;
-use super::{Pending, Router, Served, Step};
+use super::decision::{AfterRead, Attempt, NodeState, ReadStep, after_read, next_read_step};
+use super::state::{Router, begin};
 use crate::access::Users;
-use crate::api::{ClientChannel, ClientResponse, Outcome, Refusal};
-use crate::cluster::endpoint::{Endpoint, Handler, Merge, Placement, Read};
-use crate::cluster::request::{ReplyTo, Request};
+use crate::api::{Cause, ClientChannel, ClientResponse, Outcome, Refusal, Responder};
+use crate::cluster::endpoint::{Endpoint, Handler, Merge, Placement};
+use crate::cluster::request::Request;
 use crate::cluster::{PEER_QUERY_TIMEOUT, wait_for_change};
+use crate::limits::{Exceeded, Permit};
 
 /// The interval at which a read that waits for a leader is retried if the Raft view does not
 /// change.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// The delay of an empty response to a forwarded poll that was not allowed to wait at the leader.
+const POLL_PAUSE: Duration = Duration::from_secs(1);
+/// The memory of a long poll with a typical request, in bytes.
+const POLL_BYTES: usize = 3 * 1024;
+/// The size of a typical poll request in bytes. Any further bytes may be a filter expression.
+const POLL_REQUEST_BYTES: usize = 1024;
+/// The memory of a filter expression with its compiled form, per byte of the expression.
+const FILTER_BYTES_PER_BYTE: usize = 8;
+
+/// The changes of the users since a request was authorized.
+type UserChanges = Option<watch::Receiver<Arc<Users>>>;
+
+/// The destination of an outcome. Dropping it ends the request without a response.
+pub(super) enum ReplyTo {
+    /// A client that is connected to this node.
+    Client(Box<dyn Responder>),
+    /// The peer that forwarded the request. `None` makes it look for another leader.
+    Peer(oneshot::Sender<Option<Outcome>>),
+}
+
+/// A read, a pop or an action in progress.
+struct Pending<N: 'static> {
+    router: Arc<Router<N>>,
+    endpoint: &'static Endpoint<N>,
+    request: Request,
+    reply_to: ReplyTo,
+    /// The request's share of the queued reads, once it waits.
+    permit: Option<Permit>,
+    /// For a long poll, its share of `maxLongPollBytes`, or the reason why it may not wait.
+    poll_permit: Option<Result<Permit, Exceeded>>,
+    user_changes: UserChanges,
+    attempt: Attempt,
+    /// The reason why forwarding has failed last.
+    failure: Option<String>,
+    /// The Raft view, once the request waits.
+    view: Option<watch::Receiver<View>>,
+}
+
+/// The way in which a request ended.
+enum Served {
+    Here(Outcome),
+    /// The outcome that another node returned. It is final.
+    Elsewhere(Outcome),
+    /// A peer forwarded the request, and this node cannot serve it.
+    ReturnedToPeer,
+    /// The client disconnected, or the forwarding peer stopped waiting.
+    ClientGone,
+}
+
+impl<N: Send + Sync> Router<N> {
+    /// Subscribes to the changes that can revoke a user's read. The caller authorizes it afterwards.
+    pub(super) fn user_changes(&self, request: &Request) -> UserChanges {
+        let may_be_revoked = request.caller.login.id().is_some() && !request.body.kind().is_write();
+        may_be_revoked.then(|| self.authorizer().changes())
+    }
+
+    /// Starts an admitted read within the budget of the pacer. The transport has already waited for
+    /// the first turn of a local client's read.
+    pub(super) fn start_read(
+        self: &Arc<Self>,
+        endpoint: &'static Endpoint<N>,
+        mut request: Request,
+        reply_to: ReplyTo,
+        user_changes: UserChanges,
+    ) {
+        let is_forwarded = request.forwarded_by.is_some();
+        let read = Box::new(Pending {
+            poll_permit: self.admit_poll(&mut request),
+            // An action that has begun cannot be denied any more.
+            user_changes: user_changes.filter(|_| !endpoint.is_action()),
+            attempt: Attempt {
+                is_forwarded,
+                ..Attempt::default()
+            },
+            router: self.clone(),
+            endpoint,
+            request,
+            reply_to,
+            permit: None,
+            failure: None,
+            view: None,
+        });
+        let mut work = Box::pin(read.serve());
+        if !is_forwarded && poll_once(&mut work).is_ready() {
+            return;
+        }
+        let pacer = self.cluster.limits.pacer.clone();
+        let paced = async move { pacer.paced(work).await };
+        if is_forwarded {
+            begin(paced);
+        } else {
+            tokio::spawn(paced);
+        }
+    }
+
+    /// Counts a long poll against its owner's share. A poll beyond that share is served without a
+    /// wait, so its consumer still receives messages.
+    fn admit_poll(&self, request: &mut Request) -> Option<Result<Permit, Exceeded>> {
+        if request.long_poll().is_zero() {
+            return None;
+        }
+        let filter_bytes = request.wire_bytes.saturating_sub(POLL_REQUEST_BYTES);
+        let bytes = POLL_BYTES + FILTER_BYTES_PER_BYTE * filter_bytes;
+        let polls = &self.cluster.limits.long_polls;
+        let permit = polls.acquire(request.caller.owner(), bytes as u64);
+        if permit.is_err() {
+            request.long_poll_max = Duration::ZERO;
+        }
+        Some(permit)
+    }
+
+    /// Checks that this node can serve a request with `placement` as the leader.
+    fn gate(&self, placement: Placement) -> Result<(), LogRefusal> {
+        match placement {
+            Placement::Leader => self.cluster.gate(WriteKind::State),
+            // Fault injection: serves reads that require the lease from possibly stale state.
+            _ if sabotage::on(Sabotage::FollowerReads) => Ok(()),
+            _ => self.cluster.group.lease_read(),
+        }
+    }
+
+    fn node_state(&self, gate: LogRefusal) -> NodeState {
+        let cluster = &self.cluster;
+        NodeState {
+            node: cluster.node(),
+            gate,
+            leadership: cluster.leadership(),
+            has_replayed: cluster.has_replayed(),
+            is_behind: !cluster.forwarding.has_reached_monotonic_read_index(),
+            slave_read: cluster.slave_read,
+            registers: cluster.registers,
+        }
+    }
+}
 
 impl<N: Send + Sync> Pending<N> {
-    pub(super) async fn serve_read(mut self: Box<Self>) {
+    async fn serve(mut self: Box<Self>) {
         let request = &self.request;
         let ignores_close = request.caller.sdk.ignores_closed_connections()
             && request.channel.is_some()
@@ -64,132 +204,102 @@ impl<N: Send + Sync> Pending<N> {
     /// after an error it waits for 3 s.
     async fn read_until_shutdown(&mut self) -> Served {
         let router = self.router.clone();
+        let stopping = || Served::Here(Err(Refusal::Busy("this node is stopping".into())));
         tokio::select! {
-        biased;
-        () = router.cluster.stopping() => Served::Here(Err(Refusal::Busy("this node is stopping".into()))),
-        served = self.read() => served,
+            biased;
+            () = router.cluster.stopping() => stopping(),
+            served = self.read() => served,
         }
     }
 
     async fn read(&mut self) -> Served {
-        let Handler::Read(read) = self.endpoint.handler else {
-            unreachable!("{:?} is not a read", self.endpoint.kind);
-        };
-        let router = self.router.clone();
-        let forwarded = self.request.forwarded_by.is_some();
-        let mut may_be_stale = true;
         loop {
-            let fresh = router.decide(self.endpoint.placement, &self.request) == Decision::Local;
-            let served_here = match self.endpoint.placement {
-                Placement::ThisNode | Placement::EachNode(_) | Placement::NodeOfClient => true,
-                _ => fresh || (may_be_stale && self.may_serve_stale().await),
+            let served = match self.router.gate(self.endpoint.placement()) {
+                Ok(()) => self.serve_here(true).await,
+                Err(gate) => self.step(gate).await,
             };
-            if !served_here {
-                match self.try_forward().await {
-                    Some(Served::Here(Err(refusal))) if self.may_return_last_known(&refusal) => {
-                        let known = run(&router, self.endpoint, read, &self.request).await.ok();
-                        return Served::Here(
-                            known.and_then(ClientResponse::unconfirmed).ok_or(refusal),
-                        );
-                    }
-                    Some(Served::Here(Err(_))) if may_be_stale && self.serves_without_master() => {
-                        continue;
-                    }
-                    Some(served) => return served,
-                    None => continue,
-                }
-            }
-            let reply = tokio::select! {
-                biased;
-                refusal = revoked(&router, self.endpoint, &self.request, &mut self.user_changes) => {
-                    return Served::Here(Err(refusal));
-                }
-                reply = run(&router, self.endpoint, read, &self.request) => reply,
-                () = caller_gone(&self.request, &mut self.reply_to) => return Served::ClientGone,
-            };
-            // Check the lease again: a new leader may have acknowledged writes while the read
-            // waited.
-            let fresh = || {
-                fresh && router.decide(self.endpoint.placement, &self.request) == Decision::Local
-            };
-            match (self.endpoint.placement, reply) {
-                (
-                    Placement::FreshRead | Placement::FreshOrSlave | Placement::FreshOrLastKnown,
-                    _,
-                ) if !fresh() => self.request.was_delayed = true,
-                (
-                    Placement::ThisNode | Placement::StaleRead | Placement::SlaveRead,
-                    Err(Refusal::NotHere(_)),
-                ) if forwarded && !fresh() => {
-                    return Served::ReturnedToPeer;
-                }
-                (Placement::NodeOfClient, Err(Refusal::NotHere(_))) if forwarded => {
-                    return Served::ReturnedToPeer;
-                }
-                (Placement::NodeOfClient, Err(nowhere @ Refusal::NotHere(_))) => {
-                    return match router
-                        .cluster
-                        .forwarding
-                        .ask_sequentially(&self.request)
-                        .await
-                    {
-                        Ok(Some(outcome)) => Served::Elsewhere(outcome),
-                        other => Served::Here(Err(other.err().unwrap_or(nowhere))),
-                    };
-                }
-                (_, reply) if forwarded => return Served::Here(reply),
-                (Placement::EachNode(merge), reply) => return self.merge(merge, reply).await,
-                (Placement::ThisNode, Err(Refusal::NotHere(_))) if !fresh() => {
-                    if let Some(served) = self.look_up_on_peers().await {
-                        return served;
-                    }
-                }
-                // A follower may lag, so only the leader can confirm that something does not exist.
-                (_, Err(Refusal::NotHere(_))) if !fresh() => may_be_stale = false,
-                (_, reply) => return Served::Here(reply),
+            if let Some(served) = served {
+                return served;
             }
         }
     }
 
-    fn may_return_last_known(&self, refusal: &Refusal) -> bool {
-        let cluster = &self.router.cluster;
-        let allowed = match self.endpoint.placement {
-            Placement::FreshOrSlave => cluster.has_no_master(),
-            Placement::FreshOrLastKnown => cluster.may_serve_last_known(),
-            _ => false,
-        };
-        allowed && refusal.is_retryable() && self.request.forwarded_by.is_none()
+    /// Performs the next step of a read that this node cannot serve as the leader. Returns `None` if
+    /// another step must follow.
+    async fn step(&mut self, gate: LogRefusal) -> Option<Served> {
+        self.attempt.is_late = Instant::now() >= self.request.deadline;
+        let state = self.router.node_state(gate);
+        match next_read_step(self.endpoint.placement(), &state, self.attempt) {
+            ReadStep::ServeHere => return self.serve_here(false).await,
+            ReadStep::Forward(leader) => return self.forward(leader).await,
+            ReadStep::ReturnToPeer => return Some(Served::ReturnedToPeer),
+            ReadStep::Refuse => return Some(Served::Here(Err(self.refusal(state.gate)))),
+            ReadStep::ServeLastKnown => {
+                let known = run(&self.router, self.endpoint, &self.request).await.ok();
+                let known = known.and_then(ClientResponse::unconfirmed);
+                return Some(Served::Here(known.ok_or_else(|| self.refusal(state.gate))));
+            }
+            ReadStep::CatchUp => {
+                self.attempt.has_caught_up = Some(self.router.cluster.catches_up().await);
+            }
+            ReadStep::Wait => {
+                if let Err(refusal) = self.admit() {
+                    return Some(Served::Here(Err(refusal)));
+                }
+                let view = self
+                    .view
+                    .get_or_insert_with(|| self.router.cluster.group.view());
+                wait_for_change(view, RETRY_INTERVAL).await;
+                self.attempt.has_failed = false;
+            }
+        }
+        None
     }
 
-    /// Returns whether this node serves a possibly stale read because it has no master.
-    fn serves_without_master(&self) -> bool {
-        matches!(
-            self.endpoint.placement,
-            Placement::StaleRead | Placement::SlaveRead
-        ) && self.request.forwarded_by.is_none()
-            && self.router.cluster.has_no_master()
+    /// Returns the reason why no leader has served the request.
+    fn refusal(&mut self, gate: LogRefusal) -> Refusal {
+        match (
+            gate,
+            self.failure.take().filter(|_| self.attempt.has_failed),
+        ) {
+            (_, Some(why)) => Refusal::NoQuorum(why),
+            (LogRefusal::NotLeader { .. } | LogRefusal::NotReady, _) => self.router.no_leader(),
+            (gate, _) => gate.into(),
+        }
     }
 
-    /// Returns whether this node may serve the read from its own state.
-    ///
-    /// A node that is behind the monotonic read index first tries to catch up. Forwarding
-    /// immediately would raise the index further, and a busy follower would never serve reads
-    /// again.
-    async fn may_serve_stale(&mut self) -> bool {
-        if self.serves_without_master() {
-            return true;
-        }
-        let cluster = &self.router.cluster;
-        let serves = match self.endpoint.placement {
-            Placement::StaleRead => cluster.has_replayed(),
-            Placement::SlaveRead => cluster.follower_serves(),
-            _ => false,
+    /// Runs the handler on this node. Returns `None` if another step must follow.
+    async fn serve_here(&mut self, was_fresh: bool) -> Option<Served> {
+        let (router, endpoint, request) = (&self.router, self.endpoint, &self.request);
+        let outcome = tokio::select! {
+            biased;
+            refusal = revoked(router, endpoint, request, &mut self.user_changes) => {
+                return Some(Served::Here(Err(refusal)));
+            }
+            outcome = run(router, endpoint, request) => outcome,
+            () = caller_gone(request, &mut self.reply_to) => return Some(Served::ClientGone),
         };
-        if !serves || cluster.forwarding.has_reached_monotonic_read_index() {
-            return serves;
+        let placement = endpoint.placement();
+        let is_fresh = || endpoint.is_action() || (was_fresh && router.gate(placement).is_ok());
+        let lacks_item = matches!(outcome, Err(Refusal::NotHere(_)));
+        match after_read(placement, self.attempt.is_forwarded, lacks_item, is_fresh) {
+            AfterRead::Respond => Some(Served::Here(outcome)),
+            AfterRead::ReturnToPeer => Some(Served::ReturnedToPeer),
+            AfterRead::Merge(merge) => Some(self.merge(merge, outcome).await),
+            AfterRead::LookUpOnPeers => self.look_up_on_peers().await,
+            AfterRead::AskNodeOfClient => Some(
+                match router.cluster.forwarding.ask_sequentially(request).await {
+                    Ok(Some(outcome)) => Served::Elsewhere(outcome),
+                    Ok(None) => Served::Here(outcome),
+                    Err(refusal) => Served::Here(Err(refusal)),
+                },
+            ),
+            AfterRead::AskLeader => {
+                self.attempt.lacks_item = true;
+                None
+            }
+            AfterRead::Repeat => None,
         }
-        self.request.was_delayed = true;
-        cluster.catches_up().await
     }
 
     /// Merges the responses of all nodes. If every node refuses, returns this node's refusal.
@@ -225,74 +335,147 @@ impl<N: Send + Sync> Pending<N> {
             }
             // A node outside the group expects no leader, and the client needs time to ask elsewhere.
             let is_member = view.borrow().members.contains(&cluster.node());
-            if Instant::now() >= self.request.deadline || cluster.has_no_leader() || !is_member {
+            if Instant::now() >= self.request.deadline
+                || cluster.leadership().is_lost()
+                || !is_member
+            {
                 return Some(Served::Here(Err(self.router.no_leader())));
             }
             wait_for_change(&mut view, RETRY_INTERVAL).await;
-            if self.router.decide(self.endpoint.placement, &self.request) == Decision::Local {
+            if self.router.gate(self.endpoint.placement()).is_ok() {
                 return None;
             }
         }
     }
 
-    /// Makes one attempt to forward a read. Returns `None` if this node can serve the read itself,
-    /// and an error if the attempt may be repeated.
-    async fn forward_once(&mut self) -> Result<Option<Served>, Refusal> {
-        match self.next_step() {
-            Step::ServeHere => Ok(None),
-            Step::End(served) => Ok(Some(served)),
-            Step::Wait(refusal) => Err(refusal),
-            Step::Forward(leader) => match self.forward_read(leader).await {
-                Ok(outcome) => Ok(Some(Served::Elsewhere(outcome))),
-                Err(refusal @ Refusal::NoQuorum(_)) => Err(refusal),
-                Err(refusal) => Ok(Some(Served::Here(Err(refusal)))),
+    /// Counts the request against the forwarding limits, unless it is already counted.
+    fn admit(&mut self) -> Result<(), Refusal> {
+        if self.permit.is_none() {
+            self.permit = Some(self.router.cluster.forwarding.admit(&self.request)?);
+        }
+        Ok(())
+    }
+
+    /// Forwards the request to `leader` once. Returns `None` if another step must follow.
+    async fn forward(&mut self, leader: NodeId) -> Option<Served> {
+        if let Err(refusal) = self.admit() {
+            return Some(Served::Here(Err(refusal)));
+        }
+        let (router, client) = (self.router.clone(), self.request.channel.clone());
+        let is_long_poll = !self.request.body.long_poll().is_zero();
+        let is_action = self.endpoint.is_action();
+        self.request.forwarded_id = router.cluster.next_forwarded_id(&self.request);
+        let failure = tokio::select! {
+            biased;
+            () = router.cluster.loses_master(), if !is_action => return None,
+            // A forwarded pop would otherwise take messages for a client that is gone.
+            () = closed(client.as_deref()), if is_long_poll => return Some(Served::ClientGone),
+            asked = self.ask_leader(leader) => match asked {
+                Ok(outcome) => return Some(Served::Elsewhere(outcome)),
+                Err(failure) => failure,
             },
+        };
+        self.failure = Some(format!("{}: {failure}", router.cluster.names.of(leader)));
+        self.attempt.has_failed = true;
+        None
+    }
+
+    /// Returns the leader's outcome, or the reason why the request may be forwarded again.
+    async fn ask_leader(&mut self, leader: NodeId) -> Result<Outcome, String> {
+        let (cluster, is_action) = (&self.router.cluster, self.endpoint.is_action());
+        let (forwarding, wanted) = (&cluster.forwarding, self.request.long_poll());
+        let poll_permit = (!wanted.is_zero()).then(|| forwarding.admit_long_poll(&self.request));
+        let granted = match poll_permit {
+            Some(Some(_)) => wanted,
+            _ => Duration::ZERO,
+        };
+        let read_index = forwarding.monotonic_read_index();
+        let call = forwarding.ask_leader(leader, &self.request, self.request.deadline + granted);
+        let (outcome, applied) = match call.await {
+            Ok(Some(served)) => served,
+            Ok(None) => return Err("the node is not ready to serve requests".into()),
+            Err(CallError::NoAnswer(why)) if is_action => {
+                let why = format!("{} did not answer: {why}", cluster.names.of(leader));
+                return Ok(Err(Refusal::Unknown(why)));
+            }
+            Err(CallError::NotSent(why) | CallError::NoAnswer(why)) => return Err(why),
+        };
+        // The response would violate monotonic reads. It comes from a deposed leader.
+        if applied < read_index && !is_action {
+            return Err("the node has older state than this node has already served".into());
+        }
+        // Raise the monotonic read index before responding: the client's next read may be local.
+        forwarding.raise_monotonic_read_index(applied);
+        if granted < wanted {
+            self.permit = None;
+            // The pause keeps the client from polling in a tight loop.
+            if outcome.as_ref().is_ok_and(ClientResponse::is_empty) {
+                sleep(POLL_PAUSE.min(wanted)).await;
+            }
+        }
+        Ok(outcome)
+    }
+
+    fn end(self: Box<Self>, served: Served) {
+        // The forwarding node looks for the next leader, and refuses if it finds none.
+        let may_return = self.attempt.is_forwarded && !self.endpoint.is_action();
+        let outcome = match served {
+            Served::ClientGone => return,
+            Served::ReturnedToPeer => None,
+            Served::Elsewhere(outcome) => Some(self.unless_poll_was_cut(outcome)),
+            Served::Here(outcome) => match self.unless_poll_was_cut(last_resort(outcome)) {
+                Ok(response) => Some(Ok(response)),
+                Err(refusal) if may_return && refusal.is_retryable() => None,
+                Err(refusal) => {
+                    match (self.endpoint.refuse)(&self.router.node, &self.request, refusal) {
+                        None => return,
+                        outcome => outcome,
+                    }
+                }
+            },
+        };
+        match self.reply_to {
+            ReplyTo::Client(client) => {
+                client.respond(outcome.expect("a local request is not returned"))
+            }
+            // A peer that stopped waiting has already answered its client.
+            ReplyTo::Peer(peer) => drop(peer.send(outcome)),
         }
     }
 
-    /// Forwards a read to the leader, waiting for an election if necessary. Returns `None` if this
-    /// node can serve the read itself.
-    async fn try_forward(&mut self) -> Option<Served> {
-        let router = self.router.clone();
-        let mut view = router.cluster.group.view();
-        let is_long_poll = !self.request.body.long_poll().is_zero();
-        let client = self.request.channel.clone();
-        loop {
-            view.borrow_and_update();
-            // A call to a powered-off master would fail only when its connection times out.
-            let attempt = tokio::select! {
-                biased;
-                () = router.cluster.loses_master() => {
-                    return Some(Served::Here(Err(router.no_leader())));
-                }
-                // A forwarded pop would otherwise take messages for a client that is gone.
-                () = closed(client.as_deref()), if is_long_poll => return Some(Served::ClientGone),
-                attempt = self.forward_once() => attempt,
-            };
-            let refusal = match attempt {
-                Ok(served) => return served,
-                Err(refusal) => refusal,
-            };
-            if Instant::now() >= self.request.deadline || router.cluster.has_no_leader() {
-                return Some(Served::Here(Err(refusal)));
+    /// Replaces the empty response to a long poll that could not wait. The error makes the client
+    /// pause, instead of polling in a tight loop.
+    fn unless_poll_was_cut(&self, outcome: Outcome) -> Outcome {
+        match (&self.poll_permit, outcome) {
+            (Some(Err(_)), Ok(ClientResponse::Notification(mut response))) => {
+                response.polling_full = true;
+                Ok(ClientResponse::Notification(response))
             }
-            if let Err(refusal) = self.admit() {
-                return Some(Served::Here(Err(refusal)));
+            (Some(Err(exceeded)), Ok(response)) if response.is_empty() => {
+                Err(Cause::TooManyPolls.refusal(exceeded.to_string()))
             }
-            wait_for_change(&mut view, RETRY_INTERVAL).await;
-            self.request.was_delayed = true;
+            (_, outcome) => outcome,
         }
     }
 }
 
-/// Runs the handler of a read.
-async fn run<N>(
-    router: &Router<N>,
-    endpoint: &Endpoint<N>,
-    read: Read<N>,
-    request: &Request,
-) -> Outcome {
-    let handler = read(&router.node, request);
+/// Returns the outcome of a read whose item no other node has.
+fn last_resort(outcome: Outcome) -> Outcome {
+    match outcome {
+        Err(Refusal::NotHere(outcome)) => *outcome,
+        outcome => outcome,
+    }
+}
+
+/// Runs the handler of a read, a pop or an action.
+async fn run<N>(router: &Router<N>, endpoint: &Endpoint<N>, request: &Request) -> Outcome {
+    let handler = match endpoint.handler {
+        Handler::Read(_, read) => read(&router.node, request),
+        Handler::Pop(lead) | Handler::Action(lead) => lead(&router.proposing, request),
+        Handler::Write(..) | Handler::ReadThenWrite(..) => {
+            unreachable!("{:?} is a write", endpoint.kind)
+        }
+    };
     if !endpoint.is_expensive {
         return handler.await;
     }
@@ -307,7 +490,7 @@ async fn revoked<N>(
     router: &Router<N>,
     endpoint: &Endpoint<N>,
     request: &Request,
-    user_changes: &mut Option<watch::Receiver<Arc<Users>>>,
+    user_changes: &mut UserChanges,
 ) -> Refusal {
     while let Some(changes) = user_changes
         && changes.changed().await.is_ok()

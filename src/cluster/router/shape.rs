@@ -1,82 +1,69 @@
-//! The queue of writes that wait to be forwarded, and the rules that divide it into batches.
+//! The rules that divide a pass into batches.
+//!
+//! A batch is only a means of transport. The results of its writes return together, so a batch holds
+//! only writes that normally take equally long.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use quorumlog_raft::NodeId;
 use tokio::time::Instant;
 
-use crate::api::RequestKind;
-use crate::cluster::forwarding::RESPONSE_MARGIN;
+use crate::api::{ClientRequest, RequestKind};
+use crate::cluster::endpoint::{Endpoint, Handler};
 use crate::cluster::forwarding::wire::BATCH_WRITES_MAX;
+use crate::cluster::request::{RESPONSE_MARGIN, Request};
+use crate::protocol::message::{Properties, property};
 
-/// The largest amount of the write queue that the writes of a batch may hold, in bytes. A single
+/// The largest size of the requests of a batch, in bytes. A single
 /// write may exceed it.
-const BATCH_BYTES_MAX: u64 = 256 * 1024;
+const BATCH_BYTES_MAX: usize = 256 * 1024;
 /// The largest distance of a write's deadline from that of its batch's first write. The leader's
 /// response to the latest write must still arrive before the earliest deadline.
 const DEADLINE_DISTANCE_MAX: Duration = RESPONSE_MARGIN.checked_div(4).unwrap();
 
-/// Batches of writes of type `W`, oldest first.
-pub(super) struct Outbox<W> {
-    batches: Mutex<Vec<(Shape, VecDeque<W>)>>,
-    /// Held while batches are taken and started, so that two flushes cannot interleave.
-    flushing: Mutex<()>,
-}
-
-impl<W> Outbox<W> {
-    pub fn new() -> Outbox<W> {
-        Outbox {
-            batches: Mutex::default(),
-            flushing: Mutex::default(),
-        }
-    }
-
-    /// Queues a write. Returns true if the queue was empty, so that a flush must be scheduled.
-    pub fn push(&self, shape: Shape, write: W) -> bool {
-        let mut batches = self.batches.lock();
-        if let Some((batch, writes)) = batches.last_mut()
-            && let Some(joined) = batch.joined(shape)
-        {
-            *batch = joined;
-            writes.push_back(write);
-            return false;
-        }
-        batches.push((shape, [write].into()));
-        batches.len() == 1
-    }
-
-    /// Passes each queued batch and its leader to `start`, in order. `start` must not flush.
-    pub fn flush(&self, mut start: impl FnMut(NodeId, VecDeque<W>)) {
-        let _only = self.flushing.lock();
-        let batches = std::mem::take(&mut *self.batches.lock());
-        for (shape, writes) in batches {
-            start(shape.leader, writes);
-        }
-    }
-}
-
 /// The properties of a batch, or of one write, that decide whether the two can be joined.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shape {
-    pub leader: NodeId,
     /// The kind of the requests, or `None` for a request whose handler may wait for the disk.
-    pub kind: Option<RequestKind>,
+    kind: Option<RequestKind>,
     /// Whether the requests are sends that wait for no further replica (`WAIT=false`).
-    pub skips_replicas: bool,
+    skips_replicas: bool,
     /// The deadline of the first write.
-    pub deadline: Instant,
-    pub writes: usize,
-    pub bytes: u64,
+    deadline: Instant,
+    writes: usize,
+    bytes: usize,
 }
 
 impl Shape {
+    pub fn of<N>(request: &Request, endpoint: &Endpoint<N>) -> Shape {
+        let wait = match &request.body {
+            ClientRequest::Send(send) => {
+                Properties(send.properties.as_bytes()).value(property::WAIT)
+            }
+            _ => None,
+        };
+        Shape {
+            kind: matches!(endpoint.handler, Handler::Write(..)).then_some(endpoint.kind),
+            skips_replicas: wait.is_some_and(|wait| !wait.eq_ignore_ascii_case("true")),
+            deadline: request.deadline,
+            writes: 1,
+            bytes: request.wire_bytes,
+        }
+    }
+
+    /// Returns the number of the leading `writes` that form one batch, or `None` without a write.
+    pub fn first_batch(mut writes: impl Iterator<Item = Shape>) -> Option<usize> {
+        let mut batch = writes.next()?;
+        while let Some(joined) = writes.next().and_then(|write| batch.joined(write)) {
+            batch = joined;
+        }
+        Some(batch.writes)
+    }
+
     /// Returns the shape of the batch with `write` added, or `None` if the write needs a new batch.
     fn joined(self, write: Shape) -> Option<Shape> {
         let distance = self.deadline.max(write.deadline) - self.deadline.min(write.deadline);
         let (writes, bytes) = (self.writes + write.writes, self.bytes + write.bytes);
-        let fits = (self.leader, self.kind) == (write.leader, write.kind)
+        let fits = self.kind == write.kind
             && self.kind.is_some()
             && self.skips_replicas == write.skips_replicas
             && distance <= DEADLINE_DISTANCE_MAX
@@ -97,7 +84,6 @@ mod tests {
     #[test]
     fn a_batch_holds_similar_writes_up_to_its_limits() {
         let send = Shape {
-            leader: 1,
             kind: Some(RequestKind::Send),
             skips_replicas: false,
             deadline: Instant::now() + Duration::from_secs(1),
@@ -114,7 +100,6 @@ mod tests {
         };
         for (batch, write, joins) in [
             (send, send, true),
-            (send, Shape { leader: 2, ..send }, false),
             (send, of_kind(Some(RequestKind::Ack)), false),
             (of_kind(None), of_kind(None), false),
             (

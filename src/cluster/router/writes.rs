@@ -1,173 +1,190 @@
-//! The write path, including retries across a leader change.
+//! The leader's side of the write stream. `stream` describes the protocol.
 //!
-//! 1. The receiving node gives a send a sequence number (see `session`).
-//! 2. The leader runs the handler and proposes the write. Any other node forwards the request (see
-//!    `batches`).
-//! 3. If no leader can accept the write, the receiving node holds it for up to `writeHoldTimeout`.
-//!    Held writes are retried in arrival order, and new writes queue behind them.
-//! 4. If the leader fails after it may have proposed the write, the outcome is unknown. A send with
-//!    a sequence number or a state command is then marked as a retry, held until its deadline, and
-//!    submitted to the next leader. Any other write is reported as unknown.
+//! The leader runs the handlers of a pass and proposes their writes in the order of arrival. It holds
+//! nothing: if it cannot take a write now, it returns that write and the rest of the pass.
 //!
-//! A retry is safe because apply stores only the first copy of a send and returns the recorded
-//! outcome for later copies, and because state commands are idempotent. A refusal is definite only
-//! if no attempt can have reached a log. Once a write is marked as a retry, every refusal is
-//! therefore reported as unknown, until an attempt is applied and reveals the real outcome.
+//! An earlier copy of a retry may be in the log, and may have changed what the handler sees. A
+//! retry therefore gets no response without apply. If its handler refuses it or finds nothing to do,
+//! the leader proposes an empty operation with its number.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::Instant;
+use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_raft::{NodeId, WriteKind};
+use tokio::sync::oneshot;
+use tokio::time::timeout_at;
 
-use super::decision::Decision;
-use super::{Pending, Router, Step, begin};
-use crate::api::{Cause, Refusal};
-use crate::cluster::endpoint::{Handler, Prepared};
+use super::decision::{Admission, admit_write};
+use super::pass::Pass;
+use super::state::{Router, begin};
+use crate::api::{AckStatus, Outcome, Refusal, RequestKind};
+use crate::cluster::endpoint::{Endpoint, Finish, Handler, Prepared};
+use crate::cluster::forwarding::wire::{OpenPass, OpenedPass};
 use crate::cluster::proposer::Written;
-use crate::cluster::request::PeerReply;
-use crate::cluster::wait_for_change;
-use crate::cluster::write::Write;
-use crate::store::{CommandOutcome, WriteOutcome};
-
-/// The interval at which held writes are retried if the Raft view does not change.
-const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+use crate::cluster::request::{REPLY_WITHIN, Request};
+use crate::cluster::stream::{CopyResult, PassId, Stall};
+use crate::cluster::write::{Change, Write};
+use crate::limits::Permit;
+use crate::store::{Command, CommandOutcome, Numbered, WriteOutcome};
 
 /// The largest write that is proposed whatever its owner has queued, in bytes. The connections' flow
 /// control bounds the number of such writes.
 const SMALL_WRITE_BYTES: usize = 16 * 1024;
 
+/// The node that awaits the result of a copy.
+pub(super) enum Origin {
+    ThisNode(PassId),
+    Peer(oneshot::Sender<CopyResult>),
+}
+
+/// One copy of a write at the leader.
+struct Attempt<N: 'static> {
+    router: Arc<Router<N>>,
+    endpoint: &'static Endpoint<N>,
+    finish: Finish<N>,
+    request: Arc<Request>,
+    origin: Origin,
+    /// A large write's share of the write queue.
+    _permit: Option<Permit>,
+    /// The handler's response to a retry. It holds if no earlier copy has taken effect.
+    fallback: Option<Box<Outcome>>,
+}
+
 impl<N: Send + Sync> Router<N> {
-    /// Retries the held writes in arrival order until none is left.
-    async fn drain_held_writes(self: Arc<Self>) {
-        let mut view = self.cluster.group.view();
-        view.borrow_and_update();
-        wait_for_change(&mut view, RETRY_INTERVAL).await;
-        while let Some(writes) = self.take_held_writes() {
-            for mut write in writes.into_values() {
-                write.request.was_delayed = true;
-                let left = write
-                    .request
-                    .deadline
-                    .saturating_duration_since(Instant::now());
-                write.assign_sequence_number(left);
-                write.serve_write();
-            }
-            // If a retried write is already held again, pause. The loop would otherwise spin while
-            // there is no reachable leader.
-            let is_held_again = {
-                let held = self.held_writes();
-                held.waiting.values().any(|write| write.request.was_delayed)
-            };
-            if is_held_again {
-                wait_for_change(&mut view, RETRY_INTERVAL).await;
-            }
+    /// Checks that this node can propose. Opens the session of the node `from`, unless that node
+    /// has named an outdated predecessor.
+    pub(super) async fn open_pass(
+        &self,
+        from: NodeId,
+        open: OpenPass,
+    ) -> Result<OpenedPass, Stall> {
+        let (cluster, id, replaces) = (&self.cluster, open.pass.session, open.replaces);
+        if let Admission::Wait(stall) = self.admission(WriteKind::Reclaim, from == cluster.node()) {
+            return Err(stall);
         }
+        if replaces != Some(id) && cluster.store.session_of(from) == replaces {
+            let (node, deadline) = (from, tokio::time::Instant::now() + REPLY_WITHIN);
+            let command = Command::OpenSession { node, id, replaces };
+            let opened = cluster.proposer.command(deadline, &command).await;
+            opened.map_err(|refusal| match refusal {
+                // No write has been sent, so the refusal of the waiting writes is definite.
+                Refusal::Unknown(why) => Stall::new(Refusal::NoQuorum(why)),
+                refusal => Stall::new(refusal),
+            })?;
+        }
+        Ok(OpenedPass {
+            session: cluster.store.session_of(from),
+            log_time: cluster.clock.peer_time().log_time,
+        })
     }
 
-    fn take_held_writes(&self) -> Option<BTreeMap<u64, Box<Pending<N>>>> {
-        let mut held = self.held_writes();
-        held.draining = !held.waiting.is_empty();
-        held.draining.then(|| std::mem::take(&mut held.waiting))
+    fn admission(&self, write_kind: WriteKind, is_local: bool) -> Admission {
+        let gate = self.cluster.gate(write_kind);
+        admit_write(gate, is_local, self.write_hold, || self.no_leader())
+    }
+
+    /// Runs the handler of the next copy of `pass`, and proposes its write.
+    pub(super) fn start_copy(
+        self: &Arc<Self>,
+        pass: &mut Pass,
+        request: Arc<Request>,
+        origin: Origin,
+    ) {
+        let endpoint = self.endpoint_of(&request);
+        let (Handler::Write(write_kind, _, finish) | Handler::ReadThenWrite(write_kind, _, finish)) =
+            endpoint.handler
+        else {
+            unreachable!("{:?} is not a write", endpoint.kind);
+        };
+        let is_local = request.forwarded_by.is_none();
+        let attempt = Attempt {
+            router: self.clone(),
+            endpoint,
+            finish,
+            request,
+            origin,
+            _permit: None,
+            fallback: None,
+        };
+        let admitted = match self.admission(write_kind, is_local) {
+            Admission::Wait(stall) => return attempt.give_back(Some(stall), Some(pass)),
+            _ if pass.is_broken => return attempt.give_back(None, None),
+            Admission::Refuse(refusal) => Err(refusal),
+            Admission::Open if is_local => Ok(()),
+            Admission::Open => (endpoint.audience).admit(&attempt.request, self.authorizer()),
+        };
+        match endpoint.handler {
+            Handler::Write(_, prepare, _) => {
+                let prepared = admitted.and_then(|()| prepare(&self.node, &attempt.request));
+                attempt.propose(prepared, Some(pass));
+            }
+            // The read must not delay the other writes, so this write is unordered.
+            Handler::ReadThenWrite(_, prepare, _) => begin(async move {
+                let (node, request) = (&*attempt.router.node, &*attempt.request);
+                let prepared = async {
+                    admitted?;
+                    prepare(node, request).await
+                };
+                let late = |_| {
+                    Err(Refusal::Busy(
+                        "the request timed out while it read the disk".into(),
+                    ))
+                };
+                let prepared = timeout_at(request.deadline, prepared)
+                    .await
+                    .unwrap_or_else(late);
+                attempt.propose(prepared, None);
+            }),
+            _ => unreachable!("the handler was matched above"),
+        }
     }
 }
 
-impl<N: Send + Sync> Pending<N> {
-    /// Makes one attempt to propose or forward a write.
-    pub(super) fn serve_write(self: Box<Self>) {
-        match (self.next_step(), &self.endpoint.handler) {
-            (Step::Forward(leader), _) => self.forward_write(leader),
-            (Step::End(served), _) => self.end(served),
-            (Step::Wait(refusal), _) => self.hold(refusal),
-            (Step::ServeHere, Handler::Write(prepare, _)) => {
-                let prepared = prepare(&self.router.node, &self.request);
-                self.propose(prepared);
-            }
-            (Step::ServeHere, Handler::ReadThenWrite(prepare, _)) => begin(async move {
-                let prepared = prepare(&self.router.node, &self.request).await;
-                self.propose(prepared);
-            }),
-            (Step::ServeHere, Handler::Read(_)) => {
-                unreachable!("{:?} is not a write", self.endpoint.kind)
-            }
-        }
-    }
-
-    /// Holds a write whose proposal or forwarding has failed, if another attempt is safe.
-    pub(super) fn attempt_failed(mut self: Box<Self>, refusal: Refusal) {
-        match refusal {
-            Refusal::Unknown(_) if self.may_repeat() => {
-                self.request.is_retry = true;
-                self.hold(refusal);
-            }
-            // Nothing was proposed, so the request can wait like a new one.
-            Refusal::NotLeader { .. } | Refusal::NoQuorum(_) => self.hold(refusal),
-            refusal => self.answer(Err(refusal)),
-        }
-    }
-
-    /// Queues a write until a leader can accept it, or fails it with `refusal` if it has waited too
-    /// long. A forwarded write returns to its sender unless this node is the leader.
-    pub(super) fn hold(mut self: Box<Self>, refusal: Refusal) {
-        let decision = self.router.decide(self.endpoint.placement, &self.request);
-        let leads = matches!(decision, Decision::Local | Decision::WaitForLease(_));
-        if self.request.forwarded_by.is_some() && !leads {
-            let is_definite = refusal.is_definite() && !self.request.is_retry;
-            return self.reply_to.reject_forwarded(if is_definite {
-                PeerReply::NotServed
-            } else {
-                PeerReply::Lost
-            });
-        }
-        let until = if self.request.is_retry {
-            // Only the next leader can resolve the outcome, so wait for as long as possible.
-            self.request.deadline
-        } else {
-            (self.request.arrived + self.router.write_hold).min(self.request.deadline)
+impl<N: Send + Sync> Attempt<N> {
+    /// Submits the handler's write to the proposer. `pass` is `None` for an unordered write.
+    fn propose(mut self, prepared: Result<Prepared, Refusal>, pass: Option<&mut Pass>) {
+        let checked = match prepared {
+            Ok(Prepared::Write(write)) => match self.check_replicas(&write) {
+                Err((refusal, since)) if since < self.router.write_hold => {
+                    return self.give_back(Some(Stall::new(refusal)), pass);
+                }
+                Err((refusal, _)) => Err(Err(refusal)),
+                Ok(()) => self.admit_large(&write).map(|()| write).map_err(Err),
+            },
+            Ok(Prepared::Response(response)) => Err(Ok(*response)),
+            Err(refusal) => Err(Err(refusal)),
         };
-        if Instant::now() >= until || (!leads && self.router.cluster.has_lost_majority()) {
-            return self.answer(Err(refusal));
-        }
-        if let Err(refusal) = self.admit() {
-            return self.answer(Err(refusal));
-        }
-        let router = self.router.clone();
-        let mut held = router.held_writes();
-        held.waiting.insert(self.arrival, self);
-        if !std::mem::replace(&mut held.draining, true) {
-            tokio::spawn(router.clone().drain_held_writes());
+        let write = match checked {
+            Ok(write) => write,
+            Err(outcome) if self.request.is_retry => {
+                self.fallback = Some(Box::new(outcome));
+                let waits = matches!(self.endpoint.kind, RequestKind::Send | RequestKind::Recall);
+                Change::Empty { waits }.into()
+            }
+            Err(outcome) => return self.end(CopyResult::NotProposed(outcome)),
+        };
+        let copy = Numbered {
+            id: self.request.write_id(),
+            after: pass.as_ref().map(|pass| pass.last),
+        };
+        let (proposer, deadline) = (self.router.cluster.proposer.clone(), self.request.deadline);
+        let is_retry = self.request.is_retry;
+        let done = move |write, written| self.written(write, written);
+        let is_queued = proposer.submit(write, Some(copy), deadline, done);
+        match pass {
+            Some(pass) if is_queued => pass.last = copy.id.number,
+            Some(pass) => pass.is_broken |= is_retry,
+            None => {}
         }
     }
 
-    /// Submits a prepared write to the proposer, or responds immediately if there is nothing to
-    /// write.
-    pub(super) fn propose(mut self: Box<Self>, prepared: Result<Prepared, Refusal>) {
-        let write = match prepared {
-            Ok(Prepared::Write(write)) => write,
-            Ok(Prepared::Response(response)) => return self.answer(Ok(*response)),
-            Err(refusal) => return self.answer(Err(refusal)),
-        };
-        if let Err(refusal) = self.admit_large(&write) {
-            return self.answer(Err(refusal));
+    /// Checks the acknowledgement policy, except for a retry, whose first copy may be committed.
+    fn check_replicas(&self, write: &Write) -> Result<(), (Refusal, Duration)> {
+        if write.change.waits() && !self.request.is_retry {
+            self.router.cluster.acks.check()?;
         }
-        let cluster = &self.router.cluster;
-        // Skip this check on a retry: the first attempt may be committed, and apply deduplicates by
-        // `SendId`.
-        if write.change.waits()
-            && !self.request.is_retry
-            && let Err((refusal, since)) = cluster.acks.check()
-        {
-            return if since < self.router.write_hold {
-                self.hold(refusal)
-            } else {
-                self.answer(Err(refusal))
-            };
-        }
-        let proposer = cluster.proposer.clone();
-        let deadline = self.request.deadline;
-        proposer.submit(write, self.request.id, deadline, move |write, written| {
-            self.written(&write, written);
-        });
+        Ok(())
     }
 
     /// Counts a large write against its owner's share of the write queue. A small request can cause
@@ -175,42 +192,89 @@ impl<N: Send + Sync> Pending<N> {
     fn admit_large(&mut self, write: &Write) -> Result<(), Refusal> {
         let bytes = write.change.body_bytes();
         if bytes > SMALL_WRITE_BYTES {
-            self.permit = None;
             let queue = &self.router.cluster.limits.write_queue;
-            self.permit = Some(queue.acquire(self.request.caller.owner(), bytes as u64)?);
+            self._permit = Some(queue.acquire(self.request.caller.owner(), bytes as u64)?);
         }
         Ok(())
     }
 
-    fn written(mut self: Box<Self>, write: &Write, written: Result<Written, Refusal>) {
-        let (Handler::Write(_, finish) | Handler::ReadThenWrite(_, finish)) =
-            &self.endpoint.handler
-        else {
-            unreachable!("{:?} is not a write", self.endpoint.kind);
-        };
+    fn written(self, write: Write, written: Result<Written, Refusal>) {
         match written {
             Ok(Written {
-                outcome,
+                outcome: WriteOutcome::Repeated(first),
                 acknowledged,
-            }) => {
-                // The applied outcome is definite and covers all earlier attempts.
-                self.request.is_retry = false;
-                if let Some(metrics) = self.router.cluster.stats.metrics.get() {
-                    metrics.written(write, &outcome);
-                }
-                let reply = match outcome {
-                    WriteOutcome::TooLate => Err(self.router.no_leader()),
-                    WriteOutcome::Settled => Err(Refusal::Unknown(
-                        "the forwarding node's send session has ended".into(),
-                    )),
-                    WriteOutcome::Command(CommandOutcome::Rejected(why)) => {
-                        Err(Cause::InvalidParameter.refusal(why))
-                    }
-                    outcome => finish(&self.router.node, &self.request, write, outcome),
-                };
-                self.answer(reply.map(|response| response.with_status(acknowledged)));
+            }) => self.applied(*first, acknowledged),
+            Ok(written) => {
+                self.router
+                    .cluster
+                    .stats
+                    .count_write(write, &written.outcome);
+                self.applied(written.outcome, written.acknowledged);
             }
-            Err(refusal) => self.attempt_failed(refusal),
+            Err(Refusal::Unknown(why)) => self.end(CopyResult::Lost(why)),
+            Err(refusal @ (Refusal::Busy(_) | Refusal::TooLarge { .. }))
+                if !self.request.is_retry =>
+            {
+                self.end(CopyResult::NotProposed(Err(refusal)));
+            }
+            // Apply skips the successors that the proposer has already queued.
+            Err(refusal) => self.give_back(Some(Stall::new(refusal)), None),
+        }
+    }
+
+    fn applied(mut self, outcome: WriteOutcome, acknowledged: AckStatus) {
+        let refused = |why: &str| Err(Refusal::Busy(why.to_string()));
+        let outcome = match outcome {
+            WriteOutcome::Settled | WriteOutcome::Skipped => return self.give_back(None, None),
+            WriteOutcome::TooLate => Err(self.router.no_leader()),
+            WriteOutcome::Overtaken => refused("the write was overtaken by a later write"),
+            WriteOutcome::Empty => match self.fallback.take() {
+                Some(outcome) => *outcome,
+                None => refused("the write was interrupted, and had no effect"),
+            },
+            WriteOutcome::Command(CommandOutcome::Rejected(why)) => {
+                Err(self.endpoint.rejection.refusal(why))
+            }
+            outcome => (self.finish)(&self.router.node, &self.request, outcome),
+        };
+        let outcome = outcome.map(|response| response.with_status(acknowledged));
+        if self.endpoint.waits_for_peers && outcome.is_ok() {
+            tokio::spawn(async move {
+                let applied = self.router.cluster.wait_applied_by_peers();
+                let _ = timeout_at(self.request.deadline, applied).await;
+                self.end(CopyResult::Applied(outcome));
+            });
+        } else {
+            self.end(CopyResult::Applied(outcome));
+        }
+    }
+
+    /// Returns the copy to its node, and breaks `pass`.
+    fn give_back(self, stall: Option<Stall>, pass: Option<&mut Pass>) {
+        if let Some(pass) = pass {
+            pass.is_broken = !sabotage::on(Sabotage::PassUnchecked);
+        }
+        self.end(CopyResult::Returned(stall));
+    }
+
+    fn end(self, result: CopyResult) {
+        let (cluster, request) = (&self.router.cluster, &self.request);
+        if let CopyResult::Applied(outcome) | CopyResult::NotProposed(outcome) = &result {
+            if self.endpoint.kind == RequestKind::Send {
+                cluster.stats.send_times.add(request.arrived.elapsed());
+            }
+            if let Some(metrics) = cluster.stats.metrics.get() {
+                metrics.served(request, outcome.is_ok());
+            }
+        }
+        match self.origin {
+            Origin::ThisNode(pass) => {
+                cluster
+                    .stream
+                    .record(pass, request.write_id().number, result)
+            }
+            // A peer that stopped waiting counts the copy as lost.
+            Origin::Peer(peer) => drop(peer.send(result)),
         }
     }
 }

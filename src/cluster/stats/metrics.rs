@@ -192,6 +192,9 @@ impl Metrics {
             Change::Messages(messages) | Change::Requeue(_, messages),
             WriteOutcome::Stored {
                 duplicate: false, ..
+            }
+            | WriteOutcome::Held {
+                duplicate: false, ..
             },
         ) = (&write.change, outcome)
         else {

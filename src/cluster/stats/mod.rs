@@ -14,6 +14,8 @@ use tokio::sync::watch::Receiver;
 use self::metrics::Metrics;
 use self::results::SendResults;
 use self::send_times::SendTimes;
+use super::write::Write;
+use crate::store::WriteOutcome;
 
 /// The statistics of one node since its process started.
 #[derive(Default)]
@@ -28,6 +30,16 @@ pub(crate) struct Stats {
 }
 
 impl Stats {
+    /// Counts the effect of an applied write.
+    pub(crate) fn count_write(&self, write: Write, outcome: &WriteOutcome) {
+        if let Some(metrics) = self.metrics.get() {
+            metrics.written(&write, outcome);
+        }
+        if let Some(on_stored) = write.on_stored.filter(|_| outcome.is_stored()) {
+            on_stored();
+        }
+    }
+
     pub fn leader_changes(&self) -> u64 {
         self.leader_changes.load(Ordering::Relaxed)
     }

@@ -17,12 +17,12 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout};
 
 use crate::api::Login;
-use crate::api::{ClientResponse, Listener, Principal, RequestKind};
+use crate::api::{ClientResponse, Listener, Outcome, Principal, RequestKind};
 use crate::broker::context::node::Node;
 use crate::cluster::Freshness;
 use crate::cluster::endpoint::needs;
 use crate::cluster::endpoint::{Audience, Endpoint, Endpoints, Placement};
-use crate::cluster::request::{PeerReply, ReplyTo, Request};
+use crate::cluster::request::Request;
 use crate::cluster::router::Router;
 use crate::config::{BrokerRole, Config, MembershipConfig};
 use crate::node::listeners::client_ports;
@@ -33,7 +33,7 @@ use crate::protocol::header::SentExt;
 use crate::protocol::message::records;
 use crate::server::gateway::Gateway;
 use crate::server::listener::serve;
-use crate::server::remoting::{Encoder, Origin, kind_of};
+use crate::server::remoting::{Origin, kind_of};
 
 /// Timeout for events that must happen.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -44,10 +44,9 @@ const DIR: &str = "/data";
 fn parse(lines: &str) -> Config {
     let text = format!(
         "brokerIP1=127.0.0.1\nbindAddress=127.0.0.1\nmetricsExporterType=DISABLE\n\
-         storePathRootDir={DIR}\n{lines}"
+         storePathRootDir={DIR}\ndiskReserveBytes=0\n{lines}"
     );
     let mut config = Config::parse(&text, "test.conf").unwrap();
-    config.disk_reserve = 0;
     config.segment_bytes = 1 << 20;
     config
 }
@@ -77,6 +76,7 @@ fn options() -> StartOptions {
 struct Server {
     node: Arc<Node>,
     router: Arc<Router<Node>>,
+    files: FaultyFiles,
     net: MemoryNet,
     _running: RunningNode,
 }
@@ -87,22 +87,34 @@ impl Server {
     }
 
     async fn with(lines: &str) -> Server {
-        let net = MemoryNet::default();
-        let env = Env::in_memory(FaultyFiles::new(1), &net);
-        let running = node::start(config(lines), env, options()).await.unwrap();
-        let router = running.router().clone();
-        let server = Server {
-            node: router.node.clone(),
-            router,
-            net,
-            _running: running,
-        };
+        let (net, files) = (MemoryNet::default(), FaultyFiles::new(1));
+        let env = Env::in_memory(files.clone(), &net);
+        let server = Server::launch(config(lines), env, files, &net).await;
         until("the node is leader", || {
             let cluster = &server.node.cluster;
             cluster.accepts(WriteKind::State) && cluster.freshness() == Freshness::Current
         })
         .await;
         server
+    }
+
+    async fn launch(config: Config, env: Env, files: FaultyFiles, net: &MemoryNet) -> Server {
+        let running = node::start(config, env, options()).await.unwrap();
+        let router = running.router().clone();
+        Server {
+            node: router.node.clone(),
+            router,
+            files,
+            net: net.clone(),
+            _running: running,
+        }
+    }
+
+    /// Passes a request to the router, and waits for its outcome.
+    async fn call(&self, request: Request) -> Outcome {
+        let (sender, outcome) = oneshot::channel();
+        self.router.handle(request, Box::new(sender));
+        outcome.await.unwrap()
     }
 
     /// Decodes a frame as if an admin had sent it to the broker port.
@@ -128,26 +140,6 @@ impl Server {
         let mut ports = client_ports(&self.node.config).into_iter();
         let (_, port, _) = ports.find(|(.., kind)| *kind == listener).unwrap();
         Client::new(self.net.dial(from, &format!("127.0.0.1:{port}")).unwrap())
-    }
-
-    /// Passes a request to the router as if it had waited for a leader, and returns the response.
-    async fn delayed(&self, frame: BytesMut) -> Frame {
-        let frame = Frame::decode_whole(frame.freeze()).unwrap();
-        let encoder = Encoder::of(&frame.header);
-        let request = Request {
-            was_delayed: true,
-            ..self.request(frame)
-        };
-        let (back, replied) = oneshot::channel();
-        self.router.handle(request, ReplyTo::Peer(back));
-        match replied.await.unwrap() {
-            PeerReply::Served(outcome) => {
-                let mut reply = BytesMut::new();
-                encoder.encode(outcome).encode(&mut reply);
-                Frame::decode_whole(reply.freeze()).unwrap()
-            }
-            other => panic!("expected a response from the leader: {other:?}"),
-        }
     }
 }
 
@@ -627,13 +619,7 @@ async fn a_slow_read_is_rejected_if_the_node_is_no_longer_leader() {
     let server = Server::start().await;
     let cluster = server.node.cluster.clone();
     let routes = Endpoints::new(&[&SLOW_READ], &[]);
-    let router = Router::new(
-        server.node.clone(),
-        cluster,
-        routes,
-        |_, _| {},
-        Duration::ZERO,
-    );
+    let router = Router::start(server.node.clone(), cluster, routes, |_, _| {});
     let address = "127.0.0.1:2";
     let port = server.net.bind(address.parse().unwrap()).unwrap();
     let (access, limits) = (&server.node.config.access, &server.node.cluster.limits);
@@ -669,8 +655,11 @@ async fn a_blank_setting_restores_the_value_from_the_file() {
 }
 
 mod access;
+mod at_most_once;
+mod group;
 mod limits;
 mod order;
 mod recall;
+mod refusals;
 mod routes;
 mod startup;

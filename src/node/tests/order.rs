@@ -36,7 +36,7 @@ async fn the_second_of_two_pipelined_offset_commits_wins() {
         commit(-2, second, &mut frames);
         if round % 4 == 0 {
             // Both commits must then wait for the next leader.
-            server.node.cluster.proposer.lose_leadership_once();
+            server.router.proposer().lose_leadership_once();
         }
         client.stream.write_all(&frames).await.unwrap();
         for _ in 0..2 {
@@ -125,7 +125,7 @@ async fn unregistering_a_consumer_releases_its_locks() {
     assert_eq!(holder().map(|(client, _)| client).as_deref(), Some("c1"));
     let leave = [("clientID", "c1"), ("consumerGroup", "g")];
     client.call(code::UNREGISTER_CLIENT, &leave, "").await;
-    until("the queue is free", || holder().is_none()).await;
+    assert_eq!(holder(), None);
     server.node.cluster.group.shutdown().await;
 }
 
@@ -170,32 +170,5 @@ async fn a_pipelined_create_and_delete_leave_no_topic() {
         }
         assert!(server.node.store.topic("brief").is_none(), "round {round}");
     }
-    server.node.cluster.group.shutdown().await;
-}
-
-#[tokio::test(start_paused = true, crate = "seeded_tokio")]
-async fn a_delayed_pull_does_not_overwrite_a_newer_offset() {
-    let server = Server::start().await;
-    let mut client = server.client();
-    client.topic("t").await;
-    client.heartbeat("c1", "t", "*").await;
-    client.send("t", "A").await;
-    let mut frame = BytesMut::new();
-    commit(-1, 7, &mut frame);
-    client.stream.write_all(&frame).await.unwrap();
-    assert_eq!(client.frame().await.header.code, 0);
-
-    // This pull counts as received before the commit above, and carries commit offset 0.
-    let mut ext = SentExt::new();
-    for (name, value) in pull("0", "1", "5") {
-        ext.push(name, value);
-    }
-    let mut frame = BytesMut::new();
-    encode_request(code::PULL_MESSAGE, -2, 0, &ext, b"", &mut frame);
-    assert_eq!(pulled(&server.delayed(frame).await), (0, 1, vec![0]));
-    // This write acts as a barrier: an offset commit of the pull would be applied before it.
-    client.topic("t").await;
-    let stored = client.offset(code::QUERY_CONSUMER_OFFSET, &[]).await;
-    assert_eq!(stored, (0, Some(7)));
     server.node.cluster.group.shutdown().await;
 }

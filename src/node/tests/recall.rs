@@ -26,7 +26,7 @@ async fn a_recall_of_a_message_moved_by_retention_is_busy_and_succeeds_on_retry(
         .router
         .endpoints()
         .find(Listener::Broker, kind_of(RECALL));
-    let Handler::ReadThenWrite(prepare, answer) = route.unwrap().handler else {
+    let Handler::ReadThenWrite(_, prepare, answer) = route.unwrap().handler else {
         panic!("a recall reads first");
     };
     // The first recall has read the message. The second recall starts its read on a runtime
@@ -55,12 +55,12 @@ async fn a_recall_of_a_message_moved_by_retention_is_busy_and_succeeds_on_retry(
     .await;
 
     let (sender, receiver) = oneshot::channel();
-    let proposer = &node.cluster.proposer;
-    proposer.submit(recall, None, Instant::now() + TIMEOUT, |write, written| {
-        let _ = sender.send((write, written));
+    let proposer = server.router.proposer();
+    proposer.submit(recall, None, Instant::now() + TIMEOUT, |_, written| {
+        let _ = sender.send(written);
     });
-    let (recall, written) = receiver.await.unwrap();
-    let answered = answer(node, &request, &recall, written.unwrap().outcome);
+    let written = receiver.await.unwrap();
+    let answered = answer(node, &request, written.unwrap().outcome);
     let read = std::thread::spawn(move || busy.block_on(tokio::task::yield_now()));
     read.join().unwrap();
     let refusals = [answered.err(), reading.await.err()];

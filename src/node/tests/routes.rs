@@ -1,7 +1,6 @@
 //! Properties that must hold for every entry of the endpoint table, including future entries.
 
 use super::*;
-use crate::cluster::endpoint::{Endpoint, Handler, Placement};
 use crate::protocol::message::{Record, parse_offset_message_id};
 
 /// Returns the fields and body of a valid request with `code`. The tests fail for an endpoint that
@@ -309,8 +308,8 @@ async fn every_write_is_retried_when_leadership_changes_between_admission_and_ap
             id = format!("{:032X}", client.pull_one().await);
             fields.push(("msgId", &id));
         }
-        let proposer = &server.node.cluster.proposer;
-        let is_write = !matches!(route.handler, Handler::Read(_));
+        let proposer = server.router.proposer();
+        let is_write = route.is_write();
         if is_write {
             proposer.lose_leadership_once();
             writes += 1;
@@ -380,7 +379,7 @@ async fn every_malformed_request_gets_a_response_and_every_error_a_remark() {
 }
 
 #[test]
-fn every_endpoint_is_documented_and_its_placement_matches_its_handler() {
+fn every_endpoint_is_documented() {
     let text = include_str!("../../../docs/protocol.md");
     let rows = text.lines().filter_map(|line| {
         let mut cells = line.strip_prefix("| ")?.split(" | ");
@@ -388,17 +387,11 @@ fn every_endpoint_is_documented_and_its_placement_matches_its_handler() {
     });
     let listed = |cell: &str, wanted: &str| cell.split(", ").any(|listed| listed == wanted);
     let rows: Vec<_> = rows.collect();
-    for (code, name, route) in all() {
+    for (code, name, _) in all() {
         let code = code.to_string();
         let documented = rows
             .iter()
             .any(|(codes, names)| listed(codes, &code) && listed(names, name));
         assert!(documented, "docs/protocol.md has no row for {code} {name}");
-        let is_write = matches!(route.placement, Placement::Write(_));
-        let writes = !matches!(route.handler, Handler::Read(_));
-        assert_eq!(
-            is_write, writes,
-            "{code} {name}: placement and handler differ"
-        );
     }
 }

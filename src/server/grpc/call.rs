@@ -21,7 +21,7 @@ use crate::api::{
     Responder, Sdk, ServerCommand,
 };
 use crate::broker::context::node::Node;
-use crate::cluster::request::{ReplyTo, Request};
+use crate::cluster::request::Request;
 use crate::limits::Turn;
 use crate::protocol::grpc::{Code, Status};
 use crate::protocol::header::language_number;
@@ -164,7 +164,7 @@ impl Call {
                 REQUEST_BYTES + request.wire_bytes,
             ),
         };
-        (self.connection.service.router).handle(request, ReplyTo::Client(Box::new(responder)));
+        (self.connection.service.router).handle(request, Box::new(responder));
         let dropped = |_| {
             Err(Refusal::Unknown(
                 "the request ended without a result".into(),

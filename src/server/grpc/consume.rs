@@ -216,7 +216,7 @@ fn nothing() -> Status {
 fn is_election(call: &Call, refusal: &Refusal) -> bool {
     refusal.is_retryable()
         && !matches!(refusal, Refusal::Busy(_))
-        && !call.node().cluster.has_no_leader()
+        && !call.node().cluster.leadership().is_lost()
 }
 
 /// A popped message.

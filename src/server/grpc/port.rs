@@ -94,14 +94,17 @@ async fn track_usefulness(node: &Node, is_open: &watch::Sender<bool>) -> Infalli
     let (cluster, mut view) = (&node.cluster, node.cluster.group.view());
     let (mut had_leader, mut was_connected) = (Instant::now(), Instant::now());
     loop {
-        let has_leader = cluster.reachable_leader().is_some();
+        let has_leader = cluster.leadership().leader().is_some();
         if has_leader {
             had_leader = Instant::now();
         }
         let misses_leader =
-            cluster.has_no_leader() || had_leader.elapsed() > 3 * node.config.election_max;
+            cluster.leadership().is_lost() || had_leader.elapsed() > 3 * node.config.election_max;
         // No other node can do better if the majority is stopped, and a load balancer has probes.
-        if !misses_leader || cluster.is_without_majority() || node.config.group_address.is_some() {
+        if !misses_leader
+            || cluster.leadership().is_certainly_lost()
+            || node.config.group_address.is_some()
+        {
             was_connected = Instant::now();
         }
         let is_replaying = !view.borrow_and_update().replayed

@@ -139,6 +139,7 @@ pub fn decode(frame: Frame) -> Result<ClientRequest, Refusal> {
         | RequestKind::DeadLetter
         | RequestKind::DeliveryRate
         | RequestKind::NodeReport
+        | RequestKind::Propose
         | RequestKind::Members => ClientRequest::Admin(Box::new(frame)),
     })
 }

@@ -14,7 +14,7 @@ use crate::api::{
 };
 use crate::cluster::endpoint::authorizer::Authorizer;
 use crate::cluster::endpoint::{Audience, Endpoints};
-use crate::cluster::request::{ReplyTo, Request};
+use crate::cluster::request::Request;
 use crate::cluster::router::Router;
 use crate::cluster::stats::Stats;
 use crate::cluster::stats::metrics::Call;
@@ -159,7 +159,7 @@ pub fn dispatch<N: Send + Sync>(
         respond,
     });
     match request {
-        Ok(request) => router.handle(request, ReplyTo::Client(responder)),
+        Ok(request) => router.handle(request, responder),
         Err(refusal) => responder.respond(Err(refusal)),
     }
     true

@@ -100,6 +100,7 @@ impl Encoder {
             ClientResponse::Admin(reply) => *reply,
             ClientResponse::DeliveryRate(_)
             | ClientResponse::NodeReport(_)
+            | ClientResponse::Applied(_)
             | ClientResponse::Layout(_)
             | ClientResponse::Members(_) => self.refusal(Cause::Failed.refusal(
                 "internal error: the leader's response does not match the type of the request",

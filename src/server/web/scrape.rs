@@ -236,7 +236,7 @@ fn raft(out: &mut Series, node: &Node, report: &NodeReport) {
     out.put("quorumlog_build_info", &[("version", &report.version)], 1.0);
     let leads = report.role == "leader";
     let has_leader =
-        report.lease_left_ms > Some(0) || (!leads && node.cluster.reachable_leader().is_some());
+        report.lease_left_ms > Some(0) || (!leads && node.cluster.leadership().leader().is_some());
     for (name, value) in [
         (
             "quorumlog_start_time_seconds",

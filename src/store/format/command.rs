@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::pop::{Pop, PopSelection, Receipt};
+use super::write_id::ForwardedId;
 use crate::access::Change;
 pub use crate::protocol::pop::RequestMode;
 use crate::store::index::queue_item::QueueKey;
@@ -196,7 +197,7 @@ pub enum Command {
         /// Group wall time minus log time, in ms.
         wall_offset_ms: i64,
     },
-    /// Opens a send session for a node, provided that `replaces` is the node's current session.
+    /// Opens a session for a node, provided that `replaces` is the node's current session.
     OpenSession {
         /// Raft node id.
         node: u64,
@@ -369,6 +370,9 @@ pub enum Command {
         /// If set, the next delivery does not count as a retry.
         suspend: bool,
     },
+    /// Like [`Command::Pop`], for a pop that another node has forwarded. It has no effect if that
+    /// node no longer awaits this copy.
+    ForwardedPop(ForwardedId, Pop, Vec<PopSelection>),
 }
 
 /// The result of applying a [`Command`].
@@ -389,6 +393,10 @@ pub enum CommandOutcome {
     Popped(Vec<Option<i32>>),
     /// The command violates a precondition and has changed nothing. Holds the reason.
     Rejected(String),
+    /// A numbered [`Command::ResetOffsets`] was applied with these `offsets` and `by_pull`.
+    Reset(Vec<(i32, i64)>, bool),
+    /// A numbered [`Command::ChangeInvisibleTime`] was applied with this `until_ms`.
+    InvisibleUntil(i64),
 }
 
 /// Time in milliseconds after which a queue lock expires without renewal. Clients renew a lock

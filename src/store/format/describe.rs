@@ -31,25 +31,27 @@ pub enum Described<'a> {
 /// Returns a description of the first damage, with its byte offset in the payload.
 pub fn describe(payload: &[u8]) -> Result<Vec<Described<'_>>, String> {
     let text = |error: EntryOpError| error.to_string();
-    EntryOps::new(payload)
-        .map_err(text)?
-        .map(|unit| match unit.map_err(text)? {
+    let mut described = Vec::new();
+    for unit in EntryOps::new(payload).map_err(text)? {
+        let unit = unit.map_err(text)?;
+        described.extend(unit.first.into_iter().map(Described::Command));
+        described.push(match unit.op {
             EntryOp::Send { records, .. } => records
                 .map(|placed| checked(payload, placed.map_err(text)?))
                 .collect::<Result<Vec<_>, _>>()
-                .map(Described::Send),
+                .map(Described::Send)?,
             EntryOp::Delivery {
                 pending, record, ..
-            } => Ok(Described::Delivery {
+            } => Described::Delivery {
                 pending,
                 record: checked(payload, record)?,
-            }),
-            EntryOp::Requeue { record, .. } => checked(payload, record).map(Described::Requeue),
-            EntryOp::Command { at, bytes } => super::codec::decode(bytes)
-                .map(Described::Command)
-                .map_err(|error| format!("payload byte {at}: {error}")),
-        })
-        .collect()
+            },
+            EntryOp::Requeue { record, .. } => Described::Requeue(checked(payload, record)?),
+            EntryOp::Command(command) => Described::Command(command),
+            EntryOp::Empty => Described::Command(Command::Noop),
+        });
+    }
+    Ok(described)
 }
 
 /// Returns the record if both its CRC32C and the CRC32 of its body match.
@@ -95,7 +97,6 @@ mod tests {
         builder.push_send(
             &[record.clone(), record.clone()],
             crate::store::Deduplication::Off,
-            None,
         );
         builder.push_delivery(
             PendingMessage::Delayed {

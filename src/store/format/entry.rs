@@ -1,21 +1,23 @@
 //! Encoding of entry payloads, and of the outcomes of applying them.
 //!
 //! A payload is a header followed by operations, each of which is the write of one request. An
-//! operation consists of a kind, a length and its content. Every message record is preceded by its
+//! operation consists of a kind, a length and its content, which can start with the id of the write
+//! and with commands that create its topics and groups. Every message record is preceded by its
 //! CRC32C, so that a record can be verified when it is read alone. Apply returns one outcome per
 //! operation, in the same order. All numbers are little endian.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use serde::{Deserialize, Serialize};
 
 use super::codec;
 use super::command::{Command, CommandOutcome};
 use super::pending::PendingMessage;
 use super::pop::Requeue;
-use super::send_id::SendId;
+use super::write_id::Numbered;
 use crate::protocol::message::NewRecord;
 
 /// Version of the payload layout.
-pub(crate) const PAYLOAD_VERSION: u8 = 5;
+pub(crate) const PAYLOAD_VERSION: u8 = 6;
 /// Length in bytes of an entry payload's header: version (u8), number of operations (u32) and
 /// timestamp (i64).
 pub(crate) const PAYLOAD_HEADER_BYTES: usize = 13;
@@ -29,12 +31,16 @@ pub(crate) const KIND_COMMAND: u8 = 3;
 pub(crate) const KIND_TIMER_DELIVERY: u8 = 4;
 pub(crate) const KIND_HALF_DELIVERY: u8 = 5;
 pub(crate) const KIND_REQUEUE: u8 = 7;
+pub(crate) const KIND_EMPTY: u8 = 8;
+/// Flag in the kind of an operation: the content starts with a [`Numbered`], in 32 bytes.
+pub(crate) const NUMBERED: u8 = 0x80;
+/// Flag in the kind of a numbered operation: the write is ordered.
+pub(crate) const ORDERED: u8 = 0x40;
+/// Flag in the kind of an operation: a length (u32) and a list of commands follow.
+pub(crate) const WITH_COMMANDS: u8 = 0x20;
 pub(crate) const SEND_DEDUPLICATE: u8 = 1;
-/// Send flag: a [`SendId`] follows the flags.
-pub(crate) const SEND_NUMBERED: u8 = 2;
-/// Send flag: an idempotency key follows the flags and the [`SendId`].
+/// Send flag: an idempotency key follows the flags.
 pub(crate) const SEND_KEYED: u8 = 4;
-const SEND_ID_BYTES: usize = 32;
 
 /// Minimum size in bytes of a buffer allocation. Consecutive small entries share one allocation.
 const ALLOCATION_BYTES: usize = 64 * 1024;
@@ -60,10 +66,13 @@ pub struct EntryBuilder {
     time_ms: i64,
     /// Length of the previous entry's payload, in bytes.
     last_bytes: usize,
+    /// The flags and the start of the content of the next operation.
+    flags: u8,
+    prefix: Vec<u8>,
 }
 
 /// The result of applying one operation of an entry.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WriteOutcome {
     /// The messages are stored. The records of a batch have consecutive offsets, and
     /// [`RECORD_PREFIX_BYTES`] bytes lie between them in the log.
@@ -77,6 +86,19 @@ pub enum WriteOutcome {
         /// If set, nothing was added, and the other fields describe an earlier copy of the send.
         duplicate: bool,
     },
+    /// The message of a numbered send is stored in a topic of pending messages.
+    Held {
+        /// Id of the queue that will receive the message.
+        queue: i32,
+        /// Queue offset in the topic of pending messages.
+        queue_offset: i64,
+        /// Log position of the record.
+        position: u64,
+        /// For a timer message, its due time in Unix milliseconds.
+        due_ms: Option<i64>,
+        /// As in [`WriteOutcome::Stored`].
+        duplicate: bool,
+    },
     /// The topic did not exist when the entry was applied. The messages never become visible.
     NoSuchTopic,
     /// The queue did not exist when the entry was applied. The messages never become visible.
@@ -84,14 +106,31 @@ pub enum WriteOutcome {
     /// A delivery had no effect: its message is no longer pending, or is not next in its delay
     /// level. For a requeue operation, the message is no longer in the expected state.
     NotNext,
-    /// A send with a [`SendId`] arrived after its deadline. No copy of the send is or will be
-    /// stored.
+    /// The deadline of a numbered write has passed. No copy of it has taken or will take effect.
     TooLate,
-    /// A send with a [`SendId`] had no effect because its node no longer waits for the outcome. An
-    /// earlier copy may have been stored.
+    /// A later write of the session was applied first. No copy has taken or will take effect.
+    Overtaken,
+    /// This copy had no effect, because its session or its number is closed. An earlier copy may
+    /// have taken effect.
     Settled,
+    /// This copy had no effect, because its predecessor is missing. A later copy can take effect.
+    Skipped,
+    /// The operation was empty. No copy of its write has taken or will take effect.
+    Empty,
+    /// This copy had no effect, because an earlier copy had the given outcome.
+    Repeated(Box<WriteOutcome>),
     /// The outcome of a command.
     Command(CommandOutcome),
+}
+
+impl WriteOutcome {
+    /// Returns whether the operation's message is stored.
+    pub fn is_stored(&self) -> bool {
+        matches!(
+            self,
+            WriteOutcome::Stored { .. } | WriteOutcome::Held { .. }
+        )
+    }
 }
 
 /// Length in bytes of the CRC32C that precedes each record in a payload.
@@ -105,6 +144,8 @@ impl EntryBuilder {
             units: 0,
             time_ms: 0,
             last_bytes: 0,
+            flags: 0,
+            prefix: Vec::new(),
         }
     }
 
@@ -121,42 +162,62 @@ impl EntryBuilder {
         self.time_ms = time_ms;
     }
 
+    /// Gives the next operation an id, and commands that apply executes before it.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the id's lowest open number is out of range.
+    pub fn prefix(&mut self, copy: Option<&Numbered>, first: &[Command]) -> &mut EntryBuilder {
+        if let Some(Numbered { id, after }) = copy {
+            let distance = |earlier: u64| u16::try_from(id.number.checked_sub(earlier)?).ok();
+            self.flags |= NUMBERED | after.map_or(0, |_| ORDERED);
+            self.prefix.put_u64_le(id.session);
+            self.prefix.put_u64_le(id.number);
+            self.prefix
+                .put_u16_le(distance(id.lowest).expect("a number within the window"));
+            // A predecessor beyond the window is closed, so it counts as none.
+            self.prefix
+                .put_u16_le(after.and_then(distance).unwrap_or(0));
+            self.prefix.put_u32_le(id.deadline.generation);
+            self.prefix.put_i64_le(id.deadline.ms);
+        }
+        if !first.is_empty() {
+            let commands = codec::encode(&first);
+            self.flags |= WITH_COMMANDS;
+            self.prefix.put_u32_le(commands.len() as u32);
+            self.prefix.put_slice(&commands);
+        }
+        self
+    }
+
+    /// Adds an operation without an effect. With an id, it reveals the outcome of an earlier copy
+    /// of that write, or else keeps all other copies from taking effect.
+    pub fn push_empty(&mut self) {
+        let start = self.begin(KIND_EMPTY, 0);
+        self.end(start);
+    }
+
     /// Adds the messages of one send request, which get consecutive offsets in one queue.
     ///
     /// Apply stores nothing if `deduplicate` finds the same send in the deduplication window.
-    /// With `id`, apply stores at most one copy per [`SendId`].
     ///
     /// # Panics
     ///
     /// Panics if `records` is empty or spans several queues, because apply could not decode the
     /// operation. Also panics if [`NewRecord::encode`] does.
-    pub fn push_send(
-        &mut self,
-        records: &[NewRecord<'_>],
-        deduplicate: Deduplication,
-        id: Option<&SendId>,
-    ) {
+    pub fn push_send(&mut self, records: &[NewRecord<'_>], deduplicate: Deduplication) {
         let first = records.first().expect("a send has at least one record");
         let content = records
             .iter()
             .map(|record| RECORD_PREFIX_BYTES + record.encoded_len())
             .sum::<usize>();
-        let start = self.begin(KIND_SEND, 1 + SEND_ID_BYTES + 16 + 4 + content);
+        let start = self.begin(KIND_SEND, 1 + 16 + 4 + content);
         let flags = match deduplicate {
             Deduplication::Off => 0,
             Deduplication::ByContent => SEND_DEDUPLICATE,
             Deduplication::ByKey(_) => SEND_KEYED,
         };
-        match id {
-            Some(id) => {
-                self.buffer.put_u8(flags | SEND_NUMBERED);
-                self.buffer.put_u64_le(id.session);
-                self.buffer.put_u64_le(id.number);
-                self.buffer.put_u64_le(id.lowest);
-                self.buffer.put_i64_le(id.latest_ms);
-            }
-            None => self.buffer.put_u8(flags),
-        }
+        self.buffer.put_u8(flags);
         if let Deduplication::ByKey(key) = deduplicate {
             self.buffer.put_slice(&key);
         }
@@ -250,7 +311,7 @@ impl EntryBuilder {
 
     /// Starts an operation and reserves about `content` bytes. Returns the offset of its content.
     fn begin(&mut self, kind: u8, content: usize) -> usize {
-        let wanted = PAYLOAD_HEADER_BYTES + UNIT_HEADER_BYTES + content;
+        let wanted = PAYLOAD_HEADER_BYTES + UNIT_HEADER_BYTES + self.prefix.len() + content;
         if self.buffer.is_empty() {
             let expected = (self.last_bytes / 4 * 5)
                 .min(ALLOCATION_BYTES_MAX)
@@ -264,9 +325,12 @@ impl EntryBuilder {
         } else {
             self.buffer.reserve(wanted);
         }
-        self.buffer.put_u8(kind);
+        self.buffer.put_u8(kind | std::mem::take(&mut self.flags));
         self.buffer.put_u32_le(0);
-        self.buffer.len()
+        let start = self.buffer.len();
+        self.buffer.put_slice(&self.prefix);
+        self.prefix.clear();
+        start
     }
 
     /// Finishes the operation whose content starts at `start`.
@@ -306,13 +370,9 @@ impl Default for EntryBuilder {
 const OUTCOMES_VERSION: u8 = 1;
 const OUTCOME_STORED: u8 = 1;
 const OUTCOME_DUPLICATE: u8 = 2;
-const OUTCOME_NO_SUCH_TOPIC: u8 = 3;
-const OUTCOME_NO_SUCH_QUEUE: u8 = 4;
-const OUTCOME_NOT_NEXT: u8 = 5;
-const OUTCOME_COMMAND: u8 = 6;
-const OUTCOME_TOO_LATE: u8 = 7;
-const OUTCOME_SETTLED: u8 = 8;
-/// Length in bytes of an encoded [`WriteOutcome::Stored`], the largest fixed-size outcome.
+/// The tag of all other outcomes, which consist of a length (u32) and a bincode value.
+const OUTCOME_OTHER: u8 = 3;
+/// Length in bytes of an encoded [`WriteOutcome::Stored`].
 const OUTCOME_STORED_BYTES: usize = 21;
 
 /// Encodes the outcomes of one entry: a version byte, then a tag and optional content for each.
@@ -344,14 +404,9 @@ impl OutcomeWriter {
                 bytes[17..].copy_from_slice(&queue.to_le_bytes());
                 self.0.put_slice(&bytes);
             }
-            WriteOutcome::NoSuchTopic => self.0.put_u8(OUTCOME_NO_SUCH_TOPIC),
-            WriteOutcome::NoSuchQueue => self.0.put_u8(OUTCOME_NO_SUCH_QUEUE),
-            WriteOutcome::NotNext => self.0.put_u8(OUTCOME_NOT_NEXT),
-            WriteOutcome::TooLate => self.0.put_u8(OUTCOME_TOO_LATE),
-            WriteOutcome::Settled => self.0.put_u8(OUTCOME_SETTLED),
-            WriteOutcome::Command(outcome) => {
-                let bytes = codec::encode(outcome);
-                self.0.put_u8(OUTCOME_COMMAND);
+            other => {
+                let bytes = codec::encode(other);
+                self.0.put_u8(OUTCOME_OTHER);
                 self.0.put_u32_le(bytes.len() as u32);
                 self.0.put_slice(&bytes);
             }
@@ -403,20 +458,13 @@ pub fn decode_outcomes(result: &Bytes) -> Result<Vec<WriteOutcome>, OutcomeError
                 queue: rest.try_get_i32_le().map_err(short)?,
                 duplicate: tag == OUTCOME_DUPLICATE,
             },
-            OUTCOME_NO_SUCH_TOPIC => WriteOutcome::NoSuchTopic,
-            OUTCOME_NO_SUCH_QUEUE => WriteOutcome::NoSuchQueue,
-            OUTCOME_NOT_NEXT => WriteOutcome::NotNext,
-            OUTCOME_TOO_LATE => WriteOutcome::TooLate,
-            OUTCOME_SETTLED => WriteOutcome::Settled,
-            OUTCOME_COMMAND => {
+            OUTCOME_OTHER => {
                 let length = rest.try_get_u32_le().map_err(short)? as usize;
                 let Some((content, behind)) = rest.split_at_checked(length) else {
                     return Err(OutcomeError(format!("truncated at {} bytes", result.len())));
                 };
                 rest = behind;
-                WriteOutcome::Command(
-                    codec::decode(content).map_err(|error| OutcomeError(error.to_string()))?,
-                )
+                codec::decode(content).map_err(|error| OutcomeError(error.to_string()))?
             }
             other => return Err(OutcomeError(format!("unknown tag {other}"))),
         });

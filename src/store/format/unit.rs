@@ -3,16 +3,19 @@
 //! The log has already verified the entry's CRC, so an error here means a bug or a newer format.
 //! The caller must stop, because skipping an operation would make replicas diverge.
 
+use serde::de::DeserializeOwned;
+
 use crate::protocol::message::{Record, RecordError};
 
+use super::command::Command;
 use super::entry::{
-    Deduplication, KIND_COMMAND, KIND_DELIVERY, KIND_HALF_DELIVERY, KIND_REQUEUE, KIND_SEND,
-    KIND_TIMER_DELIVERY, PAYLOAD_HEADER_BYTES, PAYLOAD_VERSION, RECORD_PREFIX_BYTES,
-    SEND_DEDUPLICATE, SEND_KEYED, SEND_NUMBERED, UNIT_HEADER_BYTES,
+    Deduplication, KIND_COMMAND, KIND_DELIVERY, KIND_EMPTY, KIND_HALF_DELIVERY, KIND_REQUEUE,
+    KIND_SEND, KIND_TIMER_DELIVERY, NUMBERED, ORDERED, PAYLOAD_HEADER_BYTES, PAYLOAD_VERSION,
+    RECORD_PREFIX_BYTES, SEND_DEDUPLICATE, SEND_KEYED, UNIT_HEADER_BYTES, WITH_COMMANDS,
 };
 use super::pending::PendingMessage;
 use super::pop::Requeue;
-use super::send_id::SendId;
+use super::write_id::{Deadline, Numbered, WriteId};
 
 /// A payload decoding error, with its byte offset in the payload.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -44,11 +47,18 @@ pub(crate) enum EntryOpErrorKind {
     MixedQueues,
 }
 
+/// An operation with its id and its preceding commands.
+pub(crate) struct Unit<'a> {
+    pub copy: Option<Numbered>,
+    /// Commands that create the topics and groups of the operation.
+    pub first: Vec<Command>,
+    pub op: EntryOp<'a>,
+}
+
 /// One operation, borrowed from the payload.
 #[derive(Clone)]
 pub(crate) enum EntryOp<'a> {
     Send {
-        id: Option<SendId>,
         deduplicate: Deduplication,
         records: Records<'a>,
     },
@@ -63,8 +73,8 @@ pub(crate) enum EntryOp<'a> {
         from: Requeue,
         record: PlacedRecord<'a>,
     },
-    /// An encoded command, which starts at byte `at` of the payload.
-    Command { at: usize, bytes: &'a [u8] },
+    Command(Command),
+    Empty,
 }
 
 /// A record and its byte offset in the payload.
@@ -110,62 +120,42 @@ impl<'a> EntryOps<'a> {
         (self.left as usize).min(self.cursor.rest() / UNIT_HEADER_BYTES)
     }
 
-    fn read(&mut self) -> Result<EntryOp<'a>, EntryOpError> {
+    fn read(&mut self) -> Result<Unit<'a>, EntryOpError> {
         let start = self.cursor.at;
         let kind = self.cursor.u8()?;
         let length = self.cursor.u32()? as usize;
         let at = self.cursor.at;
-        let content = self.cursor.take(length)?;
+        self.cursor.take(length)?;
         let mut inner = Cursor {
             bytes: &self.cursor.bytes[..at + length],
             at,
         };
-        match kind {
-            KIND_SEND => {
-                let flags = inner.u8()?;
-                if flags & !(SEND_DEDUPLICATE | SEND_NUMBERED | SEND_KEYED) != 0 {
-                    return Err(inner.error_at(at, EntryOpErrorKind::Flags(flags)));
-                }
-                let id = match flags & SEND_NUMBERED {
-                    0 => None,
-                    _ => Some(inner.send_id()?),
-                };
-                let deduplicate = if flags & SEND_KEYED != 0 {
-                    Deduplication::ByKey(inner.take(16)?.try_into().expect("16 bytes were taken"))
-                } else if flags & SEND_DEDUPLICATE != 0 {
-                    Deduplication::ByContent
-                } else {
-                    Deduplication::Off
-                };
-                let left = inner.u32()?;
-                if left == 0 {
-                    return Err(inner.error_at(at, EntryOpErrorKind::NoRecords));
-                }
-                Ok(EntryOp::Send {
-                    id,
-                    deduplicate,
-                    records: Records {
-                        cursor: inner,
-                        left,
-                        done: false,
-                    },
-                })
-            }
+        let copy = (kind & NUMBERED != 0).then(|| inner.numbered(kind & ORDERED != 0));
+        let copy = copy.transpose()?;
+        let mut first = Vec::new();
+        if kind & WITH_COMMANDS != 0 {
+            let length = inner.u32()? as usize;
+            first = inner.value(length)?;
+        }
+        let op = match kind & !(NUMBERED | ORDERED | WITH_COMMANDS) {
+            KIND_SEND => inner.send()?,
             KIND_DELIVERY => {
                 let level = inner.u32()?;
-                inner.delivery(|offset| PendingMessage::Delayed { level, offset })
+                inner.delivery(|offset| PendingMessage::Delayed { level, offset })?
             }
-            KIND_TIMER_DELIVERY => inner.delivery(PendingMessage::Timer),
-            KIND_HALF_DELIVERY => inner.delivery(PendingMessage::Half),
-            KIND_REQUEUE => inner.requeue(),
-            KIND_COMMAND => Ok(EntryOp::Command { at, bytes: content }),
-            other => Err(inner.error_at(start, EntryOpErrorKind::Kind(other))),
-        }
+            KIND_TIMER_DELIVERY => inner.delivery(PendingMessage::Timer)?,
+            KIND_HALF_DELIVERY => inner.delivery(PendingMessage::Half)?,
+            KIND_REQUEUE => inner.requeue()?,
+            KIND_COMMAND => EntryOp::Command(inner.value(inner.rest())?),
+            KIND_EMPTY => inner.expect_end().map(|()| EntryOp::Empty)?,
+            _ => return Err(inner.error_at(start, EntryOpErrorKind::Kind(kind))),
+        };
+        Ok(Unit { copy, first, op })
     }
 }
 
 impl<'a> Iterator for EntryOps<'a> {
-    type Item = Result<EntryOp<'a>, EntryOpError>;
+    type Item = Result<Unit<'a>, EntryOpError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.done {
@@ -256,12 +246,52 @@ impl<'a> Cursor<'a> {
         Ok(u64::from_le_bytes(self.array()?))
     }
 
-    fn send_id(&mut self) -> Result<SendId, EntryOpError> {
-        Ok(SendId {
-            session: self.u64()?,
-            number: self.u64()?,
-            lowest: self.u64()?,
-            latest_ms: self.u64()? as i64,
+    /// Decodes the next `length` bytes as one bincode value.
+    fn value<T: DeserializeOwned>(&mut self, length: usize) -> Result<T, EntryOpError> {
+        let at = self.at;
+        super::codec::decode(self.take(length)?)
+            .map_err(|error| self.error_at(at, EntryOpErrorKind::Command(error)))
+    }
+
+    fn numbered(&mut self, is_ordered: bool) -> Result<Numbered, EntryOpError> {
+        let (session, number) = (self.u64()?, self.u64()?);
+        let earlier = |distance| number.saturating_sub(u16::from_le_bytes(distance).into());
+        let (lowest, after) = (earlier(self.array()?), earlier(self.array()?));
+        let deadline = Deadline {
+            generation: self.u32()?,
+            ms: self.u64()? as i64,
+        };
+        Ok(Numbered {
+            id: WriteId {
+                session,
+                number,
+                lowest,
+                deadline,
+            },
+            after: is_ordered.then_some(if after == number { 0 } else { after }),
+        })
+    }
+
+    fn send(mut self) -> Result<EntryOp<'a>, EntryOpError> {
+        let (at, flags) = (self.at, self.u8()?);
+        let deduplicate = match flags {
+            0 => Deduplication::Off,
+            SEND_DEDUPLICATE => Deduplication::ByContent,
+            SEND_KEYED => Deduplication::ByKey(self.array()?),
+            _ => return Err(self.error_at(at, EntryOpErrorKind::Flags(flags))),
+        };
+        let left = self.u32()?;
+        if left == 0 {
+            return Err(self.error_at(at, EntryOpErrorKind::NoRecords));
+        }
+        let records = Records {
+            cursor: self,
+            left,
+            done: false,
+        };
+        Ok(EntryOp::Send {
+            deduplicate,
+            records,
         })
     }
 
@@ -291,8 +321,7 @@ impl<'a> Cursor<'a> {
 
     fn requeue(&mut self) -> Result<EntryOp<'a>, EntryOpError> {
         let record = self.record()?;
-        let from = super::codec::decode(&self.bytes[self.at..])
-            .map_err(|error| self.error_at(self.at, EntryOpErrorKind::Command(error)))?;
+        let from = self.value(self.rest())?;
         Ok(EntryOp::Requeue { from, record })
     }
 

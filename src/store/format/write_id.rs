@@ -1,18 +1,52 @@
-//! Idempotency key of a send between nodes.
+//! The identity of a write, which all of its copies in the log share.
 
 use serde::{Deserialize, Serialize};
 
-/// Idempotency key of a send. The node that received the send assigns it, and uses the same session
-/// and sequence number when it retries the send with another leader.
+/// Maximum number of writes from the lowest open number of a session to its highest number.
+pub const OPEN_NUMBERS_MAX: u64 = 65_536;
+
+/// Idempotency key of a write. The node that received the request assigns it, and uses it for every
+/// copy that it sends to a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SendId {
+pub struct WriteId {
     /// Id of the receiving node's session.
     pub session: u64,
-    /// Sequence number of the send within the session.
+    /// Number of the write within the session, from 1.
     pub number: u64,
-    /// The lowest sequence number for which the node still awaits an outcome.
+    /// The lowest number for which the node still awaited an outcome. It is at most `number`, and
+    /// less than [`OPEN_NUMBERS_MAX`] below it.
     pub lowest: u64,
-    /// Deadline of the send in log time (milliseconds). An entry that is applied after this
-    /// time does not store the send.
-    pub latest_ms: i64,
+    /// The time after which apply refuses the write.
+    pub deadline: Deadline,
+}
+
+/// A point in log time. Log time can resume from an earlier value, so the point includes the
+/// generation of the clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Deadline {
+    /// The low bits of the clock's generation.
+    pub generation: u32,
+    /// Log time in milliseconds.
+    pub ms: i64,
+}
+
+/// One copy of a write in the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Numbered {
+    /// The write.
+    pub id: WriteId,
+    /// For an ordered write, the number of the ordered write that the leader proposed before this
+    /// copy, or 0. `None` for an unordered write.
+    pub after: Option<u64>,
+}
+
+/// One copy of a read or a pop that a node forwards to the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ForwardedId {
+    /// Random id of the request.
+    pub request: u64,
+    /// The number of earlier copies. The node awaits only the response to its latest copy.
+    pub repeats: u32,
+    /// The time after which the node awaits no response.
+    pub deadline: Deadline,
 }

@@ -16,18 +16,18 @@ use super::pending::transactions::Half;
 use super::queue::Queue;
 use super::validate::TIME_MAX_MS;
 use super::{State, Topic};
-use crate::protocol::message::{Record, tags_code};
+use crate::protocol::message::{Record, property, tags_code};
 use crate::protocol::names::{
     TIMER_TOPIC, TRANSACTION_HALF_TOPIC, is_pending_topic, is_retry_topic,
 };
 use crate::protocol::permission::PERM_READ_WRITE;
-use crate::store::format::codec;
-use crate::store::format::command::{Command, TopicConfig};
+use crate::store::format::command::{Command, CommandOutcome, TopicConfig};
 use crate::store::format::entry::{Deduplication, OutcomeWriter, WriteOutcome};
 use crate::store::format::pending::{PendingMessage, TimerKind};
 use crate::store::format::pop::Requeue;
-use crate::store::format::send_id::SendId;
-use crate::store::format::unit::{EntryOp, EntryOpError, EntryOpErrorKind, EntryOps, PlacedRecord};
+use crate::store::format::unit::{
+    EntryOp, EntryOpError, EntryOpErrorKind, EntryOps, PlacedRecord, Unit,
+};
 use crate::store::index::queue_item::{IndexEntry, TimerItem};
 
 /// A queue to which an entry added messages, and its new end offset.
@@ -64,31 +64,64 @@ impl State {
             self.metadata.clock.log_time_ms.max(time_ms)
         };
         self.window.advance(self.metadata.clock.log_time_ms);
+        (self.metadata.sessions).expire_pops(self.metadata.clock.log_time_ms);
         let mut outcomes = OutcomeWriter::with_units(units.len());
         for unit in units {
-            let outcome = match unit? {
-                EntryOp::Send {
-                    id,
-                    deduplicate,
-                    records,
-                } => self.send_once(id, deduplicate, records, context)?,
-                EntryOp::Delivery {
-                    pending,
-                    bytes,
-                    record,
-                } => self.deliver(pending, bytes, record, context)?,
-                EntryOp::Requeue { from, record } => self.requeue(&from, record, context)?,
-                EntryOp::Command { at, bytes } => {
-                    let command: Command = codec::decode(bytes).map_err(|error| EntryOpError {
-                        at,
-                        what: EntryOpErrorKind::Command(error),
-                    })?;
-                    WriteOutcome::Command(self.command(command))
-                }
-            };
-            outcomes.push(&outcome);
+            outcomes.push(&self.apply_once(unit?, context)?);
         }
         Ok(outcomes.finish())
+    }
+
+    /// Applies an operation, unless it is numbered and its session rejects it.
+    fn apply_once(
+        &mut self,
+        unit: Unit<'_>,
+        context: &mut EntryContext<'_>,
+    ) -> Result<WriteOutcome, EntryOpError> {
+        let Unit { copy, first, op } = unit;
+        if let Some(copy) = &copy
+            && let Some(outcome) = self.metadata.sessions.admit(copy, &self.metadata.clock)
+        {
+            return Ok(outcome);
+        }
+        for command in first {
+            // If the command fails, the operation reports the missing topic.
+            self.command(command);
+        }
+        let outcome = match op {
+            EntryOp::Send {
+                deduplicate,
+                records,
+            } => {
+                let mut records = records.peekable();
+                let first = records
+                    .peek()
+                    .and_then(|first| first.as_ref().ok().copied());
+                let outcome = self.send(deduplicate, records, context)?;
+                let pending =
+                    first.filter(|first| copy.is_some() && is_pending_topic(first.record.topic()));
+                pending
+                    .and_then(|first| held(&first.record, &outcome))
+                    .unwrap_or(outcome)
+            }
+            EntryOp::Delivery {
+                pending,
+                bytes,
+                record,
+            } => self.deliver(pending, bytes, record, context)?,
+            EntryOp::Requeue { from, record } => self.requeue(&from, record, context)?,
+            EntryOp::Command(command) => {
+                let details = copy.and_then(|_| computed_values(&command));
+                let outcome = self.command(command);
+                let details = details.filter(|_| outcome == CommandOutcome::Done);
+                WriteOutcome::Command(details.unwrap_or(outcome))
+            }
+            EntryOp::Empty => WriteOutcome::Empty,
+        };
+        if let Some(copy) = &copy {
+            self.metadata.sessions.record(copy, &outcome);
+        }
+        Ok(outcome)
     }
 
     fn deliver<'a>(
@@ -179,30 +212,6 @@ impl State {
         Ok(outcome)
     }
 
-    /// Stores a send, unless its session already has an outcome for `id` or the deadline has
-    /// passed.
-    fn send_once<'a>(
-        &mut self,
-        id: Option<SendId>,
-        deduplicate: Deduplication,
-        records: impl Iterator<Item = Result<PlacedRecord<'a>, EntryOpError>>,
-        context: &mut EntryContext<'_>,
-    ) -> Result<WriteOutcome, EntryOpError> {
-        let Some(id) = id else {
-            return self.send(deduplicate, records, context);
-        };
-        if let Some(known) = self
-            .metadata
-            .sessions
-            .outcome_of(&id, self.metadata.clock.log_time_ms)
-        {
-            return Ok(known);
-        }
-        let outcome = self.send(deduplicate, records, context)?;
-        self.metadata.sessions.record(&id, &outcome);
-        Ok(outcome)
-    }
-
     /// Assigns consecutive offsets in one queue to the records of a send.
     fn send<'a>(
         &mut self,
@@ -276,6 +285,44 @@ impl State {
             duplicate: false,
         })
     }
+}
+
+/// Returns the outcome of a successful command whose response has values that the leader computed.
+/// The next leader would compute others, so they must be part of the recorded outcome.
+fn computed_values(command: &Command) -> Option<CommandOutcome> {
+    match command {
+        Command::ResetOffsets {
+            offsets, by_pull, ..
+        } => Some(CommandOutcome::Reset(offsets.clone(), *by_pull)),
+        Command::ChangeInvisibleTime { until_ms, .. } => {
+            Some(CommandOutcome::InvisibleUntil(*until_ms))
+        }
+        _ => None,
+    }
+}
+
+/// Like [`computed_values`], for the send of a pending message.
+fn held(record: &Record<'_>, outcome: &WriteOutcome) -> Option<WriteOutcome> {
+    let &WriteOutcome::Stored {
+        queue_offset,
+        position,
+        duplicate,
+        ..
+    } = outcome
+    else {
+        return None;
+    };
+    let properties = record.properties();
+    let is_timer = record.topic() == TIMER_TOPIC;
+    Some(WriteOutcome::Held {
+        queue: properties.number(property::REAL_QID).unwrap_or(0),
+        queue_offset,
+        position,
+        due_ms: properties
+            .number(property::TIMER_OUT_MS)
+            .filter(|_| is_timer),
+        duplicate,
+    })
 }
 
 /// Builds the index entries of a send's records, and adds their keys to `keys`.

@@ -106,7 +106,8 @@ impl State {
                 CommandOutcome::Done
             }
             Command::OpenSession { node, id, replaces } => {
-                self.metadata.sessions.open(node, id, replaces);
+                let now_ms = self.metadata.clock.log_time_ms;
+                self.metadata.sessions.open(node, id, replaces, now_ms);
                 CommandOutcome::Done
             }
             Command::BeginEpoch { wall_ms, record } => {
@@ -122,6 +123,12 @@ impl State {
                 offsets,
             } => self.ensure_offsets(group, topic, offsets),
             Command::Pop(pop, takes) => self.pop(&pop, &takes),
+            Command::ForwardedPop(id, pop, takes) => {
+                match self.metadata.sessions.admit_pop(&id, &self.metadata.clock) {
+                    true => self.pop(&pop, &takes),
+                    false => CommandOutcome::Gone,
+                }
+            }
             Command::Acknowledge(receipts) => self.change_each(&receipts, Popped::acknowledge),
             Command::ChangeInvisibleTime {
                 receipt,

@@ -1,20 +1,31 @@
-//! Send sessions, which store a send at most once although nodes retry it across leader changes.
+//! Sessions, which apply each write of a node at most once and in order, although the log can
+//! contain several copies of it. `cluster::stream` describes the sending side.
 //!
-//! 1. Each process opens a session for its node with an `OpenSession` command.
-//! 2. The node gives each client send a [`SendId`]: the session, a sequence number, the lowest
-//!    sequence number still awaiting an outcome, and a deadline in log time.
-//! 3. If the leader is lost before the outcome is known, the node proposes the send again under the
-//!    same sequence number. The log may then contain several copies.
-//! 4. Apply stores the first copy and records its outcome. Later copies get the recorded outcome.
-//! 5. Apply drops the outcomes below the lowest awaited number, which bounds the state.
+//! Each process opens a session for its node, and gives each write a [`WriteId`]. Before apply looks
+//! at a numbered operation, it takes the first row of this table that matches:
 //!
-//! A copy is stored only if its session is open, its number is at least the lowest awaited number,
-//! and no outcome is recorded. An outcome is dropped only when the lowest awaited number passes it
-//! or the session is replaced, and either event rejects all later copies. So no send is stored
-//! twice. Log time never decreases, so after a copy is rejected for its deadline, no later copy can
-//! be stored, and the refusal is definite. Sessions are part of the replicated state and of
-//! checkpoints, so every replica decides alike. The scheme assumes that session ids are never
-//! reused.
+//! | Condition | Outcome |
+//! | --- | --- |
+//! | The session is unknown, or the number is below its lowest open number | `Settled` |
+//! | An outcome is recorded | `Repeated`, with that outcome |
+//! | The leader proposed an open write before this copy, and apply has not seen it | `Skipped` |
+//! | The deadline has passed | `TooLate`, which is recorded |
+//! | The write is ordered, and a later ordered write was applied | `Overtaken` |
+//! | Otherwise | The operation's outcome, which is recorded |
+//!
+//! # Safety
+//!
+//! *At most once.* An outcome is dropped only when the lowest open number passes it or the session
+//! ends, and either event rejects all later copies.
+//!
+//! *In order.* Ordered writes take effect only with rising numbers. Numbers may have gaps, so a
+//! refused write needs no entry. `Skipped` is not needed for safety. It keeps a write that the log
+//! lost from being overtaken by its successors, which the node then sends again behind it.
+//!
+//! *Never late.* Log time does not decrease within a generation, and a deadline holds only in its
+//! generation. The node reports an unknown outcome only after the deadline.
+//!
+//! The scheme assumes that session ids are never reused.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -22,194 +33,299 @@ use quorumlog_raft::NodeId;
 use quorumlog_raft::sabotage::{self, Sabotage};
 use serde::{Deserialize, Serialize};
 
+use crate::store::clock::ClockState;
 use crate::store::format::entry::WriteOutcome;
-use crate::store::format::send_id::SendId;
+use crate::store::format::write_id::{Deadline, ForwardedId, Numbered, WriteId};
 
-/// Maximum distance between a session's lowest awaited sequence number and its next number.
-pub const OPEN_NUMBERS_MAX: u64 = 65_536;
-
-/// The recorded outcome of a send.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum RecordedOutcome {
-    Stored {
-        queue: i32,
-        queue_offset: i64,
-        position: u64,
-    },
-    NoSuchTopic,
-    NoSuchQueue,
-}
+/// Log time in ms without a write after which a session may be dropped. Its node has probably left
+/// the group, and otherwise opens another session.
+const IDLE_MAX_MS: i64 = 24 * 3_600_000;
+/// Maximum number of repeated pops that the state tracks.
+const REPEATED_POPS_MAX: usize = 16_384;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Session {
     id: u64,
     lowest: u64,
-    /// Outcomes by sequence number, starting at `lowest`.
-    outcomes: VecDeque<Option<RecordedOutcome>>,
+    /// The highest number of an ordered write that has a recorded outcome or had one.
+    last: u64,
+    /// Log time in ms of the latest write.
+    used_ms: i64,
+    /// Outcomes by number, starting at `lowest`.
+    outcomes: VecDeque<Option<WriteOutcome>>,
 }
 
-/// The open session of each node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Sessions(BTreeMap<NodeId, Session>);
+pub(crate) struct Sessions {
+    by_node: BTreeMap<NodeId, Session>,
+    /// The latest copy of each pop that was forwarded more than once, by deadline and request id.
+    repeated_pops: BTreeMap<(i64, u64), u32>,
+}
+
+fn has_passed(deadline: Deadline, clock: &ClockState) -> bool {
+    // Fault injections: each revives a write whose outcome was reported as unknown.
+    let is_old = deadline.generation != clock.generation as u32;
+    (is_old && !sabotage::on(Sabotage::GenerationIgnored))
+        || (clock.log_time_ms > deadline.ms && !sabotage::on(Sabotage::LateApplied))
+}
+
+impl Session {
+    /// Returns the outcome of a copy that must not be applied. See the table of this module.
+    fn verdict(&self, copy: &Numbered, clock: &ClockState) -> Option<WriteOutcome> {
+        let Numbered { id, after } = *copy;
+        let Some(at) = id.number.checked_sub(self.lowest) else {
+            return (!sabotage::on(Sabotage::SettledApplied)).then_some(WriteOutcome::Settled);
+        };
+        let recorded = self.outcomes.get(at as usize).cloned().flatten();
+        if let Some(outcome) = recorded.filter(|_| !sabotage::on(Sabotage::NumbersForgotten)) {
+            return Some(WriteOutcome::Repeated(Box::new(outcome)));
+        }
+        let is_missing = |before: u64| before > self.last && before >= self.lowest;
+        if after.is_some_and(is_missing) && !sabotage::on(Sabotage::PredecessorUnchecked) {
+            return Some(WriteOutcome::Skipped);
+        }
+        if has_passed(id.deadline, clock) {
+            return Some(WriteOutcome::TooLate);
+        }
+        let is_overtaken = after.is_some() && id.number <= self.last;
+        (is_overtaken && !sabotage::on(Sabotage::OrderUnchecked)).then_some(WriteOutcome::Overtaken)
+    }
+
+    /// Drops the outcomes that the node no longer awaited when it numbered `id`.
+    fn close_before(&mut self, id: &WriteId) {
+        let closed = id.lowest.saturating_sub(self.lowest);
+        let kept = self.outcomes.len() as u64;
+        self.outcomes.drain(..closed.min(kept) as usize);
+        self.lowest += closed;
+    }
+}
 
 impl Sessions {
     pub(crate) fn open_of(&self, node: NodeId) -> Option<u64> {
-        self.0.get(&node).map(|session| session.id)
+        self.by_node.get(&node).map(|session| session.id)
     }
 
-    /// Opens a session if `replaces` is the node's current session. A delayed or repeated command
-    /// therefore cannot replace a newer session.
-    pub(crate) fn open(&mut self, node: NodeId, id: u64, replaces: Option<u64>) {
-        if self.open_of(node) == replaces {
-            let session = Session {
-                id,
-                ..Session::default()
-            };
-            self.0.insert(node, session);
+    /// Opens a session at log time `now_ms` if `replaces` is the node's current session. A delayed
+    /// or repeated command therefore cannot replace a newer session.
+    pub(crate) fn open(&mut self, node: NodeId, id: u64, replaces: Option<u64>, now_ms: i64) {
+        if self.open_of(node) != replaces || self.find(id).is_some() {
+            return;
         }
+        (self.by_node).retain(|_, session| now_ms - session.used_ms < IDLE_MAX_MS);
+        let session = Session {
+            id,
+            used_ms: now_ms,
+            ..Session::default()
+        };
+        self.by_node.insert(node, session);
     }
 
     fn find(&mut self, id: u64) -> Option<&mut Session> {
-        self.0.values_mut().find(|session| session.id == id)
+        self.by_node.values_mut().find(|session| session.id == id)
     }
 
-    /// Drops the outcomes that `send` marks as no longer awaited. Then returns the outcome of
-    /// `send` if it must not be stored, or `None` if apply should store it.
-    pub(crate) fn outcome_of(&mut self, send: &SendId, now_ms: i64) -> Option<WriteOutcome> {
-        let Some(session) = self.find(send.session) else {
+    /// Returns the outcome of a copy that must not be applied. After `None`, the caller must apply
+    /// the operation and call [`Sessions::record`].
+    pub(crate) fn admit(&mut self, copy: &Numbered, clock: &ClockState) -> Option<WriteOutcome> {
+        let Some(session) = self.find(copy.id.session) else {
             return Some(WriteOutcome::Settled);
         };
-        let closed = send.lowest.saturating_sub(session.lowest);
-        let kept = session.outcomes.len() as u64;
-        session.outcomes.drain(..closed.min(kept) as usize);
-        session.lowest += closed;
-        let Some(at) = send.number.checked_sub(session.lowest) else {
-            return Some(WriteOutcome::Settled);
-        };
-        if let Some(Some(kept)) = session.outcomes.get(at as usize)
-            && !sabotage::on(Sabotage::NumbersForgotten)
-        {
-            return Some((*kept).into());
+        session.close_before(&copy.id);
+        session.used_ms = clock.log_time_ms;
+        let verdict = session.verdict(copy, clock);
+        if let Some(late @ WriteOutcome::TooLate) = &verdict {
+            self.record(copy, late);
         }
-        let is_late = now_ms > send.latest_ms || at >= OPEN_NUMBERS_MAX;
-        is_late.then_some(WriteOutcome::TooLate)
+        verdict
     }
 
-    /// Records the outcome of a send for which [`Sessions::outcome_of`] returned `None`.
-    pub(crate) fn record(&mut self, send: &SendId, outcome: &WriteOutcome) {
-        let session = self
-            .find(send.session)
-            .expect("outcome_of found the session");
-        let at = (send.number - session.lowest) as usize;
+    /// Records the outcome of a copy, unless its operation has ended the session.
+    pub(crate) fn record(&mut self, copy: &Numbered, outcome: &WriteOutcome) {
+        let number = copy.id.number;
+        let session = self.find(copy.id.session);
+        let Some(session) = session.filter(|session| number >= session.lowest) else {
+            return;
+        };
+        // The encoding of an id bounds this distance.
+        let at = (number - session.lowest) as usize;
         if session.outcomes.len() <= at {
             session.outcomes.resize(at + 1, None);
         }
-        session.outcomes[at] = Some(RecordedOutcome::of(outcome));
-    }
-}
-
-impl RecordedOutcome {
-    fn of(outcome: &WriteOutcome) -> RecordedOutcome {
-        match *outcome {
-            WriteOutcome::Stored {
-                queue,
-                queue_offset,
-                position,
-                ..
-            } => RecordedOutcome::Stored {
-                queue,
-                queue_offset,
-                position,
-            },
-            WriteOutcome::NoSuchTopic => RecordedOutcome::NoSuchTopic,
-            WriteOutcome::NoSuchQueue => RecordedOutcome::NoSuchQueue,
-            ref other => unreachable!("unexpected outcome of a send: {other:?}"),
+        session.outcomes[at] = Some(outcome.clone());
+        if copy.after.is_some() {
+            session.last = session.last.max(number);
         }
     }
-}
 
-impl From<RecordedOutcome> for WriteOutcome {
-    fn from(kept: RecordedOutcome) -> WriteOutcome {
-        match kept {
-            RecordedOutcome::Stored {
-                queue,
-                queue_offset,
-                position,
-            } => WriteOutcome::Stored {
-                queue,
-                queue_offset,
-                position,
-                duplicate: true,
-            },
-            RecordedOutcome::NoSuchTopic => WriteOutcome::NoSuchTopic,
-            RecordedOutcome::NoSuchQueue => WriteOutcome::NoSuchQueue,
+    /// Returns whether a copy of a forwarded pop may take messages: its node still awaits a
+    /// response, and no later copy has been applied.
+    pub(crate) fn admit_pop(&mut self, id: &ForwardedId, clock: &ClockState) -> bool {
+        let key = (id.deadline.ms, id.request);
+        let latest = self.repeated_pops.get(&key).copied().unwrap_or(0);
+        let is_awaited = id.repeats >= latest && !has_passed(id.deadline, clock);
+        if is_awaited && id.repeats > 0 {
+            self.repeated_pops.insert(key, id.repeats);
+        }
+        is_awaited || sabotage::on(Sabotage::StalePopApplied)
+    }
+
+    /// Drops the repeated pops whose deadlines are before log time `now_ms`.
+    pub(crate) fn expire_pops(&mut self, now_ms: i64) {
+        while let Some(((deadline_ms, _), _)) = self.repeated_pops.first_key_value()
+            && (*deadline_ms < now_ms || self.repeated_pops.len() > REPEATED_POPS_MAX)
+        {
+            self.repeated_pops.pop_first();
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::WriteOutcome::{Overtaken, Repeated, Settled, Skipped, TooLate};
     use super::*;
 
-    fn send(session: u64, number: u64, lowest: u64) -> SendId {
-        SendId {
-            session,
-            number,
-            lowest,
-            latest_ms: 1_000,
+    const DEADLINE: Deadline = Deadline {
+        generation: 1,
+        ms: 1_000,
+    };
+
+    fn clock(generation: u64, log_time_ms: i64) -> ClockState {
+        ClockState {
+            generation,
+            log_time_ms,
+            ..ClockState::default()
         }
     }
 
-    fn stored(queue_offset: i64, duplicate: bool) -> WriteOutcome {
+    fn stored(number: u64) -> WriteOutcome {
         WriteOutcome::Stored {
-            queue: 3,
-            queue_offset,
-            position: 77,
-            duplicate,
+            queue: 0,
+            queue_offset: number as i64,
+            position: 0,
+            duplicate: false,
         }
+    }
+
+    /// Applies copies of the writes of session 10 at one time. The columns are the number, the
+    /// lowest open number, the predecessor and the expected outcome.
+    #[track_caller]
+    fn check(
+        sessions: &mut Sessions,
+        at: ClockState,
+        table: &[(u64, u64, Option<u64>, WriteOutcome)],
+    ) {
+        for &(number, lowest, after, ref expected) in table {
+            let (session, deadline) = (10, DEADLINE);
+            let id = WriteId {
+                session,
+                number,
+                lowest,
+                deadline,
+            };
+            let copy = Numbered { id, after };
+            let outcome = sessions.admit(&copy, &at).unwrap_or_else(|| {
+                sessions.record(&copy, &stored(number));
+                stored(number)
+            });
+            assert_eq!(outcome, *expected, "wrong outcome of {copy:?}");
+        }
+    }
+
+    fn opened() -> Sessions {
+        let mut sessions = Sessions::default();
+        sessions.open(1, 10, None, 0);
+        sessions
     }
 
     #[test]
-    fn a_send_has_one_outcome() {
-        let mut sessions = Sessions::default();
-        sessions.open(1, 10, None);
-        sessions.open(2, 20, None);
-        let mut write = |send: SendId, offset, now_ms| {
-            let known = sessions.outcome_of(&send, now_ms);
-            known.unwrap_or_else(|| {
-                let outcome = stored(offset, false);
-                sessions.record(&send, &outcome);
-                outcome
-            })
-        };
+    fn a_copy_gets_the_recorded_outcome_until_its_number_is_closed() {
         let table = [
-            // The second copy of number 1 gets the first copy's offset, also after a later number.
-            (send(10, 1, 0), 500, stored(0, false)),
-            (send(10, 3, 1), 500, stored(1, false)),
-            (send(10, 1, 0), 900, stored(0, true)),
-            (send(20, 1, 0), 500, stored(3, false)),
-            // Numbers below the lowest awaited number, and unknown sessions, are settled.
-            (send(10, 70_000, 2), 500, WriteOutcome::TooLate),
-            (send(10, 1, 0), 500, WriteOutcome::Settled),
-            (send(30, 1, 0), 500, WriteOutcome::Settled),
-            // A send after its deadline is not stored, but a recorded outcome is still returned.
-            (send(10, 2, 2), 1_001, WriteOutcome::TooLate),
-            (send(10, 3, 2), 1_001, stored(1, true)),
-            (send(10, 2, 2), 1_000, stored(9, false)),
-            // All earlier numbers have ended.
-            (send(10, 90_000, 90_000), 1_000, stored(10, false)),
+            (1, 1, Some(0), stored(1)),
+            (2, 1, None, stored(2)),
+            (1, 1, Some(0), Repeated(stored(1).into())),
+            (2, 1, None, Repeated(stored(2).into())),
+            (90_000, 90_000, Some(1), stored(90_000)),
+            (2, 1, None, Settled),
         ];
-        for (number, (send, now_ms, outcome)) in table.into_iter().enumerate() {
+        let mut sessions = opened();
+        check(&mut sessions, clock(1, 0), &table);
+        sessions.open(1, 11, Some(10), 0);
+        check(
+            &mut sessions,
+            clock(1, 0),
+            &[(90_001, 90_001, None, Settled)],
+        );
+    }
+
+    #[test]
+    fn ordered_writes_take_effect_with_rising_numbers_and_behind_their_predecessors() {
+        let table = [
+            (3, 1, Some(0), stored(3)),
+            (2, 1, Some(0), Overtaken),
+            // An unordered write neither is overtaken nor overtakes.
+            (1, 1, None, stored(1)),
+            (9, 1, None, stored(9)),
+            // The log has lost number 4.
+            (5, 1, Some(4), Skipped),
+            (6, 1, Some(5), Skipped),
+            (4, 1, Some(0), stored(4)),
+            (5, 1, Some(4), stored(5)),
+            // The node has given up number 7.
+            (8, 8, Some(7), stored(8)),
+        ];
+        check(&mut opened(), clock(1, 0), &table);
+    }
+
+    #[test]
+    fn a_write_is_refused_after_its_deadline_and_in_another_generation() {
+        let mut sessions = opened();
+        check(
+            &mut sessions,
+            clock(1, 1_000),
+            &[(1, 1, Some(0), stored(1))],
+        );
+        let table = [
+            (1, 1, Some(0), Repeated(stored(1).into())),
+            (2, 1, Some(1), TooLate),
+            (3, 1, Some(2), TooLate),
+        ];
+        check(&mut sessions, clock(1, 1_001), &table);
+        let table = [
+            (2, 1, Some(1), Repeated(TooLate.into())),
+            (4, 1, None, TooLate),
+        ];
+        check(&mut sessions, clock(2, 500), &table);
+    }
+
+    #[test]
+    fn only_the_latest_copy_of_a_pop_takes_messages_and_only_in_time() {
+        let mut sessions = Sessions::default();
+        for (request, repeats, now_ms, expected) in [
+            (1, 0, 0, true),
+            (1, 2, 0, true),
+            (1, 2, 0, true),
+            (1, 1, 0, false),
+            (2, 0, 1_000, true),
+            (1, 0, 1_000, false),
+            (3, 0, 1_001, false),
+        ] {
+            let id = ForwardedId {
+                request,
+                repeats,
+                deadline: DEADLINE,
+            };
+            sessions.expire_pops(now_ms);
             assert_eq!(
-                write(send, number as i64, now_ms),
-                outcome,
-                "{number}: {send:?}"
+                sessions.admit_pop(&id, &clock(1, now_ms)),
+                expected,
+                "{id:?}"
             );
         }
+        assert_eq!(sessions, Sessions::default());
     }
 
     #[test]
-    fn a_stale_open_session_command_is_ignored() {
+    fn a_session_ends_when_its_node_opens_the_next_one_or_has_been_idle_for_a_day() {
         let mut sessions = Sessions::default();
         for (id, replaces, open) in [
             (10, None, 10),
@@ -218,8 +334,12 @@ mod tests {
             (12, Some(10), 11),
             (13, Some(11), 13),
         ] {
-            sessions.open(1, id, replaces);
+            sessions.open(1, id, replaces, 0);
             assert_eq!(sessions.open_of(1), Some(open), "{id} for {replaces:?}");
         }
+        sessions.open(2, 20, None, IDLE_MAX_MS - 1);
+        assert_eq!(sessions.open_of(1), Some(13));
+        sessions.open(3, 30, None, IDLE_MAX_MS);
+        assert_eq!([1, 2].map(|node| sessions.open_of(node)), [None, Some(20)]);
     }
 }

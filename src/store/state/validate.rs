@@ -83,7 +83,9 @@ impl State {
             Command::ChangeInvisibleTime { until_ms, .. }
             | Command::Renew { until_ms, .. }
             | Command::Release { until_ms, .. } => check_time(*until_ms),
-            Command::Pop(pop, selections) => check_pop(pop, selections),
+            Command::Pop(pop, selections) | Command::ForwardedPop(_, pop, selections) => {
+                check_pop(pop, selections)
+            }
             Command::BeginQueues { topic, firsts } => {
                 require(!is_pending_topic(topic), Violation::Topic)?;
                 let is_valid = |(_, first): &(i32, i64)| (0..=FIRST_OFFSET_MAX).contains(first);

@@ -18,14 +18,21 @@ fn payload() -> Bytes {
         .push(&mut builder);
     Message::new("orders", 1, "many")
         .batch(3)
-        .numbered(SendId {
-            session: 7,
-            number: 5,
-            lowest: 3,
-            latest_ms: 900,
+        .numbered(Numbered {
+            id: WriteId {
+                session: 7,
+                number: 5,
+                lowest: 3,
+                deadline: Deadline {
+                    generation: 2,
+                    ms: 900,
+                },
+            },
+            after: Some(4),
         })
         .push(&mut builder);
     builder.push_command(&Command::PutTopic(topic("orders", 4)));
+    builder.prefix(None, &[Command::Noop]).push_empty();
     Message::new("orders", 0, "late").push_delivery(&mut builder, 5, 77);
     builder.take()
 }
@@ -34,13 +41,22 @@ fn payload() -> Bytes {
 fn describe(payload: &[u8]) -> Result<Vec<String>, unit::EntryOpError> {
     let mut said = Vec::new();
     for unit in EntryOps::new(payload)? {
-        said.push(match unit? {
+        let unit = unit?;
+        said.push(match unit.op {
             EntryOp::Send {
-                id,
                 deduplicate,
                 records,
             } => {
-                let number = id.map(|id| (id.session, id.number, id.lowest, id.latest_ms));
+                let number = (unit.copy).map(|Numbered { id, after }| {
+                    (
+                        id.session,
+                        id.number,
+                        id.lowest,
+                        after,
+                        id.deadline.generation,
+                        id.deadline.ms,
+                    )
+                });
                 let mut text = format!(
                     "send {number:?} {}",
                     deduplicate == Deduplication::ByContent
@@ -59,7 +75,8 @@ fn describe(payload: &[u8]) -> Result<Vec<String>, unit::EntryOpError> {
                 String::from_utf8_lossy(record.record.body())
             ),
             EntryOp::Requeue { from, .. } => format!("{from:?}"),
-            EntryOp::Command { bytes, .. } => format!("{:?}", codec::decode::<Command>(bytes)),
+            EntryOp::Command(command) => format!("{command:?}"),
+            EntryOp::Empty => format!("empty after {:?}", unit.first),
         });
     }
     Ok(said)
@@ -69,11 +86,10 @@ fn describe(payload: &[u8]) -> Result<Vec<String>, unit::EntryOpError> {
 fn operations_round_trip() {
     let expected = [
         "send None true orders/3 one".to_string(),
-        "send Some((7, 5, 3, 900)) true orders/1 many orders/1 many#1 orders/1 many#2".to_string(),
-        format!(
-            "{:?}",
-            Ok::<_, codec::CodecError>(Command::PutTopic(topic("orders", 4)))
-        ),
+        "send Some((7, 5, 3, Some(4), 2, 900)) true orders/1 many orders/1 many#1 orders/1 many#2"
+            .to_string(),
+        format!("{:?}", Command::PutTopic(topic("orders", 4))),
+        "empty after [Noop]".to_string(),
         "deliver Delayed { level: 5, offset: 77 } late".to_string(),
     ];
     assert_eq!(describe(&payload()).unwrap(), expected);
@@ -84,7 +100,7 @@ fn each_record_is_preceded_by_its_crc() {
     let payload = payload();
     let mut seen = 0;
     for unit in EntryOps::new(&payload).unwrap() {
-        let EntryOp::Send { records, .. } = unit.unwrap() else {
+        let EntryOp::Send { records, .. } = unit.unwrap().op else {
             continue;
         };
         for placed in records {
@@ -155,7 +171,7 @@ fn records_of_two_queues_never_make_one_unit() {
         body: b"",
         properties: b"",
     };
-    EntryBuilder::new().push_send(&[record(3), record(4)], Deduplication::ByContent, None);
+    EntryBuilder::new().push_send(&[record(3), record(4)], Deduplication::ByContent);
 }
 
 #[test]
@@ -172,7 +188,7 @@ fn outcomes_round_trip() {
         stored(true),
         WriteOutcome::NoSuchQueue,
         WriteOutcome::TooLate,
-        WriteOutcome::Settled,
+        WriteOutcome::Repeated(stored(false).into()),
         WriteOutcome::NotNext,
         WriteOutcome::Command(CommandOutcome::Locked(vec![command::QueueId {
             topic: "orders".to_string(),

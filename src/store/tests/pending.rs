@@ -183,7 +183,7 @@ fn timers_of_different_kinds_do_not_hide_each_other() {
             timer.with_records(|records| {
                 let mut record = records[0].clone();
                 record.prepared_transaction_offset = offset;
-                entry.push_send(&[record], crate::store::Deduplication::Off, None);
+                entry.push_send(&[record], crate::store::Deduplication::Off);
             })
         });
     }

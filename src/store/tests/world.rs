@@ -188,7 +188,7 @@ pub struct Message {
     /// Number of records in the send. They differ only in a number appended to the body.
     pub records: usize,
     pub deduplicate: Deduplication,
-    pub id: Option<SendId>,
+    pub id: Option<Numbered>,
 }
 
 impl Message {
@@ -239,7 +239,7 @@ impl Message {
         self
     }
 
-    pub fn numbered(mut self, id: SendId) -> Message {
+    pub fn numbered(mut self, id: Numbered) -> Message {
         self.id = Some(id);
         self
     }
@@ -260,7 +260,7 @@ impl Message {
 
     pub fn push(&self, builder: &mut EntryBuilder) {
         self.with_records(|records| {
-            builder.push_send(records, self.deduplicate, self.id.as_ref());
+            (builder.prefix(self.id.as_ref(), &[])).push_send(records, self.deduplicate);
         });
     }
 

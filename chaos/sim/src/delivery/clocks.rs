@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use super::plan::CLOCKS_SETTLE_MS;
-use crate::host::member::NODES;
 use crate::host::process::WALL_START_MS;
+use crate::member::NODES;
 
 /// Permitted distance in milliseconds between group wall time and the median clock: the threshold
 /// for a step, plus the latencies of a time query and of a write.

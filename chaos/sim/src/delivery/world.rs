@@ -16,10 +16,10 @@ use super::plan::{Ending, Fault, LEVELS_MS, Plan, Retention, Target};
 use crate::check::step::{Verdict, step_processes, violated};
 use crate::counts::Counters;
 use crate::host::broker::NodeHandles;
-use crate::host::member::{self, Member, NODES, address};
 use crate::host::process::DIR;
 use crate::host::simulation::Simulation;
 use crate::host::tcp::Machine;
+use crate::member::{self, Member, NODES, address};
 use crate::trace::Trace;
 
 /// Time limit of the phases before and after the faults, in milliseconds. It exceeds the sum of the

@@ -1,7 +1,6 @@
 //! The simulated machines that all worlds share: scheduler, network and broker process.
 
 pub(crate) mod broker;
-pub(crate) mod member;
 pub(crate) mod process;
 pub mod scheduler;
 pub mod simulation;

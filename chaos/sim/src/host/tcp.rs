@@ -251,7 +251,13 @@ impl Network {
 
     /// Holds back one direction of the connections that `caller` has opened to `callee`. The data
     /// arrives at `until_ms`, even if its sender has closed the socket. New connections work.
-    pub fn delay_calls(&self, caller: Machine, callee: Machine, direction: Direction, until_ms: u64) {
+    pub fn delay_calls(
+        &self,
+        caller: Machine,
+        callee: Machine,
+        direction: Direction,
+        until_ms: u64,
+    ) {
         for endpoint in self.state().senders(caller, callee, direction) {
             endpoint.held_until_ms = until_ms;
         }

@@ -17,8 +17,8 @@ use super::model::Answer;
 use super::objects::{self, Object, TOPIC};
 use super::plan::PAUSE_MAX_MS;
 use crate::clients::connect;
-use crate::host::member::{NODES, address};
 use crate::host::tcp::{Interface, Machine};
+use crate::member::{NODES, address};
 use crate::plan::{between, pick};
 
 const CLIENTS: u64 = 5;

@@ -134,7 +134,9 @@ impl History {
         self.counts.add(match answer {
             Answer::Done | Answer::Denied => "acknowledged",
             Answer::Refused => "refused",
-            Answer::Unknown if response.as_ref().is_some_and(|frame| frame.code == 0) => "unregistered",
+            Answer::Unknown if response.as_ref().is_some_and(|frame| frame.code == 0) => {
+                "unregistered"
+            }
             Answer::Unknown => "unknown",
         });
         let returned = self.now();
@@ -147,7 +149,10 @@ impl History {
 
     /// Returns whether every request without a response is past its deadline.
     pub fn are_deadlines_past(&self) -> bool {
-        let mut unanswered = self.requests.iter().filter(|request| request.response.is_none());
+        let mut unanswered = self
+            .requests
+            .iter()
+            .filter(|request| request.response.is_none());
         unanswered.all(|request| request.returned.ms + DEADLINE_MS < self.now_ms)
     }
 
@@ -179,7 +184,8 @@ impl History {
             return Ok(());
         };
         let lines = violations.iter();
-        let lines = lines.map(|violation| format!("{}: {}", violation.invariant, violation.evidence));
+        let lines =
+            lines.map(|violation| format!("{}: {}", violation.invariant, violation.evidence));
         violated(&first.invariant, lines.collect::<Vec<_>>().join("\n"))
     }
 
@@ -191,18 +197,25 @@ impl History {
     fn check_sends(&self, records: &[Record]) -> Verdict {
         let mut stored: BTreeMap<usize, Vec<i64>> = BTreeMap::new();
         for record in records {
-            stored.entry(number_of(record)).or_default().push(record.offset);
+            stored
+                .entry(number_of(record))
+                .or_default()
+                .push(record.offset);
         }
         for (number, send) in self.sends() {
             let offsets = stored.remove(&number).unwrap_or_default();
-            let reported = send.response.as_ref().and_then(|frame| frame.number("queueOffset"));
+            let reported = send
+                .response
+                .as_ref()
+                .and_then(|frame| frame.number("queueOffset"));
             let holds = match send.answer {
                 Answer::Unknown => offsets.len() <= 1,
                 _ => offsets == reported.as_slice(),
             };
             if !holds {
                 let answer = send.answer;
-                let evidence = format!("send #{number}: {answer:?} {reported:?}, is at {offsets:?}");
+                let evidence =
+                    format!("send #{number}: {answer:?} {reported:?}, is at {offsets:?}");
                 return violated(ONCE, evidence);
             }
         }
@@ -258,7 +271,14 @@ impl History {
     fn is_linearizable(&self, at: usize) -> bool {
         let observation = |&(tick, value)| {
             let (effect, answer, place) = (Effect::Observe(value), Answer::Done, None);
-            (tick..=tick, Operation { effect, answer, place })
+            (
+                tick..=tick,
+                Operation {
+                    effect,
+                    answer,
+                    place,
+                },
+            )
         };
         let mut operations: Vec<_> = self.observed[at].values.iter().map(observation).collect();
         let mut counts = BTreeMap::new();
@@ -272,7 +292,14 @@ impl History {
                     (request.connection, std::mem::replace(count, *count + 1))
                 });
                 let (ticks, answer) = (request.called.tick..=self.decided(request), request.answer);
-                operations.push((ticks, Operation { effect, answer, place }));
+                operations.push((
+                    ticks,
+                    Operation {
+                        effect,
+                        answer,
+                        place,
+                    },
+                ));
             }
         }
         let mut actions = Vec::new();

@@ -104,8 +104,9 @@ impl Object {
                 let body = json!({"password": value.to_string()}).to_string();
                 return (request.with_body(body), Effect::Claim(value));
             }
-            Object::Setting => Frame::request(code::UPDATE_BROKER_CONFIG)
-                .with_body(format!("{SETTING}={value}")),
+            Object::Setting => {
+                Frame::request(code::UPDATE_BROKER_CONFIG).with_body(format!("{SETTING}={value}"))
+            }
         };
         (request, Effect::Set(value))
     }

@@ -13,10 +13,10 @@ use super::plan::{Ending, Fault, FaultKind, Plan};
 use crate::check::step::{Verdict, step_processes, violated};
 use crate::counts::Counters;
 use crate::host::broker::NodeHandles;
-use crate::host::member::{self, Member, NODES, address};
 use crate::host::scheduler::ProcessId;
 use crate::host::simulation::Simulation;
 use crate::host::tcp::{Direction, Machine};
+use crate::member::{self, Member, NODES, address};
 use crate::trace::Trace;
 
 const STEP_MS: u64 = 5;

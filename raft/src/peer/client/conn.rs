@@ -11,7 +11,8 @@ use bytes::Bytes;
 use openraft::errors::{RPCError, Unreachable};
 use parking_lot::Mutex;
 use tokio::io::{ReadHalf, WriteHalf};
-use tokio::sync::{mpsc, oneshot};
+use tokio::runtime::Handle;
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 use crate::checksum::Checksummed;
 use crate::env::{DEAD_AFTER, PeerStream};
@@ -176,12 +177,14 @@ impl Conn {
         accepted(frame)
     }
 
-    /// Queues an application call in the call lane.
+    /// Queues an application call in the call lane. `place` is the call's share of the calls that
+    /// the peer serves concurrently.
     pub(crate) async fn begin_call(
         &self,
         request: Bytes,
         ticket: &Arc<Ticket>,
-    ) -> Result<Answer, RequestError> {
+        place: OwnedSemaphorePermit,
+    ) -> Result<Call, RequestError> {
         let answer = self.register()?;
         let frame = Conn::frame(&answer, Kind::Call, &[], &[request.into()])
             .map_err(|error| RequestError::NotSent(error.to_string()))?;
@@ -193,20 +196,52 @@ impl Conn {
         if self.lanes.calls.send(outgoing).await.is_err() {
             return Err(RequestError::NotSent("the connection ended".into()));
         }
-        Ok(answer)
+        Ok(Call {
+            pending: Some((answer, place)),
+            ticket: ticket.clone(),
+            control: self.lanes.control.clone(),
+        })
     }
 }
 
-/// Waits for the response to a call. If the connection ends, `ticket` determines whether the
-/// request was sent.
-pub(crate) async fn answer_to_call(
-    mut answer: Answer,
-    ticket: &Ticket,
-) -> Result<Frame, RequestError> {
-    match answer.receive().await {
-        Ok(frame) => accepted(frame),
-        Err(reason) if ticket.withdraw() => Err(RequestError::NotSent(reason)),
-        Err(reason) => Err(RequestError::NoAnswer(reason)),
+/// An application call in flight. Dropping it withdraws the request, or cancels it at the peer.
+pub(crate) struct Call {
+    /// `None` once the call has ended.
+    pending: Option<(Answer, OwnedSemaphorePermit)>,
+    ticket: Arc<Ticket>,
+    control: mpsc::Sender<Outgoing>,
+}
+
+impl Call {
+    /// Waits for the response.
+    pub(crate) async fn response(mut self) -> Result<Frame, RequestError> {
+        let (answer, _) = self.pending.as_mut().expect("a call ends only once");
+        let received = answer.receive().await;
+        self.pending = None;
+        match received {
+            Ok(frame) => accepted(frame),
+            Err(reason) if self.ticket.withdraw() => Err(RequestError::NotSent(reason)),
+            Err(reason) => Err(RequestError::NoAnswer(reason)),
+        }
+    }
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        let sent = self.pending.take().filter(|_| !self.ticket.withdraw());
+        // Without a runtime the process is exiting, which closes the connection.
+        let (Some((mut answer, place)), Ok(runtime)) = (sent, Handle::try_current()) else {
+            return;
+        };
+        let control = self.control.clone();
+        runtime.spawn(async move {
+            if let Ok(cancel) = Conn::frame(&answer, Kind::Cancel, &[], &[]) {
+                let _ = control.send(cancel.into()).await;
+            }
+            // The peer counts the call until it has responded, and refuses calls beyond its limit.
+            let _ = answer.receive().await;
+            drop(place);
+        });
     }
 }
 

@@ -10,7 +10,7 @@ use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
-use super::conn::{self, Conn, RequestError};
+use super::conn::{Conn, RequestError};
 use super::lease_grant::{LatestGrant, LeaseGrant};
 use super::matched::Matched;
 use crate::env::Net;
@@ -52,7 +52,7 @@ pub(crate) struct Link {
     matched: watch::Sender<Matched>,
     /// A lock held by the next call to enter the call lane, which preserves the order of calls.
     turn: Mutex<()>,
-    calls: Semaphore,
+    calls: Arc<Semaphore>,
     call_bytes: Semaphore,
     task: AbortHandle,
 }
@@ -89,7 +89,7 @@ impl Link {
             latest_grant: LatestGrant::default(),
             matched: watch::Sender::default(),
             turn: Mutex::default(),
-            calls: Semaphore::new(CALLS_PER_LINK),
+            calls: Arc::new(Semaphore::new(CALLS_PER_LINK)),
             call_bytes: Semaphore::new(CALL_BYTES),
             task: tokio::spawn(dialer.run()).abort_handle(),
         }
@@ -281,7 +281,7 @@ impl Link {
     }
 
     /// Calls the peer's `PeerService` and waits for the response, for at most `deadline` in total.
-    /// Calls are sent in the order in which they were first polled.
+    /// Calls are sent in the order in which they were first polled. Dropping the future cancels the call.
     pub(crate) async fn call(
         &self,
         request: Bytes,
@@ -306,16 +306,16 @@ impl Link {
                 .acquire_many(bytes)
                 .await
                 .map_err(|_| closed())?;
-            let _place = self.calls.acquire().await.map_err(|_| closed())?;
+            let place = (self.calls.clone().acquire_owned().await).map_err(|_| closed())?;
             // A broken connection is usually replaced before `connect_until`. That deadline started
             // with the call, so all queued calls to a dead peer fail together.
             let conn = tokio::time::timeout_at(connect_until, self.connected())
                 .await
                 .map_err(|_| RequestError::NotSent(self.down()))?
                 .ok_or_else(closed)?;
-            let answer = conn.begin_call(request, &ticket).await?;
+            let call = conn.begin_call(request, &ticket, place).await?;
             drop(turn);
-            conn::answer_to_call(answer, &ticket).await
+            call.response().await
         };
         match tokio::time::timeout(deadline, call).await {
             Ok(answer) => Ok(answer?.payload.into()),

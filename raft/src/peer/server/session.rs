@@ -3,6 +3,7 @@
 //! The requests of a replication stream are processed in order. Application calls start in arrival
 //! order. Calls and all other requests run concurrently, up to fixed limits.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -12,8 +13,9 @@ use futures_util::StreamExt;
 use futures_util::stream;
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use tokio::io::{ReadHalf, WriteHalf};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::timeout;
 
 use super::inbound::Inbound;
 use crate::begin::begin;
@@ -74,6 +76,8 @@ pub(crate) async fn run(
         inbound,
         lanes,
         tasks: JoinSet::new(),
+        call_tasks: JoinSet::new(),
+        cancels: BTreeMap::new(),
         requests: Arc::new(Semaphore::new(REQUESTS)),
         calls: Arc::new(Semaphore::new(CALLS_PER_LINK)),
         streams: Arc::new(Semaphore::new(STREAMS)),
@@ -93,12 +97,40 @@ pub(crate) async fn run(
     }
 }
 
+async fn respond_to_call(
+    lanes: Lanes,
+    id: u64,
+    result: Result<Bytes, &'static str>,
+    turn: OwnedSemaphorePermit,
+) {
+    let failed = |why: &str| OutFrame::new(Kind::Failed, id, why.as_bytes(), &[]);
+    let frame = result.map_or_else(failed, |payload| {
+        OutFrame::new(Kind::CallAnswer, id, &[], &[payload.into()])
+            .or_else(|error| failed(&error.to_string()))
+    });
+    let Ok(frame) = frame else { return };
+    let lane = if frame.bytes <= SMALL_ANSWER_BYTES {
+        lanes.control
+    } else {
+        lanes.calls
+    };
+    if let Ok(slot) = lane.reserve().await {
+        // The peer may start its next call as soon as it has this response.
+        drop(turn);
+        slot.send(frame.into());
+    }
+}
+
 struct Session {
     from: NodeId,
     inbound: Arc<dyn Inbound>,
     lanes: Lanes,
     /// Request tasks, which are aborted when the session ends.
     tasks: JoinSet<()>,
+    /// The tasks of application calls. Each returns the id of its call.
+    call_tasks: JoinSet<u64>,
+    /// Dropping a sender cancels the call with that id.
+    cancels: BTreeMap<u64, oneshot::Sender<()>>,
     requests: Arc<Semaphore>,
     calls: Arc<Semaphore>,
     streams: Arc<Semaphore>,
@@ -127,6 +159,9 @@ impl Session {
     ) -> Result<(), SessionError> {
         while let Some(frame) = reader.next().await? {
             while self.tasks.try_join_next().is_some() {}
+            while let Some(ended) = self.call_tasks.try_join_next() {
+                ended.ok().and_then(|id| self.cancels.remove(&id));
+            }
             self.handle(frame)?;
         }
         Ok(())
@@ -207,6 +242,7 @@ impl Session {
                 self.feed(stream, id, request)?;
             }
             Kind::Call => self.call(id, payload.into())?,
+            Kind::Cancel => drop(self.cancels.remove(&id)),
             kind => return Err(SessionError::Unexpected(kind)),
         }
         Ok(())
@@ -246,30 +282,17 @@ impl Session {
         };
         let lanes = self.lanes.clone();
         let call = self.inbound.call(self.from, request);
+        let (cancel, cancelled) = oneshot::channel();
+        self.cancels.insert(id, cancel);
         // Poll the call once before spawning it, so that the service sees calls in arrival order.
-        self.tasks.spawn(begin(async move {
-            let (kind, payload) = match tokio::time::timeout(CALL_TIMEOUT, call).await {
-                Ok(payload) => (Kind::CallAnswer, payload),
-                Err(_) => (
-                    Kind::Failed,
-                    Bytes::from_static(b"the request handler timed out"),
-                ),
+        self.call_tasks.spawn(begin(async move {
+            let result = tokio::select! {
+                biased;
+                payload = timeout(CALL_TIMEOUT, call) => payload.or(Err("the request handler timed out")),
+                _ = cancelled => Err("the call was cancelled"),
             };
-            let frame = OutFrame::new(kind, id, &[], &[payload.into()]).or_else(|error| {
-                OutFrame::new(Kind::Failed, id, error.to_string().as_bytes(), &[])
-            });
-            let Ok(frame) = frame else { return };
-            let lane = if frame.bytes <= SMALL_ANSWER_BYTES {
-                lanes.control
-            } else {
-                lanes.calls
-            };
-            let Ok(slot) = lane.reserve().await else {
-                return;
-            };
-            // The peer may start its next call as soon as it has this response.
-            drop(turn);
-            slot.send(frame.into());
+            respond_to_call(lanes, id, result, turn).await;
+            id
         }));
         Ok(())
     }

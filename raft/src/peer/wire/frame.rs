@@ -66,6 +66,8 @@ pub(crate) enum Kind {
     EntriesAnswer = 35,
     Copies = 36,
     CopiesAnswer = 37,
+    /// Ends the call with the same id. The call still gets a response.
+    Cancel = 38,
     Snapshot = 40,
     SnapshotAnswer = 41,
     /// The request was rejected and had no effect. The payload is the reason.
@@ -75,7 +77,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    const ALL: [Kind; 28] = [
+    const ALL: [Kind; 29] = [
         Kind::Hello,
         Kind::Welcome,
         Kind::Reject,
@@ -100,6 +102,7 @@ impl Kind {
         Kind::EntriesAnswer,
         Kind::Copies,
         Kind::CopiesAnswer,
+        Kind::Cancel,
         Kind::Snapshot,
         Kind::SnapshotAnswer,
         Kind::Refused,

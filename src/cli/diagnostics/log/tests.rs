@@ -47,7 +47,12 @@ async fn written_log(dir: &Path) {
         .unwrap();
     let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
     let command = Command::PutTopic(topic("T"));
-    cluster.proposer.command(deadline, &command).await.unwrap();
+    running
+        .router()
+        .proposer()
+        .command(deadline, &command)
+        .await
+        .unwrap();
     let host = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 1);
     let mut properties = Vec::new();
     push_property(&mut properties, property::KEYS, "k1");
@@ -71,12 +76,14 @@ async fn written_log(dir: &Path) {
         entry.push_send(
             &[record.clone(), record],
             quorumlog::store::Deduplication::Off,
-            None,
         )
     };
     let done = move |(), result| done.send(result).unwrap();
     let write_kind = quorumlog_raft::WriteKind::Messages;
-    cluster.proposer.put(write_kind, deadline, (), encode, done);
+    running
+        .router()
+        .proposer()
+        .put(write_kind, deadline, (), encode, done);
     let stored = outcome.await.unwrap().unwrap();
     assert!(matches!(
         stored,

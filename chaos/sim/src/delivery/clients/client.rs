@@ -12,9 +12,9 @@ use tokio::time::sleep;
 
 use crate::clients::{REQUEST_TIMEOUT, connect};
 use crate::delivery::ledger::{Ledger, Phase};
-use crate::host::member::NODES;
-use crate::plan::between;
 use crate::host::tcp::Interface;
+use crate::member::NODES;
+use crate::plan::between;
 
 /// Pause in milliseconds before a failed request is repeated.
 pub(super) const RETRY_DELAY_MS: u64 = 300;

@@ -19,7 +19,7 @@ use crate::clients::{CONNECT_TIMEOUT, REQUEST_TIMEOUT};
 use crate::delivery::grpc_messages::{GROUP, Held, TOPIC};
 use crate::delivery::message::Expectation;
 use crate::delivery::plan::{Fault, Plan, QUEUES};
-use crate::host::member::NODES;
+use crate::member::NODES;
 
 /// The default of `grpcServerPort`.
 const GRPC_PORT: u16 = 8081;

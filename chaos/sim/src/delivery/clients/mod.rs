@@ -15,8 +15,8 @@ use tokio::task::spawn_local;
 use self::client::Client;
 use super::ledger::Ledger;
 use super::plan::{Group, Plan, Retention};
-use crate::host::member::NODES;
 use crate::host::tcp::Interface;
+use crate::member::NODES;
 
 /// Sets the group up, starts the other clients, and acts as the operator.
 pub(super) async fn run(

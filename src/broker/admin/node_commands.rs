@@ -1,0 +1,79 @@
+//! The commands that a node writes on its own behalf, such as the creation of a consumer group for a
+//! heartbeat. They take the same path to the log as the writes of its clients.
+
+use quorumlog_raft::{NodeId, WriteKind};
+
+use crate::api::{Cause, ClientResponse, ProposeRequest, Refusal, RequestKind};
+use crate::broker::context::node::Node;
+use crate::cluster::endpoint::{Audience, Endpoint, Prepared};
+use crate::cluster::request::Request;
+use crate::protocol::names::is_retry_topic;
+use crate::store::Command;
+use crate::store::format::codec;
+
+pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::write(
+    RequestKind::Propose,
+    WriteKind::State,
+    Audience::Node,
+    |_, request| prepare(request),
+    |node, _, _| Ok(ClientResponse::Applied(node.store.applied_index())),
+)];
+
+fn prepare(request: &Request) -> Result<Prepared, Refusal> {
+    let ProposeRequest(encoded) = request.payload();
+    let command = codec::decode(encoded);
+    let command = command.map_err(|error| Cause::Malformed.refusal(error.to_string()))?;
+    match request.forwarded_by {
+        Some(from) if !is_follower_command(&command, from) => {
+            Err(Cause::Denied.refusal("only the leader may propose this command"))
+        }
+        _ => Ok(command.into()),
+    }
+}
+
+/// Returns whether the node `from` creates `command` while it is not the leader. All other commands
+/// come from handlers and background tasks that run on the leader.
+fn is_follower_command(command: &Command, from: NodeId) -> bool {
+    match command {
+        Command::AnnounceNode(info) => info.node == from,
+        Command::CheckHalves { node, .. } => *node == from,
+        Command::EnsureTopic(topic) => is_retry_topic(&topic.name),
+        Command::EnsureGroup(_)
+        | Command::Unlock { .. }
+        | Command::FollowReset { .. }
+        | Command::SwitchToPull { .. }
+        | Command::Noop => true,
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::TopicConfig;
+
+    #[test]
+    fn a_peer_may_propose_only_the_commands_of_a_follower() {
+        let checks = |node| Command::CheckHalves {
+            node,
+            halves: Vec::new(),
+        };
+        let topic = |name| TopicConfig::plain(name, 1, 6);
+        let trim = Command::Trim {
+            position: 1,
+            mins: Vec::new(),
+        };
+        for (command, is_accepted) in [
+            (Command::Noop, true),
+            (checks(2), true),
+            (checks(3), false),
+            (Command::EnsureTopic(topic("%RETRY%g")), true),
+            (Command::EnsureTopic(topic("t")), false),
+            (Command::PutTopic(topic("%RETRY%g")), false),
+            (Command::DeleteTopic { name: "t".into() }, false),
+            (trim, false),
+        ] {
+            assert_eq!(is_follower_command(&command, 2), is_accepted, "{command:?}");
+        }
+    }
+}

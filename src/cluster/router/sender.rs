@@ -1,0 +1,227 @@
+//! The task that opens the passes of this node's write stream and sends its writes to the leader.
+//! `stream` describes the protocol.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_raft::{CallError, NodeId, View};
+use tokio::task::{coop, yield_now};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::pass::Pass;
+use super::shape::Shape;
+use super::state::{Router, begin};
+use super::writes::Origin;
+use crate::api::Refusal;
+use crate::cluster::forwarding::wire::{self, OpenPass};
+use crate::cluster::request::Request;
+use crate::cluster::stream::{CopyResult, PassId, Stall};
+use crate::cluster::wait_for_change;
+
+/// The interval at which open writes expire, and at which a pass is tried again while writes wait.
+const TICK: Duration = Duration::from_millis(10);
+/// The interval at which a pass is tried again while no write waits.
+const IDLE_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// The time without a response after which the opening of a pass counts as a stall.
+const OPENS_WITHIN: Duration = Duration::from_millis(200);
+
+pub(super) struct Sender<N: 'static> {
+    router: Arc<Router<N>>,
+    /// This node's session in the replicated state, as last reported.
+    replaces: Option<u64>,
+}
+
+impl<N: Send + Sync> Sender<N> {
+    /// Runs passes until the runtime ends.
+    pub async fn run(router: Arc<Router<N>>) {
+        let cluster = router.cluster.clone();
+        let replaces = cluster.store.session_of(cluster.node());
+        let (mut sender, mut view) = (Sender { router, replaces }, cluster.group.view());
+        loop {
+            let (leader, term) = leadership_of(&view.borrow_and_update());
+            // Without a leader, this node's own gate supplies the reason.
+            let target = leader.unwrap_or(cluster.node());
+            let is_replaced = async {
+                let is_other = |view: &View| leadership_of(view) != (leader, term);
+                if view.wait_for(is_other).await.is_err() {
+                    std::future::pending::<()>().await;
+                }
+            };
+            tokio::select! {
+                biased;
+                () = is_replaced => continue,
+                () = sender.pass(target) => {}
+            }
+            if cluster.stream.is_empty() {
+                tokio::select! {
+                    biased;
+                    () = cluster.stream.changed.notified() => {}
+                    () = wait_for_change(&mut view, IDLE_RETRY_INTERVAL) => {}
+                }
+            } else {
+                wait_for_change(&mut view, TICK).await;
+            }
+        }
+    }
+
+    /// Opens a pass at `leader`, and sends writes until a doubt ends the pass.
+    async fn pass(&mut self, leader: NodeId) {
+        let router = self.router.clone();
+        let id = router.cluster.stream.next_pass();
+        let stall_while_opening = async {
+            sleep(OPENS_WITHIN).await;
+            let why = format!("{} does not respond", router.cluster.names.of(leader));
+            loop {
+                router.expire_writes(Stall::new(Refusal::NoQuorum(why.clone())));
+                sleep(TICK).await;
+            }
+        };
+        let opened = tokio::select! {
+            biased;
+            opened = self.open(leader, id) => opened,
+            never = stall_while_opening => never,
+        };
+        match opened {
+            Ok(()) => self.send_all(leader, id).await,
+            Err(stall) => router.expire_writes(stall),
+        }
+    }
+
+    /// Asks `leader` to open a pass, and this node's session if that is necessary.
+    async fn open(&mut self, leader: NodeId, pass: PassId) -> Result<(), Stall> {
+        let (cluster, replaces) = (&self.router.cluster, self.replaces);
+        let (open, asked_ms) = (
+            OpenPass { pass, replaces },
+            cluster.group.env().clock.boot_ms(),
+        );
+        let is_local = leader == cluster.node();
+        let opened = if is_local {
+            self.router.open_pass(leader, open).await?
+        } else {
+            let opened = cluster.forwarding.open_pass(leader, open).await;
+            opened.map_err(|error| unsent(&cluster.names.of(leader), &error))??
+        };
+        self.replaces = opened.session;
+        if replaces == Some(pass.session) && opened.session != replaces {
+            for write in cluster.stream.replace_session() {
+                tokio::spawn(async move {
+                    sleep_until(write.deadline()).await;
+                    let why = "the group no longer has this node's session";
+                    write.respond(Err(Refusal::Unknown(why.into())));
+                });
+            }
+        }
+        // The deadlines of the pass must be in the leader's log time.
+        let has_time =
+            (opened.log_time).is_some_and(|time| is_local || cluster.clock.adopt(time, asked_ms));
+        if opened.session == Some(pass.session) && has_time {
+            Ok(())
+        } else {
+            Err(Stall::new(self.router.no_leader()))
+        }
+    }
+
+    async fn send_all(&self, leader: NodeId, id: PassId) {
+        let (router, cluster) = (&self.router, &self.router.cluster);
+        let (stream, is_local) = (&cluster.stream, leader == cluster.node());
+        let (mut pass, mut copies) = (Pass::new(id), Vec::new());
+        let mut tick = pin!(sleep(Duration::ZERO));
+        stream.begin_pass(is_local);
+        while stream.take(Instant::now(), cluster.clock.now(), &mut copies) {
+            if is_local {
+                for request in copies.drain(..) {
+                    router.start_copy(&mut pass, request, Origin::ThisNode(id));
+                }
+            } else {
+                self.forward(leader, &mut pass, &mut copies);
+            }
+            tokio::select! {
+                biased;
+                () = &mut tick, if stream.has_stuck_writes() => {
+                    stream.expire(Instant::now(), None);
+                    tick.as_mut().reset(Instant::now() + TICK);
+                }
+                () = stream.changed.notified() => {}
+            }
+            if is_local {
+                coop::consume_budget().await;
+            } else {
+                // The other connections that are ready add their writes to the next batch first.
+                yield_now().await;
+            }
+        }
+        stream.expire(Instant::now(), None);
+    }
+
+    /// Starts one call for each batch of `copies`, in order.
+    fn forward(&self, leader: NodeId, pass: &mut Pass, copies: &mut Vec<Arc<Request>>) {
+        let shape_of = |copy: &Arc<Request>| Shape::of(copy, self.router.endpoint_of(copy));
+        while let Some(length) = Shape::first_batch(copies.iter().map(shape_of)) {
+            let (router, id) = (self.router.clone(), pass.id);
+            let batch: Vec<_> = copies.drain(..length).collect();
+            match wire::encode_batch(id, pass.batches, &batch) {
+                Ok(call) => {
+                    pass.batches += 1;
+                    begin(async move {
+                        let results = router
+                            .cluster
+                            .forwarding
+                            .ask_batch(leader, call, &batch)
+                            .await;
+                        let failed = |error| {
+                            vec![failure(&router.cluster.names.of(leader), &error); batch.len()]
+                        };
+                        router.record_all(id, &batch, results.unwrap_or_else(failed));
+                    });
+                }
+                Err(too_large) => {
+                    let results = vec![CopyResult::NotProposed(Err(too_large)); length];
+                    router.record_all(id, &batch, results);
+                }
+            }
+        }
+    }
+}
+
+impl<N: Send + Sync> Router<N> {
+    fn record_all(&self, pass: PassId, batch: &[Arc<Request>], mut results: Vec<CopyResult>) {
+        if sabotage::on(Sabotage::BatchResultsShifted) {
+            // Fault injection: gives each write the result of its neighbour.
+            results.rotate_left(1);
+        }
+        for (request, result) in batch.iter().zip(results) {
+            (self.cluster.stream).record(pass, request.write_id().number, result);
+        }
+    }
+
+    /// Ends the writes that must not wait any longer for the end of `stall`.
+    fn expire_writes(&self, mut stall: Stall) {
+        // A leader's gate decides how long writes wait for its lease.
+        let leads = self.cluster.group.view().borrow().leader == Some(self.cluster.node());
+        stall.is_lasting |= !leads && self.cluster.has_lost_majority();
+        self.cluster.stream.expire(Instant::now(), Some(&stall));
+    }
+}
+
+fn leadership_of(view: &View) -> (Option<NodeId>, u64) {
+    (view.leader, view.term)
+}
+
+fn unsent(leader: &str, error: &CallError) -> Stall {
+    let (CallError::NotSent(why) | CallError::NoAnswer(why)) = error;
+    Stall::new(Refusal::NoQuorum(format!("{leader}: {why}")))
+}
+
+/// Returns the result of the copies of a failed call.
+fn failure(leader: &str, error: &CallError) -> CopyResult {
+    match error {
+        // Fault injection: refuses a write that the leader may have committed.
+        CallError::NoAnswer(_) if sabotage::on(Sabotage::UnansweredRefused) => {
+            CopyResult::NotProposed(Err(Refusal::NotLeader { leader: None }))
+        }
+        CallError::NoAnswer(why) => CopyResult::Lost(format!("{leader} did not answer: {why}")),
+        CallError::NotSent(_) => CopyResult::Returned(Some(unsent(leader, error))),
+    }
+}

@@ -1,0 +1,80 @@
+//! The state that the read path and the write path share.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quorumlog_raft::{NodeId, poll_once};
+
+use super::pass::Pass;
+use crate::api::Refusal;
+use crate::cluster::Cluster;
+use crate::cluster::endpoint::authorizer::Authorizer;
+use crate::cluster::endpoint::{Endpoint, Endpoints};
+use crate::cluster::proposer::{Proposer, Proposing};
+use crate::cluster::request::Request;
+use crate::cluster::stats::Stats;
+
+/// The entry point for all requests to one node.
+pub struct Router<N: 'static> {
+    /// The context that is passed to handlers.
+    pub node: Arc<N>,
+    /// The context of the handlers that propose their own commands.
+    pub(super) proposing: Arc<Proposing<N>>,
+    pub(super) cluster: Cluster,
+    pub(super) endpoints: Endpoints<N>,
+    /// Called with each admitted request of a local client, before the request is routed.
+    pub(super) observe: fn(&N, &Request),
+    /// The longest time that a write waits for a leader or a lease (`writeHoldTimeout`).
+    pub(super) write_hold: Duration,
+    /// The latest pass that each peer has opened at this node.
+    pub(super) passes: Mutex<BTreeMap<NodeId, Arc<Mutex<Pass>>>>,
+}
+
+impl<N: Send + Sync> Router<N> {
+    /// Returns the proposer, which bypasses the write stream.
+    pub fn proposer(&self) -> &Proposer {
+        &self.cluster.proposer
+    }
+
+    /// Returns the context for background tasks that propose.
+    pub(crate) fn proposing(&self) -> Arc<Proposing<N>> {
+        self.proposing.clone()
+    }
+
+    /// Returns the send statistics of this node.
+    pub(crate) fn stats(&self) -> &Arc<Stats> {
+        &self.cluster.stats
+    }
+
+    /// Returns the access control of this node.
+    pub(crate) fn authorizer(&self) -> &Authorizer {
+        &self.cluster.authorizer
+    }
+
+    /// Returns the endpoint table.
+    pub(crate) fn endpoints(&self) -> &Endpoints<N> {
+        &self.endpoints
+    }
+
+    /// Returns the endpoint of a request that has been admitted or validated.
+    pub(super) fn endpoint_of(&self, request: &Request) -> &'static Endpoint<N> {
+        let endpoint = (self.endpoints).find(request.caller.listener, request.body.kind());
+        endpoint.expect("an admitted request has an endpoint")
+    }
+
+    pub(super) fn no_leader(&self) -> Refusal {
+        let title = self.cluster.names.leader_title();
+        Refusal::NoQuorum(format!("no {title} became available in time"))
+    }
+}
+
+/// Runs `work` until it first waits, and spawns the rest. Spawning alone would reorder requests,
+/// because Tokio runs the most recently spawned task first.
+pub(super) fn begin(work: impl Future<Output = ()> + Send + 'static) {
+    let mut work = Box::pin(work);
+    if poll_once(&mut work).is_pending() {
+        tokio::spawn(work);
+    }
+}

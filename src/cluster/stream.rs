@@ -1,0 +1,437 @@
+//! The write stream: the one queue through which every write of this node's clients reaches the log.
+//!
+//! 1. A write joins the end of the queue.
+//! 2. The node opens a *pass* at the leader, which may be the node itself. The leader confirms that
+//!    it can propose, and that the node's session is open.
+//! 3. The node gives each write a [`WriteId`], and sends the writes in the order of their numbers.
+//! 4. After any doubt, the pass ends. The next pass starts again at the oldest open write.
+//!
+//! Apply makes the repetition safe: see `store::state::sessions`. This module decides only what the
+//! client is told. A write is *in doubt* while a copy is in flight, and for good once a copy is
+//! lost. A write in doubt is never refused. It ends with the outcome from apply, or as unknown after
+//! its deadline.
+//!
+//! This module performs no I/O. `router::sender` drives it, and `router::writes` is the leader's side.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use quorumlog_raft::sabotage::{self, Sabotage};
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::request::{RESPONSE_MARGIN, Request};
+use crate::api::{Outcome, Refusal, RequestKind, Responder};
+use crate::limits::Permit;
+use crate::store::{Deadline, OPEN_NUMBERS_MAX, WriteId};
+
+/// The part of the window that sends cannot use, so that offsets, locks and admin requests pass.
+const RESERVED_FRACTION: usize = 16;
+/// The maximum total size in bytes of the window's large commands. The recorded outcome of a command
+/// can be as large as its request.
+const WINDOW_BYTES_MAX: usize = 16 << 20;
+/// The size in bytes up to which only the length of the window bounds a command.
+const SMALL_COMMAND_BYTES: usize = 512;
+/// The maximum number of writes that one call of [`Stream::take`] returns.
+const TAKEN_MAX: usize = 256;
+
+/// Identifies a pass.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PassId {
+    pub session: u64,
+    pub number: u64,
+}
+
+/// The reason why no write can enter the log now.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Stall {
+    /// The refusal for the writes that have waited for too long.
+    pub refusal: Refusal,
+    /// Whether the condition is unlikely to end before a client times out.
+    pub is_lasting: bool,
+}
+
+/// The result of one copy of a write.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum CopyResult {
+    /// Apply has decided. The outcome covers all copies.
+    Applied(Outcome),
+    /// The leader responded without a log entry. The outcome covers only this copy.
+    NotProposed(Outcome),
+    /// The copy had no effect, and must be sent again. Without a reason, it only followed another
+    /// such copy.
+    Returned(Option<Stall>),
+    /// The copy may take effect. Holds the reason why its outcome is unknown.
+    Lost(String),
+}
+
+/// A write that has no response yet.
+pub(super) struct OpenWrite {
+    request: Arc<Request>,
+    /// `None` for a write that no client awaits.
+    responder: Option<Box<dyn Responder>>,
+    /// The time until which the write waits for a leader, unless it is in doubt. Without a limit, it
+    /// waits until its deadline, even through a lasting stall.
+    held_until: Option<Instant>,
+    /// The write's share of the write queue.
+    _permit: Option<Permit>,
+    /// The number of copies without a result.
+    in_flight: u32,
+    /// The reason why a copy was lost, or else why the latest copy was returned.
+    failure: Option<Box<Refusal>>,
+}
+
+/// The writes that have ended, with their outcomes. Responders run after the lock is released.
+type Ended = Vec<(OpenWrite, Outcome)>;
+
+pub(super) struct Stream {
+    state: Mutex<State>,
+    /// Wakes the sender.
+    pub changed: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    /// The latest pass.
+    pass: PassId,
+    /// The number of the next write to send, or `None` while no pass is open.
+    cursor: Option<u64>,
+    /// Whether the open pass leads to this node itself.
+    is_local: bool,
+    /// The number of the first slot of `window`, whose write is open.
+    lowest: u64,
+    window: VecDeque<Slot>,
+    window_max: usize,
+    window_bytes: usize,
+    /// The writes that have no number yet, in the order of arrival.
+    waiting: VecDeque<OpenWrite>,
+    /// Whether an open write may need the clock to end.
+    has_stuck_writes: bool,
+}
+
+struct Slot {
+    write: Option<OpenWrite>,
+    /// The amount that the slot counts against [`WINDOW_BYTES_MAX`].
+    bytes: usize,
+}
+
+impl Stall {
+    pub fn new(refusal: Refusal) -> Stall {
+        Stall {
+            refusal,
+            is_lasting: false,
+        }
+    }
+}
+
+impl OpenWrite {
+    pub fn new(
+        request: Request,
+        responder: Option<Box<dyn Responder>>,
+        held_until: Option<Instant>,
+        permit: Option<Permit>,
+    ) -> OpenWrite {
+        OpenWrite {
+            request: Arc::new(request),
+            responder,
+            held_until,
+            _permit: permit,
+            in_flight: 0,
+            failure: None,
+        }
+    }
+
+    pub fn deadline(&self) -> Instant {
+        self.request.deadline
+    }
+
+    pub fn respond(self, outcome: Outcome) {
+        if let Some(responder) = self.responder {
+            responder.respond(outcome);
+        }
+    }
+
+    fn is_lost(&self) -> bool {
+        (self.failure.as_ref()).is_some_and(|failure| !failure.is_definite())
+    }
+
+    fn is_in_doubt(&self) -> bool {
+        self.in_flight > 0 || self.is_lost()
+    }
+
+    /// Returns whether another copy could not get its result in time.
+    fn is_expiring(&self, now: Instant) -> bool {
+        now + RESPONSE_MARGIN >= self.request.deadline
+    }
+
+    /// Returns the refusal with which the write ends at `now`, if it must not wait any longer.
+    ///
+    /// Every copy in flight gets a result by the deadline. An unknown outcome waits for the
+    /// deadline, or a late copy could take effect behind the client's next write.
+    fn expiry(&self, now: Instant, stall: Option<&Stall>) -> Option<Refusal> {
+        let ends_hold = |stall: &&Stall| match self.held_until {
+            Some(until) => stall.is_lasting || now >= until,
+            None => now >= self.deadline(),
+        };
+        if let Some(stall) = stall.filter(ends_hold).filter(|_| !self.is_in_doubt()) {
+            return Some(stall.refusal.clone());
+        }
+        (self.in_flight == 0 && now >= self.request.deadline).then(|| {
+            let late = || Refusal::NoQuorum("the write timed out before it was proposed".into());
+            self.failure.as_deref().cloned().unwrap_or_else(late)
+        })
+    }
+
+    /// Records the result of a copy, and returns the outcome if the write ends.
+    fn record(&mut self, result: CopyResult, now: impl FnOnce() -> Instant) -> Option<Outcome> {
+        self.in_flight -= 1;
+        let mut stall = None;
+        match result {
+            CopyResult::Applied(outcome) => return Some(outcome),
+            CopyResult::NotProposed(outcome) if !self.is_in_doubt() => return Some(outcome),
+            CopyResult::NotProposed(_) => {}
+            CopyResult::Returned(reason) => stall = reason.filter(|_| !self.is_lost()),
+            CopyResult::Lost(why) => self.failure = Some(Box::new(Refusal::Unknown(why))),
+        }
+        if let Some(stall) = &stall {
+            self.failure = Some(Box::new(stall.refusal.clone()));
+        }
+        self.expiry(now(), stall.as_ref()).map(Err)
+    }
+
+    /// Counts a new copy, and returns its request.
+    fn copy(&mut self) -> Arc<Request> {
+        let is_retry = self.is_in_doubt();
+        if self.request.is_retry != is_retry {
+            Arc::make_mut(&mut self.request).is_retry = is_retry;
+        }
+        self.in_flight += 1;
+        self.request.clone()
+    }
+
+    fn window_bytes(&self) -> usize {
+        let is_send = self.request.body.kind() == RequestKind::Send;
+        let bytes = self.request.wire_bytes;
+        usize::from(!is_send && bytes > SMALL_COMMAND_BYTES) * bytes
+    }
+}
+
+impl State {
+    fn end(&self) -> u64 {
+        self.lowest + self.window.len() as u64
+    }
+
+    fn has_room_for(&self, write: &OpenWrite) -> bool {
+        let is_send = write.request.body.kind() == RequestKind::Send;
+        let reserved = usize::from(is_send) * self.window_max / RESERVED_FRACTION;
+        let bytes = write.window_bytes();
+        self.window.len() + reserved < self.window_max
+            && (bytes == 0
+                || self.window_bytes == 0
+                || self.window_bytes + bytes <= WINDOW_BYTES_MAX)
+    }
+
+    /// Numbers the waiting writes that fit into the window, and refuses those that have waited for
+    /// it for too long. `log_now` is the log time at `now`.
+    fn number_waiting(&mut self, now: Instant, log_now: Deadline, ended: &mut Ended) {
+        while let Some(mut write) = self.waiting.pop_front() {
+            if !self.has_room_for(&write) {
+                if now < write.held_until.unwrap_or(write.deadline()) {
+                    return self.waiting.push_front(write);
+                }
+                let why = "the write queue is full: an earlier write has no outcome yet";
+                ended.push((write, Err(Refusal::Busy(why.into()))));
+                continue;
+            }
+            // The margin also covers differences between the nodes' estimates of log time.
+            let left = write.request.deadline.duration_since(now + RESPONSE_MARGIN);
+            Arc::make_mut(&mut write.request).id = Some(WriteId {
+                session: self.pass.session,
+                number: self.end(),
+                lowest: self.lowest,
+                deadline: Deadline {
+                    ms: log_now.ms + left.as_millis() as i64,
+                    ..log_now
+                },
+            });
+            let (bytes, write) = (write.window_bytes(), Some(write));
+            self.window_bytes += bytes;
+            self.window.push_back(Slot { write, bytes });
+        }
+    }
+
+    /// Moves the start of the window to the oldest open write.
+    fn advance(&mut self) {
+        while let Some(slot) = self.window.pop_front_if(|slot| slot.write.is_none()) {
+            self.lowest += 1;
+            self.window_bytes -= slot.bytes;
+        }
+    }
+}
+
+impl Stream {
+    /// Creates an empty stream. `session` must be random.
+    pub fn new(session: u64) -> Stream {
+        let state = State {
+            pass: PassId { session, number: 0 },
+            lowest: 1,
+            window_max: OPEN_NUMBERS_MAX as usize,
+            ..State::default()
+        };
+        Stream {
+            state: Mutex::new(state),
+            changed: Notify::new(),
+        }
+    }
+
+    #[cfg(test)]
+    pub fn set_window_max(&self, writes: usize) {
+        self.state.lock().window_max = writes;
+    }
+
+    /// Returns whether a new write would go straight to this node's proposer.
+    pub fn flows_locally(&self) -> bool {
+        let state = self.state.lock();
+        state.is_local && state.cursor.is_some() && !state.has_stuck_writes
+    }
+
+    /// Returns whether no write is open.
+    pub fn is_empty(&self) -> bool {
+        let state = self.state.lock();
+        state.window.is_empty() && state.waiting.is_empty()
+    }
+
+    /// Returns whether [`Stream::expire`] must be called periodically during a pass.
+    pub fn has_stuck_writes(&self) -> bool {
+        self.state.lock().has_stuck_writes
+    }
+
+    pub fn push(&self, write: OpenWrite) {
+        self.state.lock().waiting.push_back(write);
+        self.changed.notify_one();
+    }
+
+    /// Ends the current pass, and returns the id for the next one.
+    pub fn next_pass(&self) -> PassId {
+        let mut state = self.state.lock();
+        state.cursor = None;
+        state.pass.number += 1;
+        state.pass
+    }
+
+    /// Starts the latest pass at the oldest open write.
+    pub fn begin_pass(&self, is_local: bool) {
+        let mut state = self.state.lock();
+        (state.cursor, state.is_local) = (Some(state.lowest), is_local);
+    }
+
+    /// Appends the next copies of the pass to `copies`. Each must get one call of
+    /// [`Stream::record`]. Returns false if the pass has ended.
+    pub fn take(&self, now: Instant, log_now: Deadline, copies: &mut Vec<Arc<Request>>) -> bool {
+        let (mut guard, mut ended) = (self.state.lock(), Ended::new());
+        let state = &mut *guard;
+        let Some(cursor) = state.cursor else {
+            return false;
+        };
+        state.number_waiting(now, log_now, &mut ended);
+        state.has_stuck_writes |= !state.waiting.is_empty();
+        let start = cursor.saturating_sub(state.lowest) as usize;
+        let end = state.window.len().min(start + TAKEN_MAX);
+        let slots = state.window.range_mut(start..end);
+        for write in slots.filter_map(|slot| slot.write.as_mut()) {
+            if write.is_expiring(now) {
+                state.has_stuck_writes = true;
+            } else {
+                copies.push(write.copy());
+            }
+        }
+        // Fault injection: sends the open writes again in reverse order.
+        if sabotage::on(Sabotage::OrderUnchecked) && copies.iter().any(|copy| copy.is_retry) {
+            copies.reverse();
+        }
+        state.cursor = Some(state.lowest + end as u64);
+        if end < state.window.len() {
+            self.changed.notify_one();
+        }
+        drop(guard);
+        respond(ended);
+        true
+    }
+
+    /// Records the result of the copy of write `number` that was sent in `pass`.
+    pub fn record(&self, pass: PassId, number: u64, result: CopyResult) {
+        let mut guard = self.state.lock();
+        let state = &mut *guard;
+        let at = (number.checked_sub(state.lowest)).filter(|_| pass.session == state.pass.session);
+        let slot = at.and_then(|at| state.window.get_mut(at as usize));
+        // Another copy may have ended the write.
+        let Some(Slot { write: slot, .. }) = slot else {
+            return;
+        };
+        let Some(write) = slot else {
+            return;
+        };
+        let needs_copy = matches!(result, CopyResult::Returned(_) | CopyResult::Lost(_));
+        let ends_pass = needs_copy && pass == state.pass && !write.is_expiring(Instant::now());
+        let ended = write.record(result, Instant::now);
+        let ended = ended.and_then(|outcome| Some((slot.take()?, outcome)));
+        state.cursor = state.cursor.filter(|_| !ends_pass);
+        state.has_stuck_writes |= ended.is_none();
+        state.advance();
+        if ends_pass || state.has_stuck_writes {
+            self.changed.notify_one();
+        }
+        drop(guard);
+        if let Some((write, outcome)) = ended {
+            write.respond(outcome);
+        }
+    }
+
+    /// Ends the writes that must not wait any longer. `stall` is the reason why no pass can open.
+    pub fn expire(&self, now: Instant, stall: Option<&Stall>) {
+        let (mut guard, mut ended) = (self.state.lock(), Ended::new());
+        let state = &mut *guard;
+        for write in std::mem::take(&mut state.waiting) {
+            match write.expiry(now, stall) {
+                Some(refusal) => ended.push((write, Err(refusal))),
+                None => state.waiting.push_back(write),
+            }
+        }
+        state.has_stuck_writes = false;
+        for Slot { write: slot, .. } in &mut state.window {
+            let Some(write) = slot else { continue };
+            match write.expiry(now, stall) {
+                Some(refusal) => ended.extend(slot.take().map(|write| (write, Err(refusal)))),
+                None => state.has_stuck_writes |= write.in_flight == 0,
+            }
+        }
+        state.advance();
+        drop(guard);
+        respond(ended);
+    }
+
+    /// Continues in a new session, because the replicated state no longer has the old one. Returns
+    /// the writes in doubt, whose outcomes will stay unknown. The other writes get new numbers.
+    pub fn replace_session(&self) -> Vec<OpenWrite> {
+        let mut state = self.state.lock();
+        state.pass.session = state.pass.session.wrapping_add(1);
+        (state.cursor, state.lowest, state.window_bytes) = (None, state.end(), 0);
+        let open = state.window.drain(..).filter_map(|slot| slot.write);
+        let (in_doubt, others): (Vec<_>, Vec<_>) = open.partition(OpenWrite::is_in_doubt);
+        for write in others.into_iter().rev() {
+            state.waiting.push_front(write);
+        }
+        in_doubt
+    }
+}
+
+fn respond(ended: Ended) {
+    for (write, outcome) in ended {
+        write.respond(outcome);
+    }
+}
+
+#[cfg(test)]
+mod tests;
