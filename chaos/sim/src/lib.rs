@@ -22,7 +22,6 @@ pub mod delivery;
 pub mod host;
 pub mod master_slave;
 mod member;
-pub mod panics;
 pub mod plan;
 pub mod report;
 pub mod scripted;

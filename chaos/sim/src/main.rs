@@ -76,7 +76,7 @@ fn main() -> ExitCode {
 fn run_seed(args: Seed) -> std::io::Result<ExitCode> {
     start_logging();
     limit_run_time()?;
-    quorumlog_sim::panics::install_hook();
+    quorumlog_sim::host::panics::install_hook();
     let Seed { seed, settings, .. } = args;
     let trace = Arc::new(Trace::new(args.trace.as_deref())?);
     let show = |plan: &dyn std::fmt::Debug| {

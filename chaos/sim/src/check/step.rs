@@ -41,7 +41,7 @@ pub(crate) fn violated(invariant: &str, evidence: impl Into<String>) -> Verdict 
 /// Runs every process for `step_ms`, and reports a panic as a violation.
 pub(crate) fn step_processes(simulation: &mut Simulation, step_ms: u64) -> Verdict {
     catch_unwind(AssertUnwindSafe(|| simulation.step(step_ms))).or_else(|_| {
-        let evidence = crate::panics::take().unwrap_or_default();
+        let evidence = crate::host::panics::take().unwrap_or_default();
         violated("I-22 nothing panics", evidence)
     })
 }
