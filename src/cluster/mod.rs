@@ -282,20 +282,18 @@ impl Cluster {
         }
     }
 
-    /// Appends an admitted write to the write stream. Without a `responder`, no one learns the
-    /// outcome.
-    pub(crate) fn submit(&self, request: Request, responder: Option<Box<dyn Responder>>) {
+    /// Appends an admitted write to the write stream.
+    pub(crate) fn submit(&self, mut request: Request, responder: Box<dyn Responder>) {
         let is_own = request.caller.owner() == Owner::Node;
         // The connections' flow control bounds the writes that go straight to the proposer.
-        let permit =
-            (!is_own && !self.stream.flows_locally()).then(|| self.forwarding.admit(&request));
+        request.is_counted = !is_own && !self.stream.flows_locally();
+        let permit = request.is_counted.then(|| self.forwarding.admit(&request));
         let held_until = (!is_own).then(|| request.arrived + self.write_hold);
-        match (permit.transpose(), responder) {
-            (Ok(permit), responder) => {
-                (self.stream).push(OpenWrite::new(request, responder, held_until, permit));
+        match permit.transpose() {
+            Ok(permit) => {
+                (self.stream).push(OpenWrite::new(request, responder, held_until, permit))
             }
-            (Err(refusal), Some(responder)) => responder.respond(Err(refusal)),
-            (Err(_), None) => {}
+            Err(refusal) => responder.respond(Err(refusal)),
         }
     }
 
@@ -320,7 +318,7 @@ impl Cluster {
                 Instant::now(),
             )
         };
-        self.submit(request, Some(Box::new(sender)));
+        self.submit(request, Box::new(sender));
         async move {
             match outcome.await {
                 Ok(Ok(ClientResponse::Applied(index))) => Ok(index),

@@ -225,6 +225,12 @@ impl Proposer {
         self.shared.commits.get_or_init(|| seconds.clone());
     }
 
+    /// Returns whether every write that was queued so far has been applied or refused.
+    pub(crate) fn is_idle(&self) -> bool {
+        let queue = self.shared.lock();
+        queue.in_flight == 0 && queue.writes.is_empty() && queue.full.is_empty()
+    }
+
     /// Queues a write, and calls `done` exactly once with the result. Returns false if the write was
     /// refused immediately.
     ///

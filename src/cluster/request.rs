@@ -39,6 +39,8 @@ pub(crate) struct Request {
     pub id: Option<WriteId>,
     /// Whether a leader may already have proposed another copy of this write.
     pub is_retry: bool,
+    /// Whether `wire_bytes` already counts against this node's write queue.
+    pub is_counted: bool,
     /// The id of the latest copy of a read that was forwarded to the leader.
     pub forwarded_id: Option<ForwardedId>,
 }
@@ -57,6 +59,7 @@ impl Request {
             long_poll_max: ClientRequest::LONG_POLL_MAX,
             id: None,
             is_retry: false,
+            is_counted: false,
             forwarded_id: None,
         }
     }

@@ -62,7 +62,7 @@ impl<N: Send + Sync> Router<N> {
         // A request that waits must not keep the transport's whole receive buffer alive.
         request.body.detach();
         if endpoint.is_write() {
-            self.cluster.submit(request, Some(responder));
+            self.cluster.submit(request, responder);
         } else {
             self.start_read(endpoint, request, ReplyTo::Client(responder), user_changes);
         }

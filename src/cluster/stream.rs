@@ -70,8 +70,7 @@ pub(crate) enum CopyResult {
 /// A write that has no response yet.
 pub(super) struct OpenWrite {
     request: Arc<Request>,
-    /// `None` for a write that no client awaits.
-    responder: Option<Box<dyn Responder>>,
+    responder: Box<dyn Responder>,
     /// The time until which the write waits for a leader, unless it is in doubt. Without a limit, it
     /// waits until its deadline, even through a lasting stall.
     held_until: Option<Instant>,
@@ -129,7 +128,7 @@ impl Stall {
 impl OpenWrite {
     pub fn new(
         request: Request,
-        responder: Option<Box<dyn Responder>>,
+        responder: Box<dyn Responder>,
         held_until: Option<Instant>,
         permit: Option<Permit>,
     ) -> OpenWrite {
@@ -148,9 +147,7 @@ impl OpenWrite {
     }
 
     pub fn respond(self, outcome: Outcome) {
-        if let Some(responder) = self.responder {
-            responder.respond(outcome);
-        }
+        self.responder.respond(outcome);
     }
 
     fn is_lost(&self) -> bool {

@@ -17,6 +17,8 @@ pub(crate) struct Write {
     pub first: Vec<Command>,
     /// The change to the replicated state.
     pub change: Change,
+    /// Whether the change would leave the applied state as it is. An idle leader does not log it.
+    pub is_redundant: bool,
     /// Values whose destructors run when the outcome of the write is known.
     #[expect(dead_code, reason = "held only for their destructors")]
     pub guards: Vec<Guard>,
@@ -82,6 +84,7 @@ impl From<Change> for Write {
         Write {
             first: Vec::new(),
             change,
+            is_redundant: false,
             guards: Vec::new(),
             ends: None,
             on_stored: None,

@@ -84,8 +84,11 @@ fn update(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
         .as_ref()
         .and_then(|name| node.store.group(name));
     let attributes = before.map(|group| group.attributes).unwrap_or_default();
-    let group =
+    let changes = asked.attributes.clone().unwrap_or_default();
+    let mut group =
         requested_group(asked, attributes).map_err(|why| (response::INVALID_PARAMETER, why))?;
+    // An earlier update may be queued, so apply merges the attributes.
+    group.attributes = changes;
     node.creation(request, Command::PutGroup(group))
 }
 

@@ -187,7 +187,7 @@ fn is_system_topic(topic: &str, config: &Config) -> bool {
         || topic == names::reply_topic(&config.cluster)
 }
 
-/// Validates a request to create or update a topic, and returns the resulting configuration.
+/// Validates a request to create or update a topic, and returns the content of its command.
 fn requested_topic(
     asked: &CreateTopic<'_>,
     before: Option<TopicConfig>,
@@ -220,11 +220,11 @@ fn requested_topic(
         perm,
         sys_flag: asked.topic_sys_flag,
         order: asked.order,
-        attributes: changed_attributes(before, asked.attributes)?,
+        attributes: attribute_changes(before, asked.attributes)?,
     })
 }
 
-fn changed_attributes(before: Option<TopicConfig>, attributes: &str) -> Result<String, Refusal> {
+fn attribute_changes(before: Option<TopicConfig>, attributes: &str) -> Result<String, Refusal> {
     if attributes.len() > ATTRIBUTES_BYTES_MAX {
         let remark = format!(
             "attributes may have at most {ATTRIBUTES_BYTES_MAX} bytes, but have {}",
@@ -233,7 +233,9 @@ fn changed_attributes(before: Option<TopicConfig>, attributes: &str) -> Result<S
         return Err(Cause::InvalidParameter.refusal(remark));
     }
     let before = before.map(|topic| topic.attributes);
-    attributes::changed(before.as_deref(), attributes).map_err(|why| Cause::Malformed.refusal(why))
+    let checked = attributes::check_changes(before.as_deref(), attributes);
+    checked.map_err(|why| Cause::Malformed.refusal(why))?;
+    Ok(attributes.to_string())
 }
 
 fn deletable(topic: &str, config: &Config) -> Result<(), Refusal> {

@@ -199,7 +199,6 @@ fn commit(node: &Node, request: &Request, args: &CommitOffsetRequest) -> Result<
     if offset < 0 {
         return Ok(ClientResponse::Done.into());
     }
-    // An offset that equals the stored one is written too, because an earlier commit may be queued.
     let command = Command::CommitOffset {
         group: args.group.clone(),
         topic: args.topic.clone(),
@@ -215,6 +214,11 @@ fn commit(node: &Node, request: &Request, args: &CommitOffsetRequest) -> Result<
     let counted = node.charge_offsets(request, &args.group, &args.topic, &[args.queue])?;
     Ok(Prepared::Write(Write {
         guards: vec![Box::new(counted)],
+        // Idle consumers repeat their offsets every 5 s.
+        is_redundant: node
+            .store
+            .consumer_offset(&args.group, &args.topic, args.queue)
+            == Some(offset),
         ..command.into()
     }))
 }

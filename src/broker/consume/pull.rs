@@ -49,35 +49,26 @@ struct Plan {
     topic_sys_flag: i32,
 }
 
-/// Appends the consumer offset that a local client's pull carries to the write stream, where it keeps
-/// its place among the connection's commits. This is best effort: the pull does not wait for it, and
-/// clients also send explicit commits.
+/// Commits the consumer offset that a local client's pull carries. This is best effort: the pull does
+/// not wait for it, and clients also send explicit commits.
 pub(crate) fn commit_offset(node: &Node, request: &Request) {
-    let ClientRequest::Pull(pull) = &request.body else {
-        return;
+    let pull = match &request.body {
+        ClientRequest::Pull(pull) if pull.commit_offset.is_some_and(|offset| offset >= 0) => pull,
+        ClientRequest::CommitOffset(commit) => return node.pull_offsets.note_commit(commit),
+        _ => return,
     };
     let (store, group, topic, queue) = (&node.store, &pull.group, &pull.topic, pull.queue);
-    let is_new = |offset| offset >= 0 && store.consumer_offset(group, topic, queue) != Some(offset);
-    if !pull.commit_offset.is_some_and(is_new)
-        || store.pending_reset(group, topic, queue).is_some()
-        || node.cluster.leadership().is_lost()
-        || check(
-            pull,
-            store.group(group),
-            store.topic(topic),
-            request.caller.address,
-        )
-        .is_err()
-    {
-        return;
+    let from = request.caller.address;
+    let is_valid = check(pull, store.group(group), store.topic(topic), from).is_ok();
+    if is_valid && store.pending_reset(group, topic, queue).is_none() {
+        let commit = CommitOffsetRequest {
+            group: group.to_string(),
+            topic: topic.to_string(),
+            queue,
+            offset: pull.commit_offset,
+        };
+        node.pull_offsets.commit(&commit, request.caller);
     }
-    let commit = ClientRequest::CommitOffset(CommitOffsetRequest {
-        group: group.to_string(),
-        topic: topic.to_string(),
-        queue,
-        offset: pull.commit_offset,
-    });
-    (node.cluster).submit(Request::new(commit, request.caller, request.arrived), None);
 }
 
 async fn pull(node: &Node, request: &Request, pull: &PullRequest) -> Outcome {

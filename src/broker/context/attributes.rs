@@ -1,4 +1,4 @@
-//! Parses, validates and updates topic attributes, following RocketMQ's `AttributeUtil`.
+//! Parses and validates topic attributes, following RocketMQ's `AttributeUtil`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,13 +35,13 @@ pub(crate) fn message_types(kept: &str) -> Vec<MessageType> {
     MessageType::ALL.into_iter().filter(is_accepted).collect()
 }
 
-/// Applies the requested `+key=value` and `-key` changes, and returns the attributes to store.
-/// `before` holds the stored attributes if the topic exists.
+/// Checks the requested `+key=value` and `-key` changes. `before` holds the stored attributes if the
+/// topic exists.
 ///
 /// # Errors
 ///
 /// Returns the remark for the client if a change is malformed, repeated or not allowed.
-pub(crate) fn changed(before: Option<&str>, requested: &str) -> Result<String, String> {
+pub(crate) fn check_changes(before: Option<&str>, requested: &str) -> Result<(), String> {
     let (mut kept, mut named) = (read(before.unwrap_or_default()), BTreeSet::new());
     for part in requested
         .split(',')
@@ -70,7 +70,7 @@ pub(crate) fn changed(before: Option<&str>, requested: &str) -> Result<String, S
             ));
         }
     }
-    Ok(Vec::from_iter(kept.iter().map(|(key, value)| format!("+{key}={value}"))).join(","))
+    Ok(())
 }
 
 fn check(key: &str, value: &str) -> Result<(), String> {
@@ -98,6 +98,15 @@ fn check(key: &str, value: &str) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::format::command::merge_topic_attributes;
+
+    fn changed(before: Option<&str>, requested: &str) -> Result<String, String> {
+        check_changes(before, requested)?;
+        Ok(merge_topic_attributes(
+            before.unwrap_or_default(),
+            requested,
+        ))
+    }
 
     #[test]
     fn attributes_change_by_rocketmqs_rules() {

@@ -9,6 +9,7 @@ pub(crate) mod lag;
 pub(crate) mod long_poll;
 pub mod node;
 pub(super) mod pop_claims;
+pub(crate) mod pull_offsets;
 pub(super) mod read_replica;
 pub(super) mod subscription;
 pub(super) mod system_properties;

@@ -19,6 +19,7 @@ use super::disk_reads::DiskReads;
 use super::errors::unreadable;
 use super::long_poll::LongPolls;
 use super::pop_claims::PopClaims;
+use super::pull_offsets::PullOffsets;
 use super::traffic::Traffic;
 use crate::access::Actions;
 use crate::api::{Caller, Cause, GroupLayout, Process, Refusal};
@@ -70,6 +71,7 @@ pub struct Node {
     pub(crate) remote_layouts: Mutex<BTreeMap<String, (Instant, Vec<GroupLayout>)>>,
     pub(crate) long_polls: Arc<LongPolls>,
     pub(crate) pop_claims: PopClaims,
+    pub(crate) pull_offsets: Arc<PullOffsets>,
     pub(crate) disk_reads: DiskReads,
     pub(crate) traffic: Arc<Traffic>,
     blocking_threads: Semaphore,
@@ -114,6 +116,7 @@ impl Node {
                 cluster.limits.queued_reads.clone(),
             ),
             pop_claims: PopClaims::default(),
+            pull_offsets: PullOffsets::new(cluster.clone()),
             traffic: Arc::default(),
             age_read_lock: Arc::default(),
             pending_disk_limit: AtomicU64::new(u64::MAX),

@@ -126,10 +126,7 @@ fn target<'a>(
     };
     let queue = match rules::choose_queue(requested, &topic) {
         QueueChoice::Queue(queue) => queue,
-        // Every copy of the send chooses the same queue.
-        QueueChoice::Any => {
-            (request.write_id().number % u64::from(topic.write_queues.max(1))) as i32
-        }
+        QueueChoice::Any => node.next_queue(topic.write_queues),
         QueueChoice::Closed => {
             let remark = format!(
                 "topic[{}] has no write queues: sending to it is forbidden",

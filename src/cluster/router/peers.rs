@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{NodeId, NodeName};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -143,7 +144,11 @@ impl<N: Send + Sync> Router<N> {
         } = batch;
         let (share, arrived) = (header_bytes / writes.len().max(1), Instant::now());
         let start = |pass: &mut Pass, write: BatchedWrite| {
-            let budget = Duration::from_millis(write.budget_ms.into());
+            // An entry has the time of its first write, so apply cannot detect every late copy.
+            let left = self.cluster.clock.time_until(write.id.deadline);
+            let left = left.filter(|_| !sabotage::on(Sabotage::LateApplied));
+            let budget =
+                Duration::from_millis(write.budget_ms.into()).min(left.unwrap_or(REPLY_WITHIN));
             let request = Request {
                 wire_bytes: share + write.request.body().len(),
                 forwarded_by: Some(from),

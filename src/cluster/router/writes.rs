@@ -47,6 +47,9 @@ struct Attempt<N: 'static> {
     origin: Origin,
     /// A large write's share of the write queue.
     _permit: Option<Permit>,
+    /// Whether all proposed writes had been applied before the handler ran. It is set only for a
+    /// request that can be redundant.
+    was_idle: bool,
     /// The handler's response to a retry. It holds if no earlier copy has taken effect.
     fallback: Option<Box<Outcome>>,
 }
@@ -102,6 +105,7 @@ impl<N: Send + Sync> Router<N> {
             router: self.clone(),
             endpoint,
             finish,
+            was_idle: endpoint.kind == RequestKind::CommitOffset && self.cluster.proposer.is_idle(),
             request,
             origin,
             _permit: None,
@@ -145,6 +149,10 @@ impl<N: Send + Sync> Attempt<N> {
     /// Submits the handler's write to the proposer. `pass` is `None` for an unordered write.
     fn propose(mut self, prepared: Result<Prepared, Refusal>, pass: Option<&mut Pass>) {
         let checked = match prepared {
+            Ok(Prepared::Write(write)) if write.is_redundant && self.is_alone(pass.as_deref()) => {
+                let done = WriteOutcome::Command(CommandOutcome::Done);
+                Err((self.finish)(&self.router.node, &self.request, done))
+            }
             Ok(Prepared::Write(write)) => match self.check_replicas(&write) {
                 Err((refusal, since)) if since < self.router.write_hold => {
                     return self.give_back(Some(Stall::new(refusal)), pass);
@@ -179,6 +187,14 @@ impl<N: Send + Sync> Attempt<N> {
         }
     }
 
+    /// Returns whether the state that the handler saw includes every write that precedes this one.
+    fn is_alone(&self, pass: Option<&Pass>) -> bool {
+        let has_predecessor = |pass: &Pass| pass.last >= self.request.write_id().lowest;
+        self.was_idle
+            && pass.is_some_and(|pass| !has_predecessor(pass))
+            && self.router.cluster.group.lease_read().is_ok()
+    }
+
     /// Checks the acknowledgement policy, except for a retry, whose first copy may be committed.
     fn check_replicas(&self, write: &Write) -> Result<(), (Refusal, Duration)> {
         if write.change.waits() && !self.request.is_retry {
@@ -190,7 +206,8 @@ impl<N: Send + Sync> Attempt<N> {
     /// Counts a large write against its owner's share of the write queue. A small request can cause
     /// such a write, by naming a stored message.
     fn admit_large(&mut self, write: &Write) -> Result<(), Refusal> {
-        let bytes = write.change.body_bytes();
+        let counted = usize::from(self.request.is_counted) * self.request.wire_bytes;
+        let bytes = write.change.body_bytes().saturating_sub(counted);
         if bytes > SMALL_WRITE_BYTES {
             let queue = &self.router.cluster.limits.write_queue;
             self._permit = Some(queue.acquire(self.request.caller.owner(), bytes as u64)?);

@@ -20,7 +20,7 @@ fn push(stream: &Stream, body: ClientRequest, wire_bytes: usize) -> oneshot::Rec
         ..Request::new(body, Caller::NODE, Instant::now())
     };
     let (responder, held_until) = (Box::new(sender), Some(Instant::now() + HOLD));
-    stream.push(OpenWrite::new(request, Some(responder), held_until, None));
+    stream.push(OpenWrite::new(request, responder, held_until, None));
     outcome
 }
 

@@ -23,7 +23,7 @@ pub(super) struct Group {
     pub follower: Server,
     /// The connections that the follower has opened.
     pub links: Links,
-    _others: Vec<Server>,
+    pub others: Vec<Server>,
 }
 
 impl Group {
@@ -41,7 +41,7 @@ impl Group {
             leader,
             follower,
             links,
-            _others: nodes.into_iter().map(|(server, _)| server).collect(),
+            others: nodes.into_iter().map(|(server, _)| server).collect(),
         }
     }
 }

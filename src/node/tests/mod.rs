@@ -659,6 +659,7 @@ mod at_most_once;
 mod group;
 mod limits;
 mod order;
+mod pipelined;
 mod recall;
 mod refusals;
 mod routes;

@@ -43,7 +43,7 @@ async fn only_sends_are_refused(group: &Group, refusal: i32) {
     assert_eq!(stored(&group.leader), 0);
 }
 
-async fn with_topic(mode: Mode, keys: &str) -> Group {
+pub(super) async fn with_topic(mode: Mode, keys: &str) -> Group {
     let group = Group::start(mode, keys).await;
     let mut client = group.leader.client();
     client.topic("t").await;

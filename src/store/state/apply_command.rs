@@ -11,13 +11,15 @@ use super::{Lock, SETTING_CHANGES_MAX, State, TOMBSTONES_MAX, Topic, TopicTombst
 use crate::protocol::pop::Mode;
 use crate::store::format::command::{
     Command, CommandOutcome, LOCK_EXPIRY_MS, NodeInfo, QueueId, SubscriptionGroupConfig,
-    TopicConfig,
+    TopicConfig, merge_topic_attributes,
 };
 use crate::store::format::pending::PendingMessage;
 
 /// Minimum log time, in milliseconds, between two sweeps of expired locks. A `Lock` command
 /// triggers the sweep, so all replicas sweep at the same entry.
 const LOCK_SWEEP_MS: i64 = 10_000;
+/// Maximum total size of a consumer group's attributes, in bytes.
+const GROUP_ATTRIBUTES_BYTES_MAX: usize = 4 * 1024;
 
 impl State {
     /// Applies a command, or rejects it if it violates a precondition. Never panics.
@@ -264,7 +266,10 @@ impl State {
         CommandOutcome::Done
     }
 
-    fn put_topic(&mut self, config: TopicConfig) -> CommandOutcome {
+    fn put_topic(&mut self, mut config: TopicConfig) -> CommandOutcome {
+        let before = self.topics.by_name(&config.name);
+        let stored = before.map_or("", |topic| &topic.config.attributes);
+        config.attributes = merge_topic_attributes(stored, &config.attributes);
         self.topics_version += 1;
         self.changes.topics.add(config.name.clone());
         match self.topics.by_name_mut(&config.name) {
@@ -360,7 +365,20 @@ impl State {
             .push_back(TopicTombstone { name, ends });
     }
 
-    fn put_group(&mut self, config: SubscriptionGroupConfig) -> CommandOutcome {
+    fn put_group(&mut self, mut config: SubscriptionGroupConfig) -> CommandOutcome {
+        let before = self.metadata.groups.get(&config.name);
+        let stored = before.map(|group| group.attributes.clone());
+        for (key, value) in std::mem::replace(&mut config.attributes, stored.unwrap_or_default()) {
+            match key.split_at_checked(1) {
+                Some(("-", key)) => config.attributes.remove(key),
+                Some(("+", key)) => config.attributes.insert(key.to_string(), value),
+                _ => config.attributes.insert(key, value),
+            };
+        }
+        let sizes = (config.attributes.iter()).map(|(key, value)| key.len() + value.len());
+        if sizes.sum::<usize>() > GROUP_ATTRIBUTES_BYTES_MAX {
+            return CommandOutcome::Rejected("the group's attributes are too large".into());
+        }
         self.metadata.groups.insert(config.name.clone(), config);
         CommandOutcome::Done
     }

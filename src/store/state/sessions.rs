@@ -23,7 +23,8 @@
 //! lost from being overtaken by its successors, which the node then sends again behind it.
 //!
 //! *Never late.* Log time does not decrease within a generation, and a deadline holds only in its
-//! generation. The node reports an unknown outcome only after the deadline.
+//! generation. The time of an entry can precede the arrival of its later writes, so the leader also
+//! queues no copy after its deadline. The node reports an unknown outcome only after the deadline.
 //!
 //! The scheme assumes that session ids are never reused.
 

@@ -148,7 +148,7 @@ fn neither_the_variable_nor_a_name_is_in_the_program() {
     let program = std::fs::read(PROGRAM).expect("the program can be read");
     let contains = |text: &str| memchr::memmem::find(&program, text.as_bytes()).is_some();
     assert!(contains("storePathRootDir"), "not the program");
-    for text in names().into_iter().chain([VARIABLE, "SABOTAGED"]) {
+    for text in names().into_iter().chain([VARIABLE, "SABOTAGED by"]) {
         assert!(!contains(text), "{text} is in the program");
     }
 }

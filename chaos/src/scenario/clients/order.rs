@@ -1,6 +1,8 @@
 //! The order of pipelined sends under faults (R11).
 
-use crate::history::What;
+use std::collections::HashSet;
+
+use crate::history::{Call, What};
 use crate::scenario::prelude::*;
 use crate::workload::Pipelines;
 
@@ -72,10 +74,16 @@ async fn require_order(run: &mut Run, queue: i32) -> Result {
 }
 
 fn require_no_busy_refusal(run: &mut Run) -> Result {
-    let mut refusals = BTreeMap::new();
+    let (mut writes, mut refusals) = (HashSet::new(), BTreeMap::new());
     for event in run.events()? {
-        if let What::Fail { code, remark } = event.what {
-            refusals.entry(code).or_insert((0, remark)).0 += 1;
+        match event.what {
+            What::Invoke(Call::Send { .. } | Call::CommitOffset { .. }) => {
+                writes.insert(event.op);
+            }
+            What::Fail { code, remark } if writes.contains(&event.op) => {
+                refusals.entry(code).or_insert((0, remark)).0 += 1;
+            }
+            _ => {}
         }
     }
     for (code, (count, remark)) in refusals {

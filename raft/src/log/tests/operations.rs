@@ -470,7 +470,7 @@ async fn an_idle_log_updates_its_durable_mark() {
 /// A busy log writes its durable mark with a batch, and a power loss can keep the mark alone.
 #[tokio::test(start_paused = true)]
 async fn a_batch_torn_by_a_power_loss_is_never_mistaken_for_damage() {
-    for (seed, changes) in (0..8).flat_map(|seed| (0..40).map(move |changes| (seed, changes))) {
+    for (seed, changes) in (0..8).flat_map(|seed| (0..80).map(move |changes| (seed, changes))) {
         let files = FaultyFiles::new(seed);
         let log = open(&files, BIG).expect("opens");
         files.cut_after(changes);

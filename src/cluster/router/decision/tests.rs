@@ -155,3 +155,15 @@ fn only_a_fresh_read_confirms_an_absence() {
         );
     }
 }
+
+#[test]
+fn a_pass_admits_only_its_own_next_batch() {
+    use crate::cluster::router::pass::Pass;
+    use crate::cluster::stream::PassId;
+    let id = |number| PassId { session: 1, number };
+    let mut pass = Pass::new(id(2));
+    for (of_pass, batch, expected) in [(1, 0, false), (2, 0, true), (2, 2, false), (2, 0, false)] {
+        let is_admitted = pass.admit_batch(id(of_pass), batch);
+        assert_eq!(is_admitted, expected, "batch {batch} of pass {of_pass}");
+    }
+}
