@@ -48,7 +48,8 @@ struct Attempt<N: 'static> {
     /// A large write's share of the write queue.
     _permit: Option<Permit>,
     /// Whether all proposed writes had been applied before the handler ran. It is set only for a
-    /// request that can be redundant.
+    /// local request that can be redundant. A peer could lose the response to a skipped write, and its
+    /// retry would then be overtaken.
     was_idle: bool,
     /// The handler's response to a retry. It holds if no earlier copy has taken effect.
     fallback: Option<Box<Outcome>>,
@@ -105,7 +106,9 @@ impl<N: Send + Sync> Router<N> {
             router: self.clone(),
             endpoint,
             finish,
-            was_idle: endpoint.kind == RequestKind::CommitOffset && self.cluster.proposer.is_idle(),
+            was_idle: is_local
+                && endpoint.kind == RequestKind::CommitOffset
+                && self.cluster.proposer.is_idle(),
             request,
             origin,
             _permit: None,
@@ -240,15 +243,14 @@ impl<N: Send + Sync> Attempt<N> {
     }
 
     fn applied(mut self, outcome: WriteOutcome, acknowledged: AckStatus) {
-        let refused = |why: &str| Err(Refusal::Busy(why.to_string()));
+        let fallback = self.fallback.take();
+        let no_effect =
+            |why: &str| fallback.map_or_else(|| Err(Refusal::Busy(why.into())), |held| *held);
         let outcome = match outcome {
             WriteOutcome::Settled | WriteOutcome::Skipped => return self.give_back(None, None),
             WriteOutcome::TooLate => Err(self.router.no_leader()),
-            WriteOutcome::Overtaken => refused("the write was overtaken by a later write"),
-            WriteOutcome::Empty => match self.fallback.take() {
-                Some(outcome) => *outcome,
-                None => refused("the write was interrupted, and had no effect"),
-            },
+            WriteOutcome::Overtaken => no_effect("the write was overtaken by a later write"),
+            WriteOutcome::Empty => no_effect("the write was interrupted, and had no effect"),
             WriteOutcome::Command(CommandOutcome::Rejected(why)) => {
                 Err(self.endpoint.rejection.refusal(why))
             }

@@ -85,6 +85,7 @@ async fn repeated_commits_and_the_offsets_of_many_pulls_hardly_grow_the_log() {
         client.ask_pull_with_offset(&offset.to_string()).await;
     }
     assert_eq!(settled_offset(&group.leader).await, Some(200));
+    let mut client = group.leader.client();
     for _ in 0..20 {
         client.ask_commit("200").await;
         sleep(ms(10)).await;
