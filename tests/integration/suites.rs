@@ -1,6 +1,7 @@
 //! Checks that `.ci/suites.tsv` runs every suite of the project exactly once.
 
 mod functions;
+mod limits;
 mod sabotage;
 
 use std::collections::BTreeSet;
@@ -129,7 +130,8 @@ fn rows_have_unique_names_and_kinds_that_the_runner_knows() {
 
 #[test]
 fn the_gate_has_the_tests_and_the_essential_faults_on_real_processes() {
-    let required = "format lints tests leader-isolated power-cut-all fsyncgate clients-java-5";
+    let required = "format lints tests leader-isolated power-cut-all fsyncgate clients-java-5 \
+                    pipelined-faults clients-leader-kill no-test-features";
     let gate: Vec<&str> = (rows().filter(|row| row.when == "gate"))
         .map(|row| row.name)
         .collect();
@@ -144,7 +146,7 @@ fn every_script_and_test_mode_has_a_row() {
     let commands = rows().filter(|row| ["lint", "shell"].contains(&row.kind));
     let words: Vec<&str> = commands.flat_map(|row| row.words).collect();
     let required = "chaos/mutation-tests tests/ops/run tests/ops/container.js \
-                    TEST_DETERMINISM=1 TEST_CLOCK=real";
+                    chaos/interruption-test TEST_DETERMINISM=1 TEST_CLOCK=real";
     for word in required.split(' ') {
         assert!(words.contains(&word), "no row runs {word}");
     }
@@ -162,6 +164,7 @@ fn the_rotation_reaches_every_slot_and_never_repeats_a_seed() {
         .collect();
     let consecutive: BTreeSet<u64> = (1..=slots.len() as u64).collect();
     assert_eq!(slots, consecutive, "the rotation ends at the first gap");
+    assert_eq!(slots.len(), 5, "every row runs once in five submissions");
     let slot = setting(".ci/rotation", "slot");
     assert!(slots.contains(&slot), "there is no slot {slot}");
     assert!(setting(".ci/rotation", "seed") > 0);

@@ -6,7 +6,6 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 use quorumlog_sim::host::scheduler::elapsed;
@@ -15,7 +14,6 @@ use quorumlog_sim::report::SeedResult;
 use quorumlog_sim::sweep::{self, Settings, Sweep, World};
 use quorumlog_sim::trace::Trace;
 use quorumlog_sim::{delivery, master_slave, writes};
-use rustix::process::{Resource, Rlimit, setrlimit};
 use tracing_subscriber::fmt::format::Writer;
 
 /// Path of the running executable. It stays valid after the file is replaced by a new build.
@@ -23,8 +21,6 @@ const OWN_EXECUTABLE: &str = "/proc/self/exe";
 
 /// CPU time limit for the simulation of one seed, in seconds.
 const CPU_SECONDS_LIMIT: u64 = 120;
-/// Wall-clock limit of one seed, long enough for a heavily loaded machine.
-const WALL_CLOCK_LIMIT: Duration = Duration::from_secs(600);
 
 #[derive(Parser)]
 #[command(about = "Deterministic simulation of quorumlog", version)]
@@ -75,7 +71,7 @@ fn main() -> ExitCode {
 
 fn run_seed(args: Seed) -> std::io::Result<ExitCode> {
     start_logging();
-    limit_run_time()?;
+    quorumlog_sim::host::limits::install(CPU_SECONDS_LIMIT)?;
     quorumlog_sim::host::panics::install_hook();
     let Seed { seed, settings, .. } = args;
     let trace = Arc::new(Trace::new(args.trace.as_deref())?);
@@ -118,22 +114,6 @@ fn run_seed(args: Seed) -> std::io::Result<ExitCode> {
     eprintln!("seed {seed}: {invariant}\n{evidence}");
     eprintln!("repeat: {}", settings.repeat(seed));
     Ok(ExitCode::FAILURE)
-}
-
-/// Terminates a run that hangs. `RLIMIT_CPU` catches a busy loop, and a watchdog thread catches a
-/// deadlock.
-fn limit_run_time() -> std::io::Result<()> {
-    let limit = Some(CPU_SECONDS_LIMIT);
-    let limit = Rlimit {
-        current: limit,
-        maximum: limit,
-    };
-    setrlimit(Resource::Cpu, limit)?;
-    std::thread::spawn(|| {
-        std::thread::sleep(WALL_CLOCK_LIMIT);
-        std::process::abort();
-    });
-    Ok(())
 }
 
 /// Enables the nodes' log output if `RUST_LOG` is set.

@@ -6,9 +6,8 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use quorumlog_chaos::checker;
-use quorumlog_chaos::cluster::disk::remove_leftover_disks;
 use quorumlog_chaos::cluster::doctor::Facility;
-use quorumlog_chaos::cluster::remove_leftovers;
+use quorumlog_chaos::cluster::{exec_on_interruption, remove_leftovers};
 use quorumlog_chaos::scenario::{
     self, Coverage, Record, RunError, Runner, Scenario, Verdict, exit_status,
 };
@@ -18,7 +17,7 @@ use quorumlog_chaos::scenario::{
     name = "chaos",
     version,
     about = "Injects faults into a group of real quorumlog processes and checks its guarantees",
-    after_help = "Exit status: 0 all runs valid, 1 a guarantee was violated, 2 a run was inconclusive (INVALID), 3 all scenarios were skipped."
+    after_help = "Exit status: 0 all runs valid, 1 a guarantee was violated, 2 a run was inconclusive (INVALID), 3 all scenarios were skipped, 130 interrupted."
 )]
 struct Cli {
     #[command(subcommand)]
@@ -40,6 +39,12 @@ enum Command {
     },
     /// Check a finished run again from its directory (history.jsonl, options.json, node data)
     Check { dir: PathBuf },
+    /// Thaw and remove the disks, processes, namespaces and cgroups of killed runs
+    Clean {
+        /// Exit status after a successful cleanup
+        #[arg(long, hide = true, default_value_t = 0)]
+        status: u8,
+    },
 }
 
 #[derive(clap::Args, Debug)]
@@ -59,11 +64,15 @@ struct RunOptions {
     /// Allow only these comma-separated scenarios to be skipped ("" for none)
     #[arg(long, value_delimiter = ',')]
     allow_skip: Option<Vec<String>>,
+    /// Keep the history, the logs and the data of valid runs too
+    #[arg(long)]
+    keep: bool,
 }
 
 fn main() -> ExitCode {
     let outcome = match Cli::parse().command {
-        Command::Doctor => Ok(doctor()),
+        Command::Doctor => clean_up_at_signals().map(|()| doctor()),
+        Command::Clean { status } => clean_up().map(|()| status),
         Command::List => Ok(list()),
         Command::Run { names, options } => by_names(&names).and_then(|all| run(&all, &options)),
         Command::Check { dir } => return check(&dir),
@@ -120,12 +129,23 @@ fn by_names(names: &[String]) -> Result<Vec<Scenario>, RunError> {
     names.iter().map(found).collect()
 }
 
-fn run(scenarios: &[Scenario], options: &RunOptions) -> Result<u8, RunError> {
-    let mut leftovers = remove_leftovers()?;
-    leftovers.extend(remove_leftover_disks()?);
+fn clean_up() -> Result<(), RunError> {
+    let leftovers = remove_leftovers()?;
     if !leftovers.is_empty() {
-        println!("removed leftovers of killed runs: {}", leftovers.join(" "));
+        println!("removed leftovers of ended runs: {}", leftovers.join(" "));
     }
+    Ok(())
+}
+
+fn clean_up_at_signals() -> Result<(), RunError> {
+    let mut cleaner = std::process::Command::new("/proc/self/exe");
+    cleaner.args(["clean", "--status", "130"]);
+    Ok(exec_on_interruption(cleaner)?)
+}
+
+fn run(scenarios: &[Scenario], options: &RunOptions) -> Result<u8, RunError> {
+    clean_up()?;
+    clean_up_at_signals()?;
     let server = match &options.server {
         Some(server) => server.clone(),
         None => std::env::current_exe()?.with_file_name("quorumlog"),
@@ -135,6 +155,7 @@ fn run(scenarios: &[Scenario], options: &RunOptions) -> Result<u8, RunError> {
         None => std::env::temp_dir().join("quorumlog-chaos"),
     };
     let mut runner = Runner::new(server, out, options.allow_skip.clone());
+    runner.keeps_valid_runs = options.keep;
     let mut records = Vec::new();
     for scenario in scenarios {
         for seed in options.seed..options.seed + options.runs {

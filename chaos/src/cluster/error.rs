@@ -39,6 +39,15 @@ pub enum ClusterError {
         /// The configured path of the server binary.
         path: PathBuf,
     },
+    /// A disk fault was not injected, because it could have hit a file system of the host.
+    #[error(
+        "{path} is not the mount point of this run's test disk, so no fault was injected. Find \
+         out what unmounted the disk, and repeat the run"
+    )]
+    NotOwnDisk {
+        /// The expected mount point.
+        path: PathBuf,
+    },
     /// No block of loopback ports is free.
     #[error(
         "cannot find {count} consecutive free ports below 32,000; stop the processes that use them"

@@ -35,7 +35,7 @@ pub(crate) use host::timer_lag::TimerLag;
 pub use host::tool::{Command, tool};
 pub use host::usage;
 pub use leading::wait_leader;
-pub use leftover::remove_leftovers;
+pub use leftover::{exec_on_interruption, interruption, remove_leftovers};
 pub(crate) use network::balancer::Balancer;
 pub use network::netns::{Handle, Namespace, Network};
 #[cfg(feature = "harness")]

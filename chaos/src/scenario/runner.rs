@@ -68,6 +68,8 @@ pub struct Runner {
     /// If set, only these scenarios may be skipped for a missing facility. Any other skip is
     /// inconclusive.
     pub allow_skip: Option<Vec<String>>,
+    /// Whether a valid run keeps all of its files. By default, it keeps only `result.json`.
+    pub keeps_valid_runs: bool,
     facilities: BTreeMap<Facility, Result<(), Missing>>,
 }
 
@@ -86,6 +88,7 @@ impl Runner {
             server,
             out,
             allow_skip,
+            keeps_valid_runs: false,
             facilities: BTreeMap::new(),
         }
     }
@@ -101,6 +104,8 @@ impl Runner {
         let begun = Instant::now();
         let dir = self.out.join(format!("{}-{seed}", scenario.name));
         remake(&dir)?;
+        // Scenarios compare paths with those that the kernel reports.
+        let dir = fs_err::canonicalize(dir)?;
         let mut record = match self.missing(scenario) {
             Some(reason) => Record {
                 reason,
@@ -111,6 +116,9 @@ impl Runner {
         if record.verdict == Verdict::Skipped && !self.may_skip(scenario.name) {
             record.verdict = Verdict::Unjudged;
             record.reason = format!("may not be skipped: {}", record.reason);
+        }
+        if record.verdict == Verdict::Held && !self.keeps_valid_runs {
+            remake(&dir)?;
         }
         record.seconds = begun.elapsed().as_secs_f64();
         write_json(&dir.join("result.json"), &json!(record))?;
@@ -219,7 +227,7 @@ fn recoveries(events: &[Event]) -> BTreeMap<String, Vec<u64>> {
     recoveries
 }
 
-/// Creates an empty directory, removing the files of an earlier run with the same seed.
+/// Creates an empty directory, removing any files that it has.
 fn remake(dir: &Path) -> std::io::Result<()> {
     match fs_err::remove_dir_all(dir) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),

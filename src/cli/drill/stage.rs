@@ -6,14 +6,13 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use quorumlog_chaos::cluster::{Placement, Site, disk, remove_leftovers};
+use quorumlog_chaos::cluster::{Placement, Site, interruption, remove_leftovers};
 use quorumlog_chaos::drill::report::{Drill, Place, Run};
 use quorumlog_chaos::drill::{
     DrillError, Drilled, ExternalCluster, Group, Kind, Outage, Procedure, Settings, aborted, drill,
     skipped,
 };
 use tokio::runtime::Builder;
-use tokio::signal::unix::{SignalKind, signal};
 
 use super::report::places_of;
 use super::terminal::{self, print_line};
@@ -156,54 +155,26 @@ fn site(root: bool) -> Result<Site, CliError> {
 
 /// Removes the processes, namespaces and disks that killed runs left behind.
 fn clean_up() {
-    for removed in [remove_leftovers(), disk::remove_leftover_disks()] {
-        match removed {
-            Ok(names) if names.is_empty() => {}
-            Ok(names) => print_line(format_args!(
-                "removed leftovers of an earlier run: {}",
-                names.join(", ")
-            )),
-            Err(error) => print_line(format_args!(
-                "cannot remove leftovers of an earlier run: {error}"
-            )),
-        }
+    match remove_leftovers() {
+        Ok(names) if names.is_empty() => {}
+        Ok(names) => print_line(format_args!(
+            "removed leftovers of an earlier run: {}",
+            names.join(", ")
+        )),
+        Err(error) => print_line(format_args!(
+            "cannot remove leftovers of an earlier run: {error}"
+        )),
     }
 }
 
 /// Runs `work` until it completes or a signal arrives. Dropping `work` stops a temporary cluster.
 async fn interruptible<T>(work: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
-    let handler = |kind| {
-        signal(kind)
-            .map_err(|error| CliError::new(format!("cannot install a signal handler: {error}")))
-    };
-    let mut interrupt = handler(SignalKind::interrupt())?;
-    let mut terminate = handler(SignalKind::terminate())?;
-    // Under `nohup`, leave SIGHUP ignored. With a handler installed, the nodes would not inherit
-    // that setting and would exit when the terminal closes.
-    let mut hangup = if ignores_hangup() {
-        None
-    } else {
-        Some(handler(SignalKind::hangup())?)
-    };
-    let hangup = async {
-        match &mut hangup {
-            Some(hangup) => hangup.recv().await,
-            None => std::future::pending().await,
-        }
-    };
+    let interrupted = interruption()
+        .map_err(|error| CliError::new(format!("cannot install a signal handler: {error}")))?;
     tokio::select! {
         done = work => done,
-        _ = interrupt.recv() => Err(CliError::new("interrupted")),
-        _ = terminate.recv() => Err(CliError::new("interrupted")),
-        _ = hangup => Err(CliError::new("interrupted")),
+        () = interrupted => Err(CliError::new("interrupted")),
     }
-}
-
-/// Returns whether this process was started with SIGHUP ignored.
-fn ignores_hangup() -> bool {
-    let status = procfs::process::Process::myself().and_then(|process| process.status());
-    let hangup = SignalKind::hangup().as_raw_value();
-    status.is_ok_and(|status| status.sigign >> (hangup - 1) & 1 == 1)
 }
 
 /// The environment in which temporary clusters are started.

@@ -22,15 +22,24 @@ impl SmallDisk {
 
     /// Uses all free space for the file `ballast`.
     pub fn fill(&self) {
-        let mut ballast = std::fs::File::create(self.0.join("ballast")).unwrap();
+        let (mut ballast, _) = self.create_ballast();
         while ballast.write_all(&[1; 4096]).is_ok() {}
     }
 
     /// Uses all free space except `bytes` for the file `ballast`.
     pub fn fill_except(&self, bytes: u64) {
-        let disk = rustix::fs::statvfs(&self.0).unwrap();
-        let ballast = vec![1; (disk.f_bavail * disk.f_frsize - bytes) as usize];
-        std::fs::write(self.0.join("ballast"), ballast).unwrap();
+        let (mut ballast, free) = self.create_ballast();
+        ballast
+            .write_all(&vec![1; (free - bytes) as usize])
+            .unwrap();
+    }
+
+    /// Returns the empty file and the free bytes. Panics instead of filling the host's disk.
+    fn create_ballast(&self) -> (std::fs::File, u64) {
+        let ballast = std::fs::File::create(self.0.join("ballast")).unwrap();
+        let disk = rustix::fs::fstatvfs(&ballast).unwrap();
+        assert_eq!(disk.f_blocks * disk.f_frsize, 64 << 20, "not mounted");
+        (ballast, disk.f_bavail * disk.f_frsize)
     }
 }
 

@@ -1,6 +1,7 @@
 //! The simulated machines that all worlds share: scheduler, network and broker process.
 
 pub(crate) mod broker;
+pub mod limits;
 pub mod panics;
 pub(crate) mod process;
 pub mod scheduler;

@@ -19,7 +19,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
-use rustix::process::{Resource, Rlimit, setrlimit};
 
 pub use self::files::FREE_BYTES;
 use self::machine::Machine;
@@ -79,11 +78,7 @@ fn run_in_child(name: &str) -> String {
 }
 
 fn simulate(body: fn() -> LocalBoxFuture<'static, ()>) {
-    let limit = Rlimit {
-        current: Some(CPU_SECONDS_MAX),
-        maximum: Some(CPU_SECONDS_MAX),
-    };
-    setrlimit(Resource::Cpu, limit).expect("a lower limit");
+    crate::host::limits::install(CPU_SECONDS_MAX).expect("lower limits");
     let seed = var("TEST_SEED").map_or(1, |seed| seed.parse().expect("TEST_SEED is a number"));
     let (machine, mut scheduler) = (Machine::install(seed), Scheduler::new(seed));
     let has_ended = Rc::new(Cell::new(false));

@@ -4,20 +4,17 @@
 //! See `damage` for file corruption, `inject` for failing system calls, and `fsync_fail_disk` for
 //! one-time fsync failures.
 
-use std::io;
 use std::path::{Path, PathBuf};
 
 use fs_err::File;
-use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
+use super::mount::OwnMount;
 use crate::cluster::host::cgroup::Cgroup;
 use crate::cluster::host::{owner, tool};
 use crate::cluster::{Cluster, ClusterError};
 
 /// Size in bytes of the sparse disk image. XFS requires at least 300 MiB.
 const IMAGE_BYTES: u64 = 640 << 20;
-/// Name of the file that fills the disk.
-const BALLAST: &str = "ballast";
 
 /// A temporary directory for the disks of one run. Its name includes the process id, so that the
 /// disks of a killed run can be found.
@@ -97,32 +94,46 @@ impl std::ops::Deref for Disks {
     }
 }
 
-/// Unmounts and removes the disks of killed runs, and returns their directories.
-///
-/// # Errors
-///
-/// Fails if a disk cannot be unmounted or removed.
-pub fn remove_leftover_disks() -> Result<Vec<String>, ClusterError> {
+/// Thaws the disks of ended runs. A process cannot exit while it writes to a frozen disk.
+pub(in crate::cluster) fn thaw_leftovers() -> Result<(), ClusterError> {
+    for home in leftover_homes()? {
+        for point in mounts_below(&home)? {
+            // This fails for a disk that is not frozen.
+            let _thawed = tool("fsfreeze", "-u").arg(point).run();
+        }
+    }
+    Ok(())
+}
+
+/// Unmounts and removes the disks of ended runs, and returns their directories.
+pub(in crate::cluster) fn remove_leftovers() -> Result<Vec<String>, ClusterError> {
     let mut removed = Vec::new();
-    for path in owner::leftovers(&std::env::temp_dir()) {
-        unmount_below(&path)?;
-        fs_err::remove_dir_all(&path)?;
-        removed.push(path.display().to_string());
+    for home in leftover_homes()? {
+        for point in mounts_below(&home)? {
+            tool("umount", "-l").arg(point).run()?;
+        }
+        fs_err::remove_dir_all(&home)?;
+        removed.push(home.display().to_string());
     }
     Ok(removed)
 }
 
-fn unmount_below(dir: &Path) -> Result<(), ClusterError> {
+fn leftover_homes() -> std::io::Result<Vec<PathBuf>> {
+    // The kernel lists mount points without symbolic links.
+    Ok(owner::leftovers(&fs_err::canonicalize(
+        std::env::temp_dir(),
+    )?))
+}
+
+/// Returns the mount points below `dir`. The newest is first, because it may depend on the others.
+fn mounts_below(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
     let mounts = fs_err::read_to_string("/proc/self/mounts")?;
     let points = mounts.lines().filter_map(|line| line.split(' ').nth(1));
-    // A disk may depend on another mount, so unmount the newest first.
-    for point in points
+    let points = points.map(|point| PathBuf::from(point.replace("\\040", " ")));
+    Ok(points
         .rev()
-        .filter(|point| Path::new(point).starts_with(dir))
-    {
-        tool("umount", "-l").arg(point).run()?;
-    }
-    Ok(())
+        .filter(|point| point.starts_with(dir))
+        .collect())
 }
 
 /// The file system of a disk.
@@ -135,6 +146,8 @@ pub enum Kind {
 }
 
 /// A mounted file system, which is unmounted on drop.
+///
+/// Every fault fails with [`ClusterError::NotOwnDisk`] if the file system is no longer mounted.
 #[derive(Debug)]
 pub struct Disk {
     image: PathBuf,
@@ -205,7 +218,8 @@ impl Disk {
     ///
     /// Fails if `xfs_io` fails.
     pub fn cut(&self) -> Result<(), ClusterError> {
-        tool("xfs_io", "-x -c shutdown").arg(&self.mount).run()
+        let mount = self.verified()?;
+        tool("xfs_io", "-x -c shutdown").arg(mount.path()).run()
     }
 
     /// Remounts the file system, which recovers from the data that reached the disk. No process may
@@ -221,14 +235,17 @@ impl Disk {
     ///
     /// Fails if `fsfreeze` fails.
     pub fn freeze(&self) -> Result<Frozen, ClusterError> {
-        tool("fsfreeze", "-f").arg(&self.mount).run()?;
-        Ok(Frozen(self.mount.clone()))
+        let mount = self.verified()?;
+        tool("fsfreeze", "-f").arg(mount.path()).run()?;
+        Ok(Frozen(mount))
     }
 
     /// Triggers a file system error, which makes ext4 remount itself read-only.
     pub(crate) fn fail_read_only(&self) -> Result<(), ClusterError> {
+        let mount = self.verified()?;
+        let device = fs_err::read_link(format!("/sys/dev/block/{}", mount.device))?;
         let trigger = Path::new("/sys/fs/ext4")
-            .join(self.device()?.file_name().unwrap_or_default())
+            .join(device.file_name().unwrap_or_default())
             .join("trigger_fs_error");
         Ok(fs_err::write(&trigger, "1\n")?)
     }
@@ -239,7 +256,7 @@ impl Disk {
     ///
     /// Fails if the ballast file cannot be allocated.
     pub fn fill(&self, leave: u64) -> Result<(), ClusterError> {
-        fill(&self.mount, leave)
+        self.verified()?.fill(leave)
     }
 
     /// Frees the space taken by [`Disk::fill`].
@@ -248,7 +265,7 @@ impl Disk {
     ///
     /// Fails if the ballast file cannot be removed.
     pub fn empty(&self) -> Result<(), ClusterError> {
-        empty(&self.mount)
+        self.verified()?.empty()
     }
 
     /// Throttles the process `pid` to `operations` writes and `bytes` bytes per second until the
@@ -258,18 +275,13 @@ impl Disk {
     ///
     /// Fails if the blkio cgroup cannot be set up.
     pub fn limit(&self, pid: u32, operations: u64, bytes: u64) -> Result<Cgroup, ClusterError> {
-        let name = self.device()?;
-        let name = name.file_name().unwrap_or_default();
-        let path = Path::new("/sys/class/block").join(name).join("dev");
-        let number = fs_err::read_to_string(&path)?;
-        let slow = Cgroup::writes(pid, number.trim(), operations, bytes)?;
+        let slow = Cgroup::writes(pid, &self.verified()?.device, operations, bytes)?;
         slow.take(pid)?;
         Ok(slow)
     }
 
-    fn device(&self) -> Result<PathBuf, ClusterError> {
-        let source = tool("findmnt", "-n -o SOURCE").arg(&self.mount).output()?;
-        Ok(PathBuf::from(source.trim()))
+    fn verified(&self) -> Result<OwnMount, ClusterError> {
+        OwnMount::of_image(&self.mount, &self.image)
     }
 }
 
@@ -280,52 +292,21 @@ impl Drop for Disk {
     }
 }
 
-/// Returns the free space of the file system at `mount`, in bytes.
-pub(crate) fn free_bytes(mount: &Path) -> Result<u64, ClusterError> {
-    let stat = statvfs(mount).map_err(|error| ClusterError::io("free space")(error.into()))?;
-    Ok(stat.f_bavail * stat.f_frsize)
-}
-
-pub(crate) fn fill(mount: &Path, leave: u64) -> Result<(), ClusterError> {
-    let path = mount.join(BALLAST);
-    let file = File::options().create(true).append(true).open(&path)?;
-    // The file system needs some space for metadata, so retry with smaller allocations.
-    let mut piece = free_bytes(mount)?.saturating_sub(leave);
-    while piece >= 4096 && free_bytes(mount)? > leave {
-        let len = file.metadata()?.len();
-        let room = free_bytes(mount)?.saturating_sub(leave);
-        match fallocate(&file, FallocateFlags::empty(), len, piece.min(room).max(1)) {
-            Ok(()) => {}
-            Err(rustix::io::Errno::NOSPC) => piece /= 2,
-            Err(error) => return Err(ClusterError::io("filling a disk")(error.into())),
-        }
-    }
-    Ok(())
-}
-
-pub(crate) fn empty(mount: &Path) -> Result<(), ClusterError> {
-    match fs_err::remove_file(mount.join(BALLAST)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.into()),
-        _ => Ok(()),
-    }
-}
-
 /// A guard that keeps a file system frozen until it is dropped.
 #[derive(Debug)]
-pub struct Frozen(PathBuf);
+pub struct Frozen(OwnMount);
 
 impl Frozen {
     /// Thaws the file system. Unlike dropping the guard, this reports a failure.
     pub(crate) fn thaw(self) -> Result<(), ClusterError> {
-        let path = self.0.clone();
-        std::mem::forget(self);
-        tool("fsfreeze", "-u").arg(path).run()
+        tool("fsfreeze", "-u").arg(self.0.path()).run()
     }
 }
 
 impl Drop for Frozen {
     fn drop(&mut self) {
-        let _thawed = tool("fsfreeze", "-u").arg(&self.0).run();
+        // This fails after `thaw`.
+        let _thawed = tool("fsfreeze", "-u").arg(self.0.path()).run();
     }
 }
 

@@ -5,11 +5,14 @@
 use std::path::{Path, PathBuf};
 
 use super::disk::mount_image;
+use super::mount::OwnMount;
 use crate::cluster::ClusterError;
-use crate::cluster::host::tool;
+use crate::cluster::host::{owner, tool};
 
 /// The apparent size of the file system, in bytes.
 const IMAGE_BYTES: u64 = 300 << 20;
+/// The end of the source name that identifies the backing tmpfs.
+const TMPFS: &str = "tmpfs";
 
 /// The way in which ext4 writes cached pages to blocks that were never written. In both modes, the
 /// page cache keeps the data of a failed write.
@@ -46,8 +49,9 @@ impl FsyncFailDisk {
         for path in [&disk.backing, &disk.mount] {
             fs_err::create_dir_all(path)?;
         }
-        tool("mount", "-t tmpfs none -o")
+        tool("mount", "-t tmpfs -o")
             .arg(format!("size={real_bytes}"))
+            .arg(owner::name(TMPFS))
             .arg(&disk.backing)
             .run()?;
         let image = disk.backing.join("img");
@@ -94,12 +98,12 @@ impl FsyncFailDisk {
     /// Makes writes to new blocks fail. An fsync of such blocks fails once, and then falsely
     /// succeeds.
     pub fn start_failing(&self) -> Result<(), ClusterError> {
-        super::disk::fill(&self.backing, 0)
+        OwnMount::of_tmpfs(&self.backing, &owner::name(TMPFS))?.fill(0)
     }
 
     /// Makes writes succeed again.
     pub fn stop_failing(&self) -> Result<(), ClusterError> {
-        super::disk::empty(&self.backing)
+        OwnMount::of_tmpfs(&self.backing, &owner::name(TMPFS))?.empty()
     }
 }
 

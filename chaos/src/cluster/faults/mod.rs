@@ -5,3 +5,4 @@ pub mod damage;
 pub mod disk;
 pub mod fsync_fail_disk;
 pub mod inject;
+mod mount;

@@ -6,12 +6,11 @@ use crate::history::{Call, What};
 use crate::scenario::prelude::*;
 use crate::workload::Pipelines;
 
-const FAULTS: usize = 50;
 const PIPELINED_QUEUES: i32 = 2;
 /// The response code `SYSTEM_BUSY`, which refuses a write for its number or for a full window.
 const BUSY: i32 = 2;
 
-pub async fn pipelined_faults(run: &mut Run) -> Result {
+pub async fn pipelined_faults(run: &mut Run, faults: usize) -> Result {
     run.start(run.setup()).await?;
     let pipelines = Pipelines {
         nodes: run.cluster.nodes(),
@@ -21,10 +20,11 @@ pub async fn pipelined_faults(run: &mut Run) -> Result {
     };
     run.add_load(pipelines.start(&run.recorder));
     run.wait_acknowledged(500).await?;
-    for round in 0..FAULTS {
+    for round in 0..faults {
         let leader = run.cluster.leader().await?;
-        // Half of the faults hit the leader.
-        let victim = (leader + run.rng.below(4) % 3) % 3;
+        // The first fault of each kind hits the leader, and so do half of the others.
+        let distance = if round < 4 { 0 } else { run.rng.below(4) % 3 };
+        let victim = (leader + distance) % 3;
         let fault = match round % 4 {
             0 => reset_peer_connections(run, victim)?,
             1 => run.inject(Fault::Kill(vec![victim])).await?,
