@@ -4,7 +4,7 @@ use std::fmt;
 use std::fs::{File, OpenOptions};
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+use std::sync::{LazyLock, Mutex};
 
 use tracing::field::{Field, Visit};
 use tracing_subscriber::EnvFilter;
@@ -15,9 +15,19 @@ use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::fmt::writer::MakeWriterExt;
 
 use super::CliError;
-use quorumlog::config::LoggingConfig;
+use quorumlog::config::{LoggingConfig, PROFILE};
 
-/// Installs the global log subscriber. `RUST_LOG` sets the level.
+/// The version and the build profile, as in the first log line.
+pub(super) static VERSION: LazyLock<String> = LazyLock::new(|| {
+    let build = match PROFILE {
+        _ if cfg!(feature = "sabotage") => "sabotage build: never for use".to_owned(),
+        "dev" => "dev profile: not for production or benchmarks".to_owned(),
+        profile => format!("{profile} profile"),
+    };
+    format!("{} ({build})", env!("CARGO_PKG_VERSION"))
+});
+
+/// Installs the global log subscriber, and logs the version. `RUST_LOG` sets the level.
 ///
 /// openraft's own log is off by default, because quorumlog logs the Raft events that matter to an
 /// operator, including a failure of the Raft core. Fails if the log file cannot be opened for any
@@ -30,10 +40,9 @@ pub(super) fn start(keys: &LoggingConfig, master_slave: bool) -> Result<(), CliE
         let audit = self::writer(Some(path), keys)?.with_filter(|line| line.target() == "audit");
         writer = BoxMakeWriter::new(writer.and(audit));
     }
-    let filter =
-        EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info,openraft=off"));
-    // `RUST_LOG` must not switch the audit lines off.
-    let filter = filter.add_directive("audit=info".parse().expect("a valid directive"));
+    // A later directive replaces an earlier one. `RUST_LOG` must not switch the audit lines off.
+    let levels = std::env::var("RUST_LOG").unwrap_or_default();
+    let filter = EnvFilter::new(format!("info,openraft=off,{levels},audit=info"));
     let lines = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_target(false)
@@ -49,6 +58,8 @@ pub(super) fn start(keys: &LoggingConfig, master_slave: bool) -> Result<(), CliE
     } else {
         lines.try_init()
     });
+    tracing::info!("quorumlog {}", *VERSION);
+    tracing::debug!(levels, "debug logging is on");
     Ok(())
 }
 

@@ -27,19 +27,11 @@ use clap::{CommandFactory, Parser, Subcommand};
 pub use self::error::CliError;
 use self::error::{CliResult, runtime};
 
-#[cfg(not(feature = "sabotage"))]
-const VERSION: &str = env!("CARGO_PKG_VERSION");
-#[cfg(feature = "sabotage")]
-const VERSION: &str = concat!(
-    env!("CARGO_PKG_VERSION"),
-    " (sabotage build: never for use)"
-);
-
 /// The command line.
 #[derive(Parser, Debug)]
 #[command(
     name = "quorumlog",
-    version = VERSION,
+    version = logging::VERSION.as_str(),
     about = "A RocketMQ-compatible message broker whose commit log is a Raft log",
     after_help = "To try it, run `quorumlog cluster`, which starts three nodes on this machine. Then, in another terminal:\n  \
                   quorumlog topic create orders\n  \
@@ -47,7 +39,7 @@ const VERSION: &str = concat!(
                   quorumlog read orders --group billing --count 1\n  \
                   quorumlog group lag billing\n  \
                   quorumlog group reset billing --to earliest\n\n\
-                  RUST_LOG sets the log level. Only a debug build has levels below info."
+                  RUST_LOG sets the log level: error, warn, info or debug."
 )]
 pub struct Cli {
     #[command(subcommand)]

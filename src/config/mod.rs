@@ -38,3 +38,6 @@ pub use properties::variables::Variables;
 pub use properties::{promoted, raw_properties};
 pub use read::{ConfigError, ConfigErrors};
 pub use retention::RetentionConfig;
+
+/// The Cargo profile of this build: `dev`, `release` or `dist`.
+pub const PROFILE: &str = env!("BUILD_PROFILE");

@@ -130,3 +130,17 @@ async fn the_suite_passes_from_memory() {
 async fn the_suite_passes_with_tiny_segments_and_no_cache() {
     run(200, 0).await;
 }
+
+/// openraft wraps its state in `Valid`, which validates only if its own crate has debug assertions.
+#[cfg(debug_assertions)]
+#[test]
+#[should_panic(expected = "a broken invariant")]
+fn the_state_validation_of_openraft_is_compiled_in() {
+    struct Invalid;
+    impl validit::Validate for Invalid {
+        fn validate(&self) -> Result<(), Box<dyn std::error::Error>> {
+            Err("a broken invariant".into())
+        }
+    }
+    let _: &Invalid = &validit::Valid::new(Invalid);
+}

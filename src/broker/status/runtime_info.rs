@@ -55,6 +55,7 @@ fn add_node_keys(node: &Node, table: &mut BTreeMap<String, String>) {
     if let Some(file) = &node.config.file {
         put("configFile", file.display().to_string());
     }
+    put("quorumlogProfile", crate::config::PROFILE.to_string());
     put("quorumlogVersion", env!("CARGO_PKG_VERSION").to_string());
     // These settings determine which guarantees a drill may check on this node.
     put("slaveReadEnable", node.config.slave_read.to_string());

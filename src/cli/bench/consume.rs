@@ -78,6 +78,7 @@ pub(super) fn run(args: &ConsumeArgs) -> CliResult {
     }
     let report = Report {
         what: "consume",
+        profiles: super::target::profiles(&targets),
         topic: common.topic.clone(),
         brokers: targets.iter().map(|t| t.address.clone()).collect(),
         connections: common.connections,

@@ -25,6 +25,8 @@ const FILE_BYTES: u64 = 256 * 1024 * 1024;
 #[derive(Debug, PartialEq, Serialize)]
 struct DiskReport {
     dir: String,
+    /// The build profile of this program.
+    profiles: String,
     appends: u64,
     append_bytes: usize,
     /// The latency of a 1 KiB append followed by fdatasync.
@@ -44,6 +46,7 @@ pub(super) fn run(args: &DiskArgs) -> CliResult {
     let blocks = synced_writes(&file.file, BLOCK_BYTES, limit).map_err(fail)?;
     let report = DiskReport {
         dir: args.dir.display().to_string(),
+        profiles: super::target::profiles(&[]),
         appends: appended.micros.len(),
         append_bytes: APPEND_BYTES,
         append: Latency::of(&appended.micros),
@@ -60,14 +63,15 @@ pub(super) fn run(args: &DiskArgs) -> CliResult {
 fn text(report: &DiskReport) -> String {
     format!(
         "disk of {}\n  1 KiB append + fdatasync, preallocated: p50 {:.3} ms  p99 {:.3} ms  max {:.3} ms  ({} writes)\n  \
-         1 MiB writes, each with fdatasync: {:.0} MB/s  ({} writes)",
+         1 MiB writes, each with fdatasync: {:.0} MB/s  ({} writes)\n  {}",
         report.dir,
         report.append.p50_ms,
         report.append.p99_ms,
         report.append.max_ms,
         report.appends,
         report.synced_mb_per_s,
-        report.blocks
+        report.blocks,
+        report.profiles
     )
 }
 

@@ -114,6 +114,7 @@ fn report(args: &ProduceArgs, targets: &[Target], tally: &Tally, window: &Window
     let seconds = window.seconds.max(1e-9);
     Report {
         what: "produce",
+        profiles: super::target::profiles(targets),
         topic: match args.topics {
             Some(count) => format!("{0}-0 to {0}-{1}", args.common.topic, count - 1),
             None => args.common.topic.clone(),

@@ -38,6 +38,8 @@ pub(super) struct Report {
     pub what: &'static str,
     pub topic: String,
     pub brokers: Vec<String>,
+    /// The build profiles of the load generator and the brokers.
+    pub profiles: String,
     pub connections: u32,
     pub in_flight: u32,
     /// The number of messages per send, or the maximum number per pull.
@@ -100,6 +102,7 @@ impl Report {
             lines.push(format!("  {count} x {error}"));
         }
         lines.extend(usage_lines(&self.processes, self.own_cpu_us_per_message));
+        lines.push(format!("  {}", self.profiles));
         lines.join("\n")
     }
 
@@ -144,6 +147,7 @@ mod tests {
             what: "produce",
             topic: "T".into(),
             brokers: vec!["h:1".into()],
+            profiles: "bench: dist profile".into(),
             connections: 64,
             in_flight: 16,
             messages_a_request: 1,
@@ -182,7 +186,8 @@ mod tests {
              2 x h:1: broken\n  \
              total CPU of --pids: 6.50 us per message\n    \
              pid 7: 6.50 us per message, 40.0 MiB resident, 4,096 bytes read from disk\n  \
-             CPU of the load generator: 3.25 us per message"
+             CPU of the load generator: 3.25 us per message\n  \
+             bench: dist profile"
         );
         let json = serde_json::to_value(&report).unwrap();
         assert_eq!(json["codes"]["14"], 3);

@@ -6,6 +6,7 @@ use super::args::Common;
 use crate::cli::CliError;
 use crate::cli::client::{BrokerGroup, RequestError, ServerArgs, call_first, concurrently};
 use quorumlog::client::{QueueData, Request, TopicRoute};
+use quorumlog::config::PROFILE;
 use quorumlog::protocol::codes::{request, response};
 
 /// A master or leader that accepts writes for the topic.
@@ -33,6 +34,25 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 const ROUTE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of connections to each broker group over which many topics are created.
 const CREATING_CONNECTIONS: usize = 16;
+
+/// Describes the build profiles of this program and of the `targets` that report theirs. Blocks.
+pub(super) fn profiles(targets: &[Target]) -> String {
+    let mut profiles = vec![("bench", PROFILE.to_owned())];
+    profiles.extend(targets.iter().filter_map(|Target { address, .. }| {
+        let info = call_first(address, TIMEOUT, async |broker| broker.runtime_info().await);
+        Some(("broker", info.ok()?.remove("quorumlogProfile")?))
+    }));
+    profiles.dedup();
+    let names: Vec<String> = profiles
+        .iter()
+        .map(|(program, profile)| format!("{program}: {profile} profile"))
+        .collect();
+    let mut text = names.join(", ");
+    if profiles.iter().any(|(_, profile)| profile == "dev") {
+        text += ". A dev build is slow: measure with `cargo build --profile dist`";
+    }
+    text
+}
 
 impl Finder {
     /// Lists the selected broker groups. Blocks.

@@ -66,7 +66,7 @@ pub(in crate::cli) fn run(args: &BundleArgs) -> CliResult {
     if !variables.is_empty() {
         files.push(("environment.txt".to_string(), variables));
     }
-    let mut notes = format!("quorumlog {}\n", env!("CARGO_PKG_VERSION"));
+    let mut notes = format!("quorumlog {}\n", *crate::cli::logging::VERSION);
     for (name, part) in parts(args, &examine(&args.config)) {
         match part {
             Ok(text) => files.push((name, redact(&text, &hidden))),

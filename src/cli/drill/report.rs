@@ -16,7 +16,7 @@ use crate::cli::{CliError, CliResult};
 pub(super) fn finish(clock: &Clock, target: Target, drills: Vec<Drill>, out: &Path) -> CliResult {
     let report = Report {
         version: VERSION,
-        tool: format!("quorumlog {}", env!("CARGO_PKG_VERSION")),
+        tool: format!("quorumlog {}", *crate::cli::logging::VERSION),
         command: command_line(),
         begun_ms: clock.wall_ms,
         took_ms: (clock.started.elapsed().as_secs_f64() * 1000.0).round(),

@@ -3,6 +3,7 @@
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use quorumlog::config::PROFILE;
 use serde_json::{Value, json};
 
 use crate::common::{Cluster, Setup};
@@ -94,6 +95,7 @@ async fn a_killed_broker_fails_the_run_and_the_report_shows_it() {
     assert!(report.unwrap().success());
     let read = |name| std::fs::read_to_string(cluster.dir().join(name)).unwrap();
     assert!(read("run.html").contains("unsent messages: "));
+    assert!(read("run.html").contains(&format!("bench: {PROFILE} profile")));
     assert!(read("run.html").contains(&read("run.svg")));
 }
 
@@ -124,6 +126,11 @@ async fn produce_creates_many_topics_and_sends_to_all_queues_at_a_follower() {
     let words = "bench produce --topics 20 --queues 3 -c 4 -i 15 --warm-up 0 -d 4";
     let (succeeded, result) = finish(start(&cluster, follower, words));
     assert!(succeeded, "{result}");
+    let profiles = format!("bench: {PROFILE} profile, broker: {PROFILE} profile");
+    assert!(
+        result["profiles"].as_str().unwrap().starts_with(&profiles),
+        "{result}"
+    );
     assert_eq!(stored(&cluster, leader).len(), 20);
     let broker = cluster.connect(leader).await;
     for (topic, queue) in (0..60).map(|at| (format!("BenchTopic-{}", at / 3), at % 3)) {

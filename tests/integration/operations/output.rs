@@ -1,4 +1,4 @@
-//! Log output that cannot be written.
+//! Log output: its first line, its levels, and a full disk.
 
 use std::fs::OpenOptions;
 use std::process::{Command, Stdio};
@@ -59,4 +59,17 @@ async fn a_node_serves_though_its_output_cannot_be_written() {
     let _ = process.wait();
     assert_eq!(ended, None, "the node ended");
     assert!(serves, "the node does not serve");
+}
+
+#[test]
+fn the_first_line_names_the_profile_and_debug_lines_can_be_switched_on() {
+    let profile = format!("({} profile", quorumlog::config::PROFILE);
+    for (levels, has_debug) in [("", false), ("debug", true), ("quorumlog=debug", true)] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlog"));
+        command.args(["namesrv", "-c", "missing.conf"]);
+        let output = command.env("RUST_LOG", levels).output().unwrap();
+        let log = String::from_utf8_lossy(&output.stderr);
+        assert!(log.lines().next().unwrap().contains(&profile), "{log}");
+        assert_eq!(log.contains(" DEBUG "), has_debug, "{log}");
+    }
 }

@@ -19,6 +19,13 @@ pub const ECDSA: &SignatureAlgorithm = &rcgen::PKCS_ECDSA_P256_SHA256;
 /// The key type of simulated tests. Its signatures have a fixed length, so every run is the same.
 const ED25519: &SignatureAlgorithm = &rcgen::PKCS_ED25519;
 
+/// Each value of `tls.server.mode`, and whether it accepts plain text and TLS.
+const MODES: [(&str, bool, bool); 3] = [
+    ("disabled", true, false),
+    ("permissive", true, true),
+    ("enforcing", false, true),
+];
+
 /// A certificate authority with the file `ca.pem`.
 pub struct Authority {
     issuer: CertifiedIssuer<'static, KeyPair>,
@@ -108,11 +115,7 @@ fn one_node() -> Setup {
 async fn each_mode_accepts_only_its_connections_on_every_client_port() {
     let mut cluster = prepare(one_node()).await;
     let client = enforce(&mut cluster, ED25519).client(None);
-    for (mode, plain, tls) in [
-        ("disabled", true, false),
-        ("permissive", true, true),
-        ("enforcing", false, true),
-    ] {
+    for (mode, plain, tls) in MODES {
         Identity::set_for_thread(if plain {
             Identity::default()
         } else {
@@ -128,6 +131,37 @@ async fn each_mode_accepts_only_its_connections_on_every_client_port() {
             );
             assert_eq!(is_served(&client, to).await, tls, "{mode} {to}");
         }
+        cluster.kill(&[0]);
+    }
+}
+
+/// The HTTP port has no simulated socket, so this test needs a real process.
+#[tokio::test]
+async fn each_mode_accepts_only_its_connections_on_the_http_port() {
+    let mut cluster = prepare(one_node()).await;
+    let client = enforce(&mut cluster, ECDSA).client(None);
+    for (mode, plain, tls) in MODES {
+        Identity::set_for_thread(if tls {
+            client.clone()
+        } else {
+            Identity::default()
+        });
+        cluster.configure(0, &format!("tls.server.mode={mode}"));
+        cluster.restart_dead().await;
+        let to = web(&cluster, 0);
+        assert_eq!(http(to, "/metrics", None).await.0 == 200, plain, "{mode}");
+        let stream = TcpStream::connect(to).await.unwrap();
+        let is_served = match client
+            .tls
+            .as_ref()
+            .unwrap()
+            .connect(to.ip().into(), stream)
+            .await
+        {
+            Ok(stream) => http_over(stream, "/metrics", None).await.0 == 200,
+            Err(_) => false,
+        };
+        assert_eq!(is_served, tls, "{mode}");
         cluster.kill(&[0]);
     }
 }

@@ -133,8 +133,9 @@ fn the_readme_shows_the_current_table() {
 fn the_variable_changes_nothing() {
     let plain = version(None);
     assert!(plain.status.success());
-    let expected = concat!("quorumlog ", env!("CARGO_PKG_VERSION"), "\n");
-    assert_eq!(String::from_utf8_lossy(&plain.stdout), expected);
+    let (number, profile) = (env!("CARGO_PKG_VERSION"), quorumlog::config::PROFILE);
+    let expected = format!("quorumlog {number} ({profile} profile");
+    assert!(plain.stdout.starts_with(expected.as_bytes()), "{plain:?}");
     for name in ["ack-before-sync", "no such sabotage"] {
         let output = version(Some(name));
         assert_eq!(output, plain, "{name}");

@@ -75,11 +75,12 @@ fn page(systems: &[System], figures: &[Figure]) -> Result<String, CliError> {
     }
     for results in systems
         .iter()
-        .flat_map(|it| it.chunk_by(|a, b| a.workload == b.workload))
+        .flat_map(|it| it.chunk_by(|a, b| a.workload == b.workload && a.profiles == b.profiles))
     {
         let (name, workload) = (escape(&results[0].name), escape(&results[0].workload));
         let rows = String::from_iter(results.iter().map(row));
-        content += &format!("<h2>{name}</h2>\n<p>{workload}</p>\n");
+        let profiles = escape(&results[0].profiles);
+        content += &format!("<h2>{name}</h2>\n<p>{workload}</p>\n<p>{profiles}</p>\n");
         content += &format!("<div class=\"card\"><table>{HEADING}\n{rows}</table></div>\n");
     }
     Ok(PAGE.replace("{{CONTENT}}", &content))

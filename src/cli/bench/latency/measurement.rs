@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::ledger::Ledger;
 use crate::cli::bench::args::LatencyArgs;
 use crate::cli::bench::procs::{Usage, total_cpu, usage_lines};
-use crate::cli::bench::target::Target;
+use crate::cli::bench::target::{Target, profiles};
 use crate::cli::bench::window::Window;
 use crate::cli::table::thousands;
 
@@ -101,6 +101,9 @@ pub(in crate::cli::bench) struct Measurement {
     pub name: String,
     /// A description of the message size, the producers and the consumers.
     pub workload: String,
+    /// The build profiles of the load generator and the brokers.
+    #[serde(default)]
+    pub profiles: String,
     /// The target rate, in messages per second.
     pub rate: u32,
     pub seconds: f64,
@@ -147,6 +150,7 @@ impl Measurement {
                 if args.pop { "POP" } else { "pull" },
                 args.groups
             ),
+            profiles: profiles(targets),
             own_cpu_us_per_message: own,
             cpu_us_per_message: total_cpu(&processes),
             processes,
@@ -235,6 +239,7 @@ impl Measurement {
         if let Some(own) = self.own_cpu_us_per_message {
             lines.extend(usage_lines(&self.processes, own));
         }
+        lines.push(format!("  {}", self.profiles));
         lines.join("\n")
     }
 
