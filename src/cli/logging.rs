@@ -41,7 +41,9 @@ pub(super) fn start(keys: &LoggingConfig, master_slave: bool) -> Result<(), CliE
         writer = BoxMakeWriter::new(writer.and(audit));
     }
     // A later directive replaces an earlier one. `RUST_LOG` must not switch the audit lines off.
-    let levels = std::env::var("RUST_LOG").unwrap_or_default();
+    let levels = std::env::var("RUST_LOG")
+        .unwrap_or_default()
+        .replace(", ", ",");
     let filter = EnvFilter::new(format!("info,openraft=off,{levels},audit=info"));
     let lines = tracing_subscriber::fmt()
         .with_env_filter(filter)

@@ -1,6 +1,7 @@
 //! The `chaos` command: lists and runs fault-injection scenarios, and checks which faults this
 //! machine supports.
 
+use std::io::{Write as _, stdout};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -132,14 +133,21 @@ fn by_names(names: &[String]) -> Result<Vec<Scenario>, RunError> {
 fn clean_up() -> Result<(), RunError> {
     let leftovers = remove_leftovers()?;
     if !leftovers.is_empty() {
-        println!("removed leftovers of ended runs: {}", leftovers.join(" "));
+        // Ctrl-C also ends the reader of a pipe.
+        let _closed = writeln!(
+            stdout(),
+            "removed leftovers of ended runs: {}",
+            leftovers.join(" ")
+        );
     }
     Ok(())
 }
 
 fn clean_up_at_signals() -> Result<(), RunError> {
-    let mut cleaner = std::process::Command::new("/proc/self/exe");
-    cleaner.args(["clean", "--status", "130"]);
+    // A second Ctrl-C must end neither the cleaner nor its `umount`.
+    let script = r#"trap "" INT TERM HUP; exec "$0" clean --status 130"#;
+    let mut cleaner = std::process::Command::new("sh");
+    cleaner.args(["-c", script]).arg(std::env::current_exe()?);
     Ok(exec_on_interruption(cleaner)?)
 }
 
