@@ -13,6 +13,7 @@
 //! peer       peer connections: handshake, frames, pipelined AppendEntries, votes, calls
 //! storage    openraft's storage traits over the log and the state machine
 //! log        segments, log writer, vote file, recovery, positioned reads
+//! history    detection of logs with different histories
 //! types      ids, positions, entries, the state machine trait
 //! env        traits for files, network and clock
 //! sabotage   deliberate bugs for mutation tests
@@ -32,6 +33,7 @@ mod begin;
 mod checksum;
 pub mod env;
 pub mod group;
+mod history;
 pub mod log;
 pub mod offline;
 mod peer;
@@ -41,6 +43,7 @@ pub mod types;
 
 pub use begin::poll_once;
 pub use group::{CallError, Done, Group, Proposal, ProposeError, RaftConfig, StartError};
+pub use history::{Branch, Fork};
 pub use log::LogReader;
 pub use peer::{CALL_BYTES_MAX, CALLS_PER_LINK, NoAnswer, RollCallAnswer, roll_call};
 pub use types::*;

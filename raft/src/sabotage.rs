@@ -161,6 +161,16 @@ registry! {
     LagOmitsInFlight = "lag-omits-in-flight";
     /// Pending messages are not copied forward, so one distant timer blocks retention.
     PendingNotCopied = "pending-not-copied";
+    /// Nodes do not compare the histories of their logs.
+    ForkIgnored = "fork-ignored";
+    /// A node truncates committed entries for a majority with another history, also with `SYNC_FLUSH`.
+    ForkCut = "fork-cut";
+    /// The uncommitted entries of a deposed leader count as another history.
+    StaleTailIsFork = "stale-tail-is-fork";
+    /// An empty node follows one of two peers that have different histories.
+    EmptyNodeChooses = "empty-node-chooses";
+    /// A leader starts no offset epoch when it meets another history.
+    ForkWithoutEpoch = "fork-without-epoch";
 }
 
 /// Returns whether the given bug is enabled: always false in this build, so the compiler removes

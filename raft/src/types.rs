@@ -3,6 +3,8 @@
 //! The `log` and `peer` modules encode these types. No openraft type appears on disk or on the
 //! wire.
 
+mod terms;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
@@ -10,6 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
+
+pub use self::terms::{Stamp, Terms};
 
 /// A node's id within its group, starting at 1: the number in its name (`n0`, `n1`, ... in
 /// `dLegerPeers`) plus 1.
@@ -124,6 +128,8 @@ pub struct AppliedMark {
     pub members_id: Option<EntryId>,
     /// The membership in effect at the last applied entry.
     pub members: Members,
+    /// The terms up to the last applied entry.
+    pub terms: Terms,
 }
 
 /// A committed entry. The state machine receives entries in log order.

@@ -97,6 +97,7 @@ pub(crate) fn start(
         consume::pull::commit_offset(node, request);
     });
     tokio::spawn(naming::system_topics::run(node.clone()));
+    tokio::spawn(status::divergence::run(node.clone()));
     tokio::spawn(status::runtime_keys::run(node.clone()));
     tokio::spawn(scheduled::cancellation::run(router.proposing()));
     tokio::spawn(scheduled::delay::run(router.proposing()));

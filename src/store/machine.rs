@@ -1,10 +1,12 @@
 //! The Raft state machine, which is the only writer of the replicated state.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{AppliedMark, Committed, StateMachine};
+use tokio::time::Instant;
 
 use super::persist::checkpoint;
 use super::persist::checkpointer::{Checkpointer, Job};
@@ -15,6 +17,11 @@ use crate::limits::Pacer;
 
 /// A larger entry is applied outside the runtime, so that it does not delay heartbeats.
 const INLINE_BYTES_MAX: usize = 1024 * 1024;
+/// Replicas take a digest of their state after the first entry of each such period of log time.
+const DIGEST_PERIOD_MS: i64 = 60_000;
+/// Minimum real time between two digests. A replay passes many periods in a second.
+const DIGEST_PAUSE: Duration = Duration::from_secs(10);
+const DIGESTS_KEPT: usize = 4;
 
 /// Applies committed entries to the store, in log order.
 ///
@@ -26,6 +33,7 @@ pub struct Machine {
     pub(super) restored: Option<AppliedMark>,
     /// Queues that grew in the current entry. The field exists to reuse the allocation.
     grown: Vec<GrownQueue>,
+    last_digest: Option<Instant>,
 }
 
 impl Machine {
@@ -36,6 +44,7 @@ impl Machine {
             checkpointer,
             restored,
             grown: Vec::new(),
+            last_digest: None,
         }
     }
 
@@ -60,7 +69,8 @@ impl Machine {
             ),
         };
         finish(&mut state, entry);
-        *self.shared.clock.lock() = state.metadata.clock;
+        let clock = state.metadata.clock;
+        let before = std::mem::replace(&mut *self.shared.clock.lock(), clock);
         if std::mem::take(&mut state.users_changed) {
             let users = Arc::new(state.metadata.users.clone());
             self.shared.users.send_replace(users);
@@ -75,7 +85,26 @@ impl Machine {
                 listener.arrived(&topic, queue, end);
             }
         }
+        if clock.log_time_ms / DIGEST_PERIOD_MS > before.log_time_ms / DIGEST_PERIOD_MS {
+            self.take_digest(entry.id.index);
+        }
         outcomes
+    }
+
+    fn take_digest(&mut self, index: u64) {
+        if self
+            .last_digest
+            .is_some_and(|last| last.elapsed() < DIGEST_PAUSE)
+        {
+            return;
+        }
+        self.last_digest = Some(Instant::now());
+        let digest = Pacer::unblocking(|| checkpoint::digest(&self.shared.read()));
+        let mut digests = self.shared.digests.lock();
+        digests.insert(index, digest);
+        if digests.len() > DIGESTS_KEPT {
+            digests.pop_first();
+        }
     }
 }
 
@@ -136,8 +165,8 @@ fn begin(state: &mut State, entry: &Committed) -> Option<Job> {
 
 fn finish(state: &mut State, entry: &Committed) {
     match &mut state.mark {
-        // Clone the membership only when it changed: there may be 80,000 entries per second.
-        Some(mark) if mark.members_id == entry.mark.members_id => {
+        // Clone the whole mark only when it changed: there may be 80,000 entries per second.
+        Some(mark) if mark.members_id == entry.mark.members_id && mark.id.term == entry.id.term => {
             mark.id = entry.mark.id;
             mark.end = entry.mark.end;
         }

@@ -203,6 +203,18 @@ impl Store {
         state.metadata.setting_changes.iter().cloned().collect()
     }
 
+    /// Returns a checksum of the replicated state. It is equal on replicas that have applied the same
+    /// entries. The cost grows with the size of the state.
+    pub fn digest(&self) -> u32 {
+        persist::checkpoint::digest(&self.shared.read())
+    }
+
+    /// Returns the latest values of [`Store::digest`] by entry index. All replicas choose the same
+    /// entries, about one in a minute.
+    pub fn recent_digests(&self) -> BTreeMap<u64, u32> {
+        self.shared.digests.lock().clone()
+    }
+
     /// Returns the offset that a consumer group has committed in a queue, if any.
     pub fn consumer_offset(&self, group: &str, topic: &str, queue: i32) -> Option<i64> {
         let state = self.shared.read();

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use crate::report::{FLOORS, SeedResult, Totals};
-use crate::{delivery, master_slave, writes};
+use crate::{delivery, forks, master_slave, writes};
 
 /// The kind of group that a run simulates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -19,6 +19,8 @@ pub enum World {
     Delivery,
     /// A group whose clients pipeline writes, under lost responses and delayed packets
     Writes,
+    /// A group whose volumes are emptied or rolled back, and then return
+    Forks,
 }
 
 /// Settings that determine a run together with its seed.
@@ -28,7 +30,7 @@ pub struct Settings {
     #[arg(long, value_enum, default_value_t = World::Raft)]
     pub world: World,
     /// Minimum length of a run in simulated seconds [default: 20 for raft, 40 for master-slave, 30
-    /// for delivery, 8 for writes]
+    /// for delivery, 8 for writes, 6 for forks]
     #[arg(long)]
     seconds: Option<u64>,
 }
@@ -41,6 +43,7 @@ impl Settings {
             World::MasterSlave => 40,
             World::Delivery => 30,
             World::Writes => 8,
+            World::Forks => 6,
         })
     }
 
@@ -51,6 +54,7 @@ impl Settings {
             World::MasterSlave => " --world master-slave",
             World::Delivery => " --world delivery",
             World::Writes => " --world writes",
+            World::Forks => " --world forks",
         };
         format!("seed {seed}{world} --seconds {}", self.seconds())
     }
@@ -69,6 +73,7 @@ impl Settings {
             World::MasterSlave => totals.missing(counts::FLOORS, counts::CEILINGS),
             World::Delivery => totals.missing(delivery::FLOORS, &[]),
             World::Writes => totals.missing(writes::FLOORS, &[]),
+            World::Forks => totals.missing(forks::FLOORS, &[]),
         }
     }
 }

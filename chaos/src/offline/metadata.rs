@@ -75,7 +75,7 @@ fn parse_identity(bytes: &[u8]) -> Option<Identity> {
     let mut fields = Fields(bytes);
     let magic = fields.take(8)?;
     let crc = fields.u32()?;
-    if magic != b"QLNODEID" || fields.u32()? != 2 {
+    if magic != b"QLNODEID" || fields.u32()? != 3 {
         return None;
     }
     let node = fields.u64()?;

@@ -101,7 +101,7 @@ pub struct RaftConfig {
     pub peers: BTreeMap<NodeId, String>,
     /// Role with which the node starts.
     pub role: StartRole,
-    /// Builds the entry that starts a new offset epoch. Used only in master/slave mode.
+    /// Builds the entry that starts a new offset epoch.
     pub epoch_payload: EpochPayload,
     /// Finds the other replicas for a repair during startup. Used only in master/slave mode.
     pub roster_source: Option<RosterSource>,

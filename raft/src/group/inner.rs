@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::errors::RaftError;
 use openraft::metrics::RaftMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
 use parking_lot::Mutex;
@@ -13,7 +15,7 @@ use tokio::task::JoinSet;
 use super::config::RaftConfig;
 use super::gate::admission::{self, GateInput, LastOpen};
 use super::gate::disk_space::DiskSpace;
-use super::gate::proposal::Budget;
+use super::gate::proposal::{Budget, ProposeError};
 use super::gate::quorum::Quorum;
 use super::inbound::LeaderContact;
 use super::maintenance::install::Install;
@@ -24,7 +26,7 @@ use crate::env::Env;
 use crate::log::Log;
 use crate::peer::Links;
 use crate::sabotage::{self, Sabotage};
-use crate::storage::entry::TypeConfig;
+use crate::storage::entry::{Payload, TypeConfig};
 use crate::storage::{AppliedAt, RaftNode};
 use crate::types::{NodeId, NodeName, PeerService, Refusal, Role, View, WriteKind};
 
@@ -41,6 +43,10 @@ pub(super) struct Inner {
     /// The state of the master/slave protocol, or `None` in other modes.
     pub replica: Option<Arc<Replica>>,
     pub leader_contact: Arc<LeaderContact>,
+    /// Becomes true when this node must restart to give up entries that a majority has lost.
+    pub is_outvoted: watch::Sender<bool>,
+    /// Each call of [`Inner::begin_epoch`] holds a reference, which closes the gate.
+    pub beginning_epoch: Arc<()>,
     /// The last node id allocated to a joining learner.
     pub last_id: AtomicU64,
     /// Serializes membership changes.
@@ -85,11 +91,34 @@ impl Inner {
             input.alone = true;
         }
         admission::lead(&input)?;
-        if self.replica.as_deref().is_some_and(Replica::holds_writes) {
+        if self.replica.as_deref().is_some_and(Replica::holds_writes)
+            || Arc::strong_count(&self.beginning_epoch) > 1
+        {
             return Err(Refusal::NotReady);
         }
         self.disk_space
             .check(&self.view.borrow().voters, write_kind)
+    }
+
+    /// Implements [`super::Group::begin_epoch`].
+    pub async fn begin_epoch(&self, record: &str) -> Result<(), ProposeError> {
+        let _changing = self.changing_voters.lock().await;
+        self.gate(WriteKind::State)?;
+        let _closed = self.beginning_epoch.clone();
+        self.budget.all_done().await;
+        // An epoch must begin a segment, and every membership entry does.
+        let unchanged = ChangeMembers::AddNodes(Default::default());
+        let unknown = |error: RaftError<_, _>| ProposeError::Unknown(error.to_string());
+        self.raft
+            .change_membership(unchanged, true)
+            .await
+            .map_err(unknown)?;
+        let payload = (self.config.epoch_payload)(self.env.clock.wall_ms(), record);
+        self.raft
+            .client_write(Payload(payload.into()))
+            .await
+            .map(drop)
+            .map_err(unknown)
     }
 
     /// Transfers leadership to `wanted`, or to the most up-to-date voter, then waits for the

@@ -19,7 +19,7 @@ mod status;
 mod view;
 mod voters;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -46,6 +46,7 @@ pub use self::roster::{Process, Registered, Roster};
 use self::view::RoleState;
 pub use self::voters::VoterError;
 use crate::env::{DEAD_AFTER, Env};
+use crate::history::Fork;
 pub use crate::log::FlushMode;
 use crate::log::LogReader;
 use crate::peer::{Link, RequestError};
@@ -129,14 +130,32 @@ impl Group {
                 None => std::future::pending().await,
             }
         };
+        let mut outvoted = self.inner.is_outvoted.subscribe();
         let mut received = self.inner.install.saved.subscribe();
         // Cannot fail: the senders live as long as this node.
         tokio::select! {
             biased;
             () = diverged => "this broker has entries that a later master lacks: restarting to truncate them",
+            _ = outvoted.wait_for(|is| *is) => "a majority has lost entries under ASYNC_FLUSH that this node has: restarting to truncate them",
             _ = received.wait_for(|is| *is) => "the leader has deleted entries that this node lacks or has no space for: restarting to install the \
                  leader's snapshot",
         }
+    }
+
+    /// Subscribes to the peers whose logs have another history than this node's log. A peer stays
+    /// listed while it is down.
+    pub fn forks(&self) -> watch::Receiver<BTreeMap<NodeId, Fork>> {
+        self.inner.links.history().forks.subscribe()
+    }
+
+    /// Commits the entry of [`RaftConfig::epoch_payload`] at the start of a segment. The gate is
+    /// closed until the future completes or is dropped.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this node is not, or does not remain, a leader that accepts writes.
+    pub async fn begin_epoch(&self, record: &str) -> Result<(), ProposeError> {
+        self.inner.begin_epoch(record).await
     }
 
     /// Returns the highest disk usage, in percent, that a majority of the voters reaches.

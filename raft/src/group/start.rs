@@ -22,7 +22,7 @@ use super::maintenance::repair::{self, Starting};
 use super::maintenance::watchdog::{self, OnFatal};
 use super::maintenance::{purge, reachability, scrub};
 use super::membership::lost_data::LostDataGuard;
-use super::membership::{bootstrap, generation};
+use super::membership::{bootstrap, forks, generation};
 use super::promotion::replica::Replica;
 use super::promotion::supervisor::Supervisor;
 use super::promotion::{self, expand, masterless};
@@ -66,6 +66,8 @@ async fn run(
     }
     generation::load(&mut config, &*env.files)?;
     let us = identity(&config);
+    let history = us.history.clone();
+    history.update(|own| *own = forks::saved_summary(&*env.files, &config.dir));
     let starting = Starting::new(&config, &us, &env);
     let log = open_repaired(&config, &env, &starting).await?;
     let mut repairing = JoinSet::new();
@@ -99,6 +101,17 @@ async fn run(
     let core = |error: &dyn std::fmt::Display| StartError::Core(error.to_string());
     let machine = Machine::new(log.clone(), machine).map_err(|error| core(&error))?;
     let applied = machine.applied();
+    let store = LogStore {
+        node: config.node,
+        log: log.clone(),
+        applied: applied.clone(),
+        has_sole_voter: config.peers.len() == 1,
+        is_master_slave: config.is_master_slave(),
+        history: history.clone(),
+        clock: env.clock.clone(),
+    };
+    let loaded = store.load_history(machine.mark.as_ref()).await;
+    loaded.map_err(|error| core(&error))?;
     let links = Links::start(&us, &config.peers, env.net.clone());
     for (node, address) in &config.leaders() {
         links.set_peer_address(*node, address);
@@ -117,7 +130,6 @@ async fn run(
         saved_term: Arc::new(move || voted.vote().map_or(0, |vote| vote.term)),
     };
 
-    let store = LogStore::new(log.clone(), applied.clone(), config.peers.len() == 1);
     let raft = RaftNode::new(config.node, raft_config, network, store, machine)
         .await
         .map_err(|error| core(&error))?;
@@ -190,6 +202,18 @@ async fn run(
         log.clone(),
         links.clone(),
     ));
+    let is_outvoted = watch::Sender::default();
+    tasks.spawn(forks::save_summaries(
+        config.clone(),
+        env.clone(),
+        history.clone(),
+    ));
+    tasks.spawn(forks::rejoin_if_outvoted(
+        config.clone(),
+        log.clone(),
+        history,
+        is_outvoted.clone(),
+    ));
     tasks.spawn(peer::serve(listener, us, links.clone(), inbound));
     tasks.spawn(view::follow(
         raft.clone(),
@@ -247,6 +271,8 @@ async fn run(
         links,
         replica,
         leader_contact,
+        is_outvoted,
+        beginning_epoch: Default::default(),
         last_id: AtomicU64::new(0),
         changing_voters: Default::default(),
         service,
@@ -444,6 +470,7 @@ async fn make_machine(
 fn identity(config: &RaftConfig) -> Identity {
     Identity {
         group: config.group.as_str().into(),
+        history: Default::default(),
         node: config.node,
         address: config.peers.get(&config.node).cloned().unwrap_or_default(),
         // The incarnation id only needs to differ from that of the previous process.

@@ -133,6 +133,7 @@ impl NewLog {
         self.queued.push_back((payload.len(), written));
         self.queued_bytes += payload.len();
         (self.mark.id, self.mark.end) = (id, self.log.end_position());
+        self.mark.terms.record(TERM, index, None);
         Ok(Committed {
             id,
             segment: self.log.segment_of(position).unwrap_or_default(),
@@ -191,7 +192,10 @@ async fn begin(log: &Log, config: &RaftConfig, files: &dyn Files) -> io::Result<
         payload: encode_members(&members).into(),
     };
     log.append(vec![entry], Box::new(|_| {}))?;
+    let mut terms = crate::types::Terms::default();
+    terms.record(id.term, id.index, None);
     Ok(AppliedMark {
+        terms,
         id,
         end: log.end_position(),
         members_id: Some(id),

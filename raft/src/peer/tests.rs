@@ -165,6 +165,7 @@ async fn pair() -> Pair {
         node,
         incarnation: node,
         lease: LEASE,
+        history: Default::default(),
         accepts_unknown_nodes: false,
         whitelist: Vec::new(),
         address: String::new(),
@@ -203,6 +204,7 @@ fn request(index: u64, bytes: usize) -> AppendEntriesRequest<TypeConfig> {
         vote: leader_vote(),
         prev_log_id: index.checked_sub(1).map(id),
         entries: vec![LogEntry {
+            stamp: None,
             id: id(index),
             content: EntryPayload::Normal(Payload(Bytes::from(vec![7; bytes]).into())),
             position: 0,
@@ -444,6 +446,7 @@ async fn a_caller_with_an_unknown_address_receives_no_byte() {
         node: 2,
         incarnation: 2,
         lease: LEASE,
+        history: Default::default(),
         accepts_unknown_nodes: true,
         whitelist: vec!["10.1.0.0/16".parse().unwrap()],
         address: String::new(),
@@ -462,6 +465,7 @@ async fn a_caller_with_an_unknown_address_receives_no_byte() {
         let stream = net.dial((from, 1).into(), "two").unwrap();
         let (reader, mut writer) = tokio::io::split(stream);
         let hello = handshake::Hello {
+            history: Default::default(),
             group: group.into(),
             from: 1,
             to: 2,

@@ -9,7 +9,7 @@ use openraft::entry::{EntryPayload, RaftEntry, RaftPayload};
 use openraft::{LogId, Membership, OptionalSend};
 
 use crate::checksum::Checksummed;
-use crate::types::{EntryId, Members, NodeId, Peer, Position};
+use crate::types::{EntryId, Members, NodeId, Peer, Position, Stamp};
 
 /// An opaque proposed payload.
 #[derive(Clone, PartialEq, Eq)]
@@ -72,6 +72,8 @@ pub(crate) type EntryContent = EntryPayload<Payload, NodeId, Peer>;
 pub(crate) struct LogEntry {
     pub id: RaftLogId,
     pub content: EntryContent,
+    /// The stamp of a blank entry. The leader's log storage adds it.
+    pub stamp: Option<Stamp>,
     /// Position of the entry's first byte. It is 0 unless the entry was read from the local log.
     pub position: Position,
 }
@@ -100,6 +102,7 @@ impl RaftEntry for LogEntry {
         LogEntry {
             id: log_id,
             content: payload,
+            stamp: None,
             position: 0,
         }
     }

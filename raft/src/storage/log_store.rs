@@ -3,10 +3,12 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds, RangeInclusive};
+use std::sync::Arc;
 
 use futures_util::{Stream, StreamExt, stream};
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend};
+use rand::Rng;
 use tokio::sync::watch;
 
 use super::entry::{
@@ -14,10 +16,12 @@ use super::entry::{
     membership, raft_log_id,
 };
 use super::machine::AppliedAt;
-use crate::checksum::Checksummed;
-use crate::log::format::codec::{Kind, Record, decode_members, encode_members};
+use crate::env::{Clock, random};
+use crate::history::{History, Summary};
+use crate::log::format::codec::{Kind, Record, decode_members, encode_members, framed};
 use crate::log::{Damage, Log, NewEntry, Vote};
 use crate::sabotage::{self, Sabotage};
+use crate::types::{AppliedMark, EntryId, NodeId, Stamp};
 
 /// Maximum total size in bytes of the entries in one read for replication or apply.
 const READ_BYTES: u64 = 1 << 20;
@@ -25,19 +29,83 @@ const READ_BYTES: u64 = 1 << 20;
 /// openraft's log storage. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct LogStore {
-    log: Log,
-    applied: watch::Receiver<AppliedAt>,
+    pub node: NodeId,
+    pub log: Log,
+    pub applied: watch::Receiver<AppliedAt>,
     /// Whether the group has no election that could replace this node as the leader.
-    has_sole_voter: bool,
+    pub has_sole_voter: bool,
+    /// Whether a takeover may truncate committed entries.
+    pub is_master_slave: bool,
+    /// Follows every change of the log.
+    pub history: History,
+    pub clock: Arc<dyn Clock>,
 }
 
 impl LogStore {
-    pub fn new(log: Log, applied: watch::Receiver<AppliedAt>, has_sole_voter: bool) -> LogStore {
-        LogStore {
-            log,
-            applied,
-            has_sole_voter,
+    /// Sets the history from the restored checkpoint and the entries after it. Must be called before
+    /// Raft starts.
+    pub async fn load_history(&self, restored: Option<&AppliedMark>) -> io::Result<()> {
+        let mut terms = restored.map(|mark| mark.terms.clone()).unwrap_or_default();
+        let applied = restored.map(|mark| mark.id.index);
+        let last = self.log.appended().map(|last| last.index);
+        let mut first = applied.map_or(0, |index| index + 1);
+        if let Some(last) = last.filter(|last| *last >= first) {
+            let log = self.log.clone();
+            for end in self
+                .log
+                .read_repaired(move || log.last_of_terms(first, last))
+                .await?
+            {
+                for record in self.log.read_entries(first..first + 1, 0).await? {
+                    terms.record(record.id.term, record.id.index, record.stamp());
+                }
+                first = end.index + 1;
+            }
         }
+        let committed = self.committed().map(|id| id.index).max(applied);
+        // A node that needs a resync may have lost a later vote.
+        let vote = self.log.vote().filter(|_| !self.log.needs_resync());
+        let summary = Summary {
+            terms,
+            last,
+            end: self.log.end_position(),
+            committed: committed.filter(|_| !self.is_master_slave),
+            voted: vote.map(|vote| vote.term),
+            ..Summary::default()
+        };
+        self.history.update(|own| *own = summary);
+        Ok(())
+    }
+
+    /// Returns the recorded commit index, limited to the last entry of the log.
+    fn committed(&self) -> Option<EntryId> {
+        let (committed, last) = self.log.committed().zip(self.log.appended())?;
+        Some(if committed.index > last.index {
+            last
+        } else {
+            committed
+        })
+    }
+
+    /// Adds entries to the history, stamps this leader's first entry, and converts them for the log.
+    fn record(&self, entries: impl IntoIterator<Item = LogEntry>) -> Vec<NewEntry> {
+        let mut converted = Vec::new();
+        self.history.update(|own| {
+            for mut entry in entries {
+                if matches!(entry.content, EntryPayload::Blank) {
+                    entry.stamp.get_or_insert_with(|| Stamp {
+                        id: random::thread_rng().next_u64(),
+                        wall_ms: self.clock.wall_ms(),
+                    });
+                }
+                let (stamp, entry) = (entry.stamp, new_entry(entry));
+                own.terms.record(entry.id.term, entry.id.index, stamp);
+                own.last = Some(entry.id.index);
+                own.end += framed(entry.payload.len());
+                converted.push(entry);
+            }
+        });
+        converted
     }
 
     async fn read(&self, range: Range<u64>, limit: u64) -> io::Result<Vec<LogEntry>> {
@@ -49,7 +117,7 @@ impl LogStore {
 /// Converts an openraft entry to an entry for the log.
 fn new_entry(entry: LogEntry) -> NewEntry {
     let (kind, payload) = match entry.content {
-        EntryPayload::Blank => (Kind::Blank, Checksummed::default()),
+        EntryPayload::Blank => (Kind::Blank, Stamp::encode(entry.stamp).into()),
         EntryPayload::Normal(Payload(payload)) => (Kind::Normal, payload),
         EntryPayload::Membership(changed) => {
             let members = encode_members(&members(&changed));
@@ -65,6 +133,7 @@ fn new_entry(entry: LogEntry) -> NewEntry {
 
 /// Converts a log record to an openraft entry.
 pub(crate) fn log_entry(record: Record) -> io::Result<LogEntry> {
+    let stamp = record.stamp();
     let content: EntryContent = match record.kind {
         Kind::Blank => EntryPayload::Blank,
         Kind::Normal => EntryPayload::Normal(Payload(record.payload)),
@@ -79,6 +148,7 @@ pub(crate) fn log_entry(record: Record) -> io::Result<LogEntry> {
     Ok(LogEntry {
         id: raft_log_id(record.id),
         content,
+        stamp,
         position: record.position,
     })
 }
@@ -201,24 +271,24 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             voted_for: vote.leader_id.voted_for,
             committed: vote.committed,
         };
+        self.history.update(|own| {
+            own.voted = (own.voted.is_some() || vote.committed).then_some(vote.term);
+            own.leads = vote.committed && vote.voted_for == self.node;
+        });
         self.log.save_vote(vote).await
     }
 
     async fn save_committed(&mut self, committed: Option<RaftLogId>) -> Result<(), io::Error> {
         self.log.set_committed(committed.as_ref().map(entry_id));
+        if !self.is_master_slave {
+            self.history
+                .update(|own| own.committed = committed.map(|id| id.index()));
+        }
         Ok(())
     }
 
-    /// Returns the recorded commit index, limited to the last entry of the log.
     async fn read_committed(&mut self) -> Result<Option<RaftLogId>, io::Error> {
-        let last = self.log.appended();
-        let committed = self.log.committed();
-        let reached = match (committed, last) {
-            (Some(committed), Some(last)) if committed.index > last.index => Some(last),
-            (_, None) => None,
-            (committed, _) => committed,
-        };
-        Ok(reached.map(raft_log_id))
+        Ok(self.committed().map(raft_log_id))
     }
 
     async fn append<I>(
@@ -230,7 +300,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries = entries.into_iter().map(new_entry).collect();
+        let entries = self.record(entries);
         self.log.wait_for_capacity().await;
         self.log.append(
             entries,
@@ -258,7 +328,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         } else {
             keep
         };
-        self.log.truncate_after(keep).await
+        self.log.truncate_after(keep).await?;
+        let end = self.log.end_position();
+        self.history.update(|own| {
+            own.terms.truncate_after(keep);
+            (own.last, own.end) = (own.last.min(keep), end);
+        });
+        Ok(())
     }
 
     async fn purge(&mut self, log_id: RaftLogId) -> Result<(), io::Error> {

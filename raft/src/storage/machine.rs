@@ -23,7 +23,7 @@ use super::entry::{
 use crate::log::Log;
 use crate::log::format::codec::{FRAME_BYTES, encode_members, framed};
 use crate::sabotage::{self, Sabotage};
-use crate::types::{AppliedMark, Committed, EntryId, NodeId, Peer, Position, StateMachine};
+use crate::types::{AppliedMark, Committed, EntryId, NodeId, Peer, Position, Stamp, StateMachine};
 
 /// Apply progress of this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,7 +49,7 @@ pub(crate) struct Machine {
     inner: Mutex<Box<dyn StateMachine>>,
     /// The last applied entry and the membership in effect there; `None` until an entry has been
     /// applied.
-    pub(super) mark: Option<AppliedMark>,
+    pub mark: Option<AppliedMark>,
     /// The membership in effect at the last applied entry, in openraft's form.
     stored: StoredMembership<TermId, NodeId, Peer>,
     /// First position of the segment that holds the last applied entry.
@@ -151,13 +151,13 @@ impl Machine {
                 let len = payload.len();
                 (payload.into(), len, true)
             }
-            EntryPayload::Blank => (Bytes::new(), 0, false),
+            EntryPayload::Blank => (Bytes::new(), Stamp::encode(entry.stamp).len(), false),
             EntryPayload::Membership(changed) => {
                 let len = encode_members(&members(&changed)).len();
                 (Bytes::new(), len, false)
             }
         };
-        let mark = self.mark_after(id, entry.position + framed(payload_len));
+        let mark = self.mark_after(id, entry.stamp, entry.position + framed(payload_len));
         self.mark = Some(mark.clone());
         if let Some(segment) = self.log.segment_of(entry.position) {
             self.segment = segment;
@@ -177,8 +177,15 @@ impl Machine {
         }
     }
 
-    fn mark_after(&self, id: EntryId, end: Position) -> AppliedMark {
+    fn mark_after(&self, id: EntryId, stamp: Option<Stamp>, end: Position) -> AppliedMark {
+        let mut terms = self
+            .mark
+            .as_ref()
+            .map(|mark| mark.terms.clone())
+            .unwrap_or_default();
+        terms.record(id.term, id.index, stamp);
         AppliedMark {
+            terms,
             id,
             end,
             members_id: self.stored.log_id().as_ref().map(entry_id),

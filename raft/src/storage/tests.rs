@@ -106,7 +106,15 @@ impl StoreBuilder<TypeConfig, LogStore, Positioned, tempfile::TempDir> for Fresh
         let log = Log::open(options, &env).expect("a fresh directory opens");
         let machine = Machine::new(log.clone(), Box::new(Stateless))
             .expect("an empty state machine is accepted");
-        let store = LogStore::new(log, machine.applied(), false);
+        let store = LogStore {
+            node: 0,
+            log,
+            applied: machine.applied(),
+            has_sole_voter: false,
+            is_master_slave: false,
+            history: Default::default(),
+            clock: env.clock,
+        };
         Ok((dir, store, Positioned(machine, None)))
     }
 }

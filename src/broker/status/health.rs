@@ -119,6 +119,10 @@ pub struct NodeReport {
     pub promotion: Option<Promotion>,
     /// Problems between the brokers of a master/slave group that only an operator can resolve.
     pub conflicts: Vec<String>,
+    /// A description of both logs, by the name of each node that has another history than this node.
+    pub forks: BTreeMap<String, String>,
+    /// Recent checksums of the applied state, by the index of the last applied entry.
+    pub digests: BTreeMap<u64, u32>,
 }
 
 /// The state of a broker's promotion to master, or the state that a promotion would reach now.
@@ -256,6 +260,16 @@ const UNREACHABLE: Problem = (
     "are unreachable",
     "Start {}, or check the network.",
 );
+const FORKED: Problem = (
+    "has a log with a different history",
+    "have logs with a different history",
+    "Do not delete the data of {} or of any other node: each history may hold the only copy of some messages. Choose one (docs/runbooks.md#resolve-two-histories).",
+);
+const OTHER_STATE: Problem = (
+    "has applied the log with a different result than the leader",
+    "have applied the log with a different result than the leader",
+    "Check that {} and the leader have the same version and segment size, and see docs/durability.md#state-digests.",
+);
 const FULL: Problem = (
     "has a full disk",
     "have full disks",
@@ -282,11 +296,28 @@ const SKEWED: Problem = (
     "Check the time synchronization (NTP) of {}, and then of the other nodes.",
 );
 
-fn problem(member: &Member, leader: Option<&NodeReport>) -> Option<Problem> {
+/// Describes the fork between a member without a report and the members with one, if there is a fork.
+fn fork<'a>(member: &Member, members: &'a [Member]) -> Option<&'a String> {
+    let fork = reports(members).find_map(|report| report.forks.get(&member.name));
+    fork.filter(|_| member.report.is_none())
+}
+
+/// Returns whether two nodes had different states at the last entry for which both have a digest.
+fn has_other_state(one: &NodeReport, other: &NodeReport) -> bool {
+    let mut digests = one.digests.iter().rev();
+    digests.find_map(|(index, digest)| Some(other.digests.get(index)? != digest)) == Some(true)
+}
+
+fn problem(member: &Member, members: &[Member]) -> Option<Problem> {
+    let leader = leader(members);
     let mut replicas = leader.into_iter().flat_map(|leader| &leader.replicas);
     let is_behind = replicas.any(|replica| replica.name == member.name && !replica.in_sync);
     match &member.report {
+        None if fork(member, members).is_some() => Some(FORKED),
         None => Some(UNREACHABLE),
+        Some(report) if leader.is_some_and(|leader| has_other_state(report, leader)) => {
+            Some(OTHER_STATE)
+        }
         Some(report) if report.disk_full => Some(FULL),
         Some(report) if report.damaged_segments > 0 => Some(DAMAGED),
         Some(_) if is_behind => Some(BEHIND),
@@ -303,11 +334,19 @@ pub(crate) fn assess(members: &[Member]) -> Health {
     let leader = leader(members);
     let (state, first, otherwise) = writes(members, leader);
     let (mut summary, mut advice) = (vec![first], Vec::new());
-    for kind @ (of_one, of_several, to_do) in [UNREACHABLE, FULL, DAMAGED, BEHIND, CUT_OFF, SKEWED]
-    {
+    for kind @ (of_one, of_several, to_do) in [
+        FORKED,
+        OTHER_STATE,
+        UNREACHABLE,
+        FULL,
+        DAMAGED,
+        BEHIND,
+        CUT_OFF,
+        SKEWED,
+    ] {
         let hit = members
             .iter()
-            .filter(|member| problem(member, leader) == Some(kind));
+            .filter(|member| problem(member, members) == Some(kind));
         let hit: Vec<&str> = hit.map(|member| member.label.as_str()).collect();
         let (names, what) = match &hit[..] {
             [] => continue,
@@ -317,6 +356,11 @@ pub(crate) fn assess(members: &[Member]) -> Health {
         summary.push(format!("{names} {what}"));
         advice.push(to_do.replace("{}", &names));
     }
+    advice.extend(
+        members
+            .iter()
+            .filter_map(|member| fork(member, members).cloned()),
+    );
     advice.extend(reports(members).filter_map(|report| {
         let damage = report.damage.as_ref()?;
         Some(format!("On {}, {damage}.", report.label))
@@ -372,6 +416,10 @@ fn writes(
         (None, _) if reports(members).any(|report| report.master_slave) => {
             ("there is no master".to_string(), None)
         }
+        (None, _) if members.iter().any(|member| fork(member, members).is_some()) => (
+            "the nodes with this node's history have no leader".to_string(),
+            None,
+        ),
         _ if reachable < needed => (
             format!("the majority is lost ({reachable} of {voters} nodes, {needed} are needed)"),
             Some(
@@ -494,6 +542,21 @@ mod tests {
         ] {
             let sentence = assess(&group(letters)).to_string();
             assert!(sentence.starts_with(begins), "{letters}: {sentence}");
+        }
+    }
+
+    #[test]
+    fn only_the_latest_common_digest_decides_whether_a_state_differs() {
+        for (digests, state) in [
+            ([(5, 50), (9, 91)], State::Degraded),
+            ([(1, 10), (5, 51)], State::Degraded),
+            ([(5, 51), (9, 90)], State::Healthy),
+            ([(1, 10), (12, 0)], State::Healthy),
+        ] {
+            let mut members = group("Lff");
+            members[0].report.as_mut().unwrap().digests = [(5, 50), (9, 90)].into();
+            members[2].report.as_mut().unwrap().digests = digests.into();
+            assert_eq!(assess(&members).state, state, "{digests:?}");
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Health reports and runtime information.
 
+pub(crate) mod divergence;
 pub mod health;
 pub mod remedy;
 pub mod report;

@@ -10,7 +10,7 @@ use quorumlog_raft::{NodeId, NodeName, ReplicaStatus, Role, epoch_of};
 use tokio::sync::Semaphore;
 
 use super::health::{self, GroupReport, Member, NodeReport, Promotion, Replica};
-use super::remedy;
+use super::{divergence, remedy};
 use crate::api::{ClientRequest, ClientResponse, NodeReportRequest, Refusal, RequestKind};
 use crate::broker::context::node::Node;
 use crate::cluster::Freshness;
@@ -154,6 +154,8 @@ pub async fn of_node(node: &Node) -> NodeReport {
             .as_ref()
             .filter(|_| status.role != Role::Leader)
             .map(|now| promotion(node, now)),
+        forks: divergence::forks(node),
+        digests: node.store.recent_digests(),
         conflicts: standing.map(|now| now.conflicts).unwrap_or_default(),
     }
 }

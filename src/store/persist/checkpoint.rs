@@ -26,7 +26,7 @@ pub(crate) const SUFFIX: &str = ".ckpt";
 const MAGIC: [u8; 8] = *b"QLCHECK\n";
 /// Format version. A checkpoint cannot be rebuilt once the log before it is purged, so after a
 /// release every new version must still read the previous one.
-const VERSION: u32 = 28;
+const VERSION: u32 = 29;
 
 #[derive(Serialize, Deserialize)]
 struct TopicRow<'a> {
@@ -39,19 +39,26 @@ pub(crate) fn path(dir: &Path, end: Position) -> PathBuf {
     dir.join(format!("{end:020}{SUFFIX}"))
 }
 
-/// Encodes the checkpoint file of `state`.
-pub(crate) fn encode(state: &State) -> Bytes {
+fn encode_tables(state: &State) -> Vec<u8> {
     let topics = state.topics.sorted().into_iter().map(|topic| TopicRow {
         config: Cow::Borrowed(&topic.config),
         incarnation: topic.incarnation,
         queues: Cow::Borrowed(&topic.queues),
     });
+    codec::encode(&(&state.metadata, topics.collect::<Vec<_>>()))
+}
+
+/// Returns the CRC32C of the metadata and the queues. It omits the large deduplication window, in
+/// which a difference matters only once it changes a queue.
+pub(crate) fn digest(state: &State) -> u32 {
+    crc32c::crc32c(&encode_tables(state))
+}
+
+/// Encodes the checkpoint file of `state`.
+pub(crate) fn encode(state: &State) -> Bytes {
     let mut bytes = MAGIC.to_vec();
     bytes.put_u32_le(VERSION);
-    for part in [
-        codec::encode(&state.mark),
-        codec::encode(&(&state.metadata, topics.collect::<Vec<_>>())),
-    ] {
+    for part in [codec::encode(&state.mark), encode_tables(state)] {
         bytes.put_u64_le(part.len() as u64);
         bytes.put_slice(&part);
     }

@@ -1,5 +1,6 @@
 //! Data shared by the state machine, the readers and the checkpointer.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
@@ -36,6 +37,8 @@ pub(crate) struct Shared {
     pub users: watch::Sender<Arc<Users>>,
     /// Cached position of the oldest message, or 0 before the first search.
     pub oldest: AtomicU64,
+    /// The latest digests of the state, by the index of the last applied entry.
+    pub digests: Mutex<BTreeMap<u64, u32>>,
 }
 
 impl Shared {
@@ -59,6 +62,7 @@ impl Shared {
             cached_routes,
             counts: OnceLock::new(),
             oldest: AtomicU64::new(0),
+            digests: Mutex::default(),
         }
     }
 

@@ -145,6 +145,12 @@ impl Shared {
 /// Applies one scanned entry. `end` is the end of the entry's segment: the recorded apply progress
 /// is used only after the whole segment has been replayed.
 fn replay(state: &mut State, entry: ScannedEntry, end: Position) -> Result<(), StoreError> {
+    let mut terms = state
+        .mark
+        .as_ref()
+        .map(|mark| mark.terms.clone())
+        .unwrap_or_default();
+    terms.record(entry.id.term, entry.id.index, entry.stamp);
     let before = state
         .mark
         .take()
@@ -156,6 +162,7 @@ fn replay(state: &mut State, entry: ScannedEntry, end: Position) -> Result<(), S
         end,
         members_id,
         members,
+        terms,
     });
     if entry.payload.is_empty() {
         return Ok(());

@@ -21,6 +21,8 @@ struct LogState {
     segments: Vec<Position>,
     /// The start position, payload length and term of each entry.
     entries: Vec<(Position, usize, u64)>,
+    /// The terms up to each entry.
+    terms: Vec<quorumlog_raft::Terms>,
     /// Number of leader changes so far.
     elections: u64,
     snapshot: Option<Checkpoint>,
@@ -62,6 +64,9 @@ impl FakeLog {
         state.bytes.extend_from_slice(&[0xEE; FRAME_BYTES as usize]);
         state.bytes.extend_from_slice(&payload);
         let number = state.entries.len() - 1;
+        let mut terms = state.terms.last().cloned().unwrap_or_default();
+        terms.record(term, number as u64, None);
+        state.terms.push(terms);
         state.committed(number)
     }
 
@@ -113,6 +118,7 @@ impl LogState {
                 end,
                 members_id: None,
                 members: Members::default(),
+                terms: self.terms[number].clone(),
             },
         }
     }
@@ -178,6 +184,7 @@ impl LogBytes for FakeLog {
                     payload_position: entry.payload_position,
                     payload: entry.payload,
                     members: None,
+                    stamp: None,
                 });
             }
         }

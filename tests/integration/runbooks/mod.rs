@@ -7,6 +7,7 @@
 mod addresses;
 mod disks;
 mod document;
+mod histories;
 mod master_slave;
 mod members;
 mod recovery;

@@ -1,6 +1,7 @@
 //! Full disks, lost files, backups and the recovery of a group.
 
 mod full_disks;
+mod histories;
 pub mod import;
 mod lost_files;
 pub mod recovery;

@@ -46,6 +46,32 @@ pub(crate) fn step_processes(simulation: &mut Simulation, step_ms: u64) -> Verdi
     })
 }
 
+/// Checks that no node refuses another for its history.
+pub(crate) fn check_one_history<'a>(mut nodes: impl Iterator<Item = &'a NodeHandles>) -> Verdict {
+    match nodes.find_map(|node| node.group.forks().borrow().values().next().copied()) {
+        Some(fork) => violated(
+            "I-38 nodes with one history accept each other",
+            format!("{fork:?}"),
+        ),
+        None => Ok(()),
+    }
+}
+
+/// Checks that nodes which have applied the same entries have the same digest of their state.
+pub(crate) fn check_digests<'a>(nodes: impl Iterator<Item = &'a NodeHandles>) -> Verdict {
+    let mut digests = BTreeMap::new();
+    for node in nodes {
+        let (index, digest) = (node.store.applied_index(), node.store.digest());
+        if *digests.entry(index).or_insert(digest) != digest {
+            return violated(
+                "I-36 replicas have the same state",
+                format!("the digests differ at entry {index:?}"),
+            );
+        }
+    }
+    Ok(())
+}
+
 /// Latest observed state of one node.
 #[derive(Default)]
 struct LastObserved {
@@ -119,6 +145,7 @@ impl StepChecker {
                 self.node(host, running, hosts)?;
             }
         }
+        check_one_history(hosts.iter().filter_map(Host::running))?;
         self.check_commit_terms()
     }
 

@@ -13,7 +13,7 @@ use super::clients;
 use super::ledger::{Ledger, Phase, UNBOUNDED};
 use super::observer::Observer;
 use super::plan::{Ending, Fault, LEVELS_MS, Plan, Retention, Target};
-use crate::check::step::{Verdict, step_processes, violated};
+use crate::check::step::{Verdict, check_digests, step_processes, violated};
 use crate::counts::Counters;
 use crate::host::broker::NodeHandles;
 use crate::host::process::DIR;
@@ -159,6 +159,9 @@ impl World {
         self.now_ms += self.plan.step_ms;
         self.ledger.borrow_mut().now_ms = self.now_ms;
         step_processes(&mut self.simulation, self.plan.step_ms)?;
+        if self.now_ms % 500 < self.plan.step_ms {
+            check_digests(self.nodes.iter().filter_map(Member::running))?;
+        }
         self.observe()
     }
 

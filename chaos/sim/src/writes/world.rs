@@ -10,7 +10,7 @@ use super::clients;
 use super::history::{History, Phase};
 use super::objects::TOPIC;
 use super::plan::{Ending, Fault, FaultKind, Plan};
-use crate::check::step::{Verdict, step_processes, violated};
+use crate::check::step::{Verdict, check_digests, step_processes, violated};
 use crate::counts::Counters;
 use crate::host::broker::NodeHandles;
 use crate::host::scheduler::ProcessId;
@@ -130,6 +130,9 @@ impl World {
         self.now_ms += STEP_MS;
         self.history.borrow_mut().now_ms = self.now_ms;
         step_processes(simulation, STEP_MS)?;
+        if self.now_ms % 500 < STEP_MS {
+            check_digests(self.nodes.iter().filter_map(Member::running))?;
+        }
         self.observe();
         Ok(())
     }

@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// The peer protocol version. A hello with another version is rejected before any other check.
-pub const VERSION: u16 = 9;
+pub const VERSION: u16 = 10;
 /// Time to wait for a node's answer to a handshake. It is longer than the nodes' handshake timeout
 /// of 2 s.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
@@ -54,6 +54,8 @@ impl Hello<'_> {
         payload.push(self.group.len() as u8);
         payload.extend(self.group.as_bytes());
         payload.extend([self.from, self.to, 1]);
+        // The summary of an empty log.
+        payload.extend([0; 8]);
         frame(HELLO, &payload)
     }
 }

@@ -7,7 +7,7 @@
 //! 2. The handshake admits only nodes of the same generation. It shows a later generation to the
 //!    node of the earlier one, whichever of them dials.
 //! 3. A voter that has neither entries nor a vote adopts the later generation. Any other node stops
-//!    and leaves its data untouched.
+//!    and leaves its data untouched. A node with another log id only refuses the peer.
 //! 4. The empty voters elect the founder and resync from it, without waiting for other nodes.
 //! 5. The founder removes its marker once a majority of the voters has resynced.
 //!

@@ -131,6 +131,7 @@ impl LostDataGuard {
         let vote = request.vote.leader_id;
         let last = request.last_log_id.as_ref().map(entry_id);
         let others = rules::witnesses(&self.others(), vote.voted_for);
+        self.check_one_history(&others)?;
         rules::vote(&others, vote.voted_for, vote.term, last).map_err(|why| self.rejection(&why))
     }
 
@@ -142,7 +143,22 @@ impl LostDataGuard {
         }
         let leader = request.vote.leader_id;
         let others = rules::witnesses(&self.others(), leader.voted_for);
+        self.check_one_history(&others)?;
         rules::follow(&others, leader.voted_for, leader.term).map_err(|why| self.rejection(&why))
+    }
+
+    /// Fails if the peers have different histories. This node would give one of them a majority,
+    /// although it may have acknowledged entries of the other.
+    fn check_one_history(&self, others: &Others) -> Result<(), String> {
+        let history = self.links.history();
+        let summaries: Vec<_> = others.keys().map(|node| history.of_peer(*node)).collect();
+        let is_forked = summaries
+            .iter()
+            .any(|one| summaries.iter().any(|other| one.fork_from(other).is_some()));
+        if is_forked && !sabotage::on(Sabotage::EmptyNodeChooses) {
+            return Err(self.rejection(&Blocked::Forked));
+        }
+        Ok(())
     }
 
     fn rejection(&self, why: &Blocked) -> String {

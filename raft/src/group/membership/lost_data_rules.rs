@@ -20,6 +20,8 @@ pub(crate) enum Blocked {
     Ahead { node: NodeId, last: EntryId },
     #[error("node {name} has voted in term {term}", name = NodeName(*.node))]
     Voted { node: NodeId, term: u64 },
+    #[error("the logs of the other nodes have different histories")]
+    Forked,
     #[error("only {intact} of the other nodes have intact data, {needed} are required")]
     TooManyNeedResync { intact: usize, needed: usize },
 }

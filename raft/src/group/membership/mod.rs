@@ -1,6 +1,7 @@
 //! Bootstrap of a new group, and recovery of a node that has lost its data.
 
 pub(crate) mod bootstrap;
+pub(super) mod forks;
 pub(super) mod generation;
 pub(crate) mod lost_data;
 pub(crate) mod lost_data_rules;

@@ -88,8 +88,8 @@ pub(crate) async fn apply_pending_truncation(log: &Log) -> io::Result<()> {
         log.truncate_after(Some(keep)).await?;
         tracing::warn!(
             copy = %copy.display(),
-            "another broker has become the master: entries that it lacks were truncated from this \
-             broker's log and saved in a copy (read it with quorumlog log dump)"
+            "another broker has become the master or leader: entries that it lacks were truncated \
+             from this broker's log and saved in a copy (read it with quorumlog log dump)"
         );
     }
     log.set_note(Note::TruncateAfter, None).await

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::checksum::Checksummed;
-use crate::types::{EntryId, Members, NodeId, Peer, Position};
+use crate::types::{EntryId, Members, NodeId, Peer, Position, Stamp};
 
 /// Length in bytes of the frame that precedes every payload.
 pub(crate) const FRAME_BYTES: usize = 56;
@@ -29,7 +29,7 @@ const MAX_MEMBERS: u64 = 1 << 20;
 pub(crate) enum Kind {
     /// An entry that holds a proposed payload.
     Normal,
-    /// The empty entry that a leader appends at the start of its term.
+    /// The entry that a leader appends at the start of its term. It holds only a [`Stamp`].
     Blank,
     /// A group membership, encoded by [`encode_members`].
     Membership,
@@ -67,6 +67,11 @@ pub(crate) struct Record {
 }
 
 impl Record {
+    /// Returns the stamp of a blank entry.
+    pub fn stamp(&self) -> Option<Stamp> {
+        Stamp::decode(&self.payload).filter(|_| self.kind == Kind::Blank)
+    }
+
     /// Returns the length of the entry's frame and payload, in bytes.
     pub fn framed(&self) -> u64 {
         framed(self.payload.len())

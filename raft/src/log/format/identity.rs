@@ -13,7 +13,7 @@ use crate::log::error::OpenError;
 use crate::types::{NodeId, NodeName};
 
 /// Format version of the data directory.
-pub const FORMAT: u32 = 2;
+pub const FORMAT: u32 = 3;
 const MAGIC: &[u8; 8] = b"QLNODEID";
 const FIXED: usize = 28;
 const MAX_NAME: usize = 255;

@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use crate::env::Files;
 use crate::types::{Checkpoint, Members};
 
-const MAGIC: &[u8; 8] = b"QLSNAP1\n";
+const MAGIC: &[u8; 8] = b"QLSNAP2\n";
 pub(crate) const COPIES: [&str; 2] = ["snapshot.0", "snapshot.1"];
 pub(crate) const RECEIVED: &str = "snapshot.received";
 

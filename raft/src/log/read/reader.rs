@@ -14,7 +14,7 @@ use crate::log::format::scan::{Scanner, Step};
 use crate::log::format::segment::Segment;
 use crate::log::recovery::tail::beginning;
 use crate::log::shared::Shared;
-use crate::types::{Checkpoint, EntryId, Members, Position};
+use crate::types::{Checkpoint, EntryId, Members, Position, Stamp};
 
 /// Handle for reading the log by position. Cheap to clone. Disk reads do not block the log writer.
 #[derive(Clone)]
@@ -35,6 +35,8 @@ pub struct ScannedEntry {
     pub payload: Bytes,
     /// The membership, if this is a membership entry.
     pub members: Option<Members>,
+    /// The stamp, if this is a leader's first entry.
+    pub stamp: Option<Stamp>,
 }
 
 /// Location of a requested byte range.
@@ -370,6 +372,7 @@ fn scanned(record: &crate::log::format::codec::Record) -> ScannedEntry {
     ScannedEntry {
         id: record.id,
         position: record.position,
+        stamp: record.stamp(),
         members: (record.kind == Kind::Membership)
             .then(|| decode_members(&record.payload))
             .flatten(),

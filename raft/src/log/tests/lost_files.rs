@@ -195,6 +195,7 @@ async fn a_snapshot_frees_a_disk_without_free_bytes_and_keeps_the_later_entries(
         let files = log_of("11111111").await;
         let log = open(&files, TWO).unwrap();
         let mark = AppliedMark {
+            terms: Default::default(),
             id: EntryId { term: 1, index },
             end: (index + 1) * ENTRY,
             members_id: None,
@@ -220,6 +221,7 @@ async fn both_snapshot_files_are_restored_while_the_log_is_open() {
     let files = log_of("111111").await;
     let log = open(&files, TWO).unwrap();
     let mark = AppliedMark {
+        terms: Default::default(),
         id: EntryId { term: 1, index: 1 },
         end: 2 * ENTRY,
         members_id: None,

@@ -10,6 +10,7 @@ use crate::types::{AppliedMark, Checkpoint, EntryId, Members};
 
 fn snapshot(term: u64, index: u64, end: u64) -> Checkpoint {
     let mark = AppliedMark {
+        terms: Default::default(),
         id: EntryId { term, index },
         end,
         members_id: None,

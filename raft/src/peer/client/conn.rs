@@ -16,6 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 use crate::checksum::Checksummed;
 use crate::env::{DEAD_AFTER, PeerStream};
+use crate::history::History;
 use crate::peer::wire::frame::{Frame, FrameError, FrameReader, Kind, MAX_FRAME_BYTES, OutFrame};
 use crate::peer::wire::handshake::Welcome;
 use crate::peer::wire::writer::{Lanes, Outgoing, Progress, Ticket, lanes, write_frames};
@@ -96,8 +97,10 @@ impl Conn {
         mut reader: FrameReader<ReadHalf<Box<dyn PeerStream>>>,
         writer: WriteHalf<Box<dyn PeerStream>>,
         welcome: Welcome,
+        history: History,
     ) -> (Arc<Conn>, impl Future<Output = String> + Send) {
-        let (lanes, ends) = lanes();
+        let (lanes, mut ends) = lanes();
+        ends.history = Some(history.subscribe());
         let progress = Arc::new(Progress::new());
         let waiting = Arc::new(Mutex::new(Waiting::default()));
         let conn = Arc::new(Conn {

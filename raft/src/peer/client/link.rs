@@ -413,13 +413,16 @@ impl Dialer {
         let mut reader = handshake::reader(reader);
         let (name, hello) = (self.us.group.clone(), self.us.hello(self.target));
         let welcome = handshake::greet(&mut reader, &mut writer, &hello).await;
-        if let Err(HandshakeError::Superseded(later)) = &welcome {
-            name.observe(later);
+        if let Err(HandshakeError::Mismatch(theirs)) = &welcome {
+            self.us.compare(theirs)?;
         }
-        let (conn, work) = Conn::start(reader, writer, welcome?);
+        let (welcome, history) = (welcome?, self.us.history.clone());
+        history.receive(self.target, &welcome.history)?;
+        let (conn, work) = Conn::start(reader, writer, welcome, history.clone());
         Ok((conn, async move {
             tokio::select! {
                 biased;
+                forked = history.forked(hello.to) => forked.to_string(),
                 reason = work => reason,
                 () = name.changed_from(&hello.group) => "this node joined a recovered group".into(),
             }

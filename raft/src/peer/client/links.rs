@@ -7,6 +7,7 @@ use parking_lot::RwLock;
 
 use super::link::Link;
 use crate::env::Net;
+use crate::history::History;
 use crate::peer::wire::handshake::Identity;
 use crate::types::NodeId;
 
@@ -42,6 +43,11 @@ impl Links {
     /// Returns a snapshot of all links.
     pub(crate) fn all(&self) -> Arc<ByNode> {
         self.0.by_node.read().clone()
+    }
+
+    /// Returns the history of this node, which all links compare with that of their peer.
+    pub(crate) fn history(&self) -> &History {
+        &self.0.us.history
     }
 
     /// Returns the network on which the links connect.

@@ -164,7 +164,8 @@ async fn connection(
     drop(token);
     let from = hello.from;
     let _counted = acceptor.links.get(from).map(|link| link.accepted.clone());
-    let session = session::run(reader, writer, from, acceptor.inbound.clone());
+    let (history, inbound) = (acceptor.us.history.clone(), acceptor.inbound.clone());
+    let session = session::run(reader, writer, hello.clone(), history, inbound);
     // Run the session as a separate task, so that a newer connection can abort it. Dropping the set
     // aborts it too.
     let mut task = JoinSet::new();

@@ -20,9 +20,11 @@ use tokio::time::timeout;
 use super::inbound::Inbound;
 use crate::begin::begin;
 use crate::env::PeerStream;
+use crate::history::{Forked, History, Summary};
 use crate::peer::client::link::CALLS_PER_LINK;
 use crate::peer::wire::codec::{self, CodecError};
 use crate::peer::wire::frame::{Frame, FrameError, FrameReader, Kind, MAX_FRAME_BYTES, OutFrame};
+use crate::peer::wire::handshake::{Hello, read_history};
 use crate::peer::wire::writer::{APPEND_FRAMES, Lanes, Outgoing, Progress, lanes, write_frames};
 use crate::storage::entry::TypeConfig;
 use crate::types::{NodeId, NodeName};
@@ -47,6 +49,8 @@ enum SessionError {
     Frame(#[from] FrameError),
     #[error("{0}")]
     Codec(#[from] CodecError),
+    #[error(transparent)]
+    Forked(#[from] Forked),
     #[error("unexpected {0:?} frame")]
     Unexpected(Kind),
     #[error("stream {stream} has more than {APPEND_FRAMES} requests in flight")]
@@ -57,6 +61,7 @@ impl SessionError {
     fn is_malformed(&self) -> bool {
         match self {
             SessionError::Frame(error) => error.is_malformed(),
+            SessionError::Forked(_) => false,
             _ => true,
         }
     }
@@ -66,13 +71,17 @@ impl SessionError {
 pub(crate) async fn run(
     mut reader: FrameReader<ReadHalf<Box<dyn PeerStream>>>,
     writer: WriteHalf<Box<dyn PeerStream>>,
-    from: NodeId,
+    hello: Hello,
+    history: History,
     inbound: Arc<dyn Inbound>,
 ) -> String {
     reader.set_bounds(MAX_FRAME_BYTES, READ_TIMEOUT);
     let (lanes, ends) = lanes();
+    let from = hello.from;
     let mut session = Session {
         from,
+        history,
+        theirs: hello.history,
         inbound,
         lanes,
         tasks: JoinSet::new(),
@@ -123,6 +132,9 @@ async fn respond_to_call(
 
 struct Session {
     from: NodeId,
+    history: History,
+    /// The latest summary of the peer's log on this connection.
+    theirs: Summary,
     inbound: Arc<dyn Inbound>,
     lanes: Lanes,
     /// Request tasks, which are aborted when the session ends.
@@ -169,7 +181,12 @@ impl Session {
 
     fn handle(&mut self, frame: Frame) -> Result<(), SessionError> {
         let Frame { kind, id, payload } = frame;
+        self.history.check(self.from, &self.theirs)?;
         match kind {
+            Kind::History => {
+                self.theirs = read_history(&payload).ok_or(SessionError::Unexpected(kind))?;
+                self.history.receive(self.from, &self.theirs)?;
+            }
             Kind::Ping => {
                 // If the lane is full, its frames already show that this node is alive.
                 let _ = self.lanes.control.try_send(small(Kind::Pong, id, &[])?);

@@ -22,7 +22,7 @@ use crate::log::Wanted;
 use crate::storage::entry::{
     LogEntry, Payload, RaftVote as Vote, TypeConfig, entry_id, members, membership, raft_log_id,
 };
-use crate::types::{EntryId, Members, NodeId, NodeName};
+use crate::types::{EntryId, Members, NodeId, NodeName, Stamp};
 
 /// Payload format version. The handshake rejects peers of other versions, so any other version byte
 /// is malformed data.
@@ -279,7 +279,7 @@ pub(crate) fn encode_append(
     for entry in &request.entries {
         let id = entry_id(&entry.id);
         let (kind, payload) = match &entry.content {
-            EntryPayload::Blank => (BLANK, Checksummed::default()),
+            EntryPayload::Blank => (BLANK, Stamp::encode(entry.stamp).into()),
             EntryPayload::Normal(payload) => (NORMAL, payload.0.clone()),
             EntryPayload::Membership(membership) => {
                 (MEMBERSHIP, encode_members(&members(membership)).into())
@@ -336,9 +336,11 @@ pub(crate) fn decode_append(
         if length > rest.len() {
             return Err(short);
         }
+        let payload = rest.split_to(length);
         entries.push(LogEntry {
             id: raft_log_id(id),
-            content: entry_content(id, kind, rest.split_to(length))?,
+            stamp: Stamp::decode(&payload).filter(|_| kind == BLANK),
+            content: entry_content(id, kind, payload)?,
             position: 0,
         });
         previous = Some(id);
@@ -390,7 +392,7 @@ fn entry_content(
     payload: Checksummed,
 ) -> Result<crate::storage::entry::EntryContent, CodecError> {
     match kind {
-        BLANK if payload.is_empty() => Ok(EntryPayload::Blank),
+        BLANK if payload.is_empty() || Stamp::decode(&payload).is_some() => Ok(EntryPayload::Blank),
         BLANK => Err(CodecError::Trailing {
             what: "a blank entry",
             count: payload.len(),

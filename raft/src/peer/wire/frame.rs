@@ -17,7 +17,7 @@ pub(crate) const MAX_FRAME_BYTES: usize = 20 << 20;
 /// Maximum length in bytes of the request of a call between nodes.
 pub const CALL_BYTES_MAX: usize = MAX_FRAME_BYTES - COUNTED_HEADER_BYTES;
 /// Maximum frame length in bytes until the handshake has completed.
-pub(crate) const MAX_HANDSHAKE_BYTES: usize = 4 << 10;
+pub(crate) const MAX_HANDSHAKE_BYTES: usize = 64 << 10;
 /// Length in bytes of the frame header that precedes the payload: length 4, CRC 4, kind 1, flags 1,
 /// group 4, request id 8.
 pub(crate) const HEADER_BYTES: usize = 22;
@@ -47,6 +47,8 @@ pub(crate) enum Kind {
     Reject = 3,
     Ping = 4,
     Pong = 5,
+    /// The new summary of the sender's log. It has no response.
+    History = 6,
     Vote = 16,
     VoteAnswer = 17,
     PreVote = 18,
@@ -77,12 +79,13 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    const ALL: [Kind; 29] = [
+    const ALL: [Kind; 30] = [
         Kind::Hello,
         Kind::Welcome,
         Kind::Reject,
         Kind::Ping,
         Kind::Pong,
+        Kind::History,
         Kind::Vote,
         Kind::VoteAnswer,
         Kind::PreVote,

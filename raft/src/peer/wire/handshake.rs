@@ -5,13 +5,13 @@
 //! 1. The listener authenticates the caller or checks its IP address. It closes the connection
 //!    without a response if the caller is not trusted.
 //! 2. The dialing node sends `Hello`: a magic number, the protocol version, its group and node id,
-//!    the id of the node that it wants to reach, and its incarnation.
+//!    the id of the node that it wants to reach, its incarnation, and the summary of its log.
 //! 3. The accepting node checks the version, the group, that it is the intended node, and that the
 //!    caller is a different, known node. A node in master/slave mode also accepts unknown ids. A
 //!    voter rejects a second process with the id of a peer that it is connected to.
 //! 4. It responds with `Welcome`, which carries its lease duration, or with `Reject` and a reason.
-//!    Data that is not a `Hello` gets no response. A caller of an earlier generation of the group
-//!    gets this node's own `Hello`, from which it learns of the recovery.
+//!    Data that is not a `Hello` gets no response. A caller of an earlier generation of the group,
+//!    or with another history, gets this node's own `Hello`, from which it learns the difference.
 //!
 //! # Safety
 //!
@@ -19,7 +19,7 @@
 //! one log (Raft thesis section 3.3). The handshake binds a connection to a group and a pair of
 //! ids, and `codec` rejects requests that carry another node's vote. A wrong address therefore
 //! cannot make one node count twice, or mix the logs of two groups. Until the handshake completes,
-//! a connection gets at most 4 KiB of buffer and 2 s.
+//! a connection gets at most 64 KiB of buffer and 2 s.
 //!
 //! # Assumptions
 //!
@@ -38,14 +38,15 @@ use super::frame::{
     FirstBytes, Frame, FrameError, FrameReader, Kind, MAX_HANDSHAKE_BYTES, OutFrame,
 };
 use super::group_name::GroupName;
-use crate::log::supersedes;
+use crate::history::{Forked, History, Summary};
+use crate::log::{base_name, supersedes};
 use crate::sabotage::{self, Sabotage};
 use crate::types::{NodeId, NodeName};
 
 /// Timeout for the whole handshake, on both sides.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Version of the peer protocol. Nodes with different versions reject each other.
-pub(crate) const FORMAT_VERSION: u16 = 9;
+pub(crate) const FORMAT_VERSION: u16 = 10;
 const MAGIC: [u8; 8] = *b"qlogpeer";
 const MAX_REASON_BYTES: usize = 512;
 
@@ -53,6 +54,7 @@ const MAX_REASON_BYTES: usize = 512;
 #[derive(Clone, Debug)]
 pub(crate) struct Identity {
     pub group: GroupName,
+    pub history: History,
     pub node: NodeId,
     /// This node's configured peer address (`host:port`), from which it connects to its peers.
     pub address: String,
@@ -76,7 +78,21 @@ impl Identity {
             from: self.node,
             to,
             incarnation: self.incarnation,
+            history: self.history.summary(),
         }
+    }
+
+    /// Compares this node with the member that sent `hello`. Records a fork, or a later generation.
+    ///
+    /// A recovery supersedes only the log from which it started. A volume that was recovered long ago
+    /// must not stop a group that was created since.
+    pub(crate) fn compare(&self, hello: &Hello) -> Result<(), Forked> {
+        let is_other_log = self.history.summary().has_other_log_id(&hello.history);
+        if is_other_log || hello.group == self.group.get() {
+            return self.history.receive(hello.from, &hello.history);
+        }
+        self.group.observe(&hello.group);
+        Ok(())
     }
 }
 
@@ -86,6 +102,7 @@ pub(crate) struct Hello {
     pub from: NodeId,
     pub to: NodeId,
     pub incarnation: u64,
+    pub history: Summary,
 }
 
 impl Hello {
@@ -96,13 +113,15 @@ impl Hello {
             from: 0,
             to: 0,
             incarnation: 0,
+            history: Summary::default(),
         }
     }
 }
 
 /// The accepting node's response to a valid `Hello`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Welcome {
+    pub history: Summary,
     /// Random id of the accepting process.
     pub incarnation: u64,
     /// The accepting node's lease duration: the time after a message from its leader during which
@@ -126,9 +145,11 @@ pub(crate) enum HandshakeError {
     /// The peer rejected this node.
     #[error("{0}")]
     Rejected(String),
-    /// The peer belongs to the later generation with this name.
-    #[error("the group was recovered as {0}, and this node is not a member of it yet")]
-    Superseded(String),
+    /// The peer has a later generation or another history, and has sent its own greeting.
+    #[error("the peer belongs to {}, and this node has an earlier generation or another history", .0.group)]
+    Mismatch(Box<Hello>),
+    #[error(transparent)]
+    Forked(#[from] Forked),
     /// This node rejected the peer.
     #[error("refused: {0}")]
     Refused(String),
@@ -230,6 +251,20 @@ fn hello_frame(hello: &Hello) -> Result<OutFrame, FrameError> {
     OutFrame::new(Kind::Hello, 0, &payload, &[])
 }
 
+/// Encodes a summary for the peers that have received an earlier one in the handshake.
+pub(crate) fn history_frame(summary: &Summary) -> OutFrame {
+    let body = options()
+        .serialize(summary)
+        .expect("the number of terms is bounded");
+    OutFrame::new(Kind::History, 0, &body, &[]).expect("a summary fits into a frame")
+}
+
+/// Decodes the payload of [`history_frame`].
+pub(crate) fn read_history(payload: &[u8]) -> Option<Summary> {
+    // Unlike `deserialize`, this function applies the size limit.
+    options().deserialize_from(payload).ok()
+}
+
 fn read_hello(frame: &Frame) -> Result<Greeting, HandshakeError> {
     let payload: &Bytes = &frame.payload;
     let foreign = || HandshakeError::Foreign(FirstBytes::of(payload));
@@ -287,7 +322,7 @@ where
                 Err(HandshakeError::Rejected(reason))
             }
             Kind::Hello => match read_hello(&answer)? {
-                Greeting::Hello(theirs) => Err(HandshakeError::Superseded(theirs.group)),
+                Greeting::Hello(theirs) => Err(HandshakeError::Mismatch(Box::new(theirs))),
                 Greeting::OtherVersion(_) => Err(foreign()),
             },
             _ => Err(foreign()),
@@ -317,9 +352,21 @@ where
             Greeting::Hello(hello) => check(hello),
             Greeting::OtherVersion(_) => Ok(()),
         });
+        // A rejected caller counts only if it is of another generation of this group.
+        let group = us.group.get();
+        if let Greeting::Hello(hello) = &greeting
+            && hello.to == us.node
+            && base_name(&hello.group) == base_name(&group)
+            && (admitted.is_ok() || hello.group != group)
+            && let Err(forked) = us.compare(hello)
+        {
+            send(to, &hello_frame(&us.hello(hello.from))?).await?;
+            return Err(forked.into());
+        }
         match (admitted, greeting) {
             (Ok(()), Greeting::Hello(hello)) => {
                 let body = Welcome {
+                    history: us.history.summary(),
                     incarnation: us.incarnation,
                     lease: us.lease,
                 };
@@ -328,17 +375,12 @@ where
                 Ok(hello)
             }
             (Err(reason), Greeting::Hello(hello))
-                if hello.to == us.node && supersedes(&us.group.get(), &hello.group) =>
+                if hello.to == us.node && supersedes(&group, &hello.group) =>
             {
                 send(to, &hello_frame(&us.hello(hello.from))?).await?;
                 Err(HandshakeError::Refused(reason))
             }
-            (admitted, greeting) => {
-                if let Greeting::Hello(hello) = greeting
-                    && hello.to == us.node
-                {
-                    us.group.observe(&hello.group);
-                }
+            (admitted, _) => {
                 let mut reason = admitted.err().unwrap_or_default();
                 reason.truncate(reason.floor_char_boundary(MAX_REASON_BYTES));
                 send(to, &OutFrame::new(Kind::Reject, 0, reason.as_bytes(), &[])?).await?;

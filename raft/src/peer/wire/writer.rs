@@ -12,10 +12,12 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use super::frame::OutFrame;
+use super::handshake::history_frame;
+use crate::history::Summary;
 
 /// Capacity in frames of a connection's queue for control frames. The next two constants apply to
 /// append requests and calls.
@@ -134,6 +136,8 @@ pub(crate) struct LaneEnds {
     control: mpsc::Receiver<Outgoing>,
     appends: mpsc::Receiver<Outgoing>,
     calls: mpsc::Receiver<Outgoing>,
+    /// On a connection that carries requests: the summary of this node's log.
+    pub history: Option<watch::Receiver<Summary>>,
 }
 
 pub(crate) fn lanes() -> (Lanes, LaneEnds) {
@@ -150,6 +154,7 @@ pub(crate) fn lanes() -> (Lanes, LaneEnds) {
             control: control_end,
             appends: appends_end,
             calls: calls_end,
+            history: None,
         },
     )
 }
@@ -199,6 +204,13 @@ pub(crate) async fn write_frames<W: AsyncWrite + Unpin>(
         };
         batch.add(first, bulk, &progress);
         gather(&mut batch, &mut lanes, &progress);
+        // The summary is read after the requests were queued, so it covers all of their entries.
+        if let Some(history) = &mut lanes.history
+            && history.has_changed().unwrap_or_default()
+        {
+            let frame = history_frame(&history.borrow_and_update());
+            batch.pieces.push_front(frame.pieces.concat().into());
+        }
         if let Err(error) = write_batch(&mut to, &mut batch, &progress).await {
             return error;
         }

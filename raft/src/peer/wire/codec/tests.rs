@@ -37,6 +37,7 @@ fn append(first: u64, sizes: &[usize]) -> AppendRequest {
             _ => EntryPayload::Normal(Payload(Bytes::from(vec![index as u8; *size]).into())),
         };
         entries.push(LogEntry {
+            stamp: None,
             id: log_id(3 + index / 10, index),
             content,
             position: 0,

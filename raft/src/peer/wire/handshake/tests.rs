@@ -6,6 +6,7 @@ fn us() -> Identity {
         node: 2,
         incarnation: 7,
         lease: Duration::from_millis(300),
+        history: Default::default(),
         accepts_unknown_nodes: false,
         whitelist: Vec::new(),
         address: String::new(),
@@ -22,6 +23,7 @@ fn hello() -> Hello {
         from: 1,
         to: 2,
         incarnation: 5,
+        history: Summary::default(),
     }
 }
 
@@ -69,6 +71,7 @@ async fn shake(
 async fn a_handshake_identifies_each_side_to_the_other() {
     let (caller, accepting) = shake(hello()).await;
     let welcome = Welcome {
+        history: Summary::default(),
         incarnation: 7,
         lease: Duration::from_millis(300),
     };
@@ -105,7 +108,7 @@ async fn the_earlier_generation_learns_of_the_later_one_whichever_dials() {
         );
         assert!(welcomed.is_err());
         let learned = match greeted.unwrap_err() {
-            HandshakeError::Superseded(name) => Some(name),
+            HandshakeError::Mismatch(theirs) => Some(theirs.group),
             _ => futures_util::FutureExt::now_or_never(us.group.superseded()),
         };
         assert_eq!(learned.as_deref(), Some(LATER), "{calling} dials");
@@ -173,4 +176,29 @@ async fn an_idle_connection_times_out() {
     .unwrap_err();
     assert!(!error.is_malformed(), "{error}");
     assert!(before.elapsed() <= HANDSHAKE_TIMEOUT + Duration::from_millis(10));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_longest_history_fits_into_a_handshake() {
+    let mut hello = hello();
+    for id in 1 << 60..(1 << 60) + 5000 {
+        hello
+            .history
+            .terms
+            .record(id, id, Some(crate::Stamp { id, wall_ms: 0 }));
+    }
+    assert_eq!(shake(hello.clone()).await.1.unwrap(), hello);
+}
+
+#[test]
+fn a_recovery_supersedes_only_the_log_from_which_it_started() {
+    let log = |id| Some(crate::Stamp { id, wall_ms: 0 });
+    for (own_log, stops) in [(log(1), true), (log(2), false), (None, true)] {
+        let (mut recovered, us) = (hello(), us());
+        (recovered.group, recovered.history.log) = ("g.recovered-5".into(), log(1));
+        us.history.update(|own| own.log = own_log);
+        assert_eq!(us.compare(&recovered).is_ok(), stops);
+        let superseded = futures_util::FutureExt::now_or_never(us.group.superseded());
+        assert_eq!(superseded.is_some(), stops);
+    }
 }

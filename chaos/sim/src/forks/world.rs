@@ -1,0 +1,395 @@
+//! The nodes of a run with a fork, its phases, and the step function.
+
+use std::cell::Cell;
+use std::path::Path;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorumlog::protocol::codes::response;
+use quorumlog_chaos::rng::Rng;
+use quorumlog_chaos::wire::{Message, SendOptions, Topic};
+use quorumlog_raft::env::faulty::FaultyFiles;
+use tokio::time::sleep;
+
+use super::observer::{Observed, TOPIC, refused_by, replicates};
+use super::plan::{Accident, Plan};
+use crate::check::step::{Verdict, check_one_history, step_processes, violated};
+use crate::clients::connect;
+use crate::counts::Counters;
+use crate::host::process::DIR;
+use crate::host::simulation::{Ending, Simulation};
+use crate::host::tcp::{Interface, Machine};
+use crate::member::{self, Member, NODES, address};
+use crate::plan::{between, pick};
+use crate::trace::Trace;
+
+const STEP_MS: u64 = 20;
+/// Time in milliseconds within which running nodes compare their logs.
+const SETTLE_MS: u64 = 4000;
+/// Time limit in milliseconds for anything that must happen without faults.
+const PATIENCE_MS: u64 = 30_000;
+const SEGMENT_BYTES: u64 = 16 << 10;
+const DISK_LATENCY_MAX_MS: u64 = 5;
+const CONTINUES: &str = "I-20 a majority with one history continues";
+const CONTAINED: &str = "I-39 a fork is contained until the operator chooses";
+
+pub(super) struct World {
+    plan: Plan,
+    rng: Rng,
+    simulation: Simulation,
+    nodes: Vec<Member>,
+    observed: [Observed; NODES],
+    /// The isolated node, and the time at which its links are restored.
+    isolated: Option<(Machine, u64)>,
+    /// Whether the mounted volumes can have different histories.
+    may_be_forked: bool,
+    acknowledged: Rc<Cell<u64>>,
+    counts: Counters,
+    trace: Arc<Trace>,
+    now_ms: u64,
+}
+
+/// Sends messages of equal length through one node, so that both branches have equal positions.
+async fn produce(interface: Interface, machine: Machine, acknowledged: Rc<Cell<u64>>) {
+    let options = SendOptions {
+        born_ms: Some(1),
+        ..SendOptions::default()
+    };
+    for number in 0_u64.. {
+        sleep(Duration::from_millis(100)).await;
+        let Ok(connection) = connect(&interface, address(machine)).await else {
+            continue;
+        };
+        let key = format!("{machine}-{number:08}");
+        let send = options.request(&Message::new(TOPIC, 0, &key, key.repeat(100)));
+        match connection.request(send).await.map(|response| response.code) {
+            Ok(response::SUCCESS) => acknowledged.update(|count| count + 1),
+            Ok(response::TOPIC_NOT_EXIST) => {
+                drop(connection.call(Topic::new(TOPIC, 1).request()).await)
+            }
+            _ => {}
+        }
+    }
+}
+
+impl World {
+    pub fn new(plan: Plan, trace: Arc<Trace>) -> World {
+        let (mut simulation, acknowledged) = (Simulation::new(plan.seed, 10), Rc::default());
+        let interface = (simulation.network).attach(NODES, address(NODES).ip(), false);
+        for machine in 0..NODES {
+            (simulation.scheduler).spawn(produce(
+                interface.clone(),
+                machine,
+                Rc::clone(&acknowledged),
+            ));
+        }
+        World {
+            rng: Rng::new(!plan.seed),
+            nodes: (0..NODES)
+                .map(|machine| Member::new(plan.seed, machine, DISK_LATENCY_MAX_MS))
+                .collect(),
+            plan,
+            simulation,
+            observed: Default::default(),
+            isolated: None,
+            may_be_forked: false,
+            acknowledged,
+            counts: Counters::default(),
+            trace,
+            now_ms: 0,
+        }
+    }
+
+    pub fn into_counts(mut self) -> Counters {
+        self.trace.note_traffic(&self.simulation.network);
+        self.counts.set("acknowledged", self.acknowledged.get());
+        self.counts.set("simulated_ms", self.now_ms);
+        self.counts
+    }
+
+    /// Runs all phases.
+    pub fn run(&mut self) -> Verdict {
+        self.run_with_faults(self.plan.common_ms)?;
+        let snapshots: Vec<FaultyFiles> = self.nodes.iter().map(|node| node.disk.fork()).collect();
+        self.run_with_faults(self.plan.old_branch_ms)?;
+        self.trace.note(format_args!("{:?}", self.plan.accident));
+        match self.plan.accident {
+            Accident::Emptied => {
+                self.replace_volumes((0..NODES).map(|machine| self.empty_disk(machine)).collect())?
+            }
+            Accident::RolledBack => self.replace_volumes(snapshots)?,
+            Accident::LostTail => self.lose_tail()?,
+        }
+        self.nodes.iter_mut().for_each(|node| node.start_ms = 0);
+        self.run_for(SETTLE_MS)?;
+        if self.is_resync_blocked() {
+            self.counts.mark("needs_recovery");
+            return Ok(());
+        }
+        self.require_writes()?;
+        self.run_until(CONTINUES, |world| {
+            world.odd_node().is_some() || world.is_whole()
+        })?;
+        match self.odd_node() {
+            Some(odd) => self.resolve(odd),
+            None => Ok(()),
+        }
+    }
+
+    /// Runs the group on `disks`, and then returns some of the replaced volumes.
+    fn replace_volumes(&mut self, disks: Vec<FaultyFiles>) -> Verdict {
+        self.stop(&[0, 1, 2])?;
+        let disks = disks.into_iter().enumerate();
+        let replaced: Vec<_> = disks
+            .map(|(machine, disk)| self.mount(machine, (disk, Observed::default())))
+            .collect();
+        self.run_with_faults(self.plan.new_branch_ms)?;
+        self.may_be_forked = true;
+        let first = self.rng.below(NODES);
+        for machine in (first..first + self.plan.returning).map(|machine| machine % NODES) {
+            self.stop(&[machine])?;
+            self.mount(machine, replaced[machine].clone());
+            let pause_ms = between(&mut self.rng, 0..3000);
+            self.run_with_faults(pause_ms)?;
+        }
+        Ok(())
+    }
+
+    fn lose_tail(&mut self) -> Verdict {
+        self.may_be_forked = true;
+        let spared = self.rng.below(NODES);
+        for (machine, node) in self.nodes.iter_mut().enumerate() {
+            match machine == spared {
+                true => node.take_down(Ending::Stop, u64::MAX),
+                false => node.take_down(Ending::PowerLoss(0), 0),
+            }
+        }
+        self.run_for(self.plan.new_branch_ms)
+    }
+
+    /// Checks the group while it refuses the node `odd`, and follows the runbook.
+    fn resolve(&mut self, odd: Machine) -> Verdict {
+        self.counts.mark(match self.plan.accident {
+            Accident::Emptied => "forks_of_emptied",
+            Accident::RolledBack => "forks_of_rolled_back",
+            Accident::LostTail => "forks_of_lost_tail",
+        });
+        let other = (odd + 1) % NODES;
+        self.run_until(CONTAINED, |world| {
+            let node = world.nodes[other].running();
+            node.is_some_and(|node| node.queue_bounds(TOPIC, 0).1 >= 1 << 32)
+        })?;
+        if self.is_ready(odd) && self.odd_node() == Some(odd) {
+            return violated(CONTAINED, format!("the refused node n{odd} serves"));
+        }
+        if self.plan.empties_wrong_node && self.plan.accident != Accident::LostTail {
+            self.empty(other)?;
+            self.run_for(SETTLE_MS)?;
+            return match self.is_ready(other) {
+                true => violated(
+                    CONTAINED,
+                    format!("the empty node n{other} has chosen a history"),
+                ),
+                false => Ok(()),
+            };
+        }
+        self.empty(odd)?;
+        self.run_until(CONTINUES, World::is_whole)?;
+        self.may_be_forked = false;
+        self.counts.mark("resolved");
+        self.require_writes()
+    }
+
+    /// Returns the node that both other nodes refuse.
+    fn odd_node(&self) -> Option<Machine> {
+        let refusals = |odd| {
+            self.nodes
+                .iter()
+                .filter_map(Member::running)
+                .filter(|node| refused_by(node) == [odd])
+                .count()
+        };
+        (0..NODES).find(|odd| refusals(*odd) == NODES - 1)
+    }
+
+    fn is_ready(&self, machine: Machine) -> bool {
+        self.nodes[machine]
+            .running()
+            .is_some_and(|node| node.group.view().borrow().ready)
+    }
+
+    /// Returns whether all nodes serve, and none refuses another.
+    fn is_whole(&self) -> bool {
+        (0..NODES).all(|machine| self.is_ready(machine))
+            && check_one_history(self.nodes.iter().filter_map(Member::running)).is_ok()
+    }
+
+    /// Returns whether the rules for empty directories leave the group without a majority.
+    fn is_resync_blocked(&self) -> bool {
+        let marker = Path::new(DIR).join("unfilled");
+        let empty = self
+            .nodes
+            .iter()
+            .filter(|node| node.disk.bytes(&marker).is_some())
+            .count();
+        let is_forked = check_one_history(self.nodes.iter().filter_map(Member::running)).is_err();
+        empty + usize::from(is_forked) > 1
+    }
+
+    fn empty_disk(&self, machine: Machine) -> FaultyFiles {
+        Member::new(self.now_ms, machine, DISK_LATENCY_MAX_MS).disk
+    }
+
+    fn empty(&mut self, machine: Machine) -> Verdict {
+        self.stop(&[machine])?;
+        self.mount(machine, (self.empty_disk(machine), Observed::default()));
+        Ok(())
+    }
+
+    /// Starts a stopped node with another volume, and returns its previous volume.
+    fn mount(
+        &mut self,
+        machine: Machine,
+        (disk, observed): (FaultyFiles, Observed),
+    ) -> (FaultyFiles, Observed) {
+        self.trace
+            .note(format_args!("n{machine} gets another volume"));
+        self.nodes[machine].start_ms = 0;
+        (
+            std::mem::replace(&mut self.nodes[machine].disk, disk),
+            std::mem::replace(&mut self.observed[machine], observed),
+        )
+    }
+
+    fn stop(&mut self, machines: &[Machine]) -> Verdict {
+        for machine in machines {
+            let ending = self.some_ending();
+            self.nodes[*machine].take_down(ending, u64::MAX);
+        }
+        self.run_until(CONTINUES, |world| {
+            machines
+                .iter()
+                .all(|machine| world.nodes[*machine].process.is_none())
+        })
+    }
+
+    /// Returns a way to end a process that loses no acknowledged entry.
+    fn some_ending(&mut self) -> Ending {
+        match *pick(
+            &[Ending::Crash, Ending::Stop, Ending::PowerLoss(0)],
+            &mut self.rng,
+        ) {
+            Ending::PowerLoss(_) if self.plan.accident == Accident::LostTail => Ending::Crash,
+            ending => ending,
+        }
+    }
+
+    fn require_writes(&mut self) -> Verdict {
+        let before = self.acknowledged.get();
+        self.run_until(CONTINUES, |world| world.acknowledged.get() > before + 5)
+    }
+
+    fn run_until(&mut self, invariant: &str, is_done: impl Fn(&World) -> bool) -> Verdict {
+        let deadline_ms = self.now_ms + PATIENCE_MS;
+        while !is_done(self) {
+            if self.now_ms > deadline_ms {
+                let nodes = self.nodes.iter().filter_map(Member::running);
+                let views = nodes.map(|node| {
+                    format!(
+                        "{:?} refuses {:?}\n",
+                        *node.group.view().borrow(),
+                        refused_by(node)
+                    )
+                });
+                return violated(invariant, views.collect::<String>());
+            }
+            self.step()?;
+        }
+        Ok(())
+    }
+
+    fn run_for(&mut self, ms: u64) -> Verdict {
+        (0..ms / STEP_MS).try_for_each(|_| self.step())
+    }
+
+    /// Runs for `ms`, and restarts or isolates a node about every three seconds.
+    fn run_with_faults(&mut self, ms: u64) -> Verdict {
+        for _ in 0..ms / STEP_MS {
+            let (machine, end_ms) = (
+                self.rng.below(NODES),
+                self.now_ms + between(&mut self.rng, 0..3000),
+            );
+            match self.rng.below(300) {
+                0 => {
+                    let ending = self.some_ending();
+                    self.nodes[machine].take_down(ending, end_ms);
+                }
+                1 if self.isolated.is_none() => {
+                    self.trace
+                        .note(format_args!("n{machine} is isolated until {end_ms} ms"));
+                    (1..NODES).for_each(|next| {
+                        self.simulation
+                            .network
+                            .cut(machine, (machine + next) % NODES)
+                    });
+                    self.isolated = Some((machine, end_ms));
+                }
+                _ => {}
+            }
+            self.step()?;
+        }
+        Ok(())
+    }
+
+    fn step(&mut self) -> Verdict {
+        if let Some((machine, _)) = self.isolated.take_if(|(_, end_ms)| *end_ms <= self.now_ms) {
+            (1..NODES).for_each(|next| {
+                self.simulation
+                    .network
+                    .restore(machine, (machine + next) % NODES)
+            });
+        }
+        let is_async = self.plan.accident == Accident::LostTail;
+        for (machine, node) in self.nodes.iter_mut().enumerate() {
+            node.reap_if_ended(&mut self.simulation, &self.trace)?;
+            if node.is_due(self.now_ms) {
+                let mut config = member::config(machine, SEGMENT_BYTES, "");
+                config.sync_flush = !is_async;
+                if self.plan.purges {
+                    config.retention.bytes = Some(2 * SEGMENT_BYTES);
+                    config.retention.interval /= 20;
+                }
+                if node
+                    .disk
+                    .bytes(&Path::new(DIR).join("truncate-after"))
+                    .is_some()
+                {
+                    self.counts.add("cuts");
+                }
+                self.observed[machine].restart(is_async && self.may_be_forked);
+                node.start(&mut self.simulation, &self.trace, config, Arc::default());
+            }
+        }
+        self.now_ms += STEP_MS;
+        step_processes(&mut self.simulation, STEP_MS)?;
+        self.check()
+    }
+
+    fn check(&mut self) -> Verdict {
+        let running =
+            || (0..NODES).filter_map(|machine| Some((machine, self.nodes[machine].running()?)));
+        for (machine, node) in running() {
+            self.observed[machine].update(machine, node)?;
+        }
+        for (at, leader) in running().filter(|(_, node)| node.leader_term().is_some()) {
+            for (machine, _) in running().filter(|(_, node)| replicates(leader, node)) {
+                self.observed[at].check_same(&self.observed[machine], (at, machine))?;
+            }
+        }
+        match self.may_be_forked {
+            true => Ok(()),
+            false => check_one_history(running().map(|(_, node)| node)),
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! The background work that belongs to the detection of [forks](crate::history).
+
+use std::io;
+use std::path::Path;
+
+use bytes::BytesMut;
+use tokio::sync::watch;
+
+use crate::env::{Env, Files};
+use crate::group::config::RaftConfig;
+use crate::history::{History, Summary};
+use crate::log::{FlushMode, Log, Note};
+use crate::sabotage::{self, Sabotage};
+
+/// Name of the file with a partial summary. A node that cannot open its log presents that summary,
+/// so that it exchanges no repairs with a node of another history.
+const FILE: &str = "history";
+
+/// Returns the summary that the last process saved in `dir`, or an empty one if the file is unusable.
+pub(crate) fn saved_summary(files: &dyn Files, dir: &Path) -> Summary {
+    let read = || {
+        let (file, mut bytes) = (files.open(&dir.join(FILE), false).ok()?, BytesMut::new());
+        file.read_at(&mut bytes, file.len().ok()?.min(1 << 20) as usize, 0)
+            .ok()?;
+        let (body, crc) = bytes.split_last_chunk()?;
+        (crc32c::crc32c(body).to_le_bytes() == *crc).then(|| bincode::deserialize(body).ok())?
+    };
+    read().unwrap_or_default()
+}
+
+fn write(files: &dyn Files, dir: &Path, summary: &Summary) -> io::Result<()> {
+    let body = bincode::serialize(summary).map_err(io::Error::other)?;
+    let file = files.open(&dir.join(FILE), true)?;
+    file.write_all_at(&[&body, &crc32c::crc32c(&body).to_le_bytes()], 0)?;
+    file.set_len(body.len() as u64 + 4)
+}
+
+/// Saves the summary after each change. An fsync would compete with a new leader's first entries.
+pub(crate) async fn save_summaries(config: RaftConfig, env: Env, history: History) {
+    let (mut changes, mut saved) = (history.subscribe(), Summary::default());
+    while changes.changed().await.is_ok() {
+        let summary = changes.borrow_and_update().partial();
+        if summary != saved {
+            saved = summary.clone();
+            let (files, dir) = (env.files.clone(), config.dir.clone());
+            let written = env
+                .writer
+                .spawn_blocking(move || write(&*files, &dir, &summary));
+            if let Ok(Err(error)) = written.await {
+                tracing::debug!(%error, "cannot write the file `{FILE}`");
+            }
+        }
+    }
+}
+
+/// Makes this node give up committed entries that a majority has lost in a power failure.
+///
+/// Only `ASYNC_FLUSH` allows that loss. The function sets `must_restart`, and the next start moves
+/// the entries to `cut/`. In every other case, the operator chooses between the histories.
+pub(crate) async fn rejoin_if_outvoted(
+    config: RaftConfig,
+    log: Log,
+    history: History,
+    must_restart: watch::Sender<bool>,
+) {
+    let accepts_loss =
+        matches!(config.flush, FlushMode::Async { .. }) || sabotage::on(Sabotage::ForkCut);
+    let mut forks = history.forks.subscribe();
+    while accepts_loss && forks.changed().await.is_ok() {
+        let (own, forks) = (history.summary(), forks.borrow_and_update().clone());
+        let fork = forks
+            .values()
+            .find(|fork| own.is_outvoted_by(&history.of_peer(fork.node)));
+        let keep = fork.and_then(|fork| fork.index.checked_sub(1));
+        let snapshot = log.snapshot_mark().map(|mark| mark.id.index);
+        if keep.is_some() && keep >= snapshot {
+            match log.set_note(Note::TruncateAfter, keep).await {
+                Ok(()) => drop(must_restart.send_replace(true)),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot prepare the truncation of the log; check the disk")
+                }
+            }
+        }
+    }
+}
