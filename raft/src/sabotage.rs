@@ -171,6 +171,8 @@ registry! {
     EmptyNodeChooses = "empty-node-chooses";
     /// A leader starts no offset epoch when it meets another history.
     ForkWithoutEpoch = "fork-without-epoch";
+    /// A slave's record of losing its master stays valid while the slave is stopped.
+    WitnessKept = "witness-kept";
 }
 
 /// Returns whether the given bug is enabled: always false in this build, so the compiler removes

@@ -51,6 +51,13 @@ pub enum StartError {
         /// Addresses of the other brokers that are registered under the same `brokerName`.
         others: String,
     },
+    /// A master has no data, and a name server remembers replicas that are no longer registered.
+    #[error(
+        "{0} is empty, but this brokerName has had slaves, which are down. Starting this broker as \
+         the master would create a second log. Mount its volume, or start a slave and run \
+         `quorumlog promote` on it. To begin a new log without their messages, start once with --alone"
+    )]
+    StoppedReplicas(PathBuf),
     /// A former master or slave is started as a voter with another group name or node id.
     #[error(
         "{} belongs to a master or a slave. To convert these brokers into a Raft group, set \

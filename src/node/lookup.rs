@@ -14,7 +14,7 @@ use serde::Deserialize;
 use tokio::time::Instant;
 
 use crate::broker::IDENTIFY;
-use crate::broker::naming::ALLOWS_PARTIAL;
+use crate::broker::naming::{ALLOWS_PARTIAL, WAS_REPLICATED};
 use crate::client::{ClientError, ClusterInfo, Connection, Connector, Request};
 use crate::config::Config;
 use crate::protocol::codes::request as code;
@@ -67,6 +67,25 @@ impl<'a> Lookup<'a> {
                 && open.all(|(_, since)| *since + SETTLED_AFTER <= began),
             brokers: join_all(brokers).await,
         }
+    }
+
+    /// Returns whether a name server of the last lookup remembers a replica with this broker's name.
+    /// Returns `None` if one of them does not respond.
+    pub async fn was_replicated(&self) -> Option<bool> {
+        let request = Request::new(code::GET_BROKER_CLUSTER_INFO)
+            .with(ALLOWS_PARTIAL, true)
+            .with(WAS_REPLICATED, &self.config.broker_name);
+        let mut remembers = false;
+        for (connection, _) in self.connections.iter().flatten() {
+            remembers |= connection
+                .call(&request)
+                .await
+                .ok()?
+                .ext
+                .text(WAS_REPLICATED)
+                .is_some();
+        }
+        Some(remembers)
     }
 
     /// Returns the union of the responding name servers' lists, without this node's own address.

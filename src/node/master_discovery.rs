@@ -60,8 +60,13 @@ pub(super) async fn join(config: &Config, env: &Env) -> Result<(String, NodeId),
 /// Waits until the name servers have confirmed that no other broker has this `brokerName`.
 ///
 /// Only brokers with data register. If one is running, a master without data must not create a
-/// second log, and this function fails.
-pub(super) async fn confirm_first_start(config: &Config, env: &Env) -> Result<(), StartError> {
+/// second log, and this function fails. It also fails if a name server remembers a stopped replica,
+/// unless the operator has passed `alone`.
+pub(super) async fn confirm_first_start(
+    config: &Config,
+    env: &Env,
+    alone: bool,
+) -> Result<(), StartError> {
     let mut discovery = Discovery::new(config, env);
     loop {
         let roster = discovery.lookup.roster(|_, _| false).await;
@@ -82,7 +87,12 @@ pub(super) async fn confirm_first_start(config: &Config, env: &Env) -> Result<()
                 broker.address
             ));
             sleep(LOOKUP_INTERVAL).await;
-        } else if roster.is_complete {
+        } else if roster.is_complete
+            && let Some(was_replicated) = discovery.lookup.was_replicated().await
+        {
+            if was_replicated && !alone {
+                return Err(StartError::StoppedReplicas(config.dir.clone()));
+            }
             return Ok(());
         }
         if let Some(failure) = discovery.lookup.failure.clone() {

@@ -35,6 +35,7 @@ const ROLE_FILE: &str = "brokerRole";
 const ALONE_FILE: &str = "alone";
 
 /// How long a master that can acknowledge writes without a slave waits for its slaves at startup.
+/// It must exceed the 25 s for which a stopped slave keeps its record of losing the master.
 const SLAVE_WAIT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,7 +108,7 @@ pub(super) async fn identify(
         (_, None) => return Ok(()),
         (Some(identity), Some(_)) => (identity.group, identity.node),
         (None, Some(BrokerRole::Master)) => {
-            master_discovery::confirm_first_start(config, env).await?;
+            master_discovery::confirm_first_start(config, env, history.alone).await?;
             (format!("{}.{}", config.broker_name, env.clock.wall_ms()), 1)
         }
         (None, Some(BrokerRole::Slave { .. } | BrokerRole::Learner)) => {

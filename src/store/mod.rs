@@ -26,6 +26,7 @@ mod persist;
 mod read;
 pub mod state;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddrV4;
 use std::path::PathBuf;

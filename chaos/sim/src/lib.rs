@@ -18,7 +18,6 @@
 mod check;
 pub mod clients;
 pub mod counts;
-mod delayed;
 pub mod delivery;
 pub mod forks;
 pub mod host;

@@ -166,7 +166,16 @@ async fn run(
     let mut replica = None;
     if config.is_master_slave() {
         let (us, raft, log, links) = (us.clone(), raft.clone(), log.clone(), links.clone());
-        let opened = Replica::open(us, raft, log, links, disk_space.clone(), claim.is_some()).await;
+        let opened = Replica::open(
+            us,
+            raft,
+            log,
+            links,
+            disk_space.clone(),
+            env.clock.clone(),
+            claim.is_some(),
+        )
+        .await;
         let supervisor = Supervisor::new(opened.clone(), env.clone(), config.epoch_payload, claim);
         tasks.spawn(supervisor.run());
         tasks.spawn(opened.clone().record_lost_master(stopping.clone()));

@@ -231,17 +231,17 @@ impl Log {
         .await
     }
 
-    /// Returns the number in a note, or `None` if the note does not exist.
-    pub async fn note(&self, note: Note) -> io::Result<Option<u64>> {
+    /// Returns the numbers in a note, or `None` if the note does not exist.
+    pub async fn note<const N: usize>(&self, note: Note) -> io::Result<Option<[u64; N]>> {
         let shared = self.shared.clone();
         self.blocking(move || note.read(&*shared.files, &shared.options.dir))
             .await
     }
 
     /// Durably writes a note, or removes it if `value` is `None`.
-    pub async fn set_note(&self, note: Note, value: Option<u64>) -> io::Result<()> {
+    pub async fn set_note(&self, note: Note, value: Option<Vec<u64>>) -> io::Result<()> {
         let shared = self.shared.clone();
-        self.blocking(move || note.write(&*shared.files, &shared.options.dir, value))
+        self.blocking(move || note.write(&*shared.files, &shared.options.dir, value.as_deref()))
             .await
     }
 

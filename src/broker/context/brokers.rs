@@ -3,7 +3,7 @@
 //! It follows RocketMQ's `RouteInfoManager`, and also understands write fronts: while a group has a
 //! live front, all of its fronts stay in the routes, so that queue selectors keep their mapping.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::time::Duration;
 
@@ -96,6 +96,8 @@ pub(crate) struct Registry {
     topics: Topics,
     /// The cluster of each broker group whose last member has vanished without unregistering.
     lost: BTreeMap<String, String>,
+    /// The broker names that have had several members at once, at most [`LOST_MAX`].
+    replicated: BTreeSet<String>,
 }
 
 impl Registry {
@@ -156,6 +158,9 @@ impl Registry {
             is_silent: false,
         };
         broker.members.insert(registrant.id, member);
+        if broker.members.len() > 1 && self.replicated.len() < LOST_MAX {
+            self.replicated.insert(registrant.name.clone());
+        }
         let first = broker.members.keys().next();
         if !is_known {
             broker.first_connection = Some(connection);
@@ -193,6 +198,11 @@ impl Registry {
     pub fn unregister(&mut self, name: &str, address: &str) {
         self.retain(|broker, member| broker != name || member.address != address);
         self.lost.remove(name);
+    }
+
+    /// Returns whether a broker name has had a replica since this name server started.
+    pub fn was_replicated(&self, name: &str) -> bool {
+        self.replicated.contains(name)
     }
 
     /// Returns the lost broker groups, each as `cluster/brokerName`. Tools must not mistake the

@@ -37,6 +37,9 @@ pub(crate) const GROUP_ADDRESS: &str = "groupAddress";
 pub(crate) const IS_QUORUMLOG: &str = "quorumlog";
 /// Extension field of a request for the cluster table. The caller accepts an incomplete table.
 pub(crate) const ALLOWS_PARTIAL: &str = "allowsPartial";
+/// Extension field of a request for the cluster table, with a broker name. The reply has the field if
+/// that name has had a replica.
+pub(crate) const WAS_REPLICATED: &str = "wasReplicated";
 /// Extension field of the cluster table with the local group's gRPC addresses, separated by commas.
 /// The reply has the field only if the request has it.
 pub(super) const GRPC_ADDRESSES: &str = "grpcAddresses";
@@ -163,6 +166,10 @@ fn cluster_table(server: &impl NameServer, request: &Request) -> Result<Reply, R
     let (mut reply, lost) = (success().with_body(body), server.registry().lost());
     if !lost.is_empty() {
         reply = reply.with(LOST_BROKERS, lost.join(","));
+    }
+    let name = request.frame().header.ext.text(WAS_REPLICATED);
+    if name.is_some_and(|name| server.registry().was_replicated(name)) {
+        reply = reply.with(WAS_REPLICATED, "true");
     }
     let wants_grpc = request.frame().header.ext.text(GRPC_ADDRESSES).is_some();
     if let Some(node) = local.filter(|_| wants_grpc) {

@@ -25,7 +25,7 @@ pub(super) mod system_topics;
 
 pub(crate) use self::endpoints::{
     ALL_TOPICS, ALLOWS_PARTIAL, GROUP_ADDRESS, IS_QUORUMLOG, LOCAL_GROUP_ENDPOINTS, LOST_MAJORITY,
-    TOPICS_BEFORE, TOPICS_FROM, common_endpoints,
+    TOPICS_BEFORE, TOPICS_FROM, WAS_REPLICATED, common_endpoints,
 };
 pub(crate) use self::layout::{ENDPOINTS as LAYOUT_ENDPOINTS, relay_recall};
 pub(crate) use self::queues::read_queues;

@@ -103,6 +103,12 @@ async fn two_different_logs_are_reported_and_the_old_one_can_be_kept() {
     pair.kill(1);
     pair.empty(0);
     pair.spawn(0);
+    pair.until_said(0, "start once with --alone").await;
+    assert!(!pair.store(0).join("node.id").exists());
+    pair.kill(0);
+    std::fs::create_dir_all(pair.store(0)).unwrap();
+    std::fs::write(pair.store(0).join("alone"), "true").unwrap();
+    pair.spawn(0);
     pair.until_in_sync(0, 1).await;
     pair.spawn(1);
     for at in [0, 1] {
@@ -175,4 +181,44 @@ async fn a_slave_that_has_confirmed_a_send_can_be_promoted_at_once() {
     pair.until_in_sync(1, 1).await;
 
     assert_stored(&pair, 1, 20).await;
+}
+
+#[apply(simulated)]
+async fn a_slave_that_missed_the_return_of_its_master_needs_alone() {
+    let mut pair = pair().await;
+    store(&pair, 0, 0..20).await;
+    pair.lose_master(0, 1).await;
+    pair.kill(1);
+    pair.restart_with(
+        0,
+        "totalReplicas=2\ninSyncReplicas=2\nminInSyncReplicas=1\nenableAutoInSyncReplicas=true",
+    );
+    sleep(Duration::from_secs(30)).await;
+    pair.until_in_sync(0, 1).await;
+    store(&pair, 0, 20..70).await;
+    pair.kill(0);
+
+    pair.promote(1).await;
+    sleep(Duration::from_secs(15)).await;
+    assert!(
+        !pair.ids().await.contains_key(&0),
+        "the slave was promoted without 50 messages"
+    );
+    pair.until_said(1, "has kept running since").await;
+
+    pair.set_master(0, false);
+    pair.spawn(0);
+    pair.until_in_sync(1, 2).await;
+    assert_stored(&pair, 1, 70).await;
+}
+
+#[apply(simulated)]
+async fn a_slave_that_has_kept_running_is_promoted_long_after_the_loss() {
+    let mut pair = pair().await;
+    pair.lose_master(0, 1).await;
+    sleep(Duration::from_secs(90)).await;
+    pair.kill(1);
+    sleep(Duration::from_secs(20)).await;
+    pair.promote(1).await;
+    pair.until_in_sync(1, 1).await;
 }

@@ -112,6 +112,7 @@ async fn resolve_two_different_logs() {
     let mut site = Site::start_in(&std::env::temp_dir(), PAIR, keys).await;
     site.kill(1);
     done(site.destroy(0));
+    std::fs::write(site[0].store.join("alone"), "true").expect("the effect of --alone");
     done(site.start(0));
     site.in_sync().await;
     done(site.start(1));

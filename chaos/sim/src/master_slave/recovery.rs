@@ -124,7 +124,7 @@ impl World {
             return true;
         }
         // An empty master that refuses to start advises running it as a slave. If no broker has
-        // data, the operator must configure a master.
+        // data, the operator must configure a master, and confirm its new log.
         let is_first_start = brokers.is_empty();
         for broker in Vec::from_iter(self.site.brokers().filter(|it| !brokers.contains(it))) {
             let role = if is_first_start && !is_applied {
@@ -132,7 +132,9 @@ impl World {
             } else {
                 ConfiguredRole::Slave
             };
-            if std::mem::replace(&mut self.site.servers[broker].role, role) != role {
+            let server = &mut self.site.servers[broker];
+            server.alone = role == ConfiguredRole::Master;
+            if std::mem::replace(&mut server.role, role) != role || server.alone {
                 self.restart(broker, Ending::Stop, 0);
                 is_applied = true;
             }

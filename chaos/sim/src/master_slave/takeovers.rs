@@ -30,6 +30,8 @@ pub(super) struct Takeovers {
     in_touch: BTreeMap<Machine, BTreeSet<usize>>,
     /// The masters that became unreachable while a process was running on each directory.
     lost: BTreeMap<DirectoryId, BTreeSet<usize>>,
+    /// The last time at which a process ran on each directory, in milliseconds.
+    last_run_ms: BTreeMap<DirectoryId, u64>,
     /// The brokers whose current process has been able to reach a name server.
     pub saw_name_server: BTreeSet<Machine>,
 }
@@ -65,6 +67,14 @@ impl Takeovers {
             return;
         };
         let lost = self.lost.entry(directory).or_default();
+        // A lost master can have returned and continued alone while the slave was stopped.
+        if has_lasted(
+            site,
+            self.last_run_ms.insert(directory, site.now_ms),
+            SLAVE_WAIT_MS,
+        ) {
+            lost.clear();
+        }
         let in_touch = self.in_touch.entry(slave).or_default();
         in_touch.retain(|index| {
             let master = self.all[*index].broker;

@@ -2,6 +2,7 @@
 //! invariants after every step. It then heals all faults and checks that the group recovers.
 
 mod clocks;
+mod delayed;
 mod faults;
 mod lost_files;
 mod majority;
@@ -20,7 +21,6 @@ use crate::check::step::{StepChecker, Verdict, Violation, step_processes, violat
 use crate::check::{disks, end_of_run};
 use crate::clients::{self, Signals};
 use crate::counts::Counts;
-use crate::delayed;
 use crate::host::process::Exit;
 use crate::host::simulation::Simulation;
 use crate::host::tcp::Machine;

@@ -74,7 +74,10 @@ pub(crate) async fn rejoin_if_outvoted(
         let keep = fork.and_then(|fork| fork.index.checked_sub(1));
         let snapshot = log.snapshot_mark().map(|mark| mark.id.index);
         if keep.is_some() && keep >= snapshot {
-            match log.set_note(Note::TruncateAfter, keep).await {
+            match log
+                .set_note(Note::TruncateAfter, keep.map(|keep| vec![keep]))
+                .await
+            {
                 Ok(()) => drop(must_restart.send_replace(true)),
                 Err(error) => {
                     tracing::warn!(%error, "cannot prepare the truncation of the log; check the disk")

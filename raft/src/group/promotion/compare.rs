@@ -76,7 +76,7 @@ async fn id_at(log: &Log, index: u64) -> io::Result<Option<EntryId>> {
 /// Truncates the log if the previous process found that it had diverged, and saves a copy of the
 /// truncated entries. Must be called before Raft starts. A crash repeats the work.
 pub(crate) async fn apply_pending_truncation(log: &Log) -> io::Result<()> {
-    let Some(keep) = log.note(Note::TruncateAfter).await? else {
+    let Some([keep]) = log.note(Note::TruncateAfter).await? else {
         return Ok(());
     };
     let purged = log.purged().map(|id| id.index);

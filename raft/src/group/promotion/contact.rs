@@ -4,18 +4,65 @@
 //! of the log. It records that in the file `lost-master`, which allows a takeover without the
 //! master. A slave that was down or behind at the time has no record, because it cannot determine
 //! what it lacks.
+//!
+//! A master that restarts waits 30 s for its slaves before it may acknowledge without them. The record
+//! therefore stays valid only while the slave keeps running, apart from shorter interruptions.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::env::Clock;
+use crate::sabotage::{self, Sabotage};
 use crate::types::EntryId;
 
 /// A slave is in sync if it has everything that its master had committed this long ago. The time
 /// exceeds the longest wait of a send, so every slave that counts for an acknowledgement qualifies.
 const LAG_MAX: Duration = Duration::from_secs(3);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Longest time in milliseconds for which a [`Witness`] stays valid without a renewal.
+const ABSENCE_MAX_MS: u64 = 25_000;
+/// Interval between the renewals of a [`Witness`], in milliseconds.
+const RENEWAL_MS: u64 = 3000;
+
+/// The record that the master of `term` stopped responding, and had not returned by the given time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Witness {
+    pub term: u64,
+    /// The system time, in Unix milliseconds.
+    pub wall_ms: u64,
+    /// The time since the machine booted, in milliseconds.
+    pub boot_ms: u64,
+}
+
+impl Witness {
+    pub fn now(term: u64, clock: &dyn Clock) -> Witness {
+        Witness {
+            term,
+            wall_ms: clock.wall_ms().cast_unsigned(),
+            boot_ms: clock.boot_ms().cast_unsigned(),
+        }
+    }
+
+    /// Returns the age in milliseconds by the less favourable clock. The system time can step, and
+    /// the other clock restarts with the machine.
+    fn age_ms(self, now: Witness) -> u64 {
+        now.wall_ms
+            .abs_diff(self.wall_ms)
+            .max(now.boot_ms.wrapping_sub(self.boot_ms))
+    }
+
+    /// Returns the record to keep at `now`, or `None` if the master may have returned unnoticed.
+    pub fn renewed(self, now: Witness) -> Option<Witness> {
+        match self.age_ms(now) {
+            ..RENEWAL_MS => Some(self),
+            RENEWAL_MS..ABSENCE_MAX_MS => Some(now),
+            _ => sabotage::on(Sabotage::WitnessKept).then_some(now),
+        }
+    }
+}
 
 /// The requests that this process has received from its latest master.
 #[derive(Debug, Default)]
@@ -119,5 +166,23 @@ mod tests {
         contact.record(7, None, now);
         contact.disconnected();
         assert_eq!(contact.state(last, TIMEOUT, now), State::LostBehind);
+    }
+
+    #[test]
+    fn a_witness_expires_by_either_clock() {
+        let at = |wall: u64, boot: u64| Witness {
+            term: 1,
+            wall_ms: wall * 1000,
+            boot_ms: boot * 1000,
+        };
+        for (now, kept) in [
+            (at(901, 101), Some(at(900, 100))),
+            (at(924, 124), Some(at(924, 124))),
+            (at(925, 101), None),
+            (at(901, 125), None),
+            (at(910, 5), None),
+        ] {
+            assert_eq!(at(900, 100).renewed(now), kept, "{now:?}");
+        }
     }
 }

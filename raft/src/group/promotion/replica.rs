@@ -14,8 +14,9 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::contact::{Contact, State};
+use super::contact::{Contact, State, Witness};
 use super::rules::{Blocker, master_of};
+use crate::env::Clock;
 use crate::group::gate::disk_space::DiskSpace;
 use crate::group::roster::Roster;
 use crate::log::{Log, Note};
@@ -64,8 +65,9 @@ pub(crate) struct Replica {
     holds_writes: AtomicBool,
     contact: Mutex<Contact>,
     contact_changed: Notify,
-    /// The term in the file `lost-master`.
-    lost_master_of: Mutex<Option<u64>>,
+    /// The content of the file `lost-master`.
+    witness: Mutex<Option<Witness>>,
+    clock: Arc<dyn Clock>,
 }
 
 impl Replica {
@@ -75,10 +77,16 @@ impl Replica {
         log: Log,
         links: Links,
         disk_space: Arc<DiskSpace>,
+        clock: Arc<dyn Clock>,
         is_candidate: bool,
     ) -> Arc<Replica> {
         // Without the record, a takeover only becomes more cautious.
-        let lost_master_of = log.note(Note::LostMaster).await.unwrap_or_default();
+        let note = log.note(Note::LostMaster).await.unwrap_or_default();
+        let witness = note.map(|[term, wall_ms, boot_ms]| Witness {
+            term,
+            wall_ms,
+            boot_ms,
+        });
         Arc::new(Replica {
             us,
             raft,
@@ -97,7 +105,8 @@ impl Replica {
             holds_writes: AtomicBool::new(false),
             contact: Mutex::default(),
             contact_changed: Notify::new(),
-            lost_master_of: Mutex::new(lost_master_of),
+            witness: Mutex::new(witness),
+            clock,
         })
     }
 
@@ -141,7 +150,7 @@ impl Replica {
 
     fn record_contact(&self, term: u64, committed: Option<u64>) {
         self.contact.lock().record(term, committed, Instant::now());
-        if self.lost_master_of.lock().is_some() {
+        if self.witness.lock().is_some() {
             self.contact_changed.notify_one();
         }
     }
@@ -154,20 +163,31 @@ impl Replica {
         }
     }
 
+    fn valid_witness(&self) -> Option<Witness> {
+        let recorded = (*self.witness.lock())?;
+        recorded.renewed(Witness::now(recorded.term, &*self.clock))
+    }
+
     /// Keeps the file `lost-master` up to date until `stopping` is set.
     pub async fn record_lost_master(self: Arc<Self>, stopping: Arc<AtomicBool>) {
         let mut has_failed = false;
         while !stopping.load(Ordering::Acquire) {
-            let recorded = *self.lost_master_of.lock();
+            let recorded = *self.witness.lock();
             let wanted = match self.contact() {
-                State::Unknown => recorded,
-                State::LostInSync(term) if recorded == Some(term) || term == self.term() => {
-                    Some(term)
+                State::Unknown => self.valid_witness(),
+                State::LostInSync(term) if recorded.is_some_and(|witness| witness.term == term) => {
+                    // An expired record stays in the file, so that this process does not write it anew.
+                    self.valid_witness().or(recorded)
+                }
+                State::LostInSync(term) if term == self.term() => {
+                    Some(Witness::now(term, &*self.clock))
                 }
                 _ => None,
             };
             if wanted != recorded {
-                let written = self.log.set_note(Note::LostMaster, wanted).await;
+                let values =
+                    wanted.map(|witness| vec![witness.term, witness.wall_ms, witness.boot_ms]);
+                let written = self.log.set_note(Note::LostMaster, values).await;
                 if let Err(error) = &written
                     && !has_failed
                 {
@@ -175,7 +195,7 @@ impl Replica {
                 }
                 has_failed = written.is_err();
                 // A promotion restarts the process, so only a durable record counts.
-                *self.lost_master_of.lock() = wanted.filter(|_| !has_failed);
+                *self.witness.lock() = wanted.filter(|_| !has_failed);
             }
             let _ = timeout(self.us.lease / 2, self.contact_changed.notified()).await;
         }
@@ -200,7 +220,7 @@ impl Replica {
             purged: self.log.purged(),
             members,
             is_in_sync: self.contact() == State::InSync,
-            lost_master_of: *self.lost_master_of.lock(),
+            lost_master_of: self.valid_witness().map(|witness| witness.term),
             is_damaged: !self.log.damaged_segments().watch().borrow().is_empty(),
             is_full: self.disk_space.shortage().is_some(),
         })

@@ -20,7 +20,8 @@ pub enum Blocker {
     Unreachable(Vec<String>),
     /// The old master at this address does not respond, and no slave saw it fail.
     #[error(
-        "no response from the old master at {0}, and no running slave was in sync when it failed"
+        "no response from the old master at {0}, and no running slave was in sync when it failed \
+         and has kept running since"
     )]
     NoWitness(String),
     /// No name server has confirmed the list of replicas.

@@ -335,7 +335,7 @@ impl Supervisor {
         match comparison {
             Comparison::Compatible => Ok(true),
             Comparison::DivergesAfter(keep) => {
-                log.set_note(Note::TruncateAfter, Some(keep)).await?;
+                log.set_note(Note::TruncateAfter, Some(vec![keep])).await?;
                 self.replica.has_diverged.send_replace(true);
                 Ok(false)
             }

@@ -1,4 +1,4 @@
-//! Notes: optional files in the data directory that hold one decimal number.
+//! Notes: optional files in the data directory that hold a few decimal numbers.
 
 use std::io;
 use std::path::Path;
@@ -10,7 +10,8 @@ use crate::env::Files;
 /// The notes of the master/slave protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Note {
-    /// The term of a master that stopped responding while this node was in sync.
+    /// The term of a master that stopped responding while this node was in sync, and the time
+    /// until which this node has watched for its return.
     LostMaster,
     /// The index after which the next start must truncate the log.
     TruncateAfter,
@@ -24,26 +25,32 @@ impl Note {
         }
     }
 
-    /// Returns the number, or `None` if the file is missing or damaged.
-    pub fn read(self, files: &dyn Files, dir: &Path) -> io::Result<Option<u64>> {
+    /// Returns the numbers, or `None` if the file is missing or damaged.
+    pub fn read<const N: usize>(
+        self,
+        files: &dyn Files,
+        dir: &Path,
+    ) -> io::Result<Option<[u64; N]>> {
         let path = dir.join(self.file_name());
         if !files.exists(&path)? {
             return Ok(None);
         }
         let mut bytes = BytesMut::new();
-        files.open(&path, false)?.read_at(&mut bytes, 64, 0)?;
+        files.open(&path, false)?.read_at(&mut bytes, 128, 0)?;
         let text = String::from_utf8_lossy(&bytes);
-        let value = text.split(' ').next().and_then(|word| word.parse().ok());
-        Ok(value.filter(|value| encode(*value) == text))
+        let values: Vec<u64> = text.split(' ').take(N).flat_map(str::parse).collect();
+        let is_intact = text.starts_with(&encode(&values));
+        Ok(values.try_into().ok().filter(|_| is_intact))
     }
 
-    /// Durably writes the number, or removes the file. A torn write reads as a missing note.
-    pub fn write(self, files: &dyn Files, dir: &Path, value: Option<u64>) -> io::Result<()> {
+    /// Durably writes the numbers, or removes the file. A torn write reads as a missing note.
+    pub fn write(self, files: &dyn Files, dir: &Path, values: Option<&[u64]>) -> io::Result<()> {
         let path = dir.join(self.file_name());
-        if let Some(value) = value {
+        if let Some(values) = values {
             let file = files.open(&path, true)?;
-            file.set_len(0)?;
-            file.write_all_at(&[encode(value).as_bytes()], 0)?;
+            let text = encode(values);
+            file.write_all_at(&[text.as_bytes()], 0)?;
+            file.set_len(text.len() as u64)?;
             file.sync_data()?;
         } else if files.exists(&path)? {
             files.remove(&path)?;
@@ -52,6 +59,7 @@ impl Note {
     }
 }
 
-fn encode(value: u64) -> String {
-    format!("{value} {:08x}\n", crc32c::crc32c(&value.to_le_bytes()))
+fn encode(values: &[u64]) -> String {
+    let text: String = values.iter().map(|value| format!("{value} ")).collect();
+    format!("{text}{:08x}\n", crc32c::crc32c(text.as_bytes()))
 }
