@@ -418,7 +418,9 @@ impl Cluster {
     /// Returns whether this node may serve pulls as a follower: `slaveReadEnable` is set, and the
     /// node has replayed its log since it started, as far as it can without a majority.
     pub(crate) fn follower_serves(&self) -> bool {
-        self.slave_read && (self.has_replayed() || self.leadership().is_lost())
+        self.slave_read
+            && (self.has_replayed() || self.leadership().is_lost())
+            && !self.group.is_forked_off()
     }
 
     /// Returns whether this node is a slave, or a master that does not lead, and has had no request

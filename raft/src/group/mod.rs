@@ -148,6 +148,25 @@ impl Group {
         self.inner.links.history().forks.subscribe()
     }
 
+    /// Returns whether a voter has another history, and the connected voters with this node's history
+    /// are no majority. Such a node must not serve clients from its own state.
+    pub fn is_forked_off(&self) -> bool {
+        let links = &self.inner.links;
+        let forked: Vec<NodeId> = links.history().forks.borrow().keys().copied().collect();
+        if forked.is_empty() {
+            return false;
+        }
+        let voters = self.inner.view.borrow().voters.clone();
+        let agrees = |voter: &&NodeId| {
+            **voter == self.node()
+                || links
+                    .get(**voter)
+                    .is_some_and(|link| link.current().is_some())
+        };
+        forked.iter().any(|node| voters.contains(node))
+            && voters.iter().filter(agrees).count() <= voters.len() / 2
+    }
+
     /// Commits the entry of [`RaftConfig::epoch_payload`] at the start of a segment. The gate is
     /// closed until the future completes or is dropped.
     ///

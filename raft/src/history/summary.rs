@@ -51,18 +51,20 @@ pub struct Fork {
 }
 
 impl Summary {
-    /// Returns the part that stays true whatever happens to the log later.
+    /// Returns the part that stays true when the log grows or loses uncommitted entries.
     pub fn partial(&self) -> Summary {
         Summary {
             log: self.log,
             terms: self.terms.clone(),
+            last: self.committed,
+            committed: self.committed,
             ..Summary::default()
         }
     }
 
     /// Returns whether the summary is [partial](Summary::partial), because its log is not open yet.
     pub fn is_partial(&self) -> bool {
-        self.last.is_none() && self.terms.last().is_some()
+        self.end == 0 && self.terms.last().is_some()
     }
 
     /// Returns whether the two logs were created separately.
@@ -140,7 +142,10 @@ impl Summary {
         Branch {
             log: self.terms.origin.map(|(stamp, _)| stamp),
             writer: self.terms.at(index).map_or(0, |term| term.stamp),
-            entries: self.last.map(|last| last.saturating_add(1)),
+            entries: self
+                .last
+                .filter(|_| !self.is_partial())
+                .map(|last| last.saturating_add(1)),
             bytes: self.end,
         }
     }
@@ -222,6 +227,13 @@ mod tests {
                 "{theirs}"
             );
         }
+    }
+
+    #[test]
+    fn a_log_that_cannot_be_opened_still_proves_a_rollback() {
+        let saved = log("1a 1a | 1a", 1).partial();
+        assert_eq!(saved.fork_from(&log("1a 2b |", 2)), Some(2));
+        assert_eq!(saved.fork_from(&log("1a 1a 2b |", 2)), None);
     }
 
     #[test]

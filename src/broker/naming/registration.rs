@@ -100,7 +100,7 @@ pub(crate) fn registration(
     // a takeover must consult it, and an empty master must not create a second log.
     let group = &node.cluster.group;
     let is_replica = group.standing().is_some() && group.has_data();
-    if !view.replayed && !is_replica {
+    if (!view.replayed && !is_replica) || group.is_forked_off() {
         return None;
     }
     let inputs = snapshot.route_inputs();

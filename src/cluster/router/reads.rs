@@ -177,9 +177,9 @@ impl<N: Send + Sync> Router<N> {
             node: cluster.node(),
             gate,
             leadership: cluster.leadership(),
-            has_replayed: cluster.has_replayed(),
+            has_replayed: cluster.has_replayed() && !cluster.group.is_forked_off(),
             is_behind: !cluster.forwarding.has_reached_monotonic_read_index(),
-            slave_read: cluster.slave_read,
+            slave_read: cluster.slave_read && !cluster.group.is_forked_off(),
             registers: cluster.registers,
         }
     }

@@ -13,8 +13,8 @@ use crate::host::tcp::Machine;
 
 pub(super) const TOPIC: &str = "orders";
 
-/// The bodies of a queue by offset. Every send has its own body.
-type Messages = BTreeMap<i64, Bytes>;
+/// The log position and the body of each message by offset. Every send has its own body.
+type Messages = BTreeMap<i64, (u64, Bytes)>;
 
 /// The observations of one volume.
 #[derive(Clone, Default)]
@@ -48,16 +48,22 @@ impl Observed {
             && let Ok((bytes, next)) = node.read(TOPIC, 0, from)
         {
             for record in decode_records(bytes).expect("valid records") {
-                if (record.position as u64) < node.boot.applied_position {
+                let message = (record.position as u64, record.body);
+                if message.0 < node.boot.applied_position {
                     self.committed
                         .entry(record.offset)
-                        .or_insert(record.body.clone());
+                        .or_insert(message.clone());
                 }
-                self.served.insert(record.offset, record.body);
+                self.served.insert(record.offset, message);
             }
             from = next;
         }
-        let mut retained = self.committed.range(first..);
+        // A snapshot replaces messages before the node applies their deletion.
+        let purged = node.group.reader().first_position();
+        let mut retained = self
+            .committed
+            .range(first..)
+            .filter(|(_, message)| message.0 >= purged);
         match retained.find(|(offset, body)| self.served.get(offset) != Some(body)) {
             Some((offset, _)) => violated(
                 "I-37 a node keeps its committed messages",
@@ -69,7 +75,7 @@ impl Observed {
 
     /// Checks that the two nodes, which count each other as replicas, serve the same messages.
     pub fn check_same(&self, other: &Observed, machines: (Machine, Machine)) -> Verdict {
-        let differs = |(offset, body): &(&i64, &Bytes)| {
+        let differs = |(offset, body): &(&i64, &_)| {
             other
                 .served
                 .get(offset)

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use quorumlog::protocol::codes::response;
 use quorumlog_chaos::rng::Rng;
-use quorumlog_chaos::wire::{Message, SendOptions, Topic};
+use quorumlog_chaos::wire::{Message, Pull, SendOptions, Topic};
 use quorumlog_raft::env::faulty::FaultyFiles;
 use tokio::time::sleep;
 
 use super::observer::{Observed, TOPIC, refused_by, replicates};
 use super::plan::{Accident, Plan};
-use crate::check::step::{Verdict, check_one_history, step_processes, violated};
+use crate::check::step::{Verdict, Violation, check_one_history, step_processes, violated};
 use crate::clients::connect;
 use crate::counts::Counters;
 use crate::host::process::DIR;
@@ -38,6 +38,7 @@ pub(super) struct World {
     plan: Plan,
     rng: Rng,
     simulation: Simulation,
+    clients: Interface,
     nodes: Vec<Member>,
     observed: [Observed; NODES],
     /// The isolated node, and the time at which its links are restored.
@@ -92,6 +93,7 @@ impl World {
             plan,
             simulation,
             observed: Default::default(),
+            clients: interface,
             isolated: None,
             may_be_forked: false,
             acknowledged,
@@ -180,7 +182,7 @@ impl World {
             let node = world.nodes[other].running();
             node.is_some_and(|node| node.queue_bounds(TOPIC, 0).1 >= 1 << 32)
         })?;
-        if self.is_ready(odd) && self.odd_node() == Some(odd) {
+        if self.serves_a_pull(odd)? && self.odd_node() == Some(odd) {
             return violated(CONTAINED, format!("the refused node n{odd} serves"));
         }
         if self.plan.empties_wrong_node && self.plan.accident != Accident::LostTail {
@@ -197,7 +199,9 @@ impl World {
         self.empty(odd)?;
         self.run_until(CONTINUES, World::is_whole)?;
         self.may_be_forked = false;
-        self.counts.mark("resolved");
+        if self.serves_a_pull(odd)? {
+            self.counts.mark("resolved");
+        }
         self.require_writes()
     }
 
@@ -211,6 +215,23 @@ impl World {
                 .count()
         };
         (0..NODES).find(|odd| refusals(*odd) == NODES - 1)
+    }
+
+    /// Returns whether a consumer receives a message from the node.
+    fn serves_a_pull(&mut self, machine: Machine) -> Result<bool, Violation> {
+        let first = self.nodes[machine]
+            .running()
+            .map_or(0, |node| node.queue_bounds(TOPIC, 0).0);
+        let (clients, is_served) = (self.clients.clone(), Rc::new(Cell::new(false)));
+        let result = is_served.clone();
+        self.simulation.scheduler.spawn(async move {
+            if let Ok(connection) = connect(&clients, address(machine)).await {
+                let pull = Pull::new("TOOLS_CONSUMER", TOPIC, 0, first);
+                result.set(connection.call(pull.request()).await.is_ok());
+            }
+        });
+        self.run_for(1000)?;
+        Ok(is_served.get())
     }
 
     fn is_ready(&self, machine: Machine) -> bool {
@@ -354,7 +375,7 @@ impl World {
         for (machine, node) in self.nodes.iter_mut().enumerate() {
             node.reap_if_ended(&mut self.simulation, &self.trace)?;
             if node.is_due(self.now_ms) {
-                let mut config = member::config(machine, SEGMENT_BYTES, "");
+                let mut config = member::config(machine, SEGMENT_BYTES, "slaveReadEnable=true\n");
                 config.sync_flush = !is_async;
                 if self.plan.purges {
                     config.retention.bytes = Some(2 * SEGMENT_BYTES);

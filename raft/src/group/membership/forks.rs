@@ -2,9 +2,11 @@
 
 use std::io;
 use std::path::Path;
+use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 use crate::env::{Env, Files};
 use crate::group::config::RaftConfig;
@@ -15,6 +17,7 @@ use crate::sabotage::{self, Sabotage};
 /// Name of the file with a partial summary. A node that cannot open its log presents that summary,
 /// so that it exchanges no repairs with a node of another history.
 const FILE: &str = "history";
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the summary that the last process saved in `dir`, or an empty one if the file is unusable.
 pub(crate) fn saved_summary(files: &dyn Files, dir: &Path) -> Summary {
@@ -35,10 +38,12 @@ fn write(files: &dyn Files, dir: &Path, summary: &Summary) -> io::Result<()> {
     file.set_len(body.len() as u64 + 4)
 }
 
-/// Saves the summary after each change. An fsync would compete with a new leader's first entries.
+/// Saves the summary after each election, and every second while it changes.
+/// An fsync would compete with a new leader's first entries.
 pub(crate) async fn save_summaries(config: RaftConfig, env: Env, history: History) {
     let (mut changes, mut saved) = (history.subscribe(), Summary::default());
-    while changes.changed().await.is_ok() {
+    loop {
+        let _ = timeout(SAVE_INTERVAL, changes.changed()).await;
         let summary = changes.borrow_and_update().partial();
         if summary != saved {
             saved = summary.clone();

@@ -64,6 +64,27 @@ impl Witness {
     }
 }
 
+/// Detects a suspension of this process, during which its master may have continued alone.
+#[derive(Debug, Default)]
+pub(super) struct Suspension {
+    last_run_ms: Option<u64>,
+    resumed_ms: Option<u64>,
+}
+
+impl Suspension {
+    /// Returns the `state` to act on at the uptime `boot_ms`. After a suspension, the slave counts as
+    /// behind until it has been in sync after reading the old requests in its socket.
+    pub fn correct(&mut self, state: State, boot_ms: u64) -> State {
+        let since = |earlier_ms: u64| boot_ms.saturating_sub(earlier_ms);
+        if self.last_run_ms.replace(boot_ms).map(since) >= Some(ABSENCE_MAX_MS) {
+            self.resumed_ms = Some(boot_ms);
+        }
+        self.resumed_ms
+            .take_if(|at| state == State::InSync && since(*at) >= LAG_MAX.as_millis() as u64);
+        self.resumed_ms.map_or(state, |_| State::Behind)
+    }
+}
+
 /// The requests that this process has received from its latest master.
 #[derive(Debug, Default)]
 pub(super) struct Contact {
@@ -166,6 +187,25 @@ mod tests {
         contact.record(7, None, now);
         contact.disconnected();
         assert_eq!(contact.state(last, TIMEOUT, now), State::LostBehind);
+    }
+
+    #[test]
+    fn a_suspended_slave_is_no_witness_until_it_is_in_sync_again() {
+        use State::*;
+        let mut suspension = Suspension::default();
+        for (second, state, corrected) in [
+            (100, InSync, InSync),
+            (200, InSync, Behind),
+            (204, LostInSync(1), Behind),
+            (205, InSync, InSync),
+            (206, LostInSync(1), LostInSync(1)),
+        ] {
+            assert_eq!(
+                suspension.correct(state, second * 1000),
+                corrected,
+                "{second}"
+            );
+        }
     }
 
     #[test]

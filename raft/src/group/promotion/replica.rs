@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::contact::{Contact, State, Witness};
+use super::contact::{Contact, State, Suspension, Witness};
 use super::rules::{Blocker, master_of};
 use crate::env::Clock;
 use crate::group::gate::disk_space::DiskSpace;
@@ -170,10 +170,12 @@ impl Replica {
 
     /// Keeps the file `lost-master` up to date until `stopping` is set.
     pub async fn record_lost_master(self: Arc<Self>, stopping: Arc<AtomicBool>) {
-        let mut has_failed = false;
+        let (mut has_failed, mut suspension) = (false, Suspension::default());
         while !stopping.load(Ordering::Acquire) {
             let recorded = *self.witness.lock();
-            let wanted = match self.contact() {
+            let wanted = match suspension
+                .correct(self.contact(), self.clock.boot_ms().cast_unsigned())
+            {
                 State::Unknown => self.valid_witness(),
                 State::LostInSync(term) if recorded.is_some_and(|witness| witness.term == term) => {
                     // An expired record stays in the file, so that this process does not write it anew.

@@ -85,13 +85,16 @@ impl Identity {
     /// Compares this node with the member that sent `hello`. Records a fork, or a later generation.
     ///
     /// A recovery supersedes only the log from which it started. A volume that was recovered long ago
-    /// must not stop a group that was created since.
+    /// must not stop a group that was created since, and neither must an empty node that has joined it.
     pub(crate) fn compare(&self, hello: &Hello) -> Result<(), Forked> {
-        let is_other_log = self.history.summary().has_other_log_id(&hello.history);
-        if is_other_log || hello.group == self.group.get() {
+        let own = self.history.summary();
+        if own.has_other_log_id(&hello.history) || hello.group == self.group.get() {
             return self.history.receive(hello.from, &hello.history);
         }
-        self.group.observe(&hello.group);
+        let origin = hello.history.terms.origin.map(|(stamp, _)| stamp);
+        if own.log.is_none() || own.log == origin {
+            self.group.observe(&hello.group);
+        }
         Ok(())
     }
 }
@@ -357,7 +360,7 @@ where
         if let Greeting::Hello(hello) = &greeting
             && hello.to == us.node
             && base_name(&hello.group) == base_name(&group)
-            && (admitted.is_ok() || hello.group != group)
+            && (admitted.is_ok() || (hello.group != group && check(hello).is_ok()))
             && let Err(forked) = us.compare(hello)
         {
             send(to, &hello_frame(&us.hello(hello.from))?).await?;

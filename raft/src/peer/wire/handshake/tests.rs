@@ -193,11 +193,17 @@ async fn the_longest_history_fits_into_a_handshake() {
 #[test]
 fn a_recovery_supersedes_only_the_log_from_which_it_started() {
     let log = |id| Some(crate::Stamp { id, wall_ms: 0 });
-    for (own_log, stops) in [(log(1), true), (log(2), false), (None, true)] {
+    for (own, theirs, stops) in [
+        (log(1), log(1), true),
+        (log(2), log(1), false),
+        (None, log(1), true),
+        (log(2), None, false),
+    ] {
         let (mut recovered, us) = (hello(), us());
-        (recovered.group, recovered.history.log) = ("g.recovered-5".into(), log(1));
-        us.history.update(|own| own.log = own_log);
-        assert_eq!(us.compare(&recovered).is_ok(), stops);
+        (recovered.group, recovered.history.log) = ("g.recovered-5".into(), theirs);
+        recovered.history.terms.record(1, 1, theirs);
+        us.history.update(|summary| summary.log = own);
+        assert_eq!(us.compare(&recovered).is_ok(), stops || theirs.is_none());
         let superseded = futures_util::FutureExt::now_or_never(us.group.superseded());
         assert_eq!(superseded.is_some(), stops);
     }
