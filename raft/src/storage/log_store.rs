@@ -62,7 +62,15 @@ impl LogStore {
                 first = end.index + 1;
             }
         }
-        let committed = self.committed().map(|id| id.index).max(applied);
+        // The summary that the last process saved can be more recent than the durable mark.
+        let saved = self.history.summary();
+        let is_own = |index: &u64| {
+            terms
+                .at(*index)
+                .is_some_and(|term| term.stamp != 0 && Some(term) == saved.terms.at(*index))
+        };
+        let known = saved.committed.min(last).filter(is_own);
+        let committed = self.committed().map(|id| id.index).max(applied).max(known);
         // A node that needs a resync may have lost a later vote.
         let vote = self.log.vote().filter(|_| !self.log.needs_resync());
         let summary = Summary {
@@ -282,7 +290,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.log.set_committed(committed.as_ref().map(entry_id));
         if !self.is_master_slave {
             self.history
-                .update(|own| own.committed = committed.map(|id| id.index()));
+                .update(|own| own.committed = own.committed.max(committed.map(|id| id.index())));
         }
         Ok(())
     }

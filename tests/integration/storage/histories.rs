@@ -29,7 +29,6 @@ async fn report(cluster: &Cluster, at: usize) -> GroupReport {
 async fn emptied_group() -> Cluster {
     let mut cluster = Cluster::start_with(Setup::default().with("slaveReadEnable", "true")).await;
     store(&cluster, "old", 100).await;
-    sleep(Duration::from_secs(2)).await;
     cluster.kill(&[0, 1, 2]);
     for at in 0..3 {
         std::fs::rename(cluster.store(at), cluster.store(at).with_extension("old")).unwrap();
