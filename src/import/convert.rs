@@ -10,12 +10,13 @@ use std::ops::Range;
 use super::catalog::{Catalog, is_internal};
 use super::consumers;
 use super::error::{Findings, ImportError};
-use super::pending::Pending;
 use super::pending::scheduled::due_ms;
+use super::pending::{Pending, is_tracked};
 use super::queues::Queues;
 use super::report::{Progress, QueueReport, Report};
 use super::source::Source;
 use super::target::Sink;
+use super::unplaced::Unplaced;
 use crate::broker::{check_reserve, missing_feature};
 use crate::config::Config;
 use crate::protocol::message::{BODY_BYTES_MAX, NewRecord, Record, property, push_property};
@@ -74,6 +75,12 @@ impl Conversion<'_> {
         }
         self.report.topics = self.catalog.topics.len();
         self.report.groups = self.catalog.groups.len();
+        let firsts = self.report.queues.iter().map(|queue| queue.old.0 as u64);
+        self.report.expired = firsts.fold(0, u64::saturating_add);
+        if self.findings.obstacles.is_empty() && !self.report.adds_up() {
+            let what = format!("the records do not add up: {:?}", self.report.records);
+            return Err(ImportError::Failed(what));
+        }
         Ok(())
     }
 
@@ -105,6 +112,7 @@ impl Conversion<'_> {
         let (log, (_, total)) = (&source.replica.log, self.queues.size(source));
         let (mut next_report, mut newest_ms, mut expired) = (0, 0, 0_u64);
         let expiry_ms = self.now_ms - i64::from(self.config.retention.hours) * HOUR_MS;
+        let mut unplaced = Unplaced::default();
         let end = log.scan(&mut |record| {
             let position = record.physical_offset() as u64;
             if position >= next_report {
@@ -117,6 +125,7 @@ impl Conversion<'_> {
             }
             newest_ms = record.store_ms().max(newest_ms);
             let place = self.queues.place(record, &self.catalog)?;
+            self.count(record, place.is_some(), &mut unplaced);
             let observed = pending.observe(record, place, source);
             observed.map_err(|what| log.damaged(position, what))?;
             let is_copied = || place.is_some() && self.catalog.topics.contains_key(record.topic());
@@ -124,6 +133,7 @@ impl Conversion<'_> {
             place.map_or(Ok(()), |place| self.copy_message(record, place.offset))
         })?;
         self.queues.check_complete(&end, source, self.findings);
+        unplaced.finish(&mut self.report.records, self.findings);
         if expired > 0 {
             self.findings.warn(format!(
                 "{expired} messages are older than fileReservedTime, so the new group may delete \
@@ -138,6 +148,26 @@ impl Conversion<'_> {
             ));
         }
         Ok(pending)
+    }
+
+    /// Counts a record. A pending message counts as internal until [`Conversion::copy_pending`].
+    fn count(&mut self, record: &Record<'_>, is_placed: bool, unplaced: &mut Unplaced) {
+        let (counts, topic) = (&mut self.report.records, record.topic());
+        counts.total += 1;
+        if is_internal(topic) && (is_placed || !is_tracked(topic)) {
+            counts.internal += 1;
+            return;
+        }
+        unplaced.observe(record);
+        if self.catalog.excluded.contains(topic) {
+            counts.excluded += 1;
+        } else if is_placed {
+            counts.imported += 1;
+        } else {
+            let offsets = self.queues.offsets(topic, record.queue_id());
+            let is_live = offsets.is_some_and(|offsets| !offsets.is_empty());
+            unplaced.add(record, is_live, &self.source.tables.topics);
+        }
     }
 
     fn copy_message(&mut self, record: &Record<'_>, offset: i64) -> Result<(), ImportError> {
@@ -169,28 +199,35 @@ impl Conversion<'_> {
         let scheduled = scheduled.map(|(position, message)| (position, message.delay_ms));
         let halves = pending.open_transactions(self.source).into_iter();
         let mut lookup = log.lookup();
-        let (mut created, mut undeliverable) = (BTreeMap::new(), Vec::new());
+        let (mut created, mut undeliverable) = (BTreeMap::new(), BTreeMap::new());
         for (position, delay_ms) in scheduled.chain(halves.map(|position| (position, None))) {
             let record = lookup.record(position)?;
             let record = record.ok_or_else(|| log.damaged(position, "the record has changed"))?;
-            let destination = record.real_topic();
-            if self.catalog.excluded.contains(destination) || pending.scheduled.is_recalled(&record)
-            {
+            if pending.scheduled.is_recalled(&record) {
                 continue;
             }
-            if names::check_topic(destination).is_err() || is_internal(destination) {
-                undeliverable.push(position);
-                continue;
+            let (counts, destination) = (&mut self.report.records, record.real_topic());
+            counts.internal -= 1;
+            if self.catalog.excluded.contains(destination) {
+                counts.excluded += 1;
+            } else if names::check_topic(destination).is_err() || is_internal(destination) {
+                counts.lost += 1;
+                let positions = undeliverable.entry(record.topic().to_string());
+                positions.or_insert_with(Vec::new).push(position);
+            } else {
+                counts.imported += 1;
+                self.copy_pending_message(&record, delay_ms, &mut created)?;
             }
-            self.copy_pending_message(&record, delay_ms, &mut created)?;
         }
-        if let Some((path, byte)) = undeliverable.first().map(|first| log.locate(*first)) {
-            self.findings.warn(format!(
-                "{} pending messages have no valid destination topic, and are not imported. The \
-                 first is in {} at byte {byte}",
-                undeliverable.len(),
+        for (topic, positions) in undeliverable {
+            let (path, byte) = log.locate(positions[0]);
+            let what = format!(
+                "{} pending messages have no valid destination topic. The first is in {} at byte \
+                 {byte}",
+                positions.len(),
                 path.display()
-            ));
+            );
+            self.findings.lose(&topic, what);
         }
         Ok(())
     }

@@ -8,8 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use serde::Serialize;
+use serde_json::Value;
 
 use super::catalog::is_internal;
+pub use super::pending::pops::is_checkpoint;
 use super::source::conf::BrokerConf;
 use super::source::features::BY_KEY;
 use super::tables::{REVIVE_GROUP, TRANSACTION_GROUP, Tables, is_revive_topic};
@@ -23,6 +25,8 @@ pub struct Observation {
     pub tables: Tables,
     /// The offsets of the messages of each topic, indexed by queue id.
     pub queues: BTreeMap<String, Vec<Range<i64>>>,
+    /// The number of POP checkpoints in the [unrevived](Observation::unrevived) offsets, by topic.
+    pub checkpoints: BTreeMap<String, i64>,
     /// The broker's configuration.
     pub conf: BrokerConf,
     /// The broker's runtime info.
@@ -53,10 +57,50 @@ impl Backlog {
     }
 }
 
+/// The part of a revive queue that follows the last processed POP checkpoint.
+#[derive(Debug)]
+pub struct Unrevived {
+    /// The revive topic.
+    pub topic: String,
+    /// Queue id.
+    pub queue: i32,
+    /// Queue offsets.
+    pub offsets: Range<i64>,
+}
+
 impl Observation {
+    /// Returns the offsets that can hold unprocessed POP checkpoints. The offsets alone are no
+    /// backlog, because `PopReviveService` never passes the acknowledgements after the last checkpoint.
+    pub fn unrevived(&self) -> Vec<Unrevived> {
+        let mut parts = Vec::new();
+        for (topic, queues) in self
+            .queues
+            .iter()
+            .filter(|(topic, _)| is_revive_topic(topic))
+        {
+            parts.extend((0..).zip(queues).map(|(queue, stored)| {
+                let done = self.tables.offset(topic, REVIVE_GROUP, queue).unwrap_or(-1);
+                let offsets = stored.start.max(done.saturating_add(1))..stored.end;
+                Unrevived {
+                    topic: topic.clone(),
+                    queue,
+                    offsets,
+                }
+            }));
+        }
+        parts
+    }
+
     /// Returns the values that change when the broker stores a message or retries a popped message.
-    pub fn activity(&self) -> Vec<i64> {
-        let ends = self.queues.values().flatten().map(|queue| queue.end);
+    /// `abandoned` topics do not count, because RocketMQ keeps copying its pending messages.
+    pub fn activity(&self, abandoned: &[String]) -> Vec<i64> {
+        let watched = self
+            .queues
+            .iter()
+            .filter(|(topic, _)| !abandoned.contains(topic));
+        let ends = watched
+            .flat_map(|(_, queues)| queues)
+            .map(|queue| queue.end);
         let rows = self.tables.offsets.rows();
         let revived =
             rows.filter(|(topic, group, _)| is_revive_topic(topic) && *group == REVIVE_GROUP);
@@ -72,10 +116,27 @@ impl Observation {
         let checked = |id| (self.tables).offset(TRANSACTION_HALF_TOPIC, TRANSACTION_GROUP, id);
         let halves = self.remaining(TRANSACTION_HALF_TOPIC, checked);
         rows.extend([
-            Backlog::new("delayed messages and retries", None, Some(delayed)),
-            Backlog::new("unchecked transactions", None, Some(halves)),
-            Backlog::new("timers and POP checkpoints", None, self.timers()),
+            Backlog::new(
+                "delayed messages and retries",
+                Some(SCHEDULE_TOPIC),
+                Some(delayed),
+            ),
+            Backlog::new(
+                "unchecked transactions",
+                Some(TRANSACTION_HALF_TOPIC),
+                Some(halves),
+            ),
+            Backlog::new(
+                "timers and POP checkpoints",
+                Some(TIMER_TOPIC),
+                self.timers(),
+            ),
         ]);
+        rows.extend(
+            self.checkpoints.iter().map(|(topic, count)| {
+                Backlog::new("due POP checkpoints", Some(topic), Some(*count))
+            }),
+        );
         let permission = self.conf.number("brokerPermission");
         if permission.is_none_or(|bits| bits & i64::from(PERM_WRITE) != 0) {
             rows.push(Backlog::new("the broker accepts sends", None, None));
@@ -152,6 +213,14 @@ impl Observation {
                 .saturating_add(behind.saturating_abs()),
         )
     }
+}
+
+/// Returns whether a consumer group may ignore a refused send-back, given its response to
+/// `GET_CONSUMER_CONNECTION_LIST`. Go and C++ clients do not report their own versions.
+pub fn may_lose_send_backs(consumers: &Value) -> bool {
+    let mut members = consumers["connectionSet"].as_array().into_iter().flatten();
+    consumers["messageModel"] != "BROADCASTING"
+        && members.any(|member| matches!(member["language"].as_str(), Some("GO" | "CPP")))
 }
 
 /// Returns the number of queues to observe in each topic. It includes the queues that only a

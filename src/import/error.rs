@@ -7,6 +7,10 @@ use quorumlog_raft::offline::OfflineError;
 
 use crate::store::StoreError;
 
+/// The names of losses at either end of the log. No topic has a dot in its name.
+pub(super) const LOG_START: &str = "log.start";
+pub(super) const LOG_END: &str = "log.end";
+
 /// Reason why a store cannot be imported. Each message states the cause and the remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
@@ -37,6 +41,37 @@ pub enum ImportError {
     /// The directories cannot be replicas of one group.
     #[error("{0}. Pass each replica of one broker group once")]
     Replicas(&'static str),
+    /// A store does not belong to the broker group that the old configuration names.
+    #[error(
+        "{root} belongs to another broker group: its topics.json has no topic for {key}={name}. \
+         Check --from and --from-dir. If the name has changed, remove the key from a copy of the \
+         old configuration file"
+    )]
+    OtherGroup {
+        /// The store.
+        root: PathBuf,
+        /// `brokerName` or `brokerClusterName`.
+        key: &'static str,
+        /// The configured value.
+        name: String,
+    },
+    /// The new data directory is inside this store, or contains it.
+    #[error(
+        "the new data directory overlaps RocketMQ's store {0}. Set storePathRootDir of the new \
+         node to a separate directory"
+    )]
+    Overlap(PathBuf),
+    /// Messages may be lost, and the operator has not accepted that.
+    #[error(
+        "{what}. Import another replica, restore the files, or continue without these messages \
+         with --accept-loss {name}"
+    )]
+    Loss {
+        /// A topic, `log.start` or `log.end`.
+        name: String,
+        /// Description of the messages.
+        what: String,
+    },
     /// A broker holds the lock of this store.
     #[error("a broker is running with the store {0}. Stop the followers, and then the leader")]
     Running(PathBuf),
@@ -146,9 +181,28 @@ pub struct Findings {
     pub obstacles: Vec<ImportError>,
     /// The differences that the operator must know about.
     pub warnings: Vec<String>,
+    /// The names of the losses that the operator accepts.
+    accepted: Vec<String>,
 }
 
 impl Findings {
+    pub(super) fn accepting(names: &[String]) -> Findings {
+        Findings {
+            accepted: names.to_vec(),
+            ..Findings::default()
+        }
+    }
+
+    /// Records a possible loss of messages: as a warning if the operator has accepted `name`, and
+    /// otherwise as an obstacle.
+    pub(super) fn lose(&mut self, name: &str, what: String) {
+        let name = name.to_string();
+        match self.accepted.contains(&name) {
+            true => self.warn(format!("accepted loss {name}: {what}")),
+            false => self.obstacles.push(ImportError::Loss { name, what }),
+        }
+    }
+
     /// Returns the value of `result`, or records its error as an obstacle.
     pub(super) fn keep<T>(&mut self, result: Result<T, ImportError>) -> Option<T> {
         result.map_err(|error| self.obstacles.push(error)).ok()

@@ -7,7 +7,8 @@
 //! 2. `target` checks the new directory and its disk. Nothing is written if any step so far has
 //!    found an obstacle.
 //! 3. `convert` reads the commit log once. `queues` gives each record its queue offset, `pending`
-//!    finds the messages that still wait, and `consumers` restores the offsets.
+//!    finds the messages that still wait, and `consumers` restores the offsets. `unplaced`
+//!    accounts for the records that are in no queue.
 //! 4. `target` reads the new log back, and only then lets a node start with it.
 //!
 //! A dry run executes steps 1 to 3 and discards the output. The source is never written.
@@ -23,6 +24,7 @@ mod report;
 mod source;
 pub mod tables;
 mod target;
+mod unplaced;
 
 use std::path::PathBuf;
 
@@ -30,7 +32,7 @@ use quorumlog_raft::env::Env;
 
 pub use self::catalog::{Catalog, is_built_in};
 pub use self::error::{Findings, ImportError};
-pub use self::report::{Progress, QueueReport, Report};
+pub use self::report::{Progress, QueueReport, RecordCounts, Report};
 pub use self::source::conf::BrokerConf;
 
 use self::convert::Conversion;
@@ -48,6 +50,8 @@ pub struct Import {
     pub dirs: Vec<PathBuf>,
     /// The topics to leave out, with their pending messages and consumer offsets.
     pub excluded: Vec<String>,
+    /// The names of the [losses](ImportError::Loss) that the operator accepts.
+    pub accepted: Vec<String>,
     /// Whether to write nothing. The old broker may then be running.
     pub is_dry_run: bool,
 }
@@ -64,7 +68,7 @@ impl Import {
         env: &Env,
         progress: &mut dyn FnMut(Progress),
     ) -> (Report, Findings) {
-        let (mut report, mut findings) = (Report::default(), Findings::default());
+        let (mut report, mut findings) = (Report::default(), Findings::accepting(&self.accepted));
         let result = self.execute(config, env, progress, &mut report, &mut findings);
         findings.keep(result);
         (report, findings)
@@ -79,6 +83,7 @@ impl Import {
         findings: &mut Findings,
     ) -> Result<(), ImportError> {
         let source = Source::open(&self.conf, &self.dirs, self.is_dry_run, findings)?;
+        findings.keep(source.check_apart(&config.dir));
         report.source.clone_from(&source.replica.root);
         report.reason.clone_from(&source.reason);
         report.metadata_source.clone_from(&source.metadata_root);

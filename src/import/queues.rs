@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::catalog::{Catalog, is_built_in, is_internal};
-use super::error::{Findings, ImportError};
+use super::error::{Findings, ImportError, LOG_END};
 use super::pending::is_tracked;
 use super::source::Source;
 use super::source::commit_log::End;
@@ -16,8 +16,6 @@ use crate::protocol::names::{self, QUEUES_MAX};
 
 /// The number of slots that all queues together read ahead.
 const READ_AHEAD_SLOTS: u64 = 500_000;
-/// The most topics that the warning about unreachable records names.
-const UNREACHABLE_TOPICS_MAX: usize = 100;
 
 /// The cursors of all queues during one scan of the log.
 pub(super) struct Queues {
@@ -26,8 +24,6 @@ pub(super) struct Queues {
     /// The positions of the last record that any slot names.
     last_record: Range<u64>,
     read_ahead: u64,
-    /// The number of records that are in no queue, by topic.
-    unreachable: BTreeMap<String, u64>,
 }
 
 impl Queues {
@@ -74,7 +70,6 @@ impl Queues {
             last_record: last_records.max_by_key(|it| it.start).unwrap_or_default(),
             read_ahead: (READ_AHEAD_SLOTS / (all().count() as u64 + 1)).clamp(8, 4096),
             topics,
-            unreachable: BTreeMap::new(),
         })
     }
 
@@ -116,10 +111,9 @@ impl Queues {
         let fields = (record.physical_offset() as u64, record.queue_offset());
         let (tail, read_ahead) = (self.last_record.end, self.read_ahead);
         let known = self.topics.get_mut(topic).and_then(|it| it.get_mut(&id));
-        let place = match known {
+        Ok(match known {
             Some(queue) => queue.place(fields, tail, read_ahead)?,
-            None if catalog.excluded.contains(topic) => return Ok(None),
-            None if is_internal(topic) && !is_tracked(topic) => return Ok(None),
+            None if catalog.excluded.contains(topic) => None,
             None if may_have_queue(catalog, topic, id) => {
                 let mut queue = ConsumeQueue::default();
                 let place = queue.place(fields, tail, read_ahead)?;
@@ -130,29 +124,7 @@ impl Queues {
                 place
             }
             None => None,
-        };
-        if place.is_none() {
-            self.check_unreachable(topic, id)?;
-            let is_listed = self.unreachable.len() < UNREACHABLE_TOPICS_MAX
-                || self.unreachable.contains_key(topic);
-            let name = if is_listed { topic } else { "other topics" };
-            *self.unreachable.entry(name.to_string()).or_default() += 1;
-        }
-        Ok(place)
-    }
-
-    /// Checks that a record without a consume queue can belong to a deleted topic. System topics are
-    /// never deleted, and the records of a deleted topic precede those of its successor.
-    fn check_unreachable(&self, topic: &str, id: i32) -> Result<(), ImportError> {
-        let queues = || self.topics.get(topic).into_iter().flatten();
-        let has_files = queues().any(|(other, queue)| *other == id && queue.has_files());
-        let is_alive = is_tracked(topic) || queues().any(|(_, queue)| !queue.offsets.is_empty());
-        if is_alive && !has_files {
-            let why =
-                format!("consume queue {id} is missing. Restore it, or import another replica");
-            return Err(ImportError::topic(topic, why));
-        }
-        Ok(())
+        })
     }
 
     /// Checks, after a scan that reached `end`, that the log has every message that the queues and
@@ -184,10 +156,12 @@ impl Queues {
             Ending::Torn => findings.warn(format!(
                 "the invalid data at the end of the log is ignored ({place}: {defect})"
             )),
-            Ending::LostInCrash => findings.warn(format!(
-                "the crash has lost the last {lost} messages of the log ({place}: {defect}). \
-                 Another replica may have them"
-            )),
+            Ending::LostInCrash => findings.lose(
+                LOG_END,
+                format!(
+                    "the crash has lost the last {lost} messages of the log ({place}: {defect})"
+                ),
+            ),
             Ending::Damaged => {
                 let what = format!("{defect}, but at least {lost} more messages were stored");
                 findings.obstacles.push(log.damaged(end.position, what));
@@ -197,15 +171,6 @@ impl Queues {
             findings.warn(format!(
                 "the last {uncommitted} DLedger entries are beyond the recorded committedIndex. \
                  They are imported, because they may have been acknowledged"
-            ));
-        }
-        if !self.unreachable.is_empty() {
-            let counts = self.unreachable.iter();
-            let counts = counts.map(|(topic, count)| format!("{count} of {topic:?}"));
-            findings.warn(format!(
-                "records that are in no consume queue, such as those of deleted topics, are not \
-                 imported: {}",
-                Vec::from_iter(counts).join(", ")
             ));
         }
     }

@@ -53,6 +53,17 @@ impl Tables {
 pub struct TopicTable {
     /// The settings by topic name.
     pub topic_config_table: BTreeMap<String, TopicSettings>,
+    /// RocketMQ's `DataVersion`, whose `timestamp` is the time of the last change.
+    #[serde(default)]
+    data_version: Value,
+}
+
+impl TopicTable {
+    /// Returns whether the table proves the deletion of a topic that existed at `time_ms`.
+    pub(super) fn was_deleted_after(&self, topic: &str, time_ms: i64) -> bool {
+        !self.topic_config_table.contains_key(topic)
+            && self.data_version["timestamp"].as_i64() >= Some(time_ms)
+    }
 }
 
 /// The content of `subscriptionGroup.json`.

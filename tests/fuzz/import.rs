@@ -2,6 +2,7 @@
 //!
 //! The first byte selects a store. Each following group of 8 bytes changes one file. The import
 //! must not panic, must not drop a message without a finding, and must succeed if its dry run does.
+//! Its report must add up.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -11,7 +12,7 @@ use std::sync::LazyLock;
 
 use parking_lot::Mutex;
 use quorumlog::config::Config;
-use quorumlog::import::{Findings, Import, Report};
+use quorumlog::import::{Findings, Import, ImportError, Report};
 use quorumlog_raft::env::Env;
 
 const STORES: [(&str, &str); 3] = [
@@ -108,6 +109,7 @@ fn import(root: &Path, is_dry_run: bool) -> (Report, Findings) {
     );
     let import = Import {
         dirs: vec![root.to_owned()],
+        accepted: vec!["Emptied".to_string()],
         is_dry_run,
         ..Import::default()
     };
@@ -181,6 +183,10 @@ pub fn run(data: &[u8]) {
     for (path, bytes) in changed {
         std::fs::write(path, bytes).unwrap();
     }
+    // The import fails with this error if its own check of the sums fails.
+    let is_bug = |obstacle: &ImportError| matches!(obstacle, ImportError::Failed(_));
+    assert!(!findings.obstacles.iter().any(is_bug), "{findings:?}");
+    assert!(!is_accepted || report.adds_up(), "{report:?}");
     let is_explained = !is_accepted || has_expired || findings.warnings != store.findings.warnings;
     assert!(
         is_explained || report.messages >= store.report.messages,

@@ -234,6 +234,12 @@ pub enum StartError {
          a group that works, start with an empty directory"
     )]
     Unrecovered(PathBuf),
+    /// The command that was writing the data directory did not finish.
+    #[error(
+        "{0} is incomplete, because its backup, recovery or import was interrupted or has failed. \
+         Repeat that command. To join a group that works, start with an empty directory"
+    )]
+    Incomplete(PathBuf),
     /// The peer listener cannot bind its address.
     #[error(
         "cannot listen for peers on {address}: {source}. Is another process using the port (dLegerPeers)?"

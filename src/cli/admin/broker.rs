@@ -162,13 +162,18 @@ impl Broker {
             .collect())
     }
 
+    /// Returns RocketMQ's `ConsumerConnection` of a group, or null if no consumer is connected.
+    pub fn consumer_connections(&self, group: &str) -> Result<Value, CliError> {
+        let request = Request::new(code::GET_CONSUMER_CONNECTION_LIST).with("consumerGroup", group);
+        match self.find(request, response::CONSUMER_NOT_ONLINE)? {
+            Some(reply) => serde_json::from_slice(&reply.body).map_err(unreadable),
+            None => Ok(Value::Null),
+        }
+    }
+
     /// Returns a group's number of connected consumers, and whether they use broadcasting mode.
     pub fn consumers(&self, group: &str) -> Result<(usize, bool), CliError> {
-        let request = Request::new(code::GET_CONSUMER_CONNECTION_LIST).with("consumerGroup", group);
-        let Some(reply) = self.find(request, response::CONSUMER_NOT_ONLINE)? else {
-            return Ok((0, false));
-        };
-        let body: Value = serde_json::from_slice(&reply.body).map_err(unreadable)?;
+        let body = self.consumer_connections(group)?;
         Ok((
             body["connectionSet"].as_array().map_or(0, Vec::len),
             body["messageModel"] == "BROADCASTING",

@@ -20,7 +20,7 @@ use quorumlog::protocol::names;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// RocketMQ's consumer group for tools, used without `--group`. No offsets are committed for it.
-const NO_GROUP: &str = "TOOLS_CONSUMER";
+pub(super) const NO_GROUP: &str = "TOOLS_CONSUMER";
 
 #[derive(clap::Args, Debug)]
 pub(in crate::cli) struct ReadArgs {

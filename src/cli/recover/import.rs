@@ -15,7 +15,7 @@ use crate::cli::client::{call_first, concurrently};
 use crate::cli::error::{CliError, CliResult};
 use crate::cli::serve;
 use quorumlog::client::split_addresses;
-use quorumlog::import::{BrokerConf, Findings, Import, Progress, Report};
+use quorumlog::import::{BrokerConf, Findings, Import, Progress, RecordCounts, Report};
 
 const NAME_SERVER_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -33,6 +33,9 @@ pub(in crate::cli) struct ImportArgs {
     /// Leave out this topic, with its pending messages and consumer offsets; may be repeated
     #[arg(long, value_name = "TOPIC")]
     exclude_topic: Vec<String>,
+    /// Continue without the messages that the obstacle with this name describes; may be repeated
+    #[arg(long, value_name = "NAME")]
+    accept_loss: Vec<String>,
     /// Read the whole store and list all obstacles, but write nothing; RocketMQ may be running
     #[arg(long)]
     dry_run: bool,
@@ -47,6 +50,7 @@ pub(in crate::cli) fn run(args: &ImportArgs) -> CliResult {
         conf: BrokerConf::load(&args.from).map_err(CliError::of)?,
         dirs: args.from_dir.clone(),
         excluded: args.exclude_topic.clone(),
+        accepted: args.accept_loss.clone(),
         is_dry_run: args.dry_run,
     };
     if !args.dry_run {
@@ -147,6 +151,7 @@ fn text(report: &Report, findings: &Findings) -> String {
             counts[..4].join(", "),
             counts[4..].join(", ")
         ));
+        lines.push(balance(report));
     }
     // These lines can quote names from a hostile file.
     let line = |text: String| output::cell(&Value::String(text));
@@ -163,6 +168,22 @@ fn text(report: &Report, findings: &Findings) -> String {
             .map(|it| line(format!("obstacle: {it}"))),
     );
     lines.join("\n") + "\n"
+}
+
+fn balance(report: &Report) -> String {
+    let RecordCounts {
+        total,
+        imported,
+        internal,
+        deleted,
+        excluded,
+        lost,
+    } = report.records;
+    format!(
+        "Records: {total} = {imported} imported + {internal} internal + {deleted} deleted + \
+         {excluded} excluded + {lost} lost. {} earlier messages have expired.",
+        report.expired
+    )
 }
 
 /// Shows progress on standard error: in place on a terminal, and otherwise as occasional lines.

@@ -138,7 +138,8 @@ impl Pops {
     }
 }
 
-fn is_checkpoint(record: &Record<'_>) -> bool {
+/// Returns whether a POP record is a checkpoint. Otherwise it is an acknowledgement.
+pub fn is_checkpoint(record: &Record<'_>) -> bool {
     record.properties().hot().tags == Some("ck")
 }
 

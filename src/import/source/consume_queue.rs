@@ -233,17 +233,20 @@ impl ConsumeQueue {
                 let what = format!("no slot names the message at log position {position}");
                 return Err(self.damaged(what));
             }
+            // Without slots, the records of a deleted topic have passed for the queue's messages.
+            Verdict::Unreachable
+                if field == 0 && self.last_record.is_none() && !self.files.is_empty() =>
+            {
+                let what =
+                    format!("no slot names the new first message at log position {position}");
+                return Err(self.damaged(what));
+            }
             Verdict::Unreachable | Verdict::SlotMissing => return Ok(None),
             Verdict::RecordMissing => return Err(self.record_missing(slot)),
         };
         let offset = self.offsets.end;
         (self.offsets.end, self.next_field) = (offset + 1, field.saturating_add(1));
         Ok(Some(Place { offset, tag }))
-    }
-
-    /// Returns whether the queue has a file.
-    pub fn has_files(&self) -> bool {
-        !self.files.is_empty()
     }
 
     /// Checks that all slots with a position below `log_end` have been matched.

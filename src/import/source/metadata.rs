@@ -5,10 +5,12 @@ use std::path::Path;
 use bytes::Buf;
 use serde::de::DeserializeOwned;
 
+use super::conf::BrokerConf;
 use super::files::read_small;
 use crate::client::decode_json;
 use crate::import::error::{Findings, ImportError};
-use crate::import::tables::{OffsetTable, Tables};
+use crate::import::tables::{OffsetTable, Tables, TopicTable};
+use crate::protocol::names::SELF_TEST_TOPIC;
 
 /// The progress of RocketMQ's timer wheel (`TimerCheckpoint`).
 #[derive(Clone, Copy, Debug, Default)]
@@ -51,6 +53,26 @@ pub(super) fn tables(root: &Path, findings: &mut Findings) -> Result<Tables, Imp
     })
 }
 
+/// Checks that the store in `root` belongs to the group of `conf`. A broker creates one topic with
+/// its own name and one with the name of its cluster (`TopicConfigManager`).
+pub(super) fn check_group(root: &Path, conf: &BrokerConf) -> Result<(), ImportError> {
+    let table: TopicTable = optional_table(root, "topics", &mut Findings::default());
+    let has = |topic: &str| table.topic_config_table.contains_key(topic);
+    for (key, switch) in [
+        ("brokerName", "brokerTopicEnable"),
+        ("brokerClusterName", "clusterTopicEnable"),
+    ] {
+        // A table without the built-in topics proves nothing.
+        let is_created =
+            has(SELF_TEST_TOPIC) && (conf.value(switch).is_none() || conf.is_on(switch));
+        if let Some(name) = conf.value(key).filter(|name| is_created && !has(name)) {
+            let (root, name) = (root.to_path_buf(), name.to_string());
+            return Err(ImportError::OtherGroup { root, key, name });
+        }
+    }
+    Ok(())
+}
+
 /// Returns the sum of all consumer offsets of the store in `root`, or 0 if they are unreadable.
 pub(super) fn consumed(root: &Path) -> i128 {
     let table: OffsetTable = optional_table(root, "consumerOffset", &mut Findings::default());
@@ -67,7 +89,7 @@ fn optional_table<T: DeserializeOwned + Default>(
     findings.keep(read).flatten().unwrap_or_default()
 }
 
-/// Reads `<name>.json`, or its previous version if a crash has left it missing or incomplete.
+/// Reads `<name>.json`, or its previous version if it is missing or is not valid JSON.
 /// Returns `None` if neither file exists.
 fn table<T: DeserializeOwned>(
     root: &Path,
@@ -80,15 +102,15 @@ fn table<T: DeserializeOwned>(
         place: format!("line {}", error.line()),
         what: error.to_string(),
     };
-    let incomplete = match decode_file(&path)? {
-        Some(Err(error)) if error.is_eof() => Some(error),
+    let invalid = match decode_file(&path)? {
+        Some(Err(error)) if !error.is_data() => Some(error),
         Some(decoded) => return decoded.map(Some).map_err(damaged),
         None => None,
     };
-    match (decode_file(&path.with_extension("json.bak"))?, incomplete) {
+    match (decode_file(&path.with_extension("json.bak"))?, invalid) {
         (Some(Ok(previous)), _) => {
             findings.warn(format!(
-                "{} is missing or incomplete, so its previous version (.bak) is used",
+                "{} is missing or damaged, so its previous version (.bak) is used",
                 path.display()
             ));
             Ok(Some(previous))

@@ -9,7 +9,7 @@ pub(super) mod metadata;
 mod replica;
 
 use std::fs::File;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use self::conf::BrokerConf;
 use self::metadata::TimerCheckpoint;
@@ -29,6 +29,8 @@ pub(super) struct Source {
     pub static_topics: Vec<String>,
     /// The highest DLedger index that any replica has recorded as committed.
     pub committed: Option<i64>,
+    /// The stores of all replicas.
+    roots: Vec<PathBuf>,
     _locks: Vec<File>,
 }
 
@@ -48,6 +50,7 @@ impl Source {
         let mut replicas = replicas.collect::<Result<Vec<_>, _>>()?;
         let mut locks = Vec::new();
         for replica in &replicas {
+            metadata::check_group(&replica.root, conf)?;
             match replica.lock() {
                 Err(ImportError::Running(root)) if is_dry_run => findings.warn(format!(
                     "a broker is running with the store {}. Stop it before the import",
@@ -65,10 +68,35 @@ impl Source {
             timers: metadata::timer_checkpoint(&replicas[choice.log].root)?,
             static_topics: features::static_topics(&metadata_root)?,
             committed: replicas.iter().filter_map(Replica::committed).max(),
+            roots: replicas
+                .iter()
+                .map(|replica| replica.root.clone())
+                .collect(),
             replica: replicas.swap_remove(choice.log),
             reason: choice.reason,
             metadata_root,
             _locks: locks,
         })
     }
+
+    /// Checks that `target` is in no store and contains none.
+    pub fn check_apart(&self, target: &Path) -> Result<(), ImportError> {
+        let target = resolved(target);
+        let mut roots = self.roots.iter().map(|root| resolved(root));
+        let overlapping = roots.find(|root| root.starts_with(&target) || target.starts_with(root));
+        overlapping.map_or(Ok(()), |root| Err(ImportError::Overlap(root)))
+    }
+}
+
+/// Resolves the symbolic links in the part of `path` that exists.
+fn resolved(path: &Path) -> PathBuf {
+    let path = Path::new(".").join(path);
+    let resolve = |part: &Path| {
+        Some(
+            part.canonicalize()
+                .ok()?
+                .join(path.strip_prefix(part).ok()?),
+        )
+    };
+    path.ancestors().find_map(resolve).unwrap_or(path)
 }

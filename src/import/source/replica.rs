@@ -18,7 +18,7 @@ use super::commit_log::CommitLog;
 use super::conf::BrokerConf;
 use super::files::{self, list, read_small};
 use super::metadata;
-use crate::import::error::{Findings, ImportError};
+use crate::import::error::{Findings, ImportError, LOG_END, LOG_START};
 
 /// The store directory of one broker.
 pub(in crate::import) struct Replica {
@@ -110,11 +110,15 @@ impl Replica {
         let end = self.log.end()?;
         if let Some(defect) = &end.defect {
             let (path, byte) = self.log.locate(end.position);
-            findings.warn(format!(
+            let what = format!(
                 "the comparison of the replicas ignores {} from byte {byte} on ({defect}). Unless \
                  a crash explains that, the chosen replica may lack messages",
                 path.display()
-            ));
+            );
+            match self.is_unclean {
+                true => findings.warn(what),
+                false => findings.lose(LOG_END, what),
+            }
         }
         let by_epoch = (self.epoch()?.unwrap_or(-1), end.position as i64);
         let in_dledger = self.dledger.as_ref().map(|_| (-1, by_epoch.1));
@@ -215,7 +219,7 @@ pub(super) fn choose(
         let ranks = ranks.collect::<Result<Vec<_>, _>>()?;
         (choice.log, choice.metadata) = best(&ranks);
         choice.reason = reason(replicas, &ranks);
-        warn_of_omissions(replicas, &ranks, &choice, findings);
+        report_omissions(replicas, &ranks, &choice, findings);
     }
     let peers = conf
         .value("dLegerPeers")
@@ -254,8 +258,8 @@ fn check_epochs(replicas: &[Replica], conf: &BrokerConf) -> Result<(), ImportErr
     lacking.map_or(Ok(()), |path| Err(ImportError::Missing(path)))
 }
 
-/// Warns of the old messages and the consumer offsets that only other replicas have.
-fn warn_of_omissions(
+/// Reports the old messages and the consumer offsets that only other replicas have.
+fn report_omissions(
     replicas: &[Replica],
     ranks: &[Rank],
     choice: &Choice,
@@ -264,9 +268,10 @@ fn warn_of_omissions(
     for (replica, rank) in replicas.iter().zip(ranks) {
         let root = replica.root.display();
         if rank.start > ranks[choice.log].start && !replica.log.positions().is_empty() {
-            findings.warn(format!(
-                "{root} has older messages than the chosen replica, and they are not imported"
-            ));
+            findings.lose(
+                LOG_START,
+                format!("{root} has older messages than the chosen replica"),
+            );
         }
         if rank.consumed > ranks[choice.metadata].consumed {
             findings.warn(format!(

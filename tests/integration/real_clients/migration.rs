@@ -1,13 +1,14 @@
 //! Both ways from a real RocketMQ to quorumlog, under load from the Java client.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::process::Output;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use quorumlog_chaos::retry::retry;
-use quorumlog_chaos::wire::{Connection, Message, Pull, SendOptions, Topic};
+use quorumlog_chaos::wire::{Connection, Frame, Message, Pull, SendOptions, Topic};
 use rustix::process::{Pid, Signal, kill_process};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::rocketmq::{RocketMq, start};
 use super::script::Script;
@@ -67,6 +68,16 @@ impl Old {
             Ok::<_, Box<dyn std::error::Error>>(Connection::open(master, PATIENCE).await?)
         };
         retry(PATIENCE, POLL, connect).await.expect("a master")
+    }
+
+    /// Runs `quorumlog migrate`, and returns its exit status and its output.
+    fn migrate(&self, options: &str) -> (Option<i32>, String) {
+        let mut command = quorumlog();
+        command.args(["migrate", "--namesrv", &self.name_server]);
+        command.args(["--route-wait", "4s", "--settle", "2s"]);
+        let output = command.args(options.split(' ')).output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat());
+        (output.status.code(), text.unwrap())
     }
 
     /// Creates the topics at `master`, and starts the clients.
@@ -259,22 +270,7 @@ async fn a_broker_is_drained_without_a_failed_send() {
     let mut clients = old.clients(&master, "concurrent").await;
     old.master(BROKER, 3).await;
 
-    let migrate = |options: &str| -> (Option<i32>, String) {
-        let mut command = quorumlog();
-        command.args(["migrate", "--namesrv", &old.name_server]);
-        command
-            .args(["--route-wait", "4s", "--settle", "2s"])
-            .args(options.split(' '));
-        let Output {
-            status,
-            stdout,
-            stderr,
-        } = command.output().unwrap();
-        (
-            status.code(),
-            String::from_utf8([stdout, stderr].concat()).unwrap(),
-        )
-    };
+    let migrate = |options| old.migrate(options);
     for (options, status, part) in [
         ("--from broker-a --to old --yes", 1, "is a quorumlog group"),
         ("--from old --to broker-a", 1, "not confirmed"),
@@ -324,4 +320,65 @@ async fn a_broker_is_drained_without_a_failed_send() {
         .count();
     assert!((PROGRESS..sent).contains(&to_old), "{to_old} of {sent}");
     println!("{sent} sends arrived, {to_old} of them through RocketMQ, and none failed");
+}
+
+/// Registers a Go consumer of the group `gophers` for as long as the result is open.
+fn go_consumer(broker: SocketAddr) -> TcpStream {
+    let header = json!({"code": 34, "flag": 0, "language": "GO", "opaque": 1, "version": 317});
+    let body = json!({"clientID": "go", "consumerDataSet": [{"groupName": "gophers",
+        "consumeType": "CONSUME_PASSIVELY", "messageModel": "CLUSTERING",
+        "subscriptionDataSet": [{"topic": "t", "subString": "*"}]}]});
+    let (header, body) = (header.to_string(), body.to_string());
+    let mut stream = TcpStream::connect(broker).unwrap();
+    for length in [4 + header.len() + body.len(), header.len()] {
+        stream.write_all(&(length as u32).to_be_bytes()).unwrap();
+    }
+    stream.write_all((header + &body).as_bytes()).unwrap();
+    stream.read_exact(&mut [0]).unwrap();
+    stream
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore]
+async fn a_drain_loses_only_what_the_operator_has_named() {
+    const REVIVE: &str = "rmq_sys_REVIVE_LOG_DefaultCluster";
+    let ((mut cluster, old), port) = (prepare().await, free_port());
+    // The test takes the place of RocketMQ's revive service.
+    let keys = format!(
+        "brokerName=old\nlistenPort={}\nhaListenPort={}\nreviveInterval=3600000\n",
+        port + 2,
+        port + 3
+    );
+    let _broker = old.broker(0, &keys);
+    cluster.restart_dead().await;
+    let master = old.master("old", 1).await;
+    old.master(BROKER, 3).await;
+    master.create_topic(&Topic::new("t", 1)).await.unwrap();
+    for message in [
+        Message::new("t", 0, "timer", "body").with_property("TIMER_DELAY_SEC", "172800"),
+        Message::new(REVIVE, 0, "checkpoint", "{}").with_tag("ck"),
+        Message::new(REVIVE, 0, "acknowledgement", "{}").with_tag("ack"),
+    ] {
+        master
+            .call(SendOptions::default().request(&message))
+            .await
+            .unwrap();
+    }
+    let expect = |options: &str, status, part: &str| {
+        let (code, text) = old.migrate(&format!("--from old --to broker-a --yes {options}"));
+        assert!(code == Some(status) && text.contains(part), "{text}");
+    };
+    let _consumer = go_consumer(master.peer());
+    let accept = "--accept-send-back-loss gophers";
+    expect("--timeout 0s", 1, accept);
+    expect(&format!("{accept} --dry-run"), 0, "accepts sends");
+    expect(&format!("{accept} --timeout 0s"), 1, "rmq_sys_wheel_timer");
+    let abandon = format!("{accept} --abandon rmq_sys_wheel_timer");
+    expect(&format!("{abandon} --timeout 5s"), 1, "due POP checkpoints");
+    let group = "CID_RMQ_SYS_REVIVE_GROUP";
+    let create = Frame::request(200).with_body(json!({"groupName": group}).to_string());
+    master.call(create).await.unwrap();
+    let revived = master.commit_offset(group, REVIVE, 0, 0);
+    revived.await.unwrap();
+    expect(&format!("{abandon} --timeout 3m"), 0, "safe to shut it");
 }

@@ -50,7 +50,10 @@ pub(crate) fn load(config: &mut RaftConfig, files: &dyn Files) -> Result<(), Sta
     let marker = config.dir.join(UNRECOVERED);
     let is_marked = files.exists(&marker);
     if is_marked.map_err(|source| OpenError::io(&marker, source))? {
-        return Err(StartError::Unrecovered(config.dir.clone()));
+        return Err(match identity_in(files, &config.dir) {
+            Some(_) => StartError::Unrecovered(config.dir.clone()),
+            None => StartError::Incomplete(config.dir.clone()),
+        });
     }
     if let Some(stored) = identity_in(files, &config.dir)
         && base_name(&stored.group) == base_name(&config.group)

@@ -20,7 +20,7 @@ use crate::cli::client::{self, BrokerGroup, ServerArgs};
 use crate::cli::error::{CliError, CliResult};
 
 use quorumlog::client::{Request, split_addresses};
-use quorumlog::import::drain::Backlog;
+use quorumlog::import::drain::{Backlog, may_lose_send_backs};
 use quorumlog::protocol::codes::request as code;
 use quorumlog::protocol::permission::{PERM_READ, PERM_READ_WRITE, PERM_WRITE};
 
@@ -52,6 +52,10 @@ pub(in crate::cli) struct MigrateArgs {
     /// Do not wait for the backlog of this topic, consumer group or key; may be repeated
     #[arg(long, value_name = "NAME")]
     abandon: Vec<String>,
+    /// Drain although this group has Go or C++ consumers, which may lose the messages that they
+    /// fail to consume; may be repeated
+    #[arg(long, value_name = "GROUP")]
+    accept_send_back_loss: Vec<String>,
     /// The time in which all clients refresh their routes
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = humantime::parse_duration)]
     route_wait: Duration,
@@ -90,6 +94,9 @@ pub(in crate::cli) fn run(args: &MigrateArgs) -> CliResult {
     ))?;
     if args.dry_run {
         say(&table(&observe::observe(&old)?.backlog(&args.abandon)))?;
+    }
+    args.check_send_backs(&old)?;
+    if args.dry_run {
         return Ok(ExitCode::SUCCESS);
     }
     let accepts_sends = super::is_writable(&old)?;
@@ -109,6 +116,8 @@ pub(in crate::cli) fn run(args: &MigrateArgs) -> CliResult {
         ))?;
         sleep(args.route_wait);
     }
+    // Consumers may have connected in the meantime.
+    args.check_send_backs(&args.leader(from, false)?)?;
     args.set_permission(PERM_READ)?;
     // Clients may have created topics in the meantime.
     let plan = copy::Plan::read(&args.leader(from, false)?, &args.exclude_topic)?;
@@ -186,6 +195,24 @@ impl MigrateArgs {
         }
     }
 
+    /// Fails if a consumer of `old` may lose its send-backs, unless the operator accepts that.
+    fn check_send_backs(&self, old: &Broker) -> Result<(), CliError> {
+        let mut errors = Vec::new();
+        for group in observe::tables(old)?.groups.subscription_group_table.keys() {
+            if !self.accept_send_back_loss.contains(group)
+                && may_lose_send_backs(&old.consumer_connections(group)?)
+            {
+                errors.push(CliError::new(format!(
+                    "group {group} has Go or C++ consumers, which may lose the messages that they \
+                     fail to consume during a drain. Use `quorumlog import`, after --undo if the \
+                     drain has begun. If the clients are recent or the loss is acceptable, pass \
+                     --accept-send-back-loss {group}"
+                )));
+            }
+        }
+        CliError::join(errors).map_or(Ok(()), Err)
+    }
+
     /// Sends a request about the old group to every name server.
     fn at_name_servers(&self, code: i32) -> Result<(), CliError> {
         let request = Request::new(code).with("brokerName", &self.from);
@@ -237,7 +264,10 @@ impl MigrateArgs {
             let asked = Instant::now();
             let observed = self.leader(&self.from, false).and_then(|leader| {
                 let observation = observe::observe(&leader)?;
-                let activity = (leader.group.addresses.clone(), observation.activity());
+                let activity = (
+                    leader.group.addresses.clone(),
+                    observation.activity(&self.abandon),
+                );
                 Ok((observation.backlog(&self.abandon), activity))
             });
             let text = match &observed {

@@ -35,11 +35,18 @@ pub fn report_of(command: &mut Command) -> Value {
 }
 
 /// A directory with the stores `n0`, `n1` and so on, `old.conf`, and `new.conf` of a single broker.
-pub struct Site(TempDir);
+pub struct Site {
+    dir: TempDir,
+    /// The loss that every import accepts.
+    pub accepted: Option<&'static str>,
+}
 
 impl Site {
     pub fn empty() -> Site {
-        let site = Site(tempfile::tempdir().expect("a directory"));
+        let site = Site {
+            dir: tempfile::tempdir().expect("a directory"),
+            accepted: None,
+        };
         let old = format!(
             "brokerClusterName=Old\nbrokerName=broker-a\nstorePathRootDir={}\n",
             site.path("n0").display()
@@ -57,15 +64,17 @@ impl Site {
     }
 
     pub fn unpack(name: &str) -> Site {
-        let (site, mut tar) = (Site::empty(), Command::new("tar"));
+        let (mut site, mut tar) = (Site::empty(), Command::new("tar"));
         tar.arg("-xzf").arg(stored(&format!("{name}.tar.gz")));
         let status = tar.current_dir(site.path("")).status();
         assert!(status.expect("GNU tar").success());
+        // This topic was created again and never used, so nothing proves its deletion.
+        site.accepted = Some("Emptied");
         site
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
-        self.0.path().join(name)
+        self.dir.path().join(name)
     }
 
     pub fn write(&self, name: &str, content: impl AsRef<[u8]>) {
@@ -91,6 +100,7 @@ impl Site {
             .args(["import", "--from", "old.conf", "-c"])
             .arg(conf);
         command.args(options.split_whitespace());
+        command.args(self.accepted.map(|name| format!("--accept-loss={name}")));
         command.current_dir(self.path(""));
         command
     }

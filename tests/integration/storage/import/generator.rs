@@ -91,6 +91,11 @@ impl Generator<'_> {
         mib << 10
     }
 
+    /// Deletes the consume queues of a topic, so that its offsets restart.
+    pub fn delete(&mut self, topic: &str) {
+        self.slots.retain(|(name, _), _| name != topic);
+    }
+
     fn write(&mut self, bytes: &[u8]) {
         let file = self.file.as_mut().expect("a file");
         file.write_all(bytes).expect("disk space");

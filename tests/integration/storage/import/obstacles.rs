@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use rustix::fs::{FlockOperation, fcntl_lock};
 use serde_json::{Value, json};
 
-use super::fixture::{Site, assert_line, recorded};
+use super::fixture::{Site, assert_line, quorumlog, recorded};
 use super::generator::Generator;
 
 const PLAIN: &str = "plain-5.5.0-orderly";
@@ -206,7 +206,10 @@ fn damage_is_reported_with_its_file_and_position() {
             ["Paid", "topics.json does not list it"],
         ),
         (
-            |it| replace(it, "n0/config/consumerOffset.json", "0:125", "0:x"),
+            |it| {
+                replace(it, "n0/config/consumerOffset.json", "0:125", "0:x");
+                it.write("n0/config/consumerOffset.json.bak", "");
+            },
             ["consumerOffset.json is damaged at line", "expected value"],
         ),
     ];
@@ -249,7 +252,8 @@ fn the_traces_of_a_crash_are_repaired_and_reported() {
         let at = bytes.windows(5).rposition(|it| it == b"\x04Torn").unwrap();
         bytes[at + 10..].fill(0);
     });
-    let report = site.import("");
+    assert_line(&site.import("")["obstacles"], &["--accept-loss log.end"]);
+    let report = site.import("--accept-loss log.end");
     assert_eq!(ranges(&report), json!([[0, 2], [0, 1], null]));
     assert_line(&report["warnings"], &["has lost the last 1 messages"]);
     assert_line(&report["warnings"], &["offset 2", "becomes 1"]);
@@ -323,7 +327,8 @@ fn damage_does_not_silently_change_the_choice_of_a_replica() {
         "--dry-run --from-dir n0 --from-dir {}",
         other.path("n0").display()
     );
-    let warnings = &site.import(&options)["warnings"];
+    assert_line(&site.import(&options)["obstacles"], &[LAST_FILE, "log.end"]);
+    let warnings = &site.import(&format!("{options} --accept-loss log.end"))["warnings"];
     assert_line(warnings, &[LAST_FILE, "may lack messages"]);
     assert_line(warnings, &["n0 has later consumer offsets"]);
 }
@@ -338,4 +343,54 @@ fn messages_that_will_expire_and_missing_offsets_are_reported() {
     let warnings = &site.import("--dry-run")["warnings"];
     assert_line(warnings, &["older than fileReservedTime"]);
     assert_line(warnings, &["no consumer group has an offset"]);
+}
+
+#[test]
+fn a_table_with_a_stale_tail_is_replaced_by_its_previous_version() {
+    let site = Site::unpack(PLAIN);
+    let offsets = site.import("--dry-run")["offsets"].clone();
+    site.append("n0/config/consumerOffset.json", "0:7}}}");
+    let report = site.import("--dry-run");
+    assert_eq!(report["obstacles"], json!([]));
+    assert_eq!(report["offsets"], offsets);
+    assert_line(&report["warnings"], &["consumerOffset.json", ".bak"]);
+}
+
+#[test]
+fn a_store_of_another_group_or_cluster_is_refused() {
+    for name in [PLAIN, "mixed-4.9.7-orderly"] {
+        for key in ["brokerName=broker-b", "brokerClusterName=Staging"] {
+            let site = Site::unpack(name);
+            site.append("old.conf", key);
+            assert_line(
+                &site.import("")["obstacles"],
+                &["another broker group", key],
+            );
+        }
+    }
+}
+
+#[test]
+fn the_new_directory_must_not_overlap_the_store() {
+    for target in ["n0/new", "link/a/b", ""] {
+        let site = Site::unpack(PLAIN);
+        std::os::unix::fs::symlink(site.path("n0"), site.path("link")).unwrap();
+        replace(&site, "new.conf", "/new\n", &format!("/{target}\n"));
+        let before = listing(&site.path("n0"));
+        assert_line(&site.import("")["obstacles"], &["overlaps"]);
+        assert_eq!(listing(&site.path("n0")), before);
+    }
+}
+
+#[test]
+fn a_node_on_a_failed_import_advises_only_to_repeat_it() {
+    let site = Site::unpack(PLAIN);
+    site.edit(LAST_FILE, |bytes| bytes[100] ^= 1);
+    assert_eq!(site.import("")["imported"], false);
+    let mut serve = quorumlog();
+    serve.args(["serve", "--with-parent", "-c"]);
+    let output = serve.arg(site.path("new.conf")).output().unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(error.contains("Repeat that command"), "{error}");
+    assert!(!error.contains("quorumlog recover"), "{error}");
 }

@@ -82,6 +82,7 @@ impl Clock for StoppedClock {
 fn import(site: &Site, conf: &Path) {
     let config = Config::load(conf, "", &|_: &Path| None).expect("a valid file");
     let import = Import {
+        accepted: Vec::new(),
         conf: BrokerConf::load(&site.path("old.conf")).expect("a valid file"),
         dirs: Vec::new(),
         excluded: Vec::new(),

@@ -6,10 +6,11 @@ use serde::de::DeserializeOwned;
 
 use crate::cli::CliError;
 use crate::cli::admin::broker::Broker;
-use quorumlog::client::{Request, Response, decode_json};
+use crate::cli::admin::read::NO_GROUP;
+use quorumlog::client::{Pull, Request, Response, decode_json};
 use quorumlog::config::raw_properties;
 use quorumlog::import::BrokerConf;
-use quorumlog::import::drain::{Observation, queue_counts};
+use quorumlog::import::drain::{Observation, Unrevived, is_checkpoint, queue_counts};
 use quorumlog::import::tables::Tables;
 use quorumlog::protocol::codes::{request as code, response};
 
@@ -63,10 +64,37 @@ pub(super) fn observe(broker: &Broker) -> Result<Observation, CliError> {
         let ranges = ranges.collect::<Result<_, CliError>>()?;
         queues.insert(topic, ranges);
     }
-    Ok(Observation {
+    let mut observation = Observation {
         tables,
         queues,
+        checkpoints: BTreeMap::new(),
         conf,
         runtime,
-    })
+    };
+    for part in observation.unrevived() {
+        let count = count_checkpoints(broker, &part)?;
+        *observation.checkpoints.entry(part.topic).or_default() += count;
+    }
+    Ok(observation)
+}
+
+/// Counts the POP checkpoints in `part`. A record that cannot be read counts as a checkpoint.
+fn count_checkpoints(broker: &Broker, part: &Unrevived) -> Result<i64, CliError> {
+    let mut pull = Pull {
+        group: NO_GROUP.to_string(),
+        topic: part.topic.clone(),
+        queue_id: part.queue,
+        offset: part.offsets.start,
+    };
+    let mut count = 0;
+    while pull.offset < part.offsets.end {
+        let pulled = broker.execute(async |node| node.pull(&pull).await)?;
+        if pulled.next_offset <= pull.offset {
+            return Ok(count + part.offsets.end - pull.offset);
+        }
+        let records = pulled.messages.iter().map(|message| message.record());
+        count += records.filter(is_checkpoint).count() as i64;
+        pull.offset = pulled.next_offset;
+    }
+    Ok(count)
 }
