@@ -135,9 +135,12 @@ enum LogCommand {
     Dump {
         #[command(flatten)]
         data: DataDirArgs,
-        /// Also print one line per message
+        /// Print the messages instead, as JSON lines that `send --records` reads
         #[arg(long)]
         messages: bool,
+        /// Start at the entry with this index
+        #[arg(long, value_name = "INDEX", default_value_t = 0)]
+        from_entry: u64,
     },
     /// Verify every log entry and message; exit with status 1 if any is damaged
     Verify {
@@ -207,9 +210,11 @@ impl Cli {
             Command::Bundle(args) => diagnostics::bundle::run(&args),
             Command::Man { dir } => manual::man(Cli::command(), dir.as_deref()),
             Command::Completions { shell } => manual::completions(Cli::command(), shell),
-            Command::Log(LogCommand::Dump { data, messages }) => {
-                diagnostics::log::dump(&data.dir, data.force, messages)
-            }
+            Command::Log(LogCommand::Dump {
+                data,
+                messages,
+                from_entry,
+            }) => diagnostics::log::dump(&data.dir, data.force, messages, from_entry),
             Command::Log(LogCommand::Verify { data }) => {
                 diagnostics::log::verify(&data.dir, data.force)
             }

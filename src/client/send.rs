@@ -10,7 +10,7 @@ use crate::protocol::codes::{request as code, response};
 use crate::protocol::message::push_property;
 
 /// A message to send.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct NewMessage<'a> {
     /// The producer group.
     pub group: &'a str,
@@ -20,9 +20,15 @@ pub struct NewMessage<'a> {
     pub queue_id: i32,
     /// The creation time, in milliseconds since the Unix epoch.
     pub born_ms: i64,
+    /// The application-defined flag.
+    pub flag: i32,
+    /// RocketMQ's `sysFlag`.
+    pub sys_flag: i32,
+    /// Number of earlier attempts to consume the message.
+    pub reconsume_times: i32,
     /// Property names and values, such as `UNIQ_KEY`, `KEYS` and `TAGS`.
     pub properties: Vec<(&'a str, &'a str)>,
-    /// The uncompressed body.
+    /// The body, which is compressed if `sys_flag` has the compression bit.
     pub body: Bytes,
 }
 
@@ -67,10 +73,11 @@ impl Connection {
             .with("c", "TBW102")
             .with("d", 4)
             .with("e", message.queue_id)
-            .with("f", 0)
+            .with("f", message.sys_flag)
             .with("g", message.born_ms)
-            .with("h", 0)
+            .with("h", message.flag)
             .with("i", String::from_utf8_lossy(&properties))
+            .with("j", message.reconsume_times)
             .with_body(message.body.clone());
         let unknown = |error: ClientError| SendError::Unknown(error.to_string());
         let reply = self.request(&request).await.map_err(unknown)?;

@@ -98,6 +98,7 @@ async fn a_send_is_reported_as_not_stored_only_if_the_response_proves_it() {
         born_ms: 0,
         properties: Vec::new(),
         body: Bytes::new(),
+        ..NewMessage::default()
     };
     for (code, remark, not_stored) in [
         (0, "success without a queue offset", false),

@@ -7,12 +7,14 @@
 mod batch;
 mod compression;
 mod ids;
+mod json;
 mod properties;
 mod record;
 
 pub use batch::{BatchItem, push_batch_item, split_batch};
 pub use compression::decompress;
 pub use ids::{new_unique_key, offset_message_id, parse_offset_message_id, unique_key_of};
+pub use json::{JsonRecord, JsonRecordError, record_json};
 pub use properties::{HotProperties, Properties, push_property, tags_code};
 pub use record::{
     NewRecord, Record, RecordError, fill_in, records, rename_topic, set_reconsume_times,

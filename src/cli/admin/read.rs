@@ -5,17 +5,14 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use base64::prelude::{BASE64_STANDARD, Engine};
-use serde_json::{Value, json};
-
 use super::broker::{Broker, lag, no_such_topic};
 use super::cluster::{Cluster, Common, PerGroup};
-use super::output::{cell, counted, time};
+use super::output::{cell, counted};
 use super::when;
 use crate::cli::CliError;
 use quorumlog::client::{Pull, Request, StoredMessage};
 use quorumlog::protocol::codes::{request as code, response};
-use quorumlog::protocol::message::{BODY_BYTES_MAX, Record, SYS_FLAG_COMPRESSED, decompress};
+use quorumlog::protocol::message::{Record, record_json};
 use quorumlog::protocol::names;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -235,18 +232,14 @@ fn print(
     record: &Record<'_>,
     is_first: bool,
 ) -> Result<(), CliError> {
-    let hot = record.properties().hot();
-    let mut json = json!({
-        "topic": record.topic(),
-        "queue": record.queue_id(),
-        "offset": record.queue_offset(),
-        "stored": time(record.store_ms()),
-        "id": hot.unique_key,
-        "tag": hot.tags,
-        "key": hot.keys,
-        "properties": BTreeMap::from_iter(record.properties().iter()),
-    });
-    let body = add_body(record, &mut json);
+    let mut json = record_json(record);
+    json["offset"] = record.queue_offset().into();
+    let bytes = record.body().len();
+    let body = match (json.get("body"), json.get("body_base64")) {
+        (Some(text), _) => cell(text),
+        (_, Some(_)) => format!("({bytes} bytes, binary; use --json to print them)"),
+        _ => format!("({bytes} bytes, unsupported compression; use --json to print them)"),
+    };
     let json = cluster.row(broker, json);
     let line = |[stored, name, queue, offset, tag, key]: [String; 6], body: &str| {
         let name = cluster.names_groups.then(|| format!("{name:12}  "));
@@ -259,28 +252,4 @@ fn print(
         &json,
         &(heading.unwrap_or_default() + &line(columns.map(|name| cell(&json[name])), &body)),
     )
-}
-
-/// Adds the message body to `json`: as `body` if it is UTF-8, and as `body_base64` otherwise.
-/// Returns the text to show on a terminal.
-fn add_body(record: &Record<'_>, json: &mut Value) -> String {
-    let plain = match record.sys_flag() & SYS_FLAG_COMPRESSED {
-        0 => Some(record.body().to_vec()),
-        _ => decompress(record.body(), BODY_BYTES_MAX)
-            .ok()
-            .filter(|it| it.len() <= BODY_BYTES_MAX),
-    };
-    if let Some(Ok(text)) = plain.as_deref().map(str::from_utf8) {
-        json["body"] = text.into();
-        return cell(&json["body"]);
-    }
-    let bytes = plain.as_deref().unwrap_or(record.body());
-    json["body_base64"] = BASE64_STANDARD.encode(bytes).into();
-    json["compressed"] = plain.is_none().into();
-    let what = if plain.is_some() {
-        "binary"
-    } else {
-        "unsupported compression"
-    };
-    format!("({} bytes, {what}; use --json to print them)", bytes.len())
 }

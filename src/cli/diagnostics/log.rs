@@ -11,23 +11,33 @@ use quorumlog_raft::log::inspect::{Inspected, Report, inspect};
 
 use crate::cli::table;
 use crate::cli::{CliError, CliResult};
-use quorumlog::protocol::message::{Record, property};
+use quorumlog::protocol::message::{Record, record_json};
 use quorumlog::store::Command;
 use quorumlog::store::format::describe::{Described, describe};
 
-/// Prints one line per entry (and per message if `messages` is set), followed by any damage found.
-pub(in crate::cli) fn dump(dir: &Path, force: bool, messages: bool) -> CliResult {
+/// Prints one line per entry from the index `first` on, followed by any damage found. With
+/// `messages`, prints one JSON line per message instead, and reports damage on standard error.
+pub(in crate::cli) fn dump(dir: &Path, force: bool, messages: bool, first: u64) -> CliResult {
     let mut out = std::io::BufWriter::new(std::io::stdout().lock());
     let mut written = Ok(());
     let mut damaged = 0;
     let report = read(dir, force, &mut |entry| {
+        if entry.id.index < first {
+            return;
+        }
         let units = units(entry);
+        if messages && units.is_err() {
+            eprint!("{}", entry_lines(entry, &units, false));
+        }
         damaged += u64::from(units.is_err());
         if written.is_ok() {
             written = out.write_all(entry_lines(entry, &units, messages).as_bytes());
         }
     })?;
-    let findings = findings_text(&report);
+    let mut findings = findings_text(&report);
+    if messages {
+        eprint!("{}", std::mem::take(&mut findings));
+    }
     let written = written
         .and_then(|()| out.write_all(findings.as_bytes()))
         .and_then(|()| out.flush());
@@ -107,35 +117,23 @@ fn entry_lines(
     units: &Result<Vec<Described<'_>>, String>,
     messages: bool,
 ) -> String {
+    if messages {
+        let records = units.iter().flatten().flat_map(Described::records);
+        return records.map(|record| record_line(entry, record)).collect();
+    }
     let file = entry.path.file_name().unwrap_or_default().to_string_lossy();
     let what = match units {
         Ok(units) => units_text(units),
         Err(error) => format!("DAMAGED: {error}"),
     };
-    let mut text = format!(
+    format!(
         "{file} byte {} position {} entry {} {} {} bytes{what}\n",
         entry.offset,
         entry.position,
         entry.id,
         entry.kind,
         entry.payload.len()
-    );
-    if let (true, Ok(units)) = (messages, units) {
-        for unit in units {
-            match unit {
-                Described::Send(records) => {
-                    for record in records {
-                        text.push_str(&record_line(record));
-                    }
-                }
-                Described::Delivery { record, .. } | Described::Requeue(record) => {
-                    text.push_str(&record_line(record))
-                }
-                Described::Command(_) => {}
-            }
-        }
-    }
-    text
+    )
 }
 
 /// Summarises the operations of an entry, such as `: sends 2 (messages 5), put topic T`.
@@ -224,16 +222,10 @@ fn command_text(command: &Command) -> String {
     }
 }
 
-fn record_line(record: &Record<'_>) -> String {
-    let properties = record.properties();
-    let keys = properties.value(property::KEYS).unwrap_or("-");
-    let unique = properties.value(property::UNIQ_KEY).unwrap_or("-");
-    format!(
-        "    {}/{} keys {keys} id {unique} body {} bytes\n",
-        record.topic(),
-        record.queue_id(),
-        record.body().len()
-    )
+fn record_line(entry: &Inspected<'_>, record: &Record<'_>) -> String {
+    let mut json = record_json(record);
+    json["entry"] = entry.id.index.into();
+    format!("{json}\n")
 }
 
 fn findings_text(report: &Report) -> String {
@@ -276,14 +268,8 @@ impl Counts {
             }
         };
         self.units += units.len() as u64;
-        for unit in &units {
-            match unit {
-                Described::Send(records) => records.iter().for_each(|r| self.take_record(r)),
-                Described::Delivery { record, .. } | Described::Requeue(record) => {
-                    self.take_record(record)
-                }
-                Described::Command(_) => {}
-            }
+        for record in units.iter().flat_map(Described::records) {
+            self.take_record(record);
         }
     }
 

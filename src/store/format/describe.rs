@@ -24,6 +24,19 @@ pub enum Described<'a> {
     Command(Command),
 }
 
+impl<'a> Described<'a> {
+    /// Returns the message records of the operation.
+    pub fn records(&self) -> &[Record<'a>] {
+        match self {
+            Described::Send(records) => records,
+            Described::Delivery { record, .. } | Described::Requeue(record) => {
+                std::slice::from_ref(record)
+            }
+            Described::Command(_) => &[],
+        }
+    }
+}
+
 /// Decodes all operations of a payload, and verifies the checksums of their records.
 ///
 /// # Errors

@@ -122,8 +122,8 @@ async fn resolve_two_different_logs() {
     done(site.stop(1).await);
     let dump = runbook.code("quorumlog log dump");
     let dump = dump.replace("DIR", "/var/lib/quorumlog/store");
-    assert!(!site.run(0, &dump).await.contains("orders/0"));
-    assert!(site.run(1, &dump).await.contains("orders/0"));
+    assert!(!site.run(0, &dump).await.contains(r#""topic":"orders""#));
+    assert!(site.run(1, &dump).await.contains(r#""topic":"orders""#));
     done(site.destroy(0));
     done(site[0].configure(&slave_keys()));
     let keys = ["brokerId=0", "brokerRole=SYNC_MASTER"].map(|key| runbook.code(key));

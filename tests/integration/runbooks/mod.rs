@@ -8,6 +8,7 @@ mod addresses;
 mod disks;
 mod document;
 mod histories;
+mod lost_messages;
 mod master_slave;
 mod members;
 mod recovery;

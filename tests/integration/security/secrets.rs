@@ -102,6 +102,7 @@ async fn no_secret_appears_in_any_output() {
         outputs.push(run(&dir, words).1);
     }
     cluster.kill(&[0, 1, 2]);
+    outputs.push(run(&dir, "log dump n0").1);
     outputs.push(run(&dir, "log dump n0 --messages").1);
     let files = (0..3).flat_map(|at| [format!("n{at}.log"), format!("audit{at}.log")]);
     for file in files.chain(["quorumlog-bundle.tar".into()]) {

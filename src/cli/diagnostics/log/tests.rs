@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::*;
 use quorumlog::config::Config;
 use quorumlog::node::{self, StartOptions};
-use quorumlog::protocol::message::{NewRecord, push_property};
+use quorumlog::protocol::message::{NewRecord, property, push_property};
 use quorumlog::store::{EntryBuilder, TopicConfig, WriteOutcome};
 use quorumlog_raft::env::{Env, WriterMode, seeded_tokio};
 use tokio::sync::oneshot;
@@ -128,13 +128,20 @@ async fn dump_and_verify_read_a_log_and_locate_damage() {
     let dir = tempfile::tempdir().unwrap();
     written_log(dir.path()).await;
 
-    let lines = dumped(dir.path(), true);
+    let lines = dumped(dir.path(), false);
     // The node's own commands may be batched into the same entries.
     assert!(lines.contains("put topic T"), "{lines}");
     assert!(lines.contains("sends 1 (messages 2)"), "{lines}");
-    let record = "    T/0 keys k1 id u1 body 10 bytes\n";
-    assert_eq!(lines.matches(record).count(), 2, "{lines}");
-    assert!(!dumped(dir.path(), false).contains("keys k1"));
+    assert!(!lines.contains("k1"));
+    let records = dumped(dir.path(), true);
+    for field in [
+        r#""topic":"T""#,
+        r#""key":"k1""#,
+        r#""id":"u1""#,
+        r#""body":"#,
+    ] {
+        assert_eq!(records.matches(field).count(), 2, "{records}");
+    }
 
     let (sound, text) = verified(dir.path());
     assert!(sound, "{text}");

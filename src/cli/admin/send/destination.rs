@@ -1,0 +1,98 @@
+//! The connection of `quorumlog send`, which accepts only `SEND_OK` as success.
+
+use std::time::Instant;
+
+use serde_json::json;
+
+use super::input::SendArgs;
+use crate::cli::CliError;
+use crate::cli::admin::broker::{Broker, CONNECT_TIMEOUT};
+use crate::cli::admin::output;
+use quorumlog::api::AckStatus;
+use quorumlog::client::{NewMessage, SendError};
+use quorumlog::protocol::message::property;
+
+pub(super) const PRODUCER_GROUP: &str = "quorumlog_send";
+
+/// The queue that has stored the previous message.
+pub(super) struct Destination {
+    pub broker: Broker,
+    /// The queue id, or -1 until the broker has chosen a queue.
+    pub queue: i32,
+    names_group: bool,
+    last_used: Instant,
+}
+
+impl Destination {
+    pub fn new(broker: Broker, args: &SendArgs, names_group: bool) -> Destination {
+        Destination {
+            broker,
+            queue: args.queue.map_or(-1, i32::from),
+            names_group,
+            last_used: Instant::now(),
+        }
+    }
+
+    /// Reconnects after a pause in the input. A node closes a connection after two idle minutes.
+    pub fn refresh(&mut self, args: &SendArgs) -> Result<(), CliError> {
+        if self.last_used.elapsed().as_secs() > 60 {
+            let groups = args.common.servers.groups(CONNECT_TIMEOUT)?;
+            let current = groups
+                .iter()
+                .find(|group| group.name == self.broker.group.name);
+            self.broker = Broker::connect(current.unwrap_or(&self.broker.group))?;
+        }
+        self.last_used = Instant::now();
+        Ok(())
+    }
+
+    /// Sends one message, prints its place, and sets the queue. The inner error is the remark of a
+    /// broker that has definitely not stored the message.
+    pub fn send(
+        &mut self,
+        args: &SendArgs,
+        message: &NewMessage<'_>,
+    ) -> Result<Result<(), String>, CliError> {
+        let mut properties = message.properties.iter();
+        let id = properties.find(|(name, _)| *name == property::UNIQ_KEY);
+        let id = output::cell(&json!(id.map(|(_, id)| id)));
+        let stored = match self
+            .broker
+            .execute(async |node| Ok(node.send(message).await))?
+        {
+            Ok(stored) => stored,
+            Err(SendError::NotStored(remark)) => return Ok(Err(remark)),
+            Err(SendError::Unknown(why)) => {
+                return Err(CliError::new(format!(
+                    "{why}. Run `quorumlog query {id}` to check whether the message was stored"
+                )));
+            }
+        };
+        let status = match stored.status {
+            AckStatus::Replicated => None,
+            AckStatus::NoSlave => Some("SLAVE_NOT_AVAILABLE"),
+            AckStatus::SlaveTimeout => Some("FLUSH_SLAVE_TIMEOUT"),
+        };
+        if let Some(status) = status {
+            return Err(CliError::new(format!(
+                "{status}: message {id} is stored on fewer replicas than the replication mode \
+                 requires, so a failover can lose it. Run `quorumlog status` to find the missing \
+                 replica, and `quorumlog query {id}` before you send the message again"
+            )));
+        }
+        self.queue = stored.queue_id;
+        let (topic, queue, offset) = (message.topic, stored.queue_id, stored.queue_offset);
+        let mut json = json!({"topic": topic, "queue": queue, "offset": offset, "id": id});
+        let mut on = String::new();
+        if self.names_group {
+            json["broker"] = json!(self.broker.group.name);
+            on = format!(" on {}", self.broker.group.name);
+        }
+        let text = format!("sent to {topic}{on}: queue {queue}, offset {offset}, id {id}");
+        output::print(args.common.json, &json, &text).map(Ok)
+    }
+}
+
+pub(super) fn not_stored(remark: String) -> CliError {
+    CliError::new(format!("not stored: {remark}"))
+}
