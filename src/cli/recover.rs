@@ -1,6 +1,7 @@
 //! `quorumlog backup` and `quorumlog recover`. [`quorumlog::node::recover`] implements both.
 
 pub(super) mod import;
+mod progress;
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -10,11 +11,15 @@ use quorumlog_raft::env::Env;
 
 use tokio::runtime::Builder;
 
+use self::progress::ProgressDisplay;
 use super::admin::output::confirmed;
 use super::error::{CliError, CliResult, runtime};
 use super::serve;
 use quorumlog::config::Config;
 use quorumlog::node::recover::{self, RecoverError, Recovery, Summary};
+use quorumlog::node::salvage::Salvage;
+use quorumlog::store::salvage::Report;
+use quorumlog::store::space::Demand;
 
 /// Maximum length of `--reason` in bytes. The audit is part of every checkpoint and status report.
 const REASON_BYTES_MAX: usize = 200;
@@ -27,6 +32,9 @@ pub(super) struct BackupArgs {
     /// A new or empty directory for the backup
     #[arg(value_name = "BACKUP_DIR")]
     to: PathBuf,
+    /// The node's configuration file, for the limits of a backup on the node's own disk
+    #[arg(short = 'c', long = "config", value_name = "FILE")]
+    config: Option<PathBuf>,
 }
 
 #[derive(clap::Args, Debug)]
@@ -34,9 +42,13 @@ pub(super) struct RecoverArgs {
     /// Configuration file of the stopped node; it defines the members of the recovered group
     #[arg(short = 'c', long = "config", value_name = "FILE")]
     config: PathBuf,
-    /// Restore this backup into the node's empty data directory
-    #[arg(long, value_name = "BACKUP_DIR")]
-    from: Option<PathBuf>,
+    /// Restore this backup into the node's empty data directory; with --accept-loss, any data
+    /// directory or backup, and the option may be repeated
+    #[arg(long, value_name = "DIR")]
+    from: Vec<PathBuf>,
+    /// Salvage the intact messages of damaged directories into a new log, and list the losses
+    #[arg(long)]
+    accept_loss: bool,
     /// Explanation for the audit record, which `quorumlog status` shows
     #[arg(long, value_name = "TEXT", value_parser = one_line)]
     reason: Option<String>,
@@ -58,6 +70,7 @@ fn failed(error: RecoverError) -> CliError {
 
 pub(super) fn backup(args: &BackupArgs) -> CliResult {
     serve::keep_new_files_private();
+    check_backup_space(args)?;
     let summary = recover::backup(&Env::real(), &args.from, &args.to).map_err(failed)?;
     println!(
         "{to} is a verified backup of {}: {} bytes up to {}.\n\
@@ -70,6 +83,26 @@ pub(super) fn backup(args: &BackupArgs) -> CliResult {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Checks that the backup fits. On the node's own disk, it must also respect the node's limits.
+fn check_backup_space(args: &BackupArgs) -> Result<(), CliError> {
+    let device = |path: &Path| {
+        let path = std::path::absolute(path).ok()?;
+        path.ancestors()
+            .find_map(|dir| Some(dir.metadata().ok()?.dev()))
+    };
+    let config = match &args.config {
+        Some(file) => load(file)?,
+        None => Config::parse("", "the defaults").map_err(CliError::of)?,
+    };
+    let is_shared =
+        [device(&args.from), device(&args.from.join("log"))].contains(&device(&args.to));
+    let files = &*Env::real().files;
+    let demand = Demand::of_copy(files, &args.from);
+    demand
+        .check(files, &args.to, is_shared.then_some(&config))
+        .map_err(CliError::of)
+}
+
 pub(super) fn recover(args: &RecoverArgs) -> CliResult {
     let config = load(&args.config)?;
     check_user(&config.dir)?;
@@ -77,10 +110,59 @@ pub(super) fn recover(args: &RecoverArgs) -> CliResult {
     serve::keep_new_files_private();
     let env = quorumlog::node::secured(Env::real(), &config);
     let env = env.map_err(CliError::of)?;
+    let done = match args.from.as_slice() {
+        [] if args.accept_loss => Err(CliError::new(
+            "a salvage writes a new log. Move the damaged data directory to a safe place, and pass its \
+         new path with --from",
+        )),
+        _ if args.accept_loss => salvage(args, config, &env),
+        [] | [_] => recover_intact(args, &config, &env),
+        _ => Err(CliError::new(
+            "only a salvage combines directories. Pass one backup, or add --accept-loss",
+        )),
+    }?;
+    println!("\n{done}. Start this node{others}.");
+    Ok(ExitCode::SUCCESS)
+}
+
+fn recover_intact(args: &RecoverArgs, config: &Config, env: &Env) -> Result<String, CliError> {
     let runtime = runtime(&mut Builder::new_current_thread())?;
-    let planned = runtime.block_on(Recovery::plan(config, &env, args.from.as_deref()));
-    let recovery = planned.map_err(failed)?;
+    let from = args.from.first().map(PathBuf::as_path);
+    let recovery = runtime
+        .block_on(Recovery::plan(config.clone(), env, from))
+        .map_err(failed)?;
+    // A recovery in place adds no messages, so the limits of the node must not prevent it.
+    let demand = Demand::of_log(config, recovery.summary().log.bytes);
+    if from.is_some() {
+        demand
+            .check(&*env.files, &config.dir, Some(config))
+            .map_err(CliError::of)?;
+    }
     print_loss(recovery.summary());
+    let group = runtime
+        .block_on(recovery.execute(&confirm(args)?))
+        .map_err(unfinished)?;
+    Ok(format!("Recovered as the group {group}"))
+}
+
+fn salvage(args: &RecoverArgs, config: Config, env: &Env) -> Result<String, CliError> {
+    let (runtime, mut display) = (
+        runtime(&mut Builder::new_current_thread())?,
+        ProgressDisplay::new(),
+    );
+    let mut show = |progress| display.show(progress);
+    let planned = runtime.block_on(Salvage::plan(config, env, &args.from, &mut show));
+    display.clear();
+    let salvage = planned.map_err(failed)?;
+    print_holes(salvage.report());
+    let executed = salvage.execute(&confirm(args)?, &mut |progress| display.show(progress));
+    display.clear();
+    executed.map_err(unfinished)?;
+    Ok("Salvaged into a new log".to_string())
+}
+
+/// Asks for confirmation, and returns the reason and the user for the audit record.
+fn confirm(args: &RecoverArgs) -> Result<String, CliError> {
     if !args.yes && !confirmed("recover") {
         return Err(CliError::new(
             "the recovery was not confirmed, and nothing was changed. In a script, use --yes",
@@ -89,16 +171,13 @@ pub(super) fn recover(args: &RecoverArgs) -> CliResult {
     let uid = || format!("uid {}", rustix::process::getuid().as_raw());
     let user = std::env::var("SUDO_USER").or_else(|_| std::env::var("USER"));
     let reason = args.reason.as_deref().unwrap_or("no reason given");
-    let reason = format!("{reason} (by {})", user.unwrap_or_else(|_| uid()));
-    let group = runtime
-        .block_on(recovery.execute(&reason))
-        .map_err(|error| {
-            CliError::new(format!(
-                "{error}. The recovery is not finished: correct the problem and repeat the command"
-            ))
-        })?;
-    println!("\nRecovered as the group {group}. Start this node{others}.");
-    Ok(ExitCode::SUCCESS)
+    Ok(format!("{reason} (by {})", user.unwrap_or_else(|_| uid())))
+}
+
+fn unfinished(error: impl std::error::Error) -> CliError {
+    CliError::new(format!(
+        "{error}. The recovery is not finished: correct the problem and repeat the command"
+    ))
 }
 
 /// Loads the configuration. In controller mode it defines new voters, so the node's id follows from
@@ -148,4 +227,40 @@ fn print_loss(summary: &Summary) {
          - Consumer offsets return to that point, so some messages may be delivered again.\n\
          - The data directories of all other nodes can never rejoin the group."
     );
+}
+
+fn print_holes(report: &Report) {
+    let time = |ms: Option<i64>| match ms.and_then(chrono::DateTime::from_timestamp_millis) {
+        Some(time) => time.format("%F %T%.3fZ").to_string(),
+        None => "an unknown time".to_string(),
+    };
+    println!("Intact messages: {}.", report.messages);
+    for hole in &report.holes {
+        let (first, last) = (hole.entries.start, hole.entries.end - 1);
+        let (after, before) = (time(hole.after_ms), time(hole.before_ms));
+        println!("LOST: entries {first} to {last}, stored between {after} and {before}.");
+    }
+    println!(
+        "The end of the log is unknown: anything after entry {} is lost. The last intact message \
+         was stored at {}.",
+        report.last.unwrap_or_default(),
+        time(report.newest_message_ms)
+    );
+    println!(
+        "\nIf you salvage this log:\n\
+         - Messages after the first loss get new offsets, and some are delivered again.\n\
+         - The old data directories stay unchanged, and can never rejoin the group."
+    );
+    if report.unproven > 0 || !report.holes.is_empty() {
+        println!("- Refused, duplicate or cancelled messages may appear.");
+    }
+    if !report.is_exact {
+        println!(
+            "- Changes of users, settings, topics and groups may be missing, and refused changes may \
+             appear. Check them before clients connect."
+        );
+    }
+    for name in &report.undeleted {
+        println!("- The deletion of {name} is not applied.");
+    }
 }

@@ -110,6 +110,8 @@ pub(super) fn kind_of(command: &Command) -> WriteKind {
     match command {
         // A request that frees space needs the session of its node.
         Command::Trim { .. } | Command::OpenSession { .. } => WriteKind::Reclaim,
+        // After a restart, retention waits until the clock has resumed.
+        Command::ResumeClock { .. } => WriteKind::Reclaim,
         _ => WriteKind::State,
     }
 }

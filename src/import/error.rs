@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use quorumlog_raft::offline::OfflineError;
 
 use crate::store::StoreError;
+use crate::store::space::SpaceError;
 
 /// The names of losses at either end of the log. No topic has a dot in its name.
 pub(super) const LOG_START: &str = "log.start";
@@ -113,32 +114,9 @@ pub enum ImportError {
         "the new node is configured as a slave or learner. Import into the master, or into a voter"
     )]
     NotAVoter,
-    /// The disk of the new node is too small. Sizes are in MiB.
-    #[error(
-        "the import needs about {needed} MiB in {dir}, including diskReserveBytes, but {free} MiB \
-         are free. Free disk space, or set storePathRootDir to another disk"
-    )]
-    Space {
-        /// The new data directory.
-        dir: PathBuf,
-        /// The estimated need.
-        needed: u64,
-        /// The free space.
-        free: u64,
-    },
-    /// The new node would delete messages or refuse sends because of its disk usage.
-    #[error(
-        "the disk would be {percent} % full after the import, which exceeds {key}, so the new \
-         group would {effect}. Free disk space, or raise that key"
-    )]
-    DiskUsage {
-        /// The estimated disk usage.
-        percent: u64,
-        /// The configuration key of the limit.
-        key: &'static str,
-        /// The consequence.
-        effect: &'static str,
-    },
+    /// The disk of the new node is too small.
+    #[error(transparent)]
+    Space(#[from] SpaceError),
     /// The new data directory is occupied or cannot be written.
     #[error(transparent)]
     Write(#[from] OfflineError),

@@ -23,7 +23,7 @@ mod queues;
 mod report;
 mod source;
 pub mod tables;
-mod target;
+pub(crate) mod target;
 mod unplaced;
 
 use std::path::PathBuf;

@@ -3,8 +3,6 @@
 //! The import appends ordinary log entries and applies each of them to a real state machine. That
 //! confirms the offset of every message, and leaves the indexes and checkpoints for a quick start.
 
-use std::path::Path;
-
 use quorumlog_raft::env::Env;
 use quorumlog_raft::offline::NewLog;
 use quorumlog_raft::{RaftConfig, StateMachine};
@@ -12,9 +10,10 @@ use tokio::runtime::{Builder, Runtime};
 
 use super::error::{Findings, ImportError};
 use super::report::{Progress, QueueReport};
-use crate::config::{BrokerRole, Config, MembershipConfig, RetentionConfig};
+use crate::config::{BrokerRole, Config, MembershipConfig};
 use crate::protocol::message::NewRecord;
 use crate::store::format::entry::decode_outcomes;
+use crate::store::space::{BYTES_PER_MESSAGE, Demand};
 use crate::store::{
     Command, CommandOutcome, Deduplication, EntryBuilder, Machine, Store, StoreError, StoreOptions,
     WriteOutcome,
@@ -24,11 +23,9 @@ use crate::store::{
 const ENTRY_BYTES: usize = 256 << 10;
 /// The longest log time that one entry covers, in milliseconds.
 const ENTRY_SPAN_MS: i64 = 60_000;
-/// The bytes that a message needs beyond its record: its operation header and its index rows.
-const BYTES_PER_MESSAGE: u64 = 80;
 
 /// A consumer of the operations of an import.
-pub(super) trait Sink {
+pub(crate) trait Sink {
     /// Advances log time to `time_ms`, unless it is already later.
     fn advance(&mut self, _time_ms: i64) -> Result<(), ImportError> {
         Ok(())
@@ -55,7 +52,7 @@ pub(super) struct Discard;
 impl Sink for Discard {}
 
 /// A data directory that is being written. No node can start with it before [`Target::finish`].
-pub(super) struct Target {
+pub(crate) struct Target {
     store: Store,
     machine: Machine,
     log: NewLog,
@@ -73,14 +70,17 @@ pub(super) struct Target {
 
 impl Target {
     pub fn create(config: &Config, env: &Env) -> Result<Target, ImportError> {
+        Target::create_in(&new_group(config, env), config, env)
+    }
+
+    /// Starts the log of a new generation of `group`.
+    pub fn create_in(
+        group: &MembershipConfig,
+        config: &Config,
+        env: &Env,
+    ) -> Result<Target, ImportError> {
         let runtime = Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| ImportError::Failed(error.to_string()))?;
-        let mut group = config.group.clone();
-        if config.role == Some(BrokerRole::Master) {
-            // A master's file names no group. This is the identity that its first start creates.
-            let name = format!("{}.{}", config.broker_name, env.clock.wall_ms());
-            group = MembershipConfig::single_node(&name, 1, group.peers[&group.node].clone());
-        }
         let raft = RaftConfig {
             segment_bytes: config.segment_bytes,
             ..RaftConfig::voter(&group.name, group.node, &group.peers, "", &config.dir)
@@ -102,6 +102,14 @@ impl Target {
             latest_ms: 0,
             bytes: 0,
         })
+    }
+
+    /// Starts a segment. The next entry has the latest log time.
+    pub fn begin_segment(&mut self) -> Result<(), ImportError> {
+        self.append()?;
+        let entry = self.runtime.block_on(self.log.begin_segment())?;
+        self.machine.advance(&entry);
+        Ok(())
     }
 
     fn added(&mut self, offset: Option<i64>) -> Result<(), ImportError> {
@@ -227,70 +235,17 @@ pub(super) fn check(config: &Config, env: &Env, size: (u64, u64), findings: &mut
         let warning = "the store exceeds fileReservedBytes, so its oldest messages will be deleted";
         findings.warn(warning.to_string());
     }
-    // The active segment and the next segment are preallocated.
-    let enough = check_space(config, env, bytes.saturating_add(2 * config.segment_bytes));
-    findings.keep(enough);
+    let enough = Demand::of_log(config, bytes).check(&*env.files, &config.dir, Some(config));
+    findings.keep(enough.map_err(ImportError::from));
 }
 
-fn check_space(config: &Config, env: &Env, bytes: u64) -> Result<(), ImportError> {
-    let existing = config.dir.ancestors().find(|dir| dir.exists());
-    let existing = existing.unwrap_or(Path::new("."));
-    let free = env.files.free_bytes(existing);
-    let free = free.map_err(ImportError::read(existing))?;
-    let used = env.files.used_bytes(existing).unwrap_or(0);
-    // The import deletes the segments of an interrupted import.
-    let segments = config.dir.join("log").read_dir().into_iter().flatten();
-    let sizes = segments.filter_map(|file| Some(file.ok()?.metadata().ok()?.len()));
-    let freed = sizes.sum::<u64>().min(used);
-    let (needed, free) = (bytes.saturating_add(config.disk_reserve), free + freed);
-    if needed > free {
-        return Err(ImportError::Space {
-            dir: config.dir.clone(),
-            needed: needed.div_ceil(1 << 20),
-            free: free >> 20,
-        });
+/// Returns the group that the first start of the node `config` would create.
+pub(crate) fn new_group(config: &Config, env: &Env) -> MembershipConfig {
+    let group = &config.group;
+    if config.role != Some(BrokerRole::Master) {
+        return group.clone();
     }
-    let used = used - freed;
-    check_usage(
-        &config.retention,
-        (used + bytes).div_ceil((used + free).div_ceil(100)),
-    )
-}
-
-/// Checks that a node whose disk is `percent` full keeps its messages and accepts sends.
-fn check_usage(keys: &RetentionConfig, percent: u64) -> Result<(), ImportError> {
-    let (key, effect) = if keys.force_enabled && percent > keys.forced_percent.into() {
-        ("diskSpaceCleanForciblyRatio", "delete unexpired messages")
-    } else if percent > keys.refused_percent.into() {
-        ("diskSpaceWarningLevelRatio", "refuse sends")
-    } else {
-        return Ok(());
-    };
-    Err(ImportError::DiskUsage {
-        percent,
-        key,
-        effect,
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_disk_on_which_the_new_group_would_delete_messages_or_refuse_sends_is_an_obstacle() {
-        for (text, percent, effect) in [
-            ("", 85, None),
-            ("", 86, Some("delete unexpired messages")),
-            ("cleanFileForciblyEnable=false", 90, None),
-            ("cleanFileForciblyEnable=false", 91, Some("refuse sends")),
-        ] {
-            let keys = Config::parse(text, "test").unwrap().retention;
-            let found = match check_usage(&keys, percent) {
-                Err(ImportError::DiskUsage { effect, .. }) => Some(effect),
-                _ => None,
-            };
-            assert_eq!(found, effect, "{text} at {percent}");
-        }
-    }
+    // A master's file names no group.
+    let name = format!("{}.{}", config.broker_name, env.clock.wall_ms());
+    MembershipConfig::single_node(&name, 1, group.peers[&group.node].clone())
 }

@@ -24,6 +24,7 @@ mod raft_config;
 pub mod recover;
 mod registration;
 pub mod role;
+pub mod salvage;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,7 +3,7 @@
 //! [`quorumlog_raft::offline`] copies and changes the log. This module adds the broker's part: the
 //! verification of messages, the new offset epoch with its audit record, and the role files.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use chrono::DateTime;
@@ -19,6 +19,8 @@ use super::role::RoleFiles;
 use crate::config::{BrokerRole, CONTROLLERS_FILE, Config, MembershipConfig};
 use crate::store::begin_epoch_payload;
 use crate::store::format::describe::{Described, describe};
+use crate::store::salvage::SalvageError;
+use crate::store::space::SpaceError;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -43,6 +45,18 @@ pub enum RecoverError {
          do not recover it. Otherwise stop that broker, and recover the most recent log"
     )]
     BrokerRunning(String),
+    /// The data directory for a salvage has content.
+    #[error(
+        "{0} is not empty, and a salvage writes a new log there. Move the directory to a safe \
+         place, and pass its new path with --from"
+    )]
+    Occupied(PathBuf),
+    /// The disk is too small.
+    #[error(transparent)]
+    Space(#[from] SpaceError),
+    /// The damaged log cannot be read.
+    #[error(transparent)]
+    Salvage(#[from] SalvageError),
     /// The log cannot be copied or recovered.
     #[error(transparent)]
     Offline(#[from] OfflineError),
@@ -120,29 +134,16 @@ impl Recovery {
         from: Option<&Path>,
     ) -> Result<Recovery, RecoverError> {
         let owner = identity_in(&*env.files, from.unwrap_or(&config.dir));
-        match (config.role, owner) {
-            (Some(BrokerRole::Slave { .. }), _) => return Err(RecoverError::Slave),
-            (Some(BrokerRole::Learner), _) => return Err(RecoverError::Learner),
-            // The file of a master names neither its group nor its node id.
-            (Some(BrokerRole::Master), Some(owner)) => {
-                let address = config.group.peers[&config.group.node].clone();
-                config.group = MembershipConfig::single_node(&owner.group, owner.node, address);
-            }
-            _ => {}
+        check_role(&config)?;
+        // The file of a master names neither its group nor its node id.
+        if let (Some(BrokerRole::Master), Some(owner)) = (config.role, owner) {
+            let address = config.group.peers[&config.group.node].clone();
+            config.group = MembershipConfig::single_node(&owner.group, owner.node, address);
         }
         let mut newest_message_ms = None;
         let mut check = |payload: &[u8]| check_payload(payload, &mut newest_message_ms);
         let log = offline::Recovery::plan(raft_config(&config), env, from, &mut check).await?;
-        for server in &config.name_servers {
-            let connected = timeout(CONNECT_TIMEOUT, env.net.connect(server)).await;
-            if matches!(connected, Ok(Err(error)) if error.kind() == HANDSHAKE_FAILED) {
-                return Err(OfflineError::Rejected(server.clone()).into());
-            }
-        }
-        let roster = Lookup::new(&config, env).roster(|_, _| false).await;
-        if let Some(running) = roster.brokers.into_iter().find(|it| it.process.is_some()) {
-            return Err(RecoverError::BrokerRunning(running.address));
-        }
+        check_unregistered(&config, env).await?;
         let summary = Summary {
             log: log.contents().clone(),
             newest_message_ms,
@@ -173,23 +174,49 @@ impl Recovery {
             self.summary.end()
         );
         let payload = begin_epoch_payload(self.env.clock.wall_ms(), &record);
-        let (files, dir) = (&*self.env.files, &self.config.dir);
-        // The next start records the configured role and voters, as for a new directory.
-        let forget_old_group = || {
-            let controllers = dir.join(CONTROLLERS_FILE);
-            if files.exists(&controllers)? {
-                files.remove(&controllers)?;
-            }
-            let role_files = RoleFiles::new(&self.env, dir);
-            role_files.clear()?;
-            // A promotion outranks any old master that a name server still lists.
-            if self.config.role == Some(BrokerRole::Master) {
-                role_files
-                    .request_promotion(true)
-                    .map_err(std::io::Error::other)?;
-            }
-            files.sync_dir(dir)
-        };
-        Ok(self.log.execute(payload, forget_old_group).await?)
+        let prepare = || forget_old_group(&self.config, &self.env);
+        Ok(self.log.execute(payload, prepare).await?)
     }
+}
+
+/// Fails if the node `config` cannot lead a new group.
+pub(super) fn check_role(config: &Config) -> Result<(), RecoverError> {
+    match config.role {
+        Some(BrokerRole::Slave { .. }) => Err(RecoverError::Slave),
+        Some(BrokerRole::Learner) => Err(RecoverError::Learner),
+        _ => Ok(()),
+    }
+}
+
+/// Fails if a name server lists a running broker of the group.
+pub(super) async fn check_unregistered(config: &Config, env: &Env) -> Result<(), RecoverError> {
+    for server in &config.name_servers {
+        let connected = timeout(CONNECT_TIMEOUT, env.net.connect(server)).await;
+        if matches!(connected, Ok(Err(error)) if error.kind() == HANDSHAKE_FAILED) {
+            return Err(OfflineError::Rejected(server.clone()).into());
+        }
+    }
+    let roster = Lookup::new(config, env).roster(|_, _| false).await;
+    if let Some(running) = roster.brokers.into_iter().find(|it| it.process.is_some()) {
+        return Err(RecoverError::BrokerRunning(running.address));
+    }
+    Ok(())
+}
+
+/// Makes the next start record the configured role and voters, as for a new directory.
+pub(super) fn forget_old_group(config: &Config, env: &Env) -> std::io::Result<()> {
+    let (files, dir) = (&*env.files, &config.dir);
+    let controllers = dir.join(CONTROLLERS_FILE);
+    if files.exists(&controllers)? {
+        files.remove(&controllers)?;
+    }
+    let role_files = RoleFiles::new(env, dir);
+    role_files.clear()?;
+    // A promotion outranks any old master that a name server still lists.
+    if config.role == Some(BrokerRole::Master) {
+        role_files
+            .request_promotion(true)
+            .map_err(std::io::Error::other)?;
+    }
+    files.sync_dir(dir)
 }

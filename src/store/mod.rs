@@ -24,6 +24,8 @@ mod index;
 mod machine;
 mod persist;
 mod read;
+pub mod salvage;
+pub mod space;
 pub mod state;
 
 use std::collections::BTreeMap;

@@ -12,6 +12,7 @@ pub mod random;
 pub mod real;
 #[cfg(any(test, feature = "testing"))]
 pub mod seeded_tokio;
+mod space;
 
 use std::io;
 use std::net::IpAddr;
@@ -24,6 +25,7 @@ use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 pub use self::ports::{BoundPort, ClientListener, ClientSocket, Ports};
+pub use self::space::Space;
 
 /// The alignment of offsets, lengths and memory addresses for direct I/O, in bytes.
 pub const DIRECT_BLOCK: usize = 4096;
@@ -127,6 +129,14 @@ pub trait Files: Send + Sync + 'static {
     ///
     /// Fails if the file cannot be opened or created.
     fn open(&self, path: &Path, create: bool) -> io::Result<Arc<dyn LogFile>>;
+    /// Opens an existing file for reading, which also works on a read-only file system.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be opened.
+    fn open_read_only(&self, path: &Path) -> io::Result<Arc<dyn LogFile>> {
+        self.open(path, false)
+    }
     /// Opens an existing file for writes that bypass the page cache and are aligned to
     /// [`DIRECT_BLOCK`]. An fsync of any handle of the file covers them. Returns `None` if the file
     /// system is not suitable.
@@ -187,6 +197,15 @@ pub trait Files: Send + Sync + 'static {
     /// Fails if the file system cannot be queried.
     fn used_bytes(&self, _path: &Path) -> io::Result<u64> {
         Ok(0)
+    }
+    /// Returns the available inodes on the file system that holds `path`, or `u64::MAX` if it has
+    /// no limit.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file system cannot be queried.
+    fn free_inodes(&self, _path: &Path) -> io::Result<u64> {
+        Ok(u64::MAX)
     }
     /// Returns the simulated disk latency that the log writer waits before each write batch. Used
     /// only in [`WriterMode::Task`].

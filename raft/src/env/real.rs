@@ -263,6 +263,10 @@ impl Files for RealFiles {
         Ok(RealFile::shared(file))
     }
 
+    fn open_read_only(&self, path: &Path) -> io::Result<Arc<dyn LogFile>> {
+        File::open(path).map(RealFile::shared)
+    }
+
     fn open_direct(&self, path: &Path) -> io::Result<Option<Arc<dyn LogFile>>> {
         let file = open_direct(path)?;
         if file.is_none() {
@@ -320,6 +324,15 @@ impl Files for RealFiles {
             .f_blocks
             .saturating_sub(stat.f_bfree)
             .saturating_mul(stat.f_frsize))
+    }
+
+    fn free_inodes(&self, path: &Path) -> io::Result<u64> {
+        let stat = rustix::fs::statvfs(path)?;
+        Ok(if stat.f_files == 0 {
+            u64::MAX
+        } else {
+            stat.f_favail
+        })
     }
 
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {

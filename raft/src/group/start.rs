@@ -18,6 +18,7 @@ use super::gate::proposal::Budget;
 use super::inbound::{LeaderContact, RaftInbound};
 use super::inner::Inner;
 use super::maintenance::install::{self, Install};
+use super::maintenance::remedy::with_remedy;
 use super::maintenance::repair::{self, Starting};
 use super::maintenance::watchdog::{self, OnFatal};
 use super::maintenance::{purge, reachability, scrub};
@@ -50,7 +51,10 @@ pub(super) fn start(
     service: Arc<dyn PeerService>,
     on_fatal: OnFatal,
 ) -> BoxFuture<'static, Result<Inner, StartError>> {
-    Box::pin(run(config, env, make, service, on_fatal))
+    Box::pin(async move {
+        let started = run(config.clone(), env, make, service, on_fatal).await;
+        started.map_err(|error| with_remedy(&config, error))
+    })
 }
 
 async fn run(
@@ -72,14 +76,12 @@ async fn run(
     let log = open_repaired(&config, &env, &starting).await?;
     let mut repairing = JoinSet::new();
     if config.repairs {
-        repairing.spawn(starting.repair_open(log.clone()));
+        repairing.spawn(starting.clone().repair_open(log.clone()));
     }
     promotion::apply_pending_truncation(&log)
         .await
         .map_err(|source| OpenError::io(&config.dir, source))?;
-    log.begin_at_snapshot()
-        .await
-        .map_err(|source| OpenError::io(&config.dir, source))?;
+    starting.begin_at_snapshot(&log).await?;
     check_vote(&config, &log).await?;
     accept_new_sole_voter(&config, &log).await?;
     let tag = ConfigChecksum::of(&config.peers, &config.must_match);

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use crate::types::Position;
 
-/// Reason why a data directory cannot be opened. Each message names the file and, where possible,
-/// the remedy.
+/// Reason why a data directory cannot be opened. Each message names the file. The remedy for
+/// damage depends on the role of the node, so the startup adds it.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// A file operation failed.
@@ -53,8 +53,7 @@ pub enum OpenError {
     /// Data that was known to be durable is damaged or missing.
     #[error(
         "{path}: {entry} at byte {offset} is damaged, before the durable position \
-         {durable}; the log was not truncated. Restore this file from a backup, or wipe the data \
-         directory while all other nodes are up, so that this node resyncs from them"
+         {durable}; the log was not truncated"
     )]
     Damaged {
         /// The affected file.
@@ -83,8 +82,7 @@ pub enum OpenError {
     /// The newest segment that the vote file records does not exist.
     #[error(
         "{path}: the newest log segment (first position {first}) is missing, including entries \
-         that this node acknowledged. Restore the file, or wipe the data directory while all \
-         other nodes are up, so that this node resyncs from them"
+         that this node acknowledged"
     )]
     Missing {
         /// The missing file.
@@ -92,6 +90,18 @@ pub enum OpenError {
         /// First log position of the missing segment.
         first: Position,
     },
+    /// The newest segment, at this path, was copied from a backup.
+    #[error(
+        "{0} is the last segment of a backup, so it may lack acknowledged messages whose queue \
+         offsets would be reused"
+    )]
+    FromBackup(PathBuf),
+    /// This data directory has no intact snapshot of its purged entries.
+    #[error(
+        "{0}: both snapshot.0 and snapshot.1 are damaged or missing, and the entries that they \
+         cover have been deleted"
+    )]
+    SnapshotLost(PathBuf),
     /// The vote file is missing, damaged or older than the log.
     #[error("{path}: {what}. This node cannot start, because it could vote twice in one term")]
     Vote {

@@ -191,7 +191,7 @@ fn small_files(dir: &Path, files: &dyn Files, report: &mut Report) -> Option<Pos
         Err(error) => report.findings.push(fatal(&path, 0, None, error)),
     }
     let path = dir.join(VOTE);
-    match VoteFile::open(files, &path) {
+    match VoteFile::open_read_only(files, &path) {
         Ok((file, vote)) => {
             report.vote = vote;
             newest = file.newest();
@@ -199,7 +199,7 @@ fn small_files(dir: &Path, files: &dyn Files, report: &mut Report) -> Option<Pos
         Err(error) => report.findings.push(fatal(&path, 0, None, error)),
     }
     let path = dir.join(PURGED);
-    match PurgedFile::open(files, &path) {
+    match PurgedFile::open_read_only(files, &path) {
         Ok((_, purged)) => report.purged = purged,
         Err(error) => report.findings.push(fatal(&path, 0, None, error)),
     }
@@ -245,7 +245,7 @@ fn open(
 ) -> Result<Opened, Finding> {
     let damaged = |what: String| fatal(path, 0, None, what);
     let file = files
-        .open(path, false)
+        .open_read_only(path)
         .map_err(|error| damaged(error.to_string()))?;
     let block = header::read_block(file.as_ref()).map_err(|error| damaged(error.to_string()))?;
     let header = Header::decode(&block).map_err(|error| match error {
@@ -283,7 +283,7 @@ fn walk(
 ) {
     let header = &found.header;
     let finding = |offset, index, what: String| fatal(&found.path, offset, index, what);
-    let file = match files.open(&found.path, false) {
+    let file = match files.open_read_only(&found.path) {
         Ok(file) => file,
         Err(error) => return report.findings.push(finding(0, None, error.to_string())),
     };

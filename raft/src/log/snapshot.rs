@@ -10,6 +10,7 @@ use std::io;
 use tokio::sync::watch;
 
 use super::Log;
+use super::error::OpenError;
 use super::format::snapshot::{COPIES, RECEIVED, read, write};
 use super::shared::Shared;
 use crate::types::{AppliedMark, Checkpoint, EntryId};
@@ -107,11 +108,8 @@ impl Log {
         }
         let mark = self.snapshot().await?.map(|snapshot| snapshot.mark);
         if mark.as_ref().map(|mark| mark.id.index) < self.purged().map(|id| id.index) {
-            return Err(io::Error::other(
-                "both snapshot.0 and snapshot.1 are damaged or missing, and the entries that \
-                 they cover have been deleted. Wipe the data directory while all other nodes are \
-                 up, so that this node resyncs from them",
-            ));
+            let dir = self.shared.options.dir.clone();
+            return Err(io::Error::other(OpenError::SnapshotLost(dir)));
         }
         if let Some(mark) = &mark {
             // The snapshot's last entry is committed. A different entry at that index, and

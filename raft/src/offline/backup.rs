@@ -25,10 +25,13 @@ use std::sync::Arc;
 use bytes::BytesMut;
 
 use super::contents::{self, CheckPayload, Contents, has};
+use super::damaged;
 use super::error::{OfflineError, at};
 use crate::env::{Files, LogFile};
 use crate::log::format::header::{self, HEADER_BYTES, Header, Mark};
-use crate::log::format::names::{LOCK, LOG, NODE_ID, PURGED, RESYNC_MARKER, UNRECOVERED, VOTE};
+use crate::log::format::names::{
+    DAMAGED, LOCK, LOG, NODE_ID, PURGED, RESYNC_MARKER, UNRECOVERED, VOTE,
+};
 use crate::log::format::purged::{Purged, PurgedFile};
 use crate::log::format::scan::{Scanner, Step};
 use crate::log::format::vote::VoteFile;
@@ -49,15 +52,18 @@ const CHUNK_BYTES: u64 = 1 << 20;
 ///
 /// # Errors
 ///
-/// Fails if the source is damaged or has not finished a resync, if `to` has other content, or on an
-/// I/O error. No node and no recovery accepts the incomplete copy.
+/// Returns [`OfflineError::DamagedCopy`] after it has copied a damaged source for a salvage. Fails
+/// if the source has not finished a resync, if `to` has other content, or on an I/O error. No node
+/// and no recovery accepts the incomplete copy.
 pub fn backup(
     files: &dyn Files,
     from: &Path,
     to: &Path,
     check: CheckPayload<'_>,
 ) -> Result<Contents, OfflineError> {
-    contents::owner(files, from)?;
+    if !has(files, from, NODE_ID)? {
+        contents::owner(files, from)?;
+    }
     if to.starts_with(from) {
         return Err(OfflineError::InsideSource(to.into()));
     }
@@ -70,7 +76,30 @@ pub fn backup(
     check_target()?;
     let _lock = contents::lock(files, to)?;
     check_target()?;
-    copy(files, from, to, check)
+    let what = match copy(files, from, to, check) {
+        Err(OfflineError::Damaged { what, .. }) => what,
+        Err(OfflineError::Open(error)) if is_damage_in(from, &error) => error.to_string(),
+        copied => return copied,
+    };
+    contents::mark_unrecovered(files, to)?;
+    damaged::copy(files, from, to)?;
+    sync_parent(files, to)?;
+    Err(OfflineError::DamagedCopy {
+        dir: to.into(),
+        what,
+    })
+}
+
+fn is_damage_in(dir: &Path, error: &OpenError) -> bool {
+    match error {
+        OpenError::Io { path, source } => path.starts_with(dir) && damaged::is_unreadable(source),
+        _ => matches!(error, OpenError::Damaged { .. } | OpenError::Vote { .. }),
+    }
+}
+
+fn sync_parent(files: &dyn Files, dir: &Path) -> Result<(), OfflineError> {
+    let parent = dir.parent().filter(|parent| *parent != Path::new(""));
+    parent.map_or(Ok(()), |parent| files.sync_dir(parent).map_err(at(parent)))
 }
 
 /// Returns whether the directory `dir` is empty or holds an incomplete copy.
@@ -107,9 +136,8 @@ pub(super) fn copy(
             verified => break verified?,
         }
     };
-    if let Some(parent) = to.parent().filter(|parent| *parent != Path::new("")) {
-        files.sync_dir(parent).map_err(at(parent))?;
-    }
+    damaged::set_backup_stamp(files, to, true)?;
+    sync_parent(files, to)?;
     identity::write(files, &to.join(NODE_ID), &owner)?;
     Ok(contents)
 }
@@ -127,7 +155,7 @@ impl Copier<'_> {
         self.files.create_dir_all(&log).map_err(at(&log))?;
         self.remove_segments_except(&[]).map_err(at(&log))?;
         // A segment is recorded only after its file exists, so the copy must include this one.
-        let recorded = VoteFile::open(self.files, &self.from.join(VOTE))?
+        let recorded = VoteFile::open_read_only(self.files, &self.from.join(VOTE))?
             .0
             .newest();
         let mut sealed = BTreeSet::new();
@@ -240,7 +268,7 @@ impl Copier<'_> {
 
     fn open_source(&self, name: &Path) -> Result<Option<Arc<dyn LogFile>>, OfflineError> {
         let path = self.from.join(name);
-        match self.files.open(&path, false) {
+        match self.files.open_read_only(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             opened => opened.map(Some).map_err(at(&path)),
         }
@@ -288,11 +316,11 @@ impl Copier<'_> {
         recorded: Option<Position>,
     ) -> Result<(), OfflineError> {
         // Read the vote after the segments, so that it is not older than any copied entry.
-        let (_, vote) = VoteFile::open(self.files, &self.from.join(VOTE))?;
+        let (_, vote) = VoteFile::open_read_only(self.files, &self.from.join(VOTE))?;
         let (files, purged) = (self.files, self.to.join(PURGED));
         let write = || -> io::Result<()> {
             let other = |error: OpenError| io::Error::other(error);
-            for name in snapshot::COPIES.into_iter().chain([PURGED]) {
+            for name in snapshot::COPIES.into_iter().chain([PURGED, DAMAGED]) {
                 if files.exists(&self.to.join(name))? {
                     files.remove(&self.to.join(name))?;
                 }

@@ -7,7 +7,7 @@ use super::error::{OfflineError, at};
 use crate::env::{DirLock, Files};
 use crate::log::Identity;
 use crate::log::format::codec::decode_members;
-use crate::log::format::names::{LOCK, NODE_ID, RESYNC_MARKER, UNRECOVERED};
+use crate::log::format::names::{DAMAGED, LOCK, NODE_ID, RESYNC_MARKER, UNRECOVERED};
 use crate::log::format::{identity, resync_marker, snapshot};
 use crate::log::inspect::{Inspected, inspect};
 use crate::types::{EntryId, Members};
@@ -83,7 +83,8 @@ pub(super) fn verify(
     let report = inspect(dir, files, &mut visit)?;
     let mut findings = report.findings.iter();
     let fatal = findings.find(|finding| finding.fatal && finding.path != dir.join(ignored));
-    if let Some(what) = fatal.map(ToString::to_string).or(invalid) {
+    let marked = has(files, dir, DAMAGED)?.then(|| "it is a copy of a damaged log".to_string());
+    if let Some(what) = fatal.map(ToString::to_string).or(invalid).or(marked) {
         let dir = dir.into();
         return Err(OfflineError::Damaged { dir, what });
     }

@@ -54,13 +54,35 @@ pub enum OfflineError {
     )]
     Outrun(PathBuf),
     /// The log failed verification.
-    #[error("the log of {dir} is damaged: {what}. Use another node or another backup")]
+    #[error(
+        "the log of {dir} is damaged: {what}. Use another node or another backup. If none is \
+         intact, run `quorumlog recover --accept-loss` (docs/runbooks.md#salvage-a-damaged-log)"
+    )]
     Damaged {
         /// The data directory or backup that was read.
         dir: PathBuf,
         /// Description of the first problem.
         what: String,
     },
+    /// The source of a backup is damaged, and was copied as it is.
+    #[error(
+        "the log is damaged: {what}. {dir} is a copy that includes the damage, and only `quorumlog \
+         recover --accept-loss` can use it. Keep your earlier backups, and back up another node"
+    )]
+    DamagedCopy {
+        /// The copy.
+        dir: PathBuf,
+        /// Description of the first problem.
+        what: String,
+    },
+    /// Two sources of a salvage are not replicas of one log.
+    #[error("{0} and {1} hold different histories, which cannot be combined. Omit one of them")]
+    TwoHistories(PathBuf, PathBuf),
+    /// An entry of this file was damaged between two reads.
+    #[error(
+        "{0} changed while it was read. Copy its directory to a working disk, and use the copy"
+    )]
+    Unstable(PathBuf),
     /// The log belongs to another group than the configured one.
     #[error(
         "{dir} belongs to the group {found}, but the configuration names the group {configured}. \

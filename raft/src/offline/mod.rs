@@ -1,4 +1,4 @@
-//! Operator procedures on a data directory: backup, recovery, and the creation of a log.
+//! Operator procedures on a data directory: backup, recovery, salvage, and the creation of a log.
 //!
 //! All mark their target with the file `unrecovered` before they change it. A node refuses to
 //! start while that file exists, and only a completed recovery or creation removes it. Neither a
@@ -6,9 +6,11 @@
 
 mod backup;
 mod contents;
+mod damaged;
 mod error;
 mod new_log;
 mod recovery;
+mod salvage;
 #[cfg(test)]
 mod tests;
 
@@ -17,3 +19,4 @@ pub use self::contents::{CheckPayload, Contents};
 pub use self::error::OfflineError;
 pub use self::new_log::NewLog;
 pub use self::recovery::Recovery;
+pub use self::salvage::{DamagedLog, IntactEntry};

@@ -1,4 +1,4 @@
-//! Offline creation of a log from the caller's payloads, for the import of another system's data.
+//! Offline creation of a log from the caller's payloads, for an import or a salvage.
 //!
 //! The log starts a new generation, as a recovered log does, so empty nodes resync from it and
 //! cannot elect each other. Until [`NewLog::finish`], the directory has the marker `unrecovered`
@@ -25,7 +25,7 @@ use crate::log::format::{identity, resync_marker};
 use crate::log::{FlushMode, Identity, Log, LogReader, NewEntry, Options, Vote};
 use crate::types::{AppliedMark, Committed, EntryId};
 
-const UNFINISHED_TEXT: &str = "This is an unfinished import. Repeat `quorumlog import`.\n";
+const UNFINISHED_TEXT: &str = "This is an unfinished import or salvage. Repeat that command.\n";
 /// The term of all payloads. The membership has term 0, as in a bootstrapped group.
 const TERM: u64 = 1;
 /// The most payload bytes that wait for the log writer.
@@ -111,6 +111,24 @@ impl NewLog {
     ///
     /// Fails if this entry or an earlier entry cannot be written.
     pub async fn append(&mut self, payload: Bytes) -> Result<Committed, OfflineError> {
+        self.append_kind(Kind::Normal, payload).await
+    }
+
+    /// Starts a segment by repeating the membership. Returns the entry without its payload.
+    ///
+    /// # Errors
+    ///
+    /// See [`NewLog::append`].
+    pub async fn begin_segment(&mut self) -> Result<Committed, OfflineError> {
+        let index = self.mark.id.index + 1;
+        self.mark.members_id = Some(EntryId { term: TERM, index });
+        let members = encode_members(&self.mark.members);
+        let mut entry = self.append_kind(Kind::Membership, members).await?;
+        entry.payload.clear();
+        Ok(entry)
+    }
+
+    async fn append_kind(&mut self, kind: Kind, payload: Bytes) -> Result<Committed, OfflineError> {
         let failed = at(&self.config.dir);
         while self.queued_bytes > QUEUED_BYTES_MAX
             && let Some((bytes, written)) = self.queued.pop_front()
@@ -122,7 +140,7 @@ impl NewLog {
         let (position, index) = (self.mark.end, self.mark.id.index + 1);
         let id = EntryId { term: TERM, index };
         let entry = NewEntry {
-            kind: Kind::Normal,
+            kind,
             id,
             payload: payload.clone().into(),
         };

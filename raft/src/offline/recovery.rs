@@ -14,6 +14,7 @@ use futures_util::future::join_all;
 
 use super::backup;
 use super::contents::{self, CheckPayload, Contents, has};
+use super::damaged;
 use super::error::{OfflineError, at};
 use crate::env::{DirLock, Env};
 use crate::group::RaftConfig;
@@ -76,60 +77,21 @@ impl Recovery {
         config.group.clone_from(&owner.group);
         // The new generation needs no vote of the old one.
         let contents = contents::verify(files, &dir, owner, VOTE, check)?;
-        let recovery = Recovery {
+        // Only the log names a master's slaves. A backup may be restored next to its running group.
+        let members = (config.peers.len() == 1 && !is_copy).then_some(&contents.members);
+        check_peers(&config, env, members, contents.last).await?;
+        Ok(Recovery {
             config,
             env: env.clone(),
             source: source.map(Path::to_path_buf),
             contents,
             lock,
-        };
-        recovery.check_peers(is_copy).await?;
-        Ok(recovery)
+        })
     }
 
     /// Returns a summary of the log that the recovered group will have.
     pub fn contents(&self) -> &Contents {
         &self.contents
-    }
-
-    /// Fails if another node is running with data. Its group may still work, or its log may be more
-    /// recent. The recovered node would stop it.
-    async fn check_peers(&self, is_copy: bool) -> Result<(), OfflineError> {
-        let RaftConfig {
-            group, node, peers, ..
-        } = &self.config;
-        let mut addresses = BTreeSet::from_iter(peers.values());
-        // Only the log names a master's slaves. A backup may be restored next to its running group.
-        if peers.len() == 1 && !is_copy {
-            addresses.extend(
-                self.contents
-                    .members
-                    .nodes
-                    .values()
-                    .map(|peer| &peer.address),
-            );
-        }
-        addresses.retain(|address| !address.is_empty() && **address != peers[node]);
-        // A roll call does not depend on the node id and the generation at an address.
-        let asked = addresses.into_iter().map(async |address| {
-            let answer = match roll_call(&*self.env.net, &peers[node], address, PROBE_TIMEOUT).await
-            {
-                Ok(answer) => answer,
-                Err(NoAnswer::Rejected) => return Some(OfflineError::Rejected(address.clone())),
-                Err(NoAnswer::Unreachable) => return None,
-            };
-            if supersedes(&answer.group, group) {
-                return Some(OfflineError::Superseded(answer.group));
-            }
-            let has_data = base_name(&answer.group) == base_name(group) && !answer.is_blank;
-            has_data.then(|| OfflineError::PeerHasData {
-                address: address.clone(),
-                theirs: answer.last,
-                ours: self.contents.last,
-            })
-        });
-        let running = join_all(asked).await.into_iter().flatten().next();
-        running.map_or(Ok(()), Err)
     }
 
     /// Executes the recovery, and returns the group name of the new generation. Blocks on disk I/O.
@@ -151,6 +113,7 @@ impl Recovery {
             Some(source) => drop(backup::copy(files, source, dir, &mut |_| Ok(()))?),
             None => contents::mark_unrecovered(files, dir)?,
         }
+        damaged::set_backup_stamp(files, dir, false)?;
         let identity = Identity {
             group: next_name(&config.group, self.env.clock.wall_ms()),
             node: config.node,
@@ -181,6 +144,46 @@ impl Recovery {
         resync_marker::remove(files, &dir.join(UNRECOVERED)).map_err(at(dir))?;
         Ok(identity.group)
     }
+}
+
+/// Fails if a configured peer or one of `members` is running with data. Its group may still work,
+/// or its log may be more recent than `ours`. The recovered node would stop it.
+pub(super) async fn check_peers(
+    config: &RaftConfig,
+    env: &Env,
+    members: Option<&Members>,
+    ours: EntryId,
+) -> Result<(), OfflineError> {
+    let RaftConfig {
+        group, node, peers, ..
+    } = config;
+    let members = members
+        .into_iter()
+        .flat_map(|members| members.nodes.values());
+    let mut addresses: BTreeSet<_> = members
+        .map(|peer| &peer.address)
+        .chain(peers.values())
+        .collect();
+    addresses.retain(|address| !address.is_empty() && **address != peers[node]);
+    // A roll call does not depend on the node id and the generation at an address.
+    let asked = addresses.into_iter().map(async |address| {
+        let answer = match roll_call(&*env.net, &peers[node], address, PROBE_TIMEOUT).await {
+            Ok(answer) => answer,
+            Err(NoAnswer::Rejected) => return Some(OfflineError::Rejected(address.clone())),
+            Err(NoAnswer::Unreachable) => return None,
+        };
+        if supersedes(&answer.group, group) {
+            return Some(OfflineError::Superseded(answer.group));
+        }
+        let has_data = base_name(&answer.group) == base_name(group) && !answer.is_blank;
+        has_data.then(|| OfflineError::PeerHasData {
+            address: address.clone(),
+            theirs: answer.last,
+            ours,
+        })
+    });
+    let running = join_all(asked).await.into_iter().flatten().next();
+    running.map_or(Ok(()), Err)
 }
 
 /// Returns the membership whose voters are the configured peers.

@@ -119,7 +119,7 @@ async fn a_copy_never_replaces_other_data() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_damaged_or_resyncing_node_yields_no_backup() {
+async fn a_damaged_or_resyncing_node_yields_no_restorable_backup() {
     let files = three_segments().await;
     assert!(matches!(back_up(&files), Err(OfflineError::Resyncing(_))));
     for is_missing in [false, true] {
@@ -130,8 +130,13 @@ async fn a_damaged_or_resyncing_node_yields_no_backup() {
         if is_missing {
             files.remove(&segment_path(0)).unwrap();
         }
-        assert!(matches!(back_up(&files), Err(OfflineError::Damaged { .. })));
-        assert!(!has(&files, COPY, "node.id"));
+        assert!(matches!(
+            back_up(&files),
+            Err(OfflineError::DamagedCopy { .. })
+        ));
+        assert!(has(&files, COPY, "damaged"));
+        let restored = recover(&files, RESTORED, Some(COPY)).await;
+        assert!(matches!(restored, Err(OfflineError::Damaged { .. })));
         let recovered = recover(&files, DIR, None).await;
         assert!(matches!(recovered, Err(OfflineError::Damaged { .. })));
     }
@@ -153,7 +158,7 @@ fn newest_segment(files: &FaultyFiles, dir: &str) -> std::path::PathBuf {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_source_that_has_lost_the_end_of_its_log_yields_no_backup() {
+async fn a_source_that_has_lost_the_end_of_its_log_yields_no_restorable_backup() {
     for is_missing in [false, true] {
         let files = intact_node().await;
         let path = newest_segment(&files, DIR);
@@ -165,7 +170,7 @@ async fn a_source_that_has_lost_the_end_of_its_log_yields_no_backup() {
         }
         let result = back_up(&files);
         assert!(
-            matches!(result, Err(OfflineError::Damaged { .. })),
+            matches!(result, Err(OfflineError::DamagedCopy { .. })),
             "{result:?}"
         );
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use chrono::{Local, TimeZone, Timelike};
-use quorumlog_raft::{Position, WriteKind};
+use quorumlog_raft::{Position, Refusal as LogRefusal, WriteKind};
 use tokio::time::sleep;
 
 use super::copy_forward::{self, Candidates, Planner};
@@ -19,6 +19,9 @@ use crate::broker::context::node::{Node, Proposing};
 use crate::cluster::endpoint::Prepared;
 use crate::config::RetentionConfig;
 use crate::store::{Command, Store, StoreError};
+
+const NO_SPACE: &str =
+    "the disk is too full to record a deletion (docs/runbooks.md#free-disk-space)";
 
 const HELD_BY_PENDING: &str = "pending messages fill more than half of the oldest segments, so copying them would free too little space. \
     Deletion resumes when they are delivered, or when more segments are due for deletion";
@@ -55,17 +58,21 @@ pub(crate) async fn run(node: Arc<Proposing>) {
     let (mut planner, mut last_error) = (Planner::default(), None);
     loop {
         sleep(node.config.retention.interval).await;
-        if node.cluster.accepts(WriteKind::Reclaim) {
-            let why = match round(&node, &mut planner).await {
+        let why = match node.cluster.group.gate(WriteKind::Reclaim) {
+            Err(LogRefusal::DiskFull { .. } | LogRefusal::ReplicasFull) => {
+                Some(NO_SPACE.to_string())
+            }
+            _ if !node.cluster.accepts(WriteKind::Reclaim) => None,
+            _ => match round(&node, &mut planner).await {
                 Ok(Progress::Complete | Progress::Partial) => None,
                 Ok(Progress::HeldBack(why)) => Some(why.to_string()),
                 Err(refusal) => Some(refusal.to_string()),
-            };
-            if let Some(why) = why.as_ref().filter(|_| why != last_error) {
-                tracing::warn!("retention cannot delete old messages: {why}");
-            }
-            last_error = why;
+            },
+        };
+        if let Some(why) = why.as_ref().filter(|_| why != last_error) {
+            tracing::warn!("retention cannot delete old messages: {why}");
         }
+        last_error = why;
         let limit = capacity::disk_limit(log_bytes(&node), node.cluster.group.disk_available());
         node.pending_disk_limit.store(limit, Ordering::Relaxed);
     }

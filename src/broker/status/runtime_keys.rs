@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use chrono::{Datelike, Local, TimeZone};
 use quorumlog_raft::Status;
+use quorumlog_raft::env::Space;
 use tokio::time::{sleep, timeout};
 
 use crate::broker::admin::rates::{own_rate, per_second};
@@ -206,12 +207,11 @@ fn quantile(counted: &[(u64, u32)], part: f64) -> u64 {
 }
 
 fn disk(node: &Node) -> Values {
-    let Ok(disk) = rustix::fs::statvfs(&node.config.dir) else {
+    let Ok(disk) = Space::of(&*node.cluster.group.env().files, &node.config.dir) else {
         return Values::new();
     };
-    let used = disk.f_blocks.saturating_sub(disk.f_bfree);
-    let ratio = format!("{:.4}", used as f64 / (used + disk.f_bavail).max(1) as f64);
-    let [total, free] = [disk.f_blocks, disk.f_bavail].map(|blocks| size(blocks * disk.f_frsize));
+    let ratio = format!("{:.4}", disk.used as f64 / disk.size().max(1) as f64);
+    let [total, free] = [disk.size(), disk.free].map(size);
     values(&[
         ("commitLogDiskRatio", &ratio),
         (

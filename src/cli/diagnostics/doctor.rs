@@ -270,8 +270,8 @@ fn disk(config: &Config) -> Vec<Finding> {
     const TMPFS: u32 = 0x0102_1994;
     const ELSEWHERE: &str = "Set storePathRootDir to another directory";
     // The data directory does not exist before the first start. Test its nearest existing parent.
-    let there = config
-        .dir
+    let log = config.dir.join("log");
+    let there = log
         .ancestors()
         .find(|dir| dir.exists())
         .unwrap_or(Path::new("."));

@@ -80,6 +80,7 @@ fn read(
     } else {
         match files.lock(&lock) {
             Ok(held) => Some(held),
+            Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem => None,
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
                 return Err(CliError::new(format!(
                     "{} is in use by a running node. Stop it first, or read anyway with --force \

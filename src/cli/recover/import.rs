@@ -1,21 +1,20 @@
 //! `quorumlog import`. [`quorumlog::import`] implements it.
 
-use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use indicatif::{HumanBytes, HumanDuration};
 use quorumlog_raft::env::Env;
 use serde_json::{Value, json};
 
+use super::progress::ProgressDisplay;
 use super::{check_user, load, other_nodes};
 use crate::cli::admin::output::{self, counted};
 use crate::cli::client::{call_first, concurrently};
 use crate::cli::error::{CliError, CliResult};
 use crate::cli::serve;
 use quorumlog::client::split_addresses;
-use quorumlog::import::{BrokerConf, Findings, Import, Progress, RecordCounts, Report};
+use quorumlog::import::{BrokerConf, Findings, Import, RecordCounts, Report};
 
 const NAME_SERVER_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -184,60 +183,4 @@ fn balance(report: &Report) -> String {
          {excluded} excluded + {lost} lost. {} earlier messages have expired.",
         report.expired
     )
-}
-
-/// Shows progress on standard error: in place on a terminal, and otherwise as occasional lines.
-struct ProgressDisplay {
-    is_terminal: bool,
-    is_verifying: bool,
-    /// The start of the current pass.
-    started: Instant,
-    shown: Instant,
-}
-
-impl ProgressDisplay {
-    fn new() -> ProgressDisplay {
-        ProgressDisplay {
-            is_terminal: std::io::stderr().is_terminal(),
-            is_verifying: false,
-            started: Instant::now(),
-            shown: Instant::now(),
-        }
-    }
-
-    fn show(
-        &mut self,
-        Progress {
-            is_verifying,
-            done,
-            total,
-        }: Progress,
-    ) {
-        if is_verifying != self.is_verifying || done == 0 {
-            self.is_verifying = is_verifying;
-            (self.started, self.shown) = (Instant::now(), Instant::now());
-        }
-        let interval = Duration::from_millis(if self.is_terminal { 200 } else { 5_000 });
-        if done == 0 || self.shown.elapsed() < interval {
-            return;
-        }
-        self.shown = Instant::now();
-        let seconds = self.started.elapsed().as_secs_f64();
-        let left = seconds * total.saturating_sub(done) as f64 / done as f64;
-        self.clear();
-        eprint!(
-            "{}: {} of {}, about {} left{}",
-            if is_verifying { "verifying" } else { "reading" },
-            HumanBytes(done),
-            HumanBytes(total),
-            HumanDuration(Duration::from_secs(left as u32 as u64)),
-            if self.is_terminal { "" } else { "\n" }
-        );
-    }
-
-    fn clear(&self) {
-        if self.is_terminal {
-            eprint!("\r\x1b[K");
-        }
-    }
 }

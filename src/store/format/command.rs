@@ -346,7 +346,7 @@ pub enum Command {
         by_super: bool,
     },
     /// Makes queues start at given offsets, as if retention had deleted all earlier messages. A
-    /// queue that has ever held a message is unchanged. Only an import writes this command.
+    /// queue that has ever held a message is unchanged. Only an import or a salvage writes it.
     BeginQueues {
         /// Topic name.
         topic: String,

@@ -12,7 +12,7 @@ pub(crate) const TEMPORARY_SUFFIX: &str = ".tmp";
 
 /// Reads a whole file into memory.
 pub(crate) fn read_file(files: &dyn Files, path: &Path) -> io::Result<BytesMut> {
-    let file = files.open(path, false)?;
+    let file = files.open_read_only(path)?;
     let length = file.len()? as usize;
     let mut bytes = BytesMut::with_capacity(length);
     while bytes.len() < length {

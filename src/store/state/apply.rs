@@ -56,15 +56,7 @@ impl State {
         context: &mut EntryContext<'_>,
     ) -> Result<Bytes, EntryOpError> {
         let units = EntryOps::new(payload)?;
-        self.metadata.clock.log_time_ms = if sabotage::on(Sabotage::ClockFollows) {
-            // Fault injection: lets log time go backward, which revives expired locks.
-            units.time_ms
-        } else {
-            let time_ms = units.time_ms.min(TIME_MAX_MS);
-            self.metadata.clock.log_time_ms.max(time_ms)
-        };
-        self.window.advance(self.metadata.clock.log_time_ms);
-        (self.metadata.sessions).expire_pops(self.metadata.clock.log_time_ms);
+        self.advance_clock(units.time_ms);
         let mut outcomes = OutcomeWriter::with_units(units.len());
         for unit in units {
             outcomes.push(&self.apply_once(unit?, context)?);
@@ -72,8 +64,21 @@ impl State {
         Ok(outcomes.finish())
     }
 
+    /// Advances log time to the timestamp of the next entry.
+    pub(crate) fn advance_clock(&mut self, time_ms: i64) {
+        self.metadata.clock.log_time_ms = if sabotage::on(Sabotage::ClockFollows) {
+            // Fault injection: lets log time go backward, which revives expired locks.
+            time_ms
+        } else {
+            let time_ms = time_ms.min(TIME_MAX_MS);
+            self.metadata.clock.log_time_ms.max(time_ms)
+        };
+        self.window.advance(self.metadata.clock.log_time_ms);
+        (self.metadata.sessions).expire_pops(self.metadata.clock.log_time_ms);
+    }
+
     /// Applies an operation, unless it is numbered and its session rejects it.
-    fn apply_once(
+    pub(crate) fn apply_once(
         &mut self,
         unit: Unit<'_>,
         context: &mut EntryContext<'_>,

@@ -11,7 +11,7 @@
 
 use super::State;
 use super::queue::Queue;
-use crate::store::format::command::CommandOutcome;
+use crate::store::format::command::{Command, CommandOutcome, TopicConfig};
 
 /// 2026-01-01T00:00:00Z in Unix milliseconds.
 const ORIGIN_MS: i64 = 1_767_225_600_000;
@@ -41,15 +41,49 @@ fn first_offset(known: i64, last_entry_ms: i64, wall_ms: i64) -> i64 {
     by_log.max(by_clock.min(BY_CLOCK_MAX))
 }
 
+/// Returns the commands that begin an epoch exactly at the offset `first`, which must be at least
+/// [`MARGIN`] above all offsets. They must be applied at `log_time_ms`, and step group wall time.
+///
+/// A deleted topic sets the highest known offset, and the step makes the age of the log zero.
+pub(crate) fn commands_for(
+    first: i64,
+    log_time_ms: i64,
+    now_ms: i64,
+    record: &str,
+) -> [Command; 5] {
+    let name = format!("%EPOCH%{first}");
+    let wall_ms = now_ms.min(ORIGIN_MS + first / OFFSETS_PER_MS);
+    [
+        Command::PutTopic(TopicConfig::plain(&name, 1, 0)),
+        Command::BeginQueues {
+            topic: name.clone(),
+            firsts: vec![(0, first - MARGIN)],
+        },
+        Command::DeleteTopic { name },
+        Command::StepClock {
+            wall_offset_ms: wall_ms - log_time_ms,
+        },
+        Command::BeginEpoch {
+            wall_ms,
+            record: record.to_string(),
+        },
+    ]
+}
+
 impl State {
-    /// Continues every queue, including those created later, at the first offset of a new epoch.
-    pub(super) fn begin_epoch(&mut self, wall_ms: i64) -> CommandOutcome {
+    /// Returns the first offset of an epoch that would begin at `wall_ms`.
+    pub(crate) fn next_epoch(&self, wall_ms: i64) -> i64 {
         let queues = self.topics.iter().flat_map(|topic| topic.queues.values());
         let deleted = self.metadata.tombstones.iter();
         let deleted = deleted.flat_map(|topic| &topic.ends).map(|(_, end)| *end);
         let ends = queues.map(Queue::next).chain(deleted);
         let known = ends.fold(self.metadata.first_offset, i64::max);
-        let first = first_offset(known, self.metadata.clock.wall_time_ms(), wall_ms);
+        first_offset(known, self.metadata.clock.wall_time_ms(), wall_ms)
+    }
+
+    /// Continues every queue, including those created later, at the first offset of a new epoch.
+    pub(super) fn begin_epoch(&mut self, wall_ms: i64) -> CommandOutcome {
+        let first = self.next_epoch(wall_ms);
         self.metadata.first_offset = first;
         for topic in self.topics.iter_mut() {
             let queues = topic.queues.values_mut();

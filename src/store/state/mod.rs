@@ -9,7 +9,7 @@ pub(crate) mod apply_pop;
 pub(super) mod changes;
 pub mod counts;
 pub(super) mod dedup;
-mod epoch;
+pub(super) mod epoch;
 pub(super) mod keys;
 pub(super) mod pending;
 pub mod popped;

@@ -20,7 +20,7 @@ const LAYERS: [(&[&str], &str); 3] = [
         &[],
         "protocol access api limits config tls client store cluster broker server import node cli",
     ),
-    (&["store"], "index format state persist read"),
+    (&["store"], "index format state persist read salvage"),
     (
         &["broker"],
         "context naming scheduled produce consume admin status",

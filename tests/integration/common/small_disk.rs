@@ -16,6 +16,13 @@ impl SmallDisk {
         SmallDisk(path)
     }
 
+    /// Changes mount options, such as `ro`.
+    pub fn remount(&self, options: &str) {
+        let mut mount = Command::new("mount");
+        mount.args(["-o", &format!("remount,{options}")]);
+        assert!(mount.arg(&self.0).status().unwrap().success());
+    }
+
     pub fn path(&self) -> &Path {
         &self.0
     }

@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-/// Copies the files of a directory that the offline reader looks at.
+/// Copies the files of a directory that the offline reader or a salvage looks at.
 pub fn copy(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to.join("log")).expect("a directory");
-    for place in ["", "log"] {
+    for place in ["", "log", "checkpoint"] {
+        std::fs::create_dir_all(to.join(place)).expect("a directory");
         for file in std::fs::read_dir(from.join(place)).expect("the node's files") {
             let path = file.expect("a file").path();
             if path.is_file() {

@@ -1,5 +1,5 @@
 //! Tests of the harness's offline reader on data directories that real nodes wrote.
 
-mod copies;
+pub mod copies;
 mod damage;
 mod group;

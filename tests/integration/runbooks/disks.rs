@@ -204,3 +204,23 @@ async fn replace_a_master_that_has_lost_its_newest_segment() {
     assert_eq!(site.in_sync().await, 1);
     site.finish().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore]
+async fn salvage_nodes_that_lack_different_segments() {
+    let runbook = Runbook::of("Salvage a damaged log");
+    let mut site = site_with_segments(Mode::DLedger).await;
+    std::fs::create_dir_all(site.scratch()).expect("a directory");
+    for at in 0..3 {
+        done(site.stop(at).await);
+        std::fs::remove_file(&segments(&site[at].store)[at]).expect("a segment");
+        std::fs::rename(&site[at].store, site.scratch().join(format!("n{at}"))).expect("a move");
+    }
+    site.run(
+        0,
+        &format!("{} --yes", runbook.code("quorumlog recover -c")),
+    )
+    .await;
+    (0..3).for_each(|at| done(site.start(at)));
+    site.finish().await;
+}

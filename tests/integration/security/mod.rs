@@ -1,7 +1,7 @@
 //! Access control, TLS, the cluster secret, and hostile clients.
 
 mod cluster_secret;
-mod fixture;
+pub mod fixture;
 mod limits;
 mod revocation;
 mod secrets;

@@ -5,9 +5,12 @@ use std::time::Duration;
 use quorumlog_chaos::wire::{Connection, Frame, Message, Pull, SendOptions, Topic, code};
 
 use super::lost_files::send_large;
+use super::recovery::{file, quorumlog, restore};
+use super::salvage::{put, salvage, set_aside, small_segments};
 use crate::common::pair::{Pair, example_file, send, until, until_stored};
 use crate::common::small_disk::SmallDisk;
 use crate::common::{Cluster, Setup, read_at_least};
+use crate::offline::copies;
 
 const TOPIC: &str = "full";
 const KEYS: &str = "mappedFileSizeCommitLog=1048576\ndiskReserveBytes=8388608\n";
@@ -44,6 +47,10 @@ async fn a_full_slave_is_out_of_sync_and_recovers_when_the_master_has_deleted_en
     // The slave has kept the newest messages that it had confirmed.
     let pull = Pull::new("readers", TOPIC, 0, MESSAGES as i64 - 4);
     read_at_least(&pair.connect(1).await, pull, 10, Duration::from_secs(60)).await;
+}
+
+fn probe() -> Message {
+    Message::new(TOPIC, 0, "probe", "body")
 }
 
 /// Starts a broker on a small disk. Its messages expire at once, but are deleted only on request, or
@@ -142,4 +149,85 @@ async fn timers_that_hold_back_forced_deletion_do_not_block_other_pending_messag
         tokio::time::sleep(Duration::from_millis(100)).await;
         pending(bytes, "DELAY", "18").await.unwrap();
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore]
+async fn retention_frees_a_full_disk_after_a_restart() {
+    let (mut cluster, disk, to) = start_on_small_disk(false).await;
+    send_large(&to, TOPIC, MESSAGES).await;
+    cluster.kill(&[0]);
+    disk.fill_except(11 << 20);
+    cluster.configure(0, "diskMaxUsedSpaceRatio=50");
+    cluster.restart_dead().await;
+    put(&cluster.connect(0).await, probe()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore]
+async fn a_backup_does_not_fill_the_disk_of_its_node() {
+    let mut cluster = Cluster::start_with(small_segments(1)).await;
+    cluster.create_topic(TOPIC, 1).await;
+    send_large(&cluster.connect(0).await, TOPIC, 200).await;
+    cluster.kill(&[0]);
+    let disk = SmallDisk::mount(cluster.dir().join("disk"));
+    let [store, backup] = ["store", "backup"].map(|name| disk.path().join(name));
+    copies::copy(&cluster.store(0), &store);
+    let keys = cluster.dir().join("limits.conf");
+    std::fs::write(&keys, "diskReserveBytes=0").unwrap();
+    let refusal = quorumlog(&[&"backup", &"-c", &keys, &store, &backup]).unwrap_err();
+    assert!(refusal.contains("delete unexpired messages"), "{refusal}");
+    assert!(quorumlog(&[&"backup", &store, &backup]).is_err() && !backup.exists());
+    // The limits do not apply to a node on another disk.
+    quorumlog(&[&"backup", &cluster.store(0), &backup]).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore]
+async fn the_bytes_and_inodes_of_a_linked_log_are_measured() {
+    let mut cluster =
+        Cluster::prepare(small_segments(1).with("diskReserveBytes", "33554432")).await;
+    let disk = SmallDisk::mount(cluster.dir().join("disk"));
+    std::fs::create_dir_all(cluster.store(0)).unwrap();
+    std::os::unix::fs::symlink(disk.path(), cluster.store(0).join("log")).unwrap();
+    cluster.restart_dead().await;
+    cluster.create_topic(TOPIC, 1).await;
+    let to = cluster.connect(0).await;
+    let is_refused = async || {
+        to.call(SendOptions::default().request(&probe()))
+            .await
+            .is_err()
+    };
+    disk.fill_except(28 << 20);
+    until("bytes are short", is_refused).await;
+    std::fs::remove_file(disk.path().join("ballast")).unwrap();
+    put(&to, probe()).await;
+    disk.remount("nr_inodes=20");
+    until("inodes are short", is_refused).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore]
+async fn a_read_only_backup_is_verified_restored_and_salvaged() {
+    let mut cluster = Cluster::start_with(small_segments(1)).await;
+    cluster.create_topic(TOPIC, 1).await;
+    send_large(&cluster.connect(0).await, TOPIC, 10).await;
+    cluster.kill(&[0]);
+    let disk = SmallDisk::mount(cluster.dir().join("disk"));
+    quorumlog(&[&"backup", &set_aside(&cluster.store(0)), &disk.path()]).unwrap();
+    disk.remount("ro");
+    quorumlog(&[&"log", &"verify", &disk.path()]).unwrap();
+    let report = salvage(&file(&cluster, 0), &[disk.path().into()]).unwrap();
+    assert!(report.contains("Intact messages: 10."), "{report}");
+    set_aside(&cluster.store(0));
+    restore(&file(&cluster, 0), disk.path());
+    cluster.restart_dead().await;
+    assert!(
+        put(
+            &cluster.connect(0).await,
+            Message::new(TOPIC, 0, "new", "new")
+        )
+        .await
+            > 10
+    );
 }

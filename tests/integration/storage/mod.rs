@@ -5,3 +5,5 @@ mod histories;
 pub mod import;
 mod lost_files;
 pub mod recovery;
+mod remedies;
+mod salvage;

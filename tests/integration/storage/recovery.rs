@@ -42,7 +42,7 @@ fn assert_refused(result: Result<String, String>, reason: &str) {
     assert!(text.contains(reason), "{text}");
 }
 
-fn file(cluster: &Cluster, at: usize) -> PathBuf {
+pub fn file(cluster: &Cluster, at: usize) -> PathBuf {
     cluster.dir().join(format!("n{at}.conf"))
 }
 

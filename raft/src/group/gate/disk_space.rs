@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft::entry::EntryPayload;
@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::admission::SpaceLevel;
-use crate::env::{Env, WriterMode};
+use crate::env::{Env, Space, WriterMode};
 use crate::group::config::RaftConfig;
 use crate::group::status;
 use crate::log::Log;
@@ -48,6 +48,8 @@ pub(crate) struct DiskSpace {
     others: Mutex<BTreeMap<NodeId, (Instant, PeerStatus)>>,
     /// Size of this node's disk in bytes: used plus free space.
     size: AtomicU64,
+    /// Usage of the disk that holds the log, in percent.
+    percent: AtomicU8,
     /// The latest term in which this node may have started a leadership transfer.
     transfer_term: AtomicU64,
 }
@@ -91,6 +93,7 @@ impl DiskSpace {
             disk: watch::Sender::new(SpaceLevel::default()),
             others: Mutex::default(),
             size: AtomicU64::new(0),
+            percent: AtomicU8::new(0),
             transfer_term: AtomicU64::new(0),
         }
     }
@@ -218,9 +221,7 @@ impl DiskSpace {
 
     /// Returns the usage of this node's disk in percent, as `df` computes it.
     pub fn percent(&self) -> u8 {
-        let size = self.size.load(Ordering::Relaxed);
-        let used = size.saturating_sub(self.disk.borrow().free);
-        used.saturating_mul(100).div_ceil(size.max(1)) as u8
+        self.percent.load(Ordering::Relaxed)
     }
 
     /// Returns the highest disk usage, in percent, that a majority of `voters` reaches. A voter
@@ -239,20 +240,29 @@ impl DiskSpace {
     pub fn update(&self, env: &Env) {
         // If free space is unknown, assume that there is enough. A failed write stops the node
         // anyway.
-        let free = env.files.free_bytes(&self.config.dir).unwrap_or(u64::MAX);
-        let reserve = self.config.disk_reserve;
-        let last = *self.disk.borrow();
-        let used = env.files.used_bytes(&self.config.dir).unwrap_or(0);
-        self.size
-            .store(used.saturating_add(free), Ordering::Relaxed);
-        let mut now = last.update(free, reserve);
-        let reserve = reserve.max(self.kept_free());
-        now.refuse_messages = last.update(free, reserve).refuse_messages;
+        let space = Space::of(&*env.files, &self.config.dir).unwrap_or(Space {
+            used: 0,
+            free: u64::MAX,
+            free_for_metadata: u64::MAX,
+            inodes: u64::MAX,
+        });
+        let (last, free) = (*self.disk.borrow(), space.free.min(space.free_for_metadata));
+        self.size.store(space.size(), Ordering::Relaxed);
+        self.percent
+            .store(space.percent_after(0), Ordering::Relaxed);
+        let mut now = last.update(free, self.config.disk_reserve);
+        let reserve = self.config.disk_reserve.max(self.kept_free());
+        now.refuse_messages |= last.update(space.free, reserve).refuse_messages;
+        // A lack of inodes stops messages, but neither stops retention nor forces a deletion.
+        if space.inodes < Space::INODE_RESERVE {
+            (now.refuse_messages, now.free) = (true, 0);
+        }
         if now.refuse_messages != last.refuse_messages {
             if now.refuse_messages {
                 tracing::warn!(
                     free,
                     reserve,
+                    free_inodes = space.inodes,
                     "writes refused: the disk is nearly full. Free disk space, or lower fileReservedTime"
                 )
             } else {

@@ -31,7 +31,7 @@ use super::install::SNAPSHOT_BYTES_MAX;
 use crate::env::WriterMode;
 use crate::group::config::RaftConfig;
 use crate::log::format::snapshot;
-use crate::log::{Directory, Gap, Loss, Replacement, Survey, Wanted};
+use crate::log::{Directory, Gap, Log, Loss, Replacement, Survey, Wanted};
 use crate::peer::{Link, Links};
 use crate::storage::entry::entry_id;
 use crate::types::{Checkpoint, NodeId};
@@ -177,6 +177,30 @@ impl Sources {
             }
         }
         None
+    }
+
+    /// Replaces the lost snapshot of an open log with a peer's snapshot, and returns whether it did.
+    /// The snapshot must cover the purged entries, and must not end inside a segment.
+    pub async fn restore_snapshot(&self, config: &RaftConfig, log: &Log) -> io::Result<bool> {
+        let voted = log.vote().map_or(0, |vote| vote.term);
+        for link in self.links.all().values() {
+            let Some(found) = snapshot_of(link).await else {
+                continue;
+            };
+            let (id, end) = (found.mark.id, found.mark.end);
+            let is_reached = log.reaches(id).await?;
+            let is_aligned = end >= log.end_position() || log.segment_of(end) == Some(end);
+            if Some(id) >= log.purged()
+                && (is_aligned || !is_reached)
+                && (id.term <= voted || config.tolerates_lost_vote())
+                // Without elections, the peer's log may be a branch that a promotion has replaced.
+                && (is_reached || config.campaigns())
+            {
+                log.save_snapshot(found).await?;
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns the peer that leads in the highest term, with that term.

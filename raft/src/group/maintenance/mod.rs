@@ -5,6 +5,7 @@ pub(crate) mod install;
 mod lost_segments;
 pub(crate) mod purge;
 pub(crate) mod reachability;
+pub(crate) mod remedy;
 pub(crate) mod repair;
 pub(crate) mod scrub;
 pub(crate) mod watchdog;

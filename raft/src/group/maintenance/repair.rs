@@ -39,12 +39,14 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::lost_segments::{COPIES_TIMEOUT, Reasons, Sources};
+use super::remedy::{Cause, remedy};
 use crate::env::{Env, WriterMode};
 use crate::group::before_start::{BeforeStart, RESPONSE_TIMEOUT};
 use crate::group::config::{RaftConfig, RosterSource};
 use crate::log::format::codec::Expected;
 use crate::log::{
-    Checked, Directory, Extent, Held, Locked, Log, Loss, Patch, Proven, Survey, Wanted, is_lost,
+    Checked, Directory, Extent, Held, Locked, Log, Loss, OpenError, Patch, Proven, Survey, Wanted,
+    is_lost,
 };
 use crate::peer::{self, Identity, Link, Links};
 use crate::types::{NodeId, NodeName, Position};
@@ -73,6 +75,7 @@ struct Fetcher {
     sources: Sources,
     /// The last repair failure logged for each segment, to avoid repeating it.
     logged: BTreeMap<Position, String>,
+    remedy: String,
 }
 
 impl Fetcher {
@@ -86,7 +89,11 @@ impl Fetcher {
             reserve: config.disk_reserve / 4,
         };
         let logged = BTreeMap::new();
-        Fetcher { sources, logged }
+        Fetcher {
+            sources,
+            logged,
+            remedy: remedy(config, Cause::Log),
+        }
     }
 
     /// Repairs each damaged range of a segment. Returns false if no peer supplied a usable copy,
@@ -111,7 +118,7 @@ impl Fetcher {
                 if !target.has_changed() {
                     let text = no_copy(&text, &reasons);
                     if let Target::Open(log, _) = target {
-                        log.damaged_segments().explain(first.position, text.clone());
+                        self.explain(log, first.position, &text);
                     }
                     self.log_failure(first.position, &text);
                 }
@@ -170,11 +177,17 @@ impl Fetcher {
         Ok(None)
     }
 
+    /// Publishes a failed repair and its remedy for the status report.
+    fn explain(&self, log: &Log, segment: Position, failure: &str) {
+        let text = format!("{failure}. {}", self.remedy);
+        log.damaged_segments().explain(segment, text);
+    }
+
     fn log_failure(&mut self, segment: Position, failure: &str) {
         let text = format!(
             "{failure}. The damaged entries are not served, and the log was not truncated; this \
-             node keeps retrying. If the group works without this node, you can also stop this \
-             node and wipe its data directory, so that it resyncs"
+             node keeps retrying. {}",
+            self.remedy
         );
         if self.logged.insert(segment, text.clone()).as_ref() != Some(&text) {
             tracing::error!("{text}");
@@ -231,7 +244,7 @@ impl Fetcher {
             Err(_) if log.segment_of(first) != Some(first) => {}
             Err(failure) => {
                 self.log_failure(first, &failure);
-                log.damaged_segments().explain(first, failure);
+                self.explain(log, first, &failure);
                 return false;
             }
         }
@@ -260,10 +273,7 @@ impl Fetcher {
 fn no_copy(damage: &str, reasons: &Reasons) -> String {
     let reason = |(node, why): (&NodeId, _)| format!("; {}: {why}", NodeName(*node));
     let reasons: String = reasons.iter().map(reason).collect();
-    format!(
-        "{damage}, and no other node can supply a copy{reasons}. Start the nodes that are down, or \
-         restore this file"
-    )
+    format!("{damage}, and no other node can supply a copy{reasons}. Start any node that is down")
 }
 
 /// Returns the delay before the next attempt. It grows with the attempt's duration, because each
@@ -299,6 +309,7 @@ pub(crate) async fn while_running(config: RaftConfig, log: Log, links: Links, en
 }
 
 /// Repair during startup, when the node has no links and no peer listener yet.
+#[derive(Clone)]
 pub(crate) struct Starting {
     config: RaftConfig,
     us: Identity,
@@ -352,8 +363,7 @@ impl Starting {
                     }
                     (false, Loss::Gap(_)) => no_copy(&survey.text, &reasons),
                     (false, Loss::Tail(_)) => format!(
-                        "{}, and no other node is the leader. Start the nodes that are down, or \
-                         restore this file. If this broker is the master, promote a slave",
+                        "{}, and no other node is the leader. Start any node that is down",
                         survey.text
                     ),
                 };
@@ -363,6 +373,31 @@ impl Starting {
             Ok(true)
         })
         .await
+    }
+
+    /// Starts the log at its snapshot. If both copies are lost, waits indefinitely for the snapshot
+    /// of a peer, or fails if the node has no peers.
+    pub async fn begin_at_snapshot(&self, log: &Log) -> Result<(), OpenError> {
+        let io = |source| OpenError::io(&self.config.dir, source);
+        let lost = match log.begin_at_snapshot().await.map_err(io::Error::downcast) {
+            Err(Ok(lost @ OpenError::SnapshotLost(_))) if self.config.repairs => lost,
+            begun => return begun.map_err(|error| error.unwrap_or_else(io)),
+        };
+        let Some(links) = self.links().await else {
+            return Err(lost);
+        };
+        let mut fetcher = Fetcher::new(&self.config, links.clone(), &self.env);
+        let restore = async {
+            sleep(TRY_AGAIN).await;
+            while !fetcher.sources.restore_snapshot(&self.config, log).await? {
+                fetcher.log_failure(0, &no_copy(&lost.to_string(), &Reasons::new()));
+                sleep(RESPONSE_TIMEOUT).await;
+                self.add_listed(&links).await;
+            }
+            tracing::warn!("{lost}: repaired with another node's snapshot");
+            log.begin_at_snapshot().await
+        };
+        self.serving_copies(&links, restore).await.map_err(io)
     }
 
     async fn survey(&self, path: &Path) -> io::Result<Option<Survey>> {
@@ -413,6 +448,7 @@ impl Starting {
                 .is_ok()
             {
                 let Some(links) = self.links().await else {
+                    tracing::error!("the log is damaged. {}", remedy(&self.config, Cause::Log));
                     log.damaged_segments().set_max_wait(Duration::ZERO);
                     return std::future::pending().await;
                 };

@@ -20,6 +20,9 @@ const MARK_MAGIC: u32 = 0x514c_4d31;
 /// own block, so a bad block or a torn write damages only one of them.
 const HEADER_OFFSETS: [u64; 2] = [0, 3 * BLOCK];
 const MARK_OFFSETS: [u64; 2] = [BLOCK, 2 * BLOCK];
+/// Marks the last segment of a backup, whose original may have received more entries.
+const BACKUP_STAMP: [u8; 8] = *b"QLBACKUP";
+const BACKUP_STAMP_OFFSET: u64 = 2048;
 
 /// The immutable header of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -159,6 +162,18 @@ pub(crate) fn read_mark(block: &[u8]) -> Option<(u64, Mark)> {
         }),
     };
     Some((sequence, mark))
+}
+
+/// Returns whether the header blocks are those of the last segment of a backup.
+pub(crate) fn has_backup_stamp(block: &[u8]) -> bool {
+    from(block, BACKUP_STAMP_OFFSET).starts_with(&BACKUP_STAMP)
+}
+
+/// Durably sets or clears the backup stamp.
+pub(crate) fn write_backup_stamp(file: &dyn LogFile, is_set: bool) -> io::Result<()> {
+    let stamp = if is_set { BACKUP_STAMP } else { [0; 8] };
+    file.write_all_at(&[&stamp], BACKUP_STAMP_OFFSET)?;
+    file.sync_data()
 }
 
 /// Reads the four header blocks of a segment file.

@@ -68,7 +68,7 @@ pub(crate) fn read(files: &dyn Files, path: &Path) -> Result<Option<Identity>, O
 
 fn read_bytes(files: &dyn Files, path: &Path) -> std::io::Result<BytesMut> {
     let mut bytes = BytesMut::new();
-    let file = files.open(path, false)?;
+    let file = files.open_read_only(path)?;
     file.read_at(&mut bytes, BLOCK as usize + FIXED + MAX_NAME, 0)?;
     Ok(bytes)
 }

@@ -1,5 +1,6 @@
 //! Names of the files in the data directory.
 
+pub(crate) const DAMAGED: &str = "damaged";
 pub(crate) const FOUNDER: &str = "founder";
 pub(crate) const LOCK: &str = "LOCK";
 pub(crate) const LOG: &str = "log";

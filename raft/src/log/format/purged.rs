@@ -2,10 +2,11 @@
 //! the log.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use super::codec::u64_at;
 use super::slots::SlotFile;
-use crate::env::Files;
+use crate::env::{Files, LogFile};
 use crate::log::error::OpenError;
 use crate::types::{EntryId, Position};
 
@@ -27,11 +28,30 @@ impl PurgedFile {
     /// Opens the `purged` file if it exists, and returns the stored watermark up to which the log
     /// was purged.
     pub fn open(files: &dyn Files, path: &Path) -> Result<(PurgedFile, Option<Purged>), OpenError> {
+        PurgedFile::load(files, path, || files.open(path, false))
+    }
+
+    /// Like [`PurgedFile::open`], but needs no write permission. The result cannot be saved.
+    pub fn open_read_only(
+        files: &dyn Files,
+        path: &Path,
+    ) -> Result<(PurgedFile, Option<Purged>), OpenError> {
+        PurgedFile::load(files, path, || files.open_read_only(path))
+    }
+
+    fn load(
+        files: &dyn Files,
+        path: &Path,
+        open: impl FnOnce() -> std::io::Result<Arc<dyn LogFile>>,
+    ) -> Result<(PurgedFile, Option<Purged>), OpenError> {
         let io = |source| OpenError::io(path, source);
         if !files.exists(path).map_err(io)? {
             return Ok((PurgedFile(None), None));
         }
-        match SlotFile::open(files, path, MAGIC).map_err(io)? {
+        match open()
+            .and_then(|file| SlotFile::open(file, MAGIC))
+            .map_err(io)?
+        {
             Some((slots, content)) => Ok((PurgedFile(Some(slots)), decode(&content))),
             None => Err(OpenError::Damaged {
                 path: path.to_path_buf(),

@@ -108,11 +108,9 @@ impl SlotFile {
 
     /// Opens the file and reads the current record. Returns `Ok(None)` if both slots are damaged.
     pub fn open(
-        files: &dyn Files,
-        path: &Path,
+        file: Arc<dyn LogFile>,
         magic: u32,
     ) -> io::Result<Option<(SlotFile, [u8; CONTENT])>> {
-        let file = files.open(path, false)?;
         // Read from the disk, not from pages that a failed fsync left in the cache.
         file.forget_cached()?;
         let Some((sequence, content)) = read(file.as_ref(), magic)? else {

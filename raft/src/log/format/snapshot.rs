@@ -39,7 +39,7 @@ pub(crate) fn read(files: &dyn Files, path: &Path) -> io::Result<Option<Checkpoi
     if !files.exists(path)? {
         return Ok(None);
     }
-    let (file, mut bytes) = (files.open(path, false)?, BytesMut::new());
+    let (file, mut bytes) = (files.open_read_only(path)?, BytesMut::new());
     file.read_at(&mut bytes, file.len()? as usize, 0)?;
     Ok(decode(&bytes.freeze()))
 }

@@ -189,7 +189,7 @@ impl Table {
         if !files.exists(path)? {
             return Ok(None);
         }
-        let file = files.open(path, false)?;
+        let file = files.open_read_only(path)?;
         let len = usize::try_from(file.len()?).unwrap_or(usize::MAX);
         // A valid table is smaller than its segment: it needs at most 20 bytes per entry.
         if len as u64 > FIXED as u64 + header.capacity {

@@ -5,10 +5,11 @@
 //! appends.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use super::codec::u64_at;
 use super::slots::SlotFile;
-use crate::env::{Env, Files};
+use crate::env::{Env, Files, LogFile};
 use crate::log::error::OpenError;
 use crate::sabotage::{self, Sabotage};
 use crate::types::{NodeId, Position};
@@ -56,6 +57,22 @@ impl VoteFile {
     /// Opens the vote file and returns the stored vote, which is `None` if the node has never
     /// voted.
     pub fn open(files: &dyn Files, path: &Path) -> Result<(VoteFile, Option<Vote>), OpenError> {
+        VoteFile::load(files, path, || files.open(path, false))
+    }
+
+    /// Like [`VoteFile::open`], but needs no write permission. The result cannot be saved.
+    pub fn open_read_only(
+        files: &dyn Files,
+        path: &Path,
+    ) -> Result<(VoteFile, Option<Vote>), OpenError> {
+        VoteFile::load(files, path, || files.open_read_only(path))
+    }
+
+    fn load(
+        files: &dyn Files,
+        path: &Path,
+        open: impl FnOnce() -> std::io::Result<Arc<dyn LogFile>>,
+    ) -> Result<(VoteFile, Option<Vote>), OpenError> {
         let lost = |what: &str| OpenError::Vote {
             path: path.to_path_buf(),
             what: what.to_string(),
@@ -65,7 +82,8 @@ impl VoteFile {
             Ok(false) => return Err(lost("the vote file is missing")),
             Err(source) => return Err(OpenError::io(path, source)),
         }
-        let opened = SlotFile::open(files, path, MAGIC)
+        let opened = open()
+            .and_then(|file| SlotFile::open(file, MAGIC))
             .map_err(|source| OpenError::io(path, source))?
             .ok_or_else(|| lost("both slots of the vote file are damaged"))?;
         let (slots, content) = opened;

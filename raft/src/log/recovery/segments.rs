@@ -91,6 +91,9 @@ pub(crate) fn find(
             Some(before) => check_neighbours(before, len, &header)?,
             None => check_beginning(&path, &header, purged)?,
         }
+        if is_last && header::has_backup_stamp(&block) {
+            return Err(OpenError::FromBackup(path));
+        }
         if is_last {
             // If both durable marks are damaged, the durable position is unknown and nothing may be
             // truncated.

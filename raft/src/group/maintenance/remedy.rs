@@ -1,0 +1,53 @@
+//! Advice for operators on damage that a node cannot repair.
+//!
+//! A node cannot know whether the whole log of another replica is intact. The advice therefore
+//! lists the remedies by rising loss, each with its condition. No remedy deletes or replaces a file.
+
+use crate::group::config::{RaftConfig, StartError, StartRole};
+use crate::log::OpenError;
+
+/// The kind of data that a node has lost.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Cause {
+    /// Entries, the snapshot, or another file without which the log cannot be verified.
+    Log,
+    /// Only the vote.
+    Vote,
+}
+
+const RESYNC: &str = "If another node is the leader or master, and `quorumlog status` shows all \
+    other nodes in sync and without damage, stop this node, move its data directory to a safe \
+    place, and start it with an empty one (docs/runbooks.md#replace-a-disk)";
+const PROMOTE: &str = "If the slaves are intact, promote a slave (docs/runbooks.md#on-a-master)";
+const RECOVER: &str = "If no replica is intact, run `quorumlog recover` on this node \
+    (docs/runbooks.md#recover-from-the-last-surviving-node)";
+const SALVAGE: &str = "If no replica is intact, keep all files and run `quorumlog recover \
+    --accept-loss` (docs/runbooks.md#salvage-a-damaged-log)";
+
+/// Returns the remedies for the node `config`, as sentences without the final period.
+pub(crate) fn remedy(config: &RaftConfig, cause: Cause) -> String {
+    let last_resort = match cause {
+        Cause::Log => SALVAGE,
+        Cause::Vote => RECOVER,
+    };
+    match config.role {
+        StartRole::Master(_) => format!("{PROMOTE}. {last_resort}"),
+        _ if config.is_sole_voter() => last_resort.to_string(),
+        _ => format!("{RESYNC}. {last_resort}"),
+    }
+}
+
+/// Adds the remedy to an error that reports damage. Returns any other error unchanged.
+pub(crate) fn with_remedy(config: &RaftConfig, error: StartError) -> StartError {
+    let cause = match &error {
+        StartError::Log(OpenError::Vote { .. }) => Cause::Vote,
+        StartError::Log(
+            OpenError::Damaged { .. }
+            | OpenError::Missing { .. }
+            | OpenError::FromBackup(_)
+            | OpenError::SnapshotLost(_),
+        ) => Cause::Log,
+        _ => return error,
+    };
+    StartError::State(format!("{error}. {}", remedy(config, cause)))
+}
