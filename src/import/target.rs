@@ -70,12 +70,13 @@ pub(crate) struct Target {
 
 impl Target {
     pub fn create(config: &Config, env: &Env) -> Result<Target, ImportError> {
-        Target::create_in(&new_group(config, env), config, env)
+        Target::create_in(&new_group(config, env), None, config, env)
     }
 
-    /// Starts the log of a new generation of `group`.
+    /// Starts the log of a new generation of `group`, which `replaces` the log with that id.
     pub fn create_in(
         group: &MembershipConfig,
+        replaces: Option<quorumlog_raft::Stamp>,
         config: &Config,
         env: &Env,
     ) -> Result<Target, ImportError> {
@@ -85,7 +86,7 @@ impl Target {
             segment_bytes: config.segment_bytes,
             ..RaftConfig::voter(&group.name, group.node, &group.peers, "", &config.dir)
         };
-        let log = runtime.block_on(NewLog::create(raft, env))?;
+        let log = runtime.block_on(NewLog::create(raft, replaces, env))?;
         let options = StoreOptions {
             dir: config.dir.clone(),
             env: env.clone(),

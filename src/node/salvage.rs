@@ -19,6 +19,7 @@ use crate::store::space::{BYTES_PER_MESSAGE, Demand};
 /// A salvage that has been checked but not executed. It holds the locks of its sources.
 pub struct Salvage {
     plan: Plan,
+    log_id: Option<quorumlog_raft::Stamp>,
     config: Config,
     env: Env,
 }
@@ -53,11 +54,13 @@ impl Salvage {
         }
         log.check_replaceable(&raft_config(&config)).await?;
         check_unregistered(&config, env).await?;
+        let log_id = log.id();
         let plan = Plan::new(log, env, &mut reading(progress))?;
         let bytes = plan.report().bytes + plan.report().messages * BYTES_PER_MESSAGE;
         Demand::of_log(&config, bytes).check(&*env.files, &config.dir, Some(&config))?;
         Ok(Salvage {
             plan,
+            log_id,
             config,
             env: env.clone(),
         })
@@ -91,7 +94,8 @@ impl Salvage {
              may be lost: {reason}",
             report.last.unwrap_or_default()
         );
-        let mut target = Target::create_in(&config.group, config, &self.env).map_err(unwritten)?;
+        let mut target =
+            Target::create_in(&config.group, self.log_id, config, &self.env).map_err(unwritten)?;
         self.plan
             .write(&record, &mut reading(progress), &mut |step| {
                 let written = match step {

@@ -71,7 +71,7 @@ async fn run(
     generation::load(&mut config, &*env.files)?;
     let us = identity(&config);
     let history = us.history.clone();
-    history.update(|own| *own = forks::saved_summary(&*env.files, &config.dir));
+    history.update(|own| *own = crate::history::file::read(&*env.files, &config.dir));
     let starting = Starting::new(&config, &us, &env);
     let log = open_repaired(&config, &env, &starting).await?;
     let mut repairing = JoinSet::new();

@@ -28,6 +28,7 @@
 //! - A branch of which its node knows no entry to be committed looks like the tail of a deposed
 //!   leader, and is truncated.
 
+pub(crate) mod file;
 mod summary;
 mod tracker;
 

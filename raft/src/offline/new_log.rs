@@ -23,7 +23,7 @@ use crate::log::format::generation::next_name;
 use crate::log::format::names::{FOUNDER, LOCK, NODE_ID, UNRECOVERED};
 use crate::log::format::{identity, resync_marker};
 use crate::log::{FlushMode, Identity, Log, LogReader, NewEntry, Options, Vote};
-use crate::types::{AppliedMark, Committed, EntryId};
+use crate::types::{AppliedMark, Committed, EntryId, Stamp, Terms};
 
 const UNFINISHED_TEXT: &str = "This is an unfinished import or salvage. Repeat that command.\n";
 /// The term of all payloads. The membership has term 0, as in a bootstrapped group.
@@ -61,12 +61,17 @@ impl NewLog {
     }
 
     /// Starts a log whose voters are the peers of `config`. An unfinished log in the data directory
-    /// is deleted. Blocks on disk I/O.
+    /// is deleted. The log takes over the id of the log that it `replaces`, so that the nodes of that
+    /// log stop when they meet the new generation. Blocks on disk I/O.
     ///
     /// # Errors
     ///
     /// Fails if the directory is in use or not [vacant](NewLog::check_vacant), or on an I/O error.
-    pub async fn create(mut config: RaftConfig, env: &Env) -> Result<NewLog, OfflineError> {
+    pub async fn create(
+        mut config: RaftConfig,
+        replaces: Option<Stamp>,
+        env: &Env,
+    ) -> Result<NewLog, OfflineError> {
         let (files, dir) = (&*env.files, &config.dir.clone());
         let lock = contents::lock(files, dir)?;
         NewLog::check_vacant(files, dir)?;
@@ -89,14 +94,20 @@ impl NewLog {
         drop(lock);
         let log = Log::open(options, env)?;
         let mark = begin(&log, &config, files).await.map_err(at(dir))?;
-        Ok(NewLog {
+        let mut new = NewLog {
             log,
             config,
             env: env.clone(),
             mark,
             queued: VecDeque::new(),
             queued_bytes: 0,
-        })
+        };
+        if replaces.is_some() {
+            new.mark.terms.record(TERM, 1, replaces);
+            new.append_kind(Kind::Blank, Stamp::encode(replaces))
+                .await?;
+        }
+        Ok(new)
     }
 
     /// Returns a handle that reads the entries appended so far.
@@ -210,7 +221,7 @@ async fn begin(log: &Log, config: &RaftConfig, files: &dyn Files) -> io::Result<
         payload: encode_members(&members).into(),
     };
     log.append(vec![entry], Box::new(|_| {}))?;
-    let mut terms = crate::types::Terms::default();
+    let mut terms = Terms::default();
     terms.record(id.term, id.index, None);
     Ok(AppliedMark {
         terms,

@@ -222,5 +222,11 @@ async fn salvage_nodes_that_lack_different_segments() {
     )
     .await;
     (0..3).for_each(|at| done(site.start(at)));
+    site.healthy().await;
+    // With the same log id, the new generation stops a node that starts with its old directory.
+    let log_id = |dir: &std::path::Path| {
+        std::fs::read(dir.join("history")).expect("a summary")[..17].to_vec()
+    };
+    assert_eq!(log_id(&site[0].store), log_id(&site.scratch().join("n0")));
     site.finish().await;
 }

@@ -1,42 +1,17 @@
 //! The background work that belongs to the detection of [forks](crate::history).
 
-use std::io;
-use std::path::Path;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::env::{Env, Files};
+use crate::env::Env;
 use crate::group::config::RaftConfig;
-use crate::history::{History, Summary};
+use crate::history::{History, Summary, file};
 use crate::log::{FlushMode, Log, Note};
 use crate::sabotage::{self, Sabotage};
 
-/// Name of the file with a partial summary. A node that cannot open its log presents that summary,
-/// so that it exchanges no repairs with a node of another history.
-const FILE: &str = "history";
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Returns the summary that the last process saved in `dir`, or an empty one if the file is unusable.
-pub(crate) fn saved_summary(files: &dyn Files, dir: &Path) -> Summary {
-    let read = || {
-        let (file, mut bytes) = (files.open(&dir.join(FILE), false).ok()?, BytesMut::new());
-        file.read_at(&mut bytes, file.len().ok()?.min(1 << 20) as usize, 0)
-            .ok()?;
-        let (body, crc) = bytes.split_last_chunk()?;
-        (crc32c::crc32c(body).to_le_bytes() == *crc).then(|| bincode::deserialize(body).ok())?
-    };
-    read().unwrap_or_default()
-}
-
-fn write(files: &dyn Files, dir: &Path, summary: &Summary) -> io::Result<()> {
-    let body = bincode::serialize(summary).map_err(io::Error::other)?;
-    let file = files.open(&dir.join(FILE), true)?;
-    file.write_all_at(&[&body, &crc32c::crc32c(&body).to_le_bytes()], 0)?;
-    file.set_len(body.len() as u64 + 4)
-}
 
 /// Saves the summary after each election, and every second while it changes.
 /// An fsync would compete with a new leader's first entries.
@@ -50,9 +25,9 @@ pub(crate) async fn save_summaries(config: RaftConfig, env: Env, history: Histor
             let (files, dir) = (env.files.clone(), config.dir.clone());
             let written = env
                 .writer
-                .spawn_blocking(move || write(&*files, &dir, &summary));
+                .spawn_blocking(move || file::write(&*files, &dir, &summary));
             if let Ok(Err(error)) = written.await {
-                tracing::debug!(%error, "cannot write the file `{FILE}`");
+                tracing::debug!(%error, "cannot write the file `history`");
             }
         }
     }

@@ -21,7 +21,7 @@ use crate::log::format::header::HEADER_BYTES;
 use crate::log::format::names::LOCK;
 use crate::log::format::snapshot;
 use crate::log::{Identity, base_name};
-use crate::types::{Checkpoint, EntryId, Position};
+use crate::types::{Checkpoint, EntryId, Position, Stamp};
 
 /// The most recent log that can be assembled from some directories. It may have holes.
 pub struct DamagedLog {
@@ -110,6 +110,15 @@ impl DamagedLog {
         self.sources
             .iter()
             .find_map(|source| source.identity.as_ref())
+    }
+
+    /// Returns the log id, if any intact file has it.
+    pub fn id(&self) -> Option<Stamp> {
+        let of_snapshot = || Some(self.snapshot()?.mark.terms.origin?.0);
+        self.sources
+            .iter()
+            .find_map(|source| source.history.log)
+            .or_else(of_snapshot)
     }
 
     /// Iterates over the directories.

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::runs::{Fingerprint, Run};
 use crate::env::Files;
+use crate::history::{self, Summary};
 use crate::log::format::codec::{FrameError, Record, decode, decode_head, group_tag};
 use crate::log::format::header::{self, HEADER_BYTES, Header};
 use crate::log::format::names::{LOG, NODE_ID};
@@ -21,6 +22,8 @@ pub(super) struct Source {
     pub dir: PathBuf,
     /// The owner, unless `node.id` is lost.
     pub identity: Option<Identity>,
+    /// The saved summary of the log, which is empty if its file is lost.
+    pub history: Summary,
     /// The group tag of the entries.
     pub group: u32,
     /// First positions of the segment files.
@@ -44,6 +47,7 @@ impl Source {
         let mut source = Source {
             dir: dir.into(),
             identity,
+            history: history::file::read(files, dir),
             ..Source::default()
         };
         for first in names.iter().filter_map(|name| segment::parse_name(name)) {
@@ -128,6 +132,10 @@ impl Source {
             record.payload.crc_after(0),
         );
         self.last = self.last.max(Some(id));
+        // A backup has no summary, but may still have the entry of the first leader.
+        if id.index == 1 && self.committed >= Some(id) {
+            self.history.log = self.history.log.or(record.stamp());
+        }
         match self.runs.last_mut() {
             Some(run)
                 if is_adjacent && (run.first.term, run.end_index()) == (id.term, id.index) =>
@@ -150,6 +158,7 @@ impl Source {
         let owners = self.identity.as_ref().zip(other.identity.as_ref());
         let is_contradicted = |run: &Run| other.runs.iter().any(|theirs| run.contradicts(theirs));
         self.group == other.group
+            && self.history.fork_from(&other.history).is_none()
             && owners.is_none_or(|(ours, theirs)| ours.group == theirs.group)
             && !self.runs.iter().any(is_contradicted)
     }
