@@ -49,8 +49,11 @@ impl Pending {
         place: Option<Place>,
         source: &Source,
     ) -> Result<(), String> {
-        self.transactions.observe_outcome(record);
         let (topic, queue) = (record.topic(), record.queue_id());
+        // No checksum covers `sysFlag`, so a half message must not pass for its own commit.
+        if topic != TRANSACTION_HALF_TOPIC {
+            self.transactions.observe_outcome(record);
+        }
         let Some(place) = place.filter(|_| is_tracked(topic)) else {
             self.scheduled.observe_delivery(record);
             return Ok(());

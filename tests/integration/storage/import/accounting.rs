@@ -102,3 +102,15 @@ fn a_record_with_the_prepared_bit_is_a_loss() {
     site.write("n0/consumequeue/T/0/00000000000000000000", [0; 20]);
     assert_eq!(accept(&site, "T")["lost"], 1);
 }
+
+#[test]
+fn a_half_message_with_the_commit_bit_stays_open() {
+    let site = Site::unpack("dledger3-5.5.0-killed");
+    let open = || site.import("--dry-run --from-dir n2")["transactions"].clone();
+    let before = open();
+    // This byte is the end of `sysFlag` in a copy that a transaction check has appended.
+    site.edit("n2/dledger-n2/data/00000000000000524288", |bytes| {
+        bytes[149_117] |= 8
+    });
+    assert_eq!(open(), before);
+}
