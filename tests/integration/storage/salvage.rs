@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::recovery::{file, quorumlog};
 use crate::common::pair::until;
-use crate::common::{Cluster, Setup, apply, simulated};
+use crate::common::{Cluster, Setup, apply, read_at_least, simulated};
 use crate::offline::copies;
 use crate::security::fixture::{add_user, connect, identity, secured};
 
@@ -390,18 +390,23 @@ async fn users_and_removed_queues_survive_repeated_salvages() {
     add_user(&root, "ann", Some("own")).await;
     put(&root, Message::new("other", 1, "k", "removed")).await;
     cluster.create_topic("other", 1).await;
-    let mut offsets = vec![0];
+    let mut offsets = vec![put(&root, Message::new("own", 0, "k", "k")).await];
     for key in ["a", "b", "c"] {
         let old = retire(&mut cluster).await;
-        salvage(&file(&cluster, 0), &old).unwrap();
-        let new = offline::read(&cluster.store(0)).unwrap();
-        assert_eq!(
-            Vec::from_iter(messages(&new).iter().map(|message| message.got.off)),
-            offsets
+        let report = salvage(&file(&cluster, 0), &old).unwrap();
+        assert!(
+            report.contains(&format!("Intact messages: {}.", offsets.len() + 1)),
+            "{report}"
         );
         cluster.restart_dead().await;
         let ann = connect(&identity("ann"), cluster.address(0)).await;
         offsets.push(put(&ann, Message::new("own", 0, key, key)).await);
+        let pull = Pull::new("own", "own", 0, 0);
+        let records = read_at_least(&ann, pull, offsets.len(), Duration::from_secs(5)).await;
+        assert_eq!(
+            Vec::from_iter(records.iter().map(|record| record.offset)),
+            offsets
+        );
         let denied = SendOptions::default().request(&Message::new("other", 0, key, key));
         assert!(ann.call(denied).await.is_err());
     }
