@@ -19,6 +19,8 @@ const RECOVERS: &str = "I-27 a healed group accepts writes, or status names the 
 const SETTLES_WITHIN_MS: u64 = 3000;
 /// Time limit in milliseconds for the group to acknowledge and deliver a new message.
 const SERVES_WITHIN_MS: u64 = 20_000;
+/// Time in milliseconds within which a new master registers, and its slaves and clients find it.
+const NEW_MASTER_MS: u64 = 5000;
 /// Time in milliseconds after which a name server drops a broker whose machine is gone.
 const EXPIRES_AFTER_MS: u64 = 130_000;
 /// Number of remedies that the operator applies: a conflict, a promotion and a refused start.
@@ -46,7 +48,11 @@ impl World {
                     break;
                 }
             }
-            if attempt == REMEDIES_MAX || !self.apply_remedy() {
+            // A master that has just ended its wait for the slaves has had no time to serve.
+            let latest = self.checker.takeovers.all.last();
+            let is_new =
+                latest.is_some_and(|takeover| takeover.at_ms + NEW_MASTER_MS > self.site.now_ms);
+            if attempt == REMEDIES_MAX || !(self.apply_remedy() || is_new) {
                 break;
             }
             // The remedy may have promoted the only broker into a role that needs a slave.
