@@ -166,7 +166,8 @@ pub trait StateMachine: Send + 'static {
     /// if the state is empty.
     ///
     /// Called before the first `apply`. Replay starts after the returned mark, which must not be
-    /// older than the log's snapshot.
+    /// older than the log's snapshot. A newer checkpoint must have been taken when the next entry
+    /// of the log was applied, so it proves that this entry is committed too.
     fn restored(&self) -> Option<AppliedMark>;
 
     /// Applies a proposed entry and returns the result for its proposer.

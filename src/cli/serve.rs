@@ -46,7 +46,8 @@ pub(super) struct ServeArgs {
     #[arg(long)]
     bootstrap: bool,
     /// Let a master lead without its unreachable replicas, and remove them from the group. Messages
-    /// that only those replicas have are lost
+    /// that only those replicas have are lost. Promoting one of them later loses the new messages,
+    /// and needs no --alone if it was stopped for less than 25 s
     #[arg(long)]
     alone: bool,
     /// Stop when standard input is closed, so that the node does not outlive its parent process

@@ -10,7 +10,7 @@
 //! - [`master_slave`] is a second simulation, of a master, its slaves, name servers and an operator.
 //! - [`delivery`] is a third simulation, of timers, transactions, retries and POP.
 //! - [`writes`] is a fourth simulation, of pipelined writes under lost responses and late packets.
-//! - [`forks`] is a fifth simulation, of volumes that are emptied or rolled back, and then return.
+//! - [`forks`] is a fifth simulation, of volumes that are wiped or rolled back, and then return.
 //! - [`scripted`] runs integration tests on virtual time.
 //! - [`trace`] records the events of a run.
 //! - [`sweep`] runs many seeds, and [`report`] sums up their coverage.

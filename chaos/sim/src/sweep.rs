@@ -19,7 +19,7 @@ pub enum World {
     Delivery,
     /// A group whose clients pipeline writes, under lost responses and delayed packets
     Writes,
-    /// A group whose volumes are emptied or rolled back, and then return
+    /// A group whose volumes are wiped or rolled back, and then return
     Forks,
 }
 

@@ -104,7 +104,7 @@ impl Runner {
         let begun = Instant::now();
         let dir = self.out.join(format!("{}-{seed}", scenario.name));
         remake(&dir)?;
-        // Scenarios compare paths with those that the kernel reports.
+        // Scenarios compare their paths with the kernel's.
         let dir = fs_err::canonicalize(dir)?;
         let mut record = match self.missing(scenario) {
             Some(reason) => Record {

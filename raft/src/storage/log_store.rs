@@ -70,7 +70,11 @@ impl LogStore {
                 .is_some_and(|term| term.stamp != 0 && Some(term) == saved.terms.at(*index))
         };
         let known = saved.committed.min(last).filter(is_own);
-        let committed = self.committed().map(|id| id.index).max(applied).max(known);
+        // The restored state depends on the entry after its checkpoint, which has begun a segment.
+        let is_checkpoint = applied > self.log.snapshot_mark().map(|mark| mark.id.index);
+        let next = applied.filter(|_| is_checkpoint).map(|index| index + 1);
+        let proven = applied.max(next.min(last)).max(known);
+        let committed = self.committed().map(|id| id.index).max(proven);
         // A node that needs a resync may have lost a later vote.
         let vote = self.log.vote().filter(|_| !self.log.needs_resync());
         let summary = Summary {

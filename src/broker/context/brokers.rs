@@ -96,7 +96,7 @@ pub(crate) struct Registry {
     topics: Topics,
     /// The cluster of each broker group whose last member has vanished without unregistering.
     lost: BTreeMap<String, String>,
-    /// The broker names that have had several members at once, at most [`LOST_MAX`].
+    /// The broker names that have had several concurrent members, at most [`LOST_MAX`].
     replicated: BTreeSet<String>,
 }
 

@@ -22,7 +22,10 @@ pub(crate) fn restore(files: &dyn Files, log: &dyn LogBytes, dir: &Path) -> io::
     let (first, segments) = (log.first_position(), log.segments());
     let active = segments.last().map_or(first, |segment| segment.0);
     // Later files belong to a truncated part of the log, whose positions will be reused.
-    keep_only(files, dir, checkpoint::SUFFIX, first + 1..=active)?;
+    // A checkpoint proves that the entry after it is committed, so it must not outlive that entry.
+    let last_used = segments.iter().rfind(|(first, end)| first < end);
+    let last_used = last_used.map_or(first, |segment| segment.0);
+    keep_only(files, dir, checkpoint::SUFFIX, first + 1..=last_used)?;
     keep_only(files, &log.dir(), index_file::SUFFIX, first..active)?;
     let mut state = newest_state(files, log, dir, active)?;
     let kept = state.metadata.trimmed + 1..=state.applied_end();

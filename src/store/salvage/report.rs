@@ -26,7 +26,7 @@ pub struct Report {
     pub last: Option<EntryId>,
     /// Store time of the last intact message, in Unix milliseconds.
     pub newest_message_ms: Option<i64>,
-    /// Number of intact messages, including those that were deleted.
+    /// Number of intact messages, including deleted messages.
     pub messages: u64,
     /// Total record length of those messages in bytes.
     pub bytes: u64,

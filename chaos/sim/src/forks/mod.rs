@@ -1,4 +1,4 @@
-//! Simulation of accidents that fork the log: all volumes are emptied or rolled back, the group
+//! Simulation of accidents that fork the log: all volumes are wiped or rolled back, the group
 //! continues, and some of the replaced volumes return.
 //!
 //! - [`Plan`] derives the accident from the seed.
@@ -20,7 +20,7 @@ use crate::world::Outcome;
 /// Minimum totals of the counters per 100 seeds. They are far below the averages.
 pub(crate) const FLOORS: &[(&str, u64)] = &[
     ("acknowledged", 3000),
-    ("forks_of_emptied", 8),
+    ("forks_of_wiped", 8),
     ("forks_of_rolled_back", 8),
     ("resolved", 10),
 ];

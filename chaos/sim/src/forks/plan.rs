@@ -4,11 +4,11 @@ use quorumlog_chaos::rng::Rng;
 
 use crate::plan::{between, pick};
 
-/// The event that makes the group forget committed entries.
+/// The event that makes the group lose committed entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Accident {
     /// All nodes start with empty volumes.
-    Emptied,
+    Wiped,
     /// All nodes start with snapshots of their volumes.
     RolledBack,
     /// Two nodes lose power under `ASYNC_FLUSH`, while the third node is down.
@@ -51,9 +51,7 @@ impl Plan {
         Plan {
             seed,
             accident: *pick(
-                &[
-                    Emptied, Emptied, RolledBack, RolledBack, RolledBack, LostTail,
-                ],
+                &[Wiped, Wiped, RolledBack, RolledBack, RolledBack, LostTail],
                 rng,
             ),
             common_ms: 2000 + phase_ms(rng),

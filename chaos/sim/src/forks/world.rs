@@ -117,7 +117,7 @@ impl World {
         self.run_with_faults(self.plan.old_branch_ms)?;
         self.trace.note(format_args!("{:?}", self.plan.accident));
         match self.plan.accident {
-            Accident::Emptied => {
+            Accident::Wiped => {
                 self.replace_volumes((0..NODES).map(|machine| self.empty_disk(machine)).collect())?
             }
             Accident::RolledBack => self.replace_volumes(snapshots)?,
@@ -173,7 +173,7 @@ impl World {
     /// Checks the group while it refuses the node `odd`, and follows the runbook.
     fn resolve(&mut self, odd: Machine) -> Verdict {
         self.counts.mark(match self.plan.accident {
-            Accident::Emptied => "forks_of_emptied",
+            Accident::Wiped => "forks_of_wiped",
             Accident::RolledBack => "forks_of_rolled_back",
             Accident::LostTail => "forks_of_lost_tail",
         });

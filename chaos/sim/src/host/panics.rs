@@ -10,9 +10,12 @@ pub fn install_hook() {
         let place = panic.location().map(ToString::to_string);
         let what = panic.payload_as_str().unwrap_or_default();
         let text = format!("{what} at {}", place.unwrap_or_default());
-        LAST.lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get_or_insert(text);
+        let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
+        match &*last {
+            // A second panic can abort the process before the first one is reported.
+            Some(first) => eprintln!("panic: {first}; then: {text}"),
+            None => *last = Some(text),
+        }
     }));
 }
 
