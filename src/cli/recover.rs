@@ -240,6 +240,9 @@ fn print_holes(report: &Report) {
         let (after, before) = (time(hole.after_ms), time(hole.before_ms));
         println!("LOST: entries {first} to {last}, stored between {after} and {before}.");
     }
+    if report.lacks_end {
+        println!("LOST: the newest segment, with an unknown number of entries.");
+    }
     println!(
         "The end of the log is unknown: anything after entry {} is lost. The last intact message \
          was stored at {}.",

@@ -37,6 +37,9 @@ pub enum OpenError {
         /// This node's identity.
         expected: String,
     },
+    /// The directory has a log or a vote, but its identity file is missing.
+    #[error("{0} is missing, so the owner of the log and the vote is unknown")]
+    IdentityLost(PathBuf),
     /// A file has an unsupported format version.
     #[error(
         "{path}: unsupported format version {found} (this program supports {known}); run the \

@@ -203,15 +203,9 @@ fn claim(files: &dyn Files, options: &Options) -> Result<(VoteFile, Option<Vote>
     let names = files
         .list(&log_dir)
         .map_err(|source| OpenError::io(&log_dir, source))?;
-    if names.iter().any(|name| segment::parse_name(name).is_some()) {
-        return Err(foreign(format!(
-            "an unknown node (there is a log, but no {NODE_ID})"
-        )));
-    }
-    if let Ok((_, Some(_))) = VoteFile::open(files, &vote_path) {
-        return Err(foreign(format!(
-            "an unknown node (there is a vote, but no {NODE_ID})"
-        )));
+    let has_log = names.iter().any(|name| segment::parse_name(name).is_some());
+    if has_log || matches!(VoteFile::open(files, &vote_path), Ok((_, Some(_)))) {
+        return Err(OpenError::IdentityLost(path));
     }
     resync_marker::create(files, &options.dir.join(RESYNC_MARKER))?;
     let file = VoteFile::create(files, &vote_path)?;

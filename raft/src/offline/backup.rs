@@ -61,8 +61,10 @@ pub fn backup(
     to: &Path,
     check: CheckPayload<'_>,
 ) -> Result<Contents, OfflineError> {
-    if !has(files, from, NODE_ID)? {
-        contents::owner(files, from)?;
+    if let Err(error @ (OfflineError::NoLog(_) | OfflineError::Incomplete(_))) =
+        contents::owner(files, from)
+    {
+        return Err(error);
     }
     if to.starts_with(from) {
         return Err(OfflineError::InsideSource(to.into()));
@@ -104,8 +106,13 @@ fn sync_parent(files: &dyn Files, dir: &Path) -> Result<(), OfflineError> {
 
 /// Returns whether the directory `dir` is empty or holds an incomplete copy.
 pub(super) fn is_vacant(files: &dyn Files, dir: &Path) -> Result<bool, OfflineError> {
-    let names = files.list(dir).map_err(at(dir))?;
-    let is_empty = (names.iter()).all(|name| [LOCK, "lost+found"].contains(&name.as_str()));
+    // `log` may be a link to another disk, or a mount point.
+    let names = [
+        files.list(dir).map_err(at(dir))?,
+        damaged::names(files, &dir.join(LOG))?,
+    ]
+    .concat();
+    let is_empty = (names.iter()).all(|name| [LOCK, LOG, "lost+found"].contains(&name.as_str()));
     Ok(is_empty || (has(files, dir, UNRECOVERED)? && !has(files, dir, NODE_ID)?))
 }
 

@@ -7,8 +7,8 @@ use super::error::{OfflineError, at};
 use crate::env::{DirLock, Files};
 use crate::log::Identity;
 use crate::log::format::codec::decode_members;
-use crate::log::format::names::{DAMAGED, LOCK, NODE_ID, RESYNC_MARKER, UNRECOVERED};
-use crate::log::format::{identity, resync_marker, snapshot};
+use crate::log::format::names::{DAMAGED, LOCK, LOG, NODE_ID, RESYNC_MARKER, UNRECOVERED};
+use crate::log::format::{identity, resync_marker, segment, snapshot};
 use crate::log::inspect::{Inspected, inspect};
 use crate::types::{EntryId, Members};
 
@@ -43,6 +43,12 @@ pub(super) fn owner(files: &dyn Files, dir: &Path) -> Result<Identity, OfflineEr
     match identity::read(files, &dir.join(NODE_ID))? {
         Some(identity) => Ok(identity),
         None if has(files, dir, UNRECOVERED)? => Err(OfflineError::Incomplete(dir.into())),
+        None if segment::list(files, &dir.join(LOG)).is_ok_and(|all| !all.is_empty()) => {
+            Err(OfflineError::Damaged {
+                dir: dir.into(),
+                what: format!("{NODE_ID} is missing"),
+            })
+        }
         None => Err(OfflineError::NoLog(dir.into())),
     }
 }
@@ -60,7 +66,13 @@ pub(super) fn lock(files: &dyn Files, dir: &Path) -> Result<Box<dyn DirLock>, Of
 /// Durably creates the marker that keeps a node from starting with `dir`.
 pub(super) fn mark_unrecovered(files: &dyn Files, dir: &Path) -> Result<(), OfflineError> {
     let path = dir.join(UNRECOVERED);
-    Ok(resync_marker::write(files, &path, UNRECOVERED_TEXT)?)
+    let is_new = !has(files, dir, UNRECOVERED)?;
+    let written = resync_marker::write(files, &path, UNRECOVERED_TEXT);
+    if written.is_err() && is_new {
+        // Nothing else has changed, so a node may still use the directory.
+        let _ = resync_marker::remove(files, &path);
+    }
+    Ok(written?)
 }
 
 /// Reads and verifies the whole log in `dir`. Problems of the file `ignored` are not errors.

@@ -89,7 +89,8 @@ fn copy_files(
             read_leniently(files, &from.join(name), 0..u64::MAX)?,
             to.join(name),
         );
-        if !bytes.is_empty() {
+        // Even an empty `node.id` marks the copy as complete, so that no backup replaces it.
+        if !bytes.is_empty() || path.ends_with(NODE_ID) {
             let file = files.open(&path, true).map_err(at(&path))?;
             let written = file
                 .set_len(0)

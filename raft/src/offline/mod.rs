@@ -19,4 +19,4 @@ pub use self::contents::{CheckPayload, Contents};
 pub use self::error::OfflineError;
 pub use self::new_log::NewLog;
 pub use self::recovery::Recovery;
-pub use self::salvage::{DamagedLog, IntactEntry};
+pub use self::salvage::{DamagedLog, IntactEntry, read_intact};

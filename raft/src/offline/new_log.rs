@@ -20,7 +20,7 @@ use crate::env::{Env, Files};
 use crate::group::RaftConfig;
 use crate::log::format::codec::{FRAME_BYTES, Kind, encode_members};
 use crate::log::format::generation::next_name;
-use crate::log::format::names::{FOUNDER, LOCK, NODE_ID, UNRECOVERED};
+use crate::log::format::names::{FOUNDER, LOCK, LOG, NODE_ID, UNRECOVERED};
 use crate::log::format::{identity, resync_marker};
 use crate::log::{FlushMode, Identity, Log, LogReader, NewEntry, Options, Vote};
 use crate::types::{AppliedMark, Committed, EntryId, Stamp, Terms};
@@ -75,7 +75,10 @@ impl NewLog {
         let (files, dir) = (&*env.files, &config.dir.clone());
         let lock = contents::lock(files, dir)?;
         NewLog::check_vacant(files, dir)?;
-        clear(files, dir, &[LOCK, UNRECOVERED, "lost+found"]).map_err(at(dir))?;
+        clear(files, dir, &[LOCK, LOG, UNRECOVERED, "lost+found"]).map_err(at(dir))?;
+        if contents::has(files, dir, LOG)? {
+            clear(files, &dir.join(LOG), &["lost+found"]).map_err(at(dir))?;
+        }
         resync_marker::write(files, &dir.join(UNRECOVERED), UNFINISHED_TEXT)?;
         config.group = next_name(&config.group, env.clock.wall_ms());
         let options = Options {

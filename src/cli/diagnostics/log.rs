@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use quorumlog_raft::NodeName;
 use quorumlog_raft::env::Env;
 use quorumlog_raft::log::inspect::{Inspected, Report, inspect};
+use quorumlog_raft::offline::read_intact;
 
 use crate::cli::table;
 use crate::cli::{CliError, CliResult};
@@ -21,7 +22,7 @@ pub(in crate::cli) fn dump(dir: &Path, force: bool, messages: bool, first: u64) 
     let mut out = std::io::BufWriter::new(std::io::stdout().lock());
     let mut written = Ok(());
     let mut damaged = 0;
-    let report = read(dir, force, &mut |entry| {
+    let mut print = |entry: &Inspected<'_>| {
         if entry.id.index < first {
             return;
         }
@@ -33,7 +34,18 @@ pub(in crate::cli) fn dump(dir: &Path, force: bool, messages: bool, first: u64) 
         if written.is_ok() {
             written = out.write_all(entry_lines(entry, &units, messages).as_bytes());
         }
-    })?;
+    };
+    // A verification skips the rest of a damaged segment, whose messages are needed here.
+    let report = match messages
+        .then(|| read(dir, force, &mut |_| {}))
+        .transpose()?
+    {
+        Some(report) if !report.sound() => {
+            read_intact(&*Env::real().files, dir, &mut print).map_err(CliError::of)?;
+            report
+        }
+        _ => read(dir, force, &mut print)?,
+    };
     let mut findings = findings_text(&report);
     if messages {
         eprint!("{}", std::mem::take(&mut findings));

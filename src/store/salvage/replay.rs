@@ -10,7 +10,9 @@ use roaring::RoaringTreemap;
 
 use super::report::{Hole, Report, SalvageError};
 use crate::protocol::message::{Record, property};
-use crate::protocol::names::{is_pending_topic, is_retry_topic, pop_retry_origin};
+use crate::protocol::names::{
+    SCHEDULE_TOPIC, dlq_topic, is_pending_topic, is_retry_topic, pop_retry_origin, retry_topic,
+};
 use crate::protocol::permission::PERM_READ_WRITE;
 use crate::store::format::command::{
     Command, CommandOutcome, SubscriptionGroupConfig, TopicConfig,
@@ -53,13 +55,23 @@ pub(super) struct Replay {
     ended: BTreeMap<&'static str, BTreeMap<i32, RoaringTreemap>>,
     /// The numbers that were applied to an inexact state, by session.
     numbers: BTreeMap<u64, RoaringTreemap>,
-    /// By POP group, the first offsets that were unacknowledged before a hole. The hole may have
+    /// By group, the first offsets that were unacknowledged before a hole. The hole may have
     /// held the retry copy of any later message.
     unacknowledged: BTreeMap<String, Offsets>,
 }
 
 fn lookup(offsets: Option<&Offsets>, topic: &str, queue: i32) -> Option<i64> {
     offsets?.get(topic)?.get(&queue).copied()
+}
+
+/// Returns the sum of the ends of a topic's queues, which changes with every stored message.
+fn total_end(state: &State, topic: &str) -> i128 {
+    let queues = state
+        .topics
+        .by_name(topic)
+        .into_iter()
+        .flat_map(|topic| topic.queues.values());
+    queues.map(|queue| i128::from(queue.next())).sum()
 }
 
 impl Replay {
@@ -101,6 +113,8 @@ impl Replay {
         {
             replay.skip_to(files, last, Position::MAX);
         }
+        replay.report.lacks_end = log.lacks_newest_segment();
+        replay.report.is_exact &= !replay.report.lacks_end;
         Ok(replay)
     }
 
@@ -141,13 +155,20 @@ impl Replay {
             .iter()
             .filter(|_| self.report.messages > 0)
         {
+            // A retry first waits in the schedule topic, which all groups share.
+            let has_grown = |topic: &str| total_end(&state, topic) != total_end(&self.state, topic);
+            let has_retries = state.topics.by_name(&retry_topic(group)).is_some();
+            let has_sent_back = has_grown(&dlq_topic(group))
+                || has_grown(&retry_topic(group))
+                || (has_retries && has_grown(SCHEDULE_TOPIC));
             for (topic, queues) in topics {
                 let origin = pop_retry_origin(topic).unwrap_or(topic);
-                if state
-                    .metadata
-                    .pop_groups
-                    .consumption(group, origin)
-                    .is_some()
+                if has_sent_back
+                    || state
+                        .metadata
+                        .pop_groups
+                        .consumption(group, origin)
+                        .is_some()
                 {
                     let first = |queue: &i32| (*queue, self.consumed_before(group, topic, *queue));
                     let firsts = queues.keys().map(first).collect();
@@ -261,15 +282,25 @@ impl Replay {
         Ok(())
     }
 
-    /// Applies a command, unless it names offsets or can discard messages.
+    /// Applies a command, unless it can advance a consumer or discard messages.
     fn command_leniently(&mut self, command: Command) {
         match command {
             Command::DeleteTopic { name } | Command::DeleteGroup { name, .. } => {
                 self.report.undeleted.insert(name);
             }
-            Command::CommitOffset { group, topic, .. }
-            | Command::EnsureOffsets { group, topic, .. }
-            | Command::ResetOffsets { group, topic, .. } => self.subscribe(&group, &topic),
+            Command::CommitOffset {
+                group,
+                topic,
+                queue,
+                offset,
+            } => self.rewind(&group, &topic, &[(queue, offset)]),
+            Command::ResetOffsets {
+                group,
+                topic,
+                offsets,
+                ..
+            } => self.rewind(&group, &topic, &offsets),
+            Command::EnsureOffsets { group, topic, .. } => self.subscribe(&group, &topic),
             Command::Pop(pop, _) | Command::ForwardedPop(_, pop, _) => {
                 self.state.metadata.pop_groups.pop(&pop.group, &pop.topic);
                 self.subscribe(&pop.group, &pop.topic);
@@ -292,10 +323,20 @@ impl Replay {
 
     /// Records that a group consumes a topic. Without an offset, it could start at the end.
     fn subscribe(&mut self, group: &str, topic: &str) {
+        self.rewind(group, topic, &[]);
+    }
+
+    /// Subscribes a group to a topic, and lowers its offsets to at most `offsets`, by queue.
+    fn rewind(&mut self, group: &str, topic: &str, offsets: &[(i32, i64)]) {
         self.state
             .command(Command::EnsureGroup(SubscriptionGroupConfig::new(group)));
         let topics = self.state.metadata.offsets.entry(group.into()).or_default();
-        topics.entry(topic.into()).or_default();
+        let queues = topics.entry(topic.into()).or_default();
+        for &(queue, offset) in offsets {
+            queues
+                .entry(queue)
+                .and_modify(|known| *known = offset.min(*known));
+        }
     }
 
     fn ensure_queue(&mut self, name: &str, queue: i32) {

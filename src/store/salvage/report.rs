@@ -24,6 +24,8 @@ pub struct Report {
     pub holes: Vec<Hole>,
     /// The last intact entry. The number of entries that followed it is unknown.
     pub last: Option<EntryId>,
+    /// Whether a segment is known to have followed the last intact entry.
+    pub lacks_end: bool,
     /// Store time of the last intact message, in Unix milliseconds.
     pub newest_message_ms: Option<i64>,
     /// Number of intact messages, including deleted messages.

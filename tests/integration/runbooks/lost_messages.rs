@@ -137,6 +137,15 @@ async fn every_kind_of_message_returns_unchanged() {
     new.run(0, "quorumlog read t --json | quorumlog send --records copy")
         .await;
     assert_eq!(read(&mut new, "copy").await[4]["id"], "half");
+    // The old group has only the half message, which is no substitute for the committed one.
+    dump(
+        &mut old,
+        &new[0].store,
+        "--force | grep -v -e orders -e copy",
+    )
+    .await;
+    old.run(0, &send).await;
+    assert_eq!(read(&mut old, "t").await[4]["id"], "half");
     let error = new.try_run(0, "echo '{}' | quorumlog send --records").await;
     assert!(error.unwrap_err().contains("record 1: missing field"));
 }

@@ -412,3 +412,112 @@ async fn users_and_removed_queues_survive_repeated_salvages() {
     }
     assert!(offsets.is_sorted_by(|a, b| a < b), "{offsets:?}");
 }
+
+/// Starts a single broker with the messages `0` to `2`, none of which `GROUP` has consumed.
+async fn three_messages(setup: Setup) -> (Cluster, Connection) {
+    let cluster = Cluster::start_with(setup).await;
+    cluster.create_topic(TOPICS[0], 1).await;
+    cluster.create_topic("large", 1).await;
+    let to = cluster.connect(0).await;
+    for key in ["0", "1", "2"] {
+        put(&to, Message::new(TOPICS[0], 0, key, body(key, 100))).await;
+    }
+    to.pull(&Pull::new(GROUP, TOPICS[0], 0, 0)).await.unwrap();
+    to.commit_offset(GROUP, TOPICS[0], 0, 0).await.unwrap();
+    (cluster, to)
+}
+
+/// Salvages the log without the first message of `topic`, and returns the offset of `GROUP`.
+async fn offset_after_losing(mut cluster: Cluster, topic: &str) -> Option<i64> {
+    let old = retire(&mut cluster).await;
+    flip_message(&old[0], |message| &*message.topic == topic);
+    salvage(&file(&cluster, 0), &old).unwrap();
+    cluster.restart_dead().await;
+    cluster
+        .connect(0)
+        .await
+        .consumer_offset(GROUP, TOPICS[0], 0)
+        .await
+        .unwrap()
+}
+
+#[apply(simulated)]
+async fn a_group_that_moved_back_after_a_hole_stays_there() {
+    let (cluster, to) = three_messages(small_segments(1)).await;
+    to.commit_offset(GROUP, TOPICS[0], 0, 3).await.unwrap();
+    put(&to, Message::new("large", 0, "k", body("k", 100))).await;
+    to.commit_offset(GROUP, TOPICS[0], 0, 1).await.unwrap();
+    assert_eq!(offset_after_losing(cluster, "large").await, Some(1));
+}
+
+#[apply(simulated)]
+async fn a_group_whose_send_back_is_lost_receives_the_message_again() {
+    let (cluster, to) = three_messages(small_segments(1)).await;
+    let pulled = to.pull(&Pull::new(GROUP, TOPICS[0], 0, 0)).await.unwrap();
+    let back = Frame::request(36)
+        .with("group", GROUP)
+        .with("delayLevel", 18);
+    to.call(back.with("offset", pulled.records[0].position))
+        .await
+        .unwrap();
+    to.commit_offset(GROUP, TOPICS[0], 0, 3).await.unwrap();
+    super::lost_files::send_large(&to, "large", 10).await;
+    assert_eq!(
+        offset_after_losing(cluster, "SCHEDULE_TOPIC_XXXX").await,
+        Some(0)
+    );
+}
+
+#[apply(simulated)]
+async fn a_dump_continues_after_damage() {
+    let (mut cluster, _) = three_messages(small_segments(1)).await;
+    let old = retire(&mut cluster).await;
+    flip_message(&old[0], |message| message.got.key == "0");
+    let mut dump = std::process::Command::new(env!("CARGO_BIN_EXE_quorumlog"));
+    let output = dump
+        .args(["log", "dump", "--messages"])
+        .arg(&old[0])
+        .output()
+        .unwrap();
+    assert_eq!(String::from_utf8_lossy(&output.stdout).lines().count(), 2);
+    assert_eq!(output.status.code(), Some(1));
+}
+
+#[apply(simulated)]
+async fn a_purged_backup_of_another_log_is_not_combined() {
+    let (mut cluster, to) =
+        three_messages(small_segments(1).with("fileReservedBytes", "3000000")).await;
+    super::lost_files::send_large(&to, "large", 40).await;
+    let first = cluster.store(0).join(format!("log/{:020}.seg", 0));
+    until("the first segment is purged", async || !first.exists()).await;
+    let backup = cluster.dir().join("backup");
+    quorumlog(&[&"backup", &retire(&mut cluster).await[0], &backup]).unwrap();
+    cluster.restart_dead().await;
+    let from = [retire(&mut cluster).await.remove(0), backup];
+    assert!(
+        salvage(&file(&cluster, 0), &from)
+            .unwrap_err()
+            .contains("different histories")
+    );
+}
+
+#[apply(simulated)]
+async fn a_log_without_its_identity_and_its_end_is_copied_and_salvaged_to_a_linked_directory() {
+    let (mut cluster, to) = three_messages(small_segments(1)).await;
+    super::lost_files::send_large(&to, "large", 10).await;
+    let old = retire(&mut cluster).await.remove(0);
+    fs::remove_file(old.join("node.id")).unwrap();
+    fs::remove_file(copies::of_kind(&old, "seg").pop().unwrap()).unwrap();
+    let (copy, disk) = (cluster.dir().join("copy"), cluster.dir().join("disk"));
+    for expected in ["--accept-loss", "is not empty"] {
+        let error = quorumlog(&[&"backup", &old, &copy]).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+    fs::create_dir(&disk)
+        .and(fs::create_dir(cluster.store(0)))
+        .unwrap();
+    std::os::unix::fs::symlink(&disk, cluster.store(0).join("log")).unwrap();
+    let report = salvage(&file(&cluster, 0), &[copy]).unwrap();
+    assert!(report.contains("LOST: the newest segment"), "{report}");
+    assert!(disk.read_dir().unwrap().next().is_some());
+}

@@ -45,6 +45,7 @@ pub(crate) fn with_remedy(config: &RaftConfig, error: StartError) -> StartError 
             OpenError::Damaged { .. }
             | OpenError::Missing { .. }
             | OpenError::FromBackup(_)
+            | OpenError::IdentityLost(_)
             | OpenError::SnapshotLost(_),
         ) => Cause::Log,
         _ => return error,

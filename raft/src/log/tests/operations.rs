@@ -331,7 +331,7 @@ async fn a_log_without_an_identity_is_rejected() {
     append_numbered(&log, 0..1, 1).await;
     log.close().await.expect("closes");
     crate::env::Files::remove(&files, &Path::new(DIR).join("node.id")).expect("removed");
-    assert!(matches!(open(&files, BIG), Err(OpenError::Foreign { .. })));
+    assert!(matches!(open(&files, BIG), Err(OpenError::IdentityLost(_))));
 }
 
 #[tokio::test(start_paused = true)]

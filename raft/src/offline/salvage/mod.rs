@@ -14,12 +14,12 @@ use super::contents::{self, has};
 use super::damaged::read_leniently;
 use super::error::OfflineError;
 use super::recovery::check_peers;
-use crate::env::{DirLock, Env};
+use crate::env::{DirLock, Env, Files};
 use crate::group::RaftConfig;
 use crate::log::format::codec::{FRAME_BYTES, Kind, group_tag};
 use crate::log::format::header::HEADER_BYTES;
-use crate::log::format::names::LOCK;
-use crate::log::format::snapshot;
+use crate::log::format::names::{LOCK, UNRECOVERED};
+use crate::log::inspect::Inspected;
 use crate::log::{Identity, base_name};
 use crate::types::{Checkpoint, EntryId, Position, Stamp};
 
@@ -78,7 +78,7 @@ impl DamagedLog {
                     segment - segments[0],
                     segments[segments.len() - 1] - segments[0],
                 );
-                source.scan(files, *segment)?;
+                source.scan(files, *segment, &mut |_| {})?;
             }
             if let Some(other) = sources
                 .iter()
@@ -88,14 +88,19 @@ impl DamagedLog {
             }
             sources.push(source);
         }
-        let copies = dirs
-            .iter()
-            .flat_map(|dir| snapshot::COPIES.map(|name| dir.join(name)));
-        let snapshots = copies.filter_map(|path| snapshot::read(files, &path).ok()?);
+        let snapshots = sources
+            .iter_mut()
+            .filter_map(|source| source.snapshot.take());
         let snapshot = snapshots.max_by_key(|snapshot| snapshot.mark.id);
         let covered = snapshot.as_ref().map(|snapshot| snapshot.mark.id);
         let mut runs = runs::select(&take_runs(&mut sources));
         runs.retain(|run| Some(run.last()) > covered);
+        if let Some(dir) = dirs
+            .first()
+            .filter(|_| runs.is_empty() && snapshot.is_none())
+        {
+            return Err(OfflineError::NoLog(dir.clone()));
+        }
         Ok(DamagedLog {
             env: env.clone(),
             sources,
@@ -114,11 +119,7 @@ impl DamagedLog {
 
     /// Returns the log id, if any intact file has it.
     pub fn id(&self) -> Option<Stamp> {
-        let of_snapshot = || Some(self.snapshot()?.mark.terms.origin?.0);
-        self.sources
-            .iter()
-            .find_map(|source| source.history.log)
-            .or_else(of_snapshot)
+        self.sources.iter().find_map(|source| source.history().log)
     }
 
     /// Iterates over the directories.
@@ -137,6 +138,16 @@ impl DamagedLog {
             .iter()
             .filter_map(|source| source.last.max(source.committed))
             .max()
+    }
+
+    /// Returns whether a node has created a segment after the last intact entry.
+    pub fn lacks_newest_segment(&self) -> bool {
+        let created = self
+            .sources
+            .iter()
+            .filter_map(|source| source.newest_segment);
+        let last = self.runs.last().map(|run| run.segment);
+        created.max() > last.or(self.snapshot().map(|snapshot| snapshot.mark.end))
     }
 
     /// Returns the positions from the first to the last intact entry.
@@ -166,14 +177,19 @@ impl DamagedLog {
                     configured: config.group.clone(),
                 });
             }
+            // Only the log names a master's slaves. A backup may be used next to its running group.
+            let has_slaves =
+                config.peers.len() == 1 && !has(&*self.env.files, &source.dir, UNRECOVERED)?;
+            let members = source.members.as_ref().filter(|_| has_slaves);
+            check_peers(
+                config,
+                &self.env,
+                members,
+                self.last_known().unwrap_or_default(),
+            )
+            .await?;
         }
-        check_peers(
-            config,
-            &self.env,
-            None,
-            self.last_known().unwrap_or_default(),
-        )
-        .await
+        Ok(())
     }
 
     /// Calls `visit` with each intact entry after the snapshot, in log order. Blocks on disk I/O.
@@ -213,6 +229,36 @@ impl DamagedLog {
         }
         Ok(())
     }
+}
+
+/// Calls `visit` with each intact normal entry in `dir`, in log order, and continues after damage.
+/// Takes no lock. Blocks on disk I/O.
+///
+/// # Errors
+///
+/// Fails if the directory has no log or another format, or if this process may not read it.
+pub fn read_intact(
+    files: &dyn Files,
+    dir: &Path,
+    visit: &mut dyn FnMut(&Inspected<'_>),
+) -> Result<(), OfflineError> {
+    let mut source = Source::open(files, dir, "")?;
+    for segment in source.segments.clone() {
+        let path = &source.path(segment);
+        source.scan(files, segment, &mut |record| {
+            if record.kind == Kind::Normal {
+                visit(&Inspected {
+                    path,
+                    offset: HEADER_BYTES + record.position - segment,
+                    position: record.position,
+                    id: record.id,
+                    kind: "normal",
+                    payload: record.payload.clone().into(),
+                });
+            }
+        })?;
+    }
+    Ok(())
 }
 
 /// Collects the runs of all directories. An entry is certain if it is committed, or if its

@@ -7,14 +7,17 @@ use bytes::Bytes;
 use super::runs::{Fingerprint, Run};
 use crate::env::Files;
 use crate::history::{self, Summary};
-use crate::log::format::codec::{FrameError, Record, decode, decode_head, group_tag};
+use crate::log::format::codec::{
+    FrameError, Kind, Record, decode, decode_head, decode_members, group_tag,
+};
 use crate::log::format::header::{self, HEADER_BYTES, Header};
-use crate::log::format::names::{LOG, NODE_ID};
-use crate::log::format::{identity, segment};
+use crate::log::format::names::{LOG, NODE_ID, VOTE};
+use crate::log::format::vote::VoteFile;
+use crate::log::format::{identity, segment, snapshot};
 use crate::log::{Identity, OpenError};
-use crate::offline::damaged::{names, read_leniently};
-use crate::offline::error::OfflineError;
-use crate::types::{EntryId, Position};
+use crate::offline::damaged::{is_unreadable, names, read_leniently};
+use crate::offline::error::{OfflineError, at};
+use crate::types::{Checkpoint, EntryId, Members, Position};
 
 /// The intact parts of a data directory or a backup.
 #[derive(Default)]
@@ -22,8 +25,15 @@ pub(super) struct Source {
     pub dir: PathBuf,
     /// The owner, unless `node.id` is lost.
     pub identity: Option<Identity>,
-    /// The saved summary of the log, which is empty if its file is lost.
-    pub history: Summary,
+    /// The saved summary of the log, which is empty if its file is lost. A backup has none.
+    saved: Summary,
+    /// The summary that the snapshot and the entries prove. It ends before the first hole.
+    proven: Summary,
+    pub snapshot: Option<Checkpoint>,
+    /// The newest intact membership.
+    pub members: Option<Members>,
+    /// First position of the newest segment that the node has created, unless the vote is lost.
+    pub newest_segment: Option<Position>,
     /// The group tag of the entries.
     pub group: u32,
     /// First positions of the segment files.
@@ -47,9 +57,19 @@ impl Source {
         let mut source = Source {
             dir: dir.into(),
             identity,
-            history: history::file::read(files, dir),
+            saved: history::file::read(files, dir),
+            snapshot: read_snapshot(files, dir)?,
+            newest_segment: VoteFile::open_read_only(files, &dir.join(VOTE))
+                .ok()
+                .and_then(|(file, _)| file.newest()),
             ..Source::default()
         };
+        if let Some(Checkpoint { mark, .. }) = &source.snapshot {
+            source.proven.terms = mark.terms.clone();
+            source.proven.last = Some(mark.id.index);
+            source.committed = Some(mark.id);
+            source.members = Some(mark.members.clone());
+        }
         for first in names.iter().filter_map(|name| segment::parse_name(name)) {
             let block = read_leniently(files, &source.path(first), 0..HEADER_BYTES)?;
             let (_, mark) = header::read_mark(&block).unwrap_or_default();
@@ -84,8 +104,13 @@ impl Source {
         }
     }
 
-    /// Adds the intact entries of a segment to the runs.
-    pub fn scan(&mut self, files: &dyn Files, segment: Position) -> Result<(), OfflineError> {
+    /// Adds the intact entries of a segment to the runs, and passes them to `visit`.
+    pub fn scan(
+        &mut self,
+        files: &dyn Files,
+        segment: Position,
+        visit: &mut dyn FnMut(&Record),
+    ) -> Result<(), OfflineError> {
         let path = self.path(segment);
         let bytes = read_leniently(files, &path, HEADER_BYTES..u64::MAX)?;
         let (mut at, mut is_adjacent) = (0, false);
@@ -93,6 +118,7 @@ impl Source {
             match self.entry_at(&bytes, segment, at) {
                 Ok(record) => {
                     self.add(segment, &record, is_adjacent);
+                    visit(&record);
                     (at, is_adjacent) = (at + record.framed() as usize, true);
                 }
                 Err(FrameError::Version(_) | FrameError::Kind(_) | FrameError::Group) => {
@@ -132,9 +158,14 @@ impl Source {
             record.payload.crc_after(0),
         );
         self.last = self.last.max(Some(id));
-        // A backup has no summary, but may still have the entry of the first leader.
-        if id.index == 1 && self.committed >= Some(id) {
-            self.history.log = self.history.log.or(record.stamp());
+        if id.index == self.proven.last.map_or(0, |last| last + 1)
+            || (id.index == 1 && self.proven.last.is_none())
+        {
+            self.proven.terms.record(id.term, id.index, record.stamp());
+            self.proven.last = Some(id.index);
+        }
+        if record.kind == Kind::Membership {
+            self.members = decode_members(&record.payload);
         }
         match self.runs.last_mut() {
             Some(run)
@@ -153,13 +184,43 @@ impl Source {
         }
     }
 
+    /// Returns the summary of the log. All segments must have been scanned.
+    pub fn history(&self) -> Summary {
+        if self.saved.log.is_some() {
+            return self.saved.clone();
+        }
+        let committed = self.committed.map(|id| id.index).min(self.proven.last);
+        let origin = self
+            .proven
+            .terms
+            .origin
+            .filter(|(_, index)| Some(*index) <= committed);
+        Summary {
+            log: origin.map(|(stamp, _)| stamp),
+            committed,
+            ..self.proven.clone()
+        }
+    }
+
     /// Returns whether two directories hold one history, so that their entries may be combined.
     pub fn shares_history_with(&self, other: &Source) -> bool {
         let owners = self.identity.as_ref().zip(other.identity.as_ref());
         let is_contradicted = |run: &Run| other.runs.iter().any(|theirs| run.contradicts(theirs));
         self.group == other.group
-            && self.history.fork_from(&other.history).is_none()
+            && self.history().fork_from(&other.history()).is_none()
             && owners.is_none_or(|(ours, theirs)| ours.group == theirs.group)
             && !self.runs.iter().any(is_contradicted)
     }
+}
+
+/// Returns the newer intact copy of the snapshot in `dir`.
+fn read_snapshot(files: &dyn Files, dir: &Path) -> Result<Option<Checkpoint>, OfflineError> {
+    let mut intact = Vec::new();
+    for path in snapshot::COPIES.map(|name| dir.join(name)) {
+        match snapshot::read(files, &path) {
+            Err(error) if is_unreadable(&error) => {}
+            read => intact.extend(read.map_err(at(&path))?),
+        }
+    }
+    Ok(intact.into_iter().max_by_key(|snapshot| snapshot.mark.id))
 }

@@ -61,7 +61,8 @@ impl Outcomes {
         record.topic = args.topic.clone().unwrap_or(record.topic);
         let id = record.properties.get(property::UNIQ_KEY);
         to.refresh(args)?;
-        if is_stored(&to.broker, &record)? {
+        let is_half = record.sys_flag & SYS_FLAG_PREPARED != 0;
+        if is_stored(&to.broker, &record, is_half)? {
             self.present += 1;
         } else if is_cancellable && !args.pending {
             *self
@@ -128,13 +129,15 @@ fn restore_request(record: &mut JsonRecord) {
 }
 
 /// Returns whether the topic has a delivered or pending message with the same id, body and attempt.
-fn is_stored(broker: &Broker, record: &JsonRecord) -> Result<bool, CliError> {
+/// A half message can still be rolled back, so it counts only for a record that `is_half` too.
+fn is_stored(broker: &Broker, record: &JsonRecord, is_half: bool) -> Result<bool, CliError> {
     let Some(id) = record.properties.get(property::UNIQ_KEY) else {
         return Ok(false);
     };
     let found = broker.execute(async |node| node.query_messages(&record.topic, id).await)?;
     Ok(found.iter().map(|message| message.record()).any(|stored| {
         stored.properties().hot().unique_key == Some(id)
+            && (is_half || stored.topic() != TRANSACTION_HALF_TOPIC)
             && stored.body() == record.bytes
             && stored.reconsume_times() == record.reconsume_times
     }))
