@@ -173,6 +173,20 @@ registry! {
     ForkWithoutEpoch = "fork-without-epoch";
     /// A slave's record of losing its master stays valid while the slave is stopped.
     WitnessKept = "witness-kept";
+    /// A leader never resumes after a transfer whose successor is not elected.
+    EndlessTransfer = "endless-transfer";
+    /// A connection attempt does not use the answer of an earlier name lookup.
+    LookupNotKept = "lookup-not-kept";
+    /// A follower that the leader cannot dial serves reads from its own state.
+    BypassedReads = "bypassed-reads";
+    /// A node is ready for writes whenever it finds a leader that accepts them.
+    ReadyForGroup = "ready-for-group";
+    /// A peer behind a firewall that rejects connections counts as stopped.
+    RejectedIsStopped = "rejected-is-stopped";
+    /// Routes offer the write front of a node that cannot dial the leader.
+    CutOffFront = "cut-off-front";
+    /// The health of a group ignores the links between its nodes.
+    LinksIgnored = "links-ignored";
 }
 
 /// Returns whether the given bug is enabled: always false in this build, so the compiler removes

@@ -77,7 +77,8 @@ pub fn candidate_of(voted_for: NodeId) -> NodeId {
     voted_for & !proxy_of(0)
 }
 
-/// The candidate in the vote of a master that has learned of a later term at second hand.
+/// The candidate in the vote of a master that has learned of a later term at second hand, and of a
+/// leader that ends its own term.
 pub(crate) const UNKNOWN_CANDIDATE: NodeId = proxy_of(0);
 
 /// Class of a write, which decides how much free disk space the write requires.

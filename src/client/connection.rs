@@ -32,8 +32,8 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// Creates a connector on a real or simulated network. `timeout` limits each connect,
-    /// including name resolution, and each request.
+    /// Creates a connector on a real or simulated network. `timeout` limits each connect and each
+    /// request. A name lookup has its own limit.
     pub fn new(net: Arc<dyn Net>, timeout: Duration) -> Connector {
         Connector {
             net,
@@ -58,6 +58,7 @@ impl Connector {
             address: address.to_string(),
             reason,
         };
+        let _ = self.net.resolve(address).await;
         let stream = timeout(self.timeout, self.net.connect(address))
             .await
             .map_err(|_| failed(format!("timed out after {:?}", self.timeout)))?

@@ -25,7 +25,7 @@ pub(crate) mod write;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -91,6 +91,8 @@ pub struct Cluster {
     pub store: Store,
     pub(crate) clock: Arc<Clock>,
     stream: Arc<Stream>,
+    /// Whether the last attempt to open a pass of the write stream has succeeded.
+    pub(crate) has_pass: Arc<AtomicBool>,
     /// The longest time that a client's write waits for a leader or a lease (`writeHoldTimeout`).
     write_hold: Duration,
     /// The id of the next request that this node forwards to the leader.
@@ -186,6 +188,7 @@ impl Cluster {
             names,
             clock,
             stream: Arc::new(Stream::new(group.incarnation())),
+            has_pass: Arc::default(),
             write_hold: config.write_hold,
             next_request: Arc::new(group.incarnation().into()),
             forwarding: Arc::new(Forwarding::new(group.clone(), limits.clone())),
@@ -420,22 +423,24 @@ impl Cluster {
     pub(crate) fn follower_serves(&self) -> bool {
         self.slave_read
             && (self.has_replayed() || self.leadership().is_lost())
-            && !self.group.is_forked_off()
+            && !self.group.is_left_behind()
     }
 
     /// Returns whether this node is a slave, or a master that does not lead, and has had no request
     /// from a master for a second. Such a node serves reads from its own state.
     ///
     /// The silence covers every cause alike: the master is stopped, unreachable or paused, or it
-    /// runs but does not lead. Always false outside master/slave mode, and for an empty node.
+    /// runs but does not lead. Always false outside master/slave mode, for an empty node, and for a
+    /// slave that can still forward requests to a working master.
     pub(crate) fn has_no_master(&self) -> bool {
+        let connectivity = self.group.connectivity();
         self.master_timeout.is_some_and(|limit| {
             let view = self.group.view();
             let view = view.borrow();
             view.voters.len() == 1
                 && !matches!(view.role, Role::Leader | Role::Stopped)
                 && self.group.leader_silence() >= limit
-        })
+        }) && !(connectivity.bypassing_leader().is_some() && connectivity.reaches_leader())
     }
 
     /// Resolves when [`Cluster::has_no_master`] is true.
@@ -455,10 +460,12 @@ impl Cluster {
         view.replayed && view.role != Role::Stopped
     }
 
-    /// Returns whether this node has been unable to reach a majority of the voters for a second.
+    /// Returns whether this node has been unable to reach a majority of the voters for a second,
+    /// and reaches no working leader either.
     fn has_lost_majority(&self) -> bool {
         let unreachable = self.group.unreachable_peers(LOST_AFTER);
-        leave_no_majority(&unreachable, &self.group.view().borrow().voters)
+        let is_lost = leave_no_majority(&unreachable, &self.group.view().borrow().voters);
+        is_lost && !self.group.connectivity().reaches_leader()
     }
 
     /// Waits briefly for this node to reach the monotonic read index, and returns whether it did.

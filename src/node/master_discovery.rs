@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorumlog_raft::env::Env;
-use quorumlog_raft::group::Roster;
+use quorumlog_raft::group::{Process, Roster};
 use quorumlog_raft::{Group, NodeId, Role};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -123,7 +123,12 @@ pub(super) async fn run(node: Arc<Node>) {
         let known = known.unwrap_or_default();
         let is_known =
             |address: &str, is_master: bool| known.contains(address) && !(is_master && leads);
-        let roster = discovery.lookup.roster(is_known).await;
+        let mut roster = discovery.lookup.roster(is_known).await;
+        // The registration of an earlier address can still lead to this process.
+        let is_other = |process: &Process| process.incarnation != group.incarnation();
+        roster
+            .brokers
+            .retain(|broker| broker.process.as_ref().is_none_or(is_other));
         group.set_roster(roster.clone());
         // A node that is becoming the master must not report the lack of one.
         let is_bootstrapping = view.term == 0 && !group.is_learner();

@@ -50,7 +50,7 @@ export async function freePort() {
   return once(probe, "listening").then(() => once(probe.close(), "close").then(() => port), freePort);
 }
 
-function encode(code, fields, body, user) {
+export function encode(code, fields, body, user) {
   const extFields = Object.fromEntries(Object.entries(fields).map(([name, value]) => [name, String(value)]));
   if (user) {
     extFields.AccessKey = user.username;
@@ -62,6 +62,18 @@ function encode(code, fields, body, user) {
   frame.writeUInt32BE(frame.length - 4);
   frame.writeUInt32BE(Buffer.byteLength(header), 4);
   return frame;
+}
+
+// Reads one response from a stream, and resolves to its header fields and its body.
+export async function decode(stream) {
+  let got = Buffer.alloc(0);
+  for await (const part of stream) {
+    got = Buffer.concat([got, part]);
+    if (got.length < 8 || got.length < 4 + got.readUInt32BE()) continue;
+    const end = 8 + got.readUInt32BE(4);
+    return { ...JSON.parse(got.subarray(8, end)), body: got.subarray(end) };
+  }
+  throw new Error("no response");
 }
 
 export class Node {
@@ -82,15 +94,9 @@ export class Node {
   async call(code, fields, body = "") {
     const socket = net.connect(this.port, "127.0.0.1");
     socket.write(encode(code, fields, body, this.user));
-    let got = Buffer.alloc(0);
-    for await (const part of socket) {
-      got = Buffer.concat([got, part]);
-      if (got.length >= 8 && got.length >= 4 + got.readUInt32BE()) break;
-    }
-    const end = 8 + got.readUInt32BE(4);
-    const reply = JSON.parse(got.subarray(8, end));
+    const reply = await decode(socket);
     if (reply.code !== 0) throw new Error(`request ${code}: code ${reply.code}: ${reply.remark}`);
-    return { ...reply.extFields, body: got.subarray(end) };
+    return { ...reply.extFields, body: reply.body };
   }
 
   report = async () => JSON.parse((await this.call(28, { report: "group" })).body);

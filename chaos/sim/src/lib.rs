@@ -11,16 +11,17 @@
 //! - [`delivery`] is a third simulation, of timers, transactions, retries and POP.
 //! - [`writes`] is a fourth simulation, of pipelined writes under lost responses and late packets.
 //! - [`forks`] is a fifth simulation, of volumes that are wiped or rolled back, and then return.
+//! - [`links`] is a sixth simulation, of one-way links, name lookups and leadership transfers.
 //! - [`scripted`] runs integration tests on virtual time.
 //! - [`trace`] records the events of a run.
 //! - [`sweep`] runs many seeds, and [`report`] sums up their coverage.
 
 mod check;
 pub mod clients;
-pub mod counts;
 pub mod delivery;
 pub mod forks;
 pub mod host;
+pub mod links;
 pub mod master_slave;
 mod member;
 pub mod plan;
@@ -31,4 +32,5 @@ pub mod trace;
 pub mod world;
 pub mod writes;
 
+pub use check::counts;
 pub use check::step::Violation;

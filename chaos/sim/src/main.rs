@@ -13,7 +13,7 @@ use quorumlog_sim::plan::Plan;
 use quorumlog_sim::report::SeedResult;
 use quorumlog_sim::sweep::{self, Settings, Sweep, World};
 use quorumlog_sim::trace::Trace;
-use quorumlog_sim::{delivery, forks, master_slave, writes};
+use quorumlog_sim::{delivery, forks, links, master_slave, writes};
 use tracing_subscriber::fmt::format::Writer;
 
 /// Path of the running executable. It stays valid after the file is replaced by a new build.
@@ -103,6 +103,12 @@ fn run_seed(args: Seed) -> std::io::Result<ExitCode> {
             let plan = forks::Plan::new(seed, settings.seconds());
             show(&plan);
             let outcome = forks::run(plan, trace.clone());
+            SeedResult::new(seed, &outcome, trace.digest())
+        }
+        World::Links => {
+            let plan = links::Plan::new(seed, settings.seconds());
+            show(&plan);
+            let outcome = links::run(plan, trace.clone());
             SeedResult::new(seed, &outcome, trace.digest())
         }
         World::MasterSlave => {

@@ -52,7 +52,7 @@ impl SeedResult {
     }
 }
 
-/// Minimum totals of the coverage counters per 100 seeds, by field name of [`crate::counts::Counts`]. They are far
+/// Minimum totals of the coverage counters per 100 seeds, by field name of [`crate::check::counts::Counts`]. They are far
 /// below the averages.
 pub(crate) const FLOORS: &[(&str, u64)] = &[
     ("crashes", 50),
@@ -109,7 +109,7 @@ impl Totals {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::counts::Counts;
+    use crate::check::counts::Counts;
 
     #[test]
     fn a_sweep_without_coverage_misses_every_minimum() {

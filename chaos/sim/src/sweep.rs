@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use crate::report::{FLOORS, SeedResult, Totals};
-use crate::{delivery, forks, master_slave, writes};
+use crate::{delivery, forks, links, master_slave, writes};
 
 /// The kind of group that a run simulates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -21,6 +21,8 @@ pub enum World {
     Writes,
     /// A group whose volumes are wiped or rolled back, and then return
     Forks,
+    /// A group with one-way links, slow name lookups and leadership transfers
+    Links,
 }
 
 /// Settings that determine a run together with its seed.
@@ -30,7 +32,7 @@ pub struct Settings {
     #[arg(long, value_enum, default_value_t = World::Raft)]
     pub world: World,
     /// Minimum length of a run in simulated seconds [default: 20 for raft, 40 for master-slave, 30
-    /// for delivery, 8 for writes, 6 for forks]
+    /// for delivery, 8 for writes, 6 for forks, 30 for links]
     #[arg(long)]
     seconds: Option<u64>,
 }
@@ -44,6 +46,7 @@ impl Settings {
             World::Delivery => 30,
             World::Writes => 8,
             World::Forks => 6,
+            World::Links => 30,
         })
     }
 
@@ -55,6 +58,7 @@ impl Settings {
             World::Delivery => " --world delivery",
             World::Writes => " --world writes",
             World::Forks => " --world forks",
+            World::Links => " --world links",
         };
         format!("seed {seed}{world} --seconds {}", self.seconds())
     }
@@ -74,6 +78,7 @@ impl Settings {
             World::Delivery => totals.missing(delivery::FLOORS, &[]),
             World::Writes => totals.missing(writes::FLOORS, &[]),
             World::Forks => totals.missing(forks::FLOORS, &[]),
+            World::Links => totals.missing(links::FLOORS, &[]),
         }
     }
 }

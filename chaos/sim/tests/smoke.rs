@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_sim::host::tcp::Firewall;
 use quorumlog_sim::plan::{Fault, FaultKind, LostFile, MAX_RATE, NORMAL_RATE, Plan};
 use quorumlog_sim::trace::Trace;
-use quorumlog_sim::{delivery, master_slave, world, writes};
+use quorumlog_sim::{delivery, links, master_slave, world, writes};
 
 fn trace() -> Arc<Trace> {
     Arc::new(Trace::new(None).unwrap())
@@ -113,4 +114,18 @@ fn a_node_that_loses_files_recovers_them() {
     let outcome = world::run(plan, trace());
     assert_eq!(outcome.violation, None);
     assert!(outcome.counts.ended_by_disk > 0, "{:?}", outcome.counts);
+}
+
+#[test]
+#[ignore]
+fn every_set_of_missing_links_that_drop_packets() {
+    let outcome = links::run(links::Plan::of_all_links(Firewall::Drops), trace());
+    assert_eq!(outcome.violation, None);
+}
+
+#[test]
+#[ignore]
+fn every_set_of_missing_links_that_reject_packets() {
+    let outcome = links::run(links::Plan::of_all_links(Firewall::Rejects), trace());
+    assert_eq!(outcome.violation, None);
 }

@@ -10,6 +10,7 @@ pub mod memory;
 mod ports;
 pub mod random;
 pub mod real;
+mod resolver;
 #[cfg(any(test, feature = "testing"))]
 pub mod seeded_tokio;
 mod space;
@@ -25,6 +26,7 @@ use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 pub use self::ports::{BoundPort, ClientListener, ClientSocket, Ports};
+pub use self::resolver::Resolver;
 pub use self::space::Space;
 
 /// The alignment of offsets, lengths and memory addresses for direct I/O, in bytes.
@@ -275,6 +277,9 @@ pub trait Net: Send + Sync + 'static {
 
     /// Resolves the host name in `host:port` without blocking. The default is a network without
     /// host names, in which every lookup fails.
+    ///
+    /// A lookup has its own time limit (see [`Resolver`]). A caller that limits the time of a
+    /// connection attempt calls this method first. The attempt then reports any failed lookup.
     fn resolve<'a>(&'a self, _address: &'a str) -> BoxFuture<'a, io::Result<Vec<IpAddr>>> {
         Box::pin(async { Err(io::ErrorKind::NotFound.into()) })
     }

@@ -5,7 +5,7 @@ use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
-use std::sync::{Arc, Once, OnceLock};
+use std::sync::{Arc, LazyLock, Once, OnceLock};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::BytesMut;
@@ -17,7 +17,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::{
     BoundPort, Clock, DEAD_AFTER, DIRECT_BLOCK, DirLock, Env, Files, LogFile, Net, PeerListener,
-    PeerStream, Ports, WriterMode,
+    PeerStream, Ports, Resolver, WriterMode,
 };
 
 /// Maximum number of buffers in one `pwritev` call (the kernel's `IOV_MAX`).
@@ -366,6 +366,10 @@ impl Clock for SystemClock {
 /// [`DEAD_AFTER`].
 struct TcpNet;
 
+static RESOLVER: LazyLock<Resolver> = LazyLock::new(|| {
+    Resolver::new(async |address| Ok(tokio::net::lookup_host(address).await?.collect()))
+});
+
 fn prepare(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     // Without this timeout, writes to an unreachable peer succeed until the send buffer is full.
@@ -422,10 +426,7 @@ impl Ports for TcpNet {
 
 impl Net for TcpNet {
     fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Vec<IpAddr>>> {
-        Box::pin(async move {
-            let found = tokio::net::lookup_host(address).await?;
-            Ok(found.map(|address| address.ip()).collect())
-        })
+        Box::pin(RESOLVER.resolve(address))
     }
 
     fn is_local(&self, ip: IpAddr) -> bool {
@@ -444,7 +445,7 @@ impl Net for TcpNet {
 
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn PeerStream>>> {
         Box::pin(async move {
-            let stream = TcpStream::connect(address).await?;
+            let stream = RESOLVER.connect(address, false, TcpStream::connect).await?;
             prepare(&stream)?;
             Ok(Box::new(stream) as Box<dyn PeerStream>)
         })
@@ -456,18 +457,11 @@ impl Net for TcpNet {
         address: &'a str,
     ) -> BoxFuture<'a, io::Result<Box<dyn PeerStream>>> {
         Box::pin(async move {
-            let own = self.resolve(own).await.unwrap_or_default();
-            let mut failure = io::ErrorKind::AddrNotAvailable.into();
-            for target in tokio::net::lookup_host(address).await? {
-                match socket_towards(target, &own)?.connect(target).await {
-                    Ok(stream) => {
-                        prepare(&stream)?;
-                        return Ok(Box::new(stream) as Box<dyn PeerStream>);
-                    }
-                    Err(error) => failure = error,
-                }
-            }
-            Err(failure)
+            let own = &self.resolve(own).await.unwrap_or_default();
+            let dial = |target| async move { socket_towards(target, own)?.connect(target).await };
+            let stream = RESOLVER.connect(address, true, dial).await?;
+            prepare(&stream)?;
+            Ok(Box::new(stream) as Box<dyn PeerStream>)
         })
     }
 }

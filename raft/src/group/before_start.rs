@@ -190,6 +190,7 @@ pub(super) fn status(log: &Log, incarnation: u64, config: ConfigChecksum) -> Pee
         last: log.appended(),
         leads: None,
         disk_percent: 0,
+        contacts: Default::default(),
         accepts: None,
         config,
     }

@@ -5,7 +5,7 @@
 //! election when the connection from the leader closes.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,14 +20,15 @@ use openraft::raft::{
 };
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::before_start;
 use super::gate::disk_space::DiskSpace;
+use super::leadership::connectivity::Connectivity;
+use super::leadership::contact::LeaderContact;
 use super::maintenance::install::Install;
 use super::membership::lost_data::LostDataGuard;
 use super::promotion::replica::Replica;
-use super::view::LeaderCommitIndex;
 use crate::log::{Log, Wanted};
 use crate::peer::{ConfigChecksum, Inbound, PeerStatus, Report, SnapshotPart};
 use crate::sabotage::{self, Sabotage};
@@ -44,6 +45,7 @@ pub(crate) struct RaftInbound {
     pub raft: RaftNode,
     pub service: Arc<dyn PeerService>,
     pub leader_contact: Arc<LeaderContact>,
+    pub connectivity: Arc<Connectivity>,
     pub view: watch::Receiver<View>,
     pub lost_data: Arc<LostDataGuard>,
     pub disk_space: Arc<DiskSpace>,
@@ -61,54 +63,6 @@ pub(crate) struct RaftInbound {
     pub config: ConfigChecksum,
     /// Time after a leader's last message during which this node does not campaign.
     pub lease: Duration,
-}
-
-/// Record of the messages received from leaders.
-pub(crate) struct LeaderContact {
-    /// The commit index in the first request from the newest leader.
-    pub leader_commit: watch::Sender<Option<LeaderCommitIndex>>,
-    start: Instant,
-    /// Time of the last request from a leader, in milliseconds after `start`.
-    last_ms: AtomicU64,
-    /// True while an early campaign is scheduled.
-    campaigning: AtomicBool,
-}
-
-impl LeaderContact {
-    pub(crate) fn new(leader_commit: watch::Sender<Option<LeaderCommitIndex>>) -> LeaderContact {
-        LeaderContact {
-            leader_commit,
-            start: Instant::now(),
-            last_ms: AtomicU64::new(0),
-            campaigning: AtomicBool::new(false),
-        }
-    }
-
-    fn record(&self, request: &AppendEntriesRequest<TypeConfig>) {
-        let now_ms = self.start.elapsed().as_millis() as u64;
-        self.last_ms.store(now_ms, Ordering::Relaxed);
-        record(&self.leader_commit, request);
-    }
-
-    /// Returns whether a lease that the previous process granted may still be valid. A grant binds
-    /// the node across a restart, but openraft does not persist it.
-    fn previous_lease_may_hold(&self, lease: Duration) -> bool {
-        // The leader that holds the grant may still be serving lease reads.
-        !sabotage::on(Sabotage::NoRestartLease)
-            && previous_lease_may_last(self.start.elapsed(), lease)
-    }
-
-    /// Returns the time since the last request from a leader, or since the start if there was none.
-    pub(crate) fn silence(&self) -> Duration {
-        let last = Duration::from_millis(self.last_ms.load(Ordering::Relaxed));
-        self.start.elapsed().saturating_sub(last)
-    }
-}
-
-/// Returns whether a process of this `age` is within one lease of its start. The bound is
-/// inclusive, as in openraft.
-fn previous_lease_may_last(age: Duration, lease: Duration) -> bool {
-    age <= lease
 }
 
 /// Reason for rejecting a vote request within one lease of startup.
@@ -134,30 +88,6 @@ fn campaign_after(view: &View, lost: NodeId, lease: Duration) -> Option<Duration
 /// lease.
 fn still_gone(view: &View, lost: NodeId, silence: Duration, lease: Duration) -> bool {
     view.role == Role::Follower && view.leader == Some(lost) && silence >= lease
-}
-
-/// Records the commit index from the first request of each new term. Delayed requests from older
-/// terms are ignored.
-fn record(
-    leader_commit: &watch::Sender<Option<LeaderCommitIndex>>,
-    request: &AppendEntriesRequest<TypeConfig>,
-) {
-    let term = request.vote.leader_id.term;
-    // The common case needs only a read lock.
-    if leader_commit
-        .borrow()
-        .is_some_and(|leader_commit| leader_commit.term >= term)
-    {
-        return;
-    }
-    leader_commit.send_if_modified(|leader_commit| {
-        let new = leader_commit.is_none_or(|leader_commit| leader_commit.term < term);
-        if new {
-            let committed = request.leader_commit.as_ref().map(|id| id.index());
-            *leader_commit = Some(LeaderCommitIndex { term, committed });
-        }
-        new
-    });
 }
 
 /// Rejects a master whose log may lack entries that this node has applied.
@@ -372,6 +302,7 @@ impl Inbound for RaftInbound {
         };
         Some(PeerStatus {
             leads,
+            contacts: self.connectivity.contacts(),
             accepts: self.disk_space.accepts(),
             disk_percent: self.disk_space.percent(),
             ..before_start::status(&self.log, self.incarnation, self.config)
@@ -430,15 +361,6 @@ impl Inbound for RaftInbound {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_new_process_honours_earlier_grants_for_one_lease() {
-        let lease = Duration::from_millis(300);
-        for (age_ms, bound) in [(0, true), (299, true), (300, true), (301, false)] {
-            let age = Duration::from_millis(age_ms);
-            assert_eq!(previous_lease_may_last(age, lease), bound, "{age_ms}");
-        }
-    }
 
     #[test]
     fn only_followers_of_the_lost_leader_campaign_and_they_take_turns() {

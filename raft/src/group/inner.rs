@@ -1,4 +1,4 @@
-//! The components of a running node, the inputs of its gate, and leadership transfer.
+//! The components of a running node, and the inputs of its gate.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,18 +17,18 @@ use super::gate::admission::{self, GateInput, LastOpen};
 use super::gate::disk_space::DiskSpace;
 use super::gate::proposal::{Budget, ProposeError};
 use super::gate::quorum::Quorum;
-use super::inbound::LeaderContact;
+use super::leadership::connectivity::Connectivity;
+use super::leadership::transfer::Transfers;
 use super::maintenance::install::Install;
 use super::promotion::replica::Replica;
-use super::status;
-use super::view::{self, RoleState};
+use super::view;
 use crate::env::Env;
 use crate::log::Log;
 use crate::peer::Links;
 use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::{Payload, TypeConfig};
 use crate::storage::{AppliedAt, RaftNode};
-use crate::types::{NodeId, NodeName, PeerService, Refusal, Role, View, WriteKind};
+use crate::types::{PeerService, Refusal, View, WriteKind};
 
 /// State shared by all [`super::Group`] handles of a node.
 pub(super) struct Inner {
@@ -42,7 +42,8 @@ pub(super) struct Inner {
     pub links: Links,
     /// The state of the master/slave protocol, or `None` in other modes.
     pub replica: Option<Arc<Replica>>,
-    pub leader_contact: Arc<LeaderContact>,
+    pub connectivity: Arc<Connectivity>,
+    pub transfers: Arc<Transfers>,
     /// Becomes true when this node must restart to give up entries that a majority has lost.
     pub is_outvoted: watch::Sender<bool>,
     /// Each call of [`Inner::begin_epoch`] holds a reference, which closes the gate.
@@ -71,7 +72,7 @@ impl Inner {
         let (role, leader) = view::role_and_leader(&metrics);
         let term = metrics.current_term;
         GateInput {
-            transfer_started: self.disk_space.transfer_started(term),
+            transfer_started: self.transfers.has_started(term),
             role,
             leader,
             ready: view.ready && view.term == term && view.role == role,
@@ -119,26 +120,5 @@ impl Inner {
             .await
             .map(drop)
             .map_err(unknown)
-    }
-
-    /// Transfers leadership to `wanted`, or to the most up-to-date voter, then waits for the
-    /// proposals in flight. No transfer starts unless the target has responded within the lease.
-    pub async fn hand_over(&self, wanted: Option<NodeId>) {
-        let metrics = self.metrics.borrow_watched().clone();
-        let role_state = RoleState::of(&metrics);
-        if role_state.role != Role::Leader {
-            return;
-        }
-        let mut replicas = status::replicas(&metrics, &self.links);
-        replicas.retain(|replica| wanted.is_none_or(|wanted| replica.node == wanted));
-        let lease = self.config.timers.election_max;
-        if let Some(to) = status::successor(&replicas, &role_state.voters, lease) {
-            tracing::info!(node = %NodeName(self.config.node), to = %NodeName(to), "transferring leadership");
-            self.disk_space.transfer(&self.raft, to).await;
-            let mut view = self.view.clone();
-            let other = |view: &View| view.leader.is_some_and(|leader| leader != view.node);
-            let _ = view.wait_for(other).await.is_ok();
-        }
-        self.budget.all_done().await;
     }
 }

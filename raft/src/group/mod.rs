@@ -9,6 +9,7 @@ mod config;
 mod gate;
 mod inbound;
 mod inner;
+mod leadership;
 mod learners;
 mod maintenance;
 mod membership;
@@ -38,6 +39,9 @@ pub use self::gate::proposal::{Done, MAX_PAYLOAD_BYTES, Proposal, ProposeError};
 use self::gate::quorum::Quorum;
 use self::gate::{admission, proposal};
 use self::inner::Inner;
+pub use self::leadership::connectivity::Connectivity;
+use self::leadership::transfer::Reason;
+pub use self::leadership::transfer::TransferError;
 pub use self::maintenance::watchdog::{OnFatal, exit_process};
 pub use self::promotion::replica::Standing;
 pub use self::promotion::rules::Blocker;
@@ -55,7 +59,7 @@ use crate::storage::Reply;
 use crate::storage::entry::Payload;
 use crate::types::*;
 
-/// Timeout for a leadership transfer, including the proposals in flight.
+/// Time for which a leader that leaves waits for its transfer and for the proposals in flight.
 const HANDOVER: Duration = Duration::from_millis(500);
 /// Maximum lag in bytes of a node that is to become leader or voter.
 const TRANSFER_LAG_MAX: u64 = 1 << 20;
@@ -316,6 +320,17 @@ impl Group {
             })
     }
 
+    /// Returns this node's knowledge of the links between the nodes.
+    pub fn connectivity(&self) -> &Connectivity {
+        &self.inner.connectivity
+    }
+
+    /// Returns whether this node must not serve clients from its own state, because the group
+    /// continues without it. It has another history, or the leader cannot dial it.
+    pub fn is_left_behind(&self) -> bool {
+        self.is_forked_off() || self.connectivity().bypassing_leader().is_some()
+    }
+
     /// Returns the ids of all peers that this node has a link to, connected or not.
     pub fn others(&self) -> Vec<NodeId> {
         self.inner.links.all().keys().copied().collect()
@@ -333,19 +348,19 @@ impl Group {
         self.unreachable_peers(Duration::from_nanos(1))
     }
 
-    /// Returns the unreachable peers whose hosts refuse connections. These processes are not
-    /// running, so they cannot be leader. Cheap.
+    /// Returns the unreachable peers whose hosts refuse connections, and whose processes have
+    /// exited or were never reached. Cheap.
     pub fn stopped(&self, at_least: Duration) -> BTreeSet<NodeId> {
         let mut stopped = self.unreachable_peers(at_least);
         let links = self.inner.links.all();
-        stopped.retain(|node| links.get(node).is_some_and(|link| link.is_refused()));
+        stopped.retain(|node| links.get(node).is_some_and(|link| link.is_stopped()));
         stopped
     }
 
     /// Returns the time since this node last accepted a request from a leader, or since its start
     /// if it has accepted none. Cheap.
     pub fn leader_silence(&self) -> Duration {
-        self.inner.leader_contact.silence()
+        self.inner.connectivity.leader_contact.silence()
     }
 
     /// Returns whether this node started, the leader changed, or a peer connected or disconnected
@@ -508,38 +523,32 @@ impl Group {
         }
     }
 
-    /// If this node is the leader, transfers leadership to the most up-to-date voter.
+    /// If this node is the leader, transfers leadership to the best voter that reaches a majority.
     ///
     /// Waits up to 500 ms for the new leader and for the proposals in flight. New proposals are
     /// refused during the transfer.
     pub async fn transfer(&self) {
-        let _ = timeout(HANDOVER, self.inner.hand_over(None)).await;
+        let transfer = async {
+            if self.inner.transfers.run(Reason::Leaving).await != Err(TransferError::NotLeader) {
+                self.inner.budget.all_done().await;
+            }
+        };
+        let _ = timeout(HANDOVER, transfer).await;
     }
 
     /// Transfers leadership to the voter `node`.
     ///
     /// # Errors
     ///
-    /// Fails if `node` is not a voter, is disconnected or lags by more than 1 MiB, or if it has not
-    /// become leader within 500 ms.
-    pub async fn transfer_to(&self, node: NodeId) -> Result<(), String> {
-        let name = NodeName(node);
-        let inner = &self.inner;
-        if !inner.view.borrow().voters.contains(&node) {
-            return Err(format!("{name} is not a voter"));
+    /// Fails without an effect if `node` could not lead, or lags by more than 1 MiB. If it is not
+    /// elected within two leases, this node campaigns again and returns an error.
+    pub async fn transfer_to(&self, node: NodeId) -> Result<(), TransferError> {
+        if !self.inner.view.borrow().voters.contains(&node) {
+            return Err(TransferError::NotVoter);
         }
-        if self.disconnected_peers().contains(&node) {
-            return Err(format!("{name} is not connected"));
-        }
-        let lag = self.lag(node);
-        if lag > TRANSFER_LAG_MAX {
-            return Err(format!("{name} is {lag} bytes behind the leader"));
-        }
-        let _ = timeout(HANDOVER, inner.hand_over(Some(node))).await;
-        match inner.view.borrow().leader {
-            Some(leader) if leader == node => Ok(()),
-            Some(leader) => Err(format!("{} is the leader", NodeName(leader))),
-            None => Err("there is no leader yet: try again".to_string()),
+        match self.lag(node) {
+            ..=TRANSFER_LAG_MAX => self.inner.transfers.run(Reason::Requested(node)).await,
+            lag => Err(TransferError::Behind(lag)),
         }
     }
 
@@ -576,7 +585,7 @@ impl Group {
         if inner.stopping.swap(true, Ordering::AcqRel) {
             return;
         }
-        let _ = timeout(HANDOVER, inner.hand_over(None)).await;
+        self.transfer().await;
         if let Some(master) = inner.replica.as_ref().filter(|replica| replica.leads()) {
             master.drain().await;
         }

@@ -15,13 +15,16 @@ use super::config::{RaftConfig, StartError, StartRole};
 use super::gate::admission::LastOpen;
 use super::gate::disk_space::DiskSpace;
 use super::gate::proposal::Budget;
-use super::inbound::{LeaderContact, RaftInbound};
+use super::inbound::RaftInbound;
 use super::inner::Inner;
+use super::leadership::connectivity::Connectivity;
+use super::leadership::contact::LeaderContact;
+use super::leadership::transfer::Transfers;
 use super::maintenance::install::{self, Install};
 use super::maintenance::remedy::with_remedy;
 use super::maintenance::repair::{self, Starting};
 use super::maintenance::watchdog::{self, OnFatal};
-use super::maintenance::{purge, reachability, scrub};
+use super::maintenance::{purge, scrub};
 use super::membership::lost_data::LostDataGuard;
 use super::membership::{bootstrap, forks, generation};
 use super::promotion::replica::Replica;
@@ -161,10 +164,18 @@ async fn run(
 
     let (leader_commit, leader_commit_rx) = watch::channel(None);
     let (view, view_of) = watch::channel(view::unknown(config.node));
-    let disk_space = Arc::new(DiskSpace::new(log.clone(), config.clone()));
+    let disk_space = Arc::new(DiskSpace::new(log.clone(), config.clone(), links.clone()));
     disk_space.update(&env);
     let stopping = Arc::new(AtomicBool::new(false));
     let leader_contact = Arc::new(LeaderContact::new(leader_commit));
+    let connectivity = Arc::new(Connectivity {
+        config: config.clone(),
+        raft: raft.clone(),
+        links: links.clone(),
+        view: view_of.clone(),
+        leader_contact: leader_contact.clone(),
+    });
+    let transfers = Transfers::new(connectivity.clone(), disk_space.clone());
     let mut replica = None;
     if config.is_master_slave() {
         let (us, raft, log, links) = (us.clone(), raft.clone(), log.clone(), links.clone());
@@ -189,7 +200,8 @@ async fn run(
         install: install.clone(),
         raft: raft.clone(),
         service: service.clone(),
-        leader_contact: leader_contact.clone(),
+        leader_contact,
+        connectivity: connectivity.clone(),
         view: view_of.clone(),
         lost_data: lost_data.clone(),
         disk_space: disk_space.clone(),
@@ -260,15 +272,10 @@ async fn run(
             config.timers.election_max,
         ));
         tasks.spawn(bootstrap::connect_learners(raft.clone(), links.clone()));
-        let (space, lease) = (disk_space.clone(), config.timers.election_max);
-        tasks.spawn(reachability::run(raft.clone(), links.clone(), space, lease));
+        tasks.spawn(transfers.clone().avoid_full_disk());
     }
     tasks.spawn(disk_space.clone().watch(env.clone()));
-    tasks.spawn(
-        disk_space
-            .clone()
-            .ask(raft.clone(), links.clone(), view_of.clone()),
-    );
+    tasks.spawn(connectivity.clone().poll());
     let dying = watchdog::wait(raft.clone(), log.fatal());
     tasks.spawn(end_with(dying, superseded, stopping.clone(), on_fatal));
     Ok(Inner {
@@ -281,7 +288,8 @@ async fn run(
         install,
         links,
         replica,
-        leader_contact,
+        connectivity,
+        transfers,
         is_outvoted,
         beginning_epoch: Default::default(),
         last_id: AtomicU64::new(0),

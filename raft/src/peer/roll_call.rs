@@ -2,13 +2,21 @@
 //!
 //! A configuration that lists addresses without node ids uses it to find the node at each address.
 //! The caller sends a `Hello` from and to node 0, which is no node's id. The listener responds with
-//! `Welcome` and one [`RollCallAnswer`], and closes the connection. The answer only selects the
-//! address to dial: the handshake of each link still checks the ids.
+//! `Welcome` and one [`RollCallAnswer`]. The answer only selects the address to dial: the handshake
+//! of each link still checks the ids.
+//!
+//! The listener then keeps the connection open for a minute, so that the caller can observe the exit
+//! of the process. A refused or reset connection does not prove an exit, because a firewall causes
+//! both. An idle connection has no unread data, so the peer's kernel closes it with a FIN.
 
+use std::io::ErrorKind;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::future::join;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::time::{sleep, timeout};
 
 use super::wire::frame::{Kind, OutFrame};
 use super::wire::handshake::{self, Hello, Identity};
@@ -16,6 +24,11 @@ use super::wire::peer_status::PeerStatus;
 use crate::env::{HANDSHAKE_FAILED, Net, PeerStream};
 
 use crate::types::{EntryId, NodeId};
+
+/// Time for which a listener keeps the connection. Firewalls keep idle connections for longer.
+pub(super) const KEPT_FOR: Duration = Duration::from_secs(60);
+/// Pause before a connection that the peer has closed is replaced.
+const REOPEN_AFTER: Duration = Duration::from_millis(100);
 
 /// The identity of the process at a peer address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,28 +56,52 @@ pub enum NoAnswer {
 ///
 /// # Errors
 ///
-/// Fails if no answer arrives `within` the time limit.
+/// Fails if no answer arrives `within` the time limit, which begins after the name lookups.
 pub async fn roll_call(
     net: &dyn Net,
     own: &str,
     address: &str,
     within: Duration,
 ) -> Result<RollCallAnswer, NoAnswer> {
+    Ok(open(net, own, address, within).await?.0)
+}
+
+/// Keeps `may_run` true until the process at `address` has closed an idle connection and accepts no
+/// new one. The value stays true if the connection fails in any other way.
+pub(super) async fn watch_exit(net: &dyn Net, own: &str, address: &str, may_run: &AtomicBool) {
+    may_run.store(false, Ordering::Relaxed);
+    while let Ok((_, mut stream)) = open(net, own, address, handshake::HANDSHAKE_TIMEOUT).await {
+        may_run.store(true, Ordering::Relaxed);
+        if stream.read_u8().await.map_err(|error| error.kind()) != Err(ErrorKind::UnexpectedEof) {
+            return;
+        }
+        may_run.store(false, Ordering::Relaxed);
+        sleep(REOPEN_AFTER).await;
+    }
+}
+
+async fn open(
+    net: &dyn Net,
+    own: &str,
+    address: &str,
+    within: Duration,
+) -> Result<(RollCallAnswer, Box<dyn PeerStream>), NoAnswer> {
+    let _ = join(net.resolve(own), net.resolve(address)).await;
     let exchange = async {
-        let stream = net
-            .connect_from(own, address)
-            .await
-            .map_err(|error| match error.kind() {
-                HANDSHAKE_FAILED => NoAnswer::Rejected,
-                _ => NoAnswer::Unreachable,
-            })?;
-        ask(stream).await.ok_or(NoAnswer::Rejected)
+        let mut stream =
+            net.connect_from(own, address)
+                .await
+                .map_err(|error| match error.kind() {
+                    HANDSHAKE_FAILED => NoAnswer::Rejected,
+                    _ => NoAnswer::Unreachable,
+                })?;
+        Ok((ask(&mut stream).await.ok_or(NoAnswer::Rejected)?, stream))
     };
-    let answer = tokio::time::timeout(within, exchange).await;
+    let answer = timeout(within, exchange).await;
     answer.unwrap_or(Err(NoAnswer::Unreachable))
 }
 
-async fn ask(stream: Box<dyn PeerStream>) -> Option<RollCallAnswer> {
+async fn ask(stream: &mut Box<dyn PeerStream>) -> Option<RollCallAnswer> {
     let (reader, mut writer) = tokio::io::split(stream);
     let (mut reader, hello) = (handshake::reader(reader), Hello::roll_call());
     handshake::greet(&mut reader, &mut writer, &hello)

@@ -110,6 +110,7 @@ impl Inbound for Shared {
             last: None,
             leads: None,
             disk_percent: 0,
+            contacts: Default::default(),
             accepts: Some(WriteKind::Messages),
             config: ConfigChecksum::of(&BTreeMap::new(), &[]),
         })

@@ -100,7 +100,10 @@ async fn elect(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let to = to.ok_or_else(|| failed("no member of the group has this brokerId".to_string()))?;
     if to != node.id() {
         let group = &node.cluster.group;
-        group.transfer_to(to).await.map_err(failed)?;
+        group
+            .transfer_to(to)
+            .await
+            .map_err(|error| failed(error.to_string()))?;
     }
     let epoch = current_epoch(node);
     let addresses = addresses(node);

@@ -79,6 +79,7 @@ pub(super) struct ClusterSnapshot {
     pub nodes: BTreeMap<NodeId, NodeInfo>,
     unreachable: BTreeSet<NodeId>,
     stopped: BTreeSet<NodeId>,
+    cut_off: BTreeSet<NodeId>,
 }
 
 impl ClusterSnapshot {
@@ -90,7 +91,17 @@ impl ClusterSnapshot {
             &[]
         };
         let group = &node.cluster.group;
-        let view = group.view().borrow().clone();
+        let mut view = group.view().borrow().clone();
+        let mut unreachable = group.unreachable_peers(UNREACHABLE_AFTER);
+        let (mut stopped, mut cut_off) = (group.stopped(UNREACHABLE_AFTER), BTreeSet::new());
+        // Clients can use a working leader even if it has no link with this node.
+        if let Some(leader) = group.connectivity().active_leader() {
+            view.leader = Some(leader);
+            cut_off = &group.connectivity().cut_off_from(leader) | &unreachable;
+            for nodes in [&mut unreachable, &mut stopped, &mut cut_off] {
+                nodes.remove(&leader);
+            }
+        }
         // This node's configuration overrides its announcement, which is outdated after a change of
         // address or role and cannot be renewed without a leader.
         let own = node_info(&node.config);
@@ -99,8 +110,9 @@ impl ClusterSnapshot {
             config: node.live(),
             view,
             nodes: nodes.map(|node| (node.node, node)).collect(),
-            unreachable: group.unreachable_peers(UNREACHABLE_AFTER),
-            stopped: group.stopped(UNREACHABLE_AFTER),
+            unreachable,
+            stopped,
+            cut_off,
         }
     }
 
@@ -111,6 +123,7 @@ impl ClusterSnapshot {
             nodes: &self.nodes,
             unreachable: &self.unreachable,
             stopped: &self.stopped,
+            cut_off: &self.cut_off,
         }
     }
 }

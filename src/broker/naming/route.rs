@@ -28,10 +28,12 @@ pub(super) struct RouteInputs<'a> {
     pub config: &'a Config,
     pub view: &'a View,
     pub nodes: &'a BTreeMap<NodeId, NodeInfo>,
-    /// Nodes that this node has not reached for three seconds.
+    /// Nodes that this node has not reached for three seconds, except a leader that works.
     pub unreachable: &'a BTreeSet<NodeId>,
     /// The unreachable nodes that are known not to be running.
     pub stopped: &'a BTreeSet<NodeId>,
+    /// While a leader works, the nodes that are unreachable or cannot forward requests to it.
+    pub cut_off: &'a BTreeSet<NodeId>,
 }
 
 impl RouteInputs<'_> {
@@ -198,7 +200,9 @@ impl RouteInputs<'_> {
     /// Returns whether this node has been unable to forward requests to a leader for some time.
     pub fn is_cut_off(&self) -> bool {
         let leader = self.view.leader.or(self.view.last_leader);
-        !self.reaches_majority() || leader.is_some_and(|id| self.unreachable.contains(&id))
+        self.cut_off.contains(&self.view.node)
+            || !self.reaches_majority()
+            || leader.is_some_and(|id| self.unreachable.contains(&id))
     }
 
     fn uses_fronts(&self) -> bool {
@@ -294,19 +298,19 @@ impl RouteInputs<'_> {
     }
 
     /// Returns the node that serves the write front of `node`: the node itself if it is available,
-    /// and otherwise the next reachable voter.
+    /// and otherwise the next voter that is reachable and accepts sends.
     ///
     /// Followers are preferred. A client tries three broker names, and a single failure must not
     /// affect all three.
     fn substitute_for<'n>(&'n self, node: &'n NodeInfo) -> &'n NodeInfo {
-        if !self.unavailable().contains(&node.node) {
+        if !self.unavailable().contains(&node.node) && !self.cut_off.contains(&node.node) {
             return node;
         }
         let voters = self.voters();
         let reached = || {
             voters
                 .iter()
-                .filter(|voter| !self.unreachable.contains(voter))
+                .filter(|voter| !self.unreachable.contains(voter) && !self.cut_off.contains(voter))
         };
         let follows = || reached().filter(|voter| Some(**voter) != self.view.leader);
         let next = follows().find(|voter| **voter > node.node);

@@ -2,9 +2,10 @@
 //!
 //! The functions are pure. The field names are part of `/status.json`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use quorumlog_raft::sabotage::{self, Sabotage};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::clock::SKEW_WARNING_MS;
@@ -60,8 +61,12 @@ pub struct NodeReport {
     pub disk_free: u64,
     /// The size of the data directory's file system in bytes, if known.
     pub disk_bytes: Option<u64>,
-    /// Whether the node knows a leader, but has had no connection to it for a second.
-    pub misses_leader: bool,
+    /// Whether the leader has accepted the node's write stream.
+    pub has_write_stream: bool,
+    /// The names of the nodes that respond on this node's connections.
+    pub reaches: BTreeSet<String>,
+    /// The names of the nodes that have a connection to this node.
+    pub callers: BTreeSet<String>,
     /// Whether the disk is too full to store messages.
     pub disk_full: bool,
     /// The number of damaged log segments awaiting repair.
@@ -201,7 +206,7 @@ pub struct GroupReport {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum State {
-    /// The group accepts writes, and all members are reachable and in sync.
+    /// The group accepts writes, and all members are in sync and can connect to each other.
     Healthy,
     /// The group accepts writes, but at least one member needs an operator's attention.
     Degraded,
@@ -237,6 +242,30 @@ impl GroupReport {
     /// Returns the report of the node that collected this group report.
     pub fn own(&self) -> Option<&NodeReport> {
         self.reports().find(|report| report.name == self.seen_from)
+    }
+
+    /// Returns the report of the leader, if the collecting node sends its requests there.
+    fn own_leader(&self) -> Option<&NodeReport> {
+        let follows = self.own()?.leader == self.leader;
+        leader(&self.members).filter(|_| follows)
+    }
+
+    /// Returns whether the collecting node accepts sends, as the leader or by forwarding them.
+    pub fn is_ready_for_writes(&self) -> bool {
+        let forwards = self
+            .own_leader()
+            .and(self.own())
+            .is_some_and(|own| own.has_write_stream);
+        self.health.state != State::Unavailable
+            && (forwards || sabotage::on(Sabotage::ReadyForGroup))
+    }
+
+    /// Returns the report of the node that serves the reads of the collecting node, if any.
+    pub fn reader(&self) -> Option<&NodeReport> {
+        self.own()
+            .into_iter()
+            .chain(self.own_leader())
+            .find(|report| report.serves_reads)
     }
 }
 
@@ -285,11 +314,6 @@ const BEHIND: Problem = (
     "are behind",
     "If the lag does not shrink, run `quorumlog doctor` on {}.",
 );
-const CUT_OFF: Problem = (
-    "cannot connect to the leader",
-    "cannot connect to the leader",
-    "Check the leader's address in the configuration of {}, and the firewall.",
-);
 const SKEWED: Problem = (
     "has a system clock that differs from group wall time",
     "have system clocks that differ from group wall time",
@@ -321,12 +345,35 @@ fn problem(member: &Member, members: &[Member]) -> Option<Problem> {
         Some(report) if report.disk_full => Some(FULL),
         Some(report) if report.damaged_segments > 0 => Some(DAMAGED),
         Some(_) if is_behind => Some(BEHIND),
-        Some(report) if report.misses_leader && leader.is_some() => Some(CUT_OFF),
         Some(report) => {
             let skew_ms = report.clock_skew_ms.unwrap_or(0);
             (skew_ms.unsigned_abs() > SKEW_WARNING_MS).then_some(SKEWED)
         }
     }
+}
+
+/// Describes each connection that is missing between two running members. Any voter may become the
+/// leader, so only the links between two other members are not needed.
+fn missing_links(members: &[Member]) -> Vec<String> {
+    let is_seen = |name| {
+        reports(members)
+            .any(|report| report.reaches.contains(name) || report.callers.contains(name))
+    };
+    let running = members
+        .iter()
+        .filter(|member| member.report.is_some() || is_seen(&member.name));
+    let pairs = running
+        .clone()
+        .flat_map(|from| running.clone().map(move |to| (from, to)));
+    pairs
+        .filter(|(from, to)| from.name != to.name && (from.votes || to.votes))
+        .filter(|(from, to)| match (&from.report, &to.report) {
+            (Some(caller), _) => !caller.reaches.contains(&to.name),
+            (None, Some(callee)) => !callee.callers.contains(&from.name),
+            (None, None) => false,
+        })
+        .map(|(from, to)| format!("{} cannot connect to {}", from.label, to.label))
+        .collect()
 }
 
 /// Derives the group's health from the members' reports.
@@ -341,7 +388,6 @@ pub(crate) fn assess(members: &[Member]) -> Health {
         FULL,
         DAMAGED,
         BEHIND,
-        CUT_OFF,
         SKEWED,
     ] {
         let hit = members
@@ -355,6 +401,11 @@ pub(crate) fn assess(members: &[Member]) -> Health {
         };
         summary.push(format!("{names} {what}"));
         advice.push(to_do.replace("{}", &names));
+    }
+    let links = missing_links(members);
+    if !links.is_empty() && !sabotage::on(Sabotage::LinksIgnored) {
+        summary.extend(links);
+        advice.push("Check the firewall and the peer addresses of those nodes, and stop no node until then (docs/failover.md#one-way-links).".into());
     }
     advice.extend(
         members
@@ -454,6 +505,8 @@ mod tests {
             in_sync: "fdsc".contains(letter),
             ..Replica::default()
         };
+        let running = letters.char_indices().filter(|(_, letter)| *letter != '-');
+        let running: BTreeSet<_> = running.map(|(at, _)| format!("n{at}")).collect();
         let member = |(at, letter): (usize, char)| Member {
             name: format!("n{at}"),
             label: format!("n{at}"),
@@ -464,6 +517,7 @@ mod tests {
                 name: format!("n{at}"),
                 label: format!("n{at}"),
                 master_slave: letters.contains('M') || letters == "-s",
+                reaches: running.clone(),
                 lacks_slaves: letter == 'M',
                 role: if letter.is_uppercase() {
                     "leader"

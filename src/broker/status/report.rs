@@ -3,7 +3,7 @@
 //! A report is requested with `GET_BROKER_RUNTIME_INFO` and the extension field `report`.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::sync::atomic::Ordering;
 
 use quorumlog_raft::group::{Blocker, Standing};
 use quorumlog_raft::{NodeId, NodeName, ReplicaStatus, Role, epoch_of};
@@ -92,7 +92,7 @@ pub async fn of_node(node: &Node) -> NodeReport {
     let standing = cluster.group.standing().map(|now| now.borrow().clone());
     let send_results = cluster.stats.send_results.by_status().into_iter();
     let leads = status.role == Role::Leader;
-    let unreachable = cluster.group.unreachable_peers(Duration::from_secs(1));
+    let connectivity = cluster.group.connectivity();
     NodeReport {
         name: name(status.node),
         label: cluster.names.of(status.node),
@@ -117,9 +117,9 @@ pub async fn of_node(node: &Node) -> NodeReport {
         end_position: status.end_position,
         disk_free: status.disk_free,
         disk_bytes: (status.disk_bytes > 0).then_some(status.disk_bytes),
-        misses_leader: status
-            .leader
-            .is_some_and(|leader| unreachable.contains(&leader)),
+        has_write_stream: cluster.has_pass.load(Ordering::Relaxed),
+        reaches: connectivity.reached_peers().into_iter().map(name).collect(),
+        callers: connectivity.callers().into_iter().map(name).collect(),
         disk_full: status.disk_full,
         damaged_segments: cluster.group.reader().damaged_segments() as u64,
         damage: cluster.group.reader().damage(),

@@ -173,13 +173,14 @@ impl<N: Send + Sync> Router<N> {
 
     fn node_state(&self, gate: LogRefusal) -> NodeState {
         let cluster = &self.cluster;
+        let is_left_behind = cluster.group.is_left_behind();
         NodeState {
             node: cluster.node(),
             gate,
             leadership: cluster.leadership(),
-            has_replayed: cluster.has_replayed() && !cluster.group.is_forked_off(),
+            has_replayed: cluster.has_replayed() && !is_left_behind,
             is_behind: !cluster.forwarding.has_reached_monotonic_read_index(),
-            slave_read: cluster.slave_read && !cluster.group.is_forked_off(),
+            slave_read: cluster.slave_read && !is_left_behind,
             registers: cluster.registers,
         }
     }

@@ -3,6 +3,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorumlog_raft::sabotage::{self, Sabotage};
@@ -83,6 +84,10 @@ impl<N: Send + Sync> Sender<N> {
             opened = self.open(leader, id) => opened,
             never = stall_while_opening => never,
         };
+        router
+            .cluster
+            .has_pass
+            .store(opened.is_ok(), Ordering::Relaxed);
         match opened {
             Ok(()) => self.send_all(leader, id).await,
             Err(stall) => router.expire_writes(stall),

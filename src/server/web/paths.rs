@@ -272,24 +272,17 @@ fn is_own_name(host: &[u8], keys: &WebConfig) -> bool {
     })
 }
 
-/// Answers `/readyz`: succeeds if this node or the leader would serve a request of the `wanted`
+/// Answers `/readyz`: succeeds if this node would serve or forward a request of the `wanted`
 /// kind (`write` or `read`). For `replica`, it succeeds if this node has caught up since its start.
 fn ready(group: &GroupReport, wanted: &str) -> Answer {
-    let reader = |name: &String| {
-        group
-            .reports()
-            .find(|report| report.name == *name && report.serves_reads)
-    };
     let why = match wanted {
-        "" | "write" => {
-            (group.health.state != State::Unavailable).then(|| group.health.summary.clone())
-        }
+        "" | "write" => group
+            .is_ready_for_writes()
+            .then(|| group.health.summary.clone()),
         "replica" => (group.own().filter(|own| own.ready))
             .map(|own| format!("{} has caught up since its start", own.name)),
-        "read" => [&group.seen_from]
-            .into_iter()
-            .chain(&group.leader)
-            .find_map(reader)
+        "read" => group
+            .reader()
             .map(|report| format!("{} serves reads", report.name)),
         _ => {
             return Err((
@@ -308,7 +301,11 @@ fn ready(group: &GroupReport, wanted: &str) -> Answer {
             "not ready: this node has not caught up since its start; {}",
             group.health
         ))),
-        None => Err(unavailable(&group.health)),
+        None if group.health.state == State::Unavailable => Err(unavailable(&group.health)),
+        None => Err(unavailable(format!(
+            "not ready: this node cannot forward writes to the leader; {}",
+            group.health
+        ))),
     }
 }
 

@@ -153,7 +153,9 @@ impl Group {
         self.hosts[0] = host;
         for at in 0..self.hosts.len() {
             self.restart(at);
-            self.send_through(at.max(1)).await;
+            if at > 0 {
+                self.send_through(at).await;
+            }
         }
         self.check().await;
     }
@@ -179,7 +181,7 @@ async fn voters_and_learners_in_controller_mode_move_to_new_addresses() {
 }
 
 #[apply(simulated)]
-async fn a_leader_at_an_unknown_address_hands_over_to_the_nodes_that_cannot_reach_it() {
+async fn a_leader_at_an_unknown_address_keeps_serving_until_the_other_nodes_restart() {
     let mut group = Group::start(Mode::DLedger, &[1, 2, 3]).await;
     // The moved node is the only possible leader while one of its peers is paused.
     group.brokers.kill(0);
@@ -194,15 +196,18 @@ async fn a_leader_at_an_unknown_address_hands_over_to_the_nodes_that_cannot_reac
         async || {
             let report = Frame::request(code::RUNTIME_INFO).with("report", "group");
             let report = broker.call(report).await.expect("a report").body;
-            String::from_utf8_lossy(&report).contains("n1 cannot connect to the leader")
+            String::from_utf8_lossy(&report).contains("n1 cannot connect to n0")
         },
     )
     .await;
     group.brokers.resume(2);
-    let resumed = tokio::time::Instant::now();
-    group.send_through(1).await;
-    group.send_through(2).await;
-    assert!(resumed.elapsed() < Duration::from_secs(3));
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    for at in [1, 2] {
+        group.send_through(0).await;
+        group.restart(at);
+        group.send_through(at).await;
+    }
+    group.check().await;
 }
 
 #[apply(simulated)]

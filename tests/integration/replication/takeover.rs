@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorumlog::node::role::RoleFiles;
+use quorumlog_chaos::wire::{Connection, Frame};
 use quorumlog_raft::env::Env;
 use tokio::time::sleep;
 
@@ -221,4 +222,28 @@ async fn a_slave_that_has_kept_running_is_promoted_long_after_the_loss() {
     sleep(Duration::from_secs(20)).await;
     pair.promote(1).await;
     pair.until_in_sync(1, 1).await;
+}
+
+/// After a power loss, the name server still lists the old address, which reaches the same machine.
+#[apply(simulated)]
+async fn a_master_does_not_take_its_own_old_address_for_a_copy() {
+    let mut pair = Pair::start(0, "bindAddress=0.0.0.0").await;
+    create_topic(&pair.connect(0).await, TOPIC).await;
+    pair.kill(0);
+    sleep(Duration::from_secs(1)).await;
+    let name_server = Connection::open(pair.name_server, Duration::from_secs(1))
+        .await
+        .unwrap();
+    let old = Frame::request(103)
+        .with("clusterName", "DefaultCluster")
+        .with("brokerName", "broker-a")
+        .with("brokerAddr", pair.address(0))
+        .with("haServerAddr", pair.address(0))
+        .with("brokerId", 0)
+        .with_body(r#"{"topicConfigSerializeWrapper":{"topicConfigTable":{},"dataVersion":{}}}"#);
+    name_server.call(old).await.unwrap();
+    assert_eq!(pair.ids().await.len(), 1);
+    pair.restart_with(0, "brokerIP1=127.0.0.2");
+    sleep(Duration::from_secs(2)).await;
+    store(&pair, 0, 0..1).await;
 }

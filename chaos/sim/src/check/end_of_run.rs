@@ -8,9 +8,9 @@ use quorumlog_chaos::history::{Call, Got, Reply, What};
 use quorumlog_chaos::wire::decode_records;
 use quorumlog_chaos::workload::got_of;
 
+use crate::check::counts::Counts;
 use crate::check::step::{Verdict, violated};
 use crate::clients::TOPIC;
-use crate::counts::Counts;
 use crate::host::broker::NodeHandles;
 use crate::host::voter::{Host, host_name};
 use crate::plan::Plan;

@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use self::plan::Plan;
 use self::world::World;
-use crate::counts::Counters;
+use crate::check::counts::Counters;
 use crate::trace::Trace;
 use crate::world::Outcome;
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 pub use self::plan::Plan;
 use self::world::World;
-use crate::counts::Counters;
+use crate::check::counts::Counters;
 use crate::trace::Trace;
 use crate::world::Outcome;
 

@@ -14,9 +14,9 @@ use tokio::time::sleep;
 
 use super::observer::{Observed, TOPIC, refused_by, replicates};
 use super::plan::{Accident, Plan};
+use crate::check::counts::Counters;
 use crate::check::step::{Verdict, Violation, check_one_history, step_processes, violated};
 use crate::clients::connect;
-use crate::counts::Counters;
 use crate::host::process::DIR;
 use crate::host::simulation::{Ending, Simulation};
 use crate::host::tcp::{Interface, Machine};

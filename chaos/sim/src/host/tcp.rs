@@ -8,6 +8,8 @@
 //! - A killed process closes its sockets, and its ports refuse connections.
 //! - A machine without power sends nothing. Its peers keep half-open connections until they write
 //!   to the restarted machine.
+//! - A firewall drops or rejects the packets of the connections that one machine opens to another.
+//! - The name `IP.test` resolves to `IP`, after a delay that a run can change.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
@@ -17,12 +19,13 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use futures_util::future::BoxFuture;
 use quorumlog_chaos::rng::Rng;
 use quorumlog_raft::env::{
-    BoundPort, ClientListener, ClientSocket, Net, PeerListener, PeerStream, Ports,
+    BoundPort, ClientListener, ClientSocket, Net, PeerListener, PeerStream, Ports, Resolver,
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -53,6 +56,27 @@ pub enum Direction {
     Responses,
 }
 
+/// A firewall's treatment of a packet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Firewall {
+    /// The sender notices nothing.
+    Drops,
+    /// The sender's connection is refused or reset.
+    Rejects,
+}
+
+/// The behaviour of name lookups.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Dns {
+    /// The duration of a lookup in milliseconds.
+    pub delay_ms: u64,
+    /// Whether a lookup ends with an error.
+    pub fails: bool,
+}
+
+/// Firewall rules, by the machine that opens a connection and the machine that it dials.
+pub type Rules = BTreeMap<(Machine, Machine), Firewall>;
+
 type Tap = Box<dyn FnMut(Written<'_>) + Send>;
 
 /// Handle to the network of one run. Clones share the same state.
@@ -67,6 +91,8 @@ struct State {
     addresses: BTreeMap<IpAddr, Machine>,
     /// The state of each direction, by sender and receiver.
     links: BTreeMap<(Machine, Machine), Link>,
+    rules: Rules,
+    dns: Dns,
     listeners: BTreeMap<SocketAddr, Backlog>,
     /// The endpoints of all connections. The ids of two peers differ only in the lowest bit.
     endpoints: BTreeMap<u64, Endpoint>,
@@ -131,6 +157,8 @@ impl Network {
             latency_max_ms,
             addresses: BTreeMap::new(),
             links: BTreeMap::new(),
+            rules: Rules::new(),
+            dns: Dns::default(),
             listeners: BTreeMap::new(),
             endpoints: BTreeMap::new(),
             next_id: 0,
@@ -158,8 +186,7 @@ impl Network {
             ip,
             has_user_timeout,
         };
-        let network = self.clone();
-        Interface { network, owner }
+        self.interface(owner)
     }
 
     /// Returns an interface at 127.0.0.1, which any number of processes share. `machine` then
@@ -170,8 +197,36 @@ impl Network {
             ip: Ipv4Addr::LOCALHOST.into(),
             has_user_timeout: false,
         };
+        self.interface(owner)
+    }
+
+    fn interface(&self, owner: Owner) -> Interface {
         let network = self.clone();
-        Interface { network, owner }
+        let resolver = Resolver::new(move |name| {
+            let dns = network.state().dns;
+            async move {
+                tokio::time::sleep(Duration::from_millis(dns.delay_ms)).await;
+                match dns.fails {
+                    true => Err(ErrorKind::TimedOut.into()),
+                    false => Ok(vec![parse(&name.replace(".test", ""))?]),
+                }
+            }
+        });
+        Interface {
+            network: self.clone(),
+            owner,
+            resolver: Arc::new(resolver),
+        }
+    }
+
+    /// Replaces all firewall rules. They also apply to established connections.
+    pub fn set_firewall(&self, rules: Rules) {
+        self.state().rules = rules;
+    }
+
+    /// Changes the lookups that begin from now on.
+    pub fn set_dns(&self, dns: Dns) {
+        self.state().dns = dns;
     }
 
     /// Returns a hash of the times, endpoints and lengths of all data sent so far.
@@ -353,8 +408,19 @@ impl State {
         let late_ms = self.now_ms.checked_sub(endpoint.outgoing.front()?.0)?;
         let to = self.addresses.get(&endpoint.remote);
         let link = to.and_then(|to| self.open_since(endpoint.owner.machine, *to));
+        let rule = to.and_then(|to| match id % 2 {
+            0 => self.rules.get(&(endpoint.owner.machine, *to)),
+            _ => self.rules.get(&(*to, endpoint.owner.machine)),
+        });
         let endpoint = self.endpoints.get_mut(&id)?;
-        if link.is_some() || endpoint.remote.is_loopback() {
+        if rule == Some(&Firewall::Rejects) {
+            endpoint.fail(match endpoint.is_established {
+                true => ErrorKind::ConnectionReset,
+                false => ErrorKind::ConnectionRefused,
+            });
+            return None;
+        }
+        if (link.is_some() && rule.is_none()) || endpoint.remote.is_loopback() {
             return endpoint.outgoing.pop_front().map(|(_, segment)| segment);
         }
         if endpoint.is_established && endpoint.owner.has_user_timeout && late_ms >= USER_TIMEOUT_MS
@@ -449,6 +515,7 @@ fn wake(waker: &mut Option<Waker>) {
 pub struct Interface {
     network: Network,
     owner: Owner,
+    resolver: Arc<Resolver>,
 }
 
 impl Interface {
@@ -531,7 +598,12 @@ impl Net for Interface {
     }
 
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn PeerStream>>> {
-        Box::pin(async move { Ok(Box::new(self.dial(parse(address)?).await?) as _) })
+        let connect = self.resolver.connect(address, true, |to| self.dial(to));
+        Box::pin(async { Ok(Box::new(connect.await?) as _) })
+    }
+
+    fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Vec<IpAddr>>> {
+        Box::pin(self.resolver.resolve(address))
     }
 }
 

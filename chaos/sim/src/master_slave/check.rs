@@ -8,8 +8,8 @@ use super::plan::Machine;
 use super::rules::{Exception, Standing, Stored, allowed_loss, allowed_reuse, is_destroyed};
 use super::site::{DirectoryId, Log, Site, name};
 use super::takeovers::{REACHABLE_AFTER_MS, Takeovers, describe, has_lasted};
+use crate::check::counts::Counters;
 use crate::check::step::{Verdict, Violation, violated};
-use crate::counts::Counters;
 
 const NO_LOSS: &str = "I-24 an acknowledged message survives a change of master";
 const ONE_MASTER: &str = "I-25 a replaced master stops acknowledging";

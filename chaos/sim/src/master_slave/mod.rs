@@ -24,8 +24,8 @@ use std::sync::Arc;
 
 use self::plan::Plan;
 use self::world::World;
+use crate::check::counts::Counters;
 use crate::check::step::Verdict;
-use crate::counts::Counters;
 use crate::trace::Trace;
 use crate::world::Outcome;
 

@@ -13,8 +13,8 @@ use super::clients::MessageId;
 use super::plan::{Machine, Plan};
 use super::processes::ConfiguredRole;
 use super::site::{Site, name};
+use crate::check::counts::Counters;
 use crate::check::step::{Verdict, step_processes, violated};
-use crate::counts::Counters;
 use crate::host::process::{DIR, Exit};
 use crate::trace::Trace;
 

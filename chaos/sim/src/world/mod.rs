@@ -17,10 +17,10 @@ use quorumlog_chaos::rng::Rng;
 
 use self::clocks::Clocks;
 use self::majority::Connectivity;
+use crate::check::counts::Counts;
 use crate::check::step::{StepChecker, Verdict, Violation, step_processes, violated};
 use crate::check::{disks, end_of_run};
 use crate::clients::{self, Signals};
-use crate::counts::Counts;
 use crate::host::process::Exit;
 use crate::host::simulation::Simulation;
 use crate::host::tcp::Machine;

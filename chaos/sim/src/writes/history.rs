@@ -12,8 +12,8 @@ use todc_utils::{Action, WGLChecker};
 
 use super::model::{ABSENT, Answer, Effect, Operation, Register, Value};
 use super::objects::Object;
+use crate::check::counts::Counters;
 use crate::check::step::{Verdict, violated};
-use crate::counts::Counters;
 use crate::trace::Trace;
 
 const ONCE: &str = "I-33 a write takes effect at most once and as its response says";

@@ -35,12 +35,7 @@ pub(crate) fn read(input: &GateInput) -> Result<(), Refusal> {
         let since = input.quorum.since.unwrap_or(input.lease);
         return Err(no_lease(since, read_lease(input.lease)));
     }
-    // The target of a leadership transfer is elected regardless of any lease.
-    if input.transfer_started {
-        Err(Refusal::NotReady)
-    } else {
-        Ok(())
-    }
+    Ok(())
 }
 
 fn no_lease(since: Duration, lease: Duration) -> Refusal {
@@ -76,7 +71,8 @@ pub(crate) fn lead(input: &GateInput) -> Result<(), Refusal> {
         }
     }
     // Until the leader is ready, its state may lack writes that the previous leader acknowledged.
-    if !input.ready && !sabotage::on(Sabotage::NotReady) {
+    // The target of a leadership transfer is elected regardless of any lease.
+    if (!input.ready && !sabotage::on(Sabotage::NotReady)) || input.transfer_started {
         return Err(Refusal::NotReady);
     }
     Ok(())

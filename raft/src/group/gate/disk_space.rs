@@ -1,4 +1,4 @@
-//! Disk space monitoring. Every node polls its own disk, and the leader also polls its peers.
+//! Disk space monitoring. Every node polls its own disk, and receives the state of its peers.
 //!
 //! As free space falls, a node first stops proposing messages, and then metadata. It can still
 //! propose writes that free space, until it finally also rejects entries from the leader. It still
@@ -7,34 +7,27 @@
 //! leadership to a node that has space. A replica with a full disk frees space by accepting the
 //! leader's snapshot (`maintenance::install`).
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft::entry::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
-use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::admission::SpaceLevel;
 use crate::env::{Env, Space, WriterMode};
 use crate::group::config::RaftConfig;
-use crate::group::status;
 use crate::log::Log;
 use crate::peer::{Links, PeerStatus};
-use crate::storage::RaftNode;
 use crate::storage::entry::{LogEntry, TypeConfig};
-use crate::types::{EntryId, NodeId, NodeName, Refusal, Role, View, WriteKind};
+use crate::types::{EntryId, NodeId, NodeName, Refusal, WriteKind};
 
-/// Interval between checks of the local disk, and between status requests to peers.
+/// Interval between checks of the local disk.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Maximum age at which a peer's disk status is still used. Status requests time out after half of
-/// this time.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Minimum interval between two attempts to transfer leadership.
-const TRANSFER_INTERVAL: Duration = Duration::from_secs(2);
+/// Maximum age at which a peer's disk status is still used.
+const STATUS_AGE_MAX: Duration = Duration::from_secs(1);
 /// Upper bound on the bytes that a leader may have in flight before it learns that this node's disk
 /// is full.
 const MAX_IN_FLIGHT_BYTES: u64 = 32 << 20;
@@ -44,14 +37,11 @@ pub(crate) struct DiskSpace {
     log: Log,
     config: RaftConfig,
     disk: watch::Sender<SpaceLevel>,
-    /// The latest status of each peer and when it was received. Updated only on the leader.
-    others: Mutex<BTreeMap<NodeId, (Instant, PeerStatus)>>,
+    links: Links,
     /// Size of this node's disk in bytes: used plus free space.
     size: AtomicU64,
     /// Usage of the disk that holds the log, in percent.
     percent: AtomicU8,
-    /// The latest term in which this node may have started a leadership transfer.
-    transfer_term: AtomicU64,
 }
 
 /// Summary of the voters' disks for one kind of write.
@@ -72,12 +62,6 @@ fn majority_is_full(disks: Disks) -> bool {
     (disks.own_full || disks.full > 0) && with_space < disks.voters / 2 + 1
 }
 
-/// Returns whether the leader's disk is full while a majority has space, so that a transfer would
-/// help.
-fn should_transfer(disks: Disks) -> bool {
-    disks.own_full && !majority_is_full(disks)
-}
-
 /// Returns the highest disk usage that a majority of `percents` reaches. Retention deletes messages
 /// based on this value, so a minority must not be able to raise it.
 fn reached_by_majority(mut percents: Vec<u8>) -> u8 {
@@ -86,15 +70,14 @@ fn reached_by_majority(mut percents: Vec<u8>) -> u8 {
 }
 
 impl DiskSpace {
-    pub fn new(log: Log, config: RaftConfig) -> DiskSpace {
+    pub fn new(log: Log, config: RaftConfig, links: Links) -> DiskSpace {
         DiskSpace {
             log,
             config,
             disk: watch::Sender::new(SpaceLevel::default()),
-            others: Mutex::default(),
+            links,
             size: AtomicU64::new(0),
             percent: AtomicU8::new(0),
-            transfer_term: AtomicU64::new(0),
         }
     }
 
@@ -122,12 +105,6 @@ impl DiskSpace {
         } else {
             Ok(())
         }
-    }
-
-    /// Returns whether this node may have started a leadership transfer in `term`. The target can
-    /// then become leader at any moment, regardless of the lease.
-    pub fn transfer_started(&self, term: u64) -> bool {
-        term <= self.transfer_term.load(Ordering::Acquire)
     }
 
     pub fn size(&self) -> u64 {
@@ -196,15 +173,17 @@ impl DiskSpace {
         (no_segment || disk.refuse_entries).then(|| needed.saturating_sub(disk.free))
     }
 
+    fn status_of(&self, peer: NodeId) -> Option<PeerStatus> {
+        self.links.get(peer)?.recent_status(STATUS_AGE_MAX)
+    }
+
     /// Counts the voters with and without space for the given kind of write.
     fn disks(&self, voters: &[NodeId], write_kind: WriteKind) -> Disks {
-        let others = self.others.lock();
         let reported = |full: bool| {
-            let lately = others.iter().filter(|(node, (at, status))| {
-                let reported = status.accepts < Some(write_kind);
-                voters.contains(node) && at.elapsed() <= RESPONSE_TIMEOUT && reported == full
-            });
-            lately.count()
+            let statuses = voters.iter().filter_map(|voter| self.status_of(*voter));
+            statuses
+                .filter(|status| (status.accepts < Some(write_kind)) == full)
+                .count()
         };
         Disks {
             voters: voters.len(),
@@ -227,11 +206,9 @@ impl DiskSpace {
     /// Returns the highest disk usage, in percent, that a majority of `voters` reaches. A voter
     /// without a recent status counts as 0.
     pub fn percent_of_majority(&self, voters: &[NodeId]) -> u8 {
-        let others = self.others.lock();
-        let percent = |voter: &NodeId| match others.get(voter) {
+        let percent = |voter: &NodeId| match self.status_of(*voter) {
             _ if *voter == self.config.node => self.percent(),
-            Some((at, reported)) if at.elapsed() <= RESPONSE_TIMEOUT => reported.disk_percent,
-            _ => 0,
+            status => status.map_or(0, |status| status.disk_percent),
         };
         reached_by_majority(voters.iter().map(percent).collect())
     }
@@ -289,85 +266,6 @@ impl DiskSpace {
             let _ = update.await;
         }
     }
-
-    /// While this node is the leader, polls the peers' disk status, and transfers leadership if the
-    /// local disk is full and a majority has space. Never returns.
-    pub async fn ask(
-        self: Arc<DiskSpace>,
-        raft: RaftNode,
-        links: Links,
-        view: watch::Receiver<View>,
-    ) {
-        let mut transfer_started = None::<Instant>;
-        loop {
-            sleep(POLL_INTERVAL).await;
-            let view = view.borrow().clone();
-            if view.role != Role::Leader {
-                continue;
-            }
-            let links_now = links.all();
-            let asked = links_now.iter().map(|(node, link)| async move {
-                Some((*node, link.peer_status(RESPONSE_TIMEOUT / 2).await?))
-            });
-            for (node, reported) in futures_util::future::join_all(asked)
-                .await
-                .into_iter()
-                .flatten()
-            {
-                let mut others = self.others.lock();
-                others.insert(node, (Instant::now(), reported));
-            }
-            let lately = transfer_started.is_some_and(|at| at.elapsed() < TRANSFER_INTERVAL);
-            let weights = [WriteKind::Messages, WriteKind::State, WriteKind::Reclaim];
-            let better = weights
-                .into_iter()
-                .find(|write_kind| should_transfer(self.disks(&view.voters, *write_kind)));
-            if let Some(write_kind) = better.filter(|_| !lately) {
-                transfer_started = Some(Instant::now());
-                self.hand_over(&raft, &links, &view, write_kind).await;
-            }
-        }
-    }
-
-    /// Transfers leadership to a voter that has space for the given kind of write, if there is one.
-    async fn hand_over(&self, raft: &RaftNode, links: &Links, view: &View, write_kind: WriteKind) {
-        use openraft::async_runtime::watch::WatchReceiver;
-        let metrics = raft.metrics().borrow_watched().clone();
-        let mut replicas = status::replicas(&metrics, links);
-        {
-            let others = self.others.lock();
-            replicas.retain(|replica| {
-                let reported = others.get(&replica.node);
-                reported.is_some_and(|(at, status)| {
-                    status.accepts >= Some(write_kind) && at.elapsed() <= RESPONSE_TIMEOUT
-                })
-            });
-        }
-        let lease = self.config.timers.election_max;
-        if let Some(to) = status::successor(&replicas, &view.voters, lease) {
-            tracing::info!(
-                node = %NodeName(self.config.node),
-                to = %NodeName(to),
-                "transferring leadership: the disk is nearly full"
-            );
-            self.transfer(raft, to).await;
-        }
-    }
-
-    /// Starts a leadership transfer to `to` (Raft thesis section 3.10), and disables lease reads
-    /// for the rest of the term.
-    pub async fn transfer(&self, raft: &RaftNode, to: NodeId) {
-        // openraft stops sending heartbeats now. If the target never receives the request, the
-        // others hold a normal election. Block reads in all terms until the core has processed the
-        // request and reported the term in which it did.
-        self.transfer_term.store(u64::MAX, Ordering::Release);
-        // An error means that the core has stopped, which the watchdog handles.
-        let _ = raft.trigger().transfer_leader(to).await;
-        let term = raft.with_raft_state(|state| state.vote_ref().leader_id.term);
-        if let Ok(term) = term.await {
-            self.transfer_term.store(term, Ordering::Release);
-        }
-    }
 }
 
 #[cfg(test)]
@@ -389,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_rejects_writes_without_a_majority_with_space_and_otherwise_transfers() {
+    fn a_leader_rejects_writes_without_a_majority_with_space() {
         let disks = |voters, own_full, full, free| Disks {
             voters,
             own_full,
@@ -397,24 +295,23 @@ mod tests {
             free,
         };
         let table = [
-            (disks(3, false, 0, 2), false, false),
-            (disks(3, false, 1, 1), false, false),
-            (disks(3, false, 2, 0), true, false),
+            (disks(3, false, 0, 2), false),
+            (disks(3, false, 1, 1), false),
+            (disks(3, false, 2, 0), true),
             // No disk is full, so the lease decides.
-            (disks(3, false, 0, 0), false, false),
-            (disks(3, false, 1, 0), true, false),
-            (disks(3, true, 0, 2), false, true),
-            (disks(3, true, 1, 1), true, false),
-            (disks(3, true, 0, 1), true, false),
-            (disks(1, false, 0, 0), false, false),
-            (disks(1, true, 0, 0), true, false),
-            (disks(5, false, 2, 2), false, false),
-            (disks(5, true, 1, 3), false, true),
-            (disks(5, true, 2, 2), true, false),
+            (disks(3, false, 0, 0), false),
+            (disks(3, false, 1, 0), true),
+            (disks(3, true, 0, 2), false),
+            (disks(3, true, 1, 1), true),
+            (disks(3, true, 0, 1), true),
+            (disks(1, false, 0, 0), false),
+            (disks(1, true, 0, 0), true),
+            (disks(5, false, 2, 2), false),
+            (disks(5, true, 1, 3), false),
+            (disks(5, true, 2, 2), true),
         ];
-        for (disks, short, hands) in table {
+        for (disks, short) in table {
             assert_eq!(majority_is_full(disks), short, "{disks:?}");
-            assert_eq!(should_transfer(disks), hands, "{disks:?}");
         }
     }
 }

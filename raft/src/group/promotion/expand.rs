@@ -170,6 +170,7 @@ mod tests {
             last,
             leads: None,
             disk_percent: 0,
+            contacts: Default::default(),
             accepts: None,
             config: ConfigChecksum::of(&BTreeMap::new(), &[]),
         })

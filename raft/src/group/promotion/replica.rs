@@ -296,7 +296,7 @@ impl Replica {
 }
 
 /// Returns a vote request that openraft grants for its term alone.
-pub(super) fn promise_request(term: u64, candidate: NodeId) -> VoteRequest<TypeConfig> {
+pub(crate) fn promise_request(term: u64, candidate: NodeId) -> VoteRequest<TypeConfig> {
     VoteRequest {
         vote: RaftVote::from_leader_id(RaftLeaderId::new(term, candidate), false),
         last_log_id: Some(raft_log_id(EntryId { term, index: 0 })),

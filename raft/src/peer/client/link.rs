@@ -5,9 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join;
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult, VoteRequest, VoteResponse};
-use tokio::sync::{Mutex, Semaphore, watch};
-use tokio::task::AbortHandle;
+use tokio::sync::{Mutex, Notify, Semaphore, watch};
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
 
 use super::conn::{Conn, RequestError};
@@ -15,18 +16,22 @@ use super::lease_grant::{LatestGrant, LeaseGrant};
 use super::matched::Matched;
 use crate::env::Net;
 use crate::log::Wanted;
+use crate::peer::roll_call::watch_exit;
 use crate::peer::wire::codec;
 use crate::peer::wire::frame::Kind;
 use crate::peer::wire::handshake::{self, HandshakeError, Identity};
 use crate::peer::wire::peer_status::{PeerStatus, Report};
 use crate::peer::wire::writer::Ticket;
+use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::TypeConfig;
 use crate::types::{EntryId, NodeId, NodeName, Position};
 
-/// Timeout of one TCP connection attempt, not including the handshake.
+/// Timeout of one TCP connection attempt, not including the first lookup and the handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A reachable host without a listener refuses a connection within this time.
 const REFUSED_WITHIN: Duration = Duration::from_millis(100);
+/// A working connection receives something within this time, because it is pinged when idle.
+const RESPONDS_WITHIN: Duration = Duration::from_millis(1200);
 const FIRST_BACKOFF: Duration = Duration::from_millis(20);
 const LAST_BACKOFF: Duration = Duration::from_millis(500);
 /// After a connection that lasted this long, the link reconnects without backoff.
@@ -38,6 +43,17 @@ const CALL_CONNECT_WAIT: Duration = Duration::from_millis(200);
 /// Maximum total size in bytes of the requests in flight to one peer.
 const CALL_BYTES: usize = 32 << 20;
 
+/// The state that a link shares with its dialer.
+#[derive(Default)]
+struct Signals {
+    /// Whether the last connection attempt was refused.
+    is_refused: AtomicBool,
+    /// Whether this node has reached the peer's process, and has not observed its exit.
+    may_run: AtomicBool,
+    /// Ends the dialer's backoff.
+    has_called: Notify,
+}
+
 /// The link from this node to another.
 pub(crate) struct Link {
     pub target: NodeId,
@@ -45,9 +61,11 @@ pub(crate) struct Link {
     conn: watch::Receiver<Option<Arc<Conn>>>,
     /// Time of the last connect or disconnect; initially, the time the link was created.
     changed: watch::Receiver<Instant>,
-    refused: Arc<AtomicBool>,
+    signals: Arc<Signals>,
     /// Each connection that this node has accepted from the peer holds a reference.
-    pub accepted: Arc<()>,
+    accepted: Arc<()>,
+    /// The peer's latest status, and the time of its arrival.
+    status: parking_lot::Mutex<Option<(Instant, PeerStatus)>>,
     latest_grant: LatestGrant,
     matched: watch::Sender<Matched>,
     /// A lock held by the next call to enter the call lane, which preserves the order of calls.
@@ -69,7 +87,7 @@ impl Link {
         let (conn, receiver) = watch::channel(None);
         let (change, changed) = watch::channel(Instant::now());
         let address = watch::Sender::new(address);
-        let refused = Arc::<AtomicBool>::default();
+        let signals = Arc::<Signals>::default();
         let dialer = Dialer {
             us: us.clone(),
             target,
@@ -77,14 +95,15 @@ impl Link {
             net,
             conn,
             change,
-            refused: refused.clone(),
+            signals: signals.clone(),
         };
         Link {
             target,
             address,
             conn: receiver,
             changed,
-            refused,
+            signals,
+            status: Default::default(),
             accepted: Arc::default(),
             latest_grant: LatestGrant::default(),
             matched: watch::Sender::default(),
@@ -120,9 +139,22 @@ impl Link {
             .cloned()
     }
 
-    /// Returns whether this node is connected to the peer, but the peer not to this node.
-    pub(crate) fn is_one_way(&self) -> bool {
-        Arc::strong_count(&self.accepted) == 1 && self.current().is_some()
+    /// Returns whether this node's connection to the peer has recently carried a response.
+    pub(crate) fn responds(&self) -> bool {
+        self.current()
+            .is_some_and(|conn| conn.progress.since_received() < RESPONDS_WITHIN)
+    }
+
+    /// Counts a connection from the peer until the result is dropped. The peer is running, so a
+    /// disconnected link dials it now.
+    pub(crate) fn count_accepted(&self) -> Arc<()> {
+        self.signals.has_called.notify_one();
+        self.accepted.clone()
+    }
+
+    /// Returns whether the peer has a connection to this node.
+    pub(crate) fn is_calling(&self) -> bool {
+        Arc::strong_count(&self.accepted) > 1
     }
 
     /// Returns how long the link has been disconnected; zero while it is connected.
@@ -134,10 +166,12 @@ impl Link {
         }
     }
 
-    /// Returns whether the last connection attempt was refused: the host is up, but nothing listens
-    /// on the peer port.
-    pub(crate) fn is_refused(&self) -> bool {
-        self.refused.load(Ordering::Relaxed)
+    /// Returns whether the peer's host refuses connections, and nothing suggests that a firewall
+    /// does so for a running process.
+    pub(crate) fn is_stopped(&self) -> bool {
+        let may_run = self.signals.may_run.load(Ordering::Relaxed) || self.is_calling();
+        self.signals.is_refused.load(Ordering::Relaxed)
+            && (!may_run || sabotage::on(Sabotage::RejectedIsStopped))
     }
 
     /// Returns the time since the last connect or disconnect.
@@ -171,7 +205,15 @@ impl Link {
     /// Requests the peer's status. Returns `None` on any failure or after the timeout `bound`.
     pub(crate) async fn peer_status(&self, bound: Duration) -> Option<PeerStatus> {
         let answer = tokio::time::timeout(bound, self.ask(Kind::Status, &[])).await;
-        codec::decode_status(&answer.ok()?.ok()?).ok()
+        let status = codec::decode_status(&answer.ok()?.ok()?).ok()?;
+        *self.status.lock() = Some((Instant::now(), status));
+        Some(status)
+    }
+
+    /// Returns the peer's latest status, unless it is older than `age_max`.
+    pub(crate) fn recent_status(&self, age_max: Duration) -> Option<PeerStatus> {
+        let (at, status) = (*self.status.lock())?;
+        (at.elapsed() <= age_max).then_some(status)
     }
 
     /// Requests the peer's report. Returns `None` on any failure or after the timeout `bound`.
@@ -337,35 +379,39 @@ struct Dialer {
     net: Arc<dyn Net>,
     conn: watch::Sender<Option<Arc<Conn>>>,
     change: watch::Sender<Instant>,
-    refused: Arc<AtomicBool>,
+    signals: Arc<Signals>,
 }
 
 impl Dialer {
     async fn run(self) {
         let mut backoff = Duration::ZERO;
         let mut logged = String::new();
+        let mut _exit_watch;
         loop {
-            tokio::time::sleep(backoff).await;
+            tokio::time::sleep(backoff.min(FIRST_BACKOFF)).await;
+            let rest = backoff.saturating_sub(FIRST_BACKOFF);
+            let _ = tokio::time::timeout(rest, self.signals.has_called.notified()).await;
             let mut attempt = std::pin::pin!(self.connect());
             let connected = match tokio::time::timeout(REFUSED_WITHIN, &mut attempt).await {
                 Ok(connected) => connected,
                 Err(_) => {
                     // A slow attempt may mean a network partition, so an earlier refusal is no
                     // longer evidence.
-                    self.refused.store(false, Ordering::Relaxed);
+                    self.signals.is_refused.store(false, Ordering::Relaxed);
                     attempt.await
                 }
             };
             let refused = connected
                 .as_ref()
                 .is_err_and(HandshakeError::is_no_listener);
-            self.refused.store(refused, Ordering::Relaxed);
+            self.signals.is_refused.store(refused, Ordering::Relaxed);
             let failure = match connected {
                 Ok((conn, work)) => {
                     if !logged.is_empty() {
                         tracing::info!(node = %NodeName(self.target), address = %*self.address.borrow(), "peer connected");
                         logged.clear();
                     }
+                    _exit_watch = self.watch_exit();
                     let since = Instant::now();
                     self.change.send_replace(since);
                     self.conn.send_replace(Some(conn));
@@ -389,6 +435,15 @@ impl Dialer {
         }
     }
 
+    /// Watches for the exit of the peer's process until the result is dropped.
+    fn watch_exit(&self) -> JoinSet<()> {
+        let (net, signals) = (self.net.clone(), self.signals.clone());
+        let (own, address) = (self.us.address.clone(), self.address.borrow().clone());
+        JoinSet::from_iter([
+            async move { watch_exit(&*net, &own, &address, &signals.may_run).await },
+        ])
+    }
+
     /// Logs `failure` unless it repeats the previous one, and returns it.
     fn log_failure_once(&self, logged: String, failure: String) -> String {
         if failure != logged {
@@ -404,6 +459,11 @@ impl Dialer {
         &self,
     ) -> Result<(Arc<Conn>, impl Future<Output = String> + Send + use<>), HandshakeError> {
         let address = self.address.borrow().clone();
+        let _ = join(
+            self.net.resolve(&self.us.address),
+            self.net.resolve(&address),
+        )
+        .await;
         let connect = self.net.connect_from(&self.us.address, &address);
         let stream = tokio::time::timeout(CONNECT_TIMEOUT, connect)
             .await

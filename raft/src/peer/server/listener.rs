@@ -149,6 +149,9 @@ async fn connection(
         Ok(hello) if hello == Hello::roll_call() => {
             // The caller repeats a roll call that fails.
             let _ = roll_call::answer(writer, &acceptor.us, acceptor.inbound.peer_status()).await;
+            // The token stays, so these connections count against the limit of handshakes.
+            reader.set_bounds(0, roll_call::KEPT_FOR);
+            let _ = timeout(roll_call::KEPT_FOR, reader.next()).await;
             return;
         }
         Ok(hello) => hello,
@@ -163,7 +166,7 @@ async fn connection(
     };
     drop(token);
     let from = hello.from;
-    let _counted = acceptor.links.get(from).map(|link| link.accepted.clone());
+    let _counted = acceptor.links.get(from).map(|link| link.count_accepted());
     let (history, inbound) = (acceptor.us.history.clone(), acceptor.inbound.clone());
     let session = session::run(reader, writer, hello.clone(), history, inbound);
     // Run the session as a separate task, so that a newer connection can abort it. Dropping the set

@@ -27,6 +27,18 @@ pub(crate) struct PeerStatus {
     /// Used space on the node's data disk, in percent.
     pub disk_percent: u8,
     pub config: ConfigChecksum,
+    pub contacts: Contacts,
+}
+
+/// A node's connections to the rest of its group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Contacts {
+    /// The node itself if it leads with a lease, or the leader that has contacted it within a lease.
+    pub active_leader: Option<NodeId>,
+    /// The leader that receives the node's writes, unless the node cannot connect to it.
+    pub writes_to: Option<NodeId>,
+    /// One bit for each voter in the order of ids, which is set if the node can dial that voter.
+    pub reached_voters: u64,
 }
 
 /// The state of a master or a slave, as it reports it to a node that may become the master.

@@ -101,6 +101,7 @@ fn route(config: &Config, view: &View, nodes: &BTreeMap<NodeId, NodeInfo>, name:
         nodes,
         unreachable: &NO_NODES,
         stopped: &NO_NODES,
+        cut_off: &NO_NODES,
     };
     text(routing.topic(name, Some(&topic(name, 6)), false))
 }
@@ -121,6 +122,7 @@ fn inputs<'a>(
         nodes,
         unreachable: &NO_NODES,
         stopped: &NO_NODES,
+        cut_off: &NO_NODES,
     }
 }
 
@@ -135,6 +137,7 @@ fn the_front_of_an_unreachable_node_gets_another_nodes_address() {
             nodes: &nodes,
             unreachable: &unreachable.iter().copied().collect(),
             stopped: &stopped.iter().copied().collect(),
+            cut_off: &NO_NODES,
         };
         let topic = topic("t", 6);
         let fronts = routing.fronts(&topic);
@@ -209,6 +212,7 @@ fn an_unreachable_follower_is_not_listed() {
         nodes: &nodes(true),
         unreachable: &BTreeSet::from([3]),
         stopped: &NO_NODES,
+        cut_off: &NO_NODES,
     };
     let named = routing.group().unwrap().addresses.into_keys();
     assert_eq!(named.collect::<Vec<_>>(), [0, 2]);
@@ -237,6 +241,7 @@ fn broker_0_depends_on_which_nodes_may_be_the_leader() {
                 nodes: &nodes(slave_read),
                 unreachable: &unreachable.iter().copied().collect(),
                 stopped: &stopped.iter().copied().collect(),
+                cut_off: &NO_NODES,
             };
             let named = text(routing.group().map(|group| TopicRoute {
                 brokers: vec![group],
@@ -362,6 +367,7 @@ fn topics_that_will_be_created_automatically_have_a_route() {
             nodes: &nodes,
             unreachable: &NO_NODES,
             stopped: &NO_NODES,
+            cut_off: &NO_NODES,
         };
         text(routing.topic(name, None, group_known))
     };
@@ -431,6 +437,7 @@ fn the_cluster_table_lists_only_a_leader_with_a_majority_as_broker_0() {
             nodes: &nodes,
             unreachable: &unreachable.iter().copied().collect(),
             stopped: &stopped.iter().copied().collect(),
+            cut_off: &NO_NODES,
         };
         let listed = routing.cluster_entry().addresses.into_iter();
         let listed = listed.map(|(id, address)| format!("{id}={}", &address[7..8]));

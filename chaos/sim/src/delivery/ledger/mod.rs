@@ -19,8 +19,8 @@ use super::grpc_messages::GrpcMessages;
 use super::message::Message;
 use super::obligation::Obligation;
 use super::plan::{Action, Group, QUEUES, Retention};
+use crate::check::counts::Counters;
 use crate::check::step::{Violation, violated};
-use crate::counts::Counters;
 use crate::trace::Trace;
 
 pub(super) const DROPPED: &str = "I-28 no message is dropped";

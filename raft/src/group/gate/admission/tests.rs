@@ -189,8 +189,7 @@ fn reads_are_rejected_without_a_read_lease_and_during_a_transfer() {
         (unheard, lead(&unheard), lead(&unheard)),
         (alone, Ok(()), Ok(())),
         (new, Err(Refusal::NotReady), Err(Refusal::NotReady)),
-        // During a transfer, openraft rejects the writes.
-        (gave_away, Err(Refusal::NotReady), Ok(())),
+        (gave_away, Err(Refusal::NotReady), Err(Refusal::NotReady)),
         (
             follower,
             lead(&follower),

@@ -24,6 +24,7 @@ fn intact(voted: Option<(u64, NodeId)>, last: Option<EntryId>) -> Option<PeerSta
         last,
         leads: None,
         disk_percent: 0,
+        contacts: Default::default(),
         accepts: Some(WriteKind::Messages),
         config: peers(3),
     })

@@ -1,0 +1,40 @@
+//! Simulation of links that work in one direction, of slow name lookups, and of leadership transfers.
+//!
+//! A run consists of rounds. Each round begins with a healthy group, applies faults that then stay
+//! unchanged, and compares the claims of each node with its behaviour.
+//!
+//! - [`Plan`] derives the rounds from the seed.
+//! - `world` runs the nodes and plays the rounds.
+//! - `probe` has the requests of the clients.
+//! - `rules` checks the invariants.
+
+mod plan;
+mod probe;
+mod rules;
+mod world;
+
+use std::sync::Arc;
+
+pub use self::plan::Plan;
+use self::world::World;
+use crate::check::counts::Counters;
+use crate::trace::Trace;
+use crate::world::Outcome;
+
+/// Minimum totals of the counters per 100 seeds. They are far below the averages.
+pub(crate) const FLOORS: &[(&str, u64)] = &[
+    ("failed_transfers", 3),
+    ("leader_changes", 20),
+    ("rounds_with_slow_lookups", 20),
+    ("unready_nodes", 100),
+];
+
+/// Runs a plan to its end or to the first violation.
+pub fn run(plan: Plan, trace: Arc<Trace>) -> Outcome<Counters> {
+    let mut world = World::new(plan, trace);
+    let violation = world.run().err();
+    Outcome {
+        violation,
+        counts: world.into_counts(),
+    }
+}

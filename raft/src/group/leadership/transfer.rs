@@ -1,0 +1,326 @@
+//! Leadership transfer (Raft thesis section 3.10), for a shutdown, a full disk or an operator.
+//!
+//! # Steps
+//!
+//! 1. The leader asks the voters which voters they can dial, and how much disk space they have.
+//! 2. It chooses a successor that reaches a majority with enough space.
+//! 3. It closes its gate for the rest of the term, and openraft asks the successor to campaign.
+//! 4. If the leader knows no other leader after two leases, it ends its term and campaigns.
+//!    openraft never resumes heartbeats in the term of a transfer, and no follower may be able to win.
+//!
+//! # Safety
+//!
+//! The leader ends its term by giving its vote of the next term to a candidate that does not exist.
+//! That vote elects nobody, and it fails if the node has already voted in that term.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::sync::Mutex;
+use tokio::time::{sleep, timeout};
+
+use super::connectivity::Connectivity;
+use crate::group::gate::disk_space::DiskSpace;
+use crate::group::promotion::replica::promise_request;
+use crate::sabotage::{self, Sabotage};
+use crate::types::{NodeId, NodeName, Role, UNKNOWN_CANDIDATE, View, WriteKind};
+
+/// Number of leases within which a successor must be elected.
+const LEASES_MAX: u32 = 2;
+/// Timeout of the status requests before a transfer.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(200);
+/// Interval at which a leader with a full disk looks for a successor.
+const DISK_INTERVAL: Duration = Duration::from_millis(200);
+/// Pause after such a transfer has failed.
+const DISK_PAUSE: Duration = Duration::from_secs(2);
+
+/// The reason for a transfer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Reason {
+    /// The leader stops or leaves the group.
+    Leaving,
+    FullDisk,
+    /// An operator has named this successor.
+    Requested(NodeId),
+}
+
+/// Reason why leadership has not moved. Each message states the cause and the remedy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TransferError {
+    /// This node does not lead.
+    #[error("the leader has changed. Try again")]
+    NotLeader,
+    /// The successor is a learner or a slave.
+    #[error("the successor is not a voter. Name a voter")]
+    NotVoter,
+    /// The successor has not reported that it may vote.
+    #[error(
+        "the successor is not connected, or has not finished its resync. Check `quorumlog status`"
+    )]
+    Unavailable,
+    /// The successor lacks this many bytes of the log.
+    #[error("the successor is {0} bytes behind the leader. Try again when it is in sync")]
+    Behind(u64),
+    /// The successor could not be elected, or could not replicate to this node.
+    #[error(
+        "the successor cannot connect to the leader or to a majority. Check `quorumlog status`"
+    )]
+    CutOff,
+    /// The successor would refuse writes for lack of disk space.
+    #[error("the successor, or the majority that it reaches, has a full disk. Free disk space")]
+    DiskFull,
+    /// The transfer has begun, and has failed.
+    #[error(
+        "the successor was not elected in time. Check `quorumlog status` for the current leader"
+    )]
+    NotElected,
+}
+
+/// A voter that has reported its state.
+#[derive(Clone, Copy, Debug)]
+struct Voter {
+    node: NodeId,
+    /// The bit of this voter in `reaches`.
+    bit: u64,
+    reaches: u64,
+    accepts: Option<WriteKind>,
+    /// Index of the last entry that the voter has acknowledged.
+    matched: u64,
+}
+
+impl Voter {
+    /// Returns the most demanding kind of write that this voter could commit as the leader, on a
+    /// `majority` of `voters`.
+    fn could_commit(
+        &self,
+        voters: &[Voter],
+        majority: usize,
+    ) -> Result<Option<WriteKind>, TransferError> {
+        let reached = voters.iter().filter(|voter| self.reaches & voter.bit != 0);
+        let mut accepted: Vec<_> = reached.map(|voter| voter.accepts).collect();
+        accepted.sort_unstable_by_key(|kind| Reverse(*kind));
+        Ok(self
+            .accepts
+            .min(*accepted.get(majority - 1).ok_or(TransferError::CutOff)?))
+    }
+}
+
+/// Chooses the successor of `leader` among `others`.
+fn choose(
+    reason: Reason,
+    leader: Voter,
+    others: &[Voter],
+    majority: usize,
+) -> Result<NodeId, TransferError> {
+    let all = &[others, &[leader]].concat();
+    let rank = |voter: &&Voter| {
+        let [without_leader, with_leader] =
+            [others, all].map(|voters| voter.could_commit(voters, majority).ok());
+        (
+            without_leader,
+            with_leader,
+            voter.matched,
+            Reverse(voter.node),
+        )
+    };
+    let successor = match reason {
+        Reason::Requested(node) => others.iter().find(|voter| voter.node == node),
+        Reason::Leaving | Reason::FullDisk => others.iter().max_by_key(rank),
+    };
+    let successor = successor.ok_or(TransferError::Unavailable)?;
+    let commits = successor.could_commit(all, majority)?;
+    match reason {
+        Reason::FullDisk if commits <= leader.accepts => Err(TransferError::DiskFull),
+        Reason::Requested(_) if successor.reaches & leader.bit == 0 => Err(TransferError::CutOff),
+        Reason::Requested(_) if commits < leader.could_commit(all, majority)? => {
+            Err(TransferError::DiskFull)
+        }
+        _ => Ok(successor.node),
+    }
+}
+
+/// Runs the transfers of one node, one at a time.
+pub(crate) struct Transfers {
+    connectivity: Arc<Connectivity>,
+    disk_space: Arc<DiskSpace>,
+    running: Mutex<()>,
+    /// The latest term in which this node may have started a transfer.
+    term: AtomicU64,
+}
+
+impl Transfers {
+    pub fn new(connectivity: Arc<Connectivity>, disk_space: Arc<DiskSpace>) -> Arc<Transfers> {
+        Arc::new(Transfers {
+            connectivity,
+            disk_space,
+            running: Mutex::default(),
+            term: AtomicU64::new(0),
+        })
+    }
+
+    /// Returns whether this node may have started a transfer in `term`. The successor can then become
+    /// the leader at any moment, regardless of the lease.
+    pub fn has_started(&self, term: u64) -> bool {
+        term <= self.term.load(Ordering::Acquire)
+    }
+
+    /// Transfers leadership whenever another voter could accept more writes. Never returns.
+    pub async fn avoid_full_disk(self: Arc<Self>) {
+        loop {
+            sleep(DISK_INTERVAL).await;
+            if self.disk_space.accepts() < Some(WriteKind::Messages)
+                && self.run(Reason::FullDisk).await == Err(TransferError::NotElected)
+            {
+                sleep(DISK_PAUSE).await;
+            }
+        }
+    }
+
+    /// Transfers leadership. A transfer that has begun runs to its end even if the future is dropped.
+    pub async fn run(self: &Arc<Self>, reason: Reason) -> Result<(), TransferError> {
+        let (transfers, view) = (self.clone(), self.connectivity.view.borrow().clone());
+        if view.role != Role::Leader {
+            return Err(TransferError::NotLeader);
+        }
+        let to = self.successor(reason, &view).await?;
+        let task = tokio::spawn(async move {
+            let _only = transfers.running.lock().await;
+            if !transfers.has_started(view.term) {
+                tracing::info!(node = %NodeName(view.node), to = %NodeName(to), ?reason, "transferring leadership");
+                transfers.hand_over(to).await;
+            }
+        });
+        let is_elected = task.await.is_ok() && self.connectivity.view.borrow().leader == Some(to);
+        is_elected.then_some(()).ok_or(TransferError::NotElected)
+    }
+
+    async fn successor(&self, reason: Reason, view: &View) -> Result<NodeId, TransferError> {
+        let Connectivity { links, config, .. } = &*self.connectivity;
+        let bit = |node| {
+            let place = view.voters.iter().position(|voter| *voter == node);
+            place
+                .and_then(|place| 1_u64.checked_shl(place as u32))
+                .unwrap_or(0)
+        };
+        let ask = |node: NodeId| async move {
+            let link = links.get(node)?;
+            link.lease_grant(view.term)
+                .filter(|grant| grant.sent.elapsed() < config.timers.election_max)?;
+            let status = link.peer_status(STATUS_TIMEOUT).await?;
+            (!status.needs_resync).then(|| Voter {
+                node,
+                bit: bit(node),
+                reaches: status.contacts.reached_voters,
+                accepts: status.accepts,
+                matched: link.matched(view.term).unwrap_or_default().index,
+            })
+        };
+        let others: Vec<_> = join_all(view.voters.iter().copied().map(ask))
+            .await
+            .into_iter()
+            .flatten()
+            .collect();
+        let leader = Voter {
+            node: view.node,
+            bit: bit(view.node),
+            reaches: u64::MAX,
+            accepts: self.disk_space.accepts(),
+            matched: 0,
+        };
+        choose(reason, leader, &others, view.voters.len() / 2 + 1)
+    }
+
+    /// Performs the steps 3 and 4. An error means that the Raft core has stopped, which the watchdog
+    /// handles.
+    async fn hand_over(&self, to: NodeId) {
+        let Connectivity {
+            raft, config, view, ..
+        } = &*self.connectivity;
+        // The gate is closed in all terms until the core has reported the term of the transfer.
+        self.term.store(u64::MAX, Ordering::Release);
+        let _ = raft.trigger().transfer_leader(to).await;
+        let Ok(term) = raft
+            .with_raft_state(|state| state.vote_ref().leader_id.term)
+            .await
+        else {
+            return;
+        };
+        self.term.store(term, Ordering::Release);
+        let mut view = view.clone();
+        let elected = view.wait_for(|view| {
+            view.leader
+                .is_some_and(|leader| leader != view.node || view.term > term)
+        });
+        let is_late = timeout(LEASES_MAX * config.timers.election_max, elected)
+            .await
+            .is_err();
+        if is_late && !sabotage::on(Sabotage::EndlessTransfer) {
+            tracing::warn!(to = %NodeName(to), "the transfer of leadership has not completed: this node campaigns again");
+            let _ = raft
+                .vote(promise_request(term + 1, UNKNOWN_CANDIDATE))
+                .await;
+            let _ = raft.trigger().elect(true).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Reason::*;
+    use super::TransferError::*;
+    use super::*;
+
+    /// Parses voters such as `012F`: the nodes that it reaches, `F` for a full disk, and `+` for a
+    /// longer log. `-` is a voter that has not reported. The first voter is the leader.
+    fn voters(text: &str) -> Vec<Voter> {
+        let voter = |(node, word): (u64, &str)| Voter {
+            node,
+            bit: 1 << node,
+            reaches: word
+                .chars()
+                .filter_map(|digit| Some(1 << digit.to_digit(10)?))
+                .sum(),
+            accepts: (!word.contains('F')).then_some(WriteKind::Messages),
+            matched: word.contains('+').into(),
+        };
+        (0..)
+            .zip(text.split(' '))
+            .filter(|(_, word)| *word != "-")
+            .map(voter)
+            .collect()
+    }
+
+    #[test]
+    fn a_successor_reaches_a_majority_with_disk_space() {
+        for (reason, text, expected) in [
+            (Leaving, "012 012 012", Ok(1)),
+            (Leaving, "012 012 012+", Ok(2)),
+            (Leaving, "012 12 02+", Ok(1)),
+            (Leaving, "012 012F+ 012", Ok(2)),
+            (Leaving, "012 01 -", Ok(1)),
+            (Leaving, "012 1 2", Err(CutOff)),
+            (Leaving, "012 - -", Err(Unavailable)),
+            (FullDisk, "012F 01+ 012", Ok(2)),
+            (FullDisk, "012F 01 02", Err(DiskFull)),
+            (FullDisk, "012F 012 012F", Err(DiskFull)),
+            (FullDisk, "012F 012 -", Err(DiskFull)),
+            (FullDisk, "01234F 1234F 123 234 34", Ok(3)),
+            (Requested(1), "012 01 012+", Ok(1)),
+            (Requested(1), "012 1 -", Err(CutOff)),
+            (Requested(1), "012 12 012", Err(CutOff)),
+            (Requested(1), "012 012F 012", Err(DiskFull)),
+            (Requested(1), "012F 012F 012F", Ok(1)),
+            (Requested(2), "012 012 -", Err(Unavailable)),
+        ] {
+            let (all, majority) = (voters(text), text.split(' ').count() / 2 + 1);
+            assert_eq!(
+                choose(reason, all[0], &all[1..], majority),
+                expected,
+                "{reason:?} {text}"
+            );
+        }
+    }
+}
