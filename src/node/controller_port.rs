@@ -94,6 +94,10 @@ impl Net for ControllerPort {
         self.net.resolve(address)
     }
 
+    fn avoid_last(&self, address: &str) {
+        self.net.avoid_last(address);
+    }
+
     fn is_local(&self, ip: IpAddr) -> bool {
         self.net.is_local(ip)
     }

@@ -128,6 +128,10 @@ impl Net for SecureNet {
         self.plain.resolve(address)
     }
 
+    fn avoid_last(&self, address: &str) {
+        self.plain.avoid_last(address);
+    }
+
     fn is_local(&self, ip: IpAddr) -> bool {
         self.plain.is_local(ip)
     }

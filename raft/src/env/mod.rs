@@ -284,6 +284,10 @@ pub trait Net: Send + Sync + 'static {
         Box::pin(async { Err(io::ErrorKind::NotFound.into()) })
     }
 
+    /// Reports that the last connection to `address` has not reached the wanted peer, so that the
+    /// next attempt prefers the name's other addresses.
+    fn avoid_last(&self, _address: &str) {}
+
     /// Authenticates an accepted connection, and returns the stream that carries the peer protocol.
     /// The caller applies a timeout. The default is a network without authentication.
     fn authenticate(

@@ -429,6 +429,10 @@ impl Net for TcpNet {
         Box::pin(RESOLVER.resolve(address))
     }
 
+    fn avoid_last(&self, address: &str) {
+        RESOLVER.avoid_last(address);
+    }
+
     fn is_local(&self, ip: IpAddr) -> bool {
         ip.is_loopback() || source_towards(ip) == Some(ip)
     }

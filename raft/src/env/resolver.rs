@@ -44,13 +44,22 @@ struct Name {
     started: Instant,
     /// The last successful answer, or else the last error.
     known: Option<Answer>,
-    /// The address of the last successful connection.
-    last_good: Option<SocketAddr>,
+    /// The last two addresses that have accepted a connection, latest first.
+    accepted: Vec<SocketAddr>,
+    /// An address at which another process than the wanted peer may answer.
+    avoided: Option<SocketAddr>,
     /// Whether a problem was logged, and no lookup has succeeded in time since.
     has_warned: bool,
 }
 
 impl Name {
+    fn connected(&mut self, target: SocketAddr) {
+        self.avoided.take_if(|avoided| *avoided == target);
+        self.accepted.retain(|known| *known != target);
+        self.accepted.insert(0, target);
+        self.accepted.truncate(2);
+    }
+
     /// Records the result of the latest lookup, and returns it if that lookup has ended.
     fn collect(&mut self) -> Option<Answer> {
         let answer = self.lookup.clone().now_or_never()?;
@@ -108,7 +117,8 @@ impl Resolver {
             lookup: (self.look_up)(address.into()),
             started: Instant::now(),
             known: None,
-            last_good: None,
+            accepted: Vec::new(),
+            avoided: None,
             has_warned: false,
         }))
     }
@@ -146,8 +156,15 @@ impl Resolver {
             .collect())
     }
 
+    /// Implements [`super::Net::avoid_last`].
+    pub fn avoid_last(&self, address: &str) {
+        if let Some(name) = self.names.lock().get_mut(address) {
+            name.avoided = name.accepted.first().copied();
+        }
+    }
+
     /// Returns the first connection that `dial` opens to an address of `address`. If the caller
-    /// `verifies_peer`, the last address that worked is tried too, even if the name has lost it.
+    /// `verifies_peer`, the last addresses that worked are tried too, even if the name has lost them.
     ///
     /// # Errors
     ///
@@ -165,8 +182,12 @@ impl Resolver {
             return dial(literal).await;
         }
         let mut targets = self.addresses(address).await?;
-        let last_good = self.with_name(address, |name| name.last_good);
-        targets.extend(last_good.filter(|last| verifies_peer && !targets.contains(last)));
+        self.with_name(address, |name| {
+            for known in name.accepted.iter().filter(|_| verifies_peer) {
+                targets.extend((!targets.contains(known)).then_some(*known));
+            }
+            targets.sort_by_key(|target| Some(*target) == name.avoided);
+        });
         let (mut targets, mut attempts) = (targets.into_iter(), FuturesUnordered::new());
         let mut failure = io::ErrorKind::AddrNotAvailable.into();
         loop {
@@ -179,7 +200,7 @@ impl Resolver {
                     None => return Err(failure),
                     Some((_, Err(error))) => failure = error,
                     Some((target, Ok(stream))) => {
-                        self.with_name(address, |name| name.last_good = Some(target));
+                        self.with_name(address, |name| name.connected(target));
                         return Ok(stream);
                     }
                 },
@@ -233,5 +254,10 @@ mod tests {
             assert_eq!(begun.elapsed().as_millis(), expected_ms, "{expected}");
             sleep(Duration::from_secs(30)).await;
         }
+        // A stranger answers at the name's new address.
+        *next.lock() = (0, vec![4]);
+        assert_eq!(resolver.connect("n:1", true, dial).await.unwrap(), 4);
+        resolver.avoid_last("n:1");
+        assert_eq!(resolver.connect("n:1", true, dial).await.unwrap(), 3);
     }
 }

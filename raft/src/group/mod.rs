@@ -59,7 +59,7 @@ use crate::storage::Reply;
 use crate::storage::entry::Payload;
 use crate::types::*;
 
-/// Time for which a leader that leaves waits for its transfer and for the proposals in flight.
+/// Shortest timeout of a leaving leader for its transfer and for the proposals in flight.
 const HANDOVER: Duration = Duration::from_millis(500);
 /// Maximum lag in bytes of a node that is to become leader or voter.
 const TRANSFER_LAG_MAX: u64 = 1 << 20;
@@ -326,9 +326,13 @@ impl Group {
     }
 
     /// Returns whether this node must not serve clients from its own state, because the group
-    /// continues without it. It has another history, or the leader cannot dial it.
+    /// continues without it. It has another history, the leader cannot dial it, or its disk is too
+    /// full for the leader's entries.
     pub fn is_left_behind(&self) -> bool {
-        self.is_forked_off() || self.connectivity().bypassing_leader().is_some()
+        let connectivity = self.connectivity();
+        self.is_forked_off()
+            || connectivity.bypassing_leader().is_some()
+            || (self.inner.disk_space.shortage().is_some() && connectivity.reaches_leader())
     }
 
     /// Returns the ids of all peers that this node has a link to, connected or not.
@@ -525,15 +529,16 @@ impl Group {
 
     /// If this node is the leader, transfers leadership to the best voter that reaches a majority.
     ///
-    /// Waits up to 500 ms for the new leader and for the proposals in flight. New proposals are
-    /// refused during the transfer.
+    /// Waits for the new leader and for the proposals in flight, for two leases and at most 2 s.
+    /// New proposals are refused during the transfer.
     pub async fn transfer(&self) {
         let transfer = async {
             if self.inner.transfers.run(Reason::Leaving).await != Err(TransferError::NotLeader) {
                 self.inner.budget.all_done().await;
             }
         };
-        let _ = timeout(HANDOVER, transfer).await;
+        let limit = (2 * self.inner.config.timers.election_max).clamp(HANDOVER, 4 * HANDOVER);
+        let _ = timeout(limit, transfer).await;
     }
 
     /// Transfers leadership to the voter `node`.

@@ -5,8 +5,8 @@
 //! `Welcome` and one [`RollCallAnswer`]. The answer only selects the address to dial: the handshake
 //! of each link still checks the ids.
 //!
-//! The listener then keeps the connection open for a minute, so that the caller can observe the exit
-//! of the process. A refused or reset connection does not prove an exit, because a firewall causes
+//! The listener then keeps the connection open, so that the caller can observe the exit of the
+//! process. A refused or reset connection does not prove an exit, because a firewall causes
 //! both. An idle connection has no unread data, so the peer's kernel closes it with a FIN.
 
 use std::io::ErrorKind;
@@ -25,10 +25,10 @@ use crate::env::{HANDSHAKE_FAILED, Net, PeerStream};
 
 use crate::types::{EntryId, NodeId};
 
-/// Time for which a listener keeps the connection. Firewalls keep idle connections for longer.
-pub(super) const KEPT_FOR: Duration = Duration::from_secs(60);
-/// Pause before a connection that the peer has closed is replaced.
-const REOPEN_AFTER: Duration = Duration::from_millis(100);
+/// Interval at which a caller replaces its idle connection, before a firewall drops it.
+const RENEW_AFTER: Duration = Duration::from_secs(60);
+/// Pause before the next attempt while a caller has no such connection.
+const REOPEN_AFTER: Duration = Duration::from_secs(2);
 
 /// The identity of the process at a peer address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,17 +66,26 @@ pub async fn roll_call(
     Ok(open(net, own, address, within).await?.0)
 }
 
-/// Keeps `may_run` true until the process at `address` has closed an idle connection and accepts no
-/// new one. The value stays true if the connection fails in any other way.
+/// Sets `may_run` when the process at `address` responds, and clears it when that process closes the
+/// idle connection. The value stays set if the connection fails in any other way. Never returns.
 pub(super) async fn watch_exit(net: &dyn Net, own: &str, address: &str, may_run: &AtomicBool) {
     may_run.store(false, Ordering::Relaxed);
-    while let Ok((_, mut stream)) = open(net, own, address, handshake::HANDSHAKE_TIMEOUT).await {
-        may_run.store(true, Ordering::Relaxed);
-        if stream.read_u8().await.map_err(|error| error.kind()) != Err(ErrorKind::UnexpectedEof) {
-            return;
+    let mut idle = None;
+    loop {
+        if let Ok((_, stream)) = open(net, own, address, handshake::HANDSHAKE_TIMEOUT).await {
+            may_run.store(true, Ordering::Relaxed);
+            idle = Some(stream);
         }
-        may_run.store(false, Ordering::Relaxed);
-        sleep(REOPEN_AFTER).await;
+        let Some(stream) = &mut idle else {
+            sleep(REOPEN_AFTER).await;
+            continue;
+        };
+        if let Ok(read) = timeout(RENEW_AFTER, stream.read_u8()).await {
+            let is_closed = read.is_err_and(|error| error.kind() == ErrorKind::UnexpectedEof);
+            may_run.store(!is_closed, Ordering::Relaxed);
+            idle = None;
+            sleep(REOPEN_AFTER).await;
+        }
     }
 }
 

@@ -147,7 +147,15 @@ fn topic_route(server: &impl NameServer, request: &RouteRequest) -> Outcome {
     check_warm(server)?;
     let topic = request.topic.as_deref();
     if let Some(route) = topic.and_then(|topic| server.find_route(topic)) {
-        return Ok(ClientResponse::Route(route));
+        let route = Ok(ClientResponse::Route(route));
+        let is_outdated = server
+            .local_group()
+            .is_some_and(|node| node.cluster.group.is_left_behind());
+        return if is_outdated {
+            Err(Refusal::NotHere(Box::new(route)))
+        } else {
+            route
+        };
     }
     let topic = truncate_for_remark(topic.unwrap_or("null"));
     let remark = format!("No topic route info in name server for the topic: {topic}");

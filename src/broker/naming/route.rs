@@ -240,13 +240,14 @@ impl RouteInputs<'_> {
         named.or_else(|| self.nodes.get(&view.node))
     }
 
-    /// Returns whether this node is the leader but cannot reach a majority of voters that may still
-    /// be running. Those voters may have elected another leader.
+    /// Returns whether this node was the last leader, but cannot reach a majority of voters that may
+    /// still be running. Those voters may have elected another leader.
     fn may_be_replaced(&self) -> bool {
         let voters = self.voters();
         let elsewhere = self.unreachable.difference(self.stopped);
         let elsewhere = elsewhere.filter(|node| voters.contains(node)).count();
-        self.view.leader == Some(self.view.node) && elsewhere > voters.len() / 2
+        self.view.leader.or(self.view.last_leader) == Some(self.view.node)
+            && elsewhere > voters.len() / 2
     }
 
     /// Returns the voters of the Raft membership, or the configured peers until that is known.

@@ -61,6 +61,10 @@ pub struct NodeReport {
     pub disk_free: u64,
     /// The size of the data directory's file system in bytes, if known.
     pub disk_bytes: Option<u64>,
+    /// The label of a leader that is known to work, even if this node cannot connect to it.
+    pub active_leader: Option<String>,
+    /// Whether the group commits without this node, whose users and routes therefore become outdated.
+    pub is_left_behind: bool,
     /// Whether the leader has accepted the node's write stream.
     pub has_write_stream: bool,
     /// The names of the nodes that respond on this node's connections.
@@ -244,9 +248,10 @@ impl GroupReport {
         self.reports().find(|report| report.name == self.seen_from)
     }
 
-    /// Returns the report of the leader, if the collecting node sends its requests there.
+    /// Returns the report of the leader, if the collecting node follows it.
     fn own_leader(&self) -> Option<&NodeReport> {
-        let follows = self.own()?.leader == self.leader;
+        let own = self.own()?;
+        let follows = own.leader == self.leader && !own.is_left_behind;
         leader(&self.members).filter(|_| follows)
     }
 
@@ -279,6 +284,11 @@ pub(crate) fn leader(members: &[Member]) -> Option<&NodeReport> {
     reports(members)
         .filter(|report| report.role == "leader")
         .max_by_key(|report| report.term)
+}
+
+/// Returns the label of a leader that works according to any report.
+pub(super) fn active_leader(members: &[Member]) -> Option<&str> {
+    reports(members).find_map(|report| report.active_leader.as_deref())
 }
 
 /// The texts for one kind of problem: singular, plural, and advice with `{}` for the node names.
@@ -464,6 +474,13 @@ fn writes(
             }
             return (State::Healthy, text, None);
         }
+        (None, _) if active_leader(members).is_some() => (
+            format!(
+                "this node cannot connect to {}, which leads",
+                active_leader(members).unwrap_or_default()
+            ),
+            Some("Other nodes may accept writes."),
+        ),
         (None, _) if reports(members).any(|report| report.master_slave) => {
             ("there is no master".to_string(), None)
         }

@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use super::health::{Health, Member, NodeReport, Promotion, State};
+use super::health::{Health, Member, NodeReport, Promotion, State, active_leader};
 
 /// A call of `quorumlog promote` that restores writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,7 +60,7 @@ pub(super) fn amend(mut health: Health, members: &[Member]) -> Health {
             health.state = State::Degraded;
         }
     }
-    if let Some(advice) = advice(reports()) {
+    if let Some(advice) = advice(reports()).filter(|_| active_leader(members).is_none()) {
         health.advice = format!("{} {advice}", health.advice)
             .trim_start()
             .to_string();

@@ -117,6 +117,14 @@ pub async fn of_node(node: &Node) -> NodeReport {
         end_position: status.end_position,
         disk_free: status.disk_free,
         disk_bytes: (status.disk_bytes > 0).then_some(status.disk_bytes),
+        // A leader that has just been killed is still active for one lease, but has no connection.
+        active_leader: connectivity
+            .bypassing_leader()
+            .or(connectivity
+                .active_leader()
+                .filter(|leader| connectivity.callers().contains(leader)))
+            .map(|leader| cluster.names.of(leader)),
+        is_left_behind: cluster.group.is_left_behind(),
         has_write_stream: cluster.has_pass.load(Ordering::Relaxed),
         reaches: connectivity.reached_peers().into_iter().map(name).collect(),
         callers: connectivity.callers().into_iter().map(name).collect(),

@@ -303,7 +303,7 @@ fn ready(group: &GroupReport, wanted: &str) -> Answer {
         ))),
         None if group.health.state == State::Unavailable => Err(unavailable(&group.health)),
         None => Err(unavailable(format!(
-            "not ready: this node cannot forward writes to the leader; {}",
+            "not ready: this node does not follow the leader; {}",
             group.health
         ))),
     }

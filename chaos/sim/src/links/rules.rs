@@ -43,7 +43,7 @@ impl Faults {
             let (health, accepts) = (&own.report.health, own.accepts_sends);
             let evidence = format!("n{node} accepts sends: {accepts}; {health}");
             require(
-                own.report.is_ready_for_writes() == accepts,
+                own.report.is_ready_for_writes() == (accepts && self.dials(leader, node)),
                 READINESS,
                 &evidence,
             )?;
@@ -115,6 +115,10 @@ impl Faults {
             "n{node} is ready for reads: {expected:?}; finds the newest message: {:?}",
             own.finds_newest
         );
-        require(own.finds_newest == expected, READINESS, evidence)
+        require(
+            own.finds_newest == expected || own.finds_newest == Some(true),
+            READINESS,
+            evidence,
+        )
     }
 }

@@ -248,7 +248,7 @@ impl World {
             let report = self.ask(self.client.clone().report(node))?;
             let is_ready = report.is_some_and(|report| report.is_ready_for_writes());
             require(
-                is_ready == faults.dials(node, self.leader),
+                is_ready == (faults.dials(node, self.leader) && faults.dials(self.leader, node)),
                 LIVENESS,
                 format!("n{node} is ready: {is_ready}"),
             )?;

@@ -77,7 +77,8 @@ impl Connectivity {
             active_leader: view.leader.filter(|_| is_active),
             writes_to: view
                 .leader
-                .filter(|leader| holds(*leader, |link| link.down_for() < MISSING_AFTER)),
+                .filter(|leader| holds(*leader, |link| link.down_for() < MISSING_AFTER))
+                .filter(|_| self.bypassing_leader().is_none()),
             reached_voters: bits
                 .map(|(bit, voter)| u64::from(holds(*voter, Link::responds)) << bit)
                 .sum(),

@@ -30,8 +30,6 @@ use crate::types::{NodeId, NodeName, Role, UNKNOWN_CANDIDATE, View, WriteKind};
 
 /// Number of leases within which a successor must be elected.
 const LEASES_MAX: u32 = 2;
-/// Timeout of the status requests before a transfer.
-const STATUS_TIMEOUT: Duration = Duration::from_millis(200);
 /// Interval at which a leader with a full disk looks for a successor.
 const DISK_INTERVAL: Duration = Duration::from_millis(200);
 /// Pause after such a transfer has failed.
@@ -209,7 +207,7 @@ impl Transfers {
             let link = links.get(node)?;
             link.lease_grant(view.term)
                 .filter(|grant| grant.sent.elapsed() < config.timers.election_max)?;
-            let status = link.peer_status(STATUS_TIMEOUT).await?;
+            let status = link.peer_status(config.timers.election_max).await?;
             (!status.needs_resync).then(|| Voter {
                 node,
                 bit: bit(node),

@@ -391,7 +391,13 @@ impl Dialer {
             tokio::time::sleep(backoff.min(FIRST_BACKOFF)).await;
             let rest = backoff.saturating_sub(FIRST_BACKOFF);
             let _ = tokio::time::timeout(rest, self.signals.has_called.notified()).await;
-            let mut attempt = std::pin::pin!(self.connect());
+            let address = self.address.borrow().clone();
+            let _ = join(
+                self.net.resolve(&self.us.address),
+                self.net.resolve(&address),
+            )
+            .await;
+            let mut attempt = std::pin::pin!(self.connect(&address));
             let connected = match tokio::time::timeout(REFUSED_WITHIN, &mut attempt).await {
                 Ok(connected) => connected,
                 Err(_) => {
@@ -428,7 +434,10 @@ impl Dialer {
                     }
                     format!("connection ended: {reason}")
                 }
-                Err(error) => error.to_string(),
+                Err(error) => {
+                    self.net.avoid_last(&address);
+                    error.to_string()
+                }
             };
             logged = self.log_failure_once(logged, failure);
             backoff = next_backoff(backoff);
@@ -457,14 +466,9 @@ impl Dialer {
 
     async fn connect(
         &self,
+        address: &str,
     ) -> Result<(Arc<Conn>, impl Future<Output = String> + Send + use<>), HandshakeError> {
-        let address = self.address.borrow().clone();
-        let _ = join(
-            self.net.resolve(&self.us.address),
-            self.net.resolve(&address),
-        )
-        .await;
-        let connect = self.net.connect_from(&self.us.address, &address);
+        let connect = self.net.connect_from(&self.us.address, address);
         let stream = tokio::time::timeout(CONNECT_TIMEOUT, connect)
             .await
             .map_err(|_| HandshakeError::Slow)?

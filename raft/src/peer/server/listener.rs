@@ -149,9 +149,10 @@ async fn connection(
         Ok(hello) if hello == Hello::roll_call() => {
             // The caller repeats a roll call that fails.
             let _ = roll_call::answer(writer, &acceptor.us, acceptor.inbound.peer_status()).await;
-            // The token stays, so these connections count against the limit of handshakes.
-            reader.set_bounds(0, roll_call::KEPT_FOR);
-            let _ = timeout(roll_call::KEPT_FOR, reader.next()).await;
+            // A close would signal an exit. The token stays, so the limit of handshakes evicts the
+            // connections that their callers have abandoned.
+            reader.set_bounds(0, Duration::MAX);
+            let _ = reader.next().await;
             return;
         }
         Ok(hello) => hello,
