@@ -187,6 +187,16 @@ registry! {
     CutOffFront = "cut-off-front";
     /// The health of a group ignores the links between its nodes.
     LinksIgnored = "links-ignored";
+    /// The offset in a pull takes effect behind a later commit, reset or deletion.
+    LatePullOffset = "late-pull-offset";
+    /// A pop is refused although the leader may have applied it.
+    LostPopRefused = "lost-pop-refused";
+    /// A numbered write waits until its client has read its earlier responses.
+    WriteAwaitsClient = "write-awaits-client";
+    /// A node sends its writes regardless of the capacity of its link to the leader.
+    LinkUnbounded = "link-unbounded";
+    /// A leader without a lease responds to a write from its own state.
+    ResponseWithoutLease = "response-without-lease";
 }
 
 /// Returns whether the given bug is enabled: always false in this build, so the compiler removes

@@ -112,6 +112,17 @@ pub struct CommitOffsetRequest {
     /// The offset of the next message to consume. A negative value commits nothing. `None` is
     /// rejected after the group, topic and queue have been checked, as in RocketMQ.
     pub offset: Option<i64>,
+    /// For the offset that a pull carries, a point of the log that precedes the pull.
+    pub pulled_after: Option<LogPoint>,
+}
+
+/// The end of an applied log entry. A later point is greater.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct LogPoint {
+    /// The term of the entry.
+    pub term: u64,
+    /// The log position after the entry, in bytes.
+    pub position: u64,
 }
 
 /// Reads a consumer group's offset in one queue.

@@ -23,8 +23,9 @@ pub(crate) use channel::next_id;
 pub use channel::{ClientChannel, Responder, ServerCommand};
 pub use consume::{
     AssignmentResponse, CommitOffsetRequest, ConsumerListRequest, DeliveryRateRequest,
-    HeartbeatResponse, LockRequest, OffsetResponse, PullRequest, PullResponse, PullStatus,
-    QueryOffsetRequest, QueuePosition, QueuePositionRequest, UnlockRequest, UnregisterRequest,
+    HeartbeatResponse, LockRequest, LogPoint, OffsetResponse, PullRequest, PullResponse,
+    PullStatus, QueryOffsetRequest, QueuePosition, QueuePositionRequest, UnlockRequest,
+    UnregisterRequest,
 };
 pub use layout::{GroupLayout, LayoutRequest, LayoutResponse};
 pub use membership::{

@@ -112,13 +112,13 @@ pub(crate) type Merge = fn(Vec<ClientResponse>) -> ClientResponse;
 pub(crate) type Read<N> = for<'a> fn(&'a N, &'a Request) -> BoxFuture<'a, Outcome>;
 /// Like [`Read`], for a handler that runs on the leader and proposes its own commands.
 pub(crate) type Lead<N> = for<'a> fn(&'a Proposing<N>, &'a Request) -> BoxFuture<'a, Outcome>;
-/// Validates a request and builds its write.
+/// Validates a request and builds its write. It runs for every copy, so it must have no effect.
 pub(crate) type Prepare<N> = fn(&N, &Request) -> Result<Prepared, Refusal>;
 /// Like [`Prepare`], for a handler that must read messages first.
 pub(crate) type ReadAndPrepare<N> =
     for<'a> fn(&'a N, &'a Request) -> BoxFuture<'a, Result<Prepared, Refusal>>;
 /// Converts the result of an applied write into the request's outcome. It does not get the write,
-/// because another leader may have prepared the copy that took effect.
+/// because another leader may have prepared the copy that took effect. It can run repeatedly too.
 pub(crate) type Finish<N> = fn(&N, &Request, WriteOutcome) -> Outcome;
 /// Decides what the client receives for a refusal. `None` ends the request without a response.
 pub(crate) type Refuse<N> = fn(&N, &Request, Refusal) -> Option<Outcome>;
@@ -149,7 +149,8 @@ pub(crate) fn unexpected(outcome: &WriteOutcome) -> Refusal {
 pub(crate) enum Prepared {
     /// The write to propose.
     Write(Write),
-    /// The response to a request that needs no write.
+    /// The response to a request that needs no write. Like a refusal, it is sent only under a valid
+    /// lease, or after an empty operation has been committed.
     Response(Box<ClientResponse>),
 }
 
@@ -205,6 +206,11 @@ pub(crate) struct Endpoint<N> {
     pub rejection: Cause,
     /// Whether a write responds only when the reachable nodes have applied it.
     pub waits_for_peers: bool,
+    /// See [`Request::outcome_bytes`].
+    pub outcome_bytes: usize,
+    /// The effects of a write outside the log, such as notifications. Unlike the handler, it runs at
+    /// most once: on the leader whose copy was applied first.
+    pub effect: fn(&N, &Request, &WriteOutcome),
 }
 
 impl<N> Endpoint<N> {
@@ -218,6 +224,8 @@ impl<N> Endpoint<N> {
             refuse: |_, _, refusal| Some(Err(refusal.for_read())),
             rejection: Cause::InvalidParameter,
             waits_for_peers: false,
+            outcome_bytes: 0,
+            effect: |_, _, _| {},
         }
     }
 
@@ -231,7 +239,18 @@ impl<N> Endpoint<N> {
     }
 
     pub(crate) const fn pop(audience: Audience, pop: Lead<N>) -> Endpoint<N> {
-        Endpoint::new(RequestKind::Pop, audience, Handler::Pop(pop))
+        Endpoint::new(RequestKind::Pop, audience, Handler::Pop(pop)).with_effects()
+    }
+
+    /// Marks a request outside the write stream that causes a write, so that its outcome can be unknown.
+    pub(crate) const fn with_effects(self) -> Endpoint<N> {
+        self.refusing(|_, _, refusal| {
+            Some(Err(if refusal.is_definite() {
+                refusal.for_read()
+            } else {
+                refusal
+            }))
+        })
     }
 
     pub(crate) const fn action(kind: RequestKind, audience: Audience, act: Lead<N>) -> Endpoint<N> {

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use quorumlog_raft::{CALLS_PER_LINK, CallError, Group, NodeId, NodeName, View};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -21,7 +22,7 @@ use super::clock::PeerTime;
 use super::request::{REPLY_WITHIN, RESPONSE_MARGIN, Request};
 use super::stats::downtime::Ledger;
 use super::stream::{CopyResult, Stall};
-use crate::api::{Cause, Outcome, Principal, Refusal};
+use crate::api::{Cause, LogPoint, Outcome, Principal, Refusal};
 use crate::limits::{Limits, Permit};
 
 /// A waiting write counts as at least this many bytes, and a waiting read counts once more for each
@@ -47,6 +48,8 @@ pub(super) struct Forwarding {
     /// The highest applied index that a peer reported with a read response for a client of this
     /// node. Later local reads must reflect at least this index.
     monotonic_read_index: AtomicU64,
+    /// The latest point of the log that a leader has reported with the results of writes.
+    pub leader_point: Mutex<LogPoint>,
 }
 
 impl Forwarding {
@@ -57,6 +60,7 @@ impl Forwarding {
             reads: Semaphore::new(READS_MAX),
             long_polls: Arc::new(Semaphore::new(LONG_POLLS_MAX)),
             monotonic_read_index: AtomicU64::new(0),
+            leader_point: Mutex::default(),
         }
     }
 
@@ -168,7 +172,11 @@ impl Forwarding {
             .expect("a batch has a write")
             .duration_since(Instant::now());
         match PeerAnswer::decode(self.group.call(leader, call, left).await?) {
-            Ok(PeerAnswer::Batch(results)) if results.len() == copies.len() => Ok(results),
+            Ok(PeerAnswer::Batch(results, point)) if results.len() == copies.len() => {
+                let mut known = self.leader_point.lock();
+                *known = point.max(*known);
+                Ok(results)
+            }
             Ok(PeerAnswer::NotServed) => Ok(vec![CopyResult::Returned(None); copies.len()]),
             Ok(_) => Err(CallError::NoAnswer(
                 "the response does not match the batch".into(),

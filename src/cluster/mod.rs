@@ -46,7 +46,7 @@ use self::stats::Stats;
 use self::stats::downtime::Downtime;
 use self::stream::{OpenWrite, Stream};
 use crate::api::{
-    Caller, ClientRequest, ClientResponse, Owner, ProposeRequest, Refusal, Responder,
+    Caller, ClientRequest, ClientResponse, LogPoint, Owner, ProposeRequest, Refusal, Responder,
 };
 use crate::config::Config;
 use crate::limits::{Backlog, Limits};
@@ -285,6 +285,12 @@ impl Cluster {
         }
     }
 
+    /// Returns the latest point of the log that a leader is known to have applied.
+    pub(crate) fn applied_point(&self) -> LogPoint {
+        let (term, position) = self.store.applied_term_and_end();
+        LogPoint { term, position }.max(*self.forwarding.leader_point.lock())
+    }
+
     /// Appends an admitted write to the write stream.
     pub(crate) fn submit(&self, mut request: Request, responder: Box<dyn Responder>) {
         let is_own = request.caller.owner() == Owner::Node;
@@ -311,13 +317,26 @@ impl Cluster {
         command: &Command,
         deadline: Instant,
     ) -> impl Future<Output = Result<u64, Refusal>> + Send + use<> {
+        self.write_for(&Caller::NODE, command, deadline)
+    }
+
+    /// Like [`Cluster::write`], in the order of the writes of the connection of `client`.
+    pub(crate) fn write_for(
+        &self,
+        client: &Caller,
+        command: &Command,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<u64, Refusal>> + Send + use<> {
         let (command, (sender, outcome)) = (codec::encode(command), oneshot::channel());
         let request = Request {
             deadline,
             wire_bytes: command.len(),
             ..Request::new(
                 ClientRequest::Propose(ProposeRequest(command)),
-                Caller::NODE,
+                Caller {
+                    address: client.address,
+                    ..Caller::NODE
+                },
                 Instant::now(),
             )
         };

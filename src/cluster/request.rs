@@ -27,6 +27,8 @@ pub(crate) struct Request {
     pub channel: Option<Arc<dyn ClientChannel>>,
     /// The size of the request as it was received, in bytes.
     pub wire_bytes: usize,
+    /// Upper bound on the size of a write's outcome in bytes, if it can exceed that of the request.
+    pub outcome_bytes: usize,
     /// The peer that forwarded the request. A forwarded request is never forwarded again.
     pub forwarded_by: Option<NodeId>,
     /// The time at which this node received the request.
@@ -53,6 +55,7 @@ impl Request {
             caller,
             channel: None,
             wire_bytes: 0,
+            outcome_bytes: 0,
             forwarded_by: None,
             arrived,
             deadline: arrived + REPLY_WITHIN,

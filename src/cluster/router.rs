@@ -44,6 +44,7 @@ impl<N: Send + Sync> Router<N> {
             endpoints,
             observe,
             passes: Mutex::default(),
+            rests_until: Mutex::new(tokio::time::Instant::now()),
         });
         tokio::spawn(Sender::run(router.clone()));
         router
@@ -58,6 +59,7 @@ impl<N: Send + Sync> Router<N> {
             Err(refusal) => return responder.respond(Err(refusal)),
         };
         request.deadline = request.arrived + endpoint.time_limit;
+        request.outcome_bytes = endpoint.outcome_bytes;
         (self.observe)(&self.node, &request);
         // A request that waits must not keep the transport's whole receive buffer alive.
         request.body.detach();

@@ -1,6 +1,6 @@
 //! The write stream: the one queue through which every write of this node's clients reaches the log.
 //!
-//! 1. A write joins the end of the queue.
+//! 1. A write joins the lane of its connection, and leaves it when its share has room (`shares`).
 //! 2. The node opens a *pass* at the leader, which may be the node itself. The leader confirms that
 //!    it can propose, and that the node's session is open.
 //! 3. The node gives each write a [`WriteId`], and sends the writes in the order of their numbers.
@@ -13,8 +13,12 @@
 //!
 //! This module performs no I/O. `router::sender` drives it, and `router::writes` is the leader's side.
 
+mod shares;
+
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorumlog_raft::sabotage::{self, Sabotage};
@@ -22,20 +26,25 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use self::shares::{Demand, Lanes, OUTCOME_BYTES_MAX, Path, Turn, Usage};
 use super::request::{RESPONSE_MARGIN, Request};
 use crate::api::{Outcome, Refusal, RequestKind, Responder};
 use crate::limits::Permit;
 use crate::store::{Deadline, OPEN_NUMBERS_MAX, WriteId};
 
-/// The part of the window that sends cannot use, so that offsets, locks and admin requests pass.
-const RESERVED_FRACTION: usize = 16;
-/// The maximum total size in bytes of the window's large commands. The recorded outcome of a command
-/// can be as large as its request.
-const WINDOW_BYTES_MAX: usize = 16 << 20;
-/// The size in bytes up to which only the length of the window bounds a command.
-const SMALL_COMMAND_BYTES: usize = 512;
-/// The maximum number of writes that one call of [`Stream::take`] returns.
-const TAKEN_MAX: usize = 256;
+/// The size in bytes up to which only the length of the window bounds an outcome.
+const SMALL_OUTCOME_BYTES: usize = 512;
+/// The size in bytes with which a smaller request counts.
+const REQUEST_BYTES_MIN: usize = 256;
+/// The writes and the bytes after which one call of [`Stream::take`] returns.
+const TAKEN_MAX: Usage = Usage {
+    slots: 256,
+    outcome_bytes: 0,
+    bytes: 256 << 10,
+    command_bytes: 0,
+};
+/// A write without room is refused this long before its deadline, so that it cannot expire in flight.
+const TRANSIT_TIME: Duration = Duration::from_millis(800);
 
 /// Identifies a pass.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,23 +106,39 @@ struct State {
     pass: PassId,
     /// The number of the next write to send, or `None` while no pass is open.
     cursor: Option<u64>,
-    /// Whether the open pass leads to this node itself.
-    is_local: bool,
+    path: Path,
     /// The number of the first slot of `window`, whose write is open.
     lowest: u64,
     window: VecDeque<Slot>,
     window_max: usize,
-    window_bytes: usize,
-    /// The writes that have no number yet, in the order of arrival.
-    waiting: VecDeque<OpenWrite>,
+    lanes: Lanes<OpenWrite>,
+    /// The time at which the latest write that has been applied got its number.
+    last_applied: Option<Instant>,
     /// Whether an open write may need the clock to end.
     has_stuck_writes: bool,
 }
 
 struct Slot {
     write: Option<OpenWrite>,
-    /// The amount that the slot counts against [`WINDOW_BYTES_MAX`].
-    bytes: usize,
+    client: SocketAddr,
+    holds: Usage,
+    numbered: Instant,
+    /// The bytes that were in flight with this write, or 0 if its time does not show the link's rate.
+    bytes_ahead: usize,
+}
+
+impl Slot {
+    /// Removes the write, which keeps only its place in the window.
+    fn end(&mut self, lanes: &mut Lanes<OpenWrite>) -> Option<OpenWrite> {
+        let ended = Usage {
+            slots: 0,
+            outcome_bytes: 0,
+            ..self.holds
+        };
+        (self.holds.bytes, self.holds.command_bytes) = (0, 0);
+        lanes.release(self.client, ended);
+        self.write.take()
+    }
 }
 
 impl Stall {
@@ -208,62 +233,82 @@ impl OpenWrite {
         self.request.clone()
     }
 
-    fn window_bytes(&self) -> usize {
-        let is_send = self.request.body.kind() == RequestKind::Send;
-        let bytes = self.request.wire_bytes;
-        usize::from(!is_send && bytes > SMALL_COMMAND_BYTES) * bytes
+    fn is_send(&self) -> bool {
+        self.request.body.kind() == RequestKind::Send
+    }
+
+    fn needs(&self) -> Usage {
+        let Request {
+            wire_bytes,
+            outcome_bytes,
+            ..
+        } = *self.request;
+        let bytes = wire_bytes.max(REQUEST_BYTES_MIN);
+        let command_bytes = usize::from(!self.is_send()) * bytes;
+        // The outcome of a command can be as large as its request.
+        let outcome_bytes = outcome_bytes.max(command_bytes);
+        Usage {
+            slots: 1,
+            outcome_bytes: usize::from(outcome_bytes > SMALL_OUTCOME_BYTES)
+                * outcome_bytes.min(OUTCOME_BYTES_MAX / 2),
+            bytes,
+            command_bytes,
+        }
     }
 }
 
 impl State {
-    fn end(&self) -> u64 {
-        self.lowest + self.window.len() as u64
-    }
-
-    fn has_room_for(&self, write: &OpenWrite) -> bool {
-        let is_send = write.request.body.kind() == RequestKind::Send;
-        let reserved = usize::from(is_send) * self.window_max / RESERVED_FRACTION;
-        let bytes = write.window_bytes();
-        self.window.len() + reserved < self.window_max
-            && (bytes == 0
-                || self.window_bytes == 0
-                || self.window_bytes + bytes <= WINDOW_BYTES_MAX)
-    }
-
-    /// Numbers the waiting writes that fit into the window, and refuses those that have waited for
-    /// it for too long. `log_now` is the log time at `now`.
-    fn number_waiting(&mut self, now: Instant, log_now: Deadline, ended: &mut Ended) {
-        while let Some(mut write) = self.waiting.pop_front() {
-            if !self.has_room_for(&write) {
-                if now < write.held_until.unwrap_or(write.deadline()) {
-                    return self.waiting.push_front(write);
-                }
-                let why = "the write queue is full: an earlier write has no outcome yet";
-                ended.push((write, Err(Refusal::Busy(why.into()))));
-                continue;
-            }
+    /// Numbers the next waiting writes that have room, and refuses those that cannot get it in time.
+    /// `log_now` is the log time at `now`. Returns whether further writes may have room.
+    fn number_waiting(&mut self, now: Instant, log_now: Deadline, ended: &mut Ended) -> bool {
+        self.lanes.serve(TAKEN_MAX, |mut write, own, total| {
+            let demand = Demand {
+                is_send: write.is_send(),
+                arrived: write.request.arrived,
+                needs: write.needs(),
+                own,
+                total,
+            };
             // The margin also covers differences between the nodes' estimates of log time.
-            let left = write.request.deadline.duration_since(now + RESPONSE_MARGIN);
+            let left = write.deadline().duration_since(now + RESPONSE_MARGIN);
+            let fits_window = demand.fits_window(self.window_max);
+            let has_room = fits_window && self.path.has_room_for(&demand, now);
+            if !has_room && left > TRANSIT_TIME {
+                return Turn::Waits(write);
+            }
+            if !has_room || self.path.is_too_slow_for(&demand, left, now) {
+                let commits = self
+                    .last_applied
+                    .is_some_and(|at| now < at + 2 * TRANSIT_TIME);
+                ended.push((write, Err(lack_of_room(fits_window, has_room || commits))));
+                return Turn::Left(Usage::default());
+            }
             Arc::make_mut(&mut write.request).id = Some(WriteId {
                 session: self.pass.session,
-                number: self.end(),
+                number: self.lowest + self.window.len() as u64,
                 lowest: self.lowest,
                 deadline: Deadline {
                     ms: log_now.ms + left.as_millis() as i64,
                     ..log_now
                 },
             });
-            let (bytes, write) = (write.window_bytes(), Some(write));
-            self.window_bytes += bytes;
-            self.window.push_back(Slot { write, bytes });
-        }
+            self.path.last_send = demand.is_send.then_some(now).or(self.path.last_send);
+            self.window.push_back(Slot {
+                client: write.request.caller.address,
+                write: Some(write),
+                holds: demand.needs,
+                numbered: now,
+                bytes_ahead: usize::from(!demand.is_light()) * (total.bytes + demand.needs.bytes),
+            });
+            Turn::Left(demand.needs)
+        })
     }
 
     /// Moves the start of the window to the oldest open write.
     fn advance(&mut self) {
         while let Some(slot) = self.window.pop_front_if(|slot| slot.write.is_none()) {
             self.lowest += 1;
-            self.window_bytes -= slot.bytes;
+            self.lanes.release(slot.client, slot.holds);
         }
     }
 }
@@ -291,22 +336,32 @@ impl Stream {
     /// Returns whether a new write would go straight to this node's proposer.
     pub fn flows_locally(&self) -> bool {
         let state = self.state.lock();
-        state.is_local && state.cursor.is_some() && !state.has_stuck_writes
+        state.path.is_local && state.cursor.is_some() && !state.has_stuck_writes
     }
 
     /// Returns whether no write is open.
     pub fn is_empty(&self) -> bool {
         let state = self.state.lock();
-        state.window.is_empty() && state.waiting.is_empty()
+        state.window.is_empty() && state.lanes.is_empty()
     }
 
-    /// Returns whether [`Stream::expire`] must be called periodically during a pass.
-    pub fn has_stuck_writes(&self) -> bool {
-        self.state.lock().has_stuck_writes
+    /// Returns whether [`Stream::expire`] and [`Stream::take`] must be called periodically during a pass.
+    pub fn needs_ticks(&self) -> bool {
+        let state = self.state.lock();
+        state.has_stuck_writes || !state.lanes.is_empty()
+    }
+
+    /// Counts a call to the leader that begins (1) or ends (-1).
+    pub fn count_call(&self, change: isize) {
+        let path = &mut self.state.lock().path;
+        path.calls = path.calls.saturating_add_signed(change);
     }
 
     pub fn push(&self, write: OpenWrite) {
-        self.state.lock().waiting.push_back(write);
+        self.state
+            .lock()
+            .lanes
+            .add(write.request.caller.address, write, VecDeque::push_back);
         self.changed.notify_one();
     }
 
@@ -321,7 +376,11 @@ impl Stream {
     /// Starts the latest pass at the oldest open write.
     pub fn begin_pass(&self, is_local: bool) {
         let mut state = self.state.lock();
-        (state.cursor, state.is_local) = (Some(state.lowest), is_local);
+        (state.cursor, state.path.is_local) = (Some(state.lowest), is_local);
+        state
+            .window
+            .iter_mut()
+            .for_each(|slot| slot.bytes_ahead = 0);
     }
 
     /// Appends the next copies of the pass to `copies`. Each must get one call of
@@ -332,10 +391,9 @@ impl Stream {
         let Some(cursor) = state.cursor else {
             return false;
         };
-        state.number_waiting(now, log_now, &mut ended);
-        state.has_stuck_writes |= !state.waiting.is_empty();
+        let has_more = state.number_waiting(now, log_now, &mut ended);
         let start = cursor.saturating_sub(state.lowest) as usize;
-        let end = state.window.len().min(start + TAKEN_MAX);
+        let end = state.window.len().min(start + TAKEN_MAX.slots);
         let slots = state.window.range_mut(start..end);
         for write in slots.filter_map(|slot| slot.write.as_mut()) {
             if write.is_expiring(now) {
@@ -349,7 +407,7 @@ impl Stream {
             copies.reverse();
         }
         state.cursor = Some(state.lowest + end as u64);
-        if end < state.window.len() {
+        if has_more || end < state.window.len() {
             self.changed.notify_one();
         }
         drop(guard);
@@ -364,20 +422,23 @@ impl Stream {
         let at = (number.checked_sub(state.lowest)).filter(|_| pass.session == state.pass.session);
         let slot = at.and_then(|at| state.window.get_mut(at as usize));
         // Another copy may have ended the write.
-        let Some(Slot { write: slot, .. }) = slot else {
-            return;
-        };
-        let Some(write) = slot else {
-            return;
-        };
+        let Some(slot) = slot else { return };
+        let Some(write) = &mut slot.write else { return };
+        if matches!(result, CopyResult::Applied(_)) {
+            state.last_applied = Some(slot.numbered);
+        }
+        state.path.last_send.take_if(|_| write.is_send());
         let needs_copy = matches!(result, CopyResult::Returned(_) | CopyResult::Lost(_));
         let ends_pass = needs_copy && pass == state.pass && !write.is_expiring(Instant::now());
+        if !ends_pass {
+            state.path.measure(slot.bytes_ahead, slot.numbered);
+        }
         let ended = write.record(result, Instant::now);
-        let ended = ended.and_then(|outcome| Some((slot.take()?, outcome)));
+        let ended = ended.and_then(|outcome| Some((slot.end(&mut state.lanes)?, outcome)));
         state.cursor = state.cursor.filter(|_| !ends_pass);
         state.has_stuck_writes |= ended.is_none();
         state.advance();
-        if ends_pass || state.has_stuck_writes {
+        if ends_pass || state.has_stuck_writes || !state.lanes.is_empty() {
             self.changed.notify_one();
         }
         drop(guard);
@@ -390,17 +451,21 @@ impl Stream {
     pub fn expire(&self, now: Instant, stall: Option<&Stall>) {
         let (mut guard, mut ended) = (self.state.lock(), Ended::new());
         let state = &mut *guard;
-        for write in std::mem::take(&mut state.waiting) {
-            match write.expiry(now, stall) {
-                Some(refusal) => ended.push((write, Err(refusal))),
-                None => state.waiting.push_back(write),
-            }
-        }
+        state.lanes.retain(|write| {
+            let Some(refusal) = write.expiry(now, stall) else {
+                return Some(write);
+            };
+            ended.push((write, Err(refusal)));
+            None
+        });
         state.has_stuck_writes = false;
-        for Slot { write: slot, .. } in &mut state.window {
-            let Some(write) = slot else { continue };
+        for slot in &mut state.window {
+            let Some(write) = &slot.write else { continue };
             match write.expiry(now, stall) {
-                Some(refusal) => ended.extend(slot.take().map(|write| (write, Err(refusal)))),
+                Some(refusal) => ended.extend(
+                    slot.end(&mut state.lanes)
+                        .map(|write| (write, Err(refusal))),
+                ),
                 None => state.has_stuck_writes |= write.in_flight == 0,
             }
         }
@@ -412,15 +477,33 @@ impl Stream {
     /// Continues in a new session, because the replicated state no longer has the old one. Returns
     /// the writes in doubt, whose outcomes will stay unknown. The other writes get new numbers.
     pub fn replace_session(&self) -> Vec<OpenWrite> {
-        let mut state = self.state.lock();
-        state.pass.session = state.pass.session.wrapping_add(1);
-        (state.cursor, state.lowest, state.window_bytes) = (None, state.end(), 0);
-        let open = state.window.drain(..).filter_map(|slot| slot.write);
+        let state = &mut *self.state.lock();
+        (state.pass.session, state.cursor) = (state.pass.session.wrapping_add(1), None);
+        let open = state
+            .window
+            .iter_mut()
+            .filter_map(|slot| slot.end(&mut state.lanes));
         let (in_doubt, others): (Vec<_>, Vec<_>) = open.partition(OpenWrite::is_in_doubt);
+        state.advance();
         for write in others.into_iter().rev() {
-            state.waiting.push_front(write);
+            state
+                .lanes
+                .add(write.request.caller.address, write, VecDeque::push_front);
         }
         in_doubt
+    }
+}
+
+/// Returns the refusal of a write that has not been sent. `commits` states whether the log advances.
+fn lack_of_room(fits_window: bool, commits: bool) -> Refusal {
+    match (fits_window, commits) {
+        (false, _) => {
+            Refusal::Busy("the write queue is full: an earlier write has no outcome yet".into())
+        }
+        (true, true) => {
+            Refusal::Busy("the write queue is full: the write cannot reach the log in time".into())
+        }
+        (true, false) => Refusal::NoQuorum("the write timed out behind uncommitted writes".into()),
     }
 }
 

@@ -210,8 +210,7 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
             "The wait for additional replicas before `FLUSH_SLAVE_TIMEOUT`. The \
              [response deadline](durability.md#send-results) also limits the wait."),
         key("writeHoldTimeout", number("ms", 0, 2000), Fixed("1000"),
-            "The time that a write waits for a leader or for enough replicas before it is \
-             refused."),
+            "The time that a write waits for a leader before it is refused."),
         key("brokerDeduplication", Flag, Fixed("false"),
             "Drops [retries of recent sends](durability.md#duplicates). Set it on all nodes."),
     ]),

@@ -294,6 +294,15 @@ impl Store {
         state.mark.as_ref().map_or(0, |mark| mark.id.index)
     }
 
+    /// Returns the term of the last applied entry, and the position after it.
+    pub fn applied_term_and_end(&self) -> (u64, u64) {
+        let state = self.shared.read();
+        state
+            .mark
+            .as_ref()
+            .map_or((0, 0), |mark| (mark.id.term, mark.end))
+    }
+
     /// Returns whether retention has deleted no message of the queue yet.
     pub fn is_untrimmed(&self, topic: &str, queue: i32) -> bool {
         let state = self.shared.read();

@@ -25,10 +25,19 @@ pub(crate) fn address(machine: Machine) -> SocketAddr {
 
 /// Returns the configuration of a voter that has the further `keys`.
 pub(crate) fn config(machine: Machine, segment_bytes: u64, keys: &str) -> Config {
+    config_with_default_timers(machine, segment_bytes, &format!("{SLOW_HEARTBEATS}{keys}"))
+}
+
+/// Like [`config`], but Raft's timers keep their defaults unless `keys` sets them.
+pub(crate) fn config_with_default_timers(
+    machine: Machine,
+    segment_bytes: u64,
+    keys: &str,
+) -> Config {
     let peers = (0..NODES).map(|peer| format!("n{peer}-{}:40911", address(peer).ip()));
     let keys = format!(
         "enableDLegerCommitLog=true\ndLegerGroup=sim\ndLegerPeers={}\ndLegerSelfId=n{machine}\n\
-         writeFronts=false\nautoCreateTopicEnable=false\n{SLOW_HEARTBEATS}{keys}",
+         writeFronts=false\nautoCreateTopicEnable=false\n{keys}",
         Vec::from_iter(peers).join(";"),
     );
     broker_config(address(machine).ip(), segment_bytes, &keys)

@@ -66,6 +66,15 @@ fn a_short_run_of_pipelined_writes_has_no_violation() {
     assert!(counts.get("acknowledged") > 100, "{counts:?}");
 }
 
+#[test]
+fn hostile_clients_do_not_delay_other_clients() {
+    let outcome = writes::run(writes::plan::Plan::new(8, 8), trace());
+    let counts = &outcome.counts;
+    assert_eq!(outcome.violation, None);
+    assert!(counts.get("requests_without_faults") > 100, "{counts:?}");
+    assert_eq!(counts.get("stalled_readers"), 3, "{counts:?}");
+}
+
 /// A leader whose clock runs at half the rate of its followers' clocks is isolated repeatedly while
 /// clients query its maximum queue offsets. The leader must stop serving these reads before another
 /// node can be elected.

@@ -125,6 +125,8 @@ pub enum Command {
     Release(String, u64, i64, bool),
     /// The id of the request, its number of repeats, its deadline, and the pop.
     ForwardedPop(u64, u32, (u32, i64), Pop),
+    UnlockAll(String, String, Vec<String>),
+    CommitPulled(String, (String, i64), i64, u64),
 }
 
 /// A value that fails to decode.
@@ -351,7 +353,7 @@ fn record(content: &Bytes, start: usize, fields: &mut Fields<'_>) -> Result<Plac
 /// Decodes a value that follows the version of the commands.
 fn versioned<T: DeserializeOwned>(content: &[u8]) -> Option<T> {
     let (version, command) = content.split_first()?;
-    decode(command).filter(|_| *version == 5)
+    decode(command).filter(|_| *version == 6)
 }
 
 /// A membership entry: its version, the sets of voters, and the address of each member.

@@ -39,7 +39,7 @@ fn is_follower_command(command: &Command, from: NodeId) -> bool {
         Command::CheckHalves { node, .. } => *node == from,
         Command::EnsureTopic(topic) => is_retry_topic(&topic.name),
         Command::EnsureGroup(_)
-        | Command::Unlock { .. }
+        | Command::UnlockAll { .. }
         | Command::FollowReset { .. }
         | Command::SwitchToPull { .. }
         | Command::Noop => true,

@@ -14,16 +14,21 @@ use crate::protocol::body::{MessageQueue, offsets};
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
 use crate::protocol::header::SentExt;
+use crate::protocol::names::QUEUES_MAX;
 use crate::protocol::request::ResetOffset;
 use crate::store::{Command, CommandOutcome, StoreError, WriteOutcome};
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
-    RequestKind::Admin(code::INVOKE_BROKER_TO_RESET_OFFSET),
-    WriteKind::State,
-    Audience::Admin(needs::reset_offsets),
-    |node, request| Box::pin(prepare(node, request)),
-    answer,
-)];
+pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint {
+    outcome_bytes: QUEUES_MAX as usize * size_of::<(i32, i64)>(),
+    effect: announce,
+    ..Endpoint::read_then_write(
+        RequestKind::Admin(code::INVOKE_BROKER_TO_RESET_OFFSET),
+        WriteKind::State,
+        Audience::Admin(needs::reset_offsets),
+        |node, request| Box::pin(prepare(node, request)),
+        answer,
+    )
+}];
 
 async fn prepare(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
     let asked = ResetOffset::read(&request.frame().header.ext)?;
@@ -110,28 +115,38 @@ async fn offsets_by_time(
 }
 
 fn answer(node: &Node, request: &Request, outcome: WriteOutcome) -> Outcome {
-    let WriteOutcome::Command(CommandOutcome::Reset(offsets, by_pull)) = outcome else {
+    let WriteOutcome::Command(CommandOutcome::Reset(offsets, _)) = outcome else {
         let remark = "the topic, one of its queues or the group was deleted during the reset";
         return Err((response::TOPIC_NOT_EXIST, remark.to_string()).into());
     };
     let asked = ResetOffset::read(&request.frame().header.ext)?;
-    let mut table = Vec::new();
-    for (queue_id, offset) in offsets {
-        node.long_polls.wake(asked.topic, queue_id);
-        let (broker_name, topic) = (node.config.broker_name.clone(), asked.topic.to_string());
-        table.push((
-            MessageQueue {
-                broker_name,
-                queue_id,
-                topic,
-            },
-            offset,
-        ));
+    Ok(reply(&table(node, &asked, &offsets)).into())
+}
+
+/// Ends the long polls of the queues, and calls the consumers unless their pulls redirect them.
+fn announce(node: &Node, request: &Request, outcome: &WriteOutcome) {
+    if let WriteOutcome::Command(CommandOutcome::Reset(offsets, by_pull)) = outcome
+        && let Ok(asked) = ResetOffset::read(&request.frame().header.ext)
+    {
+        for (queue, _) in offsets {
+            node.long_polls.wake(asked.topic, *queue);
+        }
+        if !by_pull {
+            notify_members(node, &asked, &table(node, &asked, offsets));
+        }
     }
-    if !by_pull {
-        notify_members(node, &asked, &table);
-    }
-    Ok(reply(&table).into())
+}
+
+fn table(node: &Node, asked: &ResetOffset<'_>, offsets: &[(i32, i64)]) -> Vec<(MessageQueue, i64)> {
+    let queue = |queue_id| MessageQueue {
+        broker_name: node.config.broker_name.clone(),
+        queue_id,
+        topic: asked.topic.to_string(),
+    };
+    offsets
+        .iter()
+        .map(|(id, offset)| (queue(*id), *offset))
+        .collect()
 }
 
 fn reply(table: &[(MessageQueue, i64)]) -> Reply {

@@ -8,16 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::join_all;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::membership;
 use super::notifications::{notify_again, notify_members_changed};
 use crate::access::{Actions, Grant};
 use crate::api::{
-    Caller, Cause, ClientResponse, HeartbeatResponse, Outcome, RequestKind, UnregisterRequest,
+    Caller, Cause, ClientResponse, HeartbeatResponse, Outcome, Refusal, RequestKind,
+    UnregisterRequest,
 };
 use crate::broker::context::clients::ClientsError;
+use crate::broker::context::clients::check_name;
 use crate::broker::context::node::Node;
 use crate::broker::context::subscription::compile;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, needs};
@@ -39,7 +40,8 @@ pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[
         Placement::ThisNode,
         Audience::Client(needs::client),
         |node, request| Box::pin(unregister(node, request, request.payload())),
-    ),
+    )
+    .with_effects(),
     Endpoint::read(
         RequestKind::CheckSubscription,
         Placement::ThisNode,
@@ -50,8 +52,6 @@ pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[
 
 /// The interval between scans for expired clients. RocketMQ uses the same value.
 const SCAN_INTERVAL: Duration = Duration::from_secs(10);
-/// The maximum number of queues in one command that releases the locks of a consumer.
-const UNLOCKS_PER_COMMAND: usize = 1_000;
 
 /// Registers the client, notifies the consumer groups that changed, and creates missing groups.
 async fn heartbeat(node: &Node, request: &Request, heartbeat: &Heartbeat) -> Outcome {
@@ -138,47 +138,51 @@ async fn unregister(node: &Node, request: &Request, leaving: &UnregisterRequest)
         let record = membership::update(node, |shared| shared.leave(group, &leaving.client_id));
         let pushed = membership::push(node, Vec::from_iter(record.flatten()));
         // After the response, the client may lock again at another node.
-        tokio::join!(unlocked, pushed);
+        tokio::join!(unlocked, pushed).0?;
     }
     Ok(ClientResponse::Done)
 }
 
 /// Releases the queue locks of a consumer that unregistered, so other members need not wait for the
-/// locks to expire. The writes begin immediately, and the future waits until they have ended.
+/// locks to expire. The write begins immediately, and the future waits until it has ended.
+///
+/// This node's state may lack the latest locks, so apply selects them.
 fn unlock_all(
     node: &Node,
     request: &Request,
     group: &str,
     client: &str,
-) -> impl Future<Output = ()> + use<> {
-    let mut queues = node.store.locked_by(group, client);
-    queues.retain(|it| {
-        node.check_message(&request.caller, &it.topic, Actions::SUB)
-            .is_ok()
+) -> impl Future<Output = Result<(), Refusal>> + use<> {
+    let (cluster, known) = (&node.cluster, node.store.locked_by(group, client));
+    // Most consumers hold no lock, and must be able to stop while the group accepts no writes.
+    let may_hold_locks = !known.is_empty()
+        || (!cluster.leadership().is_lost() && check_name(group).and(check_name(client)).is_ok());
+    let mut except: BTreeSet<_> = known.into_iter().map(|queue| queue.topic).collect();
+    except.retain(|topic| {
+        node.check_message(&request.caller, topic, Actions::SUB)
+            .is_err()
     });
-    let bytes: usize = queues
-        .iter()
-        .map(|it| size_of_val(it) + it.topic.len())
-        .sum();
-    let write_queue = &node.cluster.limits.write_queue;
-    let permit = write_queue.acquire(request.caller.owner(), bytes as u64);
-    let unlock = |queues: &[_]| {
-        let command = Command::Unlock {
-            group: group.to_string(),
-            client: client.to_string(),
-            queues: queues.to_vec(),
+    let write = may_hold_locks.then(|| {
+        let bytes = request.wire_bytes + except.iter().map(String::len).sum::<usize>();
+        let permit = cluster
+            .limits
+            .write_queue
+            .acquire(request.caller.owner(), bytes as u64)?;
+        let command = Command::UnlockAll {
+            group: group.into(),
+            client: client.into(),
+            except,
         };
-        node.cluster.write(&command, request.deadline)
-    };
-    let chunks = queues
-        .chunks(UNLOCKS_PER_COMMAND)
-        .filter(|_| permit.is_ok());
-    let writes = join_all(chunks.map(unlock));
+        Ok::<_, Refusal>((
+            permit,
+            cluster.write_for(&request.caller, &command, request.deadline),
+        ))
+    });
     async move {
-        let _counted = permit;
-        if let Some(error) = writes.await.into_iter().find_map(Result::err) {
-            tracing::debug!(%error, "cannot release the queue locks of an unregistered consumer; they will expire");
+        if let Some((_permit, written)) = write.transpose()? {
+            written.await?;
         }
+        Ok(())
     }
 }
 

@@ -14,6 +14,7 @@ use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, needs};
 use crate::cluster::request::Request;
 use crate::cluster::write::Write;
 use crate::protocol::names;
+use crate::store::format::command::QueueId;
 use crate::store::{Command, CommandOutcome, Store, WriteOutcome};
 
 pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[
@@ -199,11 +200,28 @@ fn commit(node: &Node, request: &Request, args: &CommitOffsetRequest) -> Result<
     if offset < 0 {
         return Ok(ClientResponse::Done.into());
     }
-    let command = Command::CommitOffset {
-        group: args.group.clone(),
-        topic: args.topic.clone(),
-        queue: args.queue,
-        offset,
+    let (group, topic, queue) = (args.group.clone(), args.topic.clone(), args.queue);
+    // Idle consumers repeat their offsets every 5 s.
+    let is_redundant = node.store.consumer_offset(&group, &topic, queue) == Some(offset);
+    let command = match args.pulled_after {
+        Some(point) if node.pull_offsets.may_be_superseded(request, point) => {
+            return Err(superseded());
+        }
+        Some(point) => Command::CommitPulled {
+            group,
+            queue: QueueId { topic, queue },
+            offset,
+            since: point.position,
+        },
+        None => {
+            node.pull_offsets.note_validated(request);
+            Command::CommitOffset {
+                group,
+                topic,
+                queue,
+                offset,
+            }
+        }
     };
     // Fault injection: breaks the invariant that a committed offset survives a node failure.
     #[cfg(feature = "sabotage")]
@@ -214,13 +232,13 @@ fn commit(node: &Node, request: &Request, args: &CommitOffsetRequest) -> Result<
     let counted = node.charge_offsets(request, &args.group, &args.topic, &[args.queue])?;
     Ok(Prepared::Write(Write {
         guards: vec![Box::new(counted)],
-        // Idle consumers repeat their offsets every 5 s.
-        is_redundant: node
-            .store
-            .consumer_offset(&args.group, &args.topic, args.queue)
-            == Some(offset),
+        is_redundant,
         ..command.into()
     }))
+}
+
+fn superseded() -> Refusal {
+    Refusal::Busy("the offset may have changed since the pull".into())
 }
 
 /// Validates an offset commit, and returns its offset.
@@ -250,6 +268,7 @@ fn committed(_: &Node, _: &Request, outcome: WriteOutcome) -> Outcome {
     let (cause, what) = match outcome {
         WriteOutcome::Command(CommandOutcome::NoSuchTopic) => (Cause::TopicNotFound, "topic"),
         WriteOutcome::Command(CommandOutcome::NoSuchGroup) => (Cause::GroupNotFound, "group"),
+        WriteOutcome::Command(CommandOutcome::Gone) => return Err(superseded()),
         _ => return Ok(ClientResponse::Done),
     };
     Err(cause.refusal(format!(

@@ -109,9 +109,13 @@ async fn pop(node: &Proposing, request: &Request, args: &PopRequest) -> Outcome 
         let _counted = node.charge(Resource::PopInFlight, request, &pop.group, count)?;
         let popped = match propose_pop(node, request, &pop, selections, messages).await {
             Ok(popped) => popped,
-            // Return an empty response, because an error pauses the client for 3 s. If the command
-            // was applied, its messages become visible again after the invisible time.
-            Err(Refusal::NotLeader { .. } | Refusal::Unknown(_)) => break,
+            // An error pauses the client for 3 s. The empty response is true only if no copy of this
+            // pop can have taken messages.
+            Err(Refusal::NotLeader { .. })
+                if request.forwarded_id.is_none_or(|id| id.repeats == 0) =>
+            {
+                break;
+            }
             Err(refusal) => return Err(refusal),
         };
         claim.release();
@@ -159,7 +163,7 @@ async fn propose_pop(
         .command(Instant::now() + REPLY_WITHIN, &command)
         .await?;
     let CommandOutcome::Popped(retries) = outcome else {
-        return Err(Refusal::Unknown(
+        return Err(Refusal::NoQuorum(
             "the forwarding node no longer awaits this pop".into(),
         ));
     };

@@ -66,8 +66,9 @@ pub(crate) fn commit_offset(node: &Node, request: &Request) {
             topic: topic.to_string(),
             queue,
             offset: pull.commit_offset,
+            pulled_after: Some(node.cluster.applied_point()),
         };
-        node.pull_offsets.commit(&commit, request.caller);
+        node.pull_offsets.commit(commit, request.caller);
     }
 }
 

@@ -2,7 +2,8 @@
 //!
 //! The number of concurrent reads is limited in total and for each requester, so a client that
 //! reads an old backlog cannot starve other clients or block the runtime. The reads of a backlogged
-//! connection wait until the client has read its earlier responses.
+//! connection wait until the client has read its earlier responses. The read of a numbered write
+//! neither waits for that nor queues behind such reads, because it holds the window of all clients.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,6 +12,7 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 
 use quorumlog_raft::env::WriterMode;
+use quorumlog_raft::sabotage::{self, Sabotage};
 use tokio::sync::Semaphore;
 
 use crate::api::Refusal;
@@ -28,6 +30,8 @@ enum Requester {
     Client(u64),
     /// A client's connection to a peer, by the client's address.
     Forwarded(SocketAddr),
+    /// The writes of a client's connection to any node.
+    Writer(SocketAddr),
 }
 
 /// The scheduler of blocking disk reads.
@@ -72,7 +76,9 @@ impl DiskReads {
         let share = self.share_of(request);
         let permit = share.permits.clone().acquire_owned().await;
         // Check for a backlog only now, after the requester's earlier responses have been queued.
-        request.wait_drained().await;
+        if let Requester::Client(_) = share.requester {
+            request.wait_drained().await;
+        }
         let running = self.running.clone().acquire_owned().await;
         if request
             .channel
@@ -93,6 +99,9 @@ impl DiskReads {
 
     fn share_of(&self, request: &Request) -> Share<'_> {
         let requester = match &request.channel {
+            _ if request.id.is_some() && !sabotage::on(Sabotage::WriteAwaitsClient) => {
+                Requester::Writer(request.caller.address)
+            }
             Some(client) => Requester::Client(client.id()),
             None => Requester::Forwarded(request.caller.address),
         };

@@ -3,16 +3,24 @@
 //! No client waits for these writes, so the flow control of a connection does not bound them. Each
 //! queue therefore has at most one open write, and one successor that later pulls replace. An explicit
 //! commit discards the successor, so that the client's latest offset wins.
+//!
+//! Another connection can change the offset meanwhile. Each such write therefore carries a point of the
+//! log that precedes its pull. Apply drops the write after a reset or a deletion beyond that point.
+//! Not every commit is logged, so the leader itself drops the write if it has validated a commit at or
+//! beyond that point, or if the point is from another term.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorumlog_raft::NodeId;
+use quorumlog_raft::sabotage::{self, Sabotage};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::api::{Caller, ClientRequest, CommitOffsetRequest, Outcome};
+use crate::api::{Caller, ClientRequest, CommitOffsetRequest, LogPoint, Outcome};
 use crate::cluster::Cluster;
 use crate::cluster::request::Request;
 
@@ -40,7 +48,29 @@ struct Table {
     recent: BTreeMap<Key, (Option<i64>, Instant)>,
     next_sweep: Option<Instant>,
     /// The queues with an open write, each with its successor.
-    open: BTreeMap<Key, Option<(Option<i64>, Caller)>>,
+    open: BTreeMap<Key, Option<Request>>,
+    /// On a leader, the latest commits of the last two connections that have committed recently.
+    validated: BTreeMap<Key, [Commit; 2]>,
+}
+
+/// An explicit commit that this node has validated as the leader.
+#[derive(Clone, Copy)]
+struct Commit {
+    connection: (Option<NodeId>, SocketAddr),
+    /// The time of the validation, and the end of the applied log then.
+    at: Instant,
+    point: LogPoint,
+}
+
+impl Commit {
+    /// Returns whether the commit may have begun after `pull`, without being ordered behind it.
+    fn may_overtake(&self, pull: &Request, pulled_after: LogPoint) -> bool {
+        let may_be_later = match pull.forwarded_by {
+            None => pull.arrived < self.at,
+            Some(_) => pulled_after <= self.point && self.at.elapsed() < SETTLES_WITHIN,
+        };
+        may_be_later && self.connection != (pull.forwarded_by, pull.caller.address)
+    }
 }
 
 impl Key {
@@ -54,12 +84,21 @@ impl Key {
 }
 
 impl Table {
-    fn remember(&mut self, key: Key, offset: Option<i64>) {
-        let now = Instant::now();
+    fn sweep(&mut self, now: Instant) {
         if self.next_sweep.is_none_or(|due| due <= now) {
             self.recent.retain(|_, (_, until)| now < *until);
+            self.validated.retain(|_, commits| {
+                commits
+                    .iter()
+                    .any(|commit| now < commit.at + SETTLES_WITHIN)
+            });
             self.next_sweep = Some(now + SETTLES_WITHIN);
         }
+    }
+
+    fn remember(&mut self, key: Key, offset: Option<i64>) {
+        let now = Instant::now();
+        self.sweep(now);
         self.recent.insert(key, (offset, now + SETTLES_WITHIN));
     }
 }
@@ -87,51 +126,83 @@ impl PullOffsets {
         }
     }
 
+    /// Notes an explicit commit that this leader has validated.
+    pub fn note_validated(&self, request: &Request) {
+        let commit = Commit {
+            connection: (request.forwarded_by, request.caller.address),
+            at: Instant::now(),
+            point: self.cluster.applied_point(),
+        };
+        let mut table = self.table.lock();
+        table.sweep(commit.at);
+        let [latest, other] = table
+            .validated
+            .entry(Key::of(request.payload()))
+            .or_insert([commit; 2]);
+        if latest.connection != commit.connection {
+            *other = *latest;
+        }
+        *latest = commit;
+    }
+
+    /// Returns whether a commit may have overtaken `pull`, which writes the offset of a pull.
+    pub fn may_be_superseded(&self, pull: &Request, pulled_after: LogPoint) -> bool {
+        let commits = self
+            .table
+            .lock()
+            .validated
+            .get(&Key::of(pull.payload()))
+            .copied();
+        let is_overtaken = commits
+            .iter()
+            .flatten()
+            .any(|commit| commit.may_overtake(pull, pulled_after));
+        (is_overtaken || pulled_after.term != self.cluster.applied_point().term)
+            && !sabotage::on(Sabotage::LatePullOffset)
+    }
+
     /// Commits the offset of a valid pull, unless the offset is unchanged.
-    pub fn commit(self: &Arc<Self>, commit: &CommitOffsetRequest, caller: Caller) {
-        let (key, offset, mut table) = (Key::of(commit), commit.offset, self.table.lock());
+    pub fn commit(self: &Arc<Self>, commit: CommitOffsetRequest, caller: Caller) {
+        let (key, offset, mut table) = (Key::of(&commit), commit.offset, self.table.lock());
         let recent = (table.recent.get(&key)).filter(|(_, until)| Instant::now() < *until);
         if offset == recent.map_or_else(|| self.stored(&key), |(latest, _)| *latest) {
             return;
         }
+        let request = Request::new(ClientRequest::CommitOffset(commit), caller, Instant::now());
         if let Some(successor) = table.open.get_mut(&key) {
-            *successor = Some((offset, caller));
+            *successor = Some(request);
         } else if table.open.len() < OPEN_MAX {
             table.open.insert(key.clone(), None);
-            let written = self.submit(&key, offset, caller);
-            tokio::spawn(self.clone().write_successors(key.clone(), written));
+            tokio::spawn(
+                self.clone()
+                    .write_successors(key.clone(), self.submit(request)),
+            );
         } else {
             return;
         }
         table.remember(key, offset);
     }
 
-    fn submit(&self, key: &Key, offset: Option<i64>, caller: Caller) -> oneshot::Receiver<Outcome> {
-        let commit = ClientRequest::CommitOffset(CommitOffsetRequest {
-            group: key.group.clone(),
-            topic: key.topic.clone(),
-            queue: key.queue,
-            offset,
-        });
+    fn submit(&self, request: Request) -> oneshot::Receiver<Outcome> {
         let (sender, outcome) = oneshot::channel();
-        (self.cluster).submit(
-            Request::new(commit, caller, Instant::now()),
-            Box::new(sender),
-        );
+        self.cluster.submit(request, Box::new(sender));
         outcome
     }
 
     async fn write_successors(self: Arc<Self>, key: Key, mut written: oneshot::Receiver<Outcome>) {
         loop {
-            if let Ok(Err(error)) = written.await {
-                tracing::debug!(%error, "cannot store the consumer offset carried by a pull");
-            }
+            let outcome = written.await;
             let mut table = self.table.lock();
-            let Some((offset, caller)) = table.open.get_mut(&key).and_then(Option::take) else {
+            if let Ok(Err(error)) = outcome {
+                tracing::debug!(%error, "cannot store the consumer offset carried by a pull");
+                // The next pull writes its offset, even if it is the same.
+                table.remember(key.clone(), None);
+            }
+            let Some(successor) = table.open.get_mut(&key).and_then(Option::take) else {
                 table.open.remove(&key);
                 return;
             };
-            written = self.submit(&key, offset, caller);
+            written = self.submit(successor);
         }
     }
 }

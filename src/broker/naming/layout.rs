@@ -22,7 +22,7 @@ use crate::client::{ClientError, Request as Remote};
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, needs};
 use crate::cluster::request::Request;
 use crate::protocol::body::RouteBroker;
-use crate::protocol::codes::request as code;
+use crate::protocol::codes::{request as code, response};
 use crate::protocol::names::QUEUES_MAX;
 use crate::protocol::permission::{PERM_READ, PERM_WRITE};
 
@@ -196,8 +196,17 @@ pub(crate) async fn relay_recall(
             .await
             .map(drop)
             .map_err(|error| match error.code() {
+                // With the last two codes, the recall is stored on too few replicas.
+                None
+                | Some(
+                    response::RPC_TIME_OUT
+                    | response::SLAVE_NOT_AVAILABLE
+                    | response::FLUSH_SLAVE_TIMEOUT,
+                ) => Refusal::Unknown(format!("{name}: {error}")),
+                Some(response::SYSTEM_BUSY | response::SYSTEM_ERROR) => {
+                    Refusal::Unavailable(format!("{name}: {error}"))
+                }
                 Some(_) => Cause::IllegalOperation.refusal(format!("{name}: {error}")),
-                None => Refusal::Unknown(format!("{name} did not answer: {error}")),
             });
         break;
     }

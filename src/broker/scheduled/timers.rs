@@ -13,12 +13,10 @@ use tokio::time::sleep;
 use super::delivery::{self, PIPELINE, POLL_INTERVAL, RETRY_DELAY};
 use super::{cancellation, copy_forward};
 use crate::api::{
-    AckStatus, Cause, ClientResponse, Listener, Outcome, RecallRequest, RecallResponse, Refusal,
-    RequestKind,
+    AckStatus, Cause, ClientResponse, Outcome, RecallRequest, RecallResponse, Refusal, RequestKind,
 };
 use crate::broker::context::errors::{truncate_for_remark, unreadable};
 use crate::broker::context::node::{Node, Proposing};
-use crate::broker::naming::relay_recall;
 use crate::cluster::endpoint::{Audience, Endpoint, Prepared, needs};
 use crate::cluster::request::Request;
 use crate::protocol::message::Record;
@@ -30,7 +28,7 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
     RequestKind::Recall,
     WriteKind::State,
     Audience::Client(needs::client),
-    |node, request| Box::pin(recall_in_any_group(node, request)),
+    |node, request| Box::pin(recall(node, request.payload())),
     recalled,
 )];
 
@@ -111,22 +109,6 @@ fn concurrent_change() -> Refusal {
 fn handle_of(request: &RecallRequest) -> Result<RecallHandle, Refusal> {
     let handle = RecallHandle::decode(&request.handle);
     handle.ok_or_else(|| failed(Cause::IllegalOperation, "recallHandle is invalid"))
-}
-
-/// Relays a recall to the broker group that stores the message, if the client cannot do so: a gRPC
-/// client sends every recall to its access point.
-async fn recall_in_any_group(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
-    let asked: &RecallRequest = request.payload();
-    match RecallHandle::decode(&asked.handle) {
-        Some(handle)
-            if request.caller.listener == Listener::Grpc
-                && handle.broker_name != node.config.broker_name =>
-        {
-            relay_recall(node, &handle.broker_name, asked).await?;
-            Ok(success(&handle).into())
-        }
-        _ => recall(node, asked).await,
-    }
 }
 
 /// Validates a recall, and prepares its log entry if the timer message is still pending.

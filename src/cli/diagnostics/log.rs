@@ -220,6 +220,16 @@ fn command_text(command: &Command) -> String {
             format!("step wall time to offset {wall_offset_ms} ms")
         }
         Command::Lock { group, queues, .. } => format!("lock {} queues for {group}", queues.len()),
+        Command::UnlockAll { group, .. } => format!("unlock the queues of a member of {group}"),
+        Command::CommitPulled {
+            group,
+            queue,
+            offset,
+            ..
+        } => format!(
+            "commit {group} {}/{} at {offset}, from a pull",
+            queue.topic, queue.queue
+        ),
         Command::Unlock { group, queues, .. } => {
             format!("unlock {} queues for {group}", queues.len())
         }

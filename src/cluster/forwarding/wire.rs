@@ -11,14 +11,14 @@ use quorumlog_raft::CALL_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::api::{Caller, ClientRequest, ClientResponse, Outcome, Refusal};
+use crate::api::{Caller, ClientRequest, ClientResponse, LogPoint, Outcome, Refusal};
 use crate::cluster::clock::{LogTime, PeerTime};
 use crate::cluster::request::{RESPONSE_MARGIN, Request};
 use crate::cluster::stats::downtime::Ledger;
 use crate::cluster::stream::{CopyResult, PassId, Stall};
 use crate::store::{ForwardedId, WriteId};
 
-const VERSION: u8 = 14;
+const VERSION: u8 = 15;
 /// The length in bytes of a peer message's prefix: the version byte and the header's length
 /// (`u64`).
 const PREFIX_BYTES: usize = 9;
@@ -103,8 +103,8 @@ pub(crate) enum PeerAnswer {
     /// The receiver cannot serve the request now and has changed nothing.
     NotServed,
     Pass(Result<OpenedPass, Stall>),
-    /// The result of each write of a batch.
-    Batch(Vec<CopyResult>),
+    /// The result of each write of a batch, and a point of the log after their entries.
+    Batch(Vec<CopyResult>, LogPoint),
     Time(PeerTime),
     Downtime(Option<Ledger>),
 }
@@ -336,10 +336,13 @@ mod tests {
         let others = [
             PeerAnswer::NotServed,
             PeerAnswer::Pass(Err(Stall::new(Refusal::ReplicasFull))),
-            PeerAnswer::Batch(vec![
-                CopyResult::Returned(None),
-                CopyResult::Applied(Ok(ClientResponse::Done)),
-            ]),
+            PeerAnswer::Batch(
+                vec![
+                    CopyResult::Returned(None),
+                    CopyResult::Applied(Ok(ClientResponse::Done)),
+                ],
+                LogPoint::default(),
+            ),
         ];
         for answer in served.into_iter().chain(others) {
             assert_eq!(PeerAnswer::decode(answer.clone().encode()), Ok(answer));

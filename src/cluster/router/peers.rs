@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{NodeId, NodeName};
-use tokio::sync::oneshot;
+use tokio::sync::{Mutex, oneshot};
 use tokio::time::Instant;
 
 use super::Router;
@@ -20,7 +19,7 @@ use crate::cluster::forwarding::validate;
 use crate::cluster::forwarding::wire::{Batch, BatchedWrite, Forwarded, PeerAnswer, PeerRequest};
 use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::cluster::stream::CopyResult;
-use crate::limits::Pacer;
+use crate::limits::{Pacer, Priority};
 
 const UNANSWERED: &str = "the leader did not answer";
 const INLINE_BYTES_MAX: usize = 64 * 1024;
@@ -161,20 +160,27 @@ impl<N: Send + Sync> Router<N> {
             self.start_copy(pass, Arc::new(request), Origin::Peer(peer));
             result
         };
-        let pass = self.passes.lock().get(&from).cloned();
-        let started = sized(header_bytes, || {
-            let pass = &mut *pass.as_ref()?.lock();
-            let is_next = pass.admit_batch(id, number);
-            is_next.then(|| Vec::from_iter(writes.into_iter().map(|write| start(pass, write))))
-        });
-        let Some(started) = started else {
+        let Some(pass) = self.passes.lock().get(&from).cloned() else {
             return PeerAnswer::NotServed;
         };
+        // The lock is fair, so the batches keep their order while one of them waits for the pacer.
+        let (mut pass, pacer) = (pass.lock().await, &self.cluster.limits.pacer);
+        pacer.turn(Priority::High).await;
+        if !pass.admit_batch(id, number) {
+            return PeerAnswer::NotServed;
+        }
+        let begun = Instant::now();
+        let started: Vec<_> = writes
+            .into_iter()
+            .map(|write| start(&mut pass, write))
+            .collect();
+        pacer.spend(begun.elapsed());
+        drop(pass);
         let mut results = Vec::with_capacity(started.len());
         for result in started {
             results.push((result.await).unwrap_or_else(|_| CopyResult::Lost(UNANSWERED.into())));
         }
-        PeerAnswer::Batch(results)
+        PeerAnswer::Batch(results, self.cluster.applied_point())
     }
 }
 

@@ -84,6 +84,8 @@ struct Pending<N: 'static> {
     attempt: Attempt,
     /// The reason why forwarding has failed last.
     failure: Option<String>,
+    /// Whether a leader may have served a copy whose response this node does not have.
+    has_lost_copy: bool,
     /// The Raft view, once the request waits.
     view: Option<watch::Receiver<View>>,
 }
@@ -130,6 +132,7 @@ impl<N: Send + Sync> Router<N> {
             reply_to,
             permit: None,
             failure: None,
+            has_lost_copy: false,
             view: None,
         });
         let mut work = Box::pin(read.serve());
@@ -215,7 +218,12 @@ impl<N: Send + Sync> Pending<N> {
 
     async fn read(&mut self) -> Served {
         loop {
-            let served = match self.router.gate(self.endpoint.placement()) {
+            let mut gate = self.router.gate(self.endpoint.placement());
+            // An action can respond from the state, without an entry.
+            if self.endpoint.is_action() {
+                gate = gate.and(self.router.cluster.group.lease_read());
+            }
+            let served = match gate {
                 Ok(()) => self.serve_here(true).await,
                 Err(gate) => self.step(gate).await,
             };
@@ -258,10 +266,10 @@ impl<N: Send + Sync> Pending<N> {
     }
 
     /// Returns the reason why no leader has served the request.
-    fn refusal(&mut self, gate: LogRefusal) -> Refusal {
+    fn refusal(&self, gate: LogRefusal) -> Refusal {
         match (
             gate,
-            self.failure.take().filter(|_| self.attempt.has_failed),
+            self.failure.clone().filter(|_| self.attempt.has_failed),
         ) {
             (_, Some(why)) => Refusal::NoQuorum(why),
             (LogRefusal::NotLeader { .. } | LogRefusal::NotReady, _) => self.router.no_leader(),
@@ -324,6 +332,8 @@ impl<N: Send + Sync> Pending<N> {
             let leader = view.borrow_and_update().leader;
             let give_up = Instant::now() + PEER_QUERY_TIMEOUT;
             let leader = leader.filter(|_| !cluster.has_no_master());
+            // A node that the leader cannot dial may follow an earlier leader.
+            let leader = cluster.group.connectivity().informed_peer().or(leader);
             if let Some(leader) = leader.filter(|leader| *leader != cluster.node()) {
                 let call = cluster.forwarding.ask(leader, &self.request, give_up);
                 if let Ok(Some((outcome, _))) = call.await {
@@ -392,7 +402,11 @@ impl<N: Send + Sync> Pending<N> {
         };
         let read_index = forwarding.monotonic_read_index();
         let call = forwarding.ask_leader(leader, &self.request, self.request.deadline + granted);
-        let (outcome, applied) = match call.await {
+        // The flag stays set if this future is dropped.
+        let had_lost_copy = std::mem::replace(&mut self.has_lost_copy, true);
+        let response = call.await;
+        self.has_lost_copy = had_lost_copy || matches!(response, Err(CallError::NoAnswer(_)));
+        let (outcome, applied) = match response {
             Ok(Some(served)) => served,
             Ok(None) => return Err("the node is not ready to serve requests".into()),
             Err(CallError::NoAnswer(why)) if is_action => {
@@ -403,6 +417,7 @@ impl<N: Send + Sync> Pending<N> {
         };
         // The response would violate monotonic reads. It comes from a deposed leader.
         if applied < read_index && !is_action {
+            self.has_lost_copy = true;
             return Err("the node has older state than this node has already served".into());
         }
         // Raise the monotonic read index before responding: the client's next read may be local.
@@ -420,7 +435,23 @@ impl<N: Send + Sync> Pending<N> {
     fn end(self: Box<Self>, served: Served) {
         // The forwarding node looks for the next leader, and refuses if it finds none.
         let may_return = self.attempt.is_forwarded && !self.endpoint.is_action();
+        let may_have_popped = self.has_lost_copy
+            && matches!(self.endpoint.handler, Handler::Pop(_))
+            && !sabotage::on(Sabotage::LostPopRefused);
         let outcome = match served {
+            Served::Here(Err(refusal)) | Served::Elsewhere(Err(refusal)) if may_have_popped => {
+                Some(Err(Refusal::Unknown(
+                    self.failure.clone().unwrap_or_else(|| refusal.to_string()),
+                )))
+            }
+            // A long poll is exempt, or every idle consumer would get an error after a failover.
+            Served::Here(Ok(response)) | Served::Elsewhere(Ok(response))
+                if may_have_popped && response.is_empty() && self.request.long_poll().is_zero() =>
+            {
+                Some(Err(Refusal::Unknown(
+                    self.failure.clone().unwrap_or_default(),
+                )))
+            }
             Served::ClientGone => return,
             Served::ReturnedToPeer => None,
             Served::Elsewhere(outcome) => Some(self.unless_poll_was_cut(outcome)),

@@ -20,6 +20,7 @@ use crate::cluster::forwarding::wire::{self, OpenPass};
 use crate::cluster::request::Request;
 use crate::cluster::stream::{CopyResult, PassId, Stall};
 use crate::cluster::wait_for_change;
+use crate::limits::Pacer;
 
 /// The interval at which open writes expire, and at which a pass is tried again while writes wait.
 const TICK: Duration = Duration::from_millis(10);
@@ -132,9 +133,10 @@ impl<N: Send + Sync> Sender<N> {
         let (router, cluster) = (&self.router, &self.router.cluster);
         let (stream, is_local) = (&cluster.stream, leader == cluster.node());
         let (mut pass, mut copies) = (Pass::new(id), Vec::new());
-        let mut tick = pin!(sleep(Duration::ZERO));
+        let (mut tick, mut busy) = (pin!(sleep(Duration::ZERO)), Duration::ZERO);
         stream.begin_pass(is_local);
         while stream.take(Instant::now(), cluster.clock.now(), &mut copies) {
+            let begun = Instant::now();
             if is_local {
                 for request in copies.drain(..) {
                     router.start_copy(&mut pass, request, Origin::ThisNode(id));
@@ -142,18 +144,20 @@ impl<N: Send + Sync> Sender<N> {
             } else {
                 self.forward(leader, &mut pass, &mut copies);
             }
+            busy += begun.elapsed();
             tokio::select! {
                 biased;
-                () = &mut tick, if stream.has_stuck_writes() => {
+                () = &mut tick, if stream.needs_ticks() => {
                     stream.expire(Instant::now(), None);
                     tick.as_mut().reset(Instant::now() + TICK);
                 }
                 () = stream.changed.notified() => {}
             }
-            if is_local {
+            if is_local && busy < Pacer::SLICE {
                 coop::consume_budget().await;
             } else {
-                // The other connections that are ready add their writes to the next batch first.
+                // Raft runs first, and the connections that are ready add their writes to the batch.
+                cluster.limits.pacer.spend(std::mem::take(&mut busy));
                 yield_now().await;
             }
         }
@@ -169,12 +173,14 @@ impl<N: Send + Sync> Sender<N> {
             match wire::encode_batch(id, pass.batches, &batch) {
                 Ok(call) => {
                     pass.batches += 1;
+                    router.cluster.stream.count_call(1);
                     begin(async move {
                         let results = router
                             .cluster
                             .forwarding
                             .ask_batch(leader, call, &batch)
                             .await;
+                        router.cluster.stream.count_call(-1);
                         let failed = |error| {
                             vec![failure(&router.cluster.names.of(leader), &error); batch.len()]
                         };

@@ -29,7 +29,9 @@ pub struct Router<N: 'static> {
     /// The longest time that a write waits for a leader or a lease (`writeHoldTimeout`).
     pub(super) write_hold: Duration,
     /// The latest pass that each peer has opened at this node.
-    pub(super) passes: Mutex<BTreeMap<NodeId, Arc<Mutex<Pass>>>>,
+    pub(super) passes: Mutex<BTreeMap<NodeId, Arc<tokio::sync::Mutex<Pass>>>>,
+    /// The time at which the handlers of large writes are back within their share of the time.
+    pub(super) rests_until: Mutex<tokio::time::Instant>,
 }
 
 impl<N: Send + Sync> Router<N> {

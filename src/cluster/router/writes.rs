@@ -5,32 +5,45 @@
 //!
 //! An earlier copy of a retry may be in the log, and may have changed what the handler sees. A
 //! retry therefore gets no response without apply. If its handler refuses it or finds nothing to do,
-//! the leader proposes an empty operation with its number.
+//! the leader proposes an empty operation with its number. It does the same if it has no valid lease,
+//! because another leader may have changed the state.
+//!
+//! The handlers of a pass run in a row, and their time grows with the size of a request. The leader
+//! therefore delays the results of large writes until their handlers are within a share of its time.
+//! A stream bounds its bytes in flight, so the delay leaves the remaining time to small writes.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{NodeId, WriteKind};
 use tokio::sync::oneshot;
-use tokio::time::timeout_at;
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::decision::{Admission, admit_write};
 use super::pass::Pass;
 use super::state::{Router, begin};
-use crate::api::{AckStatus, Outcome, Refusal, RequestKind};
+use crate::api::{AckStatus, ClientRequest, Outcome, Refusal, RequestKind};
 use crate::cluster::endpoint::{Endpoint, Finish, Handler, Prepared};
 use crate::cluster::forwarding::wire::{OpenPass, OpenedPass};
 use crate::cluster::proposer::Written;
 use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::cluster::stream::{CopyResult, PassId, Stall};
 use crate::cluster::write::{Change, Write};
-use crate::limits::Permit;
+use crate::limits::{Pacer, Permit};
 use crate::store::{Command, CommandOutcome, Numbered, WriteOutcome};
 
 /// The largest write that is proposed whatever its owner has queued, in bytes. The connections' flow
 /// control bounds the number of such writes.
 const SMALL_WRITE_BYTES: usize = 16 * 1024;
+/// The size in bytes above which a batch or a command is prepared outside the runtime.
+const INLINE_BYTES_MAX: usize = 256 * 1024;
+/// The handlers of large writes may use one part in this many of the leader's time.
+const LARGE_TIME_FRACTION: u32 = 4;
+/// The time for which sends wait when a shortage of replicas begins. It covers a new leader's first
+/// heartbeats and a reconnect. All writes of their node wait too, so later sends are refused.
+const REPLICAS_GRACE: Duration = Duration::from_millis(50);
 
 /// The node that awaits the result of a copy.
 pub(super) enum Origin {
@@ -51,8 +64,10 @@ struct Attempt<N: 'static> {
     /// local request that can be redundant. A peer could lose the response to a skipped write, and its
     /// retry would then be overtaken.
     was_idle: bool,
-    /// The handler's response to a retry. It holds if no earlier copy has taken effect.
+    /// The handler's response, which holds if apply finds that no earlier copy has taken effect.
     fallback: Option<Box<Outcome>>,
+    /// The earliest time of the result, if the handler has taken long.
+    rests_until: Option<Instant>,
 }
 
 impl<N: Send + Sync> Router<N> {
@@ -68,7 +83,7 @@ impl<N: Send + Sync> Router<N> {
             return Err(stall);
         }
         if replaces != Some(id) && cluster.store.session_of(from) == replaces {
-            let (node, deadline) = (from, tokio::time::Instant::now() + REPLY_WITHIN);
+            let (node, deadline) = (from, Instant::now() + REPLY_WITHIN);
             let command = Command::OpenSession { node, id, replaces };
             let opened = cluster.proposer.command(deadline, &command).await;
             opened.map_err(|refusal| match refusal {
@@ -76,6 +91,13 @@ impl<N: Send + Sync> Router<N> {
                 Refusal::Unknown(why) => Stall::new(Refusal::NoQuorum(why)),
                 refusal => Stall::new(refusal),
             })?;
+        }
+        while cluster
+            .acks
+            .check()
+            .is_err_and(|(_, since)| since < REPLICAS_GRACE)
+        {
+            sleep(REPLICAS_GRACE / 10).await;
         }
         Ok(OpenedPass {
             session: cluster.store.session_of(from),
@@ -113,6 +135,7 @@ impl<N: Send + Sync> Router<N> {
             origin,
             _permit: None,
             fallback: None,
+            rests_until: None,
         };
         let admitted = match self.admission(write_kind, is_local) {
             Admission::Wait(stall) => return attempt.give_back(Some(stall), Some(pass)),
@@ -122,10 +145,9 @@ impl<N: Send + Sync> Router<N> {
             Admission::Open => (endpoint.audience).admit(&attempt.request, self.authorizer()),
         };
         match endpoint.handler {
-            Handler::Write(_, prepare, _) => {
-                let prepared = admitted.and_then(|()| prepare(&self.node, &attempt.request));
-                attempt.propose(prepared, Some(pass));
-            }
+            Handler::Write(_, prepare, _) => attempt.prepare_and_propose(pass, |request| {
+                admitted.and_then(|()| prepare(&self.node, request))
+            }),
             // The read must not delay the other writes, so this write is unordered.
             Handler::ReadThenWrite(_, prepare, _) => begin(async move {
                 let (node, request) = (&*attempt.router.node, &*attempt.request);
@@ -149,15 +171,55 @@ impl<N: Send + Sync> Router<N> {
 }
 
 impl<N: Send + Sync> Attempt<N> {
+    /// Runs the handler of an ordered write, and accounts for the time that a large write takes.
+    fn prepare_and_propose(
+        mut self,
+        pass: &mut Pass,
+        prepare: impl FnOnce(&Request) -> Result<Prepared, Refusal>,
+    ) {
+        // The body of a single message is only copied.
+        let bytes = match &self.request.body {
+            ClientRequest::Send(send) if !send.batch => send.properties.len(),
+            _ => self.request.wire_bytes,
+        };
+        let begun = (bytes > SMALL_WRITE_BYTES).then(Instant::now);
+        let work = move || {
+            let prepared = prepare(&self.request);
+            if let Some(begun) = begun {
+                let mut until = self.router.rests_until.lock();
+                let rested = begun.max(*until) + begun.elapsed() * LARGE_TIME_FRACTION;
+                *until = rested.min(begun + REPLY_WITHIN / 4);
+                self.rests_until = Some(self.request.deadline.min(*until));
+            }
+            self.propose(prepared, Some(pass));
+        };
+        if bytes > INLINE_BYTES_MAX {
+            Pacer::unblocking(work)
+        } else {
+            work()
+        }
+    }
+
     /// Submits the handler's write to the proposer. `pass` is `None` for an unordered write.
     fn propose(mut self, prepared: Result<Prepared, Refusal>, pass: Option<&mut Pass>) {
+        let needs_entry = match &prepared {
+            Ok(Prepared::Write(_)) => false,
+            // The earlier recall of the message may not be on enough replicas yet.
+            Ok(_) if self.endpoint.kind == RequestKind::Recall => true,
+            // A refusal without a cause in the request says nothing about the state.
+            Err(refusal) if refusal.cause().is_none() => false,
+            _ => {
+                self.router.cluster.group.lease_read().is_err()
+                    && !sabotage::on(Sabotage::ResponseWithoutLease)
+            }
+        };
         let checked = match prepared {
             Ok(Prepared::Write(write)) if write.is_redundant && self.is_alone(pass.as_deref()) => {
                 let done = WriteOutcome::Command(CommandOutcome::Done);
                 Err((self.finish)(&self.router.node, &self.request, done))
             }
             Ok(Prepared::Write(write)) => match self.check_replicas(&write) {
-                Err((refusal, since)) if since < self.router.write_hold => {
+                Err((refusal, since)) if since < REPLICAS_GRACE => {
                     return self.give_back(Some(Stall::new(refusal)), pass);
                 }
                 Err((refusal, _)) => Err(Err(refusal)),
@@ -168,7 +230,7 @@ impl<N: Send + Sync> Attempt<N> {
         };
         let write = match checked {
             Ok(write) => write,
-            Err(outcome) if self.request.is_retry => {
+            Err(outcome) if self.request.is_retry || needs_entry => {
                 self.fallback = Some(Box::new(outcome));
                 let waits = matches!(self.endpoint.kind, RequestKind::Send | RequestKind::Recall);
                 Change::Empty { waits }.into()
@@ -225,6 +287,7 @@ impl<N: Send + Sync> Attempt<N> {
                 acknowledged,
             }) => self.applied(*first, acknowledged),
             Ok(written) => {
+                (self.endpoint.effect)(&self.router.node, &self.request, &written.outcome);
                 self.router
                     .cluster
                     .stats
@@ -276,7 +339,14 @@ impl<N: Send + Sync> Attempt<N> {
         self.end(CopyResult::Returned(stall));
     }
 
-    fn end(self, result: CopyResult) {
+    fn end(mut self, result: CopyResult) {
+        let rests = |until: &Instant| *until > Instant::now() + Pacer::SLICE;
+        if matches!(result, CopyResult::Applied(_) | CopyResult::NotProposed(_))
+            && let Some(until) = self.rests_until.take().filter(rests)
+        {
+            tokio::spawn(sleep_until(until).map(|()| self.end(result)));
+            return;
+        }
         let (cluster, request) = (&self.router.cluster, &self.request);
         if let CopyResult::Applied(outcome) | CopyResult::NotProposed(outcome) = &result {
             if self.endpoint.kind == RequestKind::Send {

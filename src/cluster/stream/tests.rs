@@ -13,10 +13,19 @@ use crate::cluster::request::REPLY_WITHIN;
 const HOLD: Duration = Duration::from_secs(1);
 const DONE: Outcome = Ok(ClientResponse::Done);
 
-fn push(stream: &Stream, body: ClientRequest, wire_bytes: usize) -> oneshot::Receiver<Outcome> {
+fn push(
+    stream: &Stream,
+    port: u16,
+    body: ClientRequest,
+    wire_bytes: usize,
+) -> oneshot::Receiver<Outcome> {
     let (sender, outcome) = oneshot::channel();
     let request = Request {
         wire_bytes,
+        caller: Caller {
+            address: ([10, 0, 0, 1], port).into(),
+            ..Caller::NODE
+        },
         ..Request::new(body, Caller::NODE, Instant::now())
     };
     let (responder, held_until) = (Box::new(sender), Some(Instant::now() + HOLD));
@@ -25,12 +34,21 @@ fn push(stream: &Stream, body: ClientRequest, wire_bytes: usize) -> oneshot::Rec
 }
 
 fn send(stream: &Stream) -> oneshot::Receiver<Outcome> {
-    push(stream, ClientRequest::Send(SendRequest::default()), 100)
+    send_from(stream, 1, 100)
 }
 
-fn command(stream: &Stream, wire_bytes: usize) -> oneshot::Receiver<Outcome> {
+fn send_from(stream: &Stream, port: u16, wire_bytes: usize) -> oneshot::Receiver<Outcome> {
+    push(
+        stream,
+        port,
+        ClientRequest::Send(SendRequest::default()),
+        wire_bytes,
+    )
+}
+
+fn command(stream: &Stream, port: u16, wire_bytes: usize) -> oneshot::Receiver<Outcome> {
     let body = ClientRequest::BatchAck(BatchAckRequest(Vec::new()));
-    push(stream, body, wire_bytes)
+    push(stream, port, body, wire_bytes)
 }
 
 fn open(stream: &Stream) -> PassId {
@@ -122,33 +140,62 @@ async fn after_a_doubt_the_next_pass_starts_at_the_oldest_open_write() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_window_refuses_sends_but_admits_commands_and_recovers() {
-    let (stream, sends_max) = (Stream::new(7), OPEN_NUMBERS_MAX / 16 * 15);
-    let mut outcomes = Vec::from_iter((0..=sends_max).map(|_| send(&stream)));
-    let _command = command(&stream, 100);
+async fn a_write_without_a_slot_delays_only_its_connection() {
+    let stream = Stream::new(7);
+    stream.set_window_max(32);
+    let mut outcomes = Vec::from_iter((0..27).map(|_| send(&stream)));
     let pass = open(&stream);
-    let taken = std::iter::repeat_with(|| take(&stream).len()).take_while(|count| *count > 0);
-    assert_eq!(taken.sum::<usize>() as u64, sends_max);
+    assert_eq!(take(&stream).len(), 26);
     // Only the oldest write holds the window.
-    (2..=sends_max).for_each(|number| stream.record(pass, number, Applied(DONE)));
+    (2..=26).for_each(|number| stream.record(pass, number, Applied(DONE)));
+    let _behind = command(&stream, 1, 100);
     assert_eq!(take(&stream), []);
-    advance(HOLD).await;
-    assert_eq!(take(&stream), [(sends_max + 1, false)]);
+    // The last two slots are for commands.
+    let _others = [2, 3, 4, 5, 6].map(|port| send_from(&stream, port, 100));
+    assert_eq!(take(&stream).len(), 4);
+    let _command = command(&stream, 7, 100);
+    assert_eq!(take(&stream), [(31, false)]);
+    advance(REPLY_WITHIN - TRANSIT_TIME).await;
+    assert_eq!(take(&stream), []);
     let refused = outcomes.pop().unwrap().try_recv().unwrap();
     assert!(matches!(refused, Err(Refusal::Busy(_))), "{refused:?}");
     stream.record(pass, 1, Applied(DONE));
     let _next = send(&stream);
-    assert_eq!(take(&stream), [(sends_max + 2, false)]);
+    assert_eq!(take(&stream), [(32, false)]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_window_bounds_the_size_of_large_commands() {
+async fn a_connection_gets_half_of_the_window_for_large_outcomes() {
     let stream = Stream::new(7);
-    let _outcomes = [WINDOW_BYTES_MAX + 1, 100, 1000].map(|bytes| command(&stream, bytes));
-    let pass = open(&stream);
-    assert_eq!(take(&stream), [(1, false), (2, false)]);
-    stream.record(pass, 1, Applied(DONE));
+    let _outcomes = [OUTCOME_BYTES_MAX + 1, 100, 1000].map(|bytes| command(&stream, 1, bytes));
+    let pass = stream.next_pass();
+    stream.begin_pass(true);
+    assert_eq!([take(&stream), take(&stream)], [vec![(1, false)], vec![]]);
+    advance(HOLD).await;
+    assert_eq!(take(&stream), [(2, false)]);
+    let _other = command(&stream, 2, 1000);
     assert_eq!(take(&stream), [(3, false)]);
+    stream.record(pass, 1, Applied(DONE));
+    assert_eq!(take(&stream), [(4, false)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_that_cannot_arrive_in_time_is_refused_unsent() {
+    for commits in [true, false] {
+        let stream = Stream::new(7);
+        let [_first, mut second] = [4 << 20; 2].map(|bytes| send_from(&stream, 1, bytes));
+        let (_light, pass) = (send_from(&stream, 2, 100), open(&stream));
+        assert_eq!([take(&stream), take(&stream)], [[(1, false)], [(2, false)]]);
+        advance(REPLY_WITHIN - TRANSIT_TIME).await;
+        if commits {
+            stream.record(pass, 1, Applied(DONE));
+        }
+        assert_eq!(take(&stream), []);
+        match second.try_recv().unwrap() {
+            Err(Refusal::Busy(_)) => assert!(commits),
+            other => assert!(!commits && matches!(other, Err(Refusal::NoQuorum(_)))),
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]

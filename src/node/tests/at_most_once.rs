@@ -1,14 +1,18 @@
 //! Every endpoint that changes something takes effect at most once, although a follower loses the
-//! leader's response or its request arrives late.
+//! leader's response, its request arrives late, or the leader changes.
 //!
 //! Each case is a request, and the writes that conflict with it. A single node executes both in that
 //! order, which gives the expected state and response. The tests fail for an endpoint without a case.
 
+use std::cell::Cell;
 use std::fmt::Write;
 
+use futures_util::{StreamExt, stream};
+use quorumlog_raft::env::Net;
 use tokio::time::sleep;
 
 use super::group::{Group, Mode};
+use super::refusals::with_topic;
 use super::routes::{message_reference, valid};
 use super::*;
 use crate::api::{
@@ -17,16 +21,21 @@ use crate::api::{
 };
 use crate::cluster::endpoint::Handler;
 use crate::protocol::codes::response;
+use crate::protocol::recall::RecallHandle;
 use crate::store::{Store, TransactionScope};
 
-const UNKNOWN: &str = "unknown";
+pub(super) const UNKNOWN: &str = "unknown";
 
 #[derive(Clone, Debug)]
-enum Call {
+pub(super) enum Call {
     /// A remoting request: its code, fields and body.
     Remoting(i32, Vec<(&'static str, String)>, String),
     /// A request as the gRPC port passes it to the router.
     Grpc(Box<ClientRequest>),
+    /// A send through the gRPC port.
+    GrpcSend,
+    /// A recall through the gRPC port, with its handle.
+    GrpcRecall(String),
 }
 
 struct Case {
@@ -38,10 +47,21 @@ struct Case {
 enum Fault {
     LostResponse,
     LateRequest,
+    /// The response is lost, and the follower sends the request again to the next leader.
+    LeaderChange,
+    /// The leader replicates the write of its own client, and is replaced before it can commit it.
+    DeposedLeader,
 }
 
+const FAULTS: [Fault; 4] = [
+    Fault::LostResponse,
+    Fault::LateRequest,
+    Fault::LeaderChange,
+    Fault::DeposedLeader,
+];
+
 /// Returns the valid request with `code`, with some fields replaced. An empty value removes a field.
-fn with(code: i32, changes: &[(&'static str, &str)]) -> Call {
+pub(super) fn with(code: i32, changes: &[(&'static str, &str)]) -> Call {
     let (mut fields, body) = valid(code).expect("a valid request for every endpoint");
     fields.retain(|(name, _)| changes.iter().all(|(changed, _)| changed != name));
     let changes = changes.iter().filter(|(_, value)| !value.is_empty());
@@ -50,7 +70,7 @@ fn with(code: i32, changes: &[(&'static str, &str)]) -> Call {
     Call::Remoting(code, fields.collect(), body)
 }
 
-fn plain(code: i32) -> Call {
+pub(super) fn plain(code: i32) -> Call {
     with(code, &[])
 }
 
@@ -85,12 +105,14 @@ impl Call {
     }
 
     /// Sends the request, and describes the part of its response that does not depend on the time.
-    async fn at(&self, server: &Server) -> String {
+    pub async fn at(&self, server: &Server) -> String {
         match self {
             Call::Remoting(code, fields, body) => {
                 let fields: Vec<_> = fields.iter().map(|(name, text)| (*name, &**text)).collect();
                 describe(*code, &server.client().call(*code, &fields, body).await)
             }
+            Call::GrpcSend => server.grpc_send().await,
+            Call::GrpcRecall(handle) => server.grpc_recall(handle).await,
             Call::Grpc(request) => match server.call_as_grpc((**request).clone()).await {
                 Ok(ClientResponse::Pop(pop)) => format!("{} messages", records(&pop.records).len()),
                 Err(Refusal::Unknown(_)) => UNKNOWN.into(),
@@ -176,6 +198,9 @@ async fn case(kind: RequestKind, variant: usize, server: &Server) -> Case {
         RequestKind::Admin(code) => admin_case(code),
         _ => client_case(kind, variant, pop_ms),
     };
+    if (kind, variant) == (RequestKind::Pop, 1) {
+        request.at(server).await;
+    }
     for call in setup {
         call.at(server).await;
     }
@@ -186,13 +211,20 @@ async fn case(kind: RequestKind, variant: usize, server: &Server) -> Case {
         && let Some((name, value)) = message_reference(*code, &mut client).await
     {
         fields.retain(|(field, _)| *field != name);
-        fields.push((name, value));
+        fields.push((name, value.clone()));
+        if (kind, variant) == (RequestKind::Recall, 1) {
+            case.request = Call::GrpcRecall(value);
+        }
     }
     case
 }
 
-/// The number of cases of a send: a single message, a batch and a timer message.
-const SEND_VARIANTS: usize = 3;
+/// The number of cases of a send: a single message, a batch, a timer message and a gRPC call.
+const SEND_VARIANTS: usize = 4;
+/// The number of cases of a recall: a remoting request and a gRPC call.
+const RECALL_VARIANTS: usize = 2;
+/// The number of cases of a pop: the first pop of a queue, and a later pop.
+const POP_VARIANTS: usize = 2;
 
 /// Returns the request, the setup and the conflict of a request of a producer or a consumer.
 fn client_case(kind: RequestKind, variant: usize, pop_ms: i64) -> (Call, Vec<Call>, Vec<Call>) {
@@ -219,7 +251,7 @@ fn client_case(kind: RequestKind, variant: usize, pop_ms: i64) -> (Call, Vec<Cal
                 code::SEND_MESSAGE,
                 &[("properties", "TIMER_DELAY_SEC\u{1}600")],
             );
-            let sends: [_; SEND_VARIANTS] = [plain(10), plain(320), timer];
+            let sends: [_; SEND_VARIANTS] = [plain(10), plain(320), timer, Call::GrpcSend];
             let close = with(code::UPDATE_AND_CREATE_TOPIC, &[("writeQueueNums", "0")]);
             (sends[variant].clone(), vec![close])
         }
@@ -372,11 +404,11 @@ fn run<T>(test: impl Future<Output = T>) -> T {
     runtime.block_on(test)
 }
 
-async fn conflict_and_settle(case: &Case, server: &Server, then: impl FnOnce()) {
+async fn conflict_and_settle(case: &Case, server: &Server, then: impl AsyncFnOnce()) {
     for call in &case.conflict {
         call.at(server).await;
     }
-    then();
+    then().await;
     // Released messages are requeued after a second.
     sleep(Duration::from_millis(1500)).await;
 }
@@ -390,49 +422,86 @@ async fn expected(kind: RequestKind, variant: usize, executes: bool) -> (String,
     } else {
         UNKNOWN.into()
     };
-    conflict_and_settle(&case, &server, || {}).await;
+    conflict_and_settle(&case, &server, async || {}).await;
     (state_of(&server.node.store), response)
 }
 
-/// Returns the state and the response after a fault.
-async fn faulty(kind: RequestKind, variant: usize, mode: Mode, fault: Fault) -> (String, String) {
+/// Executes a case under `fault`, and returns the response to its request.
+async fn execute(case: &Case, group: &Group, fault: Fault) -> String {
     let Group {
         leader,
         follower,
         links,
         ..
-    } = &Group::start(mode, "").await;
-    let case = case(kind, variant, leader).await;
-    sleep(Duration::from_millis(200)).await;
-    let response = if fault == Fault::LostResponse {
-        links.hold_responses();
-        let conflict = async {
-            sleep(Duration::from_millis(100)).await;
-            conflict_and_settle(&case, leader, || links.reset()).await;
-        };
-        tokio::join!(case.request.at(follower), conflict).0
-    } else {
-        links.pass_requests(false);
-        let response = case.request.at(follower).await;
-        conflict_and_settle(&case, leader, || links.pass_requests(true)).await;
-        response
-    };
-    (state_of(&leader.node.store), response)
+    } = group;
+    sleep(ms(200)).await;
+    match fault {
+        Fault::LostResponse | Fault::LeaderChange => {
+            links.hold_responses();
+            let end_fault = async || {
+                if fault == Fault::LeaderChange {
+                    let successor = group.others[0].node.id();
+                    leader
+                        .node
+                        .cluster
+                        .group
+                        .transfer_to(successor)
+                        .await
+                        .unwrap();
+                }
+                links.reset();
+            };
+            let conflict = async {
+                sleep(ms(100)).await;
+                conflict_and_settle(case, leader, end_fault).await;
+            };
+            tokio::join!(case.request.at(follower), conflict).0
+        }
+        Fault::LateRequest => {
+            links.pass_requests(false);
+            let response = case.request.at(follower).await;
+            conflict_and_settle(case, leader, async || links.pass_requests(true)).await;
+            response
+        }
+        Fault::DeposedLeader => {
+            group.cut_input(leader);
+            let conflict = async {
+                sleep(ms(20)).await;
+                group.isolate(leader);
+                conflict_and_settle(case, group.successor().await, async || group.heal()).await;
+            };
+            tokio::join!(case.request.at(leader), conflict).0
+        }
+    }
+}
+
+/// Returns the state and the response after a fault.
+async fn faulty(kind: RequestKind, variant: usize, mode: Mode, fault: Fault) -> (String, String) {
+    let group = Group::start(mode, "").await;
+    let case = case(kind, variant, &group.leader).await;
+    let response = execute(&case, &group, fault).await;
+    (state_of(&group.leader.node.store), response)
 }
 
 fn check_all(mode: Mode, fault: Fault) {
     let endpoints = crate::broker::endpoints();
     let mut endpoints: Vec<_> = endpoints.all().collect();
     endpoints.retain(|endpoint| !matches!(endpoint.handler, Handler::Read(..)));
+    // The leader does not forward an action of its own client, so the action has no second copy.
+    endpoints.retain(|endpoint| fault != Fault::DeposedLeader || !endpoint.is_action());
     endpoints.sort_by_key(|endpoint| format!("{:?}", endpoint.kind));
     let mut failures = String::new();
     for endpoint in endpoints {
         let kind = endpoint.kind;
-        for variant in 0..if kind == RequestKind::Send {
-            SEND_VARIANTS
-        } else {
-            1
-        } {
+        let variants = match kind {
+            RequestKind::Send => 0..SEND_VARIANTS,
+            RequestKind::Recall => 0..RECALL_VARIANTS,
+            // A first pop waits for its initial offsets, so a deposed leader never proposes it.
+            RequestKind::Pop if fault == Fault::DeposedLeader => 1..POP_VARIANTS,
+            RequestKind::Pop => 0..POP_VARIANTS,
+            _ => 0..1,
+        };
+        for variant in variants {
             let (state, response) = run(faulty(kind, variant, mode, fault));
             let (executed, mut wanted) = run(expected(kind, variant, true));
             assert!(
@@ -486,6 +555,98 @@ fn a_write_through_a_slave_whose_response_is_lost_takes_effect_once() {
 #[test]
 fn a_late_write_through_a_slave_does_not_take_effect_behind_a_later_write() {
     check_all(Mode::MasterSlave, Fault::LateRequest);
+}
+
+#[test]
+fn a_write_that_is_repeated_at_the_next_leader_takes_effect_once() {
+    check_all(Mode::DLedger, Fault::LeaderChange);
+}
+
+#[test]
+fn a_write_at_a_deposed_leader_takes_effect_once() {
+    check_all(Mode::DLedger, Fault::DeposedLeader);
+}
+
+/// Returns the number of notifications of one reset, for a consumer that is connected to all nodes.
+async fn reset_notifications(fault: Fault) -> usize {
+    let group = with_topic(Mode::DLedger, "useServerSideResetOffset=false").await;
+    let mut connections: Vec<_> = group.servers().map(Server::client).collect();
+    for connection in &mut connections {
+        connection.heartbeat("c1", "t", "*").await;
+    }
+    let (request, _, conflict) = admin_case(code::INVOKE_BROKER_TO_RESET_OFFSET);
+    let response = execute(&Case { request, conflict }, &group, fault).await;
+    let expires = fault == Fault::LateRequest;
+    let expected = if expires { UNKNOWN } else { "0 " };
+    assert!(response.starts_with(expected), "{fault:?}: {response}");
+    let offset = group.leader.node.store.consumer_offset("g", "t", 0);
+    assert_eq!(offset.is_none(), expires, "{fault:?}");
+    let mut count = 0;
+    for connection in &mut connections {
+        while let Ok(frame) = timeout(ms(10), connection.frame()).await {
+            count += usize::from(frame.header.code == code::RESET_CONSUMER_CLIENT_OFFSET);
+        }
+    }
+    count
+}
+
+#[test]
+fn a_repeated_reset_notifies_a_consumer_once() {
+    let counts = FAULTS.map(|fault| run(reset_notifications(fault)));
+    assert_eq!(counts, [1, 0, 1, 1], "notifications after {FAULTS:?}");
+}
+
+/// Returns the number of requests that another broker group receives for one gRPC recall.
+async fn recall_relays(fault: Fault) -> usize {
+    const TOPICS: &str = r#"{"topicConfigSerializeWrapper":{"topicConfigTable":
+        {"t":{"topicName":"t","readQueueNums":1,"writeQueueNums":1,"perm":6}}}}"#;
+    let group = with_topic(Mode::DLedger, "").await;
+    let listener = Net::listen(&group.leader.net, "h:1").await.unwrap();
+    let connect = |server: &Server| server.connect(LOCAL_CALLER, Listener::NameServer);
+    let mut registrations: Vec<_> = group.servers().map(connect).collect();
+    for connection in &mut registrations {
+        let (mut fields, _) = valid(code::REGISTER_BROKER).unwrap();
+        fields.push((crate::broker::naming::ALL_TOPICS, "true"));
+        let header = connection
+            .call(code::REGISTER_BROKER, &fields, TOPICS)
+            .await
+            .header;
+        assert_eq!(header.code, 0, "{:?}", header.remark);
+    }
+    let count = Cell::new(0);
+    let accept = async |()| Some((listener.accept().await.ok()?.0, ()));
+    let other_group = stream::unfold((), accept).for_each_concurrent(None, async |mut stream| {
+        let mut bytes = BytesMut::new();
+        while stream.read_buf(&mut bytes).await.is_ok_and(|read| read > 0) {
+            if let Some(Frame { header, .. }) = Frame::decode(&mut bytes).unwrap() {
+                count.set(count.get() + usize::from(header.code == code::RECALL_MESSAGE));
+                Reply::new(0).answering(header.opaque).encode(&mut bytes);
+                stream.write_all_buf(&mut bytes).await.unwrap();
+            }
+        }
+    });
+    let handle = RecallHandle {
+        topic: "t".into(),
+        broker_name: "other".into(),
+        due_ms: 0,
+        unique_key: "k".into(),
+        offset: 0,
+    };
+    let case = Case {
+        request: Call::GrpcRecall(handle.encode()),
+        conflict: vec![],
+    };
+    tokio::select! {
+        () = other_group => unreachable!("the listener stays open"),
+        response = execute(&case, &group, fault) => assert_eq!(response, "Ok 1", "{fault:?}"),
+    }
+    count.get()
+}
+
+#[test]
+fn a_recall_for_another_broker_group_is_relayed_once() {
+    let counts = FAULTS.map(|fault| run(recall_relays(fault)));
+    assert_eq!(counts, [1; 4], "relays after {FAULTS:?}");
 }
 
 impl Server {

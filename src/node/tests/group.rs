@@ -1,4 +1,4 @@
-//! A group of in-process nodes, with faults of the connection that carries forwarded requests.
+//! A group of in-process nodes, with faults of the connections between them.
 
 use std::io;
 
@@ -24,6 +24,8 @@ pub(super) struct Group {
     /// The connections that the follower has opened.
     pub links: Links,
     pub others: Vec<Server>,
+    /// The connections that each node has opened, by the node's peer address.
+    all_links: BTreeMap<String, Links>,
 }
 
 impl Group {
@@ -36,18 +38,79 @@ impl Group {
         let has_joined = |(server, _): &(Server, _)| server.node.store.nodes().len() == count;
         until("all nodes have joined", || nodes.iter().all(has_joined)).await;
         nodes.sort_by_key(|(server, _)| server.node.cluster.accepts(WriteKind::State));
+        let by_address = |(server, links): &(Server, Links)| (server.peer_address(), links.clone());
+        let all_links = nodes.iter().map(by_address).collect();
         let ((leader, _), (follower, links)) = (nodes.pop().unwrap(), nodes.pop().unwrap());
         Group {
             leader,
             follower,
             links,
             others: nodes.into_iter().map(|(server, _)| server).collect(),
+            all_links,
+        }
+    }
+
+    pub fn servers(&self) -> impl Iterator<Item = &Server> {
+        [&self.leader, &self.follower]
+            .into_iter()
+            .chain(&self.others)
+    }
+
+    /// Waits until another node has replaced the first leader, and returns that node.
+    pub async fn successor(&self) -> &Server {
+        let leads = |server: &&Server| server.node.cluster.accepts(WriteKind::State);
+        let find = || self.servers().skip(1).find(leads);
+        until("another node is leader", || find().is_some()).await;
+        find().unwrap()
+    }
+
+    /// Drops all bytes from its peers to `server`. The opposite direction of open connections works.
+    pub fn cut_input(&self, server: &Server) {
+        for peer in self.servers() {
+            self.cut(peer, server);
+        }
+    }
+
+    pub fn isolate(&self, server: &Server) {
+        for peer in self.servers() {
+            self.cut(peer, server);
+            self.cut(server, peer);
+        }
+    }
+
+    fn cut(&self, from: &Server, to: &Server) {
+        let (from, to) = (from.peer_address(), to.peer_address());
+        self.all_links[&from].block(&to, |relay| &relay.passes_requests);
+        self.all_links[&to].block(&from, |relay| &relay.passes_responses);
+    }
+
+    /// Ends all cuts, and closes the connections that they have affected.
+    pub fn heal(&self) {
+        for links in self.all_links.values() {
+            let blocked = std::mem::take(&mut *links.blocked.lock());
+            for relay in links
+                .relays
+                .lock()
+                .extract_if(.., |relay| blocked.contains(&relay.to))
+            {
+                relay.task.abort();
+            }
         }
     }
 }
 
+impl Server {
+    fn peer_address(&self) -> String {
+        self.node.config.group.peers[&self.node.id()].clone()
+    }
+}
+
 pub(super) async fn start_member(config: Config, net: &MemoryNet) -> (Server, Links) {
-    let (links, files) = (Links(net.clone(), Arc::default()), FaultyFiles::new(1));
+    let files = FaultyFiles::new(1);
+    let links = Links {
+        net: net.clone(),
+        ..Links::default()
+    };
     let env = Env {
         net: Arc::new(links.clone()),
         ..Env::in_memory(files.clone(), net)
@@ -68,15 +131,22 @@ pub(super) fn member(mode: Mode, node: usize, keys: &str) -> Config {
     };
     parse(&format!(
         "brokerName=b\nlistenPort=10{node}00\nnamesrvListenPort=10{node}07\nwriteFronts=false\n\
-         grpcServerPort=0\ntls.server.mode=disabled\nrecallMessageEnable=true\n{role}\n{keys}"
+         grpcServerPort=10{node}02\ntls.server.mode=disabled\nrecallMessageEnable=true\n\
+         {role}\n{keys}"
     ))
 }
 
-/// A network that relays the connections of one node. Its faults affect only open connections.
-#[derive(Clone)]
-pub(super) struct Links(MemoryNet, Arc<Mutex<Vec<Relay>>>);
+/// A network that relays the connections of one node. Holding affects only open connections.
+#[derive(Clone, Default)]
+pub(super) struct Links {
+    net: MemoryNet,
+    relays: Arc<Mutex<Vec<Relay>>>,
+    /// The addresses to which new connections fail.
+    blocked: Arc<Mutex<Vec<String>>>,
+}
 
 struct Relay {
+    to: String,
     passes_requests: watch::Sender<bool>,
     passes_responses: watch::Sender<bool>,
     task: AbortHandle,
@@ -85,20 +155,31 @@ struct Relay {
 impl Links {
     /// Holds back the node's requests, or delivers them even if the node has closed the connection.
     pub fn pass_requests(&self, passes: bool) {
-        for relay in self.1.lock().iter() {
+        for relay in self.relays.lock().iter() {
             relay.passes_requests.send_replace(passes);
         }
     }
 
     /// Holds back the responses until [`Links::reset`] discards them.
     pub fn hold_responses(&self) {
-        for relay in self.1.lock().iter() {
+        for relay in self.relays.lock().iter() {
             relay.passes_responses.send_replace(false);
         }
     }
 
+    /// Holds back one direction of the connections to the address `to`, and prevents new ones.
+    fn block(&self, to: &str, direction: fn(&Relay) -> &watch::Sender<bool>) {
+        self.blocked.lock().push(to.into());
+        for relay in self.relays.lock().iter().filter(|relay| relay.to == to) {
+            direction(relay).send_replace(false);
+        }
+    }
+
     pub fn reset(&self) {
-        self.1.lock().drain(..).for_each(|relay| relay.task.abort());
+        self.relays
+            .lock()
+            .drain(..)
+            .for_each(|relay| relay.task.abort());
     }
 }
 
@@ -122,19 +203,23 @@ async fn relay(
 
 impl Net for Links {
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn PeerListener>>> {
-        Net::listen(&self.0, address)
+        Net::listen(&self.net, address)
     }
 
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn PeerStream>>> {
         Box::pin(async move {
-            let (from_peer, to_peer) = split(self.0.dial(LOCAL_CALLER, address)?);
+            if self.blocked.lock().iter().any(|blocked| blocked == address) {
+                return Err(io::ErrorKind::TimedOut.into());
+            }
+            let (from_peer, to_peer) = split(self.net.dial(LOCAL_CALLER, address)?);
             let (stream, own_end) = tokio::io::duplex(64 << 10);
             let (from_node, to_node) = split(own_end);
             let [passes_requests, passes_responses] = [true; 2].map(watch::Sender::new);
             let requests = relay(from_node, to_peer, passes_requests.subscribe());
             let responses = relay(from_peer, to_node, passes_responses.subscribe());
             let task = tokio::spawn(async { tokio::join!(requests, responses) }).abort_handle();
-            self.1.lock().push(Relay {
+            self.relays.lock().push(Relay {
+                to: address.into(),
                 passes_requests,
                 passes_responses,
                 task,

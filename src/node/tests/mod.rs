@@ -40,6 +40,10 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 
 const DIR: &str = "/data";
 
+const fn ms(ms: u64) -> Duration {
+    Duration::from_millis(ms)
+}
+
 /// Parses `lines` as the configuration of a node with small segments and without an HTTP port.
 fn parse(lines: &str) -> Config {
     let text = format!(
@@ -656,11 +660,14 @@ async fn a_blank_setting_restores_the_value_from_the_file() {
 
 mod access;
 mod at_most_once;
+mod fairness;
 mod group;
+mod grpc;
 mod limits;
 mod order;
 mod pipelined;
 mod recall;
 mod refusals;
 mod routes;
+mod stale_state;
 mod startup;

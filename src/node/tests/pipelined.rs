@@ -2,17 +2,14 @@
 
 use tokio::time::sleep;
 
+use super::at_most_once::{plain, with};
 use super::group::Mode;
 use super::refusals::with_topic;
 use super::*;
 use crate::protocol::codes::response::RPC_TIME_OUT;
 
-const fn ms(ms: u64) -> Duration {
-    Duration::from_millis(ms)
-}
-
 impl Client {
-    async fn ask_commit(&mut self, offset: &str) -> i32 {
+    pub(super) async fn ask_commit(&mut self, offset: &str) -> i32 {
         let queue = [("topic", "t"), ("queueId", "0"), ("consumerGroup", "g")];
         let fields = [&queue[..], &[("commitOffset", offset)]].concat();
         self.ask(code::UPDATE_CONSUMER_OFFSET, &fields, "").await
@@ -71,6 +68,39 @@ async fn the_latest_offset_of_a_connection_wins_although_it_equals_the_stored_on
         client.ask_pull_with_offset("12").await;
         client.ask_commit("10").await;
         assert_eq!(settled_offset(server).await, Some(10));
+    }
+}
+
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
+async fn the_delayed_offset_of_a_pull_does_not_undo_a_later_change() {
+    let reset = [("topic", "t"), ("offset", "0")];
+    let delete = with(code::DELETE_SUBSCRIPTIONGROUP, &[("groupName", "g")]);
+    for (changes, expected) in [
+        (vec![with(15, &[("commitOffset", "2")])], Some(2)),
+        // This commit equals the stored offset.
+        (vec![plain(15)], Some(1)),
+        (
+            vec![with(code::INVOKE_BROKER_TO_RESET_OFFSET, &reset)],
+            Some(0),
+        ),
+        (vec![delete, plain(200)], None),
+        (vec![], Some(8)),
+    ] {
+        let group = with_topic(Mode::DLedger, "useServerSideResetOffset=false").await;
+        plain(code::UPDATE_CONSUMER_OFFSET).at(&group.leader).await;
+        sleep(ms(200)).await;
+        group.links.pass_requests(false);
+        let mut client = group.follower.client();
+        client.ask_pull_with_offset("7").await;
+        client.ask_pull_with_offset("8").await;
+        sleep(ms(10)).await;
+        for change in &changes {
+            let response = change.at(&group.leader).await;
+            assert!(response.starts_with("0 "), "{response}");
+        }
+        group.links.pass_requests(true);
+        let offset = settled_offset(&group.leader).await;
+        assert_eq!(offset, expected, "wrong offset after pulls and {changes:?}");
     }
 }
 

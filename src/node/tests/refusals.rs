@@ -12,7 +12,7 @@ use crate::protocol::codes::response::{
 const SEND: i32 = code::SEND_MESSAGE;
 
 /// Pipelines the valid requests with these codes, and returns their response codes.
-async fn pipeline(server: &Server, codes: &[i32]) -> Vec<i32> {
+pub(super) async fn pipeline(server: &Server, codes: &[i32]) -> Vec<i32> {
     let mut client = server.client();
     for code in codes {
         let (fields, body) = valid(*code).unwrap();
@@ -86,11 +86,11 @@ async fn a_full_window_gives_definite_refusals_and_recovers() {
     assert_eq!(pipeline(&group.follower, &[SEND; 40]).await, [SUCCESS; 40]);
     group.links.hold_responses();
     let responses = pipeline(&group.follower, &[SEND; 20]).await;
-    let (numbered, refused) = responses.split_at(15);
+    let (numbered, refused) = responses.split_at(13);
     let is_stored = |code: &i32| [SUCCESS, RPC_TIME_OUT].contains(code);
     assert!(numbered.iter().all(is_stored), "{responses:?}");
-    assert_eq!(refused, [SYSTEM_BUSY; 5]);
+    assert_eq!(refused, [SYSTEM_BUSY; 7]);
     group.links.reset();
     assert_eq!(pipeline(&group.follower, &[SEND; 40]).await, [SUCCESS; 40]);
-    assert_eq!(stored(&group.leader), 40 + 15 + 40);
+    assert_eq!(stored(&group.leader), 40 + 13 + 40);
 }

@@ -126,6 +126,21 @@ impl Call {
         }
     }
 
+    /// Checks that the client may send a typed request, without starting it.
+    pub fn authorize(&self, body: ClientRequest) -> Result<(), Refusal> {
+        let (router, request) = (
+            &self.connection.service.router,
+            Request::new(body, self.caller, Instant::now()),
+        );
+        let admitted = router
+            .endpoints()
+            .admit(&request, router.authorizer())
+            .map(drop);
+        admitted.inspect_err(|refusal| {
+            DENIALS.record(self.caller.address, self.method, &refusal.to_string())
+        })
+    }
+
     /// Starts a typed request immediately, and returns the future of its outcome. Dropping the future
     /// cancels a long poll.
     pub fn request(&self, body: ClientRequest) -> BoxFuture<'static, Outcome> {

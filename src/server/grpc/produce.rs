@@ -16,6 +16,7 @@ use crate::api::{
     self, AckStatus, Cause, ClientRequest, ClientResponse, HalfMessageRef, MessageType, Outcome,
     RecallRequest, Refusal, SendRequest,
 };
+use crate::broker::naming::relay_recall;
 use crate::protocol::frame::FRAME_BYTES_MAX;
 use crate::protocol::grpc::{
     Code, Encoding, EndTransactionRequest, EndTransactionResponse, Message, RecallMessageRequest,
@@ -23,6 +24,7 @@ use crate::protocol::grpc::{
     TransactionResolution,
 };
 use crate::protocol::header::language_name;
+use crate::protocol::recall::RecallHandle;
 
 /// The most messages in one call. Each message is a write of its own.
 const MESSAGES_MAX: usize = 1024;
@@ -303,6 +305,17 @@ pub(super) async fn recall(
         topic: status::topic(request.topic.as_ref())?,
         handle: request.recall_handle,
     };
+    // A gRPC client sends every recall to its access point. The relay is no write of this group, so
+    // it runs here, once.
+    let (node, handle) = (call.node(), RecallHandle::decode(&recall.handle));
+    if let Some(handle) = handle.filter(|handle| handle.broker_name != node.config.broker_name) {
+        call.authorize(ClientRequest::Recall(recall.clone()))?;
+        relay_recall(node, &handle.broker_name, &recall).await?;
+        return Ok(RecallMessageResponse {
+            status: Some(of_replication(AckStatus::Replicated)),
+            message_id: handle.unique_key,
+        });
+    }
     match call.request(ClientRequest::Recall(recall)).await? {
         ClientResponse::Recall(recalled) => Ok(RecallMessageResponse {
             status: Some(of_replication(recalled.status)),

@@ -105,6 +105,7 @@ pub fn decode(frame: Frame) -> Result<ClientRequest, Refusal> {
             topic: required(ext, "topic")?,
             queue: ext.required_i32("queueId")?,
             offset: ext.i64("commitOffset")?,
+            pulled_after: None,
         }),
         RequestKind::QueryOffset => ClientRequest::QueryOffset(QueryOffsetRequest {
             group: required(ext, "consumerGroup")?,

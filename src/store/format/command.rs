@@ -1,6 +1,6 @@
 //! Commands: the metadata changes that log entries contain.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -374,6 +374,27 @@ pub enum Command {
     /// Like [`Command::Pop`], for a pop that another node has forwarded. It has no effect if that
     /// node no longer awaits this copy.
     ForwardedPop(ForwardedId, Pop, Vec<PopSelection>),
+    /// Releases all queue locks of a client in a group.
+    UnlockAll {
+        /// Consumer group.
+        group: String,
+        /// Client id of the holder.
+        client: String,
+        /// The topics whose locks stay, because the caller may not consume them.
+        except: BTreeSet<String>,
+    },
+    /// Like [`Command::CommitOffset`], for the offset that a pull carries. It has no effect if the
+    /// offset may have been reset or deleted since that pull.
+    CommitPulled {
+        /// Consumer group.
+        group: String,
+        /// The topic and the queue.
+        queue: QueueId,
+        /// The queue offset of the next message that the group will consume.
+        offset: i64,
+        /// A log position that had been applied when the pull arrived.
+        since: u64,
+    },
 }
 
 /// The result of applying a [`Command`].

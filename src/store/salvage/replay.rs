@@ -300,6 +300,12 @@ impl Replay {
                 offsets,
                 ..
             } => self.rewind(&group, &topic, &offsets),
+            Command::CommitPulled {
+                group,
+                queue,
+                offset,
+                ..
+            } => self.rewind(&group, &queue.topic, &[(queue.queue, offset)]),
             Command::EnsureOffsets { group, topic, .. } => self.subscribe(&group, &topic),
             Command::Pop(pop, _) | Command::ForwardedPop(_, pop, _) => {
                 self.state.metadata.pop_groups.pop(&pop.group, &pop.topic);

@@ -117,7 +117,7 @@ impl State {
             EntryOp::Requeue { from, record } => self.requeue(&from, record, context)?,
             EntryOp::Command(command) => {
                 let details = copy.and_then(|_| computed_values(&command));
-                let outcome = self.command(command);
+                let outcome = self.command_at(command, context.payload_position);
                 let details = details.filter(|_| outcome == CommandOutcome::Done);
                 WriteOutcome::Command(details.unwrap_or(outcome))
             }

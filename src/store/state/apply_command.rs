@@ -101,6 +101,24 @@ impl State {
                 client,
                 queues,
             } => self.unlock(&group, &client, &queues),
+            Command::UnlockAll {
+                group,
+                client,
+                except,
+            } => {
+                let locked = self.metadata.locks.get(&group).into_iter().flatten();
+                let own = locked.filter(|(queue, lock)| {
+                    *lock.client == *client && !except.contains(&queue.topic)
+                });
+                let queues: Vec<_> = own.map(|(queue, _)| queue.clone()).collect();
+                self.unlock(&group, &client, &queues)
+            }
+            Command::CommitPulled {
+                group,
+                queue,
+                offset,
+                ..
+            } => self.commit_offset(group, queue.topic, queue.queue, offset),
             Command::AnnounceNode(info) => {
                 self.changes.nodes.add(info.node);
                 self.audit_settings(&info);

@@ -1,10 +1,31 @@
 //! Offset resets by an operator. A reset stays pending until the group's consumer has reached the
 //! new offset. Commits are ignored meanwhile, because they refer to the consumer's old offset.
 
+use quorumlog_raft::Position;
+use quorumlog_raft::sabotage::{self, Sabotage};
+
 use super::State;
-use crate::store::format::command::{CommandOutcome, QueueId};
+use crate::store::format::command::{Command, CommandOutcome, QueueId};
 
 impl State {
+    /// Applies a command of the payload at `position`. The offset in a pull has no response that could
+    /// order it, so it is dropped after any reset or deletion that may have followed the pull.
+    pub(crate) fn command_at(&mut self, command: Command, position: Position) -> CommandOutcome {
+        match command {
+            Command::ResetOffsets { .. }
+            | Command::DeleteGroup { .. }
+            | Command::DeleteTopic { .. } => self.metadata.offsets_replaced_at = position,
+            Command::CommitPulled { since, .. }
+                if since < self.metadata.offsets_replaced_at
+                    && !sabotage::on(Sabotage::LatePullOffset) =>
+            {
+                return CommandOutcome::Gone;
+            }
+            _ => {}
+        }
+        self.command(command)
+    }
+
     pub(crate) fn reset_offsets(
         &mut self,
         group: &str,

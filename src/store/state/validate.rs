@@ -91,7 +91,9 @@ impl State {
                 let is_valid = |(_, first): &(i32, i64)| (0..=FIRST_OFFSET_MAX).contains(first);
                 require(firsts.iter().all(is_valid), Violation::Offset)
             }
-            Command::CommitOffset { offset, .. } => require(*offset >= 0, Violation::Offset),
+            Command::CommitOffset { offset, .. } | Command::CommitPulled { offset, .. } => {
+                require(*offset >= 0, Violation::Offset)
+            }
             Command::EnsureOffsets { offsets, .. } | Command::ResetOffsets { offsets, .. } => {
                 require(offsets.iter().all(|(_, at)| *at >= 0), Violation::Offset)
             }
@@ -100,6 +102,7 @@ impl State {
             | Command::DeleteGroup { .. }
             | Command::Lock { .. }
             | Command::Unlock { .. }
+            | Command::UnlockAll { .. }
             | Command::AnnounceNode(_)
             | Command::OpenSession { .. }
             | Command::Recall(..)

@@ -1,5 +1,7 @@
 //! Consumer groups: membership, change notifications and queue locks.
 
+mod order;
+
 use std::time::Duration;
 
 use quorumlog_chaos::wire::{Connection, Consumer, Frame, Pull, code, frame_bytes};

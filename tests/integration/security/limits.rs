@@ -4,6 +4,7 @@
 //! build reaches them in seconds.
 
 mod grpc;
+mod write_stream;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -278,21 +279,18 @@ async fn behave(cluster: &Cluster) -> String {
     unreachable!("the cycle does not end")
 }
 
+/// Returns the Raft term of each node.
+async fn terms(cluster: &Cluster) -> Vec<Option<u64>> {
+    let views = cluster.views().await.into_iter();
+    views.map(|(_, view)| Some(view?.term)).collect()
+}
+
 /// Runs an attack on the leader and on a follower at once.
 async fn withstand(attack: Attack) {
     let (attack, progress) = (Arc::new(attack), Arc::new(Progress::default()));
     let (cluster, key) = (populated(&attack).await, attack.key);
     let targets = [cluster.leader().await, cluster.followers().await[0]];
-    let terms = async || {
-        Vec::from_iter(
-            cluster
-                .views()
-                .await
-                .into_iter()
-                .map(|it| it.1.map(|view| view.term)),
-        )
-    };
-    let (terms_before, mut attackers) = (terms().await, JoinSet::new());
+    let (terms_before, mut attackers) = (terms(&cluster).await, JoinSet::new());
     for to in targets
         .repeat(attack.connections)
         .into_iter()
@@ -348,7 +346,7 @@ async fn withstand(attack: Attack) {
         cluster[targets[0]].log_text().unwrap().contains(key),
         "{key} is not logged"
     );
-    assert_eq!(terms().await, terms_before, "{key}: an election");
+    assert_eq!(terms(&cluster).await, terms_before, "{key}: an election");
     assert!(peak <= RESIDENT_MAX, "{key}");
 }
 

@@ -10,6 +10,10 @@
 //!   to the restarted machine.
 //! - A firewall drops or rejects the packets of the connections that one machine opens to another.
 //! - The name `IP.test` resolves to `IP`, after a delay that a run can change.
+//! - A write blocks while its send buffer is full. The buffer drains at the bandwidth of the link,
+//!   as long as the peer's receive buffer has room.
+
+mod flow;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
@@ -77,6 +81,25 @@ pub struct Dns {
 /// Firewall rules, by the machine that opens a connection and the machine that it dials.
 pub type Rules = BTreeMap<(Machine, Machine), Firewall>;
 
+/// The buffers of all sockets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Buffers {
+    /// Size of each send buffer and of each receive buffer. Data in flight occupies the send buffer.
+    pub bytes: usize,
+    /// Probability that a write accepts only a part of the data that fits. With the same
+    /// probability, the accepted data travels in two segments.
+    pub short_write_percent: usize,
+}
+
+impl Default for Buffers {
+    fn default() -> Buffers {
+        Buffers {
+            bytes: 64 << 20,
+            short_write_percent: 0,
+        }
+    }
+}
+
 type Tap = Box<dyn FnMut(Written<'_>) + Send>;
 
 /// Handle to the network of one run. Clones share the same state.
@@ -93,6 +116,9 @@ struct State {
     links: BTreeMap<(Machine, Machine), Link>,
     rules: Rules,
     dns: Dns,
+    buffers: Buffers,
+    blocked_writes: u64,
+    short_writes: u64,
     listeners: BTreeMap<SocketAddr, Backlog>,
     /// The endpoints of all connections. The ids of two peers differ only in the lowest bit.
     endpoints: BTreeMap<u64, Endpoint>,
@@ -107,6 +133,8 @@ struct Link {
     /// Number of active partitions that include the link.
     cuts: u32,
     restored_ms: u64,
+    /// The bandwidth, if it is limited.
+    bytes_per_ms: Option<usize>,
 }
 
 struct Backlog {
@@ -132,6 +160,10 @@ struct Endpoint {
     /// The time before which no outgoing segment arrives.
     held_until_ms: u64,
     incoming: VecDeque<Bytes>,
+    /// The sizes of the data in `outgoing` and in `incoming`.
+    outgoing_bytes: usize,
+    incoming_bytes: usize,
+    write_waker: Option<Waker>,
     is_established: bool,
     is_at_end: bool,
     /// Whether the process has closed the socket. The endpoint remains until its data is delivered.
@@ -159,6 +191,9 @@ impl Network {
             links: BTreeMap::new(),
             rules: Rules::new(),
             dns: Dns::default(),
+            buffers: Buffers::default(),
+            blocked_writes: 0,
+            short_writes: 0,
             listeners: BTreeMap::new(),
             endpoints: BTreeMap::new(),
             next_id: 0,
@@ -328,20 +363,30 @@ impl Network {
     /// Advances the time, and delivers the segments that have arrived.
     pub fn advance(&self, now_ms: u64) {
         let mut state = self.state();
-        state.now_ms = now_ms;
+        let elapsed_ms = now_ms.saturating_sub(std::mem::replace(&mut state.now_ms, now_ms));
+        let mut limited = BTreeMap::<_, Vec<u64>>::new();
         let busy = state.endpoints.iter();
         let busy = busy.filter(|(_, endpoint)| endpoint.is_closed || !endpoint.outgoing.is_empty());
         for id in Vec::from_iter(busy.map(|(id, _)| *id)) {
-            state.deliver_arrivals(id);
-            let endpoint = &state.endpoints[&id];
-            if endpoint.is_closed && endpoint.outgoing.is_empty() {
-                state.endpoints.remove(&id);
+            if let Some(link) = state.thin_link(id) {
+                limited.entry(link).or_default().push(id);
+            } else {
+                state.deliver_arrivals(id, usize::MAX);
+                state.remove_if_finished(id);
             }
         }
+        state.share_links(limited, elapsed_ms);
     }
 }
 
 impl State {
+    fn remove_if_finished(&mut self, id: u64) {
+        let endpoint = &self.endpoints[&id];
+        if endpoint.is_closed && endpoint.outgoing.is_empty() {
+            self.endpoints.remove(&id);
+        }
+    }
+
     fn open_since(&self, from: Machine, to: Machine) -> Option<u64> {
         let link = self.links.get(&(from, to)).copied().unwrap_or_default();
         (link.cuts == 0).then_some(link.restored_ms)
@@ -375,17 +420,22 @@ impl State {
         let latency_ms = self.latency_max_ms.min(1) + self.rng.below(self.latency_max_ms);
         let arrives_ms = self.now_ms + latency_ms as u64;
         if let Some(endpoint) = self.endpoints.get_mut(&id) {
+            endpoint.outgoing_bytes += segment.data_bytes();
             endpoint.outgoing.push_back((arrives_ms, segment));
         }
-        if latency_ms == 0 {
-            self.deliver_arrivals(id);
+        if latency_ms == 0 && self.thin_link(id).is_none() {
+            self.deliver_arrivals(id, usize::MAX);
         }
     }
 
-    fn deliver_arrivals(&mut self, from: u64) {
-        while let Some(segment) = self.next_arrival(from) {
+    /// Delivers up to `bytes_max` bytes of an endpoint, and returns their number.
+    fn deliver_arrivals(&mut self, from: u64, bytes_max: usize) -> usize {
+        let (bytes_max, mut bytes) = (bytes_max.min(self.window(from)), 0);
+        while let Some(segment) = self.next_arrival(from, bytes_max - bytes) {
+            bytes += segment.data_bytes();
             self.deliver(from, segment);
         }
+        bytes
     }
 
     fn close(&mut self, id: u64) {
@@ -396,13 +446,13 @@ impl State {
         if endpoint.is_established && endpoint.error.is_none() {
             self.send(id, Segment::Fin);
         } else {
-            endpoint.outgoing.clear();
+            endpoint.discard_outgoing();
         }
     }
 
     /// Takes the next segment of an endpoint that has arrived. Fails the endpoint if the segment
     /// has been undeliverable for the user timeout.
-    fn next_arrival(&mut self, id: u64) -> Option<Segment> {
+    fn next_arrival(&mut self, id: u64, bytes_max: usize) -> Option<Segment> {
         let endpoint = self.endpoints.get(&id)?;
         self.now_ms.checked_sub(endpoint.held_until_ms)?;
         let late_ms = self.now_ms.checked_sub(endpoint.outgoing.front()?.0)?;
@@ -421,7 +471,7 @@ impl State {
             return None;
         }
         if (link.is_some() && rule.is_none()) || endpoint.remote.is_loopback() {
-            return endpoint.outgoing.pop_front().map(|(_, segment)| segment);
+            return endpoint.take_outgoing(bytes_max);
         }
         if endpoint.is_established && endpoint.owner.has_user_timeout && late_ms >= USER_TIMEOUT_MS
         {
@@ -437,6 +487,7 @@ impl State {
             (Segment::Fin, None) => Ok(()),
             (_, None) => Err(ErrorKind::ConnectionReset),
             (segment, Some(peer)) => {
+                peer.incoming_bytes += segment.data_bytes();
                 match segment {
                     Segment::Data(bytes) => peer.incoming.push_back(bytes),
                     Segment::Fin => peer.is_at_end = true,
@@ -489,6 +540,9 @@ impl Endpoint {
             outgoing: VecDeque::new(),
             held_until_ms: 0,
             incoming: VecDeque::new(),
+            outgoing_bytes: 0,
+            incoming_bytes: 0,
+            write_waker: None,
             is_established: false,
             is_at_end: false,
             is_closed: false,
@@ -499,7 +553,7 @@ impl Endpoint {
 
     fn fail(&mut self, error: ErrorKind) {
         self.error = Some(error);
-        self.outgoing.clear();
+        self.discard_outgoing();
         wake(&mut self.waker);
     }
 }
@@ -689,7 +743,7 @@ impl Drop for Listener {
     }
 }
 
-/// A connected socket. Its send buffer has no limit.
+/// A connected socket.
 pub struct Socket {
     network: Network,
     id: u64,
@@ -713,6 +767,7 @@ impl AsyncRead for Socket {
             let count = segment.len().min(buf.remaining());
             buf.put_slice(&segment[..count]);
             segment.advance(count);
+            endpoint.incoming_bytes -= count;
             if segment.is_empty() {
                 endpoint.incoming.pop_front();
             }
@@ -724,26 +779,36 @@ impl AsyncRead for Socket {
 impl AsyncWrite for Socket {
     fn poll_write(
         self: Pin<&mut Self>,
-        _: &mut Context<'_>,
+        cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
         let mut state = self.network.state();
+        let capacity = state.buffers.bytes;
         let endpoint = state.usable(self.id)?;
         if buf.is_empty() {
             // The reader would take an empty segment for the end of the stream.
             return Poll::Ready(Ok(0));
         }
+        let room = capacity.saturating_sub(endpoint.outgoing_bytes);
+        if room == 0 {
+            endpoint.write_waker = Some(cx.waker().clone());
+            state.blocked_writes += 1;
+            return Poll::Pending;
+        }
+        let (from, to) = (endpoint.owner.ip, endpoint.remote);
+        let (buf, rest) = buf.split_at(state.shorten(buf.len().min(room)));
+        state.short_writes += u64::from(!rest.is_empty());
         let written = Written {
             socket: self.id,
-            from: endpoint.owner.ip,
-            to: endpoint.remote,
+            from,
+            to,
             bytes: buf,
         };
         if let Some(tap) = &mut state.tap {
             tap(written);
         }
         (state.now_ms, self.id, buf.len()).hash(&mut state.digest);
-        state.send(self.id, Segment::Data(Bytes::copy_from_slice(buf)));
+        state.send_data(self.id, buf);
         Poll::Ready(Ok(buf.len()))
     }
 

@@ -1,7 +1,8 @@
 //! The clients: each one pipelines bursts of writes on one connection, and then moves to another
 //! node.
 
-use std::cell::RefCell;
+use std::cell::{RefCell, RefMut};
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -14,71 +15,92 @@ use tokio::time::sleep;
 
 use super::history::{History, Phase, Subject};
 use super::model::Answer;
-use super::objects::{self, Object, TOPIC};
+use super::objects::{Object, TOPIC};
 use super::plan::PAUSE_MAX_MS;
+use crate::check::step::violated;
 use crate::clients::connect;
 use crate::host::tcp::{Interface, Machine};
 use crate::member::{NODES, address};
 use crate::plan::{between, pick};
 
-const CLIENTS: u64 = 5;
+pub(super) const ISOLATION: &str = "I-47 a hostile client delays only itself";
+/// The longest time in milliseconds for which another client waits in a run without faults.
+const LATENCY_MAX_MS: u64 = 500;
 const PIPELINE_MAX: usize = 64;
 /// A client outwaits every pause of its node. A client that gave up and continued at another node
 /// could be overtaken by its own request (docs/limitations.md).
 const TIMEOUT: Duration = Duration::from_millis(PAUSE_MAX_MS + 3000);
-const RETRY_DELAY: Duration = Duration::from_millis(100);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Clone)]
-struct Client {
-    interface: Interface,
-    history: Rc<RefCell<History>>,
+pub(super) struct Client {
+    pub interface: Interface,
+    pub history: Rc<RefCell<History>>,
+    /// Whether every request must be served promptly, because the run has no faults.
+    pub expects_service: bool,
 }
 
-/// Creates the topic and the group, runs the workload until the driver ends the fault phase, and
-/// then sends a last message through each node.
-pub(super) async fn run(seed: u64, interface: Interface, history: Rc<RefCell<History>>) {
-    let client = Client { interface, history };
-    for request in objects::setup() {
-        while client.connect(0).await.call(request.clone()).await.is_err() {
-            sleep(RETRY_DELAY).await;
-        }
-    }
-    client.history.borrow_mut().phase = Phase::Faults;
-    join_all((0..CLIENTS).map(|number| client.work(Rng::new(seed * CLIENTS + number)))).await;
-    while !client.history.borrow().are_deadlines_past() {
-        sleep(RETRY_DELAY).await;
-    }
-    for node in 0..NODES {
-        loop {
-            let (connection, id) = (client.connect(node).await, client.next_connection());
-            if client.send(&connection, id).await == Answer::Done {
-                break;
-            }
-            sleep(RETRY_DELAY).await;
-        }
-    }
-    client.history.borrow_mut().phase = Phase::Done;
+/// The result of a request.
+pub(super) struct Reply {
+    pub answer: Answer,
+    pub response: Option<Frame>,
+}
+
+/// Sleeps for a random number of milliseconds.
+pub(super) async fn pause(rng: &mut Rng, range_ms: Range<u64>) {
+    sleep(Duration::from_millis(between(rng, range_ms))).await;
+}
+
+pub(super) fn send_request(message: &Message) -> Frame {
+    let options = SendOptions {
+        // The default is the time of the real machine.
+        born_ms: Some(1),
+        ..SendOptions::default()
+    };
+    options.request(message)
 }
 
 /// Returns the meaning of the response to a request with `code`.
-fn answer_of(code: i32, response: Option<&Frame>) -> Answer {
+fn answer_of(code: i32, response: Option<&Frame>, has_leader: bool) -> Answer {
     let Some(response) = response else {
         return Answer::Unknown;
     };
     match (code, response.code) {
-        // The response does not report whether the locks were released.
-        (request::UNREGISTER_CLIENT, _) | (_, response::RPC_TIME_OUT) => Answer::Unknown,
+        // A node without a leader returns success if it knows of no lock.
+        (request::UNREGISTER_CLIENT, response::SUCCESS) if !has_leader => Answer::Unknown,
+        (_, response::RPC_TIME_OUT) => Answer::Unknown,
         (request::LOCK_BATCH_MQ, response::SUCCESS) if response.body.ends_with(b"[]}") => {
             Answer::Denied
         }
-        (request::AUTH_CREATE_USER, response::NO_PERMISSION) => Answer::Denied,
+        (request::AUTH_CREATE_USER, response::NO_PERMISSION)
+        | (request::END_TRANSACTION, response::ILLEGAL_OPERATION)
+        | (_, response::POLLING_TIMEOUT) => Answer::Denied,
         (_, response::SUCCESS) => Answer::Done,
         _ => Answer::Refused,
     }
 }
 
 impl Client {
-    async fn connect(&self, node: Machine) -> Connection {
+    /// Borrows the history. The borrow must end before the next `await`.
+    pub fn history(&self) -> RefMut<'_, History> {
+        self.history.borrow_mut()
+    }
+
+    pub fn is_working(&self) -> bool {
+        self.history().phase == Phase::Faults
+    }
+
+    /// Repeats a request until it succeeds, and returns the response.
+    pub async fn set_up(&self, request: Frame) -> Frame {
+        loop {
+            match self.connect(0).await.call(request.clone()).await {
+                Ok(response) => return response,
+                Err(_) => sleep(RETRY_DELAY).await,
+            }
+        }
+    }
+
+    pub async fn connect(&self, node: Machine) -> Connection {
         loop {
             match connect(&self.interface, address(node)).await {
                 Ok(connection) => return connection.with_timeout(TIMEOUT),
@@ -87,19 +109,18 @@ impl Client {
         }
     }
 
-    fn next_connection(&self) -> usize {
+    pub fn next_connection(&self) -> usize {
         let history = &mut *self.history.borrow_mut();
         history.connections += 1;
         history.connections
     }
 
-    async fn work(&self, mut rng: Rng) {
-        let is_working = || self.history.borrow().phase == Phase::Faults;
-        while is_working() {
+    pub async fn work(&self, mut rng: Rng) {
+        while self.is_working() {
             let (connection, id) = (self.connect(rng.below(NODES)).await, self.next_connection());
-            while is_working() && connection.closed().is_none() && !rng.percent(15) {
+            while self.is_working() && connection.closed().is_none() && !rng.percent(15) {
                 self.burst(&connection, id, &mut rng).await;
-                sleep(Duration::from_millis(between(&mut rng, 0..300))).await;
+                pause(&mut rng, 0..300).await;
             }
         }
     }
@@ -129,14 +150,9 @@ impl Client {
         unconstrained(join_all(requests)).await;
     }
 
-    async fn send(&self, connection: &Connection, id: usize) -> Answer {
+    pub async fn send(&self, connection: &Connection, id: usize) -> Answer {
         let key = self.history.borrow().next_request().to_string();
-        let options = SendOptions {
-            // The default is the time of the real machine.
-            born_ms: Some(1),
-            ..SendOptions::default()
-        };
-        let request = options.request(&Message::new(TOPIC, 0, &key, "body"));
+        let request = send_request(&Message::new(TOPIC, 0, &key, "body"));
         self.request(connection, id, Subject::Send, request).await
     }
 
@@ -147,10 +163,36 @@ impl Client {
         subject: Subject,
         request: Frame,
     ) -> Answer {
-        let (code, number) = (request.code, self.history.borrow_mut().call(id, subject));
-        let response = connection.request(request).await.ok();
-        let answer = answer_of(code, response.as_ref());
-        (self.history.borrow_mut()).complete(number, answer, response);
+        let number = self.history().call(id, subject);
+        let Reply { answer, response } = self.exchange(connection, request).await;
+        self.history().complete(number, answer, response);
         answer
+    }
+
+    /// Sends a request once, and records a failure or a long delay if the client expects service.
+    pub async fn exchange(&self, connection: &Connection, request: Frame) -> Reply {
+        let (code, begun_ms) = (request.code, self.history().now_ms);
+        let response = connection.request(request).await.ok();
+        let answer = answer_of(code, response.as_ref(), self.expects_service);
+        let history = &mut *self.history();
+        let (node, took_ms) = (connection.peer(), history.now_ms - begun_ms);
+        let result = response
+            .as_ref()
+            .map(|frame| (frame.code, frame.remark_text()));
+        let line = format!("request {code} at {node} took {took_ms} ms: {result:?}");
+        history.trace.note(&line);
+        if response.is_none() {
+            history.unanswered_ms = Some(history.now_ms);
+        }
+        if self.expects_service && history.isolation.is_ok() {
+            history.counts.add("requests_without_faults");
+            let is_refused = result.is_some_and(|(code, remark)| {
+                code == response::SYSTEM_BUSY || remark.contains("[REFUSED]")
+            });
+            if is_refused || answer == Answer::Unknown || took_ms > LATENCY_MAX_MS {
+                history.isolation = violated(ISOLATION, line);
+            }
+        }
+        Reply { answer, response }
     }
 }

@@ -12,6 +12,9 @@ use todc_utils::{Action, WGLChecker};
 
 use super::model::{ABSENT, Answer, Effect, Operation, Register, Value};
 use super::objects::Object;
+use super::pops::Pop;
+use super::pulls::Pulls;
+use super::transactions::End;
 use crate::check::counts::Counters;
 use crate::check::step::{Verdict, violated};
 use crate::trace::Trace;
@@ -67,12 +70,22 @@ pub(super) struct History {
     /// Number of connections so far.
     pub connections: usize,
     pub counts: Counters,
+    pub pulls: Pulls,
+    pub pops: Vec<Pop>,
+    /// The requests that have tried to end each transaction.
+    pub transactions: Vec<Vec<End>>,
+    /// The first violation that an observation of `pulls` has found.
+    pub pull_order: Verdict,
+    /// The first failure or long delay of a well-behaved client in a run without faults.
+    pub isolation: Verdict,
+    /// The time at which a request has last ended without a response.
+    pub unanswered_ms: Option<u64>,
     ticks: u64,
     requests: Vec<Request>,
     observed: [Observed; Object::ALL.len()],
     /// The applied index of the latest observation.
     applied: u64,
-    trace: Arc<Trace>,
+    pub trace: Arc<Trace>,
 }
 
 impl Request {
@@ -92,6 +105,12 @@ impl History {
             now_ms: 0,
             connections: 0,
             counts: Counters::default(),
+            pulls: Pulls::default(),
+            pops: Vec::new(),
+            transactions: Vec::new(),
+            pull_order: Ok(()),
+            isolation: Ok(()),
+            unanswered_ms: None,
             ticks: 0,
             requests: Vec::new(),
             observed: Default::default(),
@@ -129,8 +148,7 @@ impl History {
     }
 
     pub fn complete(&mut self, number: usize, answer: Answer, response: Option<Frame>) {
-        let remark = response.as_ref().map(Frame::remark_text);
-        (self.trace).note(format_args!("#{number} {answer:?} {remark:?}"));
+        (self.trace).note(format_args!("#{number} {answer:?}"));
         self.counts.add(match answer {
             Answer::Done | Answer::Denied => "acknowledged",
             Answer::Refused => "refused",
@@ -149,15 +167,15 @@ impl History {
 
     /// Returns whether every request without a response is past its deadline.
     pub fn are_deadlines_past(&self) -> bool {
-        let mut unanswered = self
-            .requests
-            .iter()
-            .filter(|request| request.response.is_none());
-        unanswered.all(|request| request.returned.ms + DEADLINE_MS < self.now_ms)
+        self.unanswered_ms
+            .is_none_or(|ms| ms + DEADLINE_MS < self.now_ms)
     }
 
     /// Reads the objects, unless an earlier observation has seen a later state.
     pub fn observe(&mut self, store: &Store) {
+        if store.applied_index() >= self.applied && self.pull_order.is_ok() {
+            self.pull_order = self.pulls.observe(store, &mut self.counts);
+        }
         let is_due = self.observed.iter().any(|observed| observed.is_due);
         if store.applied_index() < self.applied + u64::from(!is_due) {
             return;

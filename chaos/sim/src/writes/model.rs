@@ -30,7 +30,7 @@ pub(super) enum Effect {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Answer {
     Done,
-    /// A claim has failed.
+    /// A claim has failed, a pop has found no message, or a transaction has already ended.
     Denied,
     Refused,
     Unknown,

@@ -7,9 +7,13 @@ use quorumlog_chaos::wire::{Frame, Topic};
 use serde_json::json;
 
 use super::model::{ABSENT, Effect, VALUE_MAX, Value};
+use super::transactions;
 
 /// The topic of the sends, offsets and locks. It is never deleted.
 pub(super) const TOPIC: &str = "t";
+/// The consumer groups that pop, and whose pulls carry offsets.
+pub(super) const POPPING: &str = "popping";
+pub(super) const PULLING: &str = "pulling";
 /// The consumer group of the offsets and locks. It is never deleted.
 const GROUP: &str = "g";
 /// The name of the topic, the group and the user that come and go.
@@ -41,12 +45,14 @@ pub(super) struct Change {
     pub is_ordered: bool,
 }
 
-/// Returns the requests that create the permanent topic and group.
-pub(super) fn setup() -> [Frame; 2] {
-    [Topic::new(TOPIC, 2).request(), put_group(GROUP, 16)]
+/// Returns the requests that create the permanent topics and groups.
+pub(super) fn setup() -> impl Iterator<Item = Frame> {
+    let topics = [TOPIC, transactions::TOPIC].map(|name| Topic::new(name, 2).request());
+    let groups = [GROUP, PULLING, POPPING].map(|name| put_group(name, 16));
+    topics.into_iter().chain(groups)
 }
 
-fn put_group(name: &str, retries_max: Value) -> Frame {
+pub(super) fn put_group(name: &str, retries_max: Value) -> Frame {
     let body = json!({"groupName": name, "retryMaxTimes": retries_max});
     Frame::request(code::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_body(body.to_string())
 }
@@ -60,6 +66,21 @@ fn lock_request(code: i32, client: Value) -> Frame {
 fn offset_request(code: i32, queue: i32) -> Frame {
     let request = Frame::request(code).with("topic", TOPIC);
     request.with("queueId", queue)
+}
+
+pub(super) fn commit(group: &str, queue: i32, offset: usize) -> Frame {
+    offset_request(code::UPDATE_CONSUMER_OFFSET, queue)
+        .with("consumerGroup", group)
+        .with("commitOffset", offset)
+}
+
+/// Returns the request that resets an offset to 0.
+pub(super) fn reset(group: &str, queue: i32) -> Frame {
+    offset_request(code::INVOKE_BROKER_TO_RESET_OFFSET, queue)
+        .with("group", group)
+        .with("timestamp", 0)
+        .with("isForce", true)
+        .with("offset", 0)
 }
 
 impl Object {
@@ -89,9 +110,7 @@ impl Object {
 
     fn put(self, value: Value) -> (Frame, Effect) {
         let request = match self {
-            Object::Offset(queue) => offset_request(code::UPDATE_CONSUMER_OFFSET, queue)
-                .with("consumerGroup", GROUP)
-                .with("commitOffset", value - 1),
+            Object::Offset(queue) => commit(GROUP, queue, usize::from(value - 1)),
             Object::Lock => {
                 let client = 1 + value % HOLDERS;
                 let request = lock_request(code::LOCK_BATCH_MQ, client);
@@ -113,13 +132,7 @@ impl Object {
 
     fn remove(self, value: Value, unregisters: bool) -> (Frame, Effect) {
         let request = match self {
-            Object::Offset(queue) => {
-                let request = offset_request(code::INVOKE_BROKER_TO_RESET_OFFSET, queue)
-                    .with("group", GROUP)
-                    .with("timestamp", 0)
-                    .with("isForce", true);
-                return (request.with("offset", 0), Effect::Set(1));
-            }
+            Object::Offset(queue) => return (reset(GROUP, queue), Effect::Set(1)),
             Object::Lock => {
                 let client = 1 + value % HOLDERS;
                 let request = if unregisters {

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use quorumlog_chaos::wire::{Record, decode_records};
 
-use super::clients;
 use super::history::{History, Phase};
 use super::objects::TOPIC;
 use super::plan::{Ending, Fault, FaultKind, Plan};
+use super::{hostile, pops, transactions, workload};
 use crate::check::counts::Counters;
 use crate::check::step::{Verdict, check_digests, step_processes, violated};
 use crate::host::broker::NodeHandles;
@@ -32,6 +32,8 @@ enum Repair {
     /// Resets the connection from the first machine to the second.
     Reset(Machine, Machine),
     Restore(Machine, Machine),
+    RestoreOneWay(Machine, Machine),
+    RestoreBandwidth(Machine, Machine),
     Resume(ProcessId),
 }
 
@@ -53,7 +55,7 @@ impl World {
         let mut simulation = Simulation::new(plan.seed, plan.latency_max_ms);
         let history = Rc::new(RefCell::new(History::new(trace.clone())));
         let interface = (simulation.network).attach(NODES, address(NODES).ip(), false);
-        (simulation.scheduler).spawn(clients::run(plan.seed, interface, history.clone()));
+        (simulation.scheduler).spawn(workload::run(plan.clone(), interface, history.clone()));
         let member = |machine| Member::new(plan.seed, machine, plan.disk_latency_max_ms);
         World {
             nodes: (0..NODES).map(member).collect(),
@@ -70,6 +72,7 @@ impl World {
     /// Runs all phases, and checks the history.
     pub fn run(&mut self) -> Verdict {
         self.run_until(Phase::Faults)?;
+        self.simulation.network.set_buffers(self.plan.buffers);
         let begun_ms = self.now_ms;
         for fault in self.plan.faults.clone() {
             self.step_to(begun_ms + fault.at_ms)?;
@@ -81,12 +84,28 @@ impl World {
         self.nodes.iter_mut().for_each(|node| node.start_ms = 0);
         self.history.borrow_mut().phase = Phase::Drain;
         self.run_until(Phase::Done)?;
-        self.history.borrow().check(&self.records())
+        self.check()
+    }
+
+    fn check(&self) -> Verdict {
+        let history = self.history.borrow();
+        let node = self.most_advanced().expect("a node has just responded");
+        history.check(&records(node, TOPIC))?;
+        pops::check(&history.pops, node)?;
+        transactions::check(&history.transactions, &records(node, transactions::TOPIC))?;
+        history.pull_order.clone()?;
+        if self.plan.faults.is_empty() {
+            hostile::check(&history.counts, node)?;
+            history.isolation.clone()?;
+        }
+        Ok(())
     }
 
     pub fn into_counts(self) -> Counters {
         self.trace.note_traffic(&self.simulation.network);
         let mut counts = std::mem::take(&mut self.history.borrow_mut().counts);
+        counts.set("blocked_writes", self.simulation.network.blocked_writes());
+        counts.set("short_writes", self.simulation.network.short_writes());
         counts.set("simulated_ms", self.now_ms);
         counts
     }
@@ -117,13 +136,18 @@ impl World {
             match repair {
                 Repair::Reset(caller, callee) => simulation.network.reset_calls(caller, callee),
                 Repair::Restore(a, b) => simulation.network.restore(a, b),
+                Repair::RestoreOneWay(from, to) => simulation.network.restore_one_way(from, to),
+                Repair::RestoreBandwidth(from, to) => {
+                    simulation.network.set_bandwidth(from, to, None)
+                }
                 Repair::Resume(process) => simulation.scheduler.set_paused(process, false),
             }
         }
         for (machine, node) in self.nodes.iter_mut().enumerate() {
             node.reap_if_ended(simulation, &self.trace)?;
             if node.is_due(now_ms) {
-                let config = member::config(machine, SEGMENT_BYTES, KEYS);
+                let keys = format!("{KEYS}slaveReadEnable={}\n", self.plan.follower_reads);
+                let config = member::config(machine, SEGMENT_BYTES, &keys);
                 node.start(simulation, &self.trace, config, Arc::default());
             }
         }
@@ -159,18 +183,6 @@ impl World {
         }
     }
 
-    /// Returns all messages of the queue that receives the sends.
-    fn records(&self) -> Vec<Record> {
-        let node = self.most_advanced().expect("a node has just responded");
-        let ((mut from, end), mut records) = (node.queue_bounds(TOPIC, 0), Vec::new());
-        while from < end {
-            let (bytes, next) = node.read(TOPIC, 0, from).expect("the disks do not fail");
-            records.extend(decode_records(bytes).expect("valid records"));
-            from = next;
-        }
-        records
-    }
-
     fn inject(&mut self, fault: Fault) {
         let (leader, end_ms) = (self.leader.1, self.now_ms + fault.for_ms);
         let (node, network) = ((leader + fault.node) % NODES, &self.simulation.network);
@@ -188,6 +200,20 @@ impl World {
             FaultKind::Reset => {
                 network.reset_calls(node, leader);
                 "resets"
+            }
+            FaultKind::ThinLink(bytes_per_ms) => {
+                network.set_bandwidth(node, leader, Some(bytes_per_ms));
+                self.repairs
+                    .push((end_ms, Repair::RestoreBandwidth(node, leader)));
+                "thin_links"
+            }
+            FaultKind::CutInbound => {
+                for other in (0..NODES).filter(|other| *other != node) {
+                    network.cut_one_way(other, node);
+                    self.repairs
+                        .push((end_ms, Repair::RestoreOneWay(other, node)));
+                }
+                "inbound_cuts"
             }
             FaultKind::Isolate => {
                 for other in (0..NODES).filter(|other| *other != node) {
@@ -214,4 +240,15 @@ impl World {
         };
         self.history.borrow_mut().counts.add(counter);
     }
+}
+
+/// Returns all messages of the first queue of a topic.
+fn records(node: &NodeHandles, topic: &str) -> Vec<Record> {
+    let ((mut from, end), mut records) = (node.queue_bounds(topic, 0), Vec::new());
+    while from < end {
+        let (bytes, next) = node.read(topic, 0, from).expect("the disks do not fail");
+        records.extend(decode_records(bytes).expect("valid records"));
+        from = next;
+    }
+    records
 }

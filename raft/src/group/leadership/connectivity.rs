@@ -128,6 +128,16 @@ impl Connectivity {
             .filter(|leader| *leader != self.config.node)
     }
 
+    /// If a leader bypasses this node, returns that leader or else a peer that it replicates to.
+    pub fn informed_peer(&self) -> Option<NodeId> {
+        let leader = self.bypassing_leader()?;
+        let peers = self.peers_where(|link| {
+            link.recent_status(STATUS_AGE_MAX)
+                .is_some_and(|status| status.contacts.active_leader == Some(leader))
+        });
+        peers.get(&leader).or(peers.first()).copied()
+    }
+
     /// Returns a leader that is known to work, even if this node cannot dial it.
     pub fn active_leader(&self) -> Option<NodeId> {
         self.contacts()

@@ -101,3 +101,70 @@ fn a_power_loss_leaves_the_peer_half_open() {
     let reset = Some(Err(ErrorKind::ConnectionReset));
     assert_eq!(read(&network, 1, &mut client), reset);
 }
+
+/// Returns a connection whose send and receive buffers of 100 bytes are full.
+fn congested() -> (Network, Socket, Box<dyn PeerStream>) {
+    let (network, mut client, server) = connected();
+    network.set_buffers(Buffers {
+        bytes: 100,
+        short_write_percent: 0,
+    });
+    let mut write = || within(&network, 50, client.write(&[0; 150])).map(Result::unwrap);
+    assert_eq!([write(), write(), write()], [Some(100), Some(100), None]);
+    (network, client, server)
+}
+
+#[test]
+fn a_write_blocks_until_the_peer_reads() {
+    let (network, mut client, mut server) = congested();
+    assert_eq!(read(&network, 1, &mut *server), Some(Ok(0)));
+    assert_eq!(
+        within(&network, 1, client.write(&[0; 9])).unwrap().unwrap(),
+        1
+    );
+}
+
+#[test]
+fn a_blocked_write_fails_when_the_peer_closes() {
+    let (network, mut client, server) = congested();
+    drop(server);
+    let written = within(&network, 5, client.write_all(&[0; 1000])).unwrap();
+    assert_eq!(written.unwrap_err().kind(), ErrorKind::ConnectionReset);
+}
+
+#[test]
+fn short_and_split_writes_keep_the_byte_stream() {
+    let (network, mut client, mut server) = connected();
+    network.set_latency(20);
+    network.set_buffers(Buffers {
+        short_write_percent: 100,
+        ..Buffers::default()
+    });
+    let (sent, mut received): (Vec<u8>, _) = ((0..=255).collect(), [0; 256]);
+    client.write_all(&sent).now_or_never().unwrap().unwrap();
+    let segments = network.state().endpoints[&client.id].outgoing.len() as u64;
+    assert!((1..segments - 1).contains(&network.short_writes()));
+    within(&network, 20, server.read_exact(&mut received))
+        .unwrap()
+        .unwrap();
+    assert_eq!(sent, received);
+}
+
+#[test]
+fn connections_share_the_bandwidth_of_one_direction() {
+    let (network, mut first, mut server) = connected();
+    let _listener = attach(&network, SERVER).bind(1).unwrap();
+    let mut second = dial(&network).unwrap().unwrap();
+    network.set_bandwidth(CLIENT, SERVER, Some(10));
+    first.write_all(&[0; 900]).now_or_never().unwrap().unwrap();
+    second.write_all(&[0; 100]).now_or_never().unwrap().unwrap();
+    server.write_all(&[0; 900]).now_or_never().unwrap().unwrap();
+    for expected in [[50, 50, 900], [100, 100, 900], [200, 100, 900]] {
+        within(&network, 10, std::future::pending::<()>());
+        let received = |id| network.state().endpoints[&id].incoming_bytes;
+        assert_eq!(
+            [first.id ^ 1, second.id ^ 1, first.id].map(received),
+            expected
+        );
+    }
+}

@@ -1,0 +1,125 @@
+//! Flow control: the buffers of a socket, and the bandwidth of a link.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::{Buffers, Endpoint, Machine, Network, Segment, State, wake};
+
+impl Network {
+    /// Changes the buffers of all sockets. Buffered data is kept.
+    pub fn set_buffers(&self, buffers: Buffers) {
+        self.state().buffers = buffers;
+    }
+
+    /// Sets or removes the bandwidth of one direction of a link. Its connections get equal shares.
+    pub fn set_bandwidth(&self, from: Machine, to: Machine, bytes_per_ms: Option<usize>) {
+        self.state()
+            .links
+            .entry((from, to))
+            .or_default()
+            .bytes_per_ms = bytes_per_ms;
+    }
+
+    /// Returns the number of times that a write has found its send buffer full.
+    pub fn blocked_writes(&self) -> u64 {
+        self.state().blocked_writes
+    }
+
+    /// Returns the number of writes that have accepted only a part of their data.
+    pub fn short_writes(&self) -> u64 {
+        self.state().short_writes
+    }
+}
+
+/// A direction of a link that has a limited bandwidth.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ThinLink {
+    ends: (Machine, Machine),
+    bytes_per_ms: usize,
+}
+
+impl State {
+    /// Returns the link over which an endpoint sends, if its bandwidth is limited.
+    pub(super) fn thin_link(&self, id: u64) -> Option<ThinLink> {
+        let endpoint = self.endpoints.get(&id)?;
+        let ends = (
+            endpoint.owner.machine,
+            *self.addresses.get(&endpoint.remote)?,
+        );
+        let bytes_per_ms = self.links.get(&ends)?.bytes_per_ms?;
+        Some(ThinLink { ends, bytes_per_ms })
+    }
+
+    /// Delivers the data that each link carries in `elapsed_ms`, with max-min fairness among the
+    /// endpoints that send over it.
+    pub(super) fn share_links(&mut self, senders: BTreeMap<ThinLink, Vec<u64>>, elapsed_ms: u64) {
+        for (link, mut ids) in senders {
+            let mut left = link.bytes_per_ms * elapsed_ms as usize;
+            ids.sort_by_key(|id| self.endpoints[id].outgoing_bytes.min(self.window(*id)));
+            for (served, id) in ids.iter().enumerate() {
+                left -= self.deliver_arrivals(*id, left / (ids.len() - served));
+                self.remove_if_finished(*id);
+            }
+        }
+    }
+
+    /// Returns the free space in the receive buffer of an endpoint's peer. A peer that has ended
+    /// does not hold data back, so that the sender gets its reset.
+    pub(super) fn window(&self, id: u64) -> usize {
+        let peer = self.endpoints.get(&(id ^ 1));
+        let peer = peer.filter(|peer| !peer.is_closed && peer.error.is_none());
+        peer.map_or(usize::MAX, |peer| {
+            self.buffers.bytes.saturating_sub(peer.incoming_bytes)
+        })
+    }
+
+    /// Returns `length`, or sometimes a smaller positive number.
+    pub(super) fn shorten(&mut self, length: usize) -> usize {
+        let percent = self.buffers.short_write_percent;
+        if percent > 0 && self.rng.percent(percent) {
+            1 + self.rng.below(length)
+        } else {
+            length
+        }
+    }
+
+    /// Sends `data`, which must not be empty, in one or two segments.
+    pub(super) fn send_data(&mut self, id: u64, data: &[u8]) {
+        let (first, second) = data.split_at(self.shorten(data.len()));
+        for part in [first, second].into_iter().filter(|part| !part.is_empty()) {
+            self.send(id, Segment::Data(Bytes::copy_from_slice(part)));
+        }
+    }
+}
+
+impl Segment {
+    pub(super) fn data_bytes(&self) -> usize {
+        match self {
+            Segment::Data(bytes) => bytes.len(),
+            _ => 0,
+        }
+    }
+}
+
+impl Endpoint {
+    /// Takes the first outgoing segment, or its first `bytes_max` bytes.
+    pub(super) fn take_outgoing(&mut self, bytes_max: usize) -> Option<Segment> {
+        let segment = match &mut self.outgoing.front_mut()?.1 {
+            Segment::Data(_) if bytes_max == 0 => return None,
+            Segment::Data(bytes) if bytes.len() > bytes_max => {
+                Segment::Data(bytes.split_to(bytes_max))
+            }
+            _ => self.outgoing.pop_front()?.1,
+        };
+        self.outgoing_bytes -= segment.data_bytes();
+        wake(&mut self.write_waker);
+        Some(segment)
+    }
+
+    pub(super) fn discard_outgoing(&mut self) {
+        self.outgoing.clear();
+        self.outgoing_bytes = 0;
+        wake(&mut self.write_waker);
+    }
+}

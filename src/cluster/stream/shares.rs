@@ -1,0 +1,269 @@
+//! The share of each connection in the window of the write stream and in the way to the leader.
+//!
+//! A numbered write delays all later writes, so a write gets its number only when it can proceed.
+//! Until then it waits in the *lane* of its connection. The lanes take turns.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use foldhash::fast::FixedState;
+use hashbrown::HashMap;
+use quorumlog_raft::CALLS_PER_LINK;
+use quorumlog_raft::sabotage::{self, Sabotage};
+use tokio::time::Instant;
+
+use crate::cluster::request::REPLY_WITHIN;
+
+/// The part of the window that sends cannot use, so that offsets, locks and admin requests pass.
+const RESERVED_FRACTION: usize = 16;
+/// A connection may hold this many times the slots that are still free, as in `limits::quota`.
+const SLOTS_PER_FREE: usize = 4;
+/// The maximum total size in bytes of the window's large outcomes. A connection may hold half.
+pub(super) const OUTCOME_BYTES_MAX: usize = 4 << 20;
+/// A connection with at most this many bytes in flight does not wait for the other connections.
+const LIGHT_BYTES: usize = 16 << 10;
+/// Commands cost more time per byte than sends. A connection with this many bytes of commands in
+/// flight adds another only when it has waited for [`COMMAND_WAIT`].
+const COMMAND_BYTES: usize = 16 << 10;
+const COMMAND_WAIT: Duration = Duration::from_millis(500);
+/// The bounds of the bytes in flight, and their value while the link's rate is unknown.
+const IN_FLIGHT_MIN: usize = 1 << 20;
+const IN_FLIGHT_MAX: usize = 8 << 20;
+const IN_FLIGHT_INITIAL: usize = 2 << 20;
+/// The time in which the leader should be able to receive and commit the bytes in flight.
+const QUEUE_TIME: Duration = Duration::from_millis(300);
+/// The numbers of open calls to the leader from which heavy connections wait, and all sends wait.
+const HEAVY_CALLS_MAX: usize = CALLS_PER_LINK / 4;
+const SEND_CALLS_MAX: usize = CALLS_PER_LINK * 7 / 16;
+/// The number of open calls from which sends linger while none of them ends. They then share calls.
+const LINGER_FROM_CALLS: usize = 64;
+const LINGER: Duration = Duration::from_millis(20);
+
+/// The resources that one write needs, or that several writes hold.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Usage {
+    /// Slots of the window. A write holds its slot until all earlier writes have ended too.
+    pub slots: usize,
+    /// Upper bound on the size of the large outcomes in those slots.
+    pub outcome_bytes: usize,
+    /// Size of the numbered requests that have no response yet.
+    pub bytes: usize,
+    /// The part of `bytes` that belongs to other writes than sends.
+    pub command_bytes: usize,
+}
+
+impl Usage {
+    fn update(&mut self, other: Usage, operation: fn(usize, usize) -> usize) {
+        self.slots = operation(self.slots, other.slots);
+        self.outcome_bytes = operation(self.outcome_bytes, other.outcome_bytes);
+        self.bytes = operation(self.bytes, other.bytes);
+        self.command_bytes = operation(self.command_bytes, other.command_bytes);
+    }
+}
+
+/// A write that asks for its number.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Demand {
+    pub is_send: bool,
+    pub arrived: Instant,
+    pub needs: Usage,
+    /// The holdings of the write's connection, and of all connections.
+    pub own: Usage,
+    pub total: Usage,
+}
+
+impl Demand {
+    pub fn is_light(&self) -> bool {
+        self.own.bytes + self.needs.bytes <= LIGHT_BYTES
+    }
+
+    /// Returns whether the connection's share of a window with `slots_max` slots has room.
+    pub fn fits_window(&self, slots_max: usize) -> bool {
+        let Demand {
+            needs, own, total, ..
+        } = self;
+        let free = slots_max.saturating_sub(total.slots);
+        free > usize::from(self.is_send) * slots_max / RESERVED_FRACTION
+            && own.slots < SLOTS_PER_FREE * free
+            && (needs.outcome_bytes == 0
+                || own.outcome_bytes + needs.outcome_bytes + total.outcome_bytes
+                    <= OUTCOME_BYTES_MAX)
+    }
+}
+
+/// The capacity of the way to the leader.
+#[derive(Default)]
+pub(super) struct Path {
+    /// Whether this node is the leader.
+    pub is_local: bool,
+    /// The number of open calls that carry writes.
+    pub calls: usize,
+    /// The last measured rate in bytes per second, and the end of its validity.
+    rate: Option<(f64, Instant)>,
+    /// The time at which a send got its number, unless a send has ended since.
+    pub last_send: Option<Instant>,
+}
+
+impl Path {
+    /// Records that `bytes` bytes were in flight at `sent`, and that the last of them has its result.
+    pub fn measure(&mut self, bytes: usize, sent: Instant) {
+        // The time of a few bytes shows only the latency.
+        if !self.is_local && bytes >= IN_FLIGHT_MIN / 2 {
+            let now = Instant::now();
+            self.rate = Some((
+                bytes as f64 / (now - sent).as_secs_f64(),
+                now + REPLY_WITHIN,
+            ));
+        }
+    }
+
+    /// Returns the number of bytes that can pass within `time`, if the rate is known.
+    fn bytes_within(&self, time: Duration, now: Instant) -> Option<usize> {
+        let (rate, _) = self
+            .rate
+            .filter(|(_, until)| now < *until && !self.is_local)?;
+        Some((rate * time.as_secs_f64()) as usize)
+    }
+
+    pub fn has_room_for(&self, demand: &Demand, now: Instant) -> bool {
+        let default = if self.is_local {
+            IN_FLIGHT_MAX
+        } else {
+            IN_FLIGHT_INITIAL
+        };
+        let budget = self
+            .bytes_within(QUEUE_TIME, now)
+            .unwrap_or(default)
+            .clamp(IN_FLIGHT_MIN, IN_FLIGHT_MAX);
+        let lingers = self.calls >= LINGER_FROM_CALLS
+            && self
+                .last_send
+                .is_some_and(|last| last < now && now < last + LINGER);
+        let has_call = !demand.is_send || (self.calls < SEND_CALLS_MAX && !lingers);
+        let has_share =
+            demand.is_light() || (demand.total.bytes < budget && self.calls < HEAVY_CALLS_MAX);
+        let is_paced = !demand.is_send
+            && demand.own.command_bytes >= COMMAND_BYTES
+            && now < demand.arrived + COMMAND_WAIT;
+        (has_call && has_share && !is_paced) || sabotage::on(Sabotage::LinkUnbounded)
+    }
+
+    /// Returns whether a large write would need more than the time that is `left` to reach the log.
+    pub fn is_too_slow_for(&self, demand: &Demand, left: Duration, now: Instant) -> bool {
+        demand.needs.bytes > IN_FLIGHT_MIN / 2
+            && !sabotage::on(Sabotage::LinkUnbounded)
+            && self
+                .bytes_within(left, now)
+                .is_some_and(|bytes| bytes < demand.total.bytes + demand.needs.bytes)
+    }
+}
+
+struct Lane<W> {
+    waiting: VecDeque<W>,
+    holds: Usage,
+}
+
+/// The decision about the first write of a lane.
+pub(super) enum Turn<W> {
+    /// The write has left the lane, and holds these resources.
+    Left(Usage),
+    Waits(W),
+}
+
+/// The writes that have no number yet, and the holdings of the numbered writes, by client address.
+pub(super) struct Lanes<W> {
+    by_client: HashMap<SocketAddr, Lane<W>, FixedState>,
+    /// The lanes with waiting writes, least recently served first.
+    turns: VecDeque<SocketAddr>,
+    total: Usage,
+}
+
+impl<W> Default for Lanes<W> {
+    fn default() -> Self {
+        Lanes {
+            by_client: HashMap::default(),
+            turns: VecDeque::new(),
+            total: Usage::default(),
+        }
+    }
+}
+
+impl<W> Lanes<W> {
+    pub fn is_empty(&self) -> bool {
+        self.turns.is_empty()
+    }
+
+    /// Adds a write to the lane of `client`. `push` selects the end.
+    pub fn add(&mut self, client: SocketAddr, write: W, push: fn(&mut VecDeque<W>, W)) {
+        let lane = self.by_client.entry(client).or_insert_with(|| Lane {
+            waiting: VecDeque::new(),
+            holds: Usage::default(),
+        });
+        if lane.waiting.is_empty() {
+            self.turns.push_back(client);
+        }
+        push(&mut lane.waiting, write);
+    }
+
+    /// Passes the first write of each lane in turn to `decide`, with the holdings of that lane and of
+    /// all lanes, until every lane is empty or waits. Stops early and returns true when the writes
+    /// have taken the slots or the bytes of `limit`.
+    pub fn serve(
+        &mut self,
+        limit: Usage,
+        mut decide: impl FnMut(W, Usage, Usage) -> Turn<W>,
+    ) -> bool {
+        let (before, mut blocked) = (self.total, Vec::new());
+        while self.total.slots - before.slots < limit.slots
+            && self.total.bytes - before.bytes < limit.bytes
+            && let Some(client) = self.turns.pop_front()
+        {
+            let lane = self.by_client.get_mut(&client).expect("a turn has a lane");
+            let write = lane.waiting.pop_front().expect("a turn has a write");
+            match decide(write, lane.holds, self.total) {
+                Turn::Waits(write) => {
+                    lane.waiting.push_front(write);
+                    blocked.push(client);
+                }
+                Turn::Left(takes) => {
+                    lane.holds.update(takes, |held, more| held + more);
+                    self.total.update(takes, |held, more| held + more);
+                    if !lane.waiting.is_empty() {
+                        self.turns.push_back(client);
+                    } else if lane.holds.slots == 0 {
+                        self.by_client.remove(&client);
+                    }
+                }
+            }
+        }
+        let has_more = !self.turns.is_empty();
+        blocked
+            .into_iter()
+            .rev()
+            .for_each(|client| self.turns.push_front(client));
+        has_more
+    }
+
+    /// Passes all waiting writes to `keep`, which returns those that continue to wait.
+    pub fn retain(&mut self, mut keep: impl FnMut(W) -> Option<W>) {
+        self.turns.retain(|client| {
+            let lane = self.by_client.get_mut(client).expect("a turn has a lane");
+            lane.waiting = lane.waiting.drain(..).filter_map(&mut keep).collect();
+            !lane.waiting.is_empty()
+        });
+        self.by_client
+            .retain(|_, lane| lane.holds.slots > 0 || !lane.waiting.is_empty());
+    }
+
+    /// Returns resources of `client`. The slot of a write must be returned last.
+    pub fn release(&mut self, client: SocketAddr, usage: Usage) {
+        let lane = self.by_client.get_mut(&client).expect("a slot has a lane");
+        lane.holds.update(usage, |held, less| held - less);
+        self.total.update(usage, |held, less| held - less);
+        if lane.holds.slots == 0 && lane.waiting.is_empty() {
+            assert_eq!(lane.holds, Usage::default(), "only a slot holds resources");
+            self.by_client.remove(&client);
+        }
+    }
+}
