@@ -297,7 +297,8 @@ impl Cluster {
         // The connections' flow control bounds the writes that go straight to the proposer.
         request.is_counted = !is_own && !self.stream.flows_locally();
         let permit = request.is_counted.then(|| self.forwarding.admit(&request));
-        let held_until = (!is_own).then(|| request.arrived + self.write_hold);
+        let has_client = !is_own || request.caller.address != Caller::NODE.address;
+        let held_until = has_client.then(|| request.arrived + self.write_hold);
         match permit.transpose() {
             Ok(permit) => {
                 (self.stream).push(OpenWrite::new(request, responder, held_until, permit))

@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use self::shares::{Demand, Lanes, OUTCOME_BYTES_MAX, Path, Turn, Usage};
+use self::shares::{Demand, Lanes, OUTCOME_BYTES_MAX, Path, ROUND_WRITES, Turn, Usage};
 use super::request::{RESPONSE_MARGIN, Request};
 use crate::api::{Outcome, Refusal, RequestKind, Responder};
 use crate::limits::Permit;
@@ -36,13 +36,6 @@ use crate::store::{Deadline, OPEN_NUMBERS_MAX, WriteId};
 const SMALL_OUTCOME_BYTES: usize = 512;
 /// The size in bytes with which a smaller request counts.
 const REQUEST_BYTES_MIN: usize = 256;
-/// The writes and the bytes after which one call of [`Stream::take`] returns.
-const TAKEN_MAX: Usage = Usage {
-    slots: 256,
-    outcome_bytes: 0,
-    bytes: 256 << 10,
-    command_bytes: 0,
-};
 /// A write without room is refused this long before its deadline, so that it cannot expire in flight.
 const TRANSIT_TIME: Duration = Duration::from_millis(800);
 
@@ -112,8 +105,8 @@ struct State {
     window: VecDeque<Slot>,
     window_max: usize,
     lanes: Lanes<OpenWrite>,
-    /// The time at which the latest write that has been applied got its number.
-    last_applied: Option<Instant>,
+    /// The time of the leader's latest decision about a write, while other writes waited for room.
+    last_decision: Option<Instant>,
     /// Whether an open write may need the clock to end.
     has_stuck_writes: bool,
 }
@@ -253,6 +246,7 @@ impl OpenWrite {
                 * outcome_bytes.min(OUTCOME_BYTES_MAX / 2),
             bytes,
             command_bytes,
+            burst_bytes: 0,
         }
     }
 }
@@ -261,7 +255,7 @@ impl State {
     /// Numbers the next waiting writes that have room, and refuses those that cannot get it in time.
     /// `log_now` is the log time at `now`. Returns whether further writes may have room.
     fn number_waiting(&mut self, now: Instant, log_now: Deadline, ended: &mut Ended) -> bool {
-        self.lanes.serve(TAKEN_MAX, |mut write, own, total| {
+        self.lanes.serve(|mut write, own, total| {
             let demand = Demand {
                 is_send: write.is_send(),
                 arrived: write.request.arrived,
@@ -278,7 +272,7 @@ impl State {
             }
             if !has_room || self.path.is_too_slow_for(&demand, left, now) {
                 let commits = self
-                    .last_applied
+                    .last_decision
                     .is_some_and(|at| now < at + 2 * TRANSIT_TIME);
                 ended.push((write, Err(lack_of_room(fits_window, has_room || commits))));
                 return Turn::Left(Usage::default());
@@ -298,7 +292,8 @@ impl State {
                 write: Some(write),
                 holds: demand.needs,
                 numbered: now,
-                bytes_ahead: usize::from(!demand.is_light()) * (total.bytes + demand.needs.bytes),
+                bytes_ahead: usize::from(!demand.is_light())
+                    * (total.bytes_of(demand.is_send) + demand.needs.bytes),
             });
             Turn::Left(demand.needs)
         })
@@ -352,9 +347,9 @@ impl Stream {
     }
 
     /// Counts a call to the leader that begins (1) or ends (-1).
-    pub fn count_call(&self, change: isize) {
-        let path = &mut self.state.lock().path;
-        path.calls = path.calls.saturating_add_signed(change);
+    pub fn count_call(&self, kind: RequestKind, change: isize) {
+        let calls = &mut self.state.lock().path.calls[usize::from(kind == RequestKind::Send)];
+        *calls = calls.saturating_add_signed(change);
     }
 
     pub fn push(&self, write: OpenWrite) {
@@ -393,7 +388,7 @@ impl Stream {
         };
         let has_more = state.number_waiting(now, log_now, &mut ended);
         let start = cursor.saturating_sub(state.lowest) as usize;
-        let end = state.window.len().min(start + TAKEN_MAX.slots);
+        let end = state.window.len().min(start + ROUND_WRITES);
         let slots = state.window.range_mut(start..end);
         for write in slots.filter_map(|slot| slot.write.as_mut()) {
             if write.is_expiring(now) {
@@ -424,8 +419,10 @@ impl Stream {
         // Another copy may have ended the write.
         let Some(slot) = slot else { return };
         let Some(write) = &mut slot.write else { return };
-        if matches!(result, CopyResult::Applied(_)) {
-            state.last_applied = Some(slot.numbered);
+        if matches!(result, CopyResult::Applied(_) | CopyResult::NotProposed(_))
+            && !state.lanes.is_empty()
+        {
+            state.last_decision = Some(Instant::now());
         }
         state.path.last_send.take_if(|_| write.is_send());
         let needs_copy = matches!(result, CopyResult::Returned(_) | CopyResult::Lost(_));

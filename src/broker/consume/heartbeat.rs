@@ -155,7 +155,8 @@ fn unlock_all(
 ) -> impl Future<Output = Result<(), Refusal>> + use<> {
     let (cluster, known) = (&node.cluster, node.store.locked_by(group, client));
     // Most consumers hold no lock, and must be able to stop while the group accepts no writes.
-    let may_hold_locks = !known.is_empty()
+    let holds_locks = !known.is_empty();
+    let may_hold_locks = holds_locks
         || (!cluster.leadership().is_lost() && check_name(group).and(check_name(client)).is_ok());
     let mut except: BTreeSet<_> = known.into_iter().map(|queue| queue.topic).collect();
     except.retain(|topic| {
@@ -180,7 +181,10 @@ fn unlock_all(
     });
     async move {
         if let Some((_permit, written)) = write.transpose()? {
-            written.await?;
+            match written.await {
+                Err(Refusal::NoQuorum(_)) if !holds_locks => {}
+                written => drop(written?),
+            }
         }
         Ok(())
     }

@@ -173,14 +173,14 @@ impl<N: Send + Sync> Sender<N> {
             match wire::encode_batch(id, pass.batches, &batch) {
                 Ok(call) => {
                     pass.batches += 1;
-                    router.cluster.stream.count_call(1);
+                    router.cluster.stream.count_call(batch[0].body.kind(), 1);
                     begin(async move {
                         let results = router
                             .cluster
                             .forwarding
                             .ask_batch(leader, call, &batch)
                             .await;
-                        router.cluster.stream.count_call(-1);
+                        router.cluster.stream.count_call(batch[0].body.kind(), -1);
                         let failed = |error| {
                             vec![failure(&router.cluster.names.of(leader), &error); batch.len()]
                         };

@@ -15,6 +15,9 @@ use tokio::time::Instant;
 
 use crate::cluster::request::REPLY_WITHIN;
 
+/// The writes and the bytes that the sender handles in one round, before other tasks can run.
+pub(super) const ROUND_WRITES: usize = 256;
+const ROUND_BYTES: usize = 256 << 10;
 /// The part of the window that sends cannot use, so that offsets, locks and admin requests pass.
 const RESERVED_FRACTION: usize = 16;
 /// A connection may hold this many times the slots that are still free, as in `limits::quota`.
@@ -27,15 +30,20 @@ const LIGHT_BYTES: usize = 16 << 10;
 /// flight adds another only when it has waited for [`COMMAND_WAIT`].
 const COMMAND_BYTES: usize = 16 << 10;
 const COMMAND_WAIT: Duration = Duration::from_millis(500);
+/// A connection's commands keep their turn, and do not wait, until they exceed this many bytes without
+/// a pause. A consumer that leaves a queue sends such a burst before its successor commits.
+const BURST_BYTES: usize = 1 << 20;
 /// The bounds of the bytes in flight, and their value while the link's rate is unknown.
 const IN_FLIGHT_MIN: usize = 1 << 20;
 const IN_FLIGHT_MAX: usize = 8 << 20;
 const IN_FLIGHT_INITIAL: usize = 2 << 20;
 /// The time in which the leader should be able to receive and commit the bytes in flight.
 const QUEUE_TIME: Duration = Duration::from_millis(300);
-/// The numbers of open calls to the leader from which heavy connections wait, and all sends wait.
-const HEAVY_CALLS_MAX: usize = CALLS_PER_LINK / 4;
-const SEND_CALLS_MAX: usize = CALLS_PER_LINK * 7 / 16;
+/// The number of open calls from which a connection waits that already has writes in flight. Sends can
+/// wait for replicas, so they count separately from commands, as their bytes do.
+const SHARED_CALLS_MAX: usize = CALLS_PER_LINK / 4;
+/// The number of open calls with sends from which all sends wait.
+const SEND_CALLS_MAX: usize = CALLS_PER_LINK * 3 / 8;
 /// The number of open calls from which sends linger while none of them ends. They then share calls.
 const LINGER_FROM_CALLS: usize = 64;
 const LINGER: Duration = Duration::from_millis(20);
@@ -51,9 +59,20 @@ pub(super) struct Usage {
     pub bytes: usize,
     /// The part of `bytes` that belongs to other writes than sends.
     pub command_bytes: usize,
+    /// Of a connection, the bytes of its commands since it last had none in flight and no write waiting.
+    pub burst_bytes: usize,
 }
 
 impl Usage {
+    /// Returns the bytes of the sends, or else of the commands.
+    pub fn bytes_of(&self, sends: bool) -> usize {
+        if sends {
+            self.bytes - self.command_bytes
+        } else {
+            self.command_bytes
+        }
+    }
+
     fn update(&mut self, other: Usage, operation: fn(usize, usize) -> usize) {
         self.slots = operation(self.slots, other.slots);
         self.outcome_bytes = operation(self.outcome_bytes, other.outcome_bytes);
@@ -75,7 +94,7 @@ pub(super) struct Demand {
 
 impl Demand {
     pub fn is_light(&self) -> bool {
-        self.own.bytes + self.needs.bytes <= LIGHT_BYTES
+        self.own.bytes_of(self.is_send) + self.needs.bytes <= LIGHT_BYTES
     }
 
     /// Returns whether the connection's share of a window with `slots_max` slots has room.
@@ -97,8 +116,10 @@ impl Demand {
 pub(super) struct Path {
     /// Whether this node is the leader.
     pub is_local: bool,
-    /// The number of open calls that carry writes.
-    pub calls: usize,
+    /// The numbers of open calls that carry commands, and that carry sends.
+    pub calls: [usize; 2],
+    /// The number of bytes from which the rate was measured.
+    sample_bytes: usize,
     /// The last measured rate in bytes per second, and the end of its validity.
     rate: Option<(f64, Instant)>,
     /// The time at which a send got its number, unless a send has ended since.
@@ -111,6 +132,7 @@ impl Path {
         // The time of a few bytes shows only the latency.
         if !self.is_local && bytes >= IN_FLIGHT_MIN / 2 {
             let now = Instant::now();
+            self.sample_bytes = bytes;
             self.rate = Some((
                 bytes as f64 / (now - sent).as_secs_f64(),
                 now + REPLY_WITHIN,
@@ -136,22 +158,26 @@ impl Path {
             .bytes_within(QUEUE_TIME, now)
             .unwrap_or(default)
             .clamp(IN_FLIGHT_MIN, IN_FLIGHT_MAX);
-        let lingers = self.calls >= LINGER_FROM_CALLS
-            && self
+        let (calls, own) = (self.calls[usize::from(demand.is_send)], demand.own);
+        let has_bytes = demand.is_light() || demand.total.bytes_of(demand.is_send) < budget;
+        let has_call = calls < SHARED_CALLS_MAX || own.bytes_of(demand.is_send) == 0;
+        let waits = if demand.is_send {
+            let lingers = self
                 .last_send
                 .is_some_and(|last| last < now && now < last + LINGER);
-        let has_call = !demand.is_send || (self.calls < SEND_CALLS_MAX && !lingers);
-        let has_share =
-            demand.is_light() || (demand.total.bytes < budget && self.calls < HEAVY_CALLS_MAX);
-        let is_paced = !demand.is_send
-            && demand.own.command_bytes >= COMMAND_BYTES
-            && now < demand.arrived + COMMAND_WAIT;
-        (has_call && has_share && !is_paced) || sabotage::on(Sabotage::LinkUnbounded)
+            calls >= SEND_CALLS_MAX || (calls >= LINGER_FROM_CALLS && lingers)
+        } else {
+            own.burst_bytes >= BURST_BYTES
+                && own.command_bytes >= COMMAND_BYTES
+                && now < demand.arrived + COMMAND_WAIT
+        };
+        (has_bytes && has_call && !waits) || sabotage::on(Sabotage::LinkUnbounded)
     }
 
     /// Returns whether a large write would need more than the time that is `left` to reach the log.
     pub fn is_too_slow_for(&self, demand: &Demand, left: Duration, now: Instant) -> bool {
-        demand.needs.bytes > IN_FLIGHT_MIN / 2
+        // The time of a smaller transfer may have been a pause.
+        (IN_FLIGHT_MIN / 2..self.sample_bytes / 4 * 5).contains(&demand.needs.bytes)
             && !sabotage::on(Sabotage::LinkUnbounded)
             && self
                 .bytes_within(left, now)
@@ -208,15 +234,11 @@ impl<W> Lanes<W> {
 
     /// Passes the first write of each lane in turn to `decide`, with the holdings of that lane and of
     /// all lanes, until every lane is empty or waits. Stops early and returns true when the writes
-    /// have taken the slots or the bytes of `limit`.
-    pub fn serve(
-        &mut self,
-        limit: Usage,
-        mut decide: impl FnMut(W, Usage, Usage) -> Turn<W>,
-    ) -> bool {
+    /// have taken the slots or the bytes of one round.
+    pub fn serve(&mut self, mut decide: impl FnMut(W, Usage, Usage) -> Turn<W>) -> bool {
         let (before, mut blocked) = (self.total, Vec::new());
-        while self.total.slots - before.slots < limit.slots
-            && self.total.bytes - before.bytes < limit.bytes
+        while self.total.slots - before.slots < ROUND_WRITES
+            && self.total.bytes - before.bytes < ROUND_BYTES
             && let Some(client) = self.turns.pop_front()
         {
             let lane = self.by_client.get_mut(&client).expect("a turn has a lane");
@@ -229,7 +251,11 @@ impl<W> Lanes<W> {
                 Turn::Left(takes) => {
                     lane.holds.update(takes, |held, more| held + more);
                     self.total.update(takes, |held, more| held + more);
-                    if !lane.waiting.is_empty() {
+                    lane.holds.burst_bytes += takes.command_bytes;
+                    let is_burst = takes.command_bytes > 0 && lane.holds.burst_bytes < BURST_BYTES;
+                    if !lane.waiting.is_empty() && is_burst {
+                        self.turns.push_front(client);
+                    } else if !lane.waiting.is_empty() {
                         self.turns.push_back(client);
                     } else if lane.holds.slots == 0 {
                         self.by_client.remove(&client);
@@ -261,6 +287,9 @@ impl<W> Lanes<W> {
         let lane = self.by_client.get_mut(&client).expect("a slot has a lane");
         lane.holds.update(usage, |held, less| held - less);
         self.total.update(usage, |held, less| held - less);
+        if lane.holds.command_bytes == 0 && lane.waiting.is_empty() {
+            lane.holds.burst_bytes = 0;
+        }
         if lane.holds.slots == 0 && lane.waiting.is_empty() {
             assert_eq!(lane.holds, Usage::default(), "only a slot holds resources");
             self.by_client.remove(&client);

@@ -212,3 +212,35 @@ async fn a_new_session_repeats_only_the_writes_that_are_not_in_doubt() {
     stream.record(new, 3, Applied(DONE));
     assert_eq!(outcomes[1].try_recv(), Ok(DONE));
 }
+
+#[tokio::test(start_paused = true)]
+async fn sends_and_commands_do_not_use_up_the_shares_of_each_other() {
+    let stream = Stream::new(7);
+    stream.count_call(RequestKind::BatchAck, 500);
+    let _send = send_from(&stream, 1, 4 << 20);
+    open(&stream);
+    assert_eq!(take(&stream), [(1, false)]);
+    let _command = command(&stream, 1, 100_000);
+    assert_eq!(take(&stream), [(2, false)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_of_commands_is_not_overtaken() {
+    let stream = Stream::new(7);
+    let _burst = [(); 200].map(|()| command(&stream, 1, 100));
+    let (mut later, pass) = (command(&stream, 2, 100), open(&stream));
+    assert_eq!(take(&stream).len(), 201);
+    stream.record(pass, 201, Applied(DONE));
+    assert_eq!(later.try_recv(), Ok(DONE));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pause_during_a_small_transfer_refuses_no_large_write() {
+    let stream = Stream::new(7);
+    let (_small, pass) = (send_from(&stream, 1, 600_000), open(&stream));
+    take(&stream);
+    advance(HOLD).await;
+    stream.record(pass, 1, Applied(DONE));
+    let _large = send_from(&stream, 1, 4 << 20);
+    assert_eq!(take(&stream), [(2, false)]);
+}
