@@ -41,7 +41,7 @@ use self::endpoint::authorizer::Authorizer;
 use self::forwarding::Forwarding;
 use self::names::NodeNames;
 use self::proposer::Proposer;
-use self::request::{RESPONSE_MARGIN, Request};
+use self::request::{RESPONSE_MARGIN, Request, SMALL_WRITE_BYTES};
 use self::stats::Stats;
 use self::stats::downtime::Downtime;
 use self::stream::{OpenWrite, Stream};
@@ -294,8 +294,9 @@ impl Cluster {
     /// Appends an admitted write to the write stream.
     pub(crate) fn submit(&self, mut request: Request, responder: Box<dyn Responder>) {
         let is_own = request.caller.owner() == Owner::Node;
-        // The connections' flow control bounds the writes that go straight to the proposer.
-        request.is_counted = !is_own && !self.stream.flows_locally();
+        // The connections' flow control bounds the small writes of a leader's own clients.
+        request.is_counted =
+            !is_own && (request.wire_bytes > SMALL_WRITE_BYTES || !self.stream.flows_locally());
         let permit = request.is_counted.then(|| self.forwarding.admit(&request));
         let has_client = !is_own || request.caller.address != Caller::NODE.address;
         let held_until = has_client.then(|| request.arrived + self.write_hold);

@@ -328,7 +328,7 @@ impl Stream {
         self.state.lock().window_max = writes;
     }
 
-    /// Returns whether a new write would go straight to this node's proposer.
+    /// Returns whether a new write needs only room to reach this node's proposer.
     pub fn flows_locally(&self) -> bool {
         let state = self.state.lock();
         state.path.is_local && state.cursor.is_some() && !state.has_stuck_writes

@@ -28,15 +28,12 @@ use crate::api::{AckStatus, ClientRequest, Outcome, Refusal, RequestKind};
 use crate::cluster::endpoint::{Endpoint, Finish, Handler, Prepared};
 use crate::cluster::forwarding::wire::{OpenPass, OpenedPass};
 use crate::cluster::proposer::Written;
-use crate::cluster::request::{REPLY_WITHIN, Request};
+use crate::cluster::request::{REPLY_WITHIN, Request, SMALL_WRITE_BYTES};
 use crate::cluster::stream::{CopyResult, PassId, Stall};
 use crate::cluster::write::{Change, Write};
 use crate::limits::{Pacer, Permit};
 use crate::store::{Command, CommandOutcome, Numbered, WriteOutcome};
 
-/// The largest write that is proposed whatever its owner has queued, in bytes. The connections' flow
-/// control bounds the number of such writes.
-const SMALL_WRITE_BYTES: usize = 16 * 1024;
 /// The size in bytes above which a batch or a command is prepared outside the runtime.
 const INLINE_BYTES_MAX: usize = 256 * 1024;
 /// The handlers of large writes may use one part in this many of the leader's time.
