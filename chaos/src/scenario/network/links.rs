@@ -144,6 +144,10 @@ pub async fn reset_storm(run: &mut Run) -> Result {
     run.require(acks > 0, || {
         format!("nothing was acknowledged between {resets} resets")
     });
+    // A link can still be in its backoff, although a majority already acknowledges.
+    for at in 0..3 {
+        run.catches_up(at, CAUGHT_UP_WITHIN).await?;
+    }
     run.wait_acknowledged_within(100, RECOVERS_WITHIN).await
 }
 
