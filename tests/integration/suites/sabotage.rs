@@ -68,6 +68,7 @@ fn test_exists(test: &str) -> bool {
         "quorumlog-broker/lib" => "src/",
         "quorumlog-raft/lib" => "raft/src/",
         "quorumlog-raft/group" => "raft/tests/group/",
+        "quorumlog-sim/back_pressure" => "chaos/sim/tests/back_pressure",
         _ => panic!("unknown test executable {target}"),
     };
     let name = path.rsplit(':').next().expect(test);
