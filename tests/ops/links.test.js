@@ -64,9 +64,13 @@ class Cluster extends Network {
     return status === 0 ? Number(String(body).match(/"maxOffset":(\d+)/)[1]) : null;
   }
 
-  async leadership(node) {
+  async report(node) {
     const { members } = JSON.parse((await this.call(node.address, GET_RUNTIME_INFO, { report: "group" })).body);
-    const { leader, term } = members.find(member => member.name === node.name).report;
+    return members.find(member => member.name === node.name).report;
+  }
+
+  async leadership(node) {
+    const { leader, term } = await this.report(node);
     assert.ok(leader && term, `${node.name} reports no leader`);
     return { leader, term };
   }
@@ -88,8 +92,10 @@ class Cluster extends Network {
     const url = `http://${node.ip}:5557/readyz?for=write`;
     const probe = await this.client("curl", "-s", "-o", "/dev/null", "-w", "%{http_code}", "-m", 5, "--noproxy", "*", url);
     const { status, text } = await this.send(node.address, "orders");
-    assert.equal(probe.text, status === 0 ? "200" : "503", `the probe of ${node.name} returns ${probe.text}, and a send returns ${text}`);
-    return status === 0;
+    // A node that the leader cannot dial may still forward sends, but its users become outdated.
+    const isReady = status === 0 && !(await this.report(node)).is_left_behind;
+    assert.equal(probe.text, isReady ? "200" : "503", `the probe of ${node.name} returns ${probe.text}, and a send returns ${text}`);
+    return isReady;
   }
 
   readiness = (nodes = this.nodes) => Promise.all(nodes.map(node => this.isReady(node)));
