@@ -136,8 +136,11 @@ fn is_stored(broker: &Broker, record: &JsonRecord, is_half: bool) -> Result<bool
     };
     let found = broker.execute(async |node| node.query_messages(&record.topic, id).await)?;
     Ok(found.iter().map(|message| message.record()).any(|stored| {
+        // A query shows a pending message in its destination topic, with the largest offset.
+        let is_undecided = stored.queue_offset() == i64::MAX
+            && stored.properties().value(property::TRAN_MSG).is_some();
         stored.properties().hot().unique_key == Some(id)
-            && (is_half || stored.topic() != TRANSACTION_HALF_TOPIC)
+            && (is_half || !is_undecided)
             && stored.body() == record.bytes
             && stored.reconsume_times() == record.reconsume_times
     }))
