@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorumlog_raft::sabotage::{self, Sabotage};
-use quorumlog_raft::{AppliedMark, Committed, StateMachine};
+use quorumlog_raft::{AppliedMark, Committed, Position, StateMachine};
 use tokio::time::Instant;
 
+use super::index::sealed::Sealed;
 use super::persist::checkpoint;
-use super::persist::checkpointer::{Checkpointer, Job};
+use super::persist::checkpointer::{Checkpointer, Job, Unwritten};
 use super::persist::shared::Shared;
 use super::state::State;
 use super::state::apply::{EntryContext, GrownQueue};
@@ -31,6 +32,8 @@ pub struct Machine {
     shared: Arc<Shared>,
     checkpointer: Checkpointer,
     pub(super) restored: Option<AppliedMark>,
+    /// Start position of the segment of the last applied entry.
+    segment: Option<Position>,
     /// Queues that grew in the current entry. The field exists to reuse the allocation.
     grown: Vec<GrownQueue>,
     last_digest: Option<Instant>,
@@ -43,17 +46,19 @@ impl Machine {
             shared,
             checkpointer,
             restored,
+            segment: None,
             grown: Vec::new(),
             last_digest: None,
         }
     }
 
     fn apply_payload(&mut self, entry: &Committed) -> Bytes {
+        self.enter_segment(entry);
         self.grown.clear();
         let counts = self.shared.counts.get().is_some_and(|counts| counts());
         let mut state = self.shared.write();
         state.counts = counts;
-        let (sealed, trimmed) = (begin(&mut state, entry), state.metadata.trimmed);
+        let trimmed = state.metadata.trimmed;
         let mut context = EntryContext {
             payload_position: entry.payload_position,
             grown: &mut self.grown,
@@ -77,7 +82,7 @@ impl Machine {
         }
         let trimmed = (state.metadata.trimmed > trimmed).then_some(Job::Trimmed);
         drop(state);
-        if let Some(job) = sealed.or(trimmed) {
+        if let Some(job) = trimmed {
             self.checkpointer.submit(job);
         }
         if let Some(listener) = self.shared.arrivals.get() {
@@ -91,6 +96,25 @@ impl Machine {
         outcomes
     }
 
+    /// Takes a checkpoint if `entry` is the first entry of a new segment.
+    ///
+    /// Apply waits for the encoding, which is faster than a copy of the state would be. Readers and
+    /// the runtime's other tasks do not wait.
+    fn enter_segment(&mut self, entry: &Committed) {
+        if self.segment.replace(entry.segment) == Some(entry.segment) {
+            return;
+        }
+        let Some(sealed) = seal(&mut self.shared.write(), entry) else {
+            return;
+        };
+        let unwritten = self.shared.read_at_length(|state| Unwritten {
+            keys: state.window.slots_from(sealed.first),
+            checkpoint: Some(checkpoint::encode(state)),
+            sealed,
+        });
+        self.checkpointer.submit(Job::Sealed(unwritten));
+    }
+
     fn take_digest(&mut self, index: u64) {
         if self
             .last_digest
@@ -99,7 +123,7 @@ impl Machine {
             return;
         }
         self.last_digest = Some(Instant::now());
-        let digest = Pacer::unblocking(|| checkpoint::digest(&self.shared.read()));
+        let digest = self.shared.read_at_length(checkpoint::digest);
         let mut digests = self.shared.digests.lock();
         digests.insert(index, digest);
         if digests.len() > DIGESTS_KEPT {
@@ -125,19 +149,13 @@ impl StateMachine for Machine {
     }
 
     fn advance(&mut self, entry: &Committed) {
-        let mut state = self.shared.write();
-        let sealed = begin(&mut state, entry);
-        finish(&mut state, entry);
-        drop(state);
-        if let Some(job) = sealed {
-            self.checkpointer.submit(job);
-        }
+        self.enter_segment(entry);
+        finish(&mut self.shared.write(), entry);
     }
 }
 
-/// Seals the active segment if `entry` is the first entry of a new segment. Returns the job that
-/// writes the sealed segment's index and checkpoint.
-fn begin(state: &mut State, entry: &Committed) -> Option<Job> {
+/// Seals and returns the active segment if `entry` is in a later one.
+fn seal(state: &mut State, entry: &Committed) -> Option<Arc<Sealed>> {
     if state.mark.is_none() {
         state.segment = entry.segment;
         return None;
@@ -160,7 +178,7 @@ fn begin(state: &mut State, entry: &Committed) -> Option<Job> {
     {
         mark.id = entry.id;
     }
-    Some(Job::Sealed(sealed, checkpoint::encode(state)))
+    Some(sealed)
 }
 
 fn finish(state: &mut State, entry: &Committed) {

@@ -76,7 +76,7 @@ struct Live {
 enum SendKey {
     /// The topic, its incarnation and the messages.
     Content(Arc<str>, u64, Vec<MessageKey>),
-    Given([u64; 2]),
+    Given([u64; 2], Option<u64>),
 }
 
 /// A message's unique id, two CRCs of its body and, for the Go client, the sender's IP address.
@@ -393,6 +393,10 @@ impl Replay {
         let Some(first) = records.first().map(|placed| &placed.record) else {
             return false;
         };
+        let destination = (first.property("REAL_TOPIC"))
+            .filter(|_| WAITING.contains(&&*first.topic))
+            .unwrap_or(&first.topic);
+        let incarnation = self.topics.get(destination).map(|it| it.incarnation);
         let Some(topic) = self.topics.get_mut(&first.topic) else {
             return false;
         };
@@ -405,7 +409,7 @@ impl Replay {
             .iter()
             .any(|prefix| topic.name.starts_with(prefix))
             && waits_in.is_none();
-        let mut key = given.map(SendKey::Given);
+        let mut key = given.map(|key| SendKey::Given(key, incarnation));
         if recognised && key.is_none() {
             let known_by = |placed: &Placed| {
                 let body = &placed.record.body;

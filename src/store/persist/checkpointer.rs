@@ -22,6 +22,7 @@ use super::shared::Shared;
 use crate::store::error::StoreError;
 use crate::store::index::index_file::{self, IndexFile};
 use crate::store::index::sealed::Sealed;
+use crate::store::state::dedup::EncodedSlot;
 
 /// Interval between route cache updates, scrub steps, and retries of a failed write.
 const PAUSE: Duration = Duration::from_secs(3);
@@ -32,9 +33,17 @@ const CHECKED_BYTES: usize = 1 << 20;
 const QUEUED_MAX: usize = 4;
 
 pub(crate) enum Job {
-    /// A segment was sealed. The bytes are the checkpoint at its end.
-    Sealed(Arc<Sealed>, Bytes),
+    Sealed(Unwritten),
     Trimmed,
+}
+
+/// A sealed segment whose files are not written yet.
+pub(crate) struct Unwritten {
+    pub sealed: Arc<Sealed>,
+    /// The deduplication keys that the segment added. Later checkpoints need them too.
+    pub keys: Vec<EncodedSlot>,
+    /// The checkpoint file at the segment's end.
+    pub checkpoint: Option<Bytes>,
 }
 
 /// The state machine's handle to the checkpointer. Dropping it waits for the queued jobs.
@@ -98,7 +107,7 @@ pub(crate) struct Worker {
     shared: Arc<Shared>,
     route_cache: Option<RouteCache>,
     /// Segments whose files are not written yet, oldest first.
-    queued: VecDeque<(Arc<Sealed>, Option<Bytes>)>,
+    queued: VecDeque<Unwritten>,
     /// The log position up to which a log purge was requested.
     purged: Position,
     /// The log position up to which index and checkpoint files were deleted.
@@ -133,11 +142,11 @@ impl Worker {
 
     fn work(&mut self, jobs: impl Iterator<Item = Job>) {
         for job in jobs {
-            if let Job::Sealed(sealed, checkpoint) = job {
-                self.queued.push_back((sealed, Some(checkpoint)));
+            if let Job::Sealed(unwritten) = job {
+                self.queued.push_back(unwritten);
             }
-            if let Some((_, overtaken)) = self.queued.iter_mut().nth_back(QUEUED_MAX) {
-                *overtaken = None;
+            if let Some(overtaken) = self.queued.iter_mut().nth_back(QUEUED_MAX) {
+                overtaken.checkpoint = None;
             }
         }
         let written = self
@@ -156,12 +165,10 @@ impl Worker {
 
     fn write_queued(&mut self) -> io::Result<()> {
         let writing = self.shared.writing();
-        while let Some((sealed, checkpoint)) = self.queued.front() {
-            self.shared.write_index(sealed, &writing)?;
-            if let Some(checkpoint) = checkpoint {
-                self.shared
-                    .write_checkpoint(sealed.end, checkpoint, &writing)?;
-            }
+        while let Some(next) = self.queued.front() {
+            let (end, checkpoint) = (next.sealed.end, next.checkpoint.as_deref());
+            self.shared.write_index(&next.sealed, &writing)?;
+            (self.shared).write_checkpoint(end, &next.keys, checkpoint, &writing)?;
             self.queued.pop_front();
         }
         Ok(())
@@ -186,14 +193,7 @@ impl Worker {
         if first > self.removed {
             let (_writing, dir) = (shared.writing(), shared.log.dir());
             keep_only(&*shared.files, &dir, index_file::SUFFIX, first..)
-                .and_then(|()| {
-                    keep_only(
-                        &*shared.files,
-                        &shared.checkpoints,
-                        checkpoint::SUFFIX,
-                        first + 1..,
-                    )
-                })
+                .and_then(|()| checkpoint::retain(&*shared.files, &shared.checkpoints, first + 1..))
                 .map_err(StoreError::io(&dir))?;
             self.removed = first;
         }

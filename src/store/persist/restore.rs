@@ -25,7 +25,7 @@ pub(crate) fn restore(files: &dyn Files, log: &dyn LogBytes, dir: &Path) -> io::
     // A checkpoint proves that the entry after it is committed, so it must not outlive that entry.
     let last_used = segments.iter().rfind(|(first, end)| first < end);
     let last_used = last_used.map_or(first, |segment| segment.0);
-    keep_only(files, dir, checkpoint::SUFFIX, first + 1..=last_used)?;
+    checkpoint::retain(files, dir, first + 1..=last_used)?;
     keep_only(files, &log.dir(), index_file::SUFFIX, first..active)?;
     let mut state = newest_state(files, log, dir, active)?;
     let kept = state.metadata.trimmed + 1..=state.applied_end();
@@ -50,7 +50,7 @@ pub(crate) fn newest_state(
 ) -> io::Result<State> {
     let boundaries = log.segments().into_iter().map(|segment| segment.0).skip(1);
     for at in boundaries.rev().filter(|at| *at <= end) {
-        match checkpoint::read(files, dir, at).and_then(checkpoint::decode) {
+        match checkpoint::read(files, dir, at, || log.snapshot()).and_then(checkpoint::decode) {
             Ok(state) => return Ok(state),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use super::log_bytes::LogBytes;
 use super::route_cache::CachedRoutes;
 use crate::access::Users;
+use crate::limits::Pacer;
 use crate::store::arriving::MessageArrivingListener;
 use crate::store::clock::ClockState;
 use crate::store::index::range_cache::RangeCache;
@@ -68,6 +69,12 @@ impl Shared {
 
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, State> {
         self.state.read()
+    }
+
+    /// Runs a long read outside the runtime. The lock is upgradable, because a writer that waits
+    /// for a plain read lock blocks all later readers, including the runtime's workers.
+    pub(crate) fn read_at_length<T>(&self, read: impl FnOnce(&State) -> T) -> T {
+        Pacer::unblocking(|| read(&self.state.upgradable_read()))
     }
 
     pub(crate) fn write(&self) -> RwLockWriteGuard<'_, State> {

@@ -12,12 +12,13 @@ use quorumlog_raft::{AppliedMark, Checkpoint, Position};
 use crate::store::StoreError;
 use crate::store::index::index_file::{self, IndexFile, Source};
 use crate::store::index::sealed::Sealed;
-use crate::store::persist::checkpoint;
 use crate::store::persist::files::replace_file;
 use crate::store::persist::restore;
 use crate::store::persist::shared::Shared;
+use crate::store::persist::{checkpoint, dedup_keys};
 use crate::store::state::State;
 use crate::store::state::apply::EntryContext;
+use crate::store::state::dedup::EncodedSlot;
 
 impl Shared {
     /// Calls `read` on a segment's index, and rebuilds the index if that fails. Returns `None` if
@@ -63,14 +64,20 @@ impl Shared {
     /// Returns the checkpoint at the end of a sealed segment, rebuilding it if necessary. May block
     /// on disk I/O.
     pub(crate) fn checkpoint_at(&self, end: Position) -> Result<Checkpoint, StoreError> {
-        checkpoint::read(&*self.files, &self.checkpoints, end).or_else(|error| {
+        let snapshot = || self.log.snapshot();
+        checkpoint::read(&*self.files, &self.checkpoints, end, snapshot).or_else(|error| {
             tracing::warn!("rebuilding the checkpoint at position {end} from the log: {error}");
             let writing = self.writing();
-            let bytes = checkpoint::encode(&self.replay_to(end)?.0);
+            let (state, sealed) = self.replay_to(end)?;
+            let (file, keys) = (
+                checkpoint::encode(&state),
+                state.window.slots_from(sealed.first),
+            );
             // A purge needs this checkpoint to free a full disk, so a failed write is not an error.
-            if let Err(error) = self.write_checkpoint(end, &bytes, &writing) {
+            if let Err(error) = self.write_checkpoint(end, &keys, Some(&file), &writing) {
                 tracing::warn!("cannot write the checkpoint at position {end}: {error}");
             }
+            let bytes = checkpoint::with_keys(&file, &state.window.slots_from(0));
             checkpoint::verify(bytes, end).map_err(StoreError::io(&self.checkpoints))
         })
     }
@@ -97,21 +104,23 @@ impl Shared {
         Ok(())
     }
 
+    /// Writes the key file and the checkpoint file of the segment that ends at `end`.
     pub(crate) fn write_checkpoint(
         &self,
         end: Position,
-        bytes: &[u8],
+        keys: &[EncodedSlot],
+        file: Option<&[u8]>,
         _writing: &MutexGuard<'_, ()>,
     ) -> io::Result<()> {
         // The directory may have been deleted. It is restored only while the log's directory exists.
         if self.files.exists(&self.log.dir())? {
             self.files.create_dir_all(&self.checkpoints)?;
         }
-        replace_file(
-            &*self.files,
-            &checkpoint::path(&self.checkpoints, end),
-            &[bytes],
-        )?;
+        dedup_keys::write(&*self.files, &self.checkpoints, end, keys)?;
+        if let Some(file) = file {
+            let path = checkpoint::path(&self.checkpoints, end);
+            replace_file(&*self.files, &path, &[file])?;
+        }
         self.files.sync_dir(&self.checkpoints)
     }
 

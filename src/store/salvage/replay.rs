@@ -97,6 +97,7 @@ impl Replay {
         log.read(|entry| {
             if let Some(index) = entry.id.index.checked_sub(1) {
                 replay.skip_to(
+                    log,
                     files,
                     EntryId {
                         term: entry.prev_term,
@@ -111,7 +112,7 @@ impl Replay {
             .last_known()
             .filter(|last| Some(*last) > replay.report.last)
         {
-            replay.skip_to(files, last, Position::MAX);
+            replay.skip_to(log, files, last, Position::MAX);
         }
         replay.report.lacks_end = log.lacks_newest_segment();
         replay.report.is_exact &= !replay.report.lacks_end;
@@ -120,7 +121,7 @@ impl Replay {
 
     /// Continues after the entry `id`, which ends at or before `end`. Records any hole, and replaces
     /// an inexact state with the newest checkpoint that is proven to precede that point.
-    fn skip_to(&mut self, files: &dyn Files, id: EntryId, end: Position) {
+    fn skip_to(&mut self, log: &DamagedLog, files: &dyn Files, id: EntryId, end: Position) {
         let report = &mut self.report;
         let entries = report.last.map_or(0, |last| last.index + 1)..id.index + 1;
         report.is_exact &= report.last == Some(id);
@@ -134,11 +135,12 @@ impl Replay {
         if report.is_exact || end <= self.position {
             return;
         }
+        let snapshot = || Ok(log.snapshot().cloned());
         let candidates = self.checkpoints.range(self.position + 1..=end).rev();
         let found = candidates
             .flat_map(|(end, dirs)| {
                 dirs.iter()
-                    .flat_map(|dir| checkpoint::read(files, dir, *end))
+                    .flat_map(|dir| checkpoint::read(files, dir, *end, snapshot))
             })
             .filter(|found| found.mark.id.term == id.term && found.mark.id <= id)
             .find_map(|found| Some((found.mark.id, checkpoint::decode(found).ok()?)));

@@ -226,6 +226,13 @@ impl State {
     ) -> Result<WriteOutcome, EntryOpError> {
         let first = records.next().expect("a send has at least one record")?;
         let position = context.payload_position + first.at as u64;
+        let given = match deduplicate {
+            Deduplication::ByKey(key) => {
+                let destination = self.topics.by_name(first.record.real_topic());
+                Some(Key::given(key, destination.map(|it| it.incarnation)))
+            }
+            _ => None,
+        };
         let Some(topic) = self.topics.by_name_mut(first.record.topic()) else {
             return Ok(WriteOutcome::NoSuchTopic);
         };
@@ -245,12 +252,10 @@ impl State {
             payload,
             &mut self.keys,
         )?;
-        let key = match deduplicate {
-            Deduplication::ByKey(key) => Some(Key::from(key)),
-            _ => key,
-        };
         // Fault injection: ignores the deduplication key, so a retry is stored twice.
-        let key = key.filter(|_| !sabotage::on(Sabotage::NoDeduplication));
+        let key = given
+            .or(key)
+            .filter(|_| !sabotage::on(Sabotage::NoDeduplication));
         if let Some(place) = key.and_then(|key| self.window.find(&key)) {
             self.keys.discard_operation();
             return Ok(WriteOutcome::Stored {

@@ -1,13 +1,13 @@
 //! Deduplication of producer retries.
 //!
 //! 1. A send that asks for deduplication has a key. A gRPC send brings its idempotency key. With
-//!    `brokerDeduplication`, apply hashes the topic and its incarnation, and each message's
-//!    `UNIQ_KEY` and body.
+//!    `brokerDeduplication`, apply hashes the topic, and each message's `UNIQ_KEY` and body. Apply
+//!    adds the topic's incarnation to both kinds of key.
 //! 2. If the key is in the window, apply stores nothing and returns the offsets of the first copy.
 //! 3. Otherwise apply stores the send and inserts the key. [`is_expired`] decides when a key is
 //!    evicted.
 //!
-//! The window depends only on the entries and their timestamps, and checkpoints include it. Every
+//! The window depends only on the entries and their timestamps, and is restored exactly. Every
 //! replica therefore makes the same decision, also after a restart or a leader change. Eviction can
 //! cause a duplicate but never a loss. The scheme assumes that two sends with equal keys are the
 //! same send: a producer that deliberately repeats a `UNIQ_KEY` and body within the window has one
@@ -17,6 +17,8 @@ use std::collections::VecDeque;
 use std::net::Ipv4Addr;
 
 use hashbrown::HashTable;
+use quorumlog_raft::Position;
+use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};
 
 /// Time in milliseconds after which a key is evicted from the deduplication window.
@@ -37,9 +39,11 @@ const STEP_MS: i64 = 15_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Key([u64; 2]);
 
-impl From<[u8; 16]> for Key {
-    fn from(bytes: [u8; 16]) -> Key {
-        KeyHasher(u128::from_le_bytes(bytes)).finish()
+impl Key {
+    /// Returns the key of a send that brings an idempotency key. `incarnation` is that of the
+    /// destination topic, or `None` if that topic does not exist.
+    pub(crate) fn given(bytes: [u8; 16], incarnation: Option<u64>) -> Key {
+        KeyHasher(xxh3_128_with_seed(&bytes, incarnation.unwrap_or(u64::MAX))).finish()
     }
 }
 
@@ -108,8 +112,54 @@ struct Slot {
     place: StoredAt,
 }
 
-/// Length in bytes of one encoded slot of the deduplication window in a checkpoint.
-const SLOT_BYTES: usize = 48;
+/// A key with its time and place, as six little-endian words. See `docs/format.md`.
+pub(crate) type EncodedSlot = [u8; 48];
+
+impl Slot {
+    fn encode(&self) -> EncodedSlot {
+        let Slot { key, at_ms, place } = *self;
+        let (offset, queue) = (place.queue_offset as u64, place.queue as u64);
+        let words = [
+            key.0[0],
+            key.0[1],
+            at_ms as u64,
+            offset,
+            place.position,
+            queue,
+        ];
+        let mut bytes = [0; 48];
+        bytes.copy_from_slice(words.map(u64::to_le_bytes).as_flattened());
+        bytes
+    }
+
+    fn decode(bytes: &EncodedSlot) -> Slot {
+        let word = |index: usize| u64::from_le_bytes(bytes.as_chunks().0[index]);
+        Slot {
+            key: Key([word(0), word(1)]),
+            at_ms: word(2) as i64,
+            place: StoredAt {
+                queue: word(5) as i32,
+                queue_offset: word(3) as i64,
+                position: word(4),
+            },
+        }
+    }
+}
+
+/// Returns the log position of the message that added a slot.
+pub(crate) fn position_of(slot: &EncodedSlot) -> Position {
+    Slot::decode(slot).place.position
+}
+
+/// A window without its keys. Keys enter and leave in log order, so the window has exactly the
+/// keys of the sends from the position `oldest` on.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct WindowBounds {
+    clock_ms: i64,
+    seen_ms: i64,
+    pub keys: usize,
+    pub oldest: Position,
+}
 
 /// The keys of recent sends, in insertion order. Each key takes about 60 bytes.
 #[derive(Default)]
@@ -155,6 +205,10 @@ impl Window {
     }
 
     fn push(&mut self, slot: Slot) {
+        debug_assert!(
+            (self.slots.back()).is_none_or(|last| last.place.position <= slot.place.position),
+            "keys enter the window in log order"
+        );
         let number = self.oldest.wrapping_add(self.slots.len() as u32);
         self.slots.push_back(slot);
         (self.by_key).insert_unique(slot.key.0[0], number, hasher(&self.slots, self.oldest));
@@ -180,45 +234,30 @@ impl Window {
         self.slots.len()
     }
 
-    /// Encodes the clocks and the slots, oldest first. Equal contents give equal bytes.
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        out.reserve(16 + self.slots.len() * SLOT_BYTES);
-        out.extend_from_slice(&self.clock_ms.to_le_bytes());
-        out.extend_from_slice(&self.seen_ms.to_le_bytes());
-        for slot in &self.slots {
-            out.extend_from_slice(&slot.key.0[0].to_le_bytes());
-            out.extend_from_slice(&slot.key.0[1].to_le_bytes());
-            out.extend_from_slice(&slot.at_ms.to_le_bytes());
-            out.extend_from_slice(&slot.place.queue_offset.to_le_bytes());
-            out.extend_from_slice(&slot.place.position.to_le_bytes());
-            out.extend_from_slice(&i64::from(slot.place.queue).to_le_bytes());
+    pub(crate) fn bounds(&self) -> WindowBounds {
+        WindowBounds {
+            clock_ms: self.clock_ms,
+            seen_ms: self.seen_ms,
+            keys: self.slots.len(),
+            oldest: self.slots.front().map_or(0, |slot| slot.place.position),
         }
     }
 
-    /// Decodes the output of [`Window::encode`]. Returns `None` if the length is invalid.
-    pub(crate) fn decode(bytes: &[u8]) -> Option<Window> {
-        let (clocks, slots) = bytes.split_at_checked(16)?;
-        if slots.len() % SLOT_BYTES != 0 || slots.len() / SLOT_BYTES > KEYS_MAX {
-            return None;
-        }
-        let word = |bytes: &[u8], index: usize| {
-            let mut array = [0; 8];
-            array.copy_from_slice(&bytes[index * 8..index * 8 + 8]);
-            u64::from_le_bytes(array)
+    /// Encodes the slots of the sends at or after the log position `from`, oldest first.
+    pub(crate) fn slots_from(&self, from: Position) -> Vec<EncodedSlot> {
+        let first = self.slots.partition_point(|it| it.place.position < from);
+        self.slots.range(first..).map(Slot::encode).collect()
+    }
+
+    /// Restores a window. Returns `None` if the number of slots differs from that in `bounds`.
+    pub(crate) fn restore(bounds: WindowBounds, slots: &[EncodedSlot]) -> Option<Window> {
+        let mut window = Window {
+            clock_ms: bounds.clock_ms,
+            seen_ms: bounds.seen_ms,
+            ..Window::default()
         };
-        let mut window = Window::default();
-        for slot in slots.chunks_exact(SLOT_BYTES) {
-            let place = StoredAt {
-                queue: word(slot, 5) as i32,
-                queue_offset: word(slot, 3) as i64,
-                position: word(slot, 4),
-            };
-            let (key, at_ms) = (Key([word(slot, 0), word(slot, 1)]), word(slot, 2) as i64);
-            window.push(Slot { key, at_ms, place });
-        }
-        window.clock_ms = word(clocks, 0) as i64;
-        window.seen_ms = word(clocks, 1) as i64;
-        Some(window)
+        slots.iter().for_each(|it| window.push(Slot::decode(it)));
+        (slots.len() == bounds.keys).then_some(window)
     }
 }
 
@@ -246,7 +285,7 @@ mod tests {
         }
     }
 
-    /// Checkpoints contain keys, so a different value requires a new checkpoint version.
+    /// Files contain keys, so a different value requires a new checkpoint version.
     #[test]
     fn key_values_are_stable() {
         assert_eq!(key(1), Key([0x48DF53CDCE689511, 0xD33FAB170EBE354D]));
@@ -344,20 +383,17 @@ mod tests {
             window.advance(number as i64 / 4);
             window.insert(key(number), place(number));
         }
-        let mut bytes = Vec::new();
-        window.encode(&mut bytes);
-        let mut back = Window::decode(&bytes).unwrap();
-        let mut again = Vec::new();
-        back.encode(&mut again);
-        assert!(bytes == again);
+        let (bounds, slots) = (window.bounds(), window.slots_from(0));
+        let mut back = Window::restore(bounds, &slots).unwrap();
+        assert!(slots == back.slots_from(0));
         for window in [&mut window, &mut back] {
             pass(window, 33_017, 60_300);
             assert_eq!(window.find(&key(1_199)), None);
             assert_eq!(window.find(&key(1_200)), Some(place(1_200)));
-            window.insert(key(5), place(6));
-            assert_eq!(window.find(&key(5)), Some(place(6)));
+            window.insert(key(5), place(1 << 20));
+            assert_eq!(window.find(&key(5)), Some(place(1 << 20)));
         }
-        assert!(Window::decode(&bytes[..bytes.len() - 1]).is_none());
+        assert!(Window::restore(bounds, &slots[1..]).is_none());
     }
 
     #[test]

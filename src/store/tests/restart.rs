@@ -106,7 +106,7 @@ fn any_corruption_of_a_checkpoint_is_detected() {
         .parse()
         .unwrap();
     let dir = Path::new("/node/checkpoint");
-    let load = || checkpoint::read(&*node.files, dir, end);
+    let load = || checkpoint::read(&*node.files, dir, end, || Ok(None));
     assert!(load().is_ok());
     for byte in 0..whole.len() {
         node.flip_bit(&newest, byte);

@@ -90,7 +90,7 @@ fn unit() -> impl Strategy<Value = Unit> {
 #[derive(Clone, Debug)]
 struct Restart {
     newest_checkpoint: bool,
-    /// Index files to remove or corrupt.
+    /// Index and key files to remove or corrupt.
     indexes: Vec<(prop::sample::Index, Option<prop::sample::Index>)>,
 }
 
@@ -133,7 +133,7 @@ fn damage_and_restart(node: Node, restart: &Restart) -> Node {
         node.flip_bit(&newest, 40);
     }
     for (which, byte) in &restart.indexes {
-        let names = node.paths(".index");
+        let names = [node.paths(".index"), node.paths(".keys")].concat();
         if names.is_empty() {
             break;
         }

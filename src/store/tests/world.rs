@@ -167,7 +167,7 @@ impl Node {
     /// Encodes the state as a checkpoint.
     pub fn state_bytes(&self) -> Vec<u8> {
         let state = self.store.shared.read();
-        checkpoint::encode(&state).into()
+        checkpoint::with_keys(&checkpoint::encode(&state), &state.window.slots_from(0)).into()
     }
 }
 
