@@ -131,6 +131,12 @@ registry! {
     ClockFollows = "clock-follows";
     /// A delayed message is dropped if its queue no longer exists when it is due.
     DueDropped = "due-dropped";
+    /// A commit or rollback of a transaction that has ended succeeds, whatever the outcome was.
+    LateEndSucceeds = "late-end-succeeds";
+    /// A repeated commit or rollback of a transaction is refused.
+    RepeatedEndRefused = "repeated-end-refused";
+    /// A transaction check is repeated while its producer still answers earlier checks.
+    QueuedCheckRepeated = "queued-check-repeated";
     /// A retried message is stored again.
     NoDeduplication = "no-deduplication";
     /// The checksum of a record is not verified when it is read.
@@ -155,6 +161,8 @@ registry! {
     InvisibleTimeKept = "invisible-time-kept";
     /// The messages of a push consumer are released although the consumer is connected.
     LiveHolderReleased = "live-holder-released";
+    /// The messages of a response are renewed although the poll has timed out at the consumer.
+    LostResponseRenewed = "lost-response-renewed";
     /// Group wall time follows the latest system clock instead of the median.
     LatestClockWins = "latest-clock-wins";
     /// The lag omits popped messages that are not acknowledged.

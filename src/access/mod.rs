@@ -5,6 +5,7 @@
 //! of its user. `docs/security.md` describes the model.
 
 mod grant;
+pub mod password;
 pub mod plain;
 mod policy;
 mod secret;

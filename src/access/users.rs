@@ -1,6 +1,6 @@
 //! The table of users, and the changes that the log applies to it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -60,6 +60,9 @@ pub enum Change {
     Allow(Policies),
     /// Removes one entry, or all entries. Succeeds if they are absent.
     Revoke(Option<(PolicyType, Pattern)>),
+    /// Creates a Super user of a configuration file, at most once for each name. If the user exists
+    /// or there is no password, the name is only recorded.
+    Initialize(Option<Secret>),
 }
 
 /// The reason why a change is rejected.
@@ -97,6 +100,7 @@ pub struct Users {
     by_name: BTreeMap<String, User>,
     names: BTreeMap<LoginId, String>,
     logins_issued: u64,
+    initialized: BTreeSet<String>,
 }
 
 impl User {
@@ -137,6 +141,11 @@ impl Users {
         self.by_name.values()
     }
 
+    /// Returns the names that [`Change::Initialize`] has recorded. They outlive their users.
+    pub fn initialized(&self) -> &BTreeSet<String> {
+        &self.initialized
+    }
+
     /// Checks the form of a user name.
     ///
     /// # Errors
@@ -170,8 +179,15 @@ impl Users {
         if !by_super && before.is_some_and(|user| user.is_super) {
             return Err(ChangeError::NeedsSuper);
         }
+        let initializes = matches!(change, Change::Initialize(_));
+        if initializes && self.initialized.contains(name) {
+            return Ok(());
+        }
         let after = changed(name, before, change, LoginId(self.logins_issued))?;
         self.check(name, after.as_ref(), by_super)?;
+        if initializes {
+            self.initialized.insert(name.to_string());
+        }
         if let Some(login) = self.by_name.remove(name).and_then(|user| user.login) {
             self.names.remove(&login);
         }
@@ -236,6 +252,15 @@ fn changed(
                 before => before.or(Some(new)),
             }
         }
+        (Change::Initialize(password @ Some(_)), None) => {
+            let fields = UserFields {
+                password,
+                is_super: Some(true),
+                is_enabled: None,
+            };
+            changed(name, None, Change::Create(fields), next)?
+        }
+        (Change::Initialize(_), before) => before,
         (Change::Delete, _) | (Change::Revoke(_), None) => None,
         (Change::Update(_) | Change::Allow(_), None) => return Err(ChangeError::Missing),
         (Change::Update(fields), Some(user)) => Some(user.with(fields, next)),
@@ -318,6 +343,31 @@ mod tests {
                 "{name} {change:?}"
             );
             assert!(result.is_ok() || users == before);
+        }
+    }
+
+    #[test]
+    fn an_initial_user_is_created_once_and_replaces_no_user() {
+        let initialize = || Change::Initialize(Some(Secret::new("initial")));
+        let mut users = Users::default();
+        for (name, change, is_super) in [
+            ("first", initialize(), Some(true)),
+            ("second", initialize(), Some(true)),
+            ("first", Change::Delete, None),
+            ("first", initialize(), None),
+            ("bob", Change::Create(fields("b", false)), Some(false)),
+            ("bob", initialize(), Some(false)),
+            ("bob", Change::Delete, None),
+            ("bob", initialize(), None),
+            ("salvaged", Change::Initialize(None), None),
+            ("salvaged", initialize(), None),
+        ] {
+            users.apply(name, change, true).unwrap();
+            assert_eq!(
+                users.get(name).map(|user| user.is_super),
+                is_super,
+                "{name}"
+            );
         }
     }
 

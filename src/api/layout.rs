@@ -29,10 +29,20 @@ pub struct LayoutResponse {
 pub struct GroupLayout {
     /// The `brokerName`.
     pub name: String,
-    /// The `host:port` of the gRPC port of each node, running or not, or the group address.
-    pub addresses: Vec<String>,
+    /// The addresses of the group.
+    pub addresses: GrpcAddresses,
     /// The number of queues that consumers may read.
     pub read_queues: u32,
     /// The number of queues that producers may write.
     pub write_queues: u32,
+}
+
+/// The `host:port` of the gRPC ports of a broker group, or its group address.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GrpcAddresses {
+    /// All nodes, running or not. Most clients get this list, because a client opens new
+    /// connections and drops its queues whenever its list changes.
+    pub all: Vec<String>,
+    /// The nodes that can serve clients now. Empty if that is unknown.
+    pub reachable: Vec<String>,
 }

@@ -27,7 +27,7 @@ pub use consume::{
     PullStatus, QueryOffsetRequest, QueuePosition, QueuePositionRequest, UnlockRequest,
     UnregisterRequest,
 };
-pub use layout::{GroupLayout, LayoutRequest, LayoutResponse};
+pub use layout::{GroupLayout, GrpcAddresses, LayoutRequest, LayoutResponse};
 pub use membership::{
     MemberCursor, MemberRecord, MembersRequest, MembersResponse, Presence, Process,
 };

@@ -161,10 +161,15 @@ pub struct ChangeInvisibleResponse {
 }
 
 /// Keeps popped messages invisible for as long as their [holder](PopRequest::holder) is a member of
-/// the group, for three hours at most. Has no effect on a message whose invisible time the client
+/// the group, for `invisible_ms` at most. Has no effect on a message whose invisible time the client
 /// has changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RenewRequest(pub Vec<QueueAck>);
+pub struct RenewRequest {
+    /// The receipts of the messages.
+    pub messages: Vec<QueueAck>,
+    /// The new invisible time, in ms from now.
+    pub invisible_ms: u32,
+}
 
 /// Makes the messages visible that a client holds. Their deliveries do not count as failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -143,7 +143,7 @@ pub enum EndTransactionRequest {
     /// Discards the half message.
     Rollback(HalfMessageRef),
     /// The producer does not know the outcome yet. The transaction stays open.
-    Unknown,
+    Unknown(HalfMessageRef),
 }
 
 /// Identifies a half message. All fields must match the stored message.

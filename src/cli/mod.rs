@@ -15,7 +15,7 @@ mod manual;
 mod namesrv;
 mod promote;
 mod recover;
-mod secret;
+mod secure;
 mod serve;
 mod table;
 
@@ -70,8 +70,11 @@ enum Command {
     /// Drain a broker group before its removal, or remove a lost group from the name servers
     #[command(subcommand)]
     BrokerGroup(admin::broker_group::BrokerGroupCommand),
+    /// Create the secrets and certificates of a secure cluster, or renew the certificate
+    #[command(subcommand)]
+    Secure(secure::SecureCommand),
     /// Create the cluster secret, or rotate it
-    Secret(secret::SecretArgs),
+    Secret(secure::secret::SecretArgs),
     /// Not required: brokers with enableControllerMode=true elect a leader without a controller
     #[command(hide = true, disable_help_flag = true)]
     Controller {
@@ -165,11 +168,11 @@ impl Cli {
     ///
     /// Returns a message for the operator if the command cannot complete.
     pub fn run(self) -> CliResult {
-        let starts_servers = matches!(
+        let needs_no_identity = matches!(
             self.command,
-            Command::Serve(_) | Command::Namesrv(_) | Command::Cluster(_)
+            Command::Serve(_) | Command::Namesrv(_) | Command::Cluster(_) | Command::Secure(_)
         );
-        if !starts_servers {
+        if !needs_no_identity {
             client::Identity::load(self.client_config)?;
         }
         match self.command {
@@ -202,7 +205,8 @@ impl Cli {
             }
             Command::User(command) => admin::user::run(command).map(|()| ExitCode::SUCCESS),
             Command::Acl(command) => admin::acl::run(command).map(|()| ExitCode::SUCCESS),
-            Command::Secret(args) => secret::run(&args),
+            Command::Secret(args) => secure::secret::run(&args),
+            Command::Secure(command) => secure::run(&command).map(|()| ExitCode::SUCCESS),
             Command::Query(args) => Ok(admin::query::run(&args)),
             Command::Bench(command) => bench::run(command),
             Command::Drill(command) => drill::run(command),

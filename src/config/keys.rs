@@ -319,6 +319,9 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
             "The directory of the drill report that the web page shows, if it is at most 8 MiB."),
     ]),
     ("Security", &[
+        key("securityDir", PATH, Unset,
+            "The directory `node` of [`quorumlog secure init`](security.md#deploy-securely). It \
+             enables the cluster secret, enforced TLS, authentication and authorization."),
         key("clusterSecretFile", PATH, Unset,
             "The file with the [cluster secret](security.md#the-cluster-secret), which protects \
              all links between nodes and name servers."),
@@ -332,7 +335,7 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
         key("authorizationEnabled", Flag, Fixed("false"),
             "Restricts each user to what its policies allow. Needs `authenticationEnabled`."),
         key("initAuthenticationUser", Secret("`{\"username\":\"..\",\"password\":\"..\"}`"), Unset,
-            "A Super user that is created at startup if it is missing. It is never updated."),
+            "A Super user that is created once for each name. It is never updated or restored."),
         key("innerClientAuthenticationCredentials",
             Secret("`{\"accessKey\":\"..\",\"secretKey\":\"..\"}`"), Unset,
             "A second such user. Nodes identify themselves with the cluster secret instead."),

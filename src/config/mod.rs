@@ -30,6 +30,7 @@ pub use kinds::{TimerConfig, TransactionConfig};
 pub use network::Access;
 pub use network::grpc::GrpcConfig;
 pub use network::security::{AuthConfig, ClientConfig, SecretConfig, SecurityConfig};
+pub use network::security_dir;
 pub use network::tls::{ClientTlsConfig, IdentityFiles, ServerTlsConfig, TlsMode};
 pub use node::{Config, NameServerConfig};
 pub use operations::{LoggingConfig, WebConfig, without_secrets};

@@ -2,6 +2,7 @@
 
 pub(super) mod grpc;
 pub(super) mod security;
+pub mod security_dir;
 pub(super) mod tls;
 
 use std::net::{IpAddr, Ipv4Addr, ToSocketAddrs};

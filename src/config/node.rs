@@ -12,7 +12,7 @@ use super::keys;
 use super::kinds::{self, TimerConfig, TransactionConfig};
 use super::network::grpc::{self, GrpcConfig};
 use super::network::security::{self, SecurityConfig};
-use super::network::{self, Access};
+use super::network::{self, Access, security_dir};
 use super::operations::{self, LoggingConfig, WebConfig};
 use super::pair::{self, BrokerRole};
 use super::properties::{self, variables::Variables};
@@ -219,7 +219,9 @@ impl Config {
     ) -> Result<Config, ConfigError> {
         let mut warnings = Vec::new();
         let source = Source::parse(text, file, &mut warnings)?;
-        let source = source.with_variables(variables, &mut warnings)?;
+        let mut source = source.with_variables(variables, &mut warnings)?;
+        security_dir::imply_encryption(&mut source);
+        security_dir::imply_users(&mut source)?;
         let broker_name = source.broker_name()?;
         let bind_address = network::bind_address(&source)?;
         let (broker_host, broker_ip) = network::broker_host(&source, bind_address, &mut warnings)?;
@@ -525,6 +527,7 @@ impl NameServerConfig {
             "adminWhitelist",
             "peerWhitelist",
             "proxyProtocolFrom",
+            "securityDir",
             "clusterSecretFile",
             "clusterSecretMode",
             "maxClientConnections",
@@ -532,7 +535,8 @@ impl NameServerConfig {
         ];
         let mut warnings = Vec::new();
         let source = Source::parse(text, file, &mut warnings)?;
-        let source = source.with_variables(variables, &mut warnings)?;
+        let mut source = source.with_variables(variables, &mut warnings)?;
+        security_dir::imply_encryption(&mut source);
         for key in source.properties().map(|property| property.key.as_str()) {
             if !READ.contains(&key) && !key.starts_with("tls.") {
                 warnings.push(source.warn(key, "has no effect on a standalone name server"));

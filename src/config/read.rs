@@ -112,6 +112,14 @@ impl<'a> Source<'a> {
         Ok(self)
     }
 
+    /// Sets `key` unless it has a value. Messages about `key` then name the line of the key `by`.
+    pub fn imply(&mut self, by: &str, key: &str, value: &str) {
+        if let (None, Some(mut property)) = (self.value(key), self.values.get(by).cloned()) {
+            (property.key, property.value) = (key.to_string(), value.to_string());
+            self.values.insert(key.to_string(), property);
+        }
+    }
+
     pub fn properties(&self) -> impl Iterator<Item = &Property> {
         self.values.values()
     }

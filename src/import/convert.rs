@@ -300,6 +300,7 @@ fn pending_properties(record: &Record<'_>, time: Option<(&str, i64)>) -> Vec<u8>
             Some((replaced, _)) => name == replaced || name == property::DELAY_START_MS,
             None => [
                 property::TRANSACTION_CHECK_TIMES,
+                property::TRANSACTION_OWNER,
                 "TRAN_PREPARED_QUEUE_OFFSET",
             ]
             .contains(&name),

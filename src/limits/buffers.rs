@@ -6,11 +6,12 @@
 //! a part of both, so that it never waits for the requests of another address for long. A client
 //! can ignore flow control by not finishing its frames or not reading its responses. Whenever the
 //! total exceeds the limit, the node therefore closes one connection of the address that holds
-//! most: the connection that has held most for longest.
+//! most: the connection that has held most for longest. The connections of an address that have not
+//! logged in count as a separate holder, and have their own turns for large frames.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -50,8 +51,9 @@ pub struct Buffers {
 struct Lane {
     /// The number of accounts. It changes only under the lock of `Buffers::lanes`.
     connections: AtomicU64,
-    /// The bytes of large frames that the address may receive at a time.
-    large_frames: Arc<Semaphore>,
+    /// The bytes of large frames that the address may receive at a time: from users, and from
+    /// strangers.
+    large_frames: [Arc<Semaphore>; 2],
     writes: AtomicU64,
     write_queue: tokio::sync::Mutex<()>,
     write_ended: Notify,
@@ -64,6 +66,7 @@ pub struct Turn(
 
 struct Holding {
     owner: Owner,
+    is_stranger: AtomicBool,
     bytes: AtomicU64,
     /// The time at which the holding last was empty or shrank, in ms after `Buffers::created`.
     since_ms: AtomicU64,
@@ -96,6 +99,7 @@ impl Buffers {
     pub fn open(self: &Arc<Self>, id: u64, owner: Owner) -> Account {
         let holding = Arc::new(Holding {
             owner,
+            is_stranger: AtomicBool::new(false),
             bytes: AtomicU64::new(0),
             since_ms: AtomicU64::new(0),
             evicted: SetOnce::new(),
@@ -106,7 +110,7 @@ impl Buffers {
             let large_bytes = (self.gauge.limit / 4).clamp(FRAME_BYTES_MAX as u64, u32::MAX.into());
             Arc::new(Lane {
                 connections: AtomicU64::new(0),
-                large_frames: Arc::new(Semaphore::new(large_bytes as usize)),
+                large_frames: [(); 2].map(|()| Arc::new(Semaphore::new(large_bytes as usize))),
                 writes: AtomicU64::new(0),
                 write_queue: tokio::sync::Mutex::default(),
                 write_ended: Notify::new(),
@@ -129,14 +133,15 @@ impl Buffers {
     /// Closes one connection if the open connections hold more than the limit.
     fn evict(&self) {
         let mut holdings = self.holdings.lock();
-        let mut by_owner = BTreeMap::<Owner, u64>::new();
+        let holder = |holding: &Holding| (holding.owner, holding.is_stranger.load(Relaxed));
+        let mut by_owner = BTreeMap::<_, u64>::new();
         for holding in holdings.values() {
-            *by_owner.entry(holding.owner).or_default() += holding.bytes.load(Relaxed);
+            *by_owner.entry(holder(holding)).or_default() += holding.bytes.load(Relaxed);
         }
         // The gauge also counts connections that are closed already and still release memory.
         let is_over = by_owner.values().sum::<u64>() > self.gauge.limit;
         let largest = by_owner.into_iter().max_by_key(|(_, held)| *held);
-        let Some((owner, held)) = largest.filter(|_| is_over) else {
+        let Some((largest @ (owner, _), held)) = largest.filter(|_| is_over) else {
             return;
         };
         let now_ms = self.now_ms();
@@ -144,7 +149,9 @@ impl Buffers {
             let age_ms = now_ms.saturating_sub(holding.since_ms.load(Relaxed));
             holding.bytes.load(Relaxed) * (1 + age_ms.min(AGE_MAX_MS))
         };
-        let own = holdings.iter().filter(|(_, it)| it.owner == owner);
+        let own = holdings
+            .iter()
+            .filter(|(_, holding)| holder(holding) == largest);
         let victim = own.max_by_key(|(_, it)| cost(it)).map(|(id, _)| *id);
         if let Some(victim) = victim.and_then(|id| holdings.remove(&id)) {
             let _is_first = victim.evicted.set(());
@@ -191,6 +198,11 @@ impl Account {
         }
     }
 
+    /// Records whether the connection still has to log in.
+    pub fn set_stranger(&self, is_stranger: bool) {
+        self.holding.is_stranger.store(is_stranger, Relaxed);
+    }
+
     /// Returns whether the connection must be closed because it holds too much.
     pub fn is_evicted(&self) -> bool {
         self.holding.evicted.initialized()
@@ -208,7 +220,8 @@ impl Account {
             let permit = from.clone().acquire_many_owned(u32::try_from(bytes).ok()?);
             timeout(within, permit).await.ok()?.ok()
         };
-        let Some(own) = take(&self.lane.large_frames, OWN_FRAMES_WAIT).await else {
+        let lane = &self.lane.large_frames[usize::from(self.holding.is_stranger.load(Relaxed))];
+        let Some(own) = take(lane, OWN_FRAMES_WAIT).await else {
             return Turn([None, None]);
         };
         Turn([
@@ -275,6 +288,22 @@ mod tests {
         assert_eq!(buffers.gauge.rejections(), 1);
         drop(accounts);
         assert_eq!(buffers.gauge.used(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn strangers_neither_delay_nor_evict_a_user_at_their_address() {
+        let buffers = Buffers::new(Arc::new(Gauge::new(Resource::Buffers, 96 << 20)));
+        let open = |id| buffers.open(id, Owner::of_address([10, 0, 0, 1].into()));
+        let (user, strangers) = (open(0), (1..100).map(open).collect::<Vec<_>>());
+        user.set(4 * MIB, 0);
+        for stranger in &strangers {
+            stranger.set_stranger(true);
+            stranger.set(MIB, 0);
+        }
+        let _held = strangers[0].large_frame_turn(16 * MIB).await;
+        let begun = Instant::now();
+        user.large_frame_turn(16 * MIB).await;
+        assert!(begun.elapsed().is_zero() && !user.is_evicted());
     }
 
     #[tokio::test(start_paused = true)]

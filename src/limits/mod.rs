@@ -1,40 +1,47 @@
 //! Limits on everything that a client can grow, and the fair share of each client.
 //!
-//! `docs/limits.md` lists the limits. There are four mechanisms:
+//! `docs/limits.md` lists the limits. These are the mechanisms:
 //!
 //! - A [`Quota`] bounds a resource that a client holds for a time, such as connections.
 //! - A [`StoredQuota`] bounds replicated state, such as topics.
 //! - [`Buffers`] bounds the memory of the connections, and closes the largest holder.
+//! - The [`DecompressionPool`] bounds the threads and the memory for compressed bodies.
+//! - [`Strangers`] bounds the connections that have not logged in, and the rate of failed logins.
 //! - The [`Pacer`] bounds the time for which requests occupy a thread that also runs Raft.
 
 mod backlog;
 mod buffers;
+mod decompression;
+mod failures;
 mod log_rate;
 mod pacer;
 mod quota;
 mod resource;
 mod send_rate;
 mod stored;
+mod strangers;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub use self::backlog::Backlog;
 pub use self::buffers::{Account, Buffers, Turn};
+pub use self::decompression::{DecompressionPool, MeasuredBatch, Reservation};
 pub use self::log_rate::LogRateLimit;
 pub use self::pacer::{Pacer, Priority};
 pub use self::quota::{Permit, Quota};
 pub use self::resource::{Exceeded, Gauge, Resource};
 pub use self::send_rate::SendRate;
 pub use self::stored::{Charge, StoredQuota};
+pub use self::strangers::{Admission, Attempt, Claim, Strangers};
 
 /// The configured value of each limit.
 pub type LimitValues = BTreeMap<Resource, u64>;
 
 /// The limits of one node or name server, with their current usage.
 pub struct Limits {
-    /// Open client connections.
-    pub connections: Arc<Quota>,
+    /// Open client connections and their logins.
+    pub strangers: Arc<Strangers>,
     /// Bytes of incomplete frames, requests in progress and unwritten responses.
     pub buffers: Arc<Buffers>,
     /// Bytes of writes that wait for a leader or for replication.
@@ -49,6 +56,8 @@ pub struct Limits {
     pub send_rate: SendRate,
     /// The time that requests take on the runtime's threads.
     pub pacer: Arc<Pacer>,
+    /// The threads and the memory for decompression.
+    pub decompression: DecompressionPool,
     stored: BTreeMap<Resource, Arc<StoredQuota>>,
     gauges: BTreeMap<Resource, Arc<Gauge>>,
 }
@@ -64,7 +73,7 @@ impl Limits {
         let quota = |resource| Quota::new(gauges[&resource].clone());
         let stored = Resource::STORED.map(|it| (it, StoredQuota::new(quota(it))));
         Limits {
-            connections: quota(Resource::Connections),
+            strangers: Strangers::new(quota(Resource::Connections)),
             buffers: Buffers::new(gauges[&Resource::Buffers].clone()),
             write_queue: quota(Resource::WriteQueue),
             queued_reads: quota(Resource::QueuedReads),
@@ -72,6 +81,7 @@ impl Limits {
             registrations: quota(Resource::Registrations),
             send_rate: SendRate::new(gauges[&Resource::SendRate].clone()),
             pacer: Arc::default(),
+            decompression: DecompressionPool::default(),
             stored: stored.into(),
             gauges,
         }

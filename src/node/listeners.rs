@@ -106,7 +106,8 @@ impl BoundPorts {
             site.attach(&router.node);
         }
         let (node, limits) = (&router.node, router.node.cluster.limits.clone());
-        let gateway = Arc::new(Gateway::new(node.config.access.clone(), limits, self.tls));
+        let gateway = Gateway::new(node.config.access.clone(), limits, self.tls);
+        let gateway = Arc::new(gateway.with_login(node.config.security.auth.authenticates));
         let serve = |socket, kind| listener::serve(socket, kind, router.clone(), gateway.clone());
         for (port, kind) in self.clients {
             let socket = port.listen().map_err(StartError::Listen)?;

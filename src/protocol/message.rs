@@ -12,7 +12,7 @@ mod properties;
 mod record;
 
 pub use batch::{BatchItem, push_batch_item, split_batch};
-pub use compression::decompress;
+pub use compression::{DecompressError, decompress, decompress_into, thread_time};
 pub use ids::{new_unique_key, offset_message_id, parse_offset_message_id, unique_key_of};
 pub use json::{JsonRecord, JsonRecordError, record_json};
 pub use properties::{HotProperties, Properties, push_property, tags_code};
@@ -106,6 +106,9 @@ pub mod property {
     pub const PGROUP: &str = "PGROUP";
     /// The id of a half message's transaction.
     pub const TRANSACTION_ID: &str = "__transactionId__";
+    /// The user who sent a half message. Only the broker sets this property, which RocketMQ does
+    /// not know.
+    pub const TRANSACTION_OWNER: &str = "__TRANSACTION_OWNER";
     /// The number of times that a transaction was checked.
     pub const TRANSACTION_CHECK_TIMES: &str = "TRANSACTION_CHECK_TIMES";
     /// The time before a transaction is first checked, in seconds.

@@ -80,7 +80,7 @@ pub struct RequestMode {
 }
 
 /// The body of `SET_MESSAGE_REQUEST_MODE`.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct SetRequestMode {
     pub topic: String,

@@ -4,9 +4,12 @@
 //! outcome. The lines have the `tracing` target `audit`. They quote only the listed parts of a
 //! request, so they contain no password.
 
-use std::fmt::Write;
+mod arguments;
+
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use bytes::Bytes;
 
 use crate::api::{Cause, Outcome};
 use crate::cluster::endpoint::authorizer::Authorizer;
@@ -14,32 +17,9 @@ use crate::limits::LogRateLimit;
 use crate::protocol::codes::request as code;
 use crate::protocol::frame::Frame;
 
-/// The header fields that name the object of an admin request.
-const FIELDS: [&str; 14] = [
-    "topic",
-    "group",
-    "groupName",
-    "consumerGroup",
-    "producerGroup",
-    "username",
-    "subject",
-    "resource",
-    "brokerName",
-    "brokerId",
-    "node",
-    "namespace",
-    "key",
-    "outcome",
-];
-/// The requests whose bodies name their objects, and hold no secret.
-const WITH_BODY: [i32; 5] = [
-    code::UPDATE_AND_CREATE_TOPIC_LIST,
-    code::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP,
-    code::SET_MESSAGE_REQUEST_MODE,
-    code::AUTH_CREATE_ACL,
-    code::AUTH_UPDATE_ACL,
-];
-const BODY_BYTES_MAX: usize = 1024;
+/// The largest body that is parsed for a rejected request, whose sender may lack rights.
+const REJECTED_BODY_BYTES_MAX: usize = 4096;
+const REJECTED: &str = "rejected";
 
 /// A kind of rejected request. Anyone can cause these, so at most one line per second is written.
 pub(super) struct Rejections {
@@ -94,25 +74,44 @@ pub(super) fn request_name(request_code: i32) -> &'static str {
     found.map_or("unknown", |(_, name)| name)
 }
 
-/// The part of an audit line that is known when an admin request arrives.
+/// An admin request in progress. Dropping it writes its line, so a client cannot avoid the line by
+/// disconnecting before the response.
 pub(super) struct AdminRequest {
+    client: SocketAddr,
     user: Option<String>,
-    arguments: String,
+    code: i32,
+    header: String,
+    body: Bytes,
+    /// The result for the line, or `None` if [`DENIALS`] has recorded the request.
+    result: Option<&'static str>,
 }
 
 impl AdminRequest {
-    pub fn of(frame: &Frame, user: Option<String>) -> Box<AdminRequest> {
-        let mut arguments = String::new();
-        for name in FIELDS {
-            if let Some(value) = frame.header.ext.text(name) {
-                let _never_fails = write!(arguments, "{name}={value:.255} ");
-            }
-        }
-        if WITH_BODY.contains(&frame.header.code) {
-            let body = &frame.body[..frame.body.len().min(BODY_BYTES_MAX)];
-            arguments.push_str(&String::from_utf8_lossy(body));
-        }
-        Box::new(AdminRequest { user, arguments })
+    pub fn of(client: SocketAddr, frame: &Frame, user: Option<String>) -> Box<AdminRequest> {
+        Box::new(AdminRequest {
+            client,
+            user,
+            code: frame.header.code,
+            header: arguments::of_header(frame),
+            body: frame.body.clone(),
+            result: Some("unknown"),
+        })
+    }
+}
+
+impl Drop for AdminRequest {
+    fn drop(&mut self) {
+        let Some(result) = self.result else { return };
+        let body = arguments::of_body(self.code, &self.body).unwrap_or_default();
+        tracing::info!(
+            target: "audit",
+            client = %self.client,
+            user = self.user,
+            request = request_name(self.code),
+            arguments = format!("{}{body}", self.header).trim_end(),
+            result,
+            "audit: admin request"
+        );
     }
 }
 
@@ -120,22 +119,22 @@ impl AdminRequest {
 pub(super) fn finished(
     client: SocketAddr,
     request_code: i32,
-    admin: Option<&AdminRequest>,
+    admin: Option<Box<AdminRequest>>,
     outcome: &Outcome,
 ) {
-    match (outcome, admin) {
-        (Err(refusal), _) if refusal.cause() == Some(Cause::Denied) => {
+    let result = match outcome {
+        Ok(_) => Some("done"),
+        Err(refusal) if refusal.cause() == Some(Cause::Denied) => {
             DENIALS.record(client, request_name(request_code), &refusal.to_string());
+            None
         }
-        (_, Some(AdminRequest { user, arguments })) => {
-            let result = match outcome {
-                Ok(_) => "done",
-                Err(refusal) if refusal.is_definite() => "rejected",
-                Err(_) => "unknown",
-            };
-            let (request, arguments) = (request_name(request_code), arguments.trim_end());
-            tracing::info!(target: "audit", %client, user, request, arguments, result, "audit: admin request");
+        Err(refusal) if refusal.is_definite() => Some(REJECTED),
+        Err(_) => Some("unknown"),
+    };
+    if let Some(mut admin) = admin {
+        if result == Some(REJECTED) && admin.body.len() > REJECTED_BODY_BYTES_MAX {
+            admin.body.clear();
         }
-        _ => {}
+        admin.result = result;
     }
 }

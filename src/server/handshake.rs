@@ -6,11 +6,12 @@ use std::net::SocketAddr;
 use futures_util::FutureExt;
 use quorumlog_raft::env::ClientSocket;
 use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, BufReader};
+use tokio::time::{Instant, timeout_at};
 
 use super::gateway::Gateway;
 use super::proxy::read_header;
-use crate::api::{Owner, Principal, next_id};
-use crate::limits::{LogRateLimit, Permit};
+use crate::api::{Principal, next_id};
+use crate::limits::{Admission, LogRateLimit};
 use crate::tls::{Accepted, Acceptor, Transport};
 
 /// The number of connections that the buffers of TLS count as, and likewise those of HTTP/2.
@@ -45,19 +46,32 @@ pub(super) async fn open(
     socket: ClientSocket,
     protocol: Protocol,
     gateway: &Gateway,
-    permit: &mut Permit,
+    admission: &mut Admission,
+) -> Option<(Identity, Reader, Writer)> {
+    let deadline = (admission.deadline()).unwrap_or_else(|| Instant::now() + gateway.idle_max);
+    tokio::select! {
+        biased;
+        () = admission.evicted() => None,
+        opened = timeout_at(deadline, negotiate(socket, protocol, gateway, admission)) => {
+            opened.ok()?
+        }
+    }
+}
+
+async fn negotiate(
+    socket: ClientSocket,
+    protocol: Protocol,
+    gateway: &Gateway,
+    admission: &mut Admission,
 ) -> Option<(Identity, Reader, Writer)> {
     static LINES: LogRateLimit = LogRateLimit::new();
     let mut read = BufReader::with_capacity(PREFIX_BYTES, socket.read);
     let mut client = identify(&mut read, socket.peer, gateway).await?;
     let (peer, limits) = (client.peer, &gateway.limits);
+    let weight = 1 + u64::from(protocol == Protocol::Grpc) * BUFFERS_WEIGHT;
     // Behind a load balancer, the connection counts for the client and not for the balancer.
-    if peer.ip() != socket.peer.ip().to_canonical() {
-        permit.release(1);
-        *permit = (limits.connections.acquire(Owner::of_address(peer.ip()), 1)).ok()?;
-    }
-    if protocol == Protocol::Grpc {
-        permit.resize(1 + BUFFERS_WEIGHT).ok()?;
+    if weight > 1 || peer.ip() != socket.peer.ip().to_canonical() {
+        admission.occupy(peer.ip(), weight).ok()?;
     }
     let why = match Acceptor::transport(&mut read).await.ok()? {
         Transport::Plain if gateway.tls.accepts_plain() => {
@@ -65,7 +79,7 @@ pub(super) async fn open(
         }
         Transport::Plain => "the client does not use TLS, but tls.server.mode is enforcing".into(),
         Transport::Tls => {
-            permit.resize(permit.amount() + BUFFERS_WEIGHT).ok()?;
+            admission.occupy(peer.ip(), weight + BUFFERS_WEIGHT).ok()?;
             let stream = Box::new(tokio::io::join(read, socket.write));
             // The future is boxed to keep the task of a plain connection small.
             let handshake = match protocol {
@@ -76,6 +90,7 @@ pub(super) async fn open(
                 Ok(Accepted { stream, is_node }) => {
                     if is_node {
                         (client.principal, client.is_peer) = (Principal::Node, true);
+                        admission.admit();
                     }
                     let (read, write) = tokio::io::split(stream);
                     return Some((client, Box::new(read), Box::new(write)));

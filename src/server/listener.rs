@@ -16,15 +16,14 @@ use tokio::time::{Instant, sleep};
 use super::gateway::Gateway;
 use super::remoting::client::{Client, ReplySlot};
 use super::remoting::connection::run_connection;
-use super::remoting::dispatch;
-
 use super::remoting::read::Handler;
-use crate::api::{Listener, Owner};
+use super::remoting::{claim, dispatch};
+use crate::api::Listener;
 use crate::broker::connection_closed;
 use crate::broker::context::node::Node;
 use crate::cluster::router::Router;
 use crate::limits::LogRateLimit;
-use crate::limits::{self, LimitValues, Permit};
+use crate::limits::{self, Admission, Claim, LimitValues};
 use crate::protocol::frame::Frame;
 
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -41,6 +40,10 @@ struct Routed {
 }
 
 impl Handler for Routed {
+    fn claim<'a>(&self, client: &Client, frame: &'a Frame) -> Claim<'a> {
+        claim(self.router.authorizer(), client.principal, frame)
+    }
+
     fn request(
         &self,
         client: &Arc<Client>,
@@ -137,9 +140,9 @@ pub(super) async fn serve_with(
     handler: Arc<dyn Handler>,
     gateway: Arc<Gateway>,
 ) {
-    let run = |socket, permit| {
+    let run = |socket, admission| {
         let (handler, gateway) = (handler.clone(), gateway.clone());
-        async move { run_connection(socket, handler, &gateway, permit).await }
+        async move { run_connection(socket, handler, &gateway, admission).await }
     };
     accept(listener, &gateway, handler.stopping(), run).await;
 }
@@ -150,7 +153,7 @@ pub(super) async fn accept<F: Future<Output = ()> + Send + 'static>(
     listener: Box<dyn ClientListener>,
     gateway: &Gateway,
     mut stopping: BoxFuture<'_, ()>,
-    run: impl Fn(ClientSocket, Permit) -> F,
+    run: impl Fn(ClientSocket, Admission) -> F,
 ) {
     // Each connection holds a sender, so the channel closes with the last connection.
     let (open, mut all_closed) = mpsc::channel::<()>(1);
@@ -183,12 +186,11 @@ pub(super) async fn accept<F: Future<Output = ()> + Send + 'static>(
             }
             continue;
         }
-        let owner = Owner::of_address(peer.ip());
-        let Ok(permit) = gateway.limits.connections.acquire(owner, 1) else {
+        let Some(admission) = gateway.arrive(peer.ip()) else {
             continue;
         };
         let open = open.clone();
-        tokio::spawn(run(socket, permit).map(|()| drop(open)));
+        tokio::spawn(run(socket, admission).map(|()| drop(open)));
     }
     drop((listener, open));
     all_closed.recv().await;

@@ -66,7 +66,7 @@ impl Service {
 
     fn answer(&self, origin: Origin, frame: Frame, arrived: Instant) -> Reply {
         let audited = match origin.audience(&self.endpoints, &frame) {
-            Ok(Audience::Admin(_)) => Some(AdminRequest::of(&frame, None)),
+            Ok(Audience::Admin(_)) => Some(AdminRequest::of(origin.address, &frame, None)),
             Ok(_) => None,
             Err(reply) => return *reply,
         };
@@ -77,7 +77,7 @@ impl Service {
         );
         let request = origin.request(frame, Login::Exempt, arrived);
         let outcome = request.and_then(|request| self.handle(&request));
-        audit::finished(client, code, audited.as_deref(), &outcome);
+        audit::finished(client, code, audited, &outcome);
         encoder.encode(outcome)
     }
 

@@ -11,7 +11,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::sign::SingleCertAndKey;
 use rustls::version::{TLS12, TLS13};
-use rustls::{ServerConfig, SupportedCipherSuite};
+use rustls::{PeerMisbehaved, ServerConfig, SupportedCipherSuite};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -133,7 +133,8 @@ impl Acceptor {
         select: fn(&Loaded) -> &Arc<ServerConfig>,
     ) -> io::Result<Accepted> {
         let handshake = async {
-            let begun = LazyConfigAcceptor::new(Default::default(), stream).await?;
+            let hello = LazyConfigAcceptor::new(Default::default(), stream);
+            let begun = hello.await.map_err(explain_server_name)?;
             let is_node =
                 (begun.client_hello().alpn().into_iter().flatten()).any(|it| it == PROTOCOL);
             let config = if is_node {
@@ -184,6 +185,20 @@ impl Acceptor {
             }
         }
         checksum
+    }
+}
+
+/// Adds the remedy to the error for a malformed server name. rustls has no option to ignore the
+/// name, and a filter cannot replace it, because the handshake authenticates the client's hello.
+fn explain_server_name(error: io::Error) -> io::Error {
+    match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        Some(rustls::Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName)) => {
+            io::Error::other(
+                "the client's server name is not one host name: give the client one address, or \
+                 set its authority (docs/grpc.md, section Go)",
+            )
+        }
+        _ => error,
     }
 }
 
@@ -262,4 +277,22 @@ fn self_signed() -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>
     let generated = rcgen::generate_simple_self_signed(["localhost".to_string()])?;
     let key = PrivatePkcs8KeyDer::from(generated.signing_key.serialize_der());
     Ok((vec![generated.cert.der().clone()], key.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_error_for_a_malformed_server_name_has_the_remedy() {
+        let hello = [
+            &b"\x16\x03\x01\x00\x3f\x01\x00\x00\x3b\x03\x03"[..],
+            &[0; 33],
+            b"\x00\x02\x13\x01\x01\x00\x00\x10\x00\x00\x00\x0c\x00\x0a\x00\x00\x07a:1;b:2",
+        ];
+        let stream = tokio::io::join(io::Cursor::new(hello.concat()), tokio::io::sink());
+        let begun = LazyConfigAcceptor::new(Default::default(), stream).await;
+        let error = explain_server_name(begun.err().unwrap()).to_string();
+        assert!(error.contains("give the client one address"), "{error}");
+    }
 }

@@ -7,7 +7,7 @@ use quorumlog_raft::env::PeerStream;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 use tokio_rustls::TlsConnector;
 
 use super::files::{self, TlsError};
@@ -51,7 +51,32 @@ pub async fn connect(
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let name = ServerName::try_from(host.trim_matches(['[', ']']).to_string());
     let stream = connector.connect(name.map_err(io::Error::other)?, stream);
-    Ok(Box::new(stream.await?))
+    Ok(Box::new(stream.await.map_err(with_remedy)?))
+}
+
+/// Adds the remedy to an error about the server's certificate.
+fn with_remedy(error: io::Error) -> io::Error {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    let Some(Error::InvalidCertificate(problem)) = cause else {
+        return error;
+    };
+    let fix = match problem {
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+            "Set tls.client.trustCertPath to the authority that signed the server's certificate"
+        }
+        CertificateError::NotValidForNameContext { .. } => {
+            "Add this host to the certificate, for example with `quorumlog secure renew`"
+        }
+        CertificateError::ExpiredContext { .. } | CertificateError::NotValidYetContext { .. } => {
+            "Check this machine's clock, or renew the certificate"
+        }
+        _ => {
+            "The server needs an X.509 version 3 certificate with CA:FALSE and a subjectAltName, \
+             which `quorumlog secure init` creates"
+        }
+    };
+    let text = format!("{error}. {fix} (docs/security.md#tls-for-clients)");
+    io::Error::new(error.kind(), text)
 }
 
 /// Accepts every server certificate (`tls.client.authServer=false`).

@@ -33,6 +33,9 @@ pub enum TlsError {
     /// The settings contradict each other.
     #[error("invalid TLS settings: {0}. Check the tls.* keys and their files")]
     Settings(String),
+    /// A key or a certificate cannot be generated.
+    #[error("cannot create a certificate: {0}")]
+    Issue(#[from] rcgen::Error),
 }
 
 impl TlsError {
@@ -53,12 +56,12 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     std::fs::read(path).map_err(|error| TlsError::file(path, error, "Check the path and its owner"))
 }
 
-fn invalid_certificate(path: &Path) -> TlsError {
+pub(super) fn invalid_certificate(path: &Path) -> TlsError {
     let fix = "Use a PEM file with X.509 version 3 certificates";
     TlsError::file(path, "the file has no valid certificate", fix)
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(path)?).collect();
     let chain = parsed.ok().filter(|chain| !chain.is_empty());
     chain.ok_or_else(|| invalid_certificate(path))

@@ -8,6 +8,7 @@ mod acceptor;
 mod client;
 mod cluster;
 mod files;
+pub mod issuer;
 mod net;
 mod provider;
 

@@ -72,6 +72,7 @@ async fn step(
     let framed = [&[0], &(message.len() as u32).to_be_bytes()[..], &message].concat();
     let mut request = hyper::Request::post(format!("{PATH_PREFIX}{method}"))
         .header("x-mq-client-id", "c")
+        .header("x-mq-client-version", "5.1.2")
         .header("x-mq-language", ["JAVA", "PYTHON", "RUST"][input.below(3)]);
     let body = match input.byte() {
         250.. => input.bytes().to_vec(),

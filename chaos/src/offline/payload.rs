@@ -127,6 +127,7 @@ pub enum Command {
     ForwardedPop(u64, u32, (u32, i64), Pop),
     UnlockAll(String, String, Vec<String>),
     CommitPulled(String, (String, i64), i64, u64),
+    Undecided(i64),
 }
 
 /// A value that fails to decode.
@@ -353,7 +354,7 @@ fn record(content: &Bytes, start: usize, fields: &mut Fields<'_>) -> Result<Plac
 /// Decodes a value that follows the version of the commands.
 fn versioned<T: DeserializeOwned>(content: &[u8]) -> Option<T> {
     let (version, command) = content.split_first()?;
-    decode(command).filter(|_| *version == 6)
+    decode(command).filter(|_| *version == 7)
 }
 
 /// A membership entry: its version, the sets of voters, and the address of each member.

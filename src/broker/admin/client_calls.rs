@@ -106,11 +106,7 @@ async fn ask_consumer(node: &Node, request: &Request) -> Result<Reply, Refusal> 
             return Err((response::SYSTEM_ERROR, remark.to_string()).into());
         };
         body = message_at(node, request, position as i64).await?;
-        node.check_message(
-            &request.caller,
-            Record::stored(&body).real_topic(),
-            Actions::SUB,
-        )?;
+        node.check_record(&request.caller, &Record::stored(&body), Actions::SUB)?;
         ext.push("brokerName", &node.config.broker_name);
         if let Some(topic) = asked.text("topic").and_then(|name| node.store.topic(name)) {
             ext.push("topicSysFlag", topic.sys_flag);

@@ -79,13 +79,17 @@ async fn query(node: &Node, request: &Request) -> Result<Reply, Refusal> {
         },
     };
     let nothing = request.caller.listener == Listener::WriteFront || messages_max == 0;
-    let found = if nothing {
+    let mut found = if nothing {
         Vec::new()
     } else {
         let host = store_host(node);
         let search = move |store: &Store| store.messages_by_key(&query, host);
         look_up(node, request, asked.unique, search).await?
     };
+    found.retain(|message| {
+        node.check_uncommitted(&request.caller, &Record::stored(message))
+            .is_ok()
+    });
     let newest = found.last().and_then(|newest| Record::parse(newest).ok());
     let (position, stored_ms) = newest.map_or((0, 0), |newest| {
         (newest.physical_offset(), newest.store_ms())
@@ -123,11 +127,7 @@ fn store_host(node: &Node) -> SocketAddrV4 {
 async fn view(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let offset = request.frame().header.ext.required_i64("offset")?;
     let message = message_at(node, request, offset).await?;
-    node.check_message(
-        &request.caller,
-        Record::stored(&message).real_topic(),
-        needs::READ,
-    )?;
+    node.check_record(&request.caller, &Record::stored(&message), needs::READ)?;
     Ok(Reply::new(response::SUCCESS).with_body(message))
 }
 

@@ -8,7 +8,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::access::wire::{self, AclInfo, UserInfo};
-use crate::access::{Change, Credentials, PolicyError, User, UserFields, Users};
+use crate::access::{Change, Credentials, PolicyError, User, Users, password};
 use crate::api::{Cause, Refusal, RequestKind};
 use crate::broker::context::node::{Node, Proposing};
 use crate::cluster::endpoint::authorizer::Knowledge;
@@ -24,6 +24,8 @@ use crate::store::Command;
 /// users.
 const INITIAL_USERS_WAIT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const WEAK_PASSWORD_FIX: &str = "Let `quorumlog user` generate a password, or keep the password \
+    of existing applications with its option --allow-weak-password";
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[
     changing(code::AUTH_CREATE_USER),
@@ -99,6 +101,12 @@ fn requested_change(request: &Request) -> Result<(String, Change), Refusal> {
                 .map_err(|_| invalid("the body is not a user with text fields"))?;
             let name = same(field("username"), info.username.as_deref())?;
             let fields = info.fields().map_err(invalid)?;
+            if let Some(new) = &fields.password
+                && field(password::ALLOW_WEAK) != Some("true")
+            {
+                password::check_strength(&name, new)
+                    .map_err(|weakness| invalid(format!("{weakness}. {WEAK_PASSWORD_FIX}")))?;
+            }
             match header.code {
                 code::AUTH_CREATE_USER => (name, Change::Create(fields)),
                 _ => (name, Change::Update(fields)),
@@ -161,7 +169,7 @@ fn show(node: &Node, request: &Request) -> Result<Reply, Refusal> {
 }
 
 /// Tracks what this node knows about the users, and creates the initial users of its configuration
-/// once it is the leader. Ends when they have existed, so that an admin can delete them.
+/// once it is the leader. The log records each name, so a deleted user stays deleted.
 pub(crate) async fn initialize(node: Arc<Proposing>) {
     let (cluster, authorizer) = (&node.cluster, &node.cluster.authorizer);
     let mut missing = authorizer.config.initial_users.clone();
@@ -172,7 +180,7 @@ pub(crate) async fn initialize(node: Arc<Proposing>) {
     loop {
         if view.borrow_and_update().replayed {
             let users = authorizer.users();
-            missing.retain(|it| users.get(&it.username).is_none());
+            missing.retain(|user| !users.initialized().contains(&user.username));
             let waited = replayed_at.get_or_insert_with(Instant::now).elapsed();
             if missing.is_empty() || waited > INITIAL_USERS_WAIT {
                 authorizer.knowledge.send_replace(Knowledge::Current);
@@ -192,15 +200,21 @@ pub(crate) async fn initialize(node: Arc<Proposing>) {
 async fn create_super(node: &Proposing, user: &Credentials) {
     let command = Command::ChangeUser {
         name: user.username.clone(),
-        change: Change::Create(UserFields {
-            password: Some(user.password.clone()),
-            is_super: Some(true),
-            is_enabled: None,
-        }),
+        change: Change::Initialize(Some(user.password.clone())),
         by_super: true,
     };
+    let exists = node
+        .cluster
+        .authorizer
+        .users()
+        .get(&user.username)
+        .is_some();
     let deadline = Instant::now() + REPLY_WITHIN;
     match node.proposer.command(deadline, &command).await {
+        Ok(_) if exists => tracing::warn!(
+            "the initial user {} exists already, and keeps its password and its type",
+            user.username
+        ),
         Ok(_) => {
             tracing::info!(target: "audit", user = user.username, "audit: created a Super user from the configuration file");
         }

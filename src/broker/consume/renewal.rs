@@ -1,8 +1,8 @@
 //! Automatic renewal of the invisible time, for consumers that do not manage it themselves.
 //!
 //! 1. A pop names its client as the *holder*, and takes the messages for a short invisible time.
-//! 2. The node that has delivered the messages renews them once, for three hours. If that node
-//!    fails first, the client may never have received them, and the short time applies.
+//! 2. The node that has delivered the messages renews them, for up to three hours, once it has
+//!    evidence that the client has received them. Without evidence, a short time applies.
 //! 3. The messages are released when the holder leaves its group. They are also released when the
 //!    leader has not found the holder among the members on any node for [`ABSENCE_MAX`].
 //!
@@ -45,8 +45,6 @@ pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[
     ),
 ];
 
-/// The time for which a message is renewed, in ms (`renewMaxTimeMillis` of RocketMQ's proxy).
-const RENEWAL_MS: i64 = 3 * 3_600_000;
 /// The time in ms that a leaving consumer has for its last acknowledgements.
 const RELEASE_DELAY_MS: i64 = 1_000;
 /// The time without a connection after which a holder has failed. It spans three heartbeats.
@@ -59,8 +57,8 @@ pub(super) fn holder_of(client_id: &str) -> u64 {
 }
 
 /// Proposes the renewal of the messages that are still in flight. Usually there are none.
-fn renew(node: &Node, RenewRequest(popped): &RenewRequest) -> Result<Prepared, Refusal> {
-    let mut receipts = Vec::from_iter(popped.iter().cloned().map(Receipt::from));
+fn renew(node: &Node, request: &RenewRequest) -> Result<Prepared, Refusal> {
+    let mut receipts = Vec::from_iter(request.messages.iter().cloned().map(Receipt::from));
     receipts.retain(|it| {
         let find = |offset: &i64| {
             node.store
@@ -71,7 +69,7 @@ fn renew(node: &Node, RenewRequest(popped): &RenewRequest) -> Result<Prepared, R
     if receipts.is_empty() {
         return Ok(ClientResponse::Done.into());
     }
-    let until_ms = node.log_time_ms() + RENEWAL_MS;
+    let until_ms = node.log_time_ms() + i64::from(request.invisible_ms);
     Ok(Command::Renew { receipts, until_ms }.into())
 }
 

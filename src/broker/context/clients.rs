@@ -38,16 +38,19 @@ pub(crate) struct Connected<C = Arc<dyn ClientChannel>> {
     pub renewed: Instant,
 }
 
+impl<C: Channel> Connected<C> {
+    fn new(id: &str, connection: &MemberConnection<C>) -> Self {
+        Connected {
+            id: id.to_string(),
+            channel: connection.channel.clone(),
+            caller: connection.caller,
+            renewed: connection.renewed,
+        }
+    }
+}
+
 fn connected<C: Channel>(members: Option<&BTreeMap<String, Member<C>>>) -> Vec<Connected<C>> {
-    let one = |(id, member): (&String, &Member<C>)| {
-        let newest = member.newest()?;
-        Some(Connected {
-            id: id.clone(),
-            channel: newest.channel.clone(),
-            caller: newest.caller,
-            renewed: newest.renewed,
-        })
-    };
+    let one = |(id, member): (&String, &Member<C>)| Some(Connected::new(id, member.newest()?));
     members.into_iter().flatten().filter_map(one).collect()
 }
 
@@ -310,6 +313,25 @@ impl<C: Channel> Clients<C> {
 
     pub fn connected_producers(&self, group: &str) -> Vec<Connected<C>> {
         connected(self.read().producers.get(group))
+    }
+
+    /// Like [`Clients::connected_producers`], with one connection for each login of a member. A
+    /// user thus cannot hide another user's producer by using its client id.
+    pub fn producers_by_login(&self, group: &str) -> Vec<Connected<C>> {
+        let state = self.read();
+        let mut all = Vec::new();
+        for (id, member) in state.producers.get(group).into_iter().flatten() {
+            let mut open: Vec<_> = member.connections.values().collect();
+            open.retain(|connection| !connection.channel.is_closed());
+            open.sort_by_key(|connection| (connection.caller.login.id(), connection.renewed));
+            open.reverse();
+            open.dedup_by_key(|connection| connection.caller.login.id());
+            all.extend(
+                open.into_iter()
+                    .map(|connection| Connected::new(id, connection)),
+            );
+        }
+        all
     }
 
     pub fn producer_groups(&self) -> Vec<String> {

@@ -22,7 +22,7 @@ use super::pop_claims::PopClaims;
 use super::pull_offsets::PullOffsets;
 use super::traffic::Traffic;
 use crate::access::Actions;
-use crate::api::{Caller, Cause, GroupLayout, Process, Refusal};
+use crate::api::{Caller, Cause, GroupLayout, GrpcAddresses, Process, Refusal};
 use crate::cluster::Cluster;
 use crate::cluster::endpoint::Prepared;
 use crate::cluster::request::{REPLY_WITHIN, Request};
@@ -30,6 +30,7 @@ use crate::cluster::write::Write;
 use crate::config::Config;
 use crate::config::live::Values;
 use crate::limits::{Charge, Resource};
+use crate::protocol::message::{Record, property};
 use crate::protocol::names;
 use crate::protocol::permission::PERM_READ_WRITE;
 use crate::store::{
@@ -66,7 +67,7 @@ pub struct Node {
     /// The other broker groups that have registered with the built-in name server.
     pub(crate) brokers: Mutex<Registry>,
     /// The gRPC addresses of other broker groups by name, each with the time of the last query.
-    pub(crate) grpc_addresses: Mutex<BTreeMap<String, (Instant, Vec<String>)>>,
+    pub(crate) grpc_addresses: Mutex<BTreeMap<String, (Instant, GrpcAddresses)>>,
     /// The other broker groups of recently requested topics, each with the time of the lookup.
     pub(crate) remote_layouts: Mutex<BTreeMap<String, (Instant, Vec<GroupLayout>)>>,
     pub(crate) long_polls: Arc<LongPolls>,
@@ -243,6 +244,50 @@ impl Node {
         actions: Actions,
     ) -> Result<(), Refusal> {
         (self.cluster.authorizer).check(caller, |grant| grant.message(topic, actions))
+    }
+
+    /// Like [`Node::check_message`], for a request that reveals or copies a stored record.
+    pub(crate) fn check_record(
+        &self,
+        caller: &Caller,
+        record: &Record<'_>,
+        actions: Actions,
+    ) -> Result<(), Refusal> {
+        self.check_message(caller, record.real_topic(), actions)?;
+        self.check_uncommitted(caller, record)
+    }
+
+    /// Checks that the caller has `Get` on the topic, if `record` is another user's half message.
+    /// `Sub` covers only committed messages.
+    pub(crate) fn check_uncommitted(
+        &self,
+        caller: &Caller,
+        record: &Record<'_>,
+    ) -> Result<(), Refusal> {
+        let owner = record.properties().value(property::TRANSACTION_OWNER);
+        let topics = [
+            names::TRANSACTION_HALF_TOPIC,
+            names::TRANSACTION_GIVEN_UP_TOPIC,
+        ];
+        if owner.is_some()
+            && topics.contains(&record.topic())
+            && self.user_name(caller)?.as_deref() != owner
+        {
+            self.check_message(caller, record.real_topic(), Actions::GET)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the name of the caller's user, or `None` if the request needed no login. Fails if
+    /// the login has ended.
+    pub(crate) fn user_name(&self, caller: &Caller) -> Result<Option<Arc<str>>, Refusal> {
+        let authorizer = &self.cluster.authorizer;
+        let name = authorizer.user(caller.login, |user| user.name.as_str().into());
+        if name.is_none() && caller.login.id().is_some() {
+            let remark = "the user was changed or deleted during the request: log in again";
+            return Err(Cause::Denied.refusal(remark));
+        }
+        Ok(name)
     }
 
     /// Admits a write of `request` that grows the usage of `name` by `amount`. The write must hold

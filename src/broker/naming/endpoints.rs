@@ -43,6 +43,8 @@ pub(crate) const WAS_REPLICATED: &str = "wasReplicated";
 /// Extension field of the cluster table with the local group's gRPC addresses, separated by commas.
 /// The reply has the field only if the request has it.
 pub(super) const GRPC_ADDRESSES: &str = "grpcAddresses";
+/// Extension field with the reachable addresses among [`GRPC_ADDRESSES`].
+pub(super) const GRPC_REACHABLE: &str = "grpcReachable";
 /// Extension field of the cluster table that lists the lost broker groups, separated by commas.
 const LOST_BROKERS: &str = "lostBrokers";
 
@@ -181,7 +183,9 @@ fn cluster_table(server: &impl NameServer, request: &Request) -> Result<Reply, R
     }
     let wants_grpc = request.frame().header.ext.text(GRPC_ADDRESSES).is_some();
     if let Some(node) = local.filter(|_| wants_grpc) {
-        reply = reply.with(GRPC_ADDRESSES, local_group::grpc_addresses(node).join(","));
+        let addresses = local_group::grpc_addresses(node);
+        reply = reply.with(GRPC_ADDRESSES, addresses.all.join(","));
+        reply = reply.with(GRPC_REACHABLE, addresses.reachable.join(","));
     }
     final_if(is_final, reply)
 }

@@ -9,12 +9,12 @@ use std::time::Duration;
 use futures_util::future::{join_all, select_ok};
 use tokio::time::{Instant, timeout};
 
-use super::endpoints::{ALLOWS_PARTIAL, GRPC_ADDRESSES};
+use super::endpoints::{ALLOWS_PARTIAL, GRPC_ADDRESSES, GRPC_REACHABLE};
 use super::local_group;
 use super::queues::{ANSWER_WITHIN, connector, other_groups};
 use crate::api::{
-    Cause, ClientResponse, GroupLayout, LayoutRequest, LayoutResponse, Outcome, RecallRequest,
-    Refusal, RequestKind,
+    Cause, ClientResponse, GroupLayout, GrpcAddresses, LayoutRequest, LayoutResponse, Outcome,
+    RecallRequest, Refusal, RequestKind,
 };
 use crate::broker::context::attributes::message_types;
 use crate::broker::context::node::Node;
@@ -68,7 +68,7 @@ async fn layout(node: &Node, request: &Request, asked: &LayoutRequest) -> Outcom
 
 fn group_layout(
     name: &str,
-    addresses: Vec<String>,
+    addresses: GrpcAddresses,
     perm: u32,
     [read, write]: [u32; 2],
 ) -> GroupLayout {
@@ -111,7 +111,7 @@ async fn remote_layouts(
         )
     });
     let mut layouts = join_all(layouts).await;
-    layouts.retain(|it| !it.addresses.is_empty());
+    layouts.retain(|it| !it.addresses.all.is_empty());
     // Only topics that exist are cached, which bounds the cache.
     if !node.config.name_servers.is_empty() && (!layouts.is_empty() || node.store.has_topic(topic))
     {
@@ -126,14 +126,14 @@ fn no_name_server() -> Refusal {
     Refusal::Unavailable("no name server in namesrvAddr has responded".to_string())
 }
 
-async fn addresses_of(node: &Node, group: &RouteBroker) -> Vec<String> {
+async fn addresses_of(node: &Node, group: &RouteBroker) -> GrpcAddresses {
     let known = node.grpc_addresses.lock().get(&group.name).cloned();
     if let Some((_, addresses)) = known.as_ref().filter(|(at, _)| at.elapsed() < CACHE_TIME) {
         return addresses.clone();
     }
     let known = known.map(|(_, addresses)| addresses);
     let Some(addresses) = query_addresses(node, group).await.or(known) else {
-        return Vec::new();
+        return GrpcAddresses::default();
     };
     let entry = (Instant::now(), addresses.clone());
     node.grpc_addresses.lock().insert(group.name.clone(), entry);
@@ -141,14 +141,20 @@ async fn addresses_of(node: &Node, group: &RouteBroker) -> Vec<String> {
 }
 
 /// Asks all nodes of a group for its gRPC addresses, and returns the first answer.
-async fn query_addresses(node: &Node, group: &RouteBroker) -> Option<Vec<String>> {
+async fn query_addresses(node: &Node, group: &RouteBroker) -> Option<GrpcAddresses> {
     let query = Remote::new(code::GET_BROKER_CLUSTER_INFO)
         .with(ALLOWS_PARTIAL, true)
         .with(GRPC_ADDRESSES, true);
-    let ask = async |address: &String| -> Result<Vec<String>, ClientError> {
+    let ask = async |address: &String| -> Result<GrpcAddresses, ClientError> {
         let response = connector(node).connect(address).await?.call(&query).await?;
-        let list = response.ext.text(GRPC_ADDRESSES).unwrap_or_default();
-        Ok(list.split_terminator(',').map(str::to_string).collect())
+        let list = |field| {
+            let text = response.ext.text(field).unwrap_or_default();
+            text.split_terminator(',').map(str::to_string).collect()
+        };
+        Ok(GrpcAddresses {
+            all: list(GRPC_ADDRESSES),
+            reachable: list(GRPC_REACHABLE),
+        })
     };
     let queries = Vec::from_iter(group.addresses.values().map(|it| Box::pin(ask(it))));
     if queries.is_empty() {

@@ -10,6 +10,7 @@ use quorumlog_raft::{NodeId, View};
 
 use super::route::RouteInputs;
 use super::system_topics::node_info;
+use crate::api::GrpcAddresses;
 use crate::broker::context::brokers::UNREACHABLE_AFTER;
 use crate::broker::context::node::Node;
 use crate::config::Config;
@@ -37,7 +38,7 @@ pub(super) fn brokers(node: &Node) -> Vec<RouteBroker> {
 }
 
 /// Returns the gRPC addresses of the group.
-pub(super) fn grpc_addresses(node: &Node) -> Vec<String> {
+pub(super) fn grpc_addresses(node: &Node) -> GrpcAddresses {
     ClusterSnapshot::of(node).route_inputs().grpc_addresses()
 }
 

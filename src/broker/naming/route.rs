@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorumlog_raft::{NodeId, View};
 
+use crate::api::GrpcAddresses;
 use crate::config::Config;
 use crate::protocol::body::{RouteBroker, TopicRoute};
 use crate::protocol::names::{self, FRONT};
@@ -160,13 +161,16 @@ impl RouteInputs<'_> {
         }
     }
 
-    /// Returns the gRPC addresses of the group. The list does not depend on which nodes are running,
-    /// because a client opens new connections and drops its queues whenever the list changes.
-    pub fn grpc_addresses(&self) -> Vec<String> {
-        let nodes = self
-            .members()
-            .into_iter()
-            .filter_map(|id| self.nodes.get(&id));
+    /// Returns the gRPC addresses of the group.
+    pub fn grpc_addresses(&self) -> GrpcAddresses {
+        GrpcAddresses {
+            all: self.grpc_addresses_of(&self.members()),
+            reachable: self.grpc_addresses_of(&(&self.members() - self.unavailable())),
+        }
+    }
+
+    fn grpc_addresses_of(&self, members: &BTreeSet<NodeId>) -> Vec<String> {
+        let nodes = members.iter().filter_map(|id| self.nodes.get(id));
         let addresses = nodes
             .map(|node| node.grpc_address.clone())
             .filter(|it| !it.is_empty());

@@ -23,7 +23,8 @@ use crate::cluster::endpoint::{Audience, Endpoint, Prepared, needs, unexpected};
 use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::cluster::write::{Change, Message, Messages, Write};
 use crate::protocol::message::{
-    BatchItem, NewRecord, SYS_FLAG_TRANSACTION_MASK, split_batch, unique_key_of,
+    BatchItem, NewRecord, SYS_FLAG_TRANSACTION_MASK, property, push_property, split_batch,
+    unique_key_of,
 };
 use crate::protocol::names;
 use crate::protocol::permission::PERM_READ_WRITE;
@@ -237,10 +238,13 @@ fn single(
         target.dead_letter,
     );
     rules::push_delay_start(&mut properties, &destination, log_time_ms);
-    check_reserve(&properties)?;
     if let Some(Hold::Half { .. }) = hold {
         common.sys_flag &= !SYS_FLAG_TRANSACTION_MASK;
+        if let Some(user) = node.user_name(&request.caller)? {
+            push_property(&mut properties, property::TRANSACTION_OWNER, &user);
+        }
     }
+    check_reserve(&properties)?;
     let (topic, queue_id) = destination.stored_at();
     Ok(Messages {
         topic: topic.into(),

@@ -74,7 +74,7 @@ async fn prepare(
     let message = look_up(node, request, back.position).await?;
     let record =
         Record::parse(&message).map_err(|error| Cause::Failed.refusal(error.to_string()))?;
-    node.check_message(&request.caller, record.real_topic(), Actions::SUB)?;
+    node.check_record(&request.caller, &record, Actions::SUB)?;
     let ids = [property::UNIQ_KEY, property::ORIGIN_MESSAGE_ID];
     if !is_named(ids.map(|name| record.properties().value(name)), back) {
         let why = format!(

@@ -478,6 +478,7 @@ pub(crate) fn stored_properties(
             | property::TRACE_ON
             | property::CLUSTER
             | property::DELAY_START_MS
+            | property::TRANSACTION_OWNER
             | property::UNIQ_KEY => true,
             property::DELAY => delayed || clear_delay,
             property::REAL_TOPIC | property::REAL_QID => delayed,

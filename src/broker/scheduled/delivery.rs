@@ -64,7 +64,7 @@ impl<'a> Delivery<'a> {
             match name {
                 property::REAL_TOPIC => delivery.topic = value,
                 property::REAL_QID => delivery.queue = value.parse().unwrap_or(0),
-                property::DELAY_START_MS => continue,
+                property::DELAY_START_MS | property::TRANSACTION_OWNER => continue,
                 _ => {}
             }
             if !(is_half && matches!(name, property::REAL_TOPIC | property::REAL_QID)) {

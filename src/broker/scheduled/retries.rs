@@ -12,7 +12,9 @@ use quorumlog_raft::WriteKind;
 use tokio::time::{Instant, sleep};
 
 use super::delivery::{self, PIPELINE, POLL_INTERVAL, RETRY_DELAY};
-use crate::api::{Cause, ClientResponse, DeadLetterRequest, Outcome, Refusal, RequestKind};
+use crate::api::{
+    AckRequest, Cause, ClientResponse, DeadLetterRequest, Outcome, Refusal, RequestKind,
+};
 use crate::broker::context::errors::unreadable;
 use crate::broker::context::node::{Node, Proposing};
 use crate::broker::context::system_properties::reserved_value;
@@ -22,9 +24,12 @@ use crate::cluster::wait_for_change;
 use crate::cluster::write::{Change, Messages, Write};
 use crate::protocol::message::{Record, offset_message_id, property, push_property};
 use crate::protocol::names;
+use crate::protocol::permission::PERM_READ_WRITE;
 use crate::store::format::pop::{EVICTED, Expected, Receipt, Requeue};
 use crate::store::state::popped::{IN_FLIGHT_MAX, InFlight};
-use crate::store::{Command, DueRetries, SubscriptionGroupConfig, WriteOutcome};
+use crate::store::{
+    Command, DueRetries, KeyKind, KeyQuery, SubscriptionGroupConfig, TopicConfig, WriteOutcome,
+};
 
 pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
     RequestKind::DeadLetter,
@@ -175,11 +180,20 @@ async fn dead_letter(
         .receipt
         .clone()
         .map_err(|why| Cause::Malformed.refusal(why))?;
+    let dlq = names::dlq_topic(&popped.group);
+    if node
+        .store
+        .topic(&dlq)
+        .is_some_and(|topic| topic.read_queues == 0)
+    {
+        let remark = format!("{dlq} has no queues: give it a queue, or delete it");
+        return Err(Cause::Forbidden.refusal(remark));
+    }
     let delivery = node
         .store
         .in_flight(&popped.group, &popped.topic, popped.queue, popped.offset);
     let Some(delivery) = delivery.filter(|it| it.pop_ms == receipt.pop_ms) else {
-        return Ok(ClientResponse::Done.into());
+        return late_dead_letter(node, popped).await;
     };
     let due = DueRetries {
         group: popped.group.clone(),
@@ -198,6 +212,69 @@ async fn dead_letter(
         .and_then(|mut messages| messages.pop());
     let write = message.and_then(|message| requeue(node, &group, &message, Some(failed)));
     write.map(Prepared::Write).ok_or_else(not_requeued)
+}
+
+/// Copies a message whose delivery has already ended to the dead-letter topic, unless it is there.
+/// A later delivery of the message continues. A refusal would block an orderly Java consumer, which
+/// repeats the request until it succeeds.
+async fn late_dead_letter(node: &Node, popped: &AckRequest) -> Result<Prepared, Refusal> {
+    let (group, topic, queue) = (popped.group.clone(), popped.topic.clone(), popped.queue);
+    let (min, _) = node.store.queue_bounds(&topic, queue).unwrap_or_default();
+    let end = node.store.pop_offset(&group, &topic, queue).unwrap_or(min);
+    let gone = || Cause::InvalidReceipt.refusal("the message was deleted, or was never popped");
+    if !(min..end).contains(&popped.offset) {
+        return Err(gone());
+    }
+    let (dlq, messages) = (names::dlq_topic(&group), vec![(popped.offset, None)]);
+    let found = read(
+        node,
+        &DueRetries {
+            group,
+            topic,
+            queue,
+            messages,
+        },
+    )
+    .await?;
+    let message = found.unwrap_or_default().pop().ok_or_else(gone)?;
+    let record = Record::stored(&message);
+    if has_copy(node, &dlq, &record).await? {
+        return Ok(ClientResponse::Done.into());
+    }
+    let origin = names::pop_retry_origin(record.topic()).unwrap_or(record.topic());
+    let properties = properties_of_copy(&record, origin, &dlq, None);
+    let mut copy = Messages::copy_of(&message, &dlq, 0, properties, node.wall_time_ms());
+    copy.common.prepared_transaction_offset = 0;
+    Ok(Prepared::Write(Write {
+        first: vec![Command::EnsureTopic(TopicConfig::plain(
+            &dlq,
+            1,
+            PERM_READ_WRITE,
+        ))],
+        ..Change::Messages(copy).into()
+    }))
+}
+
+/// Returns whether a query finds a copy of `record` in `topic`. A failed query costs a duplicate.
+async fn has_copy(node: &Node, topic: &str, record: &Record<'_>) -> Result<bool, Refusal> {
+    let query = KeyQuery {
+        topic: Some(topic.to_string()),
+        kind: KeyKind::Key,
+        key: record
+            .properties()
+            .hot()
+            .unique_key
+            .unwrap_or_default()
+            .to_string(),
+        stored_ms: 0..=i64::MAX,
+        limits: PIPELINE,
+    };
+    let host = node.address();
+    let found = node
+        .blocking(move |store| store.messages_by_key(&query, host))
+        .await?;
+    let mut copies = found.iter().flatten().map(|copy| Record::stored(copy));
+    Ok(copies.any(|copy| (copy.born_ms(), copy.body()) == (record.born_ms(), record.body())))
 }
 
 fn dead_lettered(node: &Node, request: &Request, outcome: WriteOutcome) -> Outcome {

@@ -4,7 +4,8 @@
 //! Any node may check a transaction with a producer that is connected to it. Each check is first
 //! recorded in the log, so that only one node sends it and the check count survives a leader
 //! change. A node looks only at the groups of its connected producers and only at due transactions,
-//! so transactions without a producer cost no time until they are abandoned.
+//! so transactions without a producer cost no time until they are abandoned. [`CheckQueue`]
+//! provides the back-pressure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,9 +24,9 @@ use crate::broker::context::node::{Node, Proposing};
 use crate::cluster::request::REPLY_WITHIN;
 use crate::config::TransactionConfig;
 use crate::limits::Pacer;
-use crate::protocol::message::{Record, fill_in};
+use crate::protocol::message::{Record, fill_in, property, push_property};
 use crate::protocol::names::TRANSACTION_GIVEN_UP_TOPIC;
-use crate::store::{Command, Half, Stage, TransactionScope};
+use crate::store::{CheckQueue, Command, Half, Producers, Stage, TransactionScope};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Extra delay in milliseconds before a follower checks a transaction, which lets the leader check
@@ -100,8 +101,20 @@ async fn step(node: &Proposing) -> Result<bool, Refusal> {
     for group in node.clients.producer_groups() {
         let cutoff_ms = |stage| check_cutoff_ms(stage, &config.transactions, now_ms);
         let scope = TransactionScope::Group(&group);
-        if !node.store.due_transactions(scope, 1, cutoff_ms).is_empty() {
-            due.push(due_with_producer(node, &group, cutoff_ms));
+        if node
+            .store
+            .due_transactions(scope, 1, cutoff_ms, |_, _| true)
+            .is_empty()
+        {
+            continue;
+        }
+        for producers in node.store.producers_with_transactions(&group) {
+            due.push(due_with_producer(
+                node,
+                &producers,
+                &config.transactions,
+                now_ms,
+            ));
         }
     }
     // Interleave the groups, because a batch of large messages covers only its first transactions.
@@ -127,6 +140,7 @@ async fn abandon_due(
     // A deleted topic or group may still have a producer, possibly at a follower. Its checks
     // postpone the cutoff, so the producer can still end its transactions.
     let orphan_patience_ms = keys.check_interval.as_millis() as i64 + 2 * FOLLOWER_DELAY_MS;
+    let interval_ms = keys.check_interval.as_millis() as i64;
     let mut has_abandoned = false;
     for (scope, patience_ms) in [
         (TransactionScope::All, is_stable.then_some(UNCHECKED_MAX_MS)),
@@ -136,9 +150,17 @@ async fn abandon_due(
         ),
     ] {
         let cutoff_ms = |stage| abandon_cutoff_ms(stage, keys, patience_ms, now_ms);
-        let mut due = node
-            .store
-            .due_transactions(scope, PIPELINE.messages_max, cutoff_ms);
+        let has_had_time = |half: &Half, checks: &CheckQueue| match scope {
+            // A follower may have a producer, and wait for room in its window.
+            TransactionScope::Orphaned => {
+                checks.is_idle(interval_ms, now_ms - 2 * FOLLOWER_DELAY_MS)
+            }
+            _ => !checks.awaits(half.id, interval_ms, now_ms),
+        };
+        let mut due = Pacer::unblocking(|| {
+            node.store
+                .due_transactions(scope, PIPELINE.messages_max, cutoff_ms, has_had_time)
+        });
         due.retain(|half| half.stage.checks >= keys.checks_max || !has_producer(node, half));
         let Some(first) = due.first().cloned() else {
             continue;
@@ -158,18 +180,23 @@ async fn abandon_due(
     Ok(has_abandoned)
 }
 
-/// Returns the producers of a group that can receive and answer a check now.
-fn ready_producers(node: &Node, group: &str) -> Vec<Connected> {
-    let mut producers = node.clients.connected_producers(group);
+/// Returns the connected producers that can receive and answer a check now.
+///
+/// Any user can join a producer group. A check contains the message, and a foreign checker would
+/// roll the transaction back, so not even a Super user gets the checks of another user.
+fn ready_producers(node: &Node, Producers { group, owner }: &Producers) -> Vec<Connected> {
+    let mut producers = node.clients.producers_by_login(group);
     producers.retain(|it| !it.channel.is_backlogged() && it.channel.answers_checks(group));
+    if owner.is_some() && node.cluster.authorizer.config.authenticates {
+        producers.retain(|producer| node.user_name(&producer.caller).as_ref() == Ok(owner));
+    }
     producers
 }
 
 /// Selects a connected producer of the transaction's group. Successive checks rotate through the
 /// producers, skipping any with a send backlog.
 fn producer_for(node: &Node, half: &Half) -> Option<Arc<dyn ClientChannel>> {
-    let mut producers = ready_producers(node, &half.group);
-    // Any user can join a producer group, and a check contains the message.
+    let mut producers = ready_producers(node, &half.producers());
     producers.retain(|it| {
         node.check_message(&it.caller, &half.topic, Actions::PUB)
             .is_ok()
@@ -182,19 +209,25 @@ fn has_producer(node: &Node, half: &Half) -> bool {
     producer_for(node, half).is_some()
 }
 
-/// Returns one batch of a group's due transactions whose check a producer can receive. The other
-/// transactions are skipped, or a user could block a group by leaving transactions open in it.
+/// Returns one batch of due transactions whose checks fit into the window of their producers.
+/// Transactions in a topic that no connected producer may use are skipped.
 fn due_with_producer(
     node: &Node,
-    group: &str,
-    cutoff_ms: impl Fn(Stage) -> Option<i64>,
+    of: &Producers,
+    keys: &TransactionConfig,
+    now_ms: i64,
 ) -> Vec<Half> {
-    let producers = ready_producers(node, group);
-    if producers.is_empty() {
+    let interval_ms = keys.check_interval.as_millis() as i64;
+    let room = node
+        .store
+        .checks(of, |checks| checks.room(interval_ms, now_ms));
+    let limit = room.unwrap_or(0).min(PIPELINE.messages_max);
+    let producers = ready_producers(node, of);
+    if limit == 0 || producers.is_empty() {
         return Vec::new();
     }
     let mut by_topic = BTreeMap::new();
-    let is_receivable = |half: &Half| {
+    let mut is_receivable = |half: &Half| {
         *by_topic.entry(half.topic.clone()).or_insert_with(|| {
             (producers.iter()).any(|it| {
                 node.check_message(&it.caller, &half.topic, Actions::PUB)
@@ -202,10 +235,14 @@ fn due_with_producer(
             })
         })
     };
-    let (scope, limit) = (TransactionScope::Group(group), PIPELINE.messages_max);
+    let is_wanted = |half: &Half, checks: &CheckQueue| {
+        !checks.awaits(half.id, interval_ms, now_ms) && is_receivable(half)
+    };
+    let cutoff_ms = |stage| check_cutoff_ms(stage, keys, now_ms);
+    let scope = TransactionScope::Producers(of);
     Pacer::unblocking(|| {
         node.store
-            .due_transactions_where(scope, limit, cutoff_ms, is_receivable)
+            .due_transactions(scope, limit, cutoff_ms, is_wanted)
     })
 }
 
@@ -249,7 +286,12 @@ async fn check(node: &Node, mut halves: Vec<Half>) -> Result<usize, Refusal> {
 /// Sends a one-way status check. The producer responds with a separate `END_TRANSACTION` request.
 fn send_check(node: &Node, producer: &dyn ClientChannel, half: &Half, message: &Bytes) {
     let record = Record::stored(message);
-    let mut properties = record.properties().0.to_vec();
+    let mut properties = Vec::new();
+    for (name, value) in record.properties().iter() {
+        if name != property::TRANSACTION_OWNER {
+            push_property(&mut properties, name, value);
+        }
+    }
     push_checks(&mut properties, half.stage.checks);
     // The producer sees the original location, which stays valid when retention moves the message.
     let mut shown = BytesMut::from(record.in_real_topic(half.id, &properties));

@@ -2,10 +2,12 @@
 //! `transaction_checks` asks producers for missing outcomes.
 //!
 //! The first outcome that is applied wins. An outcome names the id of its transaction, so it also
-//! applies if retention moves the half message meanwhile.
+//! applies if retention moves the half message meanwhile. A request succeeds exactly if the
+//! transaction has the requested outcome, whichever request caused it.
 
 use bytes::Bytes;
 use quorumlog_raft::WriteKind;
+use quorumlog_raft::sabotage::{self, Sabotage};
 use tokio::time::Instant;
 
 use super::delivery::{self, Delivery};
@@ -19,8 +21,10 @@ use crate::cluster::endpoint::{Audience, Endpoint, Prepared, needs};
 use crate::cluster::request::Request;
 use crate::cluster::write::{TransactionEnd, Write};
 use crate::protocol::message::{Record, SYS_FLAG_COMMIT, property, push_property};
-use crate::protocol::names::{TRANSACTION_GIVEN_UP_TOPIC, TRANSACTION_HALF_TOPIC};
-use crate::store::{Command, CommandOutcome, Half, PendingMessage, WriteOutcome};
+use crate::protocol::names::{
+    DELETED_BEFORE_DELIVERY, TRANSACTION_GIVEN_UP_TOPIC, TRANSACTION_HALF_TOPIC,
+};
+use crate::store::{Command, CommandOutcome, Ending, Half, PendingMessage, WriteOutcome};
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
     RequestKind::EndTransaction,
@@ -49,11 +53,11 @@ async fn end(
     let (resolution, named) = match request {
         EndTransactionRequest::Commit(named) => (Resolution::Commit, named),
         EndTransactionRequest::Rollback(named) => (Resolution::Rollback, named),
-        EndTransactionRequest::Unknown => return Ok(ClientResponse::Done.into()),
+        EndTransactionRequest::Unknown(named) => return undecided(node, caller, named),
     };
     let mut open = node.store.half(named.offset);
     while let Some(half) = open {
-        node.check_message(caller, &half.topic, Actions::PUB)?;
+        check_owner(node, caller, &half.topic, half.owner.as_deref())?;
         check_identity(named, half.position as i64, &half.group)?;
         if let Some((half, message)) = read(node, vec![half.clone()]).await?.pop() {
             return Ok(Prepared::Write(ending(node, &half, &message, resolution)));
@@ -66,14 +70,48 @@ async fn end(
     }
     let mut found = delivery::read(node, TRANSACTION_HALF_TOPIC, vec![named.offset]).await?;
     if delivery::is_trimmed(node, TRANSACTION_HALF_TOPIC, named.offset) {
-        return Err(has_ended());
+        // Without the half message, the id could also be that of another broker group.
+        return Err(no_longer_known());
     }
     let message = found.pop().ok_or_else(|| wrong("tranStateTableOffset"))?;
     let record = Record::stored(&message);
-    node.check_message(caller, record.real_topic(), Actions::PUB)?;
+    let owner = record.properties().value(property::TRANSACTION_OWNER);
+    check_owner(node, caller, record.real_topic(), owner)?;
     let group = record.properties().value(property::PGROUP);
     check_identity(named, record.physical_offset(), group.unwrap_or_default())?;
-    Err(has_ended())
+    verdict(resolution, node.store.ending(named.offset)).map(Prepared::from)
+}
+
+/// Records the outcome "unknown" if it answers a check, because it shows the producer's progress.
+fn undecided(node: &Node, caller: &Caller, named: &HalfMessageRef) -> Result<Prepared, Refusal> {
+    if let Some(half) = node.store.half(named.offset)
+        && node
+            .store
+            .checks(&half.producers(), |checks| checks.contains(half.id))
+            == Some(true)
+    {
+        check_owner(node, caller, &half.topic, half.owner.as_deref())?;
+        check_identity(named, half.position as i64, &half.group)?;
+        return Ok(Command::Undecided(half.id).into());
+    }
+    Ok(ClientResponse::Done.into())
+}
+
+/// Checks that the caller may end a transaction that `owner` began in `topic`.
+fn check_owner(
+    node: &Node,
+    caller: &Caller,
+    topic: &str,
+    owner: Option<&str>,
+) -> Result<(), Refusal> {
+    node.check_message(caller, topic, Actions::PUB)?;
+    match (owner, node.user_name(caller)?) {
+        (Some(owner), Some(user)) if *owner != *user => Err(Cause::Denied.refusal(
+            "another user began this transaction: end it as that user, or as an admin with \
+             `quorumlog transaction`",
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// Checks that a request has the position and the producer group of the half message at its offset.
@@ -92,21 +130,51 @@ fn wrong(field: &str) -> Refusal {
     Cause::MessageNotFound.refusal(remark)
 }
 
-fn ended(_: &Node, _: &Request, outcome: WriteOutcome) -> Outcome {
+fn ended(node: &Node, request: &Request, outcome: WriteOutcome) -> Outcome {
+    let (resolution, named) = match request.payload() {
+        EndTransactionRequest::Commit(named) => (Resolution::Commit, named),
+        EndTransactionRequest::Rollback(named) => (Resolution::Rollback, named),
+        EndTransactionRequest::Unknown(_) => return Ok(ClientResponse::Done),
+    };
     match outcome {
-        WriteOutcome::Stored { .. } | WriteOutcome::Command(CommandOutcome::Done) => {
-            Ok(ClientResponse::Done)
-        }
+        WriteOutcome::Command(CommandOutcome::Done) => Ok(ClientResponse::Done),
         WriteOutcome::NoSuchTopic | WriteOutcome::NoSuchQueue => Err(Refusal::Busy(
             "the message's topic changed concurrently, so the transaction stays open".to_string(),
         )),
-        _ => Err(has_ended()),
+        // Fault injection: the request that loses a race is refused although it agrees.
+        WriteOutcome::NotNext if sabotage::on(Sabotage::RepeatedEndRefused) => {
+            verdict(resolution, Some(Ending::Abandoned))
+        }
+        _ => verdict(resolution, node.store.ending(named.offset)),
     }
 }
 
-fn has_ended() -> Refusal {
-    let remark = "the transaction has already ended, and its first outcome is final";
-    Cause::IllegalOperation.refusal(remark)
+/// Returns the response to a request for the outcome `wanted`, after the transaction has ended.
+fn verdict(wanted: Resolution, ending: Option<Ending>) -> Outcome {
+    let remark = match (ending.ok_or_else(no_longer_known)?, wanted) {
+        (Ending::Committed, Resolution::Commit) | (Ending::RolledBack, Resolution::Rollback) => {
+            return Ok(ClientResponse::Done);
+        }
+        // Fault injection: the producer cannot see that its request had no effect.
+        _ if sabotage::on(Sabotage::LateEndSucceeds) => return Ok(ClientResponse::Done),
+        (Ending::Committed, _) => "was already committed, and its message is delivered".to_string(),
+        (Ending::RolledBack, _) => "was already rolled back: send the message again".to_string(),
+        (Ending::Abandoned, _) => format!(
+            "was abandoned, and its message was moved to {TRANSACTION_GIVEN_UP_TOPIC}: \
+             `quorumlog transaction resume` opens it again"
+        ),
+        (Ending::Undeliverable, _) => format!(
+            "has lost its topic, and its message was moved to {DELETED_BEFORE_DELIVERY}: \
+             create the topic and send the message again"
+        ),
+    };
+    Err(Cause::IllegalOperation.refusal(format!("the transaction {remark}")))
+}
+
+fn no_longer_known() -> Refusal {
+    let why = "the transaction has ended, and its outcome is no longer known: query the message \
+               by its id";
+    Refusal::Unknown(why.to_string())
 }
 
 /// Reads the half messages of the leading transactions, up to the byte limit of one batch.
@@ -144,6 +212,10 @@ fn ending(node: &Node, half: &Half, message: &Bytes, resolution: Resolution) -> 
             delivery.prepared_transaction_offset = half.position as i64;
         } else {
             delivery.redirect_to(TRANSACTION_GIVEN_UP_TOPIC);
+            // A resumed transaction keeps its owner.
+            if let Some(owner) = &half.owner {
+                push_property(&mut delivery.properties, property::TRANSACTION_OWNER, owner);
+            }
         }
         delivery.write(node, PendingMessage::Half(half.id), message)
     };
@@ -165,5 +237,29 @@ pub(super) fn push_checks(properties: &mut Vec<u8>, checks: u32) {
             property::TRANSACTION_CHECK_TIMES,
             &checks.to_string(),
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_request_succeeds_only_with_the_outcome_that_the_transaction_has() {
+        let (done, refused, unknown) = (Ok(()), Err(true), Err(false));
+        for (ending, expected) in [
+            (Some(Ending::Committed), [done, refused]),
+            (Some(Ending::RolledBack), [refused, done]),
+            (Some(Ending::Abandoned), [refused, refused]),
+            (Some(Ending::Undeliverable), [refused, refused]),
+            (None, [unknown, unknown]),
+        ] {
+            let results = [Resolution::Commit, Resolution::Rollback].map(|wanted| {
+                verdict(wanted, ending)
+                    .map(drop)
+                    .map_err(|why| why.is_definite())
+            });
+            assert_eq!(results, expected, "{ending:?}");
+        }
     }
 }

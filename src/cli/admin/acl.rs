@@ -8,9 +8,9 @@ use super::broker::Broker;
 use super::cluster::{Cluster, Common};
 use super::{output, user};
 use crate::cli::CliError;
-use quorumlog::access::Pattern;
 use quorumlog::access::plain::{self, Account};
 use quorumlog::access::wire::{self, AclInfo, EntryInfo, PolicyInfo, UserInfo};
+use quorumlog::access::{Pattern, password};
 use quorumlog::client::Request;
 use quorumlog::protocol::body;
 use quorumlog::protocol::codes::request as code;
@@ -186,6 +186,12 @@ fn import(file: &Path, dry_run: bool, common: &Common) -> Result<(), CliError> {
         eprintln!("warning: {warning}");
     }
     let accounts = &converted.accounts;
+    for Account { name, password, .. } in accounts {
+        if let Err(weakness) = password::check_strength(name, password) {
+            let fix = format!("Replace it with `quorumlog user update {name} --new-password`");
+            eprintln!("warning: {name}: {weakness}. {fix}");
+        }
+    }
     let acls = Vec::from_iter(
         accounts
             .iter()
@@ -223,7 +229,8 @@ fn create(broker: &Broker, account: &Account, acl: &AclInfo) -> Result<(), CliEr
         user_type: account.is_super.then(|| "Super".into()),
         ..UserInfo::default()
     };
-    broker.submit(&user::request(code::AUTH_CREATE_USER, &account.name, &info))?;
+    let request = user::request(code::AUTH_CREATE_USER, &account.name, &info);
+    broker.submit(&request.with(password::ALLOW_WEAK, true))?;
     // The entries of an earlier import may allow more than the file does now.
     broker.submit(&Request::new(code::AUTH_DELETE_ACL).with("subject", &acl.subject))?;
     if acl.policies.is_empty() {

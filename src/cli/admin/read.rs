@@ -55,8 +55,19 @@ struct Cursor {
 type Cursors = BTreeMap<i32, Cursor>;
 
 pub(in crate::cli) fn run(args: &ReadArgs) -> Result<(), CliError> {
-    names::check_group(args.group.as_deref().unwrap_or(NO_GROUP)).map_err(CliError::of)?;
-    args.common.run(|cluster| read(cluster, args))
+    let (topic, group) = (&args.topic, args.group.as_deref().unwrap_or(NO_GROUP));
+    names::check_group(group).map_err(CliError::of)?;
+    let with_remedy = |text: &str| {
+        if !text.contains("has no permission") {
+            return text.to_string();
+        }
+        format!(
+            "{text}. This command needs Sub and Get on Topic:{topic} and on Group:{group}. Name \
+             another group with --group, or grant the rights with `quorumlog acl allow`"
+        )
+    };
+    let result = args.common.run(|cluster| read(cluster, args));
+    result.map_err(|error| error.reworded(with_remedy))
 }
 
 fn read(cluster: &Cluster, args: &ReadArgs) -> Result<(), CliError> {
@@ -139,19 +150,13 @@ fn begin(broker: &Broker, args: &ReadArgs) -> Result<Option<Cursors>, CliError> 
             "group {group} has running consumers, which would miss the messages read here. Stop them, or omit --group"
         )));
     }
-    // The empty group name has no committed offsets, so the broker returns each queue's first
-    // offset.
-    let places = broker.progress(args.group.as_deref().unwrap_or_default(), Some(topic))?;
     let mut cursors = Cursors::new();
-    for (queue, at) in places
-        .iter()
-        .filter(|(queue, _)| wanted.contains(&queue.queue_id))
-    {
+    for (&queue_id, &offset) in start_offsets(broker, args)?.range(wanted) {
         let mut pull = Pull {
             group: group.to_string(),
             topic: topic.clone(),
-            queue_id: queue.queue_id,
-            offset: at.consumer_offset,
+            queue_id,
+            offset,
         };
         if let Some(ms) = args.from {
             let search = Request::new(code::SEARCH_OFFSET_BY_TIMESTAMP).with("topic", topic);
@@ -167,9 +172,21 @@ fn begin(broker: &Broker, args: &ReadArgs) -> Result<Option<Cursors>, CliError> 
         // The first pull creates the group and picks up a pending offset reset. The broker ignores
         // commits until then.
         while cursor.pull(broker)? == response::PULL_OFFSET_MOVED {}
-        cursors.insert(queue.queue_id, cursor);
+        cursors.insert(queue_id, cursor);
     }
     Ok(Some(cursors))
+}
+
+/// Returns the group's offset in each queue or, without a group, the first offset.
+fn start_offsets(broker: &Broker, args: &ReadArgs) -> Result<BTreeMap<i32, i64>, CliError> {
+    Ok(match &args.group {
+        Some(group) => (broker.progress(group, Some(&args.topic))?.iter())
+            .map(|(queue, progress)| (queue.queue_id, progress.consumer_offset))
+            .collect(),
+        None => (broker.queues(&args.topic)?.iter())
+            .map(|(queue, ends)| (queue.queue_id, ends.min_offset))
+            .collect(),
+    })
 }
 
 fn find_ends(broker: &Broker, cursors: &mut Cursors, topic: &str) -> Result<(), CliError> {

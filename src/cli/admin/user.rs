@@ -9,8 +9,8 @@ use serde_json::json;
 use super::broker::Broker;
 use super::cluster::{Cluster, Common, PerGroup};
 use crate::cli::CliError;
-use quorumlog::access::Secret;
 use quorumlog::access::wire::UserInfo;
+use quorumlog::access::{Secret, password};
 use quorumlog::client::Request;
 use quorumlog::protocol::body;
 use quorumlog::protocol::codes::request as code;
@@ -46,6 +46,9 @@ pub(in crate::cli) struct UserArgs {
     /// Read the password from the first line of standard input
     #[arg(long)]
     password_stdin: bool,
+    /// Accept a password that is easy to guess, because existing applications use it
+    #[arg(long, requires = "password_stdin")]
+    allow_weak_password: bool,
     /// A super user has every right; a new user is normal
     #[arg(long = "type", value_parser = ["normal", "super"])]
     user_type: Option<String>,
@@ -141,6 +144,7 @@ fn put(code: i32, generates: bool, args: &UserArgs) -> Result<(), CliError> {
         user_status: args.status.clone(),
     };
     let (name, request) = (&args.name, request(code, &args.name, &user));
+    let request = request.with(password::ALLOW_WEAK, args.allow_weak_password);
     args.common.change(|cluster| {
         let saved = cluster.apply(|broker| broker.submit(&request))?;
         let mut json = json!({"user": name, "password": generated});

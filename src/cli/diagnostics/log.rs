@@ -195,6 +195,7 @@ fn command_text(command: &Command) -> String {
         Command::BeginEpoch { record, .. } => record.clone(),
         Command::Recall(offset, _) => format!("recall timer {offset}"),
         Command::RollBack(offset, _) => format!("roll back half message {offset}"),
+        Command::Undecided(id) => format!("transaction {id} is undecided"),
         Command::CheckHalves { halves, .. } => format!("check {} transactions", halves.len()),
         Command::EnsureOffsets { group, topic, .. } => {
             format!("initialise offsets {group} {topic}")

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use crate::access::{Denied, Grant, Secret, User, Users};
 use crate::api::{Caller, Cause, Login, Refusal};
 use crate::config::AuthConfig;
+use crate::limits::Claim;
 
 /// The remark for every failed login. It does not reveal whether the user exists.
 const LOGIN_FAILED: &str =
@@ -74,6 +75,14 @@ impl Authorizer {
             let mut knowledge = self.knowledge.subscribe();
             // The wait cannot fail, because `self` owns the sender.
             let _ = knowledge.wait_for(|it| *it != Knowledge::Loading).await;
+        }
+    }
+
+    /// Returns the claim of a request that must log in as `name`.
+    pub fn claim<'a>(&self, name: &'a str) -> Claim<'a> {
+        match *self.knowledge.borrow() {
+            Knowledge::Loading => Claim::Unverifiable,
+            Knowledge::LastKnown | Knowledge::Current => Claim::User(name),
         }
     }
 

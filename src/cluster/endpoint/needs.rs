@@ -50,7 +50,7 @@ pub(crate) fn client(request: &Request, grant: &Grant<'_>) -> Verdict {
             consumes(&ack.group, &ack.topic)
         }
         ClientRequest::BatchAck(BatchAckRequest(acks))
-        | ClientRequest::Renew(RenewRequest(acks)) => {
+        | ClientRequest::Renew(RenewRequest { messages: acks, .. }) => {
             grant.some_topic(Actions::SUB)?;
             (acks.iter()).try_for_each(|ack| consumes(&ack.group, &ack.topic))
         }

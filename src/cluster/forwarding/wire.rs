@@ -18,7 +18,7 @@ use crate::cluster::stats::downtime::Ledger;
 use crate::cluster::stream::{CopyResult, PassId, Stall};
 use crate::store::{ForwardedId, WriteId};
 
-const VERSION: u8 = 15;
+const VERSION: u8 = 16;
 /// The length in bytes of a peer message's prefix: the version byte and the header's length
 /// (`u64`).
 const PREFIX_BYTES: usize = 9;

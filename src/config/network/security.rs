@@ -7,7 +7,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::tls::{self, ClientTlsConfig, ServerTlsConfig, TlsMode};
-use crate::access::{Credentials, Secret, Users};
+use crate::access::{Credentials, Secret, Users, password};
 use crate::config::keys::{ACCESS_CLASSES, is_read};
 use crate::config::read::{ConfigError, Source, read_file};
 
@@ -42,7 +42,7 @@ pub struct AuthConfig {
     pub authenticates: bool,
     /// Whether policies apply (`authorizationEnabled`).
     pub authorizes: bool,
-    /// The Super users that are created at startup if they are missing.
+    /// The Super users that are created once for each name.
     pub initial_users: Vec<Credentials>,
     /// The request codes that need no signature (`authenticationWhitelist`).
     pub anonymous_codes: BTreeSet<i32>,
@@ -192,10 +192,15 @@ fn auth(source: &Source<'_>) -> Result<AuthConfig, ConfigError> {
 fn user(source: &Source<'_>, key: &str, json: &str) -> Result<Credentials, ConfigError> {
     let parsed = serde_json::from_str::<Credentials>(json).ok();
     let valid = parsed.filter(|it| Users::check_credentials(it).is_ok());
-    valid.ok_or_else(|| {
+    let user = valid.ok_or_else(|| {
         let fix = r#"Use the form {"username":"NAME","password":"PASSWORD"}"#;
         source.error(key, &format!("{key} is not a valid user"), fix)
-    })
+    })?;
+    password::check_strength(&user.username, &user.password).map_err(|weakness| {
+        let fix = "Use a random password, or `quorumlog secure init` (docs/security.md#passwords)";
+        source.error(key, &format!("{key}: {weakness}"), fix)
+    })?;
+    Ok(user)
 }
 
 fn codes(source: &Source<'_>, key: &str) -> Result<BTreeSet<i32>, ConfigError> {

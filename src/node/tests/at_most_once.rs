@@ -184,7 +184,9 @@ async fn prepare(server: &Server) -> i64 {
         client.send(topic, "A").await;
     }
     let ann = with(code::AUTH_CREATE_USER, &[("username", "ann")]);
-    ann.body(r#"{"password":"1"}"#).at(server).await;
+    ann.body(r#"{"password":"1-is-the-value"}"#)
+        .at(server)
+        .await;
     match server.call_as_grpc(held_pop("t")).await {
         Ok(ClientResponse::Pop(pop)) => pop.pop_ms,
         other => panic!("{other:?}"),
@@ -302,7 +304,10 @@ fn client_case(kind: RequestKind, variant: usize, pop_ms: i64) -> (Call, Vec<Cal
                 pop_ms,
             };
             (
-                grpc(ClientRequest::Renew(RenewRequest(vec![receipt]))),
+                grpc(ClientRequest::Renew(RenewRequest {
+                    messages: vec![receipt],
+                    invisible_ms: 3 * 3_600_000,
+                })),
                 vec![release],
             )
         }
@@ -333,7 +338,8 @@ fn client_case(kind: RequestKind, variant: usize, pop_ms: i64) -> (Call, Vec<Cal
 fn admin_case(code: i32) -> (Call, Vec<Call>, Vec<Call>) {
     let of_topic = |code, topic| with(code, &[("topic", topic)]);
     let of_ann = |code, password| {
-        with(code, &[("username", "ann")]).body(&format!(r#"{{"password":"{password}"}}"#))
+        with(code, &[("username", "ann")])
+            .body(&format!(r#"{{"password":"{password}-is-the-value"}}"#))
     };
     let mode = |mode| {
         plain(code).body(&format!(

@@ -192,7 +192,7 @@ fn valid_of_tools(code: i32) -> Option<(Vec<(&'static str, &'static str)>, Strin
         _ => return None,
     };
     let body = match code {
-        3001 | 3002 => r#"{"username":"bob","password":"of-bob"}"#,
+        3001 | 3002 => r#"{"username":"bob","password":"password-of-bob"}"#,
         3006 | 3007 => {
             r#"{"policies":[{"entries":[{"resource":"*","actions":["All"],"decision":"Allow"}]}]}"#
         }
@@ -214,7 +214,11 @@ pub(super) async fn prepared() -> (Server, Client) {
     client.send("t", "A").await;
     let user = [("username", "ann")];
     client
-        .call(code::AUTH_CREATE_USER, &user, r#"{"password":"of-ann"}"#)
+        .call(
+            code::AUTH_CREATE_USER,
+            &user,
+            r#"{"password":"password-of-ann"}"#,
+        )
         .await;
     (server, client)
 }

@@ -1,9 +1,12 @@
-//! Accepts the `:authority` that gRPC's C library sends to a list of addresses.
+//! Accepts the `:authority` that gRPC libraries send to a list of addresses.
 //!
-//! That library, which the Python and C++ clients use, sends `10.0.0.1:8081,10.0.0.2:8081`. The `h2`
-//! crate resets every stream with such a malformed authority, and has no option to tolerate it. The
-//! broker does not use the value, so a reader replaces its punctuation before `h2` parses it. The
-//! length stays the same, which keeps the HPACK tables of both ends in step.
+//! The Python and Go clients send values such as `10.0.0.1:8081;10.0.0.2:8081`. The `h2` crate
+//! resets every stream with such a malformed authority, and has no option to tolerate it. The
+//! broker does not use the value, so a reader overwrites it with dashes before `h2` parses it.
+//!
+//! The encoded length stays the same, and a Huffman-coded value becomes a shorter plain value. The
+//! broker's HPACK table may then keep old entries for longer than the client's table. That is
+//! harmless, because indexes count from the newest entry (RFC 7541, section 2.3.3).
 
 use std::io;
 use std::pin::Pin;
@@ -14,8 +17,11 @@ use tokio::io::{AsyncRead, ReadBuf};
 const PREFACE_BYTES: usize = 24;
 const FRAME_HEADER_BYTES: usize = 9;
 const HEADERS_FRAME: u8 = 1;
-/// The length and the name of the field, which the library sends without Huffman coding.
-const NAME: &[u8] = b"\x0a:authority";
+const CONTINUATION_FRAME: u8 = 9;
+const PADDED_FLAG: u8 = 0x08;
+const PRIORITY_FLAG: u8 = 0x20;
+const PRIORITY_BYTES: usize = 5;
+const NAME: &[u8] = b":authority";
 
 /// The reading half of an HTTP/2 connection.
 pub(super) struct AuthorityFilter<R> {
@@ -24,42 +30,136 @@ pub(super) struct AuthorityFilter<R> {
     payload_left: usize,
     /// The received part of the next frame header.
     header: Vec<u8>,
-    /// The position in the payload, if it is that of a HEADERS frame.
-    field: Option<Field>,
+    /// The layout of the payload, if it holds a fragment of a header block.
+    fragment: Option<Fragment>,
+    position: Position,
 }
 
-/// A position relative to the `:authority` field (RFC 7541, sections 5.1 and 6.2).
+/// The bytes around a fragment of a header block (RFC 9113, section 6.2).
+struct Fragment {
+    /// The length of the padding after the fragment, or `None` if the next byte holds it.
+    padding: Option<usize>,
+    /// The bytes that remain before the fragment.
+    priority_left: usize,
+}
+
+impl Fragment {
+    fn of(kind: u8, flags: u8) -> Option<Fragment> {
+        let has = |flag: u8| kind == HEADERS_FRAME && flags & flag != 0;
+        matches!(kind, HEADERS_FRAME | CONTINUATION_FRAME).then(|| Fragment {
+            padding: (!has(PADDED_FLAG)).then_some(0),
+            priority_left: if has(PRIORITY_FLAG) {
+                PRIORITY_BYTES
+            } else {
+                0
+            },
+        })
+    }
+
+    /// Consumes the first of `left` bytes of the payload. Returns whether it is in the fragment.
+    fn consume(&mut self, byte: u8, left: usize) -> bool {
+        match self.padding {
+            None => self.padding = Some(byte.into()),
+            Some(_) if self.priority_left > 0 => self.priority_left -= 1,
+            Some(padding) => return left > padding,
+        }
+        false
+    }
+}
+
+/// The meaning of a string in a header block.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Text {
+    /// A name that equals [`NAME`] so far.
+    MatchingName,
+    OtherName,
+    Authority,
+    OtherValue,
+}
+
+/// The position of the next byte in a header block (RFC 7541, sections 5 and 6).
 #[derive(Clone, Copy)]
-enum Field {
-    /// This many bytes of [`NAME`] have matched.
-    Name(usize),
-    Length,
-    /// The second byte of a length of 127 to 254.
-    LongLength,
-    /// This many bytes of the value remain.
-    Value(usize),
+enum Position {
+    Field,
+    /// A further byte of an index or of a table size.
+    LongIndex {
+        has_value: bool,
+    },
+    Length(Text),
+    LongLength {
+        text: Text,
+        sum: usize,
+        unit: usize,
+    },
+    /// A string of which this many bytes remain.
+    Within(Text, usize),
 }
 
-impl Field {
-    fn after(self, byte: &mut u8) -> Field {
-        match (self, *byte) {
-            (Field::Name(matched), it) if it == NAME[matched] && matched + 1 == NAME.len() => {
-                Field::Length
-            }
-            (Field::Name(matched), it) if it == NAME[matched] => Field::Name(matched + 1),
-            (Field::Name(_), it) => Field::Name(usize::from(it == NAME[0])),
-            (Field::Length, length @ 1..127) => Field::Value(length.into()),
-            (Field::Length, 127) => Field::LongLength,
-            (Field::LongLength, more @ ..128) => Field::Value(127 + usize::from(more)),
-            (Field::Length | Field::LongLength, _) => Field::Name(0),
-            (Field::Value(left), it) => {
-                *byte = if it.is_ascii_alphanumeric() { it } else { b'-' };
-                if left > 1 {
-                    Field::Value(left - 1)
-                } else {
-                    Field::Name(0)
+impl Position {
+    /// Returns the position after `byte`, and overwrites the byte if it belongs to the authority.
+    fn after(self, byte: &mut u8) -> Position {
+        let (has_more, number) = (*byte >= 0x80, usize::from(*byte & 0x7f));
+        match self {
+            Position::Field => Position::after_first(*byte),
+            Position::LongIndex { .. } if has_more => self,
+            Position::LongIndex { has_value: true } => Position::Length(Text::OtherValue),
+            Position::LongIndex { has_value: false } => Position::Field,
+            Position::Length(mut text) => {
+                match text {
+                    // The highest bit announces Huffman coding.
+                    Text::Authority => *byte &= 0x7f,
+                    Text::MatchingName if usize::from(*byte) != NAME.len() => {
+                        text = Text::OtherName
+                    }
+                    _ => {}
+                }
+                match number {
+                    sum @ 0x7f => Position::LongLength { text, sum, unit: 1 },
+                    length => Position::within(text, length),
                 }
             }
+            Position::LongLength { text, sum, unit } => {
+                let sum = sum.saturating_add(number.saturating_mul(unit));
+                let unit = unit.saturating_mul(0x80);
+                if has_more {
+                    Position::LongLength { text, sum, unit }
+                } else {
+                    Position::within(text, sum)
+                }
+            }
+            Position::Within(mut text, left) => {
+                match text {
+                    Text::Authority => *byte = b'-',
+                    Text::MatchingName if *byte != NAME[NAME.len() - left] => {
+                        text = Text::OtherName
+                    }
+                    _ => {}
+                }
+                Position::within(text, left - 1)
+            }
+        }
+    }
+
+    /// Returns the position after the first byte of a field. The authority has the static index 1.
+    fn after_first(byte: u8) -> Position {
+        match byte {
+            // An indexed field, or a table size.
+            0xff | 0x3f => Position::LongIndex { has_value: false },
+            0x80..0xff | 0x20..0x3f => Position::Field,
+            // A literal field with indexing, without indexing, or never indexed.
+            0x40 | 0x00 | 0x10 => Position::Length(Text::MatchingName),
+            0x41 | 0x01 | 0x11 => Position::Length(Text::Authority),
+            0x7f | 0x0f | 0x1f => Position::LongIndex { has_value: true },
+            _ => Position::Length(Text::OtherValue),
+        }
+    }
+
+    fn within(text: Text, left: usize) -> Position {
+        match text {
+            _ if left > 0 => Position::Within(text, left),
+            Text::MatchingName => Position::Length(Text::Authority),
+            Text::OtherName => Position::Length(Text::OtherValue),
+            Text::Authority | Text::OtherValue => Position::Field,
         }
     }
 }
@@ -70,7 +170,8 @@ impl<R> AuthorityFilter<R> {
             inner,
             payload_left: PREFACE_BYTES,
             header: Vec::new(),
-            field: None,
+            fragment: None,
+            position: Position::Field,
         }
     }
 
@@ -78,19 +179,23 @@ impl<R> AuthorityFilter<R> {
         loop {
             let payload;
             (payload, bytes) = bytes.split_at_mut(self.payload_left.min(bytes.len()));
+            if let Some(fragment) = &mut self.fragment {
+                for (index, byte) in payload.iter_mut().enumerate() {
+                    if fragment.consume(*byte, self.payload_left - index) {
+                        self.position = self.position.after(byte);
+                    }
+                }
+            }
             self.payload_left -= payload.len();
-            self.field = self
-                .field
-                .map(|field| payload.iter_mut().fold(field, Field::after));
             let header;
             (header, bytes) =
                 bytes.split_at_mut((FRAME_HEADER_BYTES - self.header.len()).min(bytes.len()));
             self.header.extend_from_slice(header);
-            let [a, b, c, kind, _, _, _, _, _] = self.header[..] else {
+            let [a, b, c, kind, flags, _, _, _, _] = self.header[..] else {
                 return;
             };
             self.payload_left = u32::from_be_bytes([0, a, b, c]) as usize;
-            self.field = (kind == HEADERS_FRAME).then_some(Field::Name(0));
+            self.fragment = Fragment::of(kind, flags);
             self.header.clear();
         }
     }
@@ -113,36 +218,46 @@ impl<R: AsyncRead + Unpin> AsyncRead for AuthorityFilter<R> {
 mod tests {
     use super::*;
 
+    fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
+        let length = (payload.len() as u32).to_be_bytes();
+        [&length[1..], &[kind, flags, 0, 0, 0, 1], payload].concat()
+    }
+
+    /// Returns a connection whose authorities consist of `filler`, with the Huffman bit `coding`.
+    fn connection(filler: u8, coding: u8, split: usize) -> Vec<u8> {
+        let block = [
+            // A table size, two indexed fields, and fields that resemble an authority.
+            &b"\x3f\xe1\x41\x83\xff\x41\x0f\x41\x03\x41\x01:\x00\x0a:authorize\x01:\x44\x00"[..],
+            b"\x40\x0a:authority",
+            &[2, filler, filler],
+            &[0x01, coding | 1, filler],
+            &[0x41, coding | 0x7f, 0x81, 1],
+            &[filler; 256],
+            b"\x44\x81:",
+        ]
+        .concat();
+        let (first, rest) = block.split_at(split);
+        let padded = [&[2, 0x41, 1, 0x41, 1, 0x41], first, &[0, 0]].concat();
+        [
+            vec![b':'; PREFACE_BYTES],
+            frame(4, 0, &[]),
+            frame(HEADERS_FRAME, PADDED_FLAG | PRIORITY_FLAG, &padded),
+            frame(CONTINUATION_FRAME, 4, rest),
+            frame(0, 0, b"\x41\x01:"),
+            frame(HEADERS_FRAME, 4, &block),
+        ]
+        .concat()
+    }
+
     #[test]
     fn only_the_authority_in_headers_changes_however_the_bytes_arrive() {
-        let frame = |kind: u8, value: &str| {
-            let length = match value.len() as u8 {
-                short @ ..127 => vec![short],
-                long => vec![127, long - 127],
-            };
-            let payload = [b"@\n", NAME, &length, value.as_bytes(), b"\x83:,"].concat();
-            [
-                &[0, 0, payload.len() as u8, kind, 4, 0, 0, 0, 1],
-                &payload[..],
-            ]
-            .concat()
-        };
-        let empty = vec![0, 0, 0, 4, 0, 0, 0, 0, 0];
-        let connection = |short: &str, long: &str| {
-            [
-                vec![b':'; PREFACE_BYTES],
-                empty.clone(),
-                frame(1, short),
-                frame(0, "a:1,b:2"),
-                frame(1, &long.repeat(20)),
-            ]
-            .concat()
-        };
-        for piece in [1, 2, 7, 1000] {
-            let (mut filter, mut bytes) =
-                (AuthorityFilter::new(()), connection("a:1,b:2", "[::1]:1,"));
-            bytes.chunks_mut(piece).for_each(|it| filter.filter(it));
-            assert_eq!(bytes, connection("a-1-b-2", "---1--1-"));
+        for split in 0..60 {
+            for piece in [1, 2, 7, 1000] {
+                let mut filter = AuthorityFilter::new(());
+                let mut bytes = connection(b':', 0x80, split);
+                bytes.chunks_mut(piece).for_each(|part| filter.filter(part));
+                assert_eq!(bytes, connection(b'-', 0, split));
+            }
         }
     }
 }

@@ -1,5 +1,7 @@
 //! One gRPC call: its metadata, its authentication, and its way to the router.
 
+mod bodies;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,22 +11,23 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use hyper::HeaderMap;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
+pub(super) use self::bodies::PlainBodies;
 use super::connection::Connection;
 use super::framing::{Charge, Memory, Use};
+use super::libraries::{self, Library};
 use super::session::{Registration, Session};
 use super::status::require;
 use crate::access::{Secret, signature};
 use crate::api::{
-    Caller, Cause, ClientChannel, ClientRequest, Language, Listener, Login, Outcome, Refusal,
-    Responder, Sdk, ServerCommand,
+    Caller, Cause, ClientChannel, ClientRequest, Listener, Login, Outcome, Refusal, Responder, Sdk,
+    ServerCommand,
 };
 use crate::broker::context::node::Node;
 use crate::cluster::request::Request;
 use crate::limits::Turn;
 use crate::protocol::grpc::{Code, Status};
-use crate::protocol::header::language_number;
 use crate::server::audit::{self, DENIALS};
 
 const CLIENT_ID_BYTES_MAX: usize = 255;
@@ -32,7 +35,6 @@ const CLIENT_ID_BYTES_MAX: usize = 255;
 const VERSION_5: i32 = 413;
 /// The memory of a typed request in progress beyond its message, in bytes.
 const REQUEST_BYTES: usize = 2 * 1024;
-const FAILED_LOGIN_PAUSE: Duration = Duration::from_millis(50);
 /// The largest difference between the signed date and this machine's clock, in ms. Several clients
 /// sign their local time as if it were UTC.
 const DATE_SKEW_MAX_MS: u64 = 24 * 3_600_000;
@@ -43,6 +45,7 @@ pub(super) struct Call {
     pub method: &'static str,
     pub caller: Caller,
     pub client_id: String,
+    library: &'static Library,
     pub headers: HeaderMap,
     pub arrived: Instant,
     /// The memory of the request. Typed requests keep it, because they can outlive the call.
@@ -58,11 +61,12 @@ pub(super) fn header<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
 }
 
 impl Call {
-    /// Identifies and authenticates the client of a call.
-    pub async fn begin(
+    /// Identifies the client of a call. `login` is the result of [`authenticate`].
+    pub fn begin(
         connection: &Arc<Connection>,
         method: &'static str,
         headers: HeaderMap,
+        login: Login,
         input: (Charge, Option<Turn>),
     ) -> Result<Call, Status> {
         let client_id = header(&headers, "x-mq-client-id").to_string();
@@ -72,14 +76,15 @@ impl Call {
             "the header x-mq-client-id must have 1 to 255 ASCII characters",
         )?;
         let identity = connection.identity;
+        let (language, library) = libraries::identify(|name| header(&headers, name));
         let caller = Caller {
             principal: identity.principal,
             is_peer: identity.is_peer,
-            login: authenticate(connection, method, &headers).await?,
+            login,
             address: identity.peer,
             listener: Listener::Grpc,
             sdk: Sdk {
-                language: language(&headers),
+                language,
                 version: VERSION_5,
             },
         };
@@ -88,6 +93,7 @@ impl Call {
             method,
             caller,
             client_id,
+            library,
             headers,
             arrived: Instant::now(),
             input: Arc::new(input),
@@ -96,6 +102,11 @@ impl Call {
 
     pub fn node(&self) -> &Node {
         &self.connection.service.router.node
+    }
+
+    /// Returns the client's row in the table of libraries.
+    pub fn library(&self) -> &'static Library {
+        self.library
     }
 
     pub fn session(&self) -> Arc<Session> {
@@ -210,17 +221,8 @@ impl Call {
     }
 }
 
-fn language(headers: &HeaderMap) -> Language {
-    Language(language_number(match header(headers, "x-mq-language") {
-        // The Node client reports the language HTTP.
-        _ if header(headers, "user-agent").contains("grpc-node-js") => "NODE_JS",
-        "GOLANG" => "GO",
-        "DOT_NET" => "DOTNET",
-        other => other,
-    }))
-}
-
-async fn authenticate(
+/// Verifies the signature of a call, within the budget of failed logins.
+pub(super) async fn authenticate(
     connection: &Connection,
     method: &str,
     headers: &HeaderMap,
@@ -230,8 +232,9 @@ async fn authenticate(
     if !authorizer.config.authenticates {
         return Ok(Login::Exempt);
     }
-    let _only = connection.logins.lock().await;
     let (name, hex) = credentials(header(headers, "authorization"));
+    let admission = &connection.admission;
+    let attempt = admission.attempt(authorizer.claim(name)).await;
     let date = header(headers, "x-mq-date-time");
     let login = if name.is_empty() || is_recent(date, router.node.system_time_ms()) {
         authorizer.login(name, |password: &Secret| {
@@ -242,8 +245,9 @@ async fn authenticate(
     };
     if login.as_ref().is_err_and(|it| !it.is_retryable()) {
         audit::failed_login(authorizer, connection.identity.peer, method, name);
-        sleep(FAILED_LOGIN_PAUSE).await;
     }
+    attempt.finish(login.is_ok());
+    (connection.memory.account).set_stranger(admission.is_stranger());
     login
 }
 

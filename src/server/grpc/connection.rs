@@ -16,6 +16,7 @@ use crate::api::{ClientChannel, Owner, Principal, next_id};
 use crate::broker::connection_closed;
 use crate::broker::context::node::Node;
 use crate::cluster::router::Router;
+use crate::limits::Admission;
 use crate::server::handshake::Identity;
 
 /// The number of sends with an unknown result that a node remembers.
@@ -63,8 +64,7 @@ pub struct Connection {
     pub(super) service: Arc<Service>,
     pub(super) identity: Identity,
     pub(super) memory: Arc<Memory>,
-    /// Held for a while after a failed login, which slows down a client that guesses passwords.
-    pub(super) logins: tokio::sync::Mutex<()>,
+    pub(super) admission: Admission,
     /// The clients by their ids, or `None` once the connection is closed.
     sessions: Mutex<Option<BTreeMap<String, Arc<Session>>>>,
     last_call: Mutex<Instant>,
@@ -80,17 +80,24 @@ impl Connection {
             principal: Principal::Anonymous(peer.ip()),
             is_peer: false,
         };
-        Connection::of(service, identity)
+        let strangers = &service.router.node.cluster.limits.strangers;
+        let admission = strangers.arrive(peer.ip(), false);
+        Connection::of(service, identity, admission)
     }
 
-    pub(super) fn of(service: Arc<Service>, identity: Identity) -> Arc<Connection> {
+    pub(super) fn of(
+        service: Arc<Service>,
+        identity: Identity,
+        admission: Admission,
+    ) -> Arc<Connection> {
         let buffers = &service.router.node.cluster.limits.buffers;
         let account = buffers.open(identity.id, Owner::of_address(identity.peer.ip()));
+        account.set_stranger(admission.is_stranger());
         Arc::new(Connection {
             service,
             identity,
             memory: Memory::new(account),
-            logins: tokio::sync::Mutex::default(),
+            admission,
             sessions: Mutex::new(Some(BTreeMap::new())),
             last_call: Mutex::new(Instant::now()),
             draining: SetOnce::new(),

@@ -1,5 +1,7 @@
 //! The calls of consumers: receiving, acknowledging, postponing and dead-lettering messages.
 
+mod renewal;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,19 +9,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::call::Call;
+use self::renewal::{Renewal, UNRENEWED};
+use super::call::{Call, PlainBodies};
 use super::framing::Use;
 use super::handles::ReceiptHandle;
-use super::message::{from_record, is_expensive};
+use super::message::{from_record, is_compressed, is_expensive};
 use super::session::Session;
 use super::status::{self, combined, require};
 use super::telemetry::{POLL_MAX, subscription};
 use crate::api::{
     AckRequest, BatchAckRequest, Cause, ChangeInvisibleRequest, ClientChannel, ClientRequest,
     ClientResponse, DeadLetterRequest, Outcome, PopRequest, PopResponse, PopSource, QueueAck,
-    Refusal, RenewRequest, next_id,
+    Refusal, next_id,
 };
 use crate::limits::Pacer;
 use crate::protocol::body::{EXPRESSION_TAG, Subscription};
@@ -35,11 +38,12 @@ const INVISIBLE_MIN_MS: i64 = 10_000;
 const INVISIBLE_MAX_MS: i64 = 12 * 3_600_000;
 /// The time between the end of a long poll and the client's deadline.
 const POLL_MARGIN: Duration = Duration::from_millis(500);
-/// The invisible time in ms of a message with automatic renewal, until it is renewed.
-const UNRENEWED_MS: i64 = 15_000;
-/// The messages of a response count as received once a call arrives this much later on the same
-/// connection. Heartbeats arrive every 10 s.
-const RENEWAL_DELAY: Duration = Duration::from_secs(2);
+/// The time beyond its long poll for which a client without a deadline is assumed to wait.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// The longest timeout of a poll that is taken into account.
+const TIMEOUT_MAX: Duration = Duration::from_secs(300);
+/// The longest wait for the decompression pool. It is half of the shortest invisible time.
+const POOL_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The number of times that a poll may be repeated to receive the same messages again.
 const REPETITIONS_MAX: usize = 1;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -52,10 +56,15 @@ pub(super) async fn receive(
 ) -> Result<BoxStream<'static, Content>, Status> {
     let session = call.session();
     let attempt = request.attempt_id().to_string();
-    let repetitions = session.repetitions(&attempt, 1);
+    let repetitions = session.count_repetition(&attempt);
+    let tracked = request
+        .auto_renew
+        .then(|| session.polls.begin(&request, call.arrived));
     let (pop, filter) = pop_request(call, &session, &request, repetitions > REPETITIONS_MAX)?;
     join(call, &pop.source.group, request.auto_renew, &filter).await;
     let until = call.arrived + poll_time(request.long_polling_timeout.as_ref(), call.timeout())?;
+    let timeout = call.timeout().map(|timeout| timeout.min(TIMEOUT_MAX));
+    let deadline = timeout.map_or(until + REQUEST_TIMEOUT, |timeout| call.arrived + timeout);
     loop {
         let popped = tokio::select! {
         biased;
@@ -74,11 +83,21 @@ pub(super) async fn receive(
             acknowledged(call.request(ClientRequest::BatchAck(acks)).await)?;
         }
         if !wanted.is_empty() {
+            let batch = Box::pin(Batch::of(call, &pop, wanted, deadline)).await?;
             if !attempt.is_empty() {
                 session.note_delivery(&attempt);
             }
-            let is_repeated = move || session.repetitions(&attempt, 0) > repetitions;
-            return Ok(deliver(call.clone(), pop, wanted, is_repeated));
+            let renewal = tracked.map(|poll| Renewal {
+                poll,
+                deadline,
+                messages: by_queue(&pop.source, &batch.deliveries),
+                retries: batch
+                    .deliveries
+                    .iter()
+                    .map(Delivery::retries)
+                    .fold(0, i32::max),
+            });
+            return Ok(deliver(call.clone(), batch, renewal));
         }
     }
 }
@@ -105,7 +124,7 @@ fn pop_request(
         "batch_size must be positive",
     )?;
     let invisible_ms = match request.auto_renew {
-        true => UNRENEWED_MS,
+        true => UNRENEWED.as_millis() as i64,
         false => invisible_ms(request.invisible_duration.as_ref(), INVISIBLE_MIN_MS)?,
     };
     let filter = subscription(
@@ -247,7 +266,11 @@ impl Delivery {
             || lists_tag(&filter.expression, tag)
     }
 
-    fn into_message(self, topic: &str, invisible_ms: i64) -> Content {
+    fn retries(&self) -> i32 {
+        Record::stored(&self.record).reconsume_times()
+    }
+
+    fn to_message(&self, topic: &str, invisible_ms: i64) -> grpc::Message {
         let convert = || from_record(&self.record, topic);
         let mut message = if is_expensive(&Record::stored(&self.record)) {
             Pacer::unblocking(convert)
@@ -257,7 +280,7 @@ impl Delivery {
         let system = message.system_properties.get_or_insert_default();
         system.receipt_handle = Some(self.handle.to_string());
         system.invisible_duration = Some(grpc::Duration::from_ms(invisible_ms));
-        Content::Message(Box::new(message))
+        message
     }
 }
 
@@ -278,27 +301,71 @@ fn by_queue(source: &PopSource, deliveries: &[Delivery]) -> Vec<QueueAck> {
     acks.into_values().collect()
 }
 
-/// Returns the items of a response. A message is converted only when the client can take it, because
-/// decompression can make it a thousand times as large.
-fn deliver(
-    call: Arc<Call>,
-    pop: PopRequest,
+/// The messages of one response.
+struct Batch {
     deliveries: Vec<Delivery>,
-    is_repeated: impl Fn() -> bool + Send + Sync + 'static,
-) -> BoxStream<'static, Content> {
-    let bytes = deliveries.iter().map(|it| it.record.len()).sum();
-    let charge = call.connection.memory.charge(Use::Response, bytes);
-    let renewal = pop
-        .holder
-        .is_some()
-        .then(|| RenewRequest(by_queue(&pop.source, &deliveries)));
-    let messages = stream::iter(deliveries)
-        .map(move |it| it.into_message(&pop.source.topic, pop.invisible_ms));
+    messages: Vec<grpc::Message>,
+    plain_bodies: Option<PlainBodies>,
+}
+
+impl Batch {
+    /// Converts the leading messages that fit into a response once they are decompressed. The others
+    /// become visible again, and their delivery does not count as an attempt.
+    async fn of(
+        call: &Call,
+        pop: &PopRequest,
+        mut deliveries: Vec<Delivery>,
+        deadline: Instant,
+    ) -> Result<Batch, Status> {
+        let PopSource { group, topic, .. } = &pop.source;
+        let _waiting = call
+            .connection
+            .memory
+            .charge(Use::Request, stored_bytes(&deliveries));
+        let convert = |delivery: &Delivery| delivery.to_message(topic, pop.invisible_ms);
+        let mut messages: Vec<_> = deliveries.iter().map(convert).collect();
+        let mut plain_bodies = None;
+        if messages.iter().any(is_compressed) {
+            let until = (deadline - POLL_MARGIN).min(Instant::now() + POOL_WAIT_MAX);
+            let result = timeout_at(until, call.decompress_stored(&mut messages, true)).await;
+            plain_bodies = result.ok().and_then(Result::ok);
+        }
+        if let Some(count) = messages.iter().position(is_compressed) {
+            messages.truncate(count);
+            let put_back = |rest: Delivery| hide(call, rest.handle.message(group, topic), 0, true);
+            // After a failure, the message returns at the end of its invisible time.
+            join_all(deliveries.drain(count..).map(put_back)).await;
+        }
+        if messages.is_empty() {
+            return Err(nothing());
+        }
+        Ok(Batch {
+            deliveries,
+            messages,
+            plain_bodies,
+        })
+    }
+}
+
+fn stored_bytes(deliveries: &[Delivery]) -> usize {
+    deliveries
+        .iter()
+        .map(|delivery| delivery.record.len())
+        .sum()
+}
+
+/// Returns the items of a response. A response that the client cancels starts no renewal.
+fn deliver(call: Arc<Call>, batch: Batch, renewal: Option<Renewal>) -> BoxStream<'static, Content> {
+    let charge = call
+        .connection
+        .memory
+        .charge(Use::Response, stored_bytes(&batch.deliveries));
+    let messages = stream::iter(batch.messages).map(|message| Content::Message(Box::new(message)));
     let end = stream::once(async move {
-        drop(charge);
+        drop((charge, batch.plain_bodies));
         let now = Timestamp::from_ms(call.node().wall_time_ms());
         if let Some(renewal) = renewal {
-            tokio::spawn(renew(call, renewal, is_repeated));
+            tokio::spawn(renewal.run(call, Instant::now()));
         }
         Content::DeliveryTimestamp(now)
     });
@@ -306,28 +373,6 @@ fn deliver(
         .chain(messages)
         .chain(end)
         .boxed()
-}
-
-/// Renews delivered messages once the client is likely to have them. It lacks them if its connection
-/// fails or stays silent, or if it repeats its poll.
-async fn renew(call: Arc<Call>, renewal: RenewRequest, is_repeated: impl Fn() -> bool) {
-    let delivered = Instant::now();
-    let _counted = call.connection.memory.charge(Use::Request, 2048);
-    while delivered.elapsed() < Duration::from_millis(UNRENEWED_MS as u64) {
-        tokio::select! {
-        () = call.connection.draining() => return,
-        () = sleep(RENEWAL_DELAY / 2) => {}
-        }
-        if is_repeated() {
-            return;
-        }
-        if call.connection.last_call() >= delivered + RENEWAL_DELAY {
-            let outcome = call.request(ClientRequest::Renew(renewal.clone())).await;
-            if outcome.map_or_else(|it| it.cause().is_some(), |_| true) {
-                return;
-            }
-        }
-    }
 }
 
 /// The group and the topic of a call about popped messages.

@@ -12,7 +12,7 @@ use http_body_util::BodyExt;
 use hyper::Response;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codec::{BufferSettings, EncodeBody};
@@ -26,6 +26,8 @@ pub(super) const STREAM_WINDOW_BYTES: usize = 256 * 1024;
 const PREFIX_BYTES: usize = 5;
 /// Long polls take no messages while the connection has more unsent bytes than this.
 const BACKLOG_BYTES: usize = 1024 * 1024;
+/// A connection that has not logged in is read only while it holds fewer bytes: about three calls.
+const SMALL_BYTES: usize = 32 * 1024;
 
 /// The memory of all calls of one connection.
 pub(super) struct Memory {
@@ -33,6 +35,7 @@ pub(super) struct Memory {
     /// The bytes of each [`Use`].
     totals: Mutex<[usize; 3]>,
     pub is_backlogged: watch::Sender<bool>,
+    became_small: Notify,
 }
 
 /// The purpose of memory.
@@ -51,7 +54,15 @@ impl Memory {
             account,
             totals: Mutex::default(),
             is_backlogged: watch::Sender::new(false),
+            became_small: Notify::new(),
         })
+    }
+
+    /// Resolves when the connection holds less than [`SMALL_BYTES`]. Only one task may wait.
+    pub async fn becomes_small(&self) {
+        while self.totals.lock().iter().sum::<usize>() >= SMALL_BYTES {
+            self.became_small.notified().await;
+        }
     }
 
     /// Counts `bytes` until the result is dropped.
@@ -82,6 +93,9 @@ impl Charge {
         self.memory
             .account
             .set(requests + writes + responses, writes);
+        if requests + writes + responses < SMALL_BYTES {
+            self.memory.became_small.notify_one();
+        }
         let is_backlogged = responses > BACKLOG_BYTES;
         (self.memory.is_backlogged)
             .send_if_modified(|it| std::mem::replace(it, is_backlogged) != is_backlogged);
@@ -133,7 +147,6 @@ impl Reader {
             return Err(Status::resource_exhausted(why));
         }
         if length > STREAM_WINDOW_BYTES {
-            self.charge.set(self.buffer.len() + STREAM_WINDOW_BYTES);
             self.turn = Some(self.charge.memory.account.large_frame_turn(length).await);
         }
         if !self.fill(length).await? {

@@ -12,8 +12,8 @@ use crate::protocol::grpc::{
     self, Code, Encoding, Message, Resource, Status, SystemProperties, Timestamp,
 };
 use crate::protocol::message::{
-    BODY_BYTES_MAX, Properties, Record, SYS_FLAG_COMPRESSED, SYS_FLAG_PREPARED, decompress,
-    offset_message_id, property, push_property, tags_code,
+    Properties, Record, SYS_FLAG_COMPRESSED, SYS_FLAG_PREPARED, offset_message_id, property,
+    push_property, tags_code,
 };
 use crate::protocol::names::is_dlq_topic;
 
@@ -58,16 +58,13 @@ pub(super) struct SendContext {
     pub peer: String,
 }
 
-/// Checks a message, and converts it to a send without an idempotency key.
+/// Checks a decompressed message, and converts it to a send without an idempotency key.
 pub(super) fn to_send(message: &Message, context: &SendContext) -> Result<SendRequest, Status> {
     let topic = status::topic(message.topic.as_ref())?;
     let none = SystemProperties::default();
     let system = message.system_properties.as_ref().unwrap_or(&none);
-    let body = plain_body(
-        &message.body,
-        system.body_encoding(),
-        context.body_bytes_max,
-    )?;
+    let body = message.body.clone();
+    check_body(&body, context.body_bytes_max)?;
     check_user_fields(message, system)?;
     check_system_fields(system, context)?;
     let born_ms = (system.born_timestamp.as_ref()).map_or(context.now_ms, Timestamp::ms);
@@ -97,22 +94,18 @@ pub(super) fn to_send(message: &Message, context: &SendContext) -> Result<SendRe
     })
 }
 
-/// Returns a body without compression. Remoting consumers cannot read gzip.
-fn plain_body(body: &Bytes, encoding: Encoding, bytes_max: usize) -> Result<Bytes, Status> {
-    let corrupted = |why| {
-        Code::MessageCorrupted.because(format!("body is not valid for body_encoding GZIP: {why}"))
-    };
-    let body = match encoding {
-        Encoding::Gzip => decompress(body, bytes_max).map_err(corrupted)?.into(),
-        _ => body.clone(),
-    };
+fn check_body(body: &[u8], bytes_max: usize) -> Result<(), Status> {
     require(!body.is_empty(), Code::MessageBodyEmpty, "body is empty")?;
     if body.len() > bytes_max {
-        return Err(Code::MessageBodyTooLarge.because(format!(
-            "body has more than {bytes_max} bytes (maxMessageSize)"
-        )));
+        return Err(too_large(bytes_max));
     }
-    Ok(body)
+    Ok(())
+}
+
+pub(super) fn too_large(bytes_max: usize) -> Status {
+    Code::MessageBodyTooLarge.because(format!(
+        "body has more than {bytes_max} bytes (maxMessageSize)"
+    ))
 }
 
 fn is_printable(text: &str) -> bool {
@@ -273,27 +266,18 @@ impl From<MessageType> for grpc::MessageType {
 
 /// Returns whether [`from_record`] takes too long for a thread of the runtime.
 pub(super) fn is_expensive(record: &Record<'_>) -> bool {
-    record.len() > 256 * 1024 || record.sys_flag() & SYS_FLAG_COMPRESSED != 0
+    record.len() > 256 * 1024
 }
 
 /// Converts a stored record to a message of `topic`, without a receipt handle.
 ///
-/// A compressed body is decompressed, because no format is readable by all clients. If that fails,
-/// the stored bytes are delivered with a wrong digest. Clients then treat only this message as
-/// corrupted, whereas a body that they cannot decompress would fail the whole response.
+/// A compressed body stays compressed and has no digest, until it is passed to [`set_plain_body`].
 pub(super) fn from_record(stored: &Bytes, topic: &str) -> Message {
     let record = Record::stored(stored);
-    let (properties, raw) = (record.properties(), stored.slice_ref(record.body()));
-    let is_compressed = record.sys_flag() & SYS_FLAG_COMPRESSED != 0;
-    let (body, is_intact) = match is_compressed.then(|| decompress(&raw, BODY_BYTES_MAX)) {
-        None => (raw, true),
-        Some(Ok(plain)) if plain.len() <= BODY_BYTES_MAX => (plain.into(), true),
-        Some(_) => (raw, false),
-    };
-    let digest = if is_intact {
-        Md5::digest(&body)
-    } else {
-        Default::default()
+    let (properties, body) = (record.properties(), stored.slice_ref(record.body()));
+    let (encoding, body_digest) = match record.sys_flag() & SYS_FLAG_COMPRESSED {
+        0 => (Encoding::Identity, Some(digest(Some(&body)))),
+        _ => (Encoding::Gzip, None),
     };
     let user = properties.iter().filter(|(name, _)| !is_reserved(name));
     Message {
@@ -302,14 +286,37 @@ pub(super) fn from_record(stored: &Bytes, topic: &str) -> Message {
             .map(|(name, value)| (name.into(), value.into()))
             .collect(),
         system_properties: Some(SystemProperties {
-            body_digest: Some(grpc::Digest {
-                r#type: grpc::DigestType::Md5.into(),
-                checksum: format!("{digest:X}"),
-            }),
-            body_encoding: Encoding::Identity.into(),
+            body_digest,
+            body_encoding: encoding.into(),
             ..system_properties(&record, topic)
         }),
         body,
+    }
+}
+
+pub(super) fn is_compressed(message: &Message) -> bool {
+    let system = message.system_properties.as_ref();
+    system.is_some_and(|system| system.body_encoding() == Encoding::Gzip)
+}
+
+/// Replaces the compressed body of a stored message, because no format is readable by all clients.
+///
+/// Without a `plain` body, the stored bytes are delivered with a wrong digest. Clients then treat
+/// only this message as corrupted, whereas a body that they cannot decompress would fail the whole
+/// response.
+pub(super) fn set_plain_body(message: &mut Message, plain: Option<Bytes>) {
+    let system = message.system_properties.get_or_insert_default();
+    system.set_body_encoding(Encoding::Identity);
+    system.body_digest = Some(digest(plain.as_ref()));
+    if let Some(plain) = plain {
+        message.body = plain;
+    }
+}
+
+fn digest(body: Option<&Bytes>) -> grpc::Digest {
+    grpc::Digest {
+        r#type: grpc::DigestType::Md5.into(),
+        checksum: format!("{:X}", body.map(Md5::digest).unwrap_or_default()),
     }
 }
 

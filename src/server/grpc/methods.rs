@@ -10,9 +10,9 @@ use prost::Message;
 use tokio::time::Instant;
 use tonic::body::Body;
 
-use super::call::Call;
+use super::call::{Call, authenticate};
 use super::connection::Connection;
-use super::framing::{Reader, STREAM_WINDOW_BYTES, Use, count_fields, respond};
+use super::framing::{Reader, Use, count_fields, respond};
 use super::{consume, produce, routes, telemetry};
 use crate::cluster::stats::metrics;
 use crate::protocol::codes::request as code;
@@ -51,13 +51,11 @@ pub fn serve_call(
         arrived: Instant::now(),
     };
     incoming.connection.note_call(incoming.arrived);
+    // The copy releases the read buffer that the path is a part of.
+    let method = head.uri.path().strip_prefix(PATH_PREFIX);
+    let method = method.unwrap_or_default().to_string();
     async move {
-        let method = head
-            .uri
-            .path()
-            .strip_prefix(PATH_PREFIX)
-            .unwrap_or_default();
-        let response = dispatch(method, incoming)
+        let response = dispatch(&method, incoming)
             .await
             .unwrap_or_else(tonic::Status::into_http);
         // The call counts until its response has ended.
@@ -213,11 +211,11 @@ async fn open_telemetry(
     }: Incoming,
 ) -> Served {
     let memory = &connection.memory;
-    let unread = memory.charge(Use::Request, STREAM_WINDOW_BYTES);
-    let call = Call::begin(&connection, "Telemetry", headers, (unread, None))
-        .await
+    let login = authenticate(&connection, "Telemetry", &headers).await;
+    let input = (memory.charge(Use::Request, 0), None);
+    let call = (login.map_err(Status::from))
+        .and_then(|login| Call::begin(&connection, "Telemetry", headers, login, input))
         .map_err(telemetry::stream_error)?;
-    call.input.0.set(0);
     Ok(respond(
         memory,
         telemetry::open(call, Reader::new(body, COMMAND_BYTES_MAX, memory)),
@@ -250,7 +248,7 @@ impl Incoming {
         }
     }
 
-    /// Reads, authenticates and decodes a request with one message. The outer error ends the call,
+    /// Authenticates, reads and decodes a request with one message. The outer error ends the call,
     /// and the inner error is the status of its response.
     async fn read<M: Message + Default>(
         self,
@@ -277,6 +275,10 @@ impl Incoming {
         self,
         method: &'static str,
     ) -> Result<Result<(Call, Bytes), Status>, tonic::Status> {
+        let login = match authenticate(&self.connection, method, &self.headers).await {
+            Ok(login) => login,
+            Err(refusal) => return Ok(Err(refusal.into())),
+        };
         let bytes_max = if method == "SendMessage" {
             FRAME_BYTES_MAX
         } else {
@@ -288,10 +290,10 @@ impl Incoming {
             .await?
             .ok_or_else(|| tonic::Status::invalid_argument("the request has no message"))?;
         let input = reader.finish();
-        // hyper notices a cancellation only while the call waits. A node that was paused must not
+        // A cancellation is noticed only while the call waits. A node that was paused must not
         // store the sends that their clients have long since repeated elsewhere.
         tokio::task::yield_now().await;
-        let call = Call::begin(&self.connection, method, self.headers, input).await;
+        let call = Call::begin(&self.connection, method, self.headers, login, input);
         Ok(call.map(|call| (call, bytes)))
     }
 }

@@ -14,6 +14,7 @@ mod connection;
 mod consume;
 mod framing;
 mod handles;
+mod libraries;
 mod message;
 mod methods;
 mod port;

@@ -3,40 +3,30 @@
 //! A client stays with the first address that accepts its connection. A node that is of no use to
 //! clients must therefore close their connections and reject new ones, so that they move on.
 
+mod http2;
+mod stream;
+
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use hyper::server::conn::http2::Builder;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
 use quorumlog_raft::env::{ClientListener, ClientSocket};
-use tokio::sync::{Mutex, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::body::Body;
 
 use super::authority::AuthorityFilter;
 use super::connection::{Connection, Service};
-use super::framing::STREAM_WINDOW_BYTES;
-use super::methods::serve_call;
 use crate::broker::context::node::Node;
 use crate::cluster::router::Router;
 use crate::cluster::wait_for_change;
-use crate::limits::{Pacer, Permit};
+use crate::limits::Admission;
 use crate::server::gateway::Gateway;
 use crate::server::handshake::{Protocol, open};
 use crate::server::listener::{ACCEPT_PAUSE, accept};
 
-/// The most calls in progress on one connection. A push consumer has one for each queue.
-const STREAMS_MAX: u32 = 4096;
-/// The flow control window of a connection. It is large, so that calls which wait for their turn do
-/// not block the others. Their windows count against `maxClientBufferBytes`.
-const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;
-/// The interval of HTTP/2 pings on a silent connection, and the time limit for the answer.
-const PING_INTERVAL: Duration = Duration::from_secs(20);
 /// The time that calls in progress get before their connection is closed.
 const DRAIN_TIME: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -77,9 +67,9 @@ impl Port {
         };
         let (node, service) = (router.node.clone(), Service::new(router));
         let is_open = watch::Sender::new(false);
-        let run = |socket, permit| {
+        let run = |socket, admission| {
             let (service, is_open) = (service.clone(), is_open.subscribe());
-            run_connection(socket, permit, service, gateway.clone(), is_open)
+            run_connection(socket, admission, service, gateway.clone(), is_open)
         };
         tokio::select! {
             biased;
@@ -123,29 +113,9 @@ fn turns_clients_away(cut_off_for: Duration) -> bool {
     (1..4).contains(&(cut_off_for.as_secs() % 15))
 }
 
-/// Runs the tasks of one connection within the budget of the [`Pacer`].
-#[derive(Clone)]
-struct Paced {
-    pacer: Arc<Pacer>,
-    lane: Arc<Mutex<()>>,
-}
-
-impl Paced {
-    fn run<T>(&self, work: impl Future<Output = T>) -> impl Future<Output = T> {
-        self.pacer.paced_in(Some(&self.lane), work)
-    }
-}
-
-impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Paced {
-    fn execute(&self, work: F) {
-        let (paced, work) = (self.clone(), Box::pin(work));
-        tokio::spawn(async move { paced.run(work).await });
-    }
-}
-
 async fn run_connection(
     socket: ClientSocket,
-    mut permit: Permit,
+    mut admission: Admission,
     service: Arc<Service>,
     gateway: Arc<Gateway>,
     mut is_open: watch::Receiver<bool>,
@@ -157,53 +127,31 @@ async fn run_connection(
             () = node.stopping() => {}
         }
     });
-    let opening = open(socket, Protocol::Grpc, &gateway, &mut permit);
+    let opening = open(socket, Protocol::Grpc, &gateway, &mut admission);
     let opened = tokio::select! {
         biased;
         () = &mut must_close => return,
-        opened = timeout(gateway.idle_max, opening) => opened,
+        opened = opening => opened,
     };
-    let Ok(Some((identity, read, write))) = opened else {
+    let Some((identity, read, write)) = opened else {
         return;
     };
-    let connection = Connection::of(service, identity);
-    let paced = Paced {
-        pacer: gateway.limits.pacer.clone(),
-        lane: Arc::default(),
-    };
-    let calls = service_fn(|request: hyper::Request<_>| {
-        serve_call(connection.clone(), request.map(Body::new))
-            .map(Ok::<_, Infallible>)
-            .boxed()
-    });
-    let io = TokioIo::new(tokio::io::join(AuthorityFilter::new(read), write));
-    let mut serving = Box::pin(http2(paced.clone()).serve_connection(io, calls));
+    let connection = Connection::of(service, identity, admission);
+    let mut serving = Box::pin(http2::serve(AuthorityFilter::new(read), write, &connection));
     let drains = tokio::select! {
-        _ = paced.run(serving.as_mut()) => false,
+        _ = &mut serving => false,
         () = connection.memory.account.evicted() => false,
+        () = connection.admission.evicted() => false,
+        () = connection.admission.expired() => true,
+        () = connection.draining() => true,
         () = connection.becomes_idle(gateway.idle_max) => true,
         () = must_close => true,
     };
     connection.drain();
     if drains {
-        serving.as_mut().graceful_shutdown();
-        let _ = timeout(DRAIN_TIME, paced.run(serving.as_mut())).await;
+        let _ = timeout(DRAIN_TIME, &mut serving).await;
     }
     connection.close();
-}
-
-fn http2(paced: Paced) -> Builder<Paced> {
-    let mut builder = Builder::new(paced);
-    builder
-        .timer(TokioTimer::new())
-        .auto_date_header(false)
-        .max_concurrent_streams(STREAMS_MAX)
-        .max_header_list_size(4096)
-        .initial_stream_window_size(STREAM_WINDOW_BYTES as u32)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .keep_alive_interval(PING_INTERVAL)
-        .keep_alive_timeout(PING_INTERVAL);
-    builder
 }
 
 #[cfg(test)]

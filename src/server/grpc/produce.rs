@@ -1,7 +1,5 @@
 //! The calls of producers: sends, the ends of transactions, and recalls.
 
-use std::time::Duration;
-
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
 use xxhash_rust::xxh3::Xxh3;
@@ -9,8 +7,8 @@ use xxhash_rust::xxh3::Xxh3;
 use super::call::Call;
 
 use super::handles::{parse_transaction_id, transaction_id};
-use super::message::{SendContext, to_send};
-use super::session::{KeyClaim, Sent};
+use super::message::{SendContext, is_compressed, to_send};
+use super::session::Sent;
 use super::status::{self, combined, of_replication, require, unexpected};
 use crate::api::{
     self, AckStatus, Cause, ClientRequest, ClientResponse, HalfMessageRef, MessageType, Outcome,
@@ -19,11 +17,10 @@ use crate::api::{
 use crate::broker::naming::relay_recall;
 use crate::protocol::frame::FRAME_BYTES_MAX;
 use crate::protocol::grpc::{
-    Code, Encoding, EndTransactionRequest, EndTransactionResponse, Message, RecallMessageRequest,
+    Code, EndTransactionRequest, EndTransactionResponse, Message, RecallMessageRequest,
     RecallMessageResponse, SendMessageRequest, SendMessageResponse, SendResultEntry, Status,
     TransactionResolution,
 };
-use crate::protocol::header::language_name;
 use crate::protocol::recall::RecallHandle;
 
 /// The most messages in one call. Each message is a write of its own.
@@ -36,13 +33,14 @@ pub(super) async fn send(
     call: &Call,
     request: SendMessageRequest,
 ) -> Result<SendMessageResponse, Status> {
-    let (messages, pacer) = (request.messages, &call.node().cluster.limits.pacer);
-    let is_compressed = |it: &Message| {
-        (it.system_properties.as_ref()).is_some_and(|it| it.body_encoding() == Encoding::Gzip)
+    let (mut messages, pacer) = (request.messages, &call.node().cluster.limits.pacer);
+    admit(call, &messages)?;
+    let plain_bodies = match messages.iter().any(is_compressed) {
+        true => Some(Box::pin(call.decompress_sent(&mut messages)).await?),
+        false => None,
     };
     let is_large = messages.len() > INLINE_MESSAGES_MAX
-        || messages.iter().map(|it| it.body.len()).sum::<usize>() > INLINE_BYTES_MAX
-        || messages.iter().any(is_compressed);
+        || messages.iter().map(|it| it.body.len()).sum::<usize>() > INLINE_BYTES_MAX;
     let sends = if is_large {
         pacer.large_request(|| convert(call, &messages)).await?
     } else {
@@ -63,9 +61,10 @@ pub(super) async fn send(
         .iter()
         .map(|it| it.body.len() + it.properties.len())
         .sum();
-    // Decompressed bodies can be far larger than the request.
-    call.input.0.set(bytes);
     call.write_turn(bytes).await;
+    // The input now counts the decompressed bodies, which can be far larger than the request.
+    drop(plain_bodies);
+    call.input.0.set(bytes);
     let mut entries = if sends
         .iter()
         .any(|it| it.typed.as_ref().is_some_and(|it| it.group_hash.is_some()))
@@ -98,8 +97,8 @@ pub(super) async fn send(
     })
 }
 
-/// Checks all messages of a call, and returns at least one send.
-fn convert(call: &Call, messages: &[Message]) -> Result<Vec<SendRequest>, Status> {
+/// Checks the number of messages, and the right to send them, before any work on their content.
+fn admit(call: &Call, messages: &[Message]) -> Result<(), Status> {
     require(
         !messages.is_empty(),
         Code::MessageCorrupted,
@@ -110,6 +109,23 @@ fn convert(call: &Call, messages: &[Message]) -> Result<Vec<SendRequest>, Status
         Code::BadRequest,
         "messages has more than 1024 entries: split the call",
     )?;
+    let send = SendRequest {
+        topic: status::topic(messages[0].topic.as_ref())?.into(),
+        ..SendRequest::default()
+    };
+    call.authorize(ClientRequest::Send(send))
+        .map_err(|refusal| {
+            call.node()
+                .cluster
+                .stats
+                .send_results
+                .count(&Err(refusal.clone()));
+            refusal.into()
+        })
+}
+
+/// Checks all messages of a call, and returns their sends.
+fn convert(call: &Call, messages: &[Message]) -> Result<Vec<SendRequest>, Status> {
     let node = call.node();
     let context = SendContext {
         now_ms: node.wall_time_ms(),
@@ -131,11 +147,7 @@ fn convert(call: &Call, messages: &[Message]) -> Result<Vec<SendRequest>, Status
             Code::MessageBodyTooLarge,
             "the bodies of messages together have more than 16 MiB: split the call",
         )?;
-        let id = message
-            .system_properties
-            .as_ref()
-            .map_or("", |it| &it.message_id);
-        let key = idempotency_key(call, index, id, &send);
+        let key = Some(idempotency_key(call, index, message));
         send.typed
             .iter_mut()
             .for_each(|typed| typed.idempotency_key = key);
@@ -144,41 +156,30 @@ fn convert(call: &Call, messages: &[Message]) -> Result<Vec<SendRequest>, Status
     Ok(sends)
 }
 
-/// Returns the idempotency key of a message, or `None` if its client may reuse message ids.
+/// Returns a key that is equal for all attempts to send the message at `index` of a call.
 ///
-/// The listed libraries create an id for each call of `send`, and keep it over the attempts.
-fn idempotency_key(
-    call: &Call,
-    index: usize,
-    message_id: &str,
-    send: &SendRequest,
-) -> Option<[u8; 16]> {
-    if !matches!(
-        language_name(call.caller.sdk.language.0),
-        "JAVA" | "PYTHON" | "NODE_JS" | "GO"
-    ) {
-        return None;
+/// The key covers the sender and the whole message, except for two fields that libraries set anew
+/// for each attempt.
+fn idempotency_key(call: &Call, index: usize, message: &Message) -> [u8; 16] {
+    let mut fields = message.clone();
+    let body = std::mem::take(&mut fields.body);
+    if let Some(system) = &mut fields.system_properties {
+        (system.born_timestamp, system.queue_id) = (None, 0);
     }
-    let (mut hasher, user) = (
-        Xxh3::new(),
-        call.caller
-            .login
-            .id()
-            .map(|it| format!("{it:?}"))
-            .unwrap_or_default(),
-    );
+    let user = call.caller.login.id().map(|id| format!("{id:?}"));
+    let mut hasher = Xxh3::new();
     for part in [
-        user.as_bytes(),
+        user.unwrap_or_default().as_bytes(),
         call.client_id.as_bytes(),
-        send.topic.as_bytes(),
-        message_id.as_bytes(),
-        &index.to_le_bytes(),
-        &send.body,
+        &(index as u64).to_le_bytes(),
+        // The properties are encoded in the order of their names.
+        &prost::Message::encode_to_vec(&fields),
+        &body,
     ] {
         hasher.update(&(part.len() as u64).to_le_bytes());
         hasher.update(part);
     }
-    Some(hasher.digest128().to_le_bytes())
+    hasher.digest128().to_le_bytes()
 }
 
 /// Stores messages one after another. None is stored after a failure, so a retry keeps their order.
@@ -210,15 +211,16 @@ fn failed(status: Status) -> SendResultEntry {
 
 /// Starts a send immediately, and returns the future of its result.
 fn store(call: &Call, mut send: SendRequest) -> BoxFuture<'_, SendResultEntry> {
-    let claim = claim_key(call, &mut send);
     let key = send.typed.as_ref().and_then(|it| it.idempotency_key);
+    // A key that two sends may share still serves the `Attempt`: "unknown" is never false.
+    if let Some(typed) = &mut send.typed {
+        typed.idempotency_key = key.filter(|_| call.library().is_deduplicated);
+    }
     let producer_group = is_half(&send).then(|| send.producer_group.to_string());
+    let attempt = Attempt { call, key };
     let entry = move |outcome| {
-        let outcome = after_earlier_attempts(call, key, outcome);
+        let outcome = attempt.end(outcome);
         call.node().cluster.stats.send_results.count(&outcome);
-        if let Some(claim) = claim {
-            claim.end(matches!(&outcome, Ok(ClientResponse::Send(it)) if it.status == AckStatus::Replicated));
-        }
         let sent = match outcome {
             Ok(ClientResponse::Send(sent)) => sent,
             other => return failed(other.map_or_else(Status::from, |_| unexpected())),
@@ -242,34 +244,50 @@ fn store(call: &Call, mut send: SendRequest) -> BoxFuture<'_, SendResultEntry> {
     call.request(ClientRequest::Send(send)).map(entry).boxed()
 }
 
-/// Removes the key of a Python send that repeats a key without being a retry.
-///
-/// That client keeps the id in the application's message object. If several asynchronous sends share
-/// the object, all their retries have the id of the last send.
-fn claim_key(call: &Call, send: &mut SendRequest) -> Option<KeyClaim> {
-    let is_python = language_name(call.caller.sdk.language.0) == "PYTHON";
-    let key = &mut send.typed.as_mut().filter(|_| is_python)?.idempotency_key;
-    let claim = call
-        .session()
-        .claim((*key)?, call.timeout().unwrap_or(Duration::MAX));
-    key.take_if(|_| claim.is_none());
-    claim
+/// One attempt to send a message. The node remembers the attempt if the message may be stored
+/// although the client has seen a failure, which includes a call that the client has cancelled.
+struct Attempt<'a> {
+    call: &'a Call,
+    /// The key to remember on drop.
+    key: Option<[u8; 16]>,
 }
 
-/// Reports a refusal as unknown if an earlier attempt at this node had an unknown result.
-fn after_earlier_attempts(call: &Call, key: Option<[u8; 16]>, outcome: Outcome) -> Outcome {
-    let (Some(key), Err(refusal)) = (key, &outcome) else {
-        return outcome;
-    };
-    let mut unknown = call.connection.service.unknown_sends.lock();
-    if !refusal.is_definite() {
-        unknown.insert(key);
-    } else if unknown.keys.contains(&key) {
-        return Err(Refusal::Unknown(format!(
-            "an earlier attempt may be stored, and this attempt was refused: {refusal}"
-        )));
+impl Attempt<'_> {
+    /// Returns the outcome for the client. A refusal after a remembered attempt becomes unknown.
+    fn end(mut self, outcome: Outcome) -> Outcome {
+        match &outcome {
+            Ok(ClientResponse::Send(sent)) if sent.status == AckStatus::Replicated => {
+                self.key = None
+            }
+            Err(refusal) if refusal.is_definite() => {
+                let unknown = self.call.connection.service.unknown_sends.lock();
+                if self
+                    .key
+                    .take()
+                    .is_some_and(|key| unknown.keys.contains(&key))
+                {
+                    return Err(Refusal::Unknown(format!(
+                        "an earlier attempt may be stored, and this attempt was refused: {refusal}"
+                    )));
+                }
+            }
+            _ => {}
+        }
+        outcome
     }
-    outcome
+}
+
+impl Drop for Attempt<'_> {
+    fn drop(&mut self) {
+        if let Some(key) = self.key {
+            self.call
+                .connection
+                .service
+                .unknown_sends
+                .lock()
+                .insert(key);
+        }
+    }
 }
 
 pub(super) async fn end_transaction(
@@ -285,13 +303,12 @@ pub(super) async fn end_transaction(
     let end = match request.resolution() {
         TransactionResolution::Commit => api::EndTransactionRequest::Commit(half),
         TransactionResolution::Rollback => api::EndTransactionRequest::Rollback(half),
-        TransactionResolution::Unspecified => api::EndTransactionRequest::Unknown,
+        TransactionResolution::Unspecified => api::EndTransactionRequest::Unknown(half),
     };
     match call.request(ClientRequest::EndTransaction(end)).await {
         Err(refusal) if refusal.cause() == Some(Cause::MessageNotFound) => Err(invalid()),
-        // As in RocketMQ, it is no error if a check has ended the transaction first.
-        Err(refusal) if refusal.cause() != Some(Cause::IllegalOperation) => Err(refusal.into()),
-        _ => Ok(EndTransactionResponse {
+        Err(refusal) => Err(refusal.into()),
+        Ok(_) => Ok(EndTransactionResponse {
             status: Some(Status::ok()),
         }),
     }

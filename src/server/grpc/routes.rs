@@ -4,39 +4,36 @@
 //! that works. Each broker group therefore has one list with all its nodes. Several lists per group
 //! would help a retry to avoid a paused node, but each list has its own telemetry stream, and the Java
 //! client deadlocks if transaction checks arrive on as many streams as it has processors.
+//! `libraries` lists the clients that need another shape.
 
 use std::net::SocketAddr;
 
 use prost::Message as _;
 
-use super::call::{Call, header};
+use super::call::Call;
+use super::libraries::Routes;
 use super::status::{self, require, unexpected};
-use crate::api::{ClientRequest, ClientResponse, GroupLayout, LayoutRequest, LayoutResponse};
+use crate::api::{
+    ClientRequest, ClientResponse, GroupLayout, GrpcAddresses, LayoutRequest, LayoutResponse,
+};
 use crate::protocol::grpc::{
     Address, AddressScheme, Assignment, Broker, Code, Endpoints, MessageQueue, MessageType,
     Permission, QueryAssignmentRequest, QueryAssignmentResponse, QueryRouteRequest,
     QueryRouteResponse, Resource, Status,
 };
-use crate::protocol::header::language_name;
 
-/// The address lists that a client library can use.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Lists {
-    Any,
-    /// The Node client joins the addresses with commas, which is a valid target only after `ipv4:`.
-    Prefixed,
-    /// The client gets its access point for this node's group, and one address for other groups.
-    None,
-}
-
-fn lists_of(call: &Call) -> Lists {
-    let version = header(&call.headers, "x-mq-client-version");
-    match language_name(call.caller.sdk.language.0) {
-        _ if call.node().config.grpc.routes_to_access_point => Lists::None,
-        "NODE_JS" if version == "1.0.8" => Lists::Prefixed,
-        // The Rust client spreads its calls over all addresses, dead or alive, and never retries.
-        "NODE_JS" | "RUST" => Lists::None,
-        _ => Lists::Any,
+/// Returns the shape of the routes for a client.
+fn routes_of(call: &Call, access_point: Option<&Endpoints>) -> Routes {
+    let (config, library) = (&call.node().config, call.library());
+    let list = access_point.filter(|endpoints| endpoints.addresses.len() > 1);
+    match list.map(Endpoints::scheme) {
+        _ if config.grpc.routes_to_access_point => Routes::AccessPoint,
+        _ if !library.sends_list_as_server_name => library.routes,
+        // This call proves that the client uses no TLS, or a valid server name.
+        Some(AddressScheme::Ipv4 | AddressScheme::Ipv6) => library.routes,
+        None if config.group_address.is_none() => Routes::AccessPoint,
+        // With a list of names, the client would pick any of them for each call, dead or alive.
+        _ => Routes::OneNode,
     }
 }
 
@@ -138,8 +135,10 @@ fn broker(
     group: &GroupLayout,
     access_point: Option<&Endpoints>,
 ) -> Result<Broker, Status> {
-    let (lists, is_own) = (lists_of(call), group.name == call.node().config.broker_name);
-    let endpoints = if group.addresses.is_empty() || (lists == Lists::None && is_own) {
+    let routes = routes_of(call, access_point);
+    let is_own = group.name == call.node().config.broker_name;
+    let GrpcAddresses { all, reachable } = &group.addresses;
+    let mut endpoints = if all.is_empty() || (routes == Routes::AccessPoint && is_own) {
         // The route repeats the access point for each queue, so its size is limited.
         let is_small = |it: &&Endpoints| !it.addresses.is_empty() && it.encoded_len() <= 1024;
         let missing = || {
@@ -147,9 +146,17 @@ fn broker(
                 .because("endpoints must hold the client's access point, in at most 1 KiB")
         };
         access_point.filter(is_small).ok_or_else(missing)?.clone()
+    } else if reachable.is_empty() || matches!(routes, Routes::AllNodes | Routes::AllNodesPrefixed)
+    {
+        endpoints(all, routes)
     } else {
-        endpoints(&group.addresses, lists)
+        endpoints(reachable, routes)
     };
+    if call.library().adds_brackets {
+        for address in &mut endpoints.addresses {
+            address.host.retain(|letter| !matches!(letter, '[' | ']'));
+        }
+    }
     Ok(Broker {
         name: group.name.clone(),
         id: 0,
@@ -158,7 +165,7 @@ fn broker(
 }
 
 /// Converts a list of `host:port`. It keeps the addresses that can share a list with the first.
-fn endpoints(addresses: &[String], lists: Lists) -> Endpoints {
+fn endpoints(addresses: &[String], routes: Routes) -> Endpoints {
     let scheme_of = |address: &str| match address.parse() {
         Ok(SocketAddr::V4(_)) => AddressScheme::Ipv4,
         Ok(SocketAddr::V6(_)) => AddressScheme::Ipv6,
@@ -167,7 +174,8 @@ fn endpoints(addresses: &[String], lists: Lists) -> Endpoints {
     let scheme = addresses
         .first()
         .map_or(AddressScheme::Ipv4, |it| scheme_of(it));
-    let is_single = lists == Lists::None || scheme == AddressScheme::DomainName;
+    let is_single = matches!(routes, Routes::AccessPoint | Routes::OneNode)
+        || scheme == AddressScheme::DomainName;
     let usable = addresses.iter().filter(|it| scheme_of(it) == scheme);
     let address = |text: &String| {
         let (host, port) = text.rsplit_once(':')?;
@@ -182,7 +190,7 @@ fn endpoints(addresses: &[String], lists: Lists) -> Endpoints {
                 .filter_map(address)
                 .take(if is_single { 1 } else { usize::MAX }),
         );
-    if let (Lists::Prefixed, [first, _, ..]) = (lists, &mut addresses[..]) {
+    if let (Routes::AllNodesPrefixed, [first, _, ..]) = (routes, &mut addresses[..]) {
         first.host.insert_str(
             0,
             if scheme == AddressScheme::Ipv4 {
@@ -208,31 +216,31 @@ mod tests {
             ["10.0.0.1:1", "[::1]:2", "10.0.0.3:3"],
             ["[::1]:2", "[::2]:2"],
         );
-        for (addresses, lists, scheme, hosts) in [
+        for (addresses, routes, scheme, hosts) in [
             (
                 &v4[..],
-                Lists::Any,
+                Routes::AllNodes,
                 AddressScheme::Ipv4,
                 "10.0.0.1 10.0.0.3",
             ),
             (
                 &v4,
-                Lists::Prefixed,
+                Routes::AllNodesPrefixed,
                 AddressScheme::Ipv4,
                 "ipv4:10.0.0.1 10.0.0.3",
             ),
-            (&v4, Lists::None, AddressScheme::Ipv4, "10.0.0.1"),
-            (&v6, Lists::Any, AddressScheme::Ipv6, "[::1] [::2]"),
+            (&v4, Routes::AccessPoint, AddressScheme::Ipv4, "10.0.0.1"),
+            (&v6, Routes::AllNodes, AddressScheme::Ipv6, "[::1] [::2]"),
             (
                 &["mq.example.com:1"],
-                Lists::Prefixed,
+                Routes::AllNodesPrefixed,
                 AddressScheme::DomainName,
                 "mq.example.com",
             ),
         ] {
             let endpoints = endpoints(
                 &Vec::from_iter(addresses.iter().map(|it| it.to_string())),
-                lists,
+                routes,
             );
             let found = Vec::from_iter(endpoints.addresses.iter().map(|it| &*it.host));
             assert_eq!((endpoints.scheme(), &*found.join(" ")), (scheme, hosts));

@@ -3,6 +3,8 @@
 //! A session only adds to what calls can do: it shows the client to admin tools, and carries the
 //! broker's commands over the client's telemetry stream.
 
+pub(super) mod polls;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -28,12 +30,12 @@ use crate::protocol::frame::Reply;
 use crate::protocol::grpc::{self, Code, Command, Status, TelemetryCommand};
 use crate::protocol::message::{Record, property};
 
-/// The number of idempotency keys, and of attempt ids, that a session remembers.
+/// The number of attempt ids that a session remembers.
 const HISTORY_MAX: usize = 128;
 /// The time for which a consumer receives single messages after it has failed to read a batch.
 const SINGLE_MESSAGES_TIME: Duration = Duration::from_secs(300);
 /// The memory of a session, and of each of its topics beyond their texts, in bytes.
-const SESSION_BYTES: usize = 1024 + 48 * HISTORY_MAX;
+const SESSION_BYTES: usize = 1024 + 16 * HISTORY_MAX;
 const TOPIC_BYTES: usize = 256;
 
 /// The messages that a producer has sent to a topic on this connection. A variant includes the
@@ -103,13 +105,12 @@ pub(super) struct Session {
     stream: Mutex<Option<mpsc::UnboundedSender<Outgoing>>>,
     /// The commands that await an answer, by their nonces.
     calls: Mutex<BTreeMap<String, oneshot::Sender<TelemetryCommand>>>,
-    /// The keys of the latest sends that are in progress or have succeeded, with their times.
-    sent_keys: Mutex<VecDeque<([u8; 16], Instant)>>,
     /// The hashes of the latest attempt ids whose polls have returned messages, each with the number
     /// of later polls that have repeated it.
     attempts: Mutex<VecDeque<(u64, usize)>>,
     /// The time at which the client last failed to read a batch.
     failed_batch: Mutex<Option<Instant>>,
+    pub polls: Arc<polls::Polls>,
     closed: SetOnce<()>,
 }
 
@@ -123,9 +124,9 @@ impl Session {
             registration: Mutex::default(),
             stream: Mutex::default(),
             calls: Mutex::default(),
-            sent_keys: Mutex::default(),
             attempts: Mutex::default(),
             failed_batch: Mutex::default(),
+            polls: Arc::default(),
             closed: SetOnce::new(),
         })
     }
@@ -145,25 +146,6 @@ impl Session {
         self.charge.set(registration.memory_bytes());
     }
 
-    /// Records that a send with this key has begun. Returns `None` if this send cannot be a retry:
-    /// another one is in progress or has succeeded here, and its client's `timeout` is far from over.
-    pub fn claim(self: &Arc<Self>, key: [u8; 16], timeout: Duration) -> Option<KeyClaim> {
-        let mut keys = self.sent_keys.lock();
-        if keys
-            .iter()
-            .any(|(known, at)| *known == key && at.elapsed() < timeout / 2)
-        {
-            return None;
-        }
-        keys.truncate(HISTORY_MAX - 1);
-        keys.push_front((key, Instant::now()));
-        Some(KeyClaim {
-            session: self.clone(),
-            key,
-            has_succeeded: false,
-        })
-    }
-
     /// Records that a poll with this attempt id has returned messages.
     pub fn note_delivery(&self, attempt: &str) {
         let (hash, mut attempts) = (xxh3_64(attempt.as_bytes()), self.attempts.lock());
@@ -173,15 +155,14 @@ impl Session {
         }
     }
 
-    /// Adds `more` to the repetitions of an attempt id that has returned messages, and returns their
-    /// number.
-    pub fn repetitions(&self, attempt: &str, more: usize) -> usize {
+    /// Counts a repetition if the attempt id has returned messages, and returns their number.
+    pub fn count_repetition(&self, attempt: &str) -> usize {
         let (hash, mut attempts) = (xxh3_64(attempt.as_bytes()), self.attempts.lock());
         attempts
             .iter_mut()
             .find(|it| it.0 == hash)
             .map_or(0, |(_, count)| {
-                *count += more;
+                *count += 1;
                 *count
             })
     }
@@ -265,30 +246,6 @@ impl Session {
             "remark": status.message,
             "spentTimeMills": begun.elapsed().as_millis() as u64,
         }))
-    }
-}
-
-/// The key of a send in progress. Unless the send succeeds, the key is free for a retry afterwards.
-pub(super) struct KeyClaim {
-    session: Arc<Session>,
-    key: [u8; 16],
-    has_succeeded: bool,
-}
-
-impl KeyClaim {
-    pub fn end(mut self, has_succeeded: bool) {
-        self.has_succeeded = has_succeeded;
-    }
-}
-
-impl Drop for KeyClaim {
-    fn drop(&mut self) {
-        if !self.has_succeeded {
-            self.session
-                .sent_keys
-                .lock()
-                .retain(|(key, _)| *key != self.key);
-        }
     }
 }
 

@@ -1,13 +1,17 @@
 //! The calls that register clients: the telemetry stream, heartbeats and termination.
 
+use std::sync::Arc;
+
 use futures_util::stream::{self, BoxStream, StreamExt};
 use prost::Message as _;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
-use super::call::Call;
+use super::call::{Call, PlainBodies};
 
-use super::framing::{Reader, STREAM_WINDOW_BYTES, Use, count_fields};
+use super::framing::{Reader, Use, count_fields};
+use super::libraries::Backoff;
+use super::message::is_compressed;
 use super::session::{Outgoing, Sent};
 use super::status::{self, require};
 use crate::api::{ClientRequest, ReleaseRequest, UnregisterRequest};
@@ -17,7 +21,6 @@ use crate::protocol::grpc::{
     self, ClientType, Code, Command, Duration, FilterExpression, FilterType, PubSub, RetryPolicy,
     Settings, Status, Strategy, TelemetryCommand,
 };
-use crate::protocol::header::language_name;
 use crate::store::SubscriptionGroupConfig;
 use crate::store::state::popped::POP_MESSAGES_MAX;
 
@@ -53,6 +56,8 @@ pub(super) fn open(
     let (sender, mut receiver) = mpsc::unbounded_channel::<Outgoing>();
     let (session, pacer) = (call.session(), call.node().cluster.limits.pacer.clone());
     session.attach(sender.clone());
+    let call = Arc::new(call);
+    let writer = call.clone();
     let reading = async move {
         let result = tokio::select! {
             result = read(&call, reader, &sender) => result,
@@ -65,8 +70,32 @@ pub(super) fn open(
     };
     tokio::spawn(async move { pacer.paced(Box::pin(reading)).await });
     stream::poll_fn(move |task| receiver.poll_recv(task))
-        .map(|(item, _)| item)
+        .then(move |outgoing| with_plain_body(writer.clone(), outgoing))
+        // The encoder keeps the buffer of the latest large body, so its memory stays charged.
+        .scan(None, |held, (item, memory)| {
+            *held = memory.or(held.take());
+            std::future::ready(Some(item))
+        })
         .boxed()
+}
+
+/// Decompresses the message of a command, at the time when the client can take the command.
+async fn with_plain_body(
+    call: Arc<Call>,
+    (mut item, _charge): Outgoing,
+) -> (Result<TelemetryCommand, tonic::Status>, Option<PlainBodies>) {
+    let message = match item.as_mut().ok().and_then(|item| item.command.as_mut()) {
+        Some(Command::RecoverOrphanedTransactionCommand(check)) => check.message.as_mut_slice(),
+        Some(Command::VerifyMessageCommand(verify)) => verify.message.as_mut_slice(),
+        _ => &mut [],
+    };
+    if !message.iter().any(is_compressed) {
+        return (item, None);
+    }
+    match Box::pin(call.decompress_stored(message, false)).await {
+        Ok(memory) => (item, Some(memory)),
+        Err(status) => (Err(stream_error(status)), None),
+    }
 }
 
 async fn read(
@@ -76,10 +105,6 @@ async fn read(
 ) -> Result<(), tonic::Status> {
     let is_nested = |depth, number| matches!((depth, number), (0, 2) | (1, 2 | 3 | 5 | 6));
     while let Some(bytes) = reader.next().await? {
-        let _unread = call
-            .connection
-            .memory
-            .charge(Use::Request, STREAM_WINDOW_BYTES);
         let counted = count_fields(&bytes, 0, is_nested, SETTINGS_FIELDS_MAX);
         let received = counted.and_then(|_| TelemetryCommand::decode(bytes).ok());
         let received = received.ok_or_else(|| {
@@ -133,7 +158,7 @@ async fn complete(call: &Call, mut settings: Settings) -> Result<Settings, Statu
             wanted.fifo = Some(group.orderly);
             wanted.receive_batch_size = Some(POP_MESSAGES_MAX as i32);
             wanted.long_polling_timeout = Some(Duration::from_ms(POLL_MAX.as_millis() as i64));
-            retry_policy(&group, language_name(call.caller.sdk.language.0))
+            retry_policy(&group, call.library().backoff)
         }
         None => {
             return Err(
@@ -193,11 +218,11 @@ pub(super) fn subscription(
     }
 }
 
-/// Converts a group's `groupRetryPolicy` into a kind that the client supports. The Node client
-/// supports only exponential backoff, so it gets the first delay, its growth and the longest delay.
-fn retry_policy(group: &SubscriptionGroupConfig, language: &str) -> RetryPolicy {
+/// Converts a group's `groupRetryPolicy` into a kind that the client supports. Exponential
+/// backoff keeps the first delay, its growth and the longest delay.
+fn retry_policy(group: &SubscriptionGroupConfig, backoff: Backoff) -> RetryPolicy {
     let delays = retry_delays_ms(group.retry_policy.as_deref().unwrap_or_default());
-    let strategy = if language == "NODE_JS" {
+    let strategy = if backoff == Backoff::Exponential {
         let first = delays.first().copied().unwrap_or(0).max(1);
         let second = delays.get(1).copied().unwrap_or(first);
         Strategy::ExponentialBackoff(grpc::ExponentialBackoff {
@@ -299,7 +324,7 @@ mod tests {
         assert_eq!(retry_delays_ms(listed), [5, 1_500]);
         assert_eq!(retry_delays_ms(growing), [7, 14, 28, 30]);
         assert_eq!(
-            retry_policy(&SubscriptionGroupConfig::new("g"), "JAVA").max_attempts,
+            retry_policy(&SubscriptionGroupConfig::new("g"), Backoff::Listed).max_attempts,
             17
         );
     }

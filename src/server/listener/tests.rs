@@ -245,9 +245,8 @@ fn connect_in_memory(echo: &Arc<Echo>) -> DuplexStream {
         descriptor: None,
     };
     let (echo, gateway) = (echo.clone(), gateway(&[]));
-    let owner = Owner::of_address(socket.peer.ip());
-    let permit = gateway.limits.connections.acquire(owner, 1).unwrap();
-    tokio::spawn(async move { run_connection(socket, echo, &gateway, permit).await });
+    let admission = gateway.arrive(socket.peer.ip()).unwrap();
+    tokio::spawn(async move { run_connection(socket, echo, &gateway, admission).await });
     ours
 }
 

@@ -11,7 +11,7 @@ use super::client::Client;
 use super::read::{Handler, read_requests};
 use super::write::write_replies;
 use crate::api::ClientChannel;
-use crate::limits::Permit;
+use crate::limits::Admission;
 use crate::server::gateway::Gateway;
 use crate::server::handshake::{Protocol, open};
 
@@ -25,28 +25,31 @@ pub(in crate::server) async fn run_connection(
     socket: ClientSocket,
     handler: Arc<dyn Handler>,
     gateway: &Gateway,
-    mut permit: Permit,
+    mut admission: Admission,
 ) {
-    let opening = open(socket, Protocol::Remoting, gateway, &mut permit);
+    let opening = open(socket, Protocol::Remoting, gateway, &mut admission);
     let opened = tokio::select! {
         biased;
-        opened = timeout(gateway.idle_max, opening) => opened,
+        opened = opening => opened,
         () = handler.stopping() => return,
     };
-    let Ok(Some((identity, read, write))) = opened else {
+    let Some((identity, read, write)) = opened else {
         return;
     };
     // After the timeout, the handler rejects the requests that it cannot process yet.
     let _ = timeout(READY_TIMEOUT, handler.ready()).await;
     let connection = Arc::new(Client::of(identity, &gateway.limits.buffers));
+    connection.account.set_stranger(admission.is_stranger());
     let activity = Arc::new(Activity::new(gateway.idle_max));
     let pacer = &gateway.limits.pacer;
     let writer = write_replies(write, connection.clone(), activity.clone(), pacer.clone());
     let writer = tokio::spawn(writer);
     tokio::select! {
         biased;
-        () = read_requests(read, &connection, handler.as_ref(), &activity, pacer) => {}
+        () = read_requests(read, &connection, &admission, handler.as_ref(), &activity, pacer) => {}
         () = connection.account.evicted() => {}
+        () = admission.evicted() => {}
+        () = admission.expired() => {}
     }
     connection.close();
     // Unregister first, so a client that sees the socket close has already left its groups.
@@ -54,5 +57,5 @@ pub(in crate::server) async fn run_connection(
     // The writer may wait for a client that does not read, and holds half of the socket.
     writer.abort();
     let _ = writer.await;
-    drop(permit);
+    drop(admission);
 }

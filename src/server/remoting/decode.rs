@@ -171,7 +171,7 @@ fn send_back(ext: &Ext) -> Result<SendBackRequest, FieldError> {
 
 fn end_transaction(ext: &Ext) -> Result<EndTransactionRequest, Refusal> {
     let outcome = match ext.required_i32("commitOrRollback")? {
-        0 => return Ok(EndTransactionRequest::Unknown),
+        0 => EndTransactionRequest::Unknown,
         SYS_FLAG_COMMIT => EndTransactionRequest::Commit,
         SYS_FLAG_ROLLBACK => EndTransactionRequest::Rollback,
         other => {

@@ -18,6 +18,7 @@ use crate::cluster::request::Request;
 use crate::cluster::router::Router;
 use crate::cluster::stats::Stats;
 use crate::cluster::stats::metrics::Call;
+use crate::limits::Claim;
 use crate::protocol::frame::{Frame, Reply};
 use crate::protocol::unsupported;
 use crate::server::audit::{self, AdminRequest};
@@ -79,10 +80,7 @@ impl Origin {
     /// Verifies the signature of a frame, if it needs one.
     fn authenticate(&self, authorizer: &Authorizer, frame: &Frame) -> Result<Login, Refusal> {
         let (config, header) = (&authorizer.config, &frame.header);
-        if !config.authenticates
-            || self.principal == Principal::Node
-            || config.anonymous_codes.contains(&header.code)
-        {
+        if is_exempt(authorizer, self.principal, frame) {
             return Ok(Login::Exempt);
         }
         let name = header.ext.text(signature::ACCESS_KEY).unwrap_or_default();
@@ -99,6 +97,26 @@ impl Origin {
             login => login,
         }
     }
+}
+
+fn is_exempt(authorizer: &Authorizer, principal: Principal, frame: &Frame) -> bool {
+    let config = &authorizer.config;
+    !config.authenticates
+        || principal == Principal::Node
+        || config.anonymous_codes.contains(&frame.header.code)
+}
+
+/// Returns the identity that [`dispatch`] will verify.
+pub(in crate::server) fn claim<'a>(
+    authorizer: &Authorizer,
+    principal: Principal,
+    frame: &'a Frame,
+) -> Claim<'a> {
+    if is_exempt(authorizer, principal, frame) {
+        return Claim::Exempt;
+    }
+    let name = frame.header.ext.text(signature::ACCESS_KEY);
+    authorizer.claim(name.unwrap_or_default())
 }
 
 /// Starts processing a request frame, without waiting for the result.
@@ -127,11 +145,12 @@ pub fn dispatch<N: Send + Sync>(
                 Some(channel) => channel.close(),
                 None => respond(encoder.encode(Err(refusal))),
             }
-            return is_temporary;
+            return false;
         }
     };
     let audited = match origin.audience(router.endpoints(), &frame) {
         Ok(Audience::Admin(_)) => Some(AdminRequest::of(
+            origin.address,
             &frame,
             authorizer.user(login, |user| user.name.clone()),
         )),
@@ -194,7 +213,7 @@ impl<F: FnOnce(Reply) + Send + Sync> Responder for FrameResponder<F> {
         if let Some(stats) = &self.send_stats {
             stats.send_results.count(&outcome);
         }
-        audit::finished(self.client, self.code, self.audited.as_deref(), &outcome);
+        audit::finished(self.client, self.code, self.audited, &outcome);
         let reply = self.encoder.encode(outcome);
         if let Some(timing) = &self.timing
             && let Some(metrics) = timing.stats.metrics.get()

@@ -13,6 +13,7 @@ pub(super) mod write;
 pub use self::decode::decode;
 #[cfg(test)]
 pub(crate) use self::decode::kind_of;
+pub(super) use self::dispatch::claim;
 pub use self::dispatch::{Origin, dispatch};
 pub(crate) use self::encode::Encoder;
 #[cfg(test)]

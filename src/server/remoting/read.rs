@@ -22,7 +22,7 @@ use super::activity::Activity;
 use super::client::{Client, Cost, ReplySlot};
 use super::decode::kind_of;
 use crate::api::{ClientChannel, RequestKind};
-use crate::limits::{LogRateLimit, Pacer, Priority, Turn};
+use crate::limits::{Admission, Attempt, Claim, LogRateLimit, Pacer, Priority, Turn};
 use crate::protocol::frame::{FRAME_BYTES_MAX, Frame, FrameError};
 use crate::protocol::header::LANGUAGE_GO;
 
@@ -49,13 +49,15 @@ const LARGE_FRAME_TURN: Duration = Duration::from_secs(1);
 const INLINE_SEND_BYTES_MAX: usize = 1024 * 1024 + 64 * 1024;
 const INLINE_BYTES_MAX: usize = 32 * 1024;
 
-/// The time for which a connection is not read after a failed login.
-const FAILED_LOGIN_PAUSE: Duration = Duration::from_millis(50);
-
 static FRAME_LINES: LogRateLimit = LogRateLimit::new();
 
 /// The receiver of a listener's requests and connection events.
 pub(in crate::server) trait Handler: Send + Sync + 'static {
+    /// Returns the identity that [`Handler::request`] will verify.
+    fn claim<'a>(&self, _: &Client, _: &'a Frame) -> Claim<'a> {
+        Claim::Exempt
+    }
+
     /// Starts processing one request. Must not block. Returns `false` after a failed login.
     fn request(
         &self,
@@ -170,6 +172,7 @@ async fn expire(turn: &mut Option<(Turn, Instant)>) -> std::convert::Infallible 
 pub(in crate::server) async fn read_requests(
     from: impl AsyncRead + Unpin,
     connection: &Arc<Client>,
+    admission: &Admission,
     handler: &dyn Handler,
     activity: &Activity,
     pacer: &Pacer,
@@ -185,6 +188,7 @@ pub(in crate::server) async fn read_requests(
     let is_go_consumer = AtomicBool::new(false);
     let mut dispatcher = Dispatcher {
         connection,
+        admission,
         handler,
         pacer,
         priority: Priority::High,
@@ -242,6 +246,7 @@ pub(in crate::server) async fn read_requests(
 /// Passes the frames of one connection to its handler, within the budget of the [`Pacer`].
 struct Dispatcher<'a> {
     connection: &'a Arc<Client>,
+    admission: &'a Admission,
     handler: &'a dyn Handler,
     pacer: &'a Pacer,
     priority: Priority,
@@ -280,7 +285,12 @@ impl Dispatcher<'_> {
             match decoded.map_err(|error| (error, first[..shown].to_vec()))? {
                 Some(frame) if frame.header.is_response() => self.connection.answered(frame),
                 Some(frame) => {
-                    if self.dispatch(frame, now).await {
+                    let Some(attempt) = self.login_turn(&frame).await else {
+                        buffer.clear();
+                        self.connection.close();
+                        return Ok(frames);
+                    };
+                    if self.dispatch(frame, attempt, now).await {
                         slice_start = Instant::now();
                     }
                 }
@@ -299,9 +309,23 @@ impl Dispatcher<'_> {
         self.priority = Priority::after(time);
     }
 
+    /// Waits until the signature of a frame may be checked. Returns `None` if the node stops first.
+    async fn login_turn(&self, frame: &Frame) -> Option<Attempt<'_>> {
+        let stopped = async {
+            self.handler.stopping().await;
+            sleep(SHUTDOWN_SERVE_TIME).await;
+        };
+        let claim = self.handler.claim(self.connection, frame);
+        tokio::select! {
+            biased;
+            attempt = self.admission.attempt(claim) => Some(attempt),
+            () = stopped => None,
+        }
+    }
+
     /// Starts one request, and returns whether that needed a wait. Flow control applies to each
     /// request, because one read can hold many requests for large replies.
-    async fn dispatch(&self, frame: Frame, mut arrived: Instant) -> bool {
+    async fn dispatch(&self, frame: Frame, attempt: Attempt<'_>, mut arrived: Instant) -> bool {
         let (connection, kind) = (self.connection, kind_of(frame.header.code));
         if kind == RequestKind::Pull && frame.header.language == LANGUAGE_GO {
             self.is_go_consumer.store(true, Ordering::Relaxed);
@@ -312,7 +336,7 @@ impl Dispatcher<'_> {
             _ => frame.raw.len() > INLINE_BYTES_MAX,
         };
         let must_wait = cost.write_bytes > 0 && !connection.account.may_write(cost.write_bytes);
-        let waits = must_wait || connection.is_paused();
+        let waits = must_wait || attempt.is_budgeted() || connection.is_paused();
         if waits {
             connection.may_read().await;
             if must_wait {
@@ -328,10 +352,11 @@ impl Dispatcher<'_> {
         } else {
             start()
         };
-        if !is_authentic {
-            sleep(FAILED_LOGIN_PAUSE).await;
-        }
-        waits || is_large || !is_authentic
+        attempt.finish(is_authentic);
+        connection
+            .account
+            .set_stranger(self.admission.is_stranger());
+        waits || is_large
     }
 }
 

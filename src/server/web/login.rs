@@ -1,7 +1,6 @@
 //! Access control for the HTTP port, with HTTP Basic authentication (RFC 7617).
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -10,13 +9,12 @@ use hyper::{Request, StatusCode, header};
 use super::query::Query;
 use crate::access::{Actions, Denied, Grant, Kind, Secret};
 use crate::api::Caller;
+use crate::broker::context::node::Node;
 use crate::cluster::endpoint::authorizer::Authorizer;
 use crate::cluster::endpoint::needs;
 use crate::server::audit;
 use crate::tls::Transport;
 
-/// The delay of the response to a failed login.
-const FAILED_LOGIN_PAUSE: Duration = Duration::from_millis(50);
 const REQUEST: &str = "HTTP";
 
 /// The client of an HTTP connection.
@@ -73,7 +71,7 @@ fn credentials(request: &Request<()>) -> Option<(String, Secret)> {
 
 /// Checks that the visitor has logged in and may see the requested path, and returns its identity.
 pub(super) async fn check(
-    authorizer: &Authorizer,
+    node: &Node,
     request: &Request<()>,
     visitor: Visitor,
 ) -> Result<Caller, (StatusCode, String)> {
@@ -84,14 +82,18 @@ pub(super) async fn check(
             "log in with a user of the broker".into(),
         ));
     };
-    let login = match authorizer.login(&name, |known| *known == password) {
+    let (authorizer, limits) = (&node.cluster.authorizer, &node.cluster.limits);
+    let admission = limits.strangers.arrive(visitor.address.ip(), true);
+    let attempt = admission.attempt(authorizer.claim(&name)).await;
+    let login = authorizer.login(&name, |known| *known == password);
+    attempt.finish(login.is_ok());
+    let login = match login {
         Ok(login) => login,
         Err(refusal) if refusal.is_retryable() => {
             return Err((StatusCode::SERVICE_UNAVAILABLE, refusal.to_string()));
         }
         Err(refusal) => {
             audit::failed_login(authorizer, visitor.address, REQUEST, &name);
-            tokio::time::sleep(FAILED_LOGIN_PAUSE).await;
             return Err((StatusCode::UNAUTHORIZED, refusal.to_string()));
         }
     };

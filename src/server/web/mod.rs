@@ -12,9 +12,9 @@ mod paths;
 mod query;
 mod scrape;
 mod series;
+mod slots;
 mod tables;
 
-use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
@@ -28,18 +28,18 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use quorumlog_raft::env::real::bound_socket;
 use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinHandle;
+use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
 use self::login::Visitor;
 pub use self::paths::Site;
+use self::slots::{Slot, Slots};
 use super::listener::{ACCEPT_PAUSE, keeps_descriptor_reserve};
 use crate::config::WebConfig;
 use crate::tls::{Accepted, Acceptor, Transport};
 
-/// Maximum number of open connections. A further connection closes the oldest, so that idle clients
-/// cannot lock others out.
-const CONNECTIONS_MAX: usize = 64;
+/// Number of connections that are accepted before they get the chance to read their requests.
+const ACCEPT_BATCH: usize = 16;
 /// Time within which a client must send its request headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum lifetime of a connection. Each connection serves one request.
@@ -80,7 +80,9 @@ pub async fn open(keys: &WebConfig, tls: &Arc<Acceptor>) -> Result<Option<Arc<Si
 async fn bind(keys: &WebConfig) -> io::Result<(TcpListener, SocketAddr)> {
     for port in keys.ports() {
         let bound = match keys.host.parse() {
-            Ok(ip) => bound_socket(SocketAddr::new(ip, port)).and_then(|socket| socket.listen(128)),
+            Ok(ip) => {
+                bound_socket(SocketAddr::new(ip, port)).and_then(|socket| socket.listen(1024))
+            }
             Err(_) => TcpListener::bind((keys.host.as_str(), port)).await,
         };
         match bound {
@@ -93,25 +95,28 @@ async fn bind(keys: &WebConfig) -> io::Result<(TcpListener, SocketAddr)> {
 }
 
 async fn accept(socket: TcpListener, site: Arc<Site>) {
-    let mut open: VecDeque<JoinHandle<()>> = VecDeque::new();
-    loop {
+    let slots = Arc::new(Slots::default());
+    for position in (0..ACCEPT_BATCH).cycle() {
+        if position == 0 {
+            yield_now().await;
+        }
         let Ok((stream, client)) = socket.accept().await else {
             sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        open.retain(|task| !task.is_finished());
-        if open.len() == CONNECTIONS_MAX
-            && let Some(oldest) = open.pop_front()
-        {
-            oldest.abort();
-        }
         if keeps_descriptor_reserve(stream.as_raw_fd()) {
-            open.push_back(tokio::spawn(serve(stream, client, site.clone())));
+            let (slot, site) = (slots.take(client.ip()), site.clone());
+            tokio::spawn(async move {
+                tokio::select! {
+                    () = slot.evicted() => {}
+                    _ = timeout(CONNECTION_TIMEOUT, serve(stream, client, &slot, site)) => {}
+                }
+            });
         }
     }
 }
 
-async fn serve(stream: TcpStream, address: SocketAddr, site: Arc<Site>) {
+async fn serve(stream: TcpStream, address: SocketAddr, slot: &Slot, site: Arc<Site>) {
     let mut stream = BufReader::with_capacity(1, stream);
     let Ok(Ok(transport)) = timeout(HEADER_TIMEOUT, Acceptor::transport(&mut stream)).await else {
         return;
@@ -122,10 +127,10 @@ async fn serve(stream: TcpStream, address: SocketAddr, site: Arc<Site>) {
         is_node,
     };
     match transport {
-        Transport::Plain => serve_http(stream, visitor(false), site).await,
+        Transport::Plain => serve_http(stream, visitor(false), slot, site).await,
         Transport::Tls => {
             if let Ok(Accepted { stream, is_node }) = site.accept_tls(Box::new(stream)).await {
-                serve_http(stream, visitor(is_node), site).await;
+                serve_http(stream, visitor(is_node), slot, site).await;
             }
         }
     }
@@ -134,11 +139,12 @@ async fn serve(stream: TcpStream, address: SocketAddr, site: Arc<Site>) {
 async fn serve_http(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     visitor: Visitor,
+    slot: &Slot,
     site: Arc<Site>,
 ) {
     let answer = service_fn(|request: hyper::Request<_>| {
         let site = site.clone();
-        async move { Ok::<_, Infallible>(site.answer(request.map(drop), visitor).await) }
+        async move { Ok::<_, Infallible>(site.answer(request.map(drop), visitor, slot).await) }
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -147,5 +153,5 @@ async fn serve_http(
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), answer);
     // Disconnects, timeouts and malformed requests are not worth logging.
-    let _ = timeout(CONNECTION_TIMEOUT, connection).await;
+    let _ = connection.await;
 }

@@ -21,6 +21,7 @@ use super::history::History;
 use super::login::{self, Rights, Visitor};
 use super::query::{Query, QueryError};
 use super::scrape::Scraper;
+use super::slots::Slot;
 use super::{details, lookup, tables};
 use crate::api::Caller;
 use crate::broker::context::node::Node;
@@ -110,8 +111,13 @@ impl Site {
         }
     }
 
-    pub(super) async fn answer(&self, request: Request<()>, visitor: Visitor) -> Response<String> {
-        let (status, kind, body) = match self.guarded(&request, visitor).await {
+    pub(super) async fn answer(
+        &self,
+        request: Request<()>,
+        visitor: Visitor,
+        slot: &Slot,
+    ) -> Response<String> {
+        let (status, kind, body) = match self.guarded(&request, visitor, slot).await {
             Ok((kind, body)) => (StatusCode::OK, kind, body),
             Err((status, why)) => (status, TEXT, why + "\n"),
         };
@@ -151,7 +157,7 @@ impl Site {
     }
 
     /// Answers a request if its visitor may see the answer.
-    async fn guarded(&self, request: &Request<()>, visitor: Visitor) -> Answer {
+    async fn guarded(&self, request: &Request<()>, visitor: Visitor, slot: &Slot) -> Answer {
         self.admit(request)?;
         let lacks_tls = visitor.transport == Transport::Plain && !self.tls.accepts_plain();
         let needs_login = self.keys.needs_login && !visitor.is_node;
@@ -166,10 +172,12 @@ impl Site {
             return Err((StatusCode::FORBIDDEN, why.into()));
         }
         if !needs_login {
+            slot.admit();
             return self.route(request, Caller::NODE).await;
         }
         let node = self.node.get().ok_or_else(|| unavailable("starting"))?;
-        let caller = login::check(&node.cluster.authorizer, request, visitor).await?;
+        let caller = login::check(node, request, visitor).await?;
+        slot.admit();
         self.route(request, caller).await
     }
 

@@ -395,6 +395,8 @@ pub enum Command {
         /// A log position that had been applied when the pull arrived.
         since: u64,
     },
+    /// Records that a producer has answered the check of this transaction id with "unknown".
+    Undecided(i64),
 }
 
 /// The result of applying a [`Command`].

@@ -10,7 +10,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use crate::store::format::pending::{PendingMessage, TimerKind};
 use crate::store::index::queue_item::TimerItem;
 use crate::store::index::sealed::Sealed;
-use crate::store::state::pending::transactions::{Half, Stage, TransactionScope};
+use crate::store::state::pending::transactions::checks::CheckQueue;
+use crate::store::state::pending::transactions::endings::Ending;
+use crate::store::state::pending::transactions::{Half, Producers, Stage, TransactionScope};
 use crate::store::{Store, StoreError};
 
 impl Store {
@@ -118,34 +120,39 @@ impl Store {
         self.shared.read().metadata.halves.get(id).cloned()
     }
 
-    /// Returns up to `limit` open transactions in `scope` whose [`Half::since_ms`] is below the
-    /// cutoff of their stage. A stage without a cutoff is skipped.
+    /// Returns the outcome of a transaction, or `None` if it is open or ended long ago.
+    pub fn ending(&self, id: i64) -> Option<Ending> {
+        self.shared.read().metadata.endings.get(id)
+    }
+
+    /// Returns the producers of each user that has open transactions in a producer group.
+    pub fn producers_with_transactions(&self, group: &str) -> Vec<Producers> {
+        self.shared.read().metadata.halves.producers_in(group)
+    }
+
+    /// Calls `look` with the unanswered checks of some producers, if they have open transactions.
+    pub fn checks<T>(&self, of: &Producers, look: impl FnOnce(&CheckQueue) -> T) -> Option<T> {
+        self.shared.read().metadata.halves.checks(of).map(look)
+    }
+
+    /// Returns the `limit` most overdue transactions in `scope` that `is_wanted` accepts, and whose
+    /// [`Half::since_ms`] is below the cutoff of their stage. A stage without a cutoff is skipped.
     ///
     /// The cost does not depend on the number of transactions that are not due. Apply is blocked
-    /// during the calls of `cutoff_ms`.
+    /// during the calls of `cutoff_ms` and `is_wanted`.
     pub fn due_transactions(
         &self,
         scope: TransactionScope<'_>,
         limit: usize,
         cutoff_ms: impl Fn(Stage) -> Option<i64>,
+        mut is_wanted: impl FnMut(&Half, &CheckQueue) -> bool,
     ) -> Vec<Half> {
-        self.due_transactions_where(scope, limit, cutoff_ms, |_| true)
-    }
-
-    /// Like [`Store::due_transactions`], but skips the transactions that `is_wanted` rejects. Apply
-    /// is blocked during its calls.
-    pub fn due_transactions_where(
-        &self,
-        scope: TransactionScope<'_>,
-        limit: usize,
-        cutoff_ms: impl Fn(Stage) -> Option<i64>,
-        is_wanted: impl FnMut(&Half) -> bool,
-    ) -> Vec<Half> {
-        let state = self.shared.read();
-        state
-            .metadata
-            .halves
-            .due(scope, limit, cutoff_ms, is_wanted)
+        let halves = &self.shared.read().metadata.halves;
+        halves.due(scope, limit, cutoff_ms, |half| {
+            halves
+                .checks(&half.producers())
+                .is_some_and(|checks| is_wanted(half, checks))
+        })
     }
 
     /// Returns the first `limit` of a producer group's open transactions with an id in `ids`, and

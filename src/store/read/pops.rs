@@ -66,6 +66,19 @@ impl Store {
         self.shared.read().metadata.popped.iter().next().is_some()
     }
 
+    /// Returns whether a delivery has recently ended with a copy in a retry or dead-letter topic.
+    pub fn was_requeued(
+        &self,
+        group: &str,
+        topic: &str,
+        queue: i32,
+        offset: i64,
+        pop_ms: i64,
+    ) -> bool {
+        let requeued = &self.shared.read().metadata.requeued;
+        requeued.contains(group, topic, queue, offset, pop_ms)
+    }
+
     /// Returns the delivery of a message, if the message is in flight.
     pub fn in_flight(&self, group: &str, topic: &str, queue: i32, offset: i64) -> Option<InFlight> {
         self.shared

@@ -339,7 +339,13 @@ fn catalog(state: &State) -> Vec<Command> {
 }
 
 fn users(state: &State) -> impl Iterator<Item = Command> {
-    state.metadata.users.iter().flat_map(|user| {
+    let users = &state.metadata.users;
+    let initialized = users.initialized().iter().map(|name| Command::ChangeUser {
+        name: name.clone(),
+        change: Change::Initialize(None),
+        by_super: true,
+    });
+    let existing = users.iter().flat_map(|user| {
         let fields = UserFields {
             password: Some(user.password.clone()),
             is_super: Some(user.is_super),
@@ -351,5 +357,6 @@ fn users(state: &State) -> impl Iterator<Item = Command> {
             change,
             by_super: true,
         })
-    })
+    });
+    existing.chain(initialized)
 }

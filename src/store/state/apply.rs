@@ -13,6 +13,7 @@ use super::counts::Kind;
 use super::dedup::{Key, KeyHasher, StoredAt};
 use super::keys::Keys;
 use super::pending::transactions::Half;
+use super::pending::transactions::endings::Ending;
 use super::queue::Queue;
 use super::validate::TIME_MAX_MS;
 use super::{State, Topic};
@@ -175,6 +176,8 @@ impl State {
                 .add(std::iter::once(length));
         }
         if is_stored || sabotage::on(Sabotage::DueDropped) {
+            // A transaction that was only moved is no longer at `pending`.
+            self.record_ending(pending, Ending::of_delivery(topic));
             self.remove_pending(pending, bytes);
         }
         Ok(outcome)
@@ -212,6 +215,7 @@ impl State {
         self.command(Command::EnsureTopic(config));
         let outcome = self.send(Deduplication::Off, std::iter::once(Ok(copy)), context)?;
         if let WriteOutcome::Stored { queue_offset, .. } = outcome {
+            self.metadata.requeued.insert(from);
             self.end_requeue(from, is_retry_topic(topic).then_some((topic, queue_offset)));
         }
         Ok(outcome)

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use chrono::DateTime;
 
+use super::pending::transactions::endings::Ending;
 use super::popped::Popped;
 use super::queue::Queue;
 use super::{Lock, SETTING_CHANGES_MAX, State, TOMBSTONES_MAX, Topic, TopicTombstone};
@@ -137,6 +138,11 @@ impl State {
             Command::Recall(offset, bytes) => self.discard(PendingMessage::Timer(offset), bytes),
             Command::RollBack(offset, bytes) => self.discard(PendingMessage::Half(offset), bytes),
             Command::CheckHalves { node, halves } => self.check_halves(node, &halves),
+            Command::Undecided(id) => {
+                let now_ms = self.metadata.clock.log_time_ms;
+                self.metadata.halves.answer(id, now_ms);
+                CommandOutcome::Done
+            }
             Command::EnsureOffsets {
                 group,
                 topic,
@@ -212,6 +218,7 @@ impl State {
         if !self.is_pending(pending) {
             return CommandOutcome::Gone;
         }
+        self.record_ending(pending, Ending::RolledBack);
         self.remove_pending(pending, bytes);
         CommandOutcome::Done
     }

@@ -32,8 +32,10 @@ use self::counts::{Kind, Stored};
 use self::dedup::Window;
 use self::keys::Keys;
 use self::pending::transactions::OpenTransactions;
+use self::pending::transactions::endings::{Ending, Endings};
 use self::pending::{PendingBytes, PendingTimers};
 use self::popped::groups::PopGroups;
+use self::popped::requeued::Requeued;
 use self::popped::table::PopTable;
 use self::queue::Queue;
 use self::sessions::Sessions;
@@ -187,12 +189,14 @@ pub(crate) struct Metadata {
     pub delay_progress: BTreeMap<u32, i64>,
     pub timers: PendingTimers,
     pub halves: OpenTransactions,
+    pub endings: Endings,
     /// Total record length in bytes of all pending messages. The state does not keep the length of
     /// each message, so the entry that ends a pending message carries that length.
     pub pending_bytes: PendingBytes,
     /// The popped messages that are neither acknowledged nor requeued.
     pub popped: PopTable,
     pub pop_groups: PopGroups,
+    pub requeued: Requeued,
     /// The position and the new first offsets of a trim that waits for popped messages.
     pub deferred_trim: Option<(Position, Vec<(QueueKey, i64)>)>,
     /// Request modes by topic and group.
@@ -288,6 +292,19 @@ impl State {
         match pending {
             PendingMessage::Half(id) => PendingMessage::Half(self.metadata.halves.offset_of(id)),
             other => other,
+        }
+    }
+
+    /// Records the outcome of a transaction, if `pending` is its current half message.
+    pub(crate) fn record_ending(&mut self, pending: PendingMessage, ending: Ending) {
+        let metadata = &mut self.metadata;
+        if let PendingMessage::Half(offset) = pending
+            && let Some(id) = metadata.halves.by_offset().get(&offset).map(|half| half.id)
+        {
+            metadata.endings.insert(id, ending);
+            if ending != Ending::Abandoned {
+                metadata.halves.answer(id, metadata.clock.log_time_ms);
+            }
         }
     }
 

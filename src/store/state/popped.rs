@@ -11,6 +11,7 @@
 
 mod encoding;
 pub(crate) mod groups;
+pub(crate) mod requeued;
 pub(crate) mod table;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -107,6 +107,7 @@ impl State {
             | Command::OpenSession { .. }
             | Command::Recall(..)
             | Command::RollBack(..)
+            | Command::Undecided(_)
             | Command::CheckHalves { .. }
             | Command::Acknowledge(_)
             | Command::SetRequestMode { .. }

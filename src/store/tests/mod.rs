@@ -1,7 +1,6 @@
 //! Tests of the whole store, on an in-memory log and file system.
 
 mod apply;
-mod dedup;
 mod entry;
 mod epoch;
 mod fake_log;

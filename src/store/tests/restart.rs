@@ -1,5 +1,7 @@
 //! Tests of restarts with intact, damaged or missing checkpoints and index files.
 
+mod dedup;
+
 use std::collections::BTreeSet;
 use std::path::Path;
 

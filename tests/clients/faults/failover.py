@@ -6,7 +6,6 @@ import json
 import os
 import signal
 import statistics
-import subprocess
 import sys
 import time
 from collections import defaultdict, namedtuple
@@ -60,7 +59,8 @@ class Run:
         self.group = network.Group(
             args.binary, OUT, "broker-a", NODES, brokerGroupAddress=f"{BALANCER}:10911", proxyProtocolFrom=BALANCER,
             metricsPromExporterHost="0.0.0.0", metricsPromExporterPort=5557, transactionTimeOut=500,
-            transactionCheckInterval=500, transactionCheckMax=1000, **(secure(args.binary) if args.secure else {}))
+            transactionCheckInterval=500, transactionCheckMax=1000,
+            **(network.secure(args.binary, OUT) if args.secure else {}))
         self.group.wait_for("healthy")
         self.balancer = network.Machine(BALANCER, ["haproxy", "-f", CONF / "haproxy.cfg"], OUT / "haproxy.log")
         network.shell(f"{self.balancer.inside} nft -f '{CONF}/haproxy.nft'")
@@ -228,14 +228,6 @@ class Run:
             if seconds:
                 by_name[fault.name].append(seconds)
         return by_name
-
-
-def secure(binary):
-    """Returns the settings that enforce TLS and authentication, and configures the clients for them."""
-    subprocess.run([binary, "secret", OUT / "cluster.secret"], check=True, capture_output=True)
-    os.environ.update(QUORUMLOG_ACCESS_KEY="root", QUORUMLOG_SECRET_KEY="password-of-root", CLIENT_TLS="true")
-    return {"clusterSecretFile": OUT / "cluster.secret", "tls.server.mode": "enforcing", "authenticationEnabled": "true",
-            "authorizationEnabled": "true", "initAuthenticationUser": '{"username":"root","password":"password-of-root"}'}
 
 
 def order_problems(client):

@@ -1,196 +1,146 @@
-"""Checks that node kills cause no failed, lost or duplicated send of default gRPC clients."""
+"""Checks that node failures lose no message of default gRPC clients, and measures the pauses."""
 
-import argparse
-import os
 import random
 import re
+import signal
 import statistics
 import subprocess
 import sys
 import time
 from collections import Counter, defaultdict, namedtuple
 from itertools import pairwise
-from pathlib import Path
 
 import admin
 import network
+from grpc_traffic import (ADDRESSES, LOGS, PYTHON, TESTS, Client, Cluster, argument_parser,
+                          exit_status)
 from network import wait_until
-from traffic import BUILD, KEYS, Traffic
+from traffic import KEYS
 
-OUT = BUILD / "last-run/grpc-failover"
-TESTS = Path(__file__).resolve().parents[1]
+OUT = LOGS / "grpc-failover"
 CONF = TESTS.parents[1] / "conf"
-# The addresses of broker-a and of the balancer are those in conf/haproxy.cfg.
-ADDRESSES = {"broker-a": ["10.0.0.1", "10.0.0.2", "10.0.0.3"],
-             "broker-b": ["10.0.0.4", "10.0.0.5", "10.0.0.6"]}
+# The address in conf/haproxy.cfg.
 BALANCER = "10.0.0.10"
-# The topic's suffix and message type, and the roles that send and receive its messages.
-Flow = namedtuple("Flow", "topic type sender receiver")
-PLAIN = Flow("plain", "NORMAL", "producer", "push-consumer")
-ORDERED = Flow("ordered", "FIFO", "ordered-producer", "orderly-consumer")
-TRANSACTIONS = Flow("transactions", "TRANSACTION", "transaction", "check-back")
-FLOWS = {"grpc-java": [PLAIN, ORDERED, TRANSACTIONS], "grpc-python": [PLAIN, ORDERED]}
-# The status code in the errors of the Java client and of the Python client.
-HA_NOT_AVAILABLE = re.compile(r"response-code=50002\]|^50002, ")
+FLOWS = ["plain:1:40", "ordered:1:40"]
+# Most other clients get no checks for minutes after the failure of their node.
+JAVA_FLOWS = [*FLOWS, "transactions:1:300"]
+FLOOD = ["flood:64:0"]
+# The retries of the other clients hide a kill from the application.
+WITHOUT_RETRIES = ["rust"]
+# The status code, in the errors of the different clients.
+HA_NOT_AVAILABLE = re.compile(r"code[=:] ?50002\b|^50002, |HA_NOT_AVAILABLE")
 # The number of sends of each producer while there is no majority. They use every message group.
 REFUSED_SENDS = KEYS
-Kill = namedtuple("Kill", "role at")
+# The limit for producers with pings or a group address.
+HANG_PAUSE_SECONDS_MAX = 30
+Fault = namedtuple("Fault", "kind at")
+
+
+def start_cluster(args):
+    names, settings = list(ADDRESSES)[:args.groups], {}
+    if args.groups > 1:
+        name_servers = ";".join(f"{host}:9876" for name in names for host in ADDRESSES[name])
+        settings.update(namesrvListenPort=9876, namesrvAddr=name_servers,
+                        recallMessageEnable="true")
+    if args.group_address:
+        settings.update(brokerGroupAddress=f"{BALANCER}:10911", proxyProtocolFrom=BALANCER,
+                        metricsPromExporterHost="0.0.0.0", metricsPromExporterPort=5557)
+    cluster = Cluster(args, OUT, names, **settings)
+    if args.group_address:
+        command = ["haproxy", "-f", CONF / "haproxy.cfg"]
+        balancer = network.Machine(BALANCER, command, OUT / "haproxy.log")
+        network.shell(f"{balancer.inside} nft -f '{CONF}/haproxy.nft'")
+        admin.patiently(lambda: admin.call(f"{BALANCER}:10911", network.GET_RUNTIME_INFO))
+        cluster.connect_through([BALANCER])
+    return cluster
 
 
 class Run:
-    """Broker groups with running clients. All faults affect the first group."""
+    """Running clients. All faults affect the first broker group."""
 
-    def __init__(self, args):
-        self.kills, self.problems, self.refused = [], [], defaultdict(set)
-        self.start_servers(args)
-        for name, flows in FLOWS.items():
-            for flow in flows:
-                self.create(f"{name}-{flow.topic}", flow.type)
-        # With several groups, this avoids a deadlock in the Java client, which README.md describes.
-        java_options = ["-XX:ActiveProcessorCount=4"] if len(self.groups) > 1 else []
-        self.clients = [Traffic(name, "all", OUT, java_options) for name in FLOWS]
-        self.flows = [(client, flow) for client in self.clients for flow in FLOWS[client.name]]
-        self.wait_for_progress()
+    def __init__(self, cluster, libraries, flows=None):
+        self.cluster, self.group = cluster, cluster.group
+        self.faults, self.refused, self.flows, self.roles = [], defaultdict(set), [], []
+        for library in libraries:
+            client = Client(cluster, library, flows or (JAVA_FLOWS if library == "java" else FLOWS))
+            self.flows += [(client, flow) for flow in client.flows]
+            self.roles += [(client, f"{flow}-send") for flow in client.flows]
+            self.roles += [(client, f"{flow}-receive") for flow in client.flows
+                           if flow in ["plain", "ordered"]]
+            self.wait_for_progress(after=0)
 
-    def start_servers(self, args):
-        names = list(ADDRESSES)[:args.groups]
-        name_servers = ";".join(f"{host}:9876" for name in names for host in ADDRESSES[name])
-        # The Java client answers checks one at a time. With a shorter interval, repeated checks
-        # would arrive faster than a busy machine answers them.
-        settings = dict(transactionTimeOut=1000, transactionCheckInterval=3000,
-                        transactionCheckMax=1000)
-        if args.groups > 1:
-            settings.update(namesrvListenPort=9876, namesrvAddr=name_servers,
-                            recallMessageEnable="true")
-        if args.group_address:
-            settings.update(brokerGroupAddress=f"{BALANCER}:10911", proxyProtocolFrom=BALANCER,
-                            metricsPromExporterHost="0.0.0.0", metricsPromExporterPort=5557)
-        self.groups = [network.Group(args.binary, OUT, name, ADDRESSES[name], **settings)
-                       for name in names]
-        self.group, hosts = self.groups[0], ADDRESSES[names[0]]
-        self.group.wait_for("healthy")
-        if args.group_address:
-            command, hosts = ["haproxy", "-f", CONF / "haproxy.cfg"], [BALANCER]
-            balancer = network.Machine(BALANCER, command, OUT / "haproxy.log")
-            network.shell(f"{balancer.inside} nft -f '{CONF}/haproxy.nft'")
-            admin.patiently(lambda: admin.call(f"{BALANCER}:10911", network.GET_RUNTIME_INFO))
-        os.environ["NAMESRV_ADDR"] = name_servers
-        os.environ["GRPC_ADDR"] = ";".join(f"{host}:8081" for host in hosts)
-
-    def leaders(self):
-        return [f"{group.roles()[0].address}:10911" for group in self.groups]
-
-    def create(self, name, message_type):
-        """Creates a topic and a group on every broker group, and waits for the routes."""
-        def create_at_leaders():
-            for address in self.leaders():
-                admin.create_group(address, name, consumeMessageOrderly=message_type == "FIFO")
-                admin.create_topic(address, name, attributes=f"+message.type={message_type}")
-
-        admin.patiently(create_at_leaders)
-
-        def incomplete():
-            for server in os.environ["NAMESRV_ADDR"].split(";"):
-                route = admin.call(server, admin.GET_ROUTE, topic=name).decode()
-                if not all(f'"{group.name}"' in route for group in self.groups):
-                    return f"{server} does not route {name} to every group"
-            return None
-
-        wait_until(incomplete)
-
-    def wait_for_progress(self):
-        """Waits for a success of every role, one second from now. Transactions may stay open."""
-        since = time.time() + 1
+    def wait_for_progress(self, after=1):
+        """Waits for a success of every role that begins at least `after` seconds from now."""
+        since = time.time() + after
 
         def stalled():
-            names = [f"{client.name} {role}" for client, flow in self.flows
-                     for role in [flow.sender, flow.receiver] if role != TRANSACTIONS.receiver
+            names = [f"{client.name} {role}" for client, role in self.roles
                      if not any(event.begun > since for event in client.read()[role][-1:])]
             return names and f"these clients make no progress: {', '.join(names)}"
 
         wait_until(stalled)
 
-    def kill(self, must_be_leader):
-        leader, _ = self.group.roles()
-        node = leader if must_be_leader else random.choice(self.group.nodes)
-        self.kills.append(Kill("leader" if node is leader else "follower", time.time()))
-        print(f"{time.strftime('%T')} kill {node.address}, a {self.kills[-1].role}")
+    def record(self, action, node):
+        role = "leader" if node is self.group.roles()[0] else "follower"
+        self.faults.append(Fault(f"{action}-{role}", time.time()))
+        print(f"{time.strftime('%T')} {action} {node.address}, a {role}")
+
+    def kill(self, node, settle_seconds=1):
+        """Kills a node, and restarts it when all clients work without it."""
+        self.record("kill", node)
         node.kill()
-        self.wait_for_progress()
+        self.wait_for_progress(settle_seconds)
         node.start()
         self.group.wait_for("healthy")
+        self.wait_for_progress(settle_seconds)
+
+    def hang(self, seconds):
+        node = self.group.roles()[0]
+        self.record("hang", node)
+        node.process.send_signal(signal.SIGSTOP)
+        time.sleep(seconds)
+        node.process.send_signal(signal.SIGCONT)
         self.wait_for_progress()
 
+    def pauses(self, client, role):
+        """Returns the longest time between two successes after each fault."""
+        # A redelivery is not progress.
+        first = {event.number: event.ended for event in reversed(client.read()[role])}
+        longest = defaultdict(float)
+        for before, after in pairwise(sorted(set(first.values()))):
+            if faults := [fault for fault in self.faults if fault.at <= after]:
+                longest[faults[-1]] = max(longest[faults[-1]], after - before)
+        return longest
+
     def report_pauses(self):
-        """Prints the longest time between two successes after each kill."""
-        roles = ["leader", "follower"]
-        print(f"\n{'pause in s (median/longest)':30}" + "".join(f"{role:>12}" for role in roles))
-        for client, flow in self.flows:
-            for role in [flow.sender] if flow == TRANSACTIONS else [flow.sender, flow.receiver]:
-                # A redelivery is not progress.
-                first = {event.number: event.ended for event in reversed(client.read()[role])}
-                longest = defaultdict(float)
-                for before, after in pairwise(sorted(first.values())):
-                    if kills := [kill for kill in self.kills if kill.at <= after]:
-                        longest[kills[-1]] = max(longest[kills[-1]], after - before)
-                columns = [[longest[kill] for kill in longest if kill.role == it] for it in roles]
-                cells = [f"{statistics.median(it):.1f}/{max(it):.1f}" if it else "-"
-                         for it in columns]
-                print(f"{client.name:12}{role:18}" + "".join(f"{cell:>12}" for cell in cells))
+        kinds = sorted({fault.kind for fault in self.faults})
+        print(f"\n{'pause in s (median/longest)':38}" + "".join(f"{kind:>15}" for kind in kinds))
+        for client, role in self.roles:
+            longest = self.pauses(client, role)
+            columns = [[longest[fault] for fault in self.faults if fault.kind == kind]
+                       for kind in kinds]
+            cells = [f"{statistics.median(pauses):.1f}/{max(pauses):.1f}" for pauses in columns]
+            print(f"{client.name:20}{role:18}" + "".join(f"{cell:>15}" for cell in cells))
         print()
 
-    def expect_none(self, client, flow, what, found):
-        if found:
-            self.problems.append(f"{client.name} {flow.topic}: {len(found)} {what}: {found[:3]}")
-        return f"{len(found)} {what}"
+    def verify(self):
+        for client, flow in self.flows:
+            client.verify(flow, client.acknowledged()[flow], self.refused[client, flow])
 
-    def stored(self, client, flow):
-        """Reads a topic through remoting, and returns ((broker, queue), number) in log order."""
-        return [((address, message.queue), int(message.body)) for address in self.leaders()
-                for message in admin.read_topic(address, f"{client.name}-{flow.topic}")]
-
-    def verify(self, client, flow, allows_failures):
-        """Checks the messages of a flow that are acknowledged by now, and prints the counts."""
-        sent = {event.number for event in client.read()[flow.sender]}
-        # The checker commits the even numbers.
-        committed = {number for number in sent if flow != TRANSACTIONS or number % 2 == 0}
-        deadline = time.monotonic() + network.PATIENCE
-        while True:
-            received = [event.number for event in client.read()[flow.receiver]]
-            stored = admin.patiently(lambda: self.stored(client, flow))
-            counts = Counter(number for _, number in stored)
-            missed, lost = sorted(sent - set(received)), sorted(committed - set(counts))
-            if not (missed or lost) or time.monotonic() > deadline:
-                break
-            time.sleep(0.5)
-        findings = {"lost": lost, "stored twice": [it for it in counts if counts[it] > 1],
-                    "not checked" if flow == TRANSACTIONS else "not consumed": missed}
-        if flow == TRANSACTIONS:
-            findings["stored after a rollback"] = [number for number in counts if number % 2]
-        if flow == ORDERED:
-            # A send that has failed may be stored later than the next one.
-            in_store = [number for _, number in stored if number in sent]
-            first_deliveries = [number for number in dict.fromkeys(received) if number in sent]
-            findings["out of order"] = out_of_order(in_store) + out_of_order(first_deliveries)
-            places = Counter(key for _, key in {(place, it % KEYS) for place, it in stored})
-            findings["keys in several queues"] = [key for key in places if places[key] > 1]
-        if allows_failures:
-            findings["refused but stored"] = sorted(self.refused[client, flow] & set(counts))
-        else:
-            findings["failed"] = client.failed[flow.sender]
-        used = {address for (address, _), _ in stored}
-        if len(used) < len(self.groups):
-            self.problems.append(f"{client.name} {flow.topic}: only {used} has stored messages")
-        results = ", ".join(self.expect_none(client, flow, *it) for it in findings.items())
-        print(f"{client.name} {flow.topic}: {len(sent)} sent, {results}; "
-              f"{len(received) - len(set(received))} redeliveries")
+    def expect_no_failed_sends(self):
+        for client, flow in self.flows:
+            # No client repeats a commit or a rollback.
+            failed = [event for event in client.failed[f"{flow}-send"]
+                      if flow != "transactions" or event.number % 4 > 1]
+            if failed and client.library not in WITHOUT_RETRIES:
+                self.cluster.expect_none(f"{client.name} {flow}", {"failed": failed})
 
     def recall_across_groups(self):
         """Runs grpc-python/recall.py, whose access point is the first group."""
-        self.create("recall", "DELAY")
-        program = [BUILD / "grpc-python/bin/python", TESTS / "grpc-python/recall.py", "recall"]
-        if subprocess.call([*program, *self.leaders()]) != 0:
-            self.problems.append("the recall across groups has failed")
+        self.cluster.create("recall", "DELAY")
+        program = [PYTHON, TESTS / "grpc-python/recall.py", "recall"]
+        if subprocess.call([*program, *self.cluster.leaders()]) != 0:
+            self.cluster.problems.append("the recall across groups has failed")
 
     def lose_majority(self):
         """Kills two random nodes, and records the sends for which every attempt was refused."""
@@ -202,11 +152,11 @@ class Run:
             node.kill()
 
         def sends(client, flow, since):
-            events = client.read()[flow.sender] + client.failed[flow.sender]
+            events = client.read()[f"{flow}-send"] + client.failed[f"{flow}-send"]
             return [event for event in events if event.begun > since]
 
         def unrefused():
-            names = [f"{client.name} {flow.sender}" for client, flow in self.flows
+            names = [f"{client.name} {flow}" for client, flow in self.flows
                      if not any(map(is_refused, sends(client, flow, killed)))]
             return names and f"these clients did not get HA_NOT_AVAILABLE: {', '.join(names)}"
 
@@ -222,8 +172,8 @@ class Run:
             events = sends(client, flow, since)
             self.refused[client, flow] = {event.number for event in events}
             others = [event for event in events if not is_refused(event)]
-            print(f"{client.name} {flow.topic}: {len(events) - len(others)} HA_NOT_AVAILABLE, "
-                  + self.expect_none(client, flow, "other results", others))
+            self.cluster.expect_none(f"{client.name} {flow} ({len(events)} sends)",
+                                     {"results other than HA_NOT_AVAILABLE": others})
         for node in nodes:
             node.start()
         self.group.wait_for("healthy")
@@ -235,17 +185,58 @@ def is_refused(event):
     return HA_NOT_AVAILABLE.search(event.detail)
 
 
-def out_of_order(numbers):
-    """Returns the numbers that follow a higher number with the same key."""
-    by_key = [[number for number in numbers if number % KEYS == key] for key in range(KEYS)]
-    return [after for ones in by_key for before, after in pairwise(ones) if after < before]
+def flood(cluster, library, kills):
+    """Kills leaders while one producer sends as fast as it can."""
+    run = Run(cluster, [library], FLOOD)
+    run.wait_for_progress(after=3)
+    for _ in range(kills):
+        run.kill(cluster.group.roles()[0], settle_seconds=0.5)
+    [(client, role)] = run.roles
+    client.process.send_signal(signal.SIGSTOP)
+    run.report_pauses()
+    ends = [event.ended for event in client.read()[role]]
+    print(f"{client.name}: {len(ends) / (ends[-1] - ends[0]):.0f} sends per second on average, "
+          f"and {max(Counter(map(int, ends)).values())} in the best second")
+    run.verify()
+    client.process.kill()
+
+
+def hang(cluster, args):
+    # Most clients try the addresses in order, so the first node must be the one that hangs.
+    cluster.group.elect(cluster.group.nodes[:1])
+    run = Run(cluster, args.clients)
+    run.hang(args.hang)
+    run.report_pauses()
+    run.verify()
+    cluster.expect_none("hang", {"long pauses": [
+        f"{client.name} {role}" for client, role in run.roles
+        if (args.group_address or client.library == "go-514-options") and role.endswith("-send")
+        and max(run.pauses(client, role).values()) > HANG_PAUSE_SECONDS_MAX]})
+
+
+def kill_nodes(run, kills):
+    first = run.group.nodes.index(run.group.roles()[0])
+    for n in range(first, first + kills):
+        run.kill(run.group.nodes[n % len(run.group.nodes)])
+    run.report_pauses()
+    run.verify()
+    run.expect_no_failed_sends()
+    if len(run.cluster.groups) == 1:
+        run.lose_majority()
+        run.verify()
+    else:
+        run.recall_across_groups()
 
 
 def arguments():
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("binary")
+    parser = argument_parser(__doc__)
     parser.add_argument("--kills", type=int, default=3,
-                        help="the first kill hits the leader, and the others hit random nodes")
+                        help="the kills hit the nodes in turn, beginning with the leader")
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--flood", action="store_true",
+                      help="run one client at a time at its highest rate, and kill only leaders")
+    mode.add_argument("--hang", type=int, metavar="SECONDS",
+                      help="stop the leader with SIGSTOP instead of killing nodes")
     layout = parser.add_mutually_exclusive_group()
     layout.add_argument("--group-address", action="store_true", help="use conf/haproxy.cfg")
     layout.add_argument("--groups", type=int, choices=[1, 2], default=1,
@@ -256,19 +247,15 @@ def arguments():
 def main():
     args = arguments()
     network.enter(OUT)
-    run = Run(args)
-    for n in range(args.kills):
-        run.kill(must_be_leader=n == 0)
-    run.report_pauses()
-    for client, flow in run.flows:
-        run.verify(client, flow, allows_failures=False)
-    if args.groups == 1:
-        run.lose_majority()
-        for client, flow in run.flows:
-            run.verify(client, flow, allows_failures=True)
+    cluster = start_cluster(args)
+    if args.flood:
+        for library in args.clients:
+            flood(cluster, library, args.kills)
+    elif args.hang:
+        hang(cluster, args)
     else:
-        run.recall_across_groups()
-    return "\n".join(f"error: {problem}" for problem in run.problems) or 0
+        kill_nodes(Run(cluster, args.clients), args.kills)
+    return exit_status(cluster.problems)
 
 
 sys.exit(main())

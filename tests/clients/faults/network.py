@@ -51,6 +51,14 @@ def wait_until(missing):
         time.sleep(0.2)
 
 
+def secure(binary, out):
+    """Returns the settings that enforce TLS and authentication, and configures the clients for them."""
+    subprocess.run([binary, "secret", out / "cluster.secret"], check=True, capture_output=True)
+    os.environ.update(QUORUMLOG_ACCESS_KEY="root", QUORUMLOG_SECRET_KEY="password-of-root", CLIENT_TLS="true")
+    return {"clusterSecretFile": out / "cluster.secret", "tls.server.mode": "enforcing", "authenticationEnabled": "true",
+            "authorizationEnabled": "true", "initAuthenticationUser": '{"username":"root","password":"password-of-root"}'}
+
+
 class Machine:
     """A network namespace that runs one server."""
 
@@ -106,9 +114,26 @@ class Group:
             file.write_text("".join(f"{key}={value}\n" for key, value in keys.items()))
             self.nodes.append(Machine(address, [binary, "serve", "-c", file], file.with_suffix(".log")))
 
+    def running(self):
+        return [node for node in self.nodes if node.process.poll() is None]
+
+    def leader(self):
+        """Returns the leader, which the first running node names. Raises OSError without one."""
+        name = self.report().get("leader")
+        if not name or self.nodes[int(name[1:])] not in self.running():
+            raise OSError(f"{self.name} has no leader")
+        return self.nodes[int(name[1:])]
+
+    def elect(self, candidates):
+        """Restarts leaders until one of the nodes `candidates` is the leader."""
+        while (leader := self.roles()[0]) not in candidates:
+            leader.kill()
+            admin.patiently(self.leader)
+            leader.start()
+
     def report(self):
         """Returns the group's status from the first running node."""
-        node = next((node for node in self.nodes if node.process.poll() is None), None)
+        node = next(iter(self.running()), None)
         if not node:
             sys.exit(f"error: no node of {self.name} is running: see {self.nodes[0].log}")
         return json.loads(admin.call(f"{node.address}:10911", GET_RUNTIME_INFO, report="group"))

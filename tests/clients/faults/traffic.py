@@ -1,4 +1,4 @@
-"""Runs the traffic programs (Traffic.java, go/traffic and traffic.py), and reads their events.
+"""Runs the traffic programs (Traffic.java and go/traffic), and reads their events.
 
 A program takes its name and "all" or "producer". The Go program always runs all roles. A program
 uses the topics and groups NAME-plain, NAME-ordered, NAME-requests and NAME-transactions. The body of
@@ -8,8 +8,7 @@ prints one line for each attempt to send and for each delivery, with times in ms
     event ROLE BEGUN ENDED NUMBER ok PLACE
     event ROLE BEGUN ENDED NUMBER failed ERROR
 
-PLACE is BROKER/QUEUE for a send, QUEUE for a consumer, and "-" otherwise. The gRPC programs
-always run all their roles, and their PLACE is always "-".
+PLACE is BROKER/QUEUE for a send, QUEUE for a consumer, and "-" otherwise.
 """
 
 import atexit
@@ -26,22 +25,22 @@ JARS = {"java-5": "java-5.5.0", "java-4": "java-4.9.7"}
 Event = namedtuple("Event", "begun ended number detail")
 
 
-class Traffic:
+def java(jars, home, *options):
+    """Returns the command of a traffic program in Java."""
+    return ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx256m",
+            f"-Duser.home={home}", *options,
+            "-cp", f"{BUILD / jars}/classes:{BUILD / jars}/lib/*", "clients.Traffic"]
+
+
+class Program:
     """A running program. `succeeded` and `failed` map each role to its events."""
 
-    def __init__(self, name, roles, out, java_options=()):
+    def __init__(self, name, command, out, **options):
         self.name, self.succeeded, self.failed = name, defaultdict(list), defaultdict(list)
-        command = [BUILD / "go.traffic"]
-        jars = (JARS | {"grpc-java": "grpc-java"}).get(name)
-        if name == "grpc-python":
-            command = [BUILD / name / "bin/python", Path(__file__).parents[1] / name / "traffic.py"]
-        elif jars:
-            command = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx256m", f"-Duser.home={out / name}",
-                       *java_options, "-cp", f"{BUILD / jars}/classes:{BUILD / jars}/lib/*", "clients.Traffic"]
         self.log, path = out / f"{name}.log", out / f"{name}.events"
         with open(path, "wb") as events, open(self.log, "wb") as log:
-            self.process = subprocess.Popen([*command, name, roles], stdout=events, stderr=log,
-                                            start_new_session=True)
+            self.process = subprocess.Popen(command, stdout=events, stderr=log,
+                                            start_new_session=True, **options)
         atexit.register(self.process.kill)
         self.events, self.unread = open(path, errors="replace"), ""
 
@@ -56,3 +55,11 @@ class Traffic:
                 events = self.succeeded if outcome == "ok" else self.failed
                 events[role].append(Event(int(begun) / 1000, int(ended) / 1000, int(number), detail))
         return self.succeeded
+
+
+class Traffic(Program):
+    """A running program of a remoting client."""
+
+    def __init__(self, name, roles, out):
+        command = java(JARS[name], out / name) if name in JARS else [BUILD / "go.traffic"]
+        super().__init__(name, [*command, name, roles], out)

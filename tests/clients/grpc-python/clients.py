@@ -8,6 +8,8 @@ os.environ["HOME"] = os.environ["CLIENT_HOME"]
 import rocketmq
 from rocketmq import ConsumeResult, FilterExpression
 
+TLS = "CLIENT_TLS" in os.environ
+
 
 class Listener(rocketmq.MessageListener):
     def __init__(self, succeeds):
@@ -28,7 +30,7 @@ def started(client):
 
 
 def producer(config, topic, checker=None):
-    return started(rocketmq.Producer(config, [topic], checker))
+    return started(rocketmq.Producer(config, [topic], checker, tls_enable=TLS))
 
 
 def simple_consumer(config, group, topic, expression=FilterExpression()):
@@ -37,7 +39,8 @@ def simple_consumer(config, group, topic, expression=FilterExpression()):
 
 def push_consumer(config, name, succeeds, expression=FilterExpression()):
     """Starts a consumer of the topic `name` in the group `name`."""
-    return started(rocketmq.PushConsumer(config, name, Listener(succeeds), {name: expression}))
+    return started(rocketmq.PushConsumer(config, name, Listener(succeeds), {name: expression},
+                                         tls_enable=TLS))
 
 
 def message(topic, text, properties=None, **fields):

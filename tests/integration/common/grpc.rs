@@ -115,6 +115,7 @@ impl Client {
         let headers = vec![
             ("x-mq-client-id", id.to_string()),
             ("x-mq-language", "JAVA".into()),
+            ("x-mq-client-version", "5.2.2".into()),
         ];
         Some(Client { sender, headers })
     }

@@ -1,6 +1,11 @@
 //! The gRPC port: retries, handles at other nodes, renewal, routes and invalid input.
 //! `tests/clients` tests the real clients.
 
+mod libraries;
+
+mod compression;
+mod renewal;
+
 use std::io::Write;
 use std::time::Duration;
 
@@ -155,21 +160,15 @@ async fn different_sends_are_never_merged() {
     assert_eq!(java.status("SendMessage", &twice).await.code(), Code::Ok);
     assert_eq!(stored(&cluster).await, 9);
 
-    // A Python client that has waited for its timeout is retrying.
-    let impatient = python.with("grpc-timeout", "1S");
-    let late = impatient.send(&plain("late")).await;
-    sleep(Duration::from_secs(1)).await;
-    assert_eq!(impatient.send(&plain("late")).await, late);
-
     // A retry that arrives after the delivery time is no longer a timer, but still a retry.
     let soon = delayed("soon", 700);
     java.send(&soon).await;
     until("the timer is delivered", async || {
-        stored(&cluster).await == 11
+        stored(&cluster).await == 10
     })
     .await;
     java.send(&soon).await;
-    assert_eq!(stored(&cluster).await, 11);
+    assert_eq!(stored(&cluster).await, 10);
 }
 
 #[apply(simulated)]
@@ -565,10 +564,7 @@ async fn a_push_consumer_keeps_its_messages_through_a_leader_change_until_it_dis
         group: named(GROUP),
         client_type: grpc::ClientType::PushConsumer.into(),
     };
-    for _ in 0..2 {
-        sleep(Duration::from_millis(2500)).await;
-        holder.status("Heartbeat", &heartbeat).await;
-    }
+    assert_eq!(holder.receive(&push_poll()).await, []);
     cluster.kill(&[leader]);
     let holder = client(&cluster, followers[0]).await;
     assert_eq!(

@@ -73,7 +73,7 @@ async fn a_transaction_ends_once_and_an_abandoned_transaction_is_kept() {
     assert_eq!(to.max_offset(TOPIC, 0).await, Ok(0));
     for (sent, commits) in [(&committed, true), (&rolled_back, false)] {
         assert_eq!(code(&to, sent.end_transaction(GROUP, commits)).await, 0);
-        assert_eq!(code(&to, sent.end_transaction(GROUP, true)).await, 604);
+        assert_eq!(code(&to, sent.end_transaction(GROUP, !commits)).await, 604);
     }
     for (key, offsets) in [
         ("committed", vec![0]),

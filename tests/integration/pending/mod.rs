@@ -1,6 +1,8 @@
 //! Delayed, timer and half messages under retention, at their limits, and under administration.
 
 mod cancellation;
+mod checks;
+mod grpc_outcomes;
 mod retention;
 mod transactions;
 

@@ -17,26 +17,22 @@ pub fn python() -> PathBuf {
     static MADE: OnceLock<PathBuf> = OnceLock::new();
     static MAKING: Mutex<()> = Mutex::new(());
     let _making = MAKING.lock().expect("no panic while installing");
-    MADE.get_or_init(|| {
-        let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("cpp-client");
-        let python = dir.join("bin/python");
-        if !python.exists() {
-            run(Command::new("python3").args(["-m", "venv"]).arg(&dir));
-        }
-        let requirements = scripts().join("requirements.txt");
-        run(Command::new(&python)
-            .args([
-                "-m",
-                "pip",
-                "install",
-                "--quiet",
-                "--disable-pip-version-check",
-                "-r",
-            ])
-            .arg(requirements));
-        python
-    })
-    .clone()
+    let make = || python_with("cpp-client", &scripts().join("requirements.txt"));
+    MADE.get_or_init(make).clone()
+}
+
+/// Installs `requirements` in the virtual environment `name`, and returns its Python.
+pub fn python_with(name: &str, requirements: &Path) -> PathBuf {
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
+    let python = dir.join("bin/python");
+    if !python.exists() {
+        run(Command::new("python3").args(["-m", "venv"]).arg(&dir));
+    }
+    let install = "-m pip install --quiet --disable-pip-version-check -r";
+    run(Command::new(&python)
+        .args(install.split(' '))
+        .arg(requirements));
+    python
 }
 
 /// Returns the class path of RocketMQ's client, name server and `mqadmin`. The jars are fetched

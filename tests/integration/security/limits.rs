@@ -4,6 +4,7 @@
 //! build reaches them in seconds.
 
 mod grpc;
+mod strangers;
 mod write_stream;
 
 use std::collections::BTreeSet;
@@ -24,6 +25,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::fixture::*;
+use crate::common::grpc::Client;
 use crate::common::{BROKER, Cluster, Setup, other_server};
 
 const RESIDENT_MAX: u64 = 300 << 20;
@@ -175,7 +177,9 @@ async fn connect_as_attacker(to: SocketAddr) -> std::io::Result<TcpStream> {
 async fn misbehave(attack: &Attack, to: SocketAddr, progress: &Progress) -> std::io::Result<()> {
     if let Manner::Grpc(calls, call) = attack.manner {
         let stream = connect_as_attacker(SocketAddr::new(to.ip(), to.port() + 2)).await?;
-        grpc::misbehave(stream, calls, call, &progress.requests).await;
+        if let Some(client) = Client::over(stream, "attacker").await {
+            grpc::misbehave(client, calls, call, &progress.requests).await;
+        }
         return Ok(());
     }
     let (mut read, mut write) = connect_as_attacker(to).await?.into_split();
@@ -365,14 +369,17 @@ fn every_limit_has_a_row_in_the_documentation_and_an_attack() {
     assert_eq!(documented, attacked);
 }
 
+fn is_selected(attack: usize) -> bool {
+    let list = std::env::var("ATTACKS").ok();
+    list.is_none_or(|list| list.split(',').any(|index| index == attack.to_string()))
+}
+
 /// `ATTACKS=3,4` selects attacks by their index.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore]
 async fn a_hostile_client_does_not_harm_other_clients() {
-    let selected = std::env::var("ATTACKS").ok();
     for (at, attack) in attacks().into_iter().enumerate() {
-        let is_named = |list: &String| list.split(',').any(|it| it == at.to_string());
-        if selected.as_ref().is_none_or(is_named) {
+        if is_selected(at) {
             withstand(attack).await;
         }
     }

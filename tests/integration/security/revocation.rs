@@ -24,7 +24,7 @@ async fn a_revocation_ends_held_requests_and_memberships_on_every_node() {
         of_user(3003),
         of_user(3008),
         of_user(3008).with("resource", "Topic:own"),
-        of_user(3002).with_body(r#"{"password":"another"}"#),
+        of_user(3002).with_body(r#"{"password":"another-password"}"#),
         of_user(3002).with_body(r#"{"userStatus":"disable"}"#),
     ] {
         root.call(of_user(3003)).await.unwrap();

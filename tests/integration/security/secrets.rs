@@ -14,6 +14,7 @@ const MARKS: [&str; 4] = ["planted", "cGxhbnRlZ", "BsYW50ZW", "wbGFudGVk"];
 fn with_passwords() -> Vec<Frame> {
     let bodies = [
         r#"{"password":"planted-1"}"#,
+        r#"{"password":"planted-and-strong"}"#,
         r#"{"password":"planted-2","userType":"Wrong"}"#,
         r#"{"password":["planted-3"]}"#,
         r#"{"password":"planted-4""#,
@@ -43,7 +44,7 @@ async fn no_secret_appears_in_any_output() {
     let key = Authority::new(&dir, ECDSA).issue("server", 2100);
     for at in 0..3 {
         for line in [
-            r#"innerClientAuthenticationCredentials={"accessKey":"inner","secretKey":"planted-7"}"#,
+            r#"innerClientAuthenticationCredentials={"accessKey":"inner","secretKey":"planted-password-7"}"#,
             "tls.server.keyPassword=planted-8",
             "unknownPassword=planted-9",
             &format!("tls.server.certPath={}/server.pem", dir.display()),

@@ -94,6 +94,15 @@ fn codes() -> Vec<i32> {
 
 /// Sends every request about `subject`, and returns the response to each code.
 async fn walk(identity: &Identity, to: SocketAddr, subject: &Subject) -> Vec<(i32, Frame)> {
+    walk_with(8, identity, to, subject).await
+}
+
+async fn walk_with(
+    connections: usize,
+    identity: &Identity,
+    to: SocketAddr,
+    subject: &Subject,
+) -> Vec<(i32, Frame)> {
     let ask = async |code| {
         let response = connect(identity, to)
             .await
@@ -104,7 +113,8 @@ async fn walk(identity: &Identity, to: SocketAddr, subject: &Subject) -> Vec<(i3
             response.unwrap_or_else(|error| panic!("{code} at {to}: {error}")),
         )
     };
-    stream::iter(codes()).map(ask).buffered(8).collect().await
+    let requests = stream::iter(codes()).map(ask);
+    requests.buffered(connections).collect().await
 }
 
 /// Creates the foreign topic with a message, an open transaction and a timer, and returns the
@@ -197,7 +207,8 @@ async fn walk_port(to: SocketAddr, subjects: &[Subject]) {
         wrong("root", b"guess"),
         wrong("unknown", b""),
     ] {
-        for (code, response) in walk(&stranger, to, &subjects[0]).await {
+        // Failed logins are delayed, so they all wait together.
+        for (code, response) in walk_with(codes().len(), &stranger, to, &subjects[0]).await {
             assert_eq!(response.code, NO_PERMISSION, "a stranger, request {code}");
             assert!(
                 response.remark_text().starts_with("authentication failed")

@@ -15,7 +15,7 @@ use super::recovery::{file, quorumlog};
 use crate::common::pair::until;
 use crate::common::{Cluster, Setup, apply, read_at_least, simulated};
 use crate::offline::copies;
-use crate::security::fixture::{add_user, connect, identity, secured};
+use crate::security::fixture::{add_user, connect, identity, password, secured};
 
 const TOPICS: [&str; 2] = ["first", "second"];
 const GROUP: &str = "readers";
@@ -383,11 +383,15 @@ async fn a_salvage_neither_replaces_data_nor_combines_two_histories() {
 #[apply(simulated)]
 #[ignore]
 async fn users_and_removed_queues_survive_repeated_salvages() {
-    let mut cluster = secured(small_segments(1)).await;
+    let initial = serde_json::json!({"username": "deleted", "password": password("deleted")});
+    let key = "innerClientAuthenticationCredentials";
+    let mut cluster = secured(small_segments(1).with(key, &initial.to_string())).await;
     cluster.create_topic("other", 2).await;
     cluster.create_topic("own", 1).await;
     let root = cluster.connect(0).await;
     add_user(&root, "ann", Some("own")).await;
+    let delete = Frame::request(3003).with("username", "deleted");
+    root.call(delete).await.unwrap();
     put(&root, Message::new("other", 1, "k", "removed")).await;
     cluster.create_topic("other", 1).await;
     let mut offsets = vec![put(&root, Message::new("own", 0, "k", "k")).await];
@@ -409,6 +413,8 @@ async fn users_and_removed_queues_survive_repeated_salvages() {
         );
         let denied = SendOptions::default().request(&Message::new("other", 0, key, key));
         assert!(ann.call(denied).await.is_err());
+        let deleted = connect(&identity("deleted"), cluster.address(0)).await;
+        assert!(deleted.call(Frame::request(3005)).await.is_err());
     }
     assert!(offsets.is_sorted_by(|a, b| a < b), "{offsets:?}");
 }

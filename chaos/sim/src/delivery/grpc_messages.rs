@@ -49,6 +49,8 @@ impl Held {
 pub(super) struct GrpcMessages {
     pub messages: Vec<Message>,
     pub held: BTreeMap<usize, Held>,
+    /// The latest delivery of each message that a consumer has discarded after its deadline.
+    pub discarded: BTreeMap<usize, Held>,
 }
 
 impl GrpcMessages {

@@ -32,7 +32,7 @@ pub(super) enum Object {
     Topic,
     /// Its value is `retryMaxTimes`.
     Group,
-    /// Its value is the password.
+    /// Its value is the first character of the password.
     User,
     Setting,
 }
@@ -120,7 +120,7 @@ impl Object {
             Object::Group => put_group(NAME, value),
             Object::User => {
                 let request = Frame::request(code::AUTH_CREATE_USER).with("username", NAME);
-                let body = json!({"password": value.to_string()}).to_string();
+                let body = json!({"password": format!("{value}-is-the-value")}).to_string();
                 return (request.with_body(body), Effect::Claim(value));
             }
             Object::Setting => {

@@ -1,4 +1,4 @@
-//! The outcomes of transactions that their producer ends twice (I-46).
+//! The outcomes of transactions that their producer ends several times (I-46, I-48).
 
 use quorumlog_chaos::wire::Record;
 
@@ -6,6 +6,7 @@ use super::model::Answer;
 use crate::check::step::{Verdict, violated};
 
 const ONE_OUTCOME: &str = "I-46 a transaction has one outcome, which its responses report";
+const TRUE_RESPONSE: &str = "I-48 an end succeeds exactly if the transaction has that outcome";
 pub(super) const TOPIC: &str = "transactional";
 pub(super) const GROUP: &str = "producers";
 
@@ -29,16 +30,18 @@ pub(super) fn check(transactions: &[Vec<End>], records: &[Record]) -> Verdict {
             ends.iter()
                 .any(|end| end.answer == answer && usize::from(end.commits) == copies)
         };
-        let holds = match count(Answer::Done) {
-            0 => explains(Answer::Unknown) || (copies == 0 && count(Answer::Denied) == 0),
-            1 => explains(Answer::Done),
+        let is_false = |end: &End| match end.answer {
+            Answer::Done => usize::from(end.commits) != copies,
+            Answer::Denied => usize::from(end.commits) == copies,
             _ => false,
         };
-        if !holds {
-            return violated(
-                ONE_OUTCOME,
-                format!("transaction {number} has {copies} messages after {ends:?}"),
-            );
+        let evidence = || format!("transaction {number} has {copies} messages after {ends:?}");
+        let is_open = copies == 0 && count(Answer::Denied) + count(Answer::Done) == 0;
+        if !(is_open || explains(Answer::Done) || explains(Answer::Unknown)) {
+            return violated(ONE_OUTCOME, evidence());
+        }
+        if ends.iter().any(is_false) {
+            return violated(TRUE_RESPONSE, evidence());
         }
     }
     Ok(())

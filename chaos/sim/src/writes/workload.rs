@@ -190,6 +190,7 @@ async fn transact(client: &Client, mut rng: Rng) {
         if let (Answer::Done, Some(half)) = (reply.answer, reply.response) {
             ends = join_all((0..2).map(|_| end(client, rng.below(NODES), &half, rng.percent(65))))
                 .await;
+            ends.push(end(client, rng.below(NODES), &half, rng.percent(50)).await);
         }
         client.history().transactions.push(ends);
         pause(&mut rng, 100..1000).await;

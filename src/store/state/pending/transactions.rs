@@ -2,8 +2,11 @@
 //!
 //! The wait before a check depends on settings that can change at run time, so the state cannot
 //! store due times. It sorts the transactions by [`Stage`], and within a stage by the start of the
-//! wait. A search for due transactions then reads only the first entry of each stage beyond its
-//! results, however many transactions are open.
+//! wait. A search for due transactions then reads only the first entries of each stage, however
+//! many transactions are open.
+
+pub(crate) mod checks;
+pub(crate) mod endings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -13,6 +16,7 @@ use quorumlog_raft::Position;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use self::checks::CheckQueue;
 use crate::protocol::message::{Record, property};
 
 /// Upper limit for a message's `CHECK_IMMUNITY_TIME_IN_SECONDS`: 72 hours.
@@ -32,6 +36,8 @@ pub struct Half {
     pub offset: i64,
     /// The producer group that is asked for the outcome of the transaction.
     pub group: Arc<str>,
+    /// The name of the user who sent the half message, or `None` if the send needed no login.
+    pub owner: Option<Arc<str>>,
     /// The destination topic.
     pub topic: Arc<str>,
     /// The progress of the transaction's checks.
@@ -55,6 +61,15 @@ pub struct Stage {
     pub immune: bool,
 }
 
+/// The producers that are asked about a transaction: those of one user in one producer group.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Producers {
+    /// See [`Half::group`].
+    pub group: Arc<str>,
+    /// See [`Half::owner`].
+    pub owner: Option<Arc<str>>,
+}
+
 /// A set of open transactions.
 #[derive(Clone, Copy, Debug)]
 pub enum TransactionScope<'a> {
@@ -62,6 +77,8 @@ pub enum TransactionScope<'a> {
     All,
     /// The transactions of one producer group.
     Group(&'a str),
+    /// The transactions of one user in one producer group.
+    Producers(&'a Producers),
     /// The transactions whose topic or group was deleted.
     Orphaned,
 }
@@ -69,7 +86,14 @@ pub enum TransactionScope<'a> {
 /// The stage, `since_ms` and id of some transactions.
 type Schedule = BTreeSet<(Stage, i64, i64)>;
 
-/// All open transactions. Every field is derived from `by_offset`.
+/// The open transactions of some [`Producers`], and their unanswered checks.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Backlog {
+    schedule: Schedule,
+    checks: CheckQueue,
+}
+
+/// All open transactions. Everything but the check queues is derived from `by_offset`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct OpenTransactions {
     by_offset: BTreeMap<i64, Half>,
@@ -78,6 +102,7 @@ pub(crate) struct OpenTransactions {
     all: Schedule,
     orphaned: Schedule,
     by_group: BTreeMap<Arc<str>, Schedule>,
+    by_producers: BTreeMap<Producers, Backlog>,
     count_by_topic: BTreeMap<Arc<str>, usize>,
 }
 
@@ -95,6 +120,7 @@ impl Half {
                 .value(property::PGROUP)
                 .unwrap_or_default()
                 .into(),
+            owner: properties.value(property::TRANSACTION_OWNER).map(Arc::from),
             topic: record.real_topic().into(),
             stage: Stage {
                 checks: 0,
@@ -103,6 +129,14 @@ impl Half {
             since_ms: now_ms.saturating_add(immunity_ms),
             checked_by: 0,
             orphaned: false,
+        }
+    }
+
+    /// Returns the producers that are asked about this transaction.
+    pub fn producers(&self) -> Producers {
+        Producers {
+            group: self.group.clone(),
+            owner: self.owner.clone(),
         }
     }
 
@@ -142,7 +176,8 @@ impl OpenTransactions {
     }
 
     /// Returns up to `limit` transactions in `scope` whose `since_ms` is below the cutoff of their
-    /// stage. A stage without a cutoff is skipped.
+    /// stage. A stage without a cutoff is skipped. The most overdue come first, so that no stage
+    /// starves behind a full window of checks.
     pub(crate) fn due(
         &self,
         scope: TransactionScope<'_>,
@@ -152,7 +187,7 @@ impl OpenTransactions {
     ) -> Vec<Half> {
         let mut due = Vec::new();
         let Some(schedule) = self.schedule(scope) else {
-            return due;
+            return Vec::new();
         };
         let mut from = Unbounded;
         while let Some(&first @ (stage, ..)) = schedule.range((from, Unbounded)).next() {
@@ -160,16 +195,50 @@ impl OpenTransactions {
             let keys = schedule.range((Included(first), Included(last)));
             let keys = keys.take_while(|key| Some(key.1) < cutoff_ms);
             let found = keys.filter_map(|key| self.get(key.2).filter(|half| is_wanted(half)));
-            due.extend(found.take(limit - due.len()).cloned());
+            let lead_ms = |half: &Half| cutoff_ms.map(|ms| half.since_ms.saturating_sub(ms));
+            due.extend(found.take(limit).map(|half| (lead_ms(half), half)));
             from = Excluded(last);
         }
-        due
+        due.sort_by_key(|(lead_ms, _)| *lead_ms);
+        due.into_iter()
+            .take(limit)
+            .map(|(_, half)| half.clone())
+            .collect()
+    }
+
+    pub(crate) fn producers_in(&self, group: &str) -> Vec<Producers> {
+        let first = Producers {
+            group: group.into(),
+            owner: None,
+        };
+        let keys = self.by_producers.range(first..).map(|(key, _)| key);
+        keys.take_while(|key| &*key.group == group)
+            .cloned()
+            .collect()
+    }
+
+    /// Returns the unanswered checks of some producers, if they have open transactions.
+    pub(crate) fn checks(&self, producers: &Producers) -> Option<&CheckQueue> {
+        Some(&self.by_producers.get(producers)?.checks)
+    }
+
+    fn checks_mut(&mut self, id: i64) -> Option<&mut CheckQueue> {
+        let producers = self.get(id)?.producers();
+        Some(&mut self.by_producers.get_mut(&producers)?.checks)
+    }
+
+    /// Records that a producer has answered the check of transaction `id`.
+    pub(crate) fn answer(&mut self, id: i64, now_ms: i64) {
+        if let Some(checks) = self.checks_mut(id) {
+            checks.answer(id, now_ms);
+        }
     }
 
     fn schedule(&self, scope: TransactionScope<'_>) -> Option<&Schedule> {
         match scope {
             TransactionScope::All => Some(&self.all),
             TransactionScope::Group(group) => self.by_group.get(group),
+            TransactionScope::Producers(key) => Some(&self.by_producers.get(key)?.schedule),
             TransactionScope::Orphaned => Some(&self.orphaned),
         }
     }
@@ -180,6 +249,9 @@ impl OpenTransactions {
         let group = self.by_group.entry(half.group);
         half.group = group.key().clone();
         group.or_default().insert(key);
+        let backlog = self.by_producers.entry(half.producers());
+        half.owner.clone_from(&backlog.key().owner);
+        backlog.or_default().schedule.insert(key);
         let topic = self.count_by_topic.entry(half.topic);
         half.topic = topic.key().clone();
         *topic.or_default() += 1;
@@ -195,11 +267,27 @@ impl OpenTransactions {
 
     /// Removes the transaction whose half message is currently at `offset`.
     pub(crate) fn remove(&mut self, offset: i64) -> Option<Half> {
+        let half = self.take(offset)?;
+        let producers = half.producers();
+        if let Some(backlog) = self.by_producers.get_mut(&producers) {
+            backlog.checks.remove(half.id);
+            if backlog.schedule.is_empty() {
+                self.by_producers.remove(&producers);
+            }
+        }
+        Some(half)
+    }
+
+    /// Removes a transaction from the indexes, but keeps its check queue.
+    fn take(&mut self, offset: i64) -> Option<Half> {
         let half = self.by_offset.remove(&offset)?;
         let key = half.schedule_key();
         self.moved.remove(&half.id);
         self.all.remove(&key);
         self.orphaned.remove(&key);
+        if let Some(backlog) = self.by_producers.get_mut(&half.producers()) {
+            backlog.schedule.remove(&key);
+        }
         if let Some(schedule) = self.by_group.get_mut(&half.group) {
             schedule.remove(&key);
             if schedule.is_empty() {
@@ -217,8 +305,8 @@ impl OpenTransactions {
 
     /// Continues the transaction at offset `from` with the copy of its half message at offset `to`.
     pub(crate) fn relocate(&mut self, from: i64, to: i64) {
-        if let Some(half) = self.remove(from) {
-            self.remove(to);
+        self.remove(to);
+        if let Some(half) = self.take(from) {
             self.insert(Half { offset: to, ..half });
         }
     }
@@ -227,7 +315,7 @@ impl OpenTransactions {
     /// checks. Of several nodes that propose the same check, only the first gets it.
     pub(crate) fn check(&mut self, id: i64, checks: u32, node: u64, now_ms: i64) {
         if self.get(id).is_some_and(|half| half.stage.checks == checks)
-            && let Some(half) = self.remove(self.offset_of(id))
+            && let Some(half) = self.take(self.offset_of(id))
         {
             self.insert(Half {
                 stage: Stage {
@@ -238,6 +326,9 @@ impl OpenTransactions {
                 checked_by: node,
                 ..half
             });
+            if let Some(checks) = self.checks_mut(id) {
+                checks.push(id, now_ms);
+            }
         }
     }
 
@@ -265,13 +356,14 @@ impl OpenTransactions {
     }
 }
 
-/// A transaction in a checkpoint. `group` and `topic` are indexes into the preceding list of names.
+/// A transaction in a checkpoint. Its names are indexes into the preceding list of names.
 #[derive(Serialize, Deserialize)]
 struct Row {
     id: i64,
     position: Position,
     moved_to: Option<i64>,
     group: usize,
+    owner: Option<usize>,
     topic: usize,
     stage: Stage,
     since_ms: i64,
@@ -282,27 +374,31 @@ struct Row {
 impl Serialize for OpenTransactions {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         let names = self.by_group.keys().chain(self.count_by_topic.keys());
-        let mut names = Vec::from_iter(names.map(|name| &**name));
+        let owners = self.by_producers.keys().flat_map(|key| &key.owner);
+        let mut names = Vec::from_iter(names.chain(owners).map(|name| &**name));
         names.sort_unstable();
+        names.dedup();
         let index_of = |name: &str| names.partition_point(|other| *other < name);
         let rows = self.by_offset.values().map(|half| Row {
             id: half.id,
             position: half.position,
             moved_to: (half.offset != half.id).then_some(half.offset),
             group: index_of(&half.group),
+            owner: half.owner.as_deref().map(index_of),
             topic: index_of(&half.topic),
             stage: half.stage,
             since_ms: half.since_ms,
             checked_by: half.checked_by,
             orphaned: half.orphaned,
         });
-        (&names, Vec::from_iter(rows)).serialize(to)
+        let checks = self.by_producers.values().map(|backlog| &backlog.checks);
+        (&names, Vec::from_iter(rows), Vec::from_iter(checks)).serialize(to)
     }
 }
 
 impl<'de> Deserialize<'de> for OpenTransactions {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let (names, rows) = <(Vec<String>, Vec<Row>)>::deserialize(from)?;
+        let (names, rows, checks) = <(Vec<String>, Vec<Row>, Vec<CheckQueue>)>::deserialize(from)?;
         let name = |index: usize| match names.get(index) {
             Some(name) => Ok(Arc::from(name.as_str())),
             None => Err(D::Error::custom("a transaction refers to a missing name")),
@@ -314,12 +410,16 @@ impl<'de> Deserialize<'de> for OpenTransactions {
                 position: row.position,
                 offset: row.moved_to.unwrap_or(row.id),
                 group: name(row.group)?,
+                owner: row.owner.map(name).transpose()?,
                 topic: name(row.topic)?,
                 stage: row.stage,
                 since_ms: row.since_ms,
                 checked_by: row.checked_by,
                 orphaned: row.orphaned,
             });
+        }
+        for (backlog, checks) in open.by_producers.values_mut().zip(checks) {
+            backlog.checks = checks;
         }
         Ok(open)
     }

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use prost::Message;
 use quorumlog::protocol::grpc::SendMessageRequest;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::MIB;
@@ -27,10 +26,7 @@ pub(super) enum Call {
 }
 
 /// Keeps `calls` calls in progress until the server closes the connection.
-pub(super) async fn misbehave(stream: TcpStream, calls: usize, call: Call, count: &AtomicUsize) {
-    let Some(client) = Client::over(stream, "attacker").await else {
-        return;
-    };
+pub(super) async fn misbehave(client: Client, calls: usize, call: Call, count: &AtomicUsize) {
     let send = |bytes: usize| {
         let mut message = message("many", "m", |_| {});
         message.body = vec![1; bytes].into();

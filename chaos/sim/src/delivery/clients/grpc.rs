@@ -1,4 +1,4 @@
-//! A gRPC producer that retries at other nodes, and a push consumer that sometimes fails or leaves.
+//! A gRPC producer that retries at other nodes, and a push consumer that stalls, fails or leaves.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -24,9 +24,12 @@ use crate::member::NODES;
 /// The default of `grpcServerPort`.
 const GRPC_PORT: u16 = 8081;
 const POLL: Duration = Duration::from_secs(5);
-/// Longest time in milliseconds for which the consumer processes a message. It exceeds the invisible
-/// time without a renewal.
+/// Longest time in milliseconds for which the consumer processes a message. It exceeds the
+/// invisible time without a renewal.
 const PROCESSING_MAX_MS: u64 = 25_000;
+/// The languages and the versions of two libraries. Only Java repeats the id of a failed poll.
+const JAVA: [&str; 2] = ["JAVA", "5.2.2"];
+const GO: [&str; 2] = ["GOLANG", "5.1.4"];
 
 pub(super) async fn start(client: &mut Client, plan: &Plan) {
     // A timer that is stored around a clock step could be due only after the end of the run.
@@ -51,6 +54,7 @@ pub(super) async fn start(client: &mut Client, plan: &Plan) {
 struct Channel {
     client: Client,
     id: String,
+    library: [&'static str; 2],
     node: usize,
     connection: Option<SendRequest<Full<Bytes>>>,
 }
@@ -59,6 +63,7 @@ impl Channel {
     fn new(mut client: Client, id: String) -> Channel {
         let node = client.rng.below(NODES);
         Channel {
+            library: if client.rng.percent(30) { JAVA } else { GO },
             client,
             id,
             node,
@@ -83,7 +88,9 @@ impl Channel {
         let request = Request::post(format!("http://broker{PATH_PREFIX}{method}"))
             .header("content-type", "application/grpc")
             .header("x-mq-client-id", &self.id)
-            .header("x-mq-language", "JAVA")
+            .header("x-mq-language", self.library[0])
+            .header("x-mq-client-version", self.library[1])
+            .header("grpc-timeout", format!("{}m", limit.as_millis()))
             .body(Full::new(body.into()))
             .expect("the headers are valid");
         let Ok(Some(mut body)) = timeout(limit, self.exchange(request)).await else {
@@ -166,13 +173,26 @@ async fn send(channel: &mut Channel, id: usize, may_delay: bool) -> Expectation 
 
 /// Consumes messages until the consumer leaves or fails.
 async fn consume(mut channel: Channel) {
-    let mut in_progress = Vec::new();
-    for attempt in 0.. {
+    let (mut in_progress, mut attempt) = (Vec::new(), 0);
+    loop {
         let is_draining = channel.client.is_draining();
         if !is_draining && channel.client.rng.percent(8) {
             break;
         }
-        for (id, handle) in receive(&mut channel, attempt).await {
+        let received = receive(&mut channel, attempt).await;
+        if !is_draining && !received.is_empty() && channel.client.rng.percent(10) {
+            stall(&mut channel, received).await;
+            attempt += u64::from(channel.library != JAVA);
+            continue;
+        }
+        attempt += 1;
+        for (id, handle) in received {
+            channel
+                .client
+                .ledger()
+                .grpc
+                .held
+                .insert(id, Held::of(&handle));
             let is_slow = channel.client.rng.percent(40);
             let takes_ms = u64::from(is_slow) * channel.client.between(0..PROCESSING_MAX_MS);
             in_progress.push((channel.client.now_ms() + takes_ms, id, handle));
@@ -194,6 +214,17 @@ async fn consume(mut channel: Channel) {
             .call::<()>("NotifyClientTermination", &request, REQUEST_TIMEOUT)
             .await;
     }
+}
+
+/// Stops until the deadline of a poll has passed, and discards its response. The connection stays
+/// open.
+async fn stall(channel: &mut Channel, response: Vec<(usize, String)>) {
+    for (id, handle) in response {
+        let mut ledger = channel.client.ledger();
+        ledger.counts.add("grpc_discarded");
+        ledger.grpc.discarded.insert(id, Held::of(&handle));
+    }
+    sleep_ms((POLL + REQUEST_TIMEOUT).as_millis() as u64).await;
 }
 
 /// Polls once, and returns the number and the receipt handle of each message.
@@ -230,12 +261,6 @@ async fn receive(channel: &mut Channel, attempt: u64) -> Vec<(usize, String)> {
                     .unwrap_or_default()
                     .receipt_handle()
                     .to_string();
-                channel
-                    .client
-                    .ledger()
-                    .grpc
-                    .held
-                    .insert(id, Held::of(&handle));
                 received.push((id, handle));
             }
             _ => {}

@@ -160,8 +160,11 @@ async fn decide(mut client: Client, id: MessageId, handle: Option<Handle>, decis
     // No check ends this transaction, so a handle that has become invalid loses the message.
     loop {
         let request = handle.response.end_transaction(GROUP, commits);
-        let code = client.request(request).await.map(|reply| reply.code);
-        if matches!(code, Some(code::SUCCESS | response::ILLEGAL_OPERATION)) {
+        let has_ended = |reply: Frame| {
+            matches!(reply.code, code::SUCCESS | response::ILLEGAL_OPERATION)
+                || reply.remark_text().contains("no longer known")
+        };
+        if client.request(request).await.is_some_and(has_ended) {
             return;
         }
         if !client.ledger().is_awaited(id) {

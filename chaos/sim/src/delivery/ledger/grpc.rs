@@ -1,4 +1,4 @@
-//! Checks of the messages of the gRPC clients (I-32).
+//! Checks of the messages of the gRPC clients (I-32 and I-50).
 
 use quorumlog::store::Store;
 
@@ -8,6 +8,8 @@ use crate::delivery::message::Expectation;
 
 /// A message that stays invisible for more than this many milliseconds has been renewed.
 const RENEWED_MS: i64 = 3_600_000;
+/// The longest invisible time in milliseconds of a message that no consumer has.
+const DISCARDED_MS: i64 = 60_000;
 
 impl Ledger {
     /// Records the result of all attempts of a send.
@@ -57,6 +59,20 @@ impl Ledger {
         }
         if let Some(evidence) = lost {
             self.violate("I-32 a connected consumer keeps its messages", evidence);
+        }
+        self.check_discarded(store);
+    }
+
+    /// Checks that the messages of each discarded response become visible soon.
+    fn check_discarded(&mut self, store: &Store) {
+        let limit_ms = store.clock().log_time_ms + DISCARDED_MS;
+        let stuck = self.grpc.discarded.iter().find_map(|(id, lost)| {
+            let delivery = store.in_flight(GROUP, &lost.topic, lost.queue, lost.offset)?;
+            (delivery.pop_ms == lost.pop_ms && delivery.until_ms > limit_ms)
+                .then(|| format!("g{id} is {delivery:?}"))
+        });
+        if let Some(evidence) = stuck {
+            self.violate("I-50 a lost delivery is repeated within a minute", evidence);
         }
     }
 }

@@ -12,6 +12,7 @@ fn open(count: i64) -> OpenTransactions {
             position: 100 * id as u64,
             offset: id,
             group: format!("group-{}", id % 2).into(),
+            owner: (id % 5 == 1).then(|| "ann".into()),
             topic: format!("topic-{}", id % 3).into(),
             stage: Stage {
                 checks: 0,

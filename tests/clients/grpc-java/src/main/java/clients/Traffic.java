@@ -1,63 +1,90 @@
 package clients;
 
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.LockSupport;
-import java.util.function.LongUnaryOperator;
+import org.apache.rocketmq.client.apis.ClientException;
+import org.apache.rocketmq.client.apis.StaticSessionCredentialsProvider;
+import org.apache.rocketmq.client.apis.producer.Producer;
 import org.apache.rocketmq.client.apis.producer.TransactionResolution;
 
-/** Default producers and push consumers. faults/traffic.py describes the topics and the output. */
-public class Traffic {
+/** Traffic of the gRPC client for Java. faults/grpc_traffic.py describes arguments and output. */
+public record Traffic(Producer producer, String flow, String topic, int senders, long pauseMillis) {
     static final int KEYS = 8;
-
-    interface Send {
-        void send(int number) throws Exception;
-    }
+    static final int DELAY_MILLIS = 3000;
 
     public static void main(String[] args) throws Exception {
         Clients.exitOnException();
-        var clients = new Clients(Clients.defaults().build());
-        String plain = args[0] + "-plain", ordered = args[0] + "-ordered";
-        String transactions = args[0] + "-transactions";
-        clients.consume(plain, text -> delivered("push-consumer", text));
-        clients.consume(ordered, text -> delivered("orderly-consumer", text));
-        var producer = clients.producer(plain).build();
-        var orderedProducer = clients.producer(ordered).build();
-        // Every transaction stays open. The checker commits the even numbers.
-        var transactional = clients.producer(transactions).setTransactionChecker(message -> {
-            String text = Clients.text(message);
-            delivered("check-back", text);
-            return Integer.parseInt(text) % 2 == 0
-                    ? TransactionResolution.COMMIT
-                    : TransactionResolution.ROLLBACK;
-        }).build();
-        // A send is in flight for at least half of the time, so that most kills interrupt some.
-        LongUnaryOperator busy = millis -> Math.min(millis + 1, 50);
-        repeat("producer", busy, n -> producer.send(Clients.message(plain, "" + n).build()));
-        repeat("ordered-producer", busy, n -> orderedProducer.send(
-                Clients.message(ordered, "" + n).setMessageGroup("key-" + n % KEYS).build()));
-        repeat("transaction", millis -> 300, n -> transactional.send(
-                Clients.message(transactions, "" + n).build(), transactional.beginTransaction()));
-    }
-
-    /** Sends forever. {@code pause} maps the duration of a send to the next pause, in ms. */
-    static void repeat(String role, LongUnaryOperator pause, Send send) {
-        new Thread(() -> {
-            for (int number = 0; ; number++) {
-                long begun = System.currentTimeMillis();
-                try {
-                    send.send(number);
-                    report(role, begun, number, "ok -");
-                } catch (Exception error) {
-                    String text = error + ", caused by " + error.getCause();
-                    report(role, begun, number, "failed " + text.replaceAll("\\s+", " "));
-                }
-                long millis = pause.applyAsLong(System.currentTimeMillis() - begun);
-                LockSupport.parkNanos(millis * 1_000_000);
+        var configuration = Clients.defaults();
+        if (System.getenv("GRPC_USER") != null) {
+            configuration.setCredentialProvider(new StaticSessionCredentialsProvider(
+                    System.getenv("GRPC_USER"), System.getenv("GRPC_PASSWORD")));
+        }
+        var clients = new Clients(configuration.build());
+        for (int n = 1; n < args.length; n++) {
+            String[] words = args[n].split(":");
+            String flow = words[0], topic = args[0] + "-" + flow;
+            if (!flow.equals("flood")) {
+                clients.consume(topic, text -> delivered(flow + "-receive", text));
             }
-        }).start();
+            var producer = clients.producer(topic).setTransactionChecker(
+                    message -> delivered("check-back", Clients.text(message)) % 2 == 0
+                            ? TransactionResolution.COMMIT
+                            : TransactionResolution.ROLLBACK).build();
+            new Traffic(producer, flow, topic, Integer.parseInt(words[1]), Long.parseLong(words[2]))
+                    .start();
+        }
     }
 
-    static void delivered(String role, String text) {
-        report(role, System.currentTimeMillis(), Integer.parseInt(text), "ok -");
+    void start() {
+        for (int sender = 0; sender < senders; sender++) {
+            int first = sender;
+            new Thread(() -> repeat(first)).start();
+        }
+    }
+
+    void repeat(int first) {
+        for (int number = first; ; number += senders) {
+            long begun = System.currentTimeMillis();
+            try {
+                send(number);
+                report(flow + "-send", begun, number, "ok -");
+            } catch (Exception error) {
+                String text = error + ", caused by " + error.getCause();
+                report(flow + "-send", begun, number, "failed " + text.replaceAll("\\s+", " "));
+                LockSupport.parkNanos(50_000_000);
+            }
+            LockSupport.parkNanos(pauseMillis * 1_000_000);
+        }
+    }
+
+    void send(int number) throws ClientException {
+        var message = Clients.message(topic, "" + number);
+        if (flow.equals("ordered")) {
+            message.setMessageGroup("key-" + number % KEYS);
+        } else if (flow.equals("delayed")) {
+            message.setDeliveryTimestamp(System.currentTimeMillis() + DELAY_MILLIS);
+        }
+        if (!flow.equals("transactions")) {
+            producer.send(message.build());
+            return;
+        }
+        var transaction = producer.beginTransaction();
+        producer.send(message.build(), transaction);
+        if (number % 4 == 0) {
+            transaction.commit();
+        } else if (number % 4 == 1) {
+            transaction.rollback();
+        }
+    }
+
+    static int delivered(String role, String text) {
+        int number = Integer.parseInt(text);
+        report(role, System.currentTimeMillis(), number, "ok -");
+        if (role.equals("slow-receive")) {
+            new CompletableFuture<>().completeOnTimeout(null, 1, TimeUnit.MINUTES).join();
+        }
+        return number;
     }
 
     static synchronized void report(String role, long begun, int number, String outcome) {

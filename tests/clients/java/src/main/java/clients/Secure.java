@@ -87,7 +87,7 @@ public class Secure {
             return;
         }
         String user = " -c RaftCluster -u " + name, subject = " -c RaftCluster -s User:" + name;
-        expect("createUser -p first" + user, "success");
+        expect("createUser -p the-first-password" + user, "success");
         expect("updateUser -s disable" + user, "success");
         expect("getUser" + user, "disable");
         expect("listUser -c RaftCluster", name);

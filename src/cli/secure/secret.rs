@@ -11,7 +11,7 @@ use std::process::ExitCode;
 
 use tempfile::NamedTempFile;
 
-use super::{CliError, CliResult};
+use crate::cli::{CliError, CliResult};
 use quorumlog::tls::generate_secret;
 
 /// The comments that record the last step in the file.
@@ -19,7 +19,7 @@ const STEP_1: &str = "# rotation step 1 of 3: the new secret is accepted";
 const STEP_2: &str = "# rotation step 2 of 3: the new secret is presented";
 
 #[derive(clap::Args, Debug)]
-pub(super) struct SecretArgs {
+pub(in crate::cli) struct SecretArgs {
     /// The file for clusterSecretFile
     file: PathBuf,
     /// Take the next of the three steps that replace the secret in an existing file
@@ -27,7 +27,7 @@ pub(super) struct SecretArgs {
     rotate: bool,
 }
 
-pub(super) fn run(args: &SecretArgs) -> CliResult {
+pub(in crate::cli) fn run(args: &SecretArgs) -> CliResult {
     let file = args.file.display();
     let failed = |error: io::Error| match error.kind() {
         io::ErrorKind::AlreadyExists => {
@@ -85,7 +85,7 @@ fn draft(path: &Path, text: &str) -> io::Result<NamedTempFile> {
 }
 
 /// Replaces the text of a file atomically. The file keeps its owner and its mode.
-fn replace(path: &Path, text: &str) -> io::Result<()> {
+pub(super) fn replace(path: &Path, text: &str) -> io::Result<()> {
     let path = path.canonicalize()?;
     let (before, file) = (path.metadata()?, draft(&path, text)?);
     fchown(file.as_file(), Some(before.uid()), Some(before.gid()))?;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use quorumlog_raft::StateMachine;
 use quorumlog_raft::env::Files;
 
-use super::world::{Message, Node, stored, topic};
 use crate::protocol::names::TIMER_TOPIC;
 use crate::store::format::entry::Deduplication;
+use crate::store::tests::world::{Message, Node, stored, topic};
 use crate::store::*;
 
 const SENDS: usize = 300;

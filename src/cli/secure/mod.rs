@@ -1,0 +1,169 @@
+//! `quorumlog secure`: creates the files of a secure cluster, and renews its certificate.
+//!
+//! All nodes share one certificate that names every host. They trust each other fully anyway, and a
+//! client may reach any node under the name of a load balancer.
+
+pub(super) mod secret;
+
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use serde_json::json;
+
+use super::CliError;
+use quorumlog::config::{IdentityFiles, security_dir};
+use quorumlog::tls::issuer::{Authority, certificate_hosts, parse_host};
+use quorumlog::tls::{TlsError, certificate_expiry, generate_secret};
+
+const NODE: &str = "node";
+const CA_CERTIFICATE: &str = "ca.pem";
+const CA_KEY: &str = "ca.key";
+const CLIENT: &str = "client.conf";
+const ADMIN_NAME: &str = "admin";
+
+#[derive(clap::Subcommand, Debug)]
+pub(super) enum SecureCommand {
+    /// Create the cluster secret, a CA, the nodes' certificate, an admin and its client file
+    Init {
+        /// The directory to create
+        dir: PathBuf,
+        /// Every IP address and DNS name at which clients reach a node or a name server
+        #[arg(required = true, value_parser = host)]
+        hosts: Vec<String>,
+    },
+    /// Renew the nodes' certificate, and optionally add hosts to it
+    Renew {
+        /// The directory from `quorumlog secure init`
+        dir: PathBuf,
+        /// The IP addresses and DNS names to add
+        #[arg(value_parser = host)]
+        hosts: Vec<String>,
+    },
+}
+
+#[derive(Debug, thiserror::Error)]
+enum SecureError {
+    #[error(
+        "the directory exists and is not empty. Name a new one, or use `quorumlog secure renew`"
+    )]
+    Exists,
+    #[error("a client file cannot name this path. Use UTF-8 without control characters or `\\`")]
+    Path,
+    #[error("{0}. Check the path, its owner and the free space")]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+}
+
+fn host(text: &str) -> Result<String, &'static str> {
+    parse_host(text).ok_or("use one IP address or DNS name that clients connect to, without a port")
+}
+
+pub(super) fn run(command: &SecureCommand) -> Result<(), CliError> {
+    let (dir, result) = match command {
+        SecureCommand::Init { dir, hosts } => (dir, init(dir, hosts)),
+        SecureCommand::Renew { dir, hosts } => (dir, renew(dir, hosts)),
+    };
+    result.map_err(|error| match error {
+        SecureError::Tls(error) => CliError::of(error),
+        error => CliError::new(format!("{}: {error}", dir.display())),
+    })
+}
+
+fn init(dir: &Path, hosts: &[String]) -> Result<(), SecureError> {
+    let dir: PathBuf = std::path::absolute(dir)?.components().collect();
+    let is_plain = |text: &&str| !text.contains(char::is_control) && !text.contains('\\');
+    let path = dir.to_str().filter(is_plain).ok_or(SecureError::Path)?;
+    let (authority, ca) = Authority::generate(SystemTime::now())?;
+    let (server, password) = (authority.issue(hosts)?, generate_secret()?);
+    let admin = json!({"username": ADMIN_NAME, "password": password});
+    let client = format!(
+        "accessKey={ADMIN_NAME}\nsecretKey={password}\n\
+         tls.enable=true\ntls.client.trustCertPath={path}/{CA_CERTIFICATE}\n"
+    );
+    let node = Path::new(NODE);
+    create_directory(
+        &dir,
+        &[
+            (CA_CERTIFICATE.into(), ca.certificate),
+            (CA_KEY.into(), ca.key),
+            (CLIENT.into(), client),
+            (node.join(security_dir::SECRET), generate_secret()? + "\n"),
+            (node.join(security_dir::CERTIFICATE), server.certificate),
+            (node.join(security_dir::PRIVATE_KEY), server.key),
+            (node.join(security_dir::ADMIN), format!("{admin}\n")),
+        ],
+    )?;
+    println!(
+        "created {path}. {}\n\
+         1. Copy {path}/{NODE} to every node, and make the node's user its owner.\n\
+         2. Set securityDir to that copy, and restart all nodes (docs/security.md).\n\
+         3. For the commands, set QUORUMLOG_CLIENT_CONFIG={path}/{CLIENT}\n\
+         Give {CA_CERTIFICATE} to applications. Keep {CA_KEY} for renewals, and not on the nodes.",
+        describe(&dir.join(NODE).join(security_dir::CERTIFICATE))?
+    );
+    Ok(())
+}
+
+/// Creates `dir` with all of `files` or with none. Only the certificates have a public mode.
+fn create_directory(dir: &Path, files: &[(PathBuf, String)]) -> Result<(), SecureError> {
+    let parent = dir.parent().ok_or(SecureError::Exists)?;
+    let mut draft = tempfile::Builder::new()
+        .permissions(Permissions::from_mode(0o700))
+        .tempdir_in(parent)?;
+    let node = draft.path().join(NODE);
+    DirBuilder::new().mode(0o700).create(&node)?;
+    for (name, text) in files {
+        let is_public = name.ends_with(CA_CERTIFICATE) || name.ends_with(security_dir::CERTIFICATE);
+        let mut file = File::create_new(draft.path().join(name))?;
+        file.set_permissions(Permissions::from_mode(if is_public {
+            0o644
+        } else {
+            0o600
+        }))?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+    }
+    File::open(node)?.sync_all()?;
+    File::open(&draft)?.sync_all()?;
+    // A directory can replace only an empty directory.
+    fs::rename(&draft, dir).map_err(|error| match error.kind() {
+        io::ErrorKind::DirectoryNotEmpty | io::ErrorKind::AlreadyExists => SecureError::Exists,
+        _ => error.into(),
+    })?;
+    draft.disable_cleanup(true);
+    Ok(File::open(parent)?.sync_all()?)
+}
+
+/// Replaces only the certificate, so that a node never reads a key that does not match it.
+fn renew(dir: &Path, added: &[String]) -> Result<(), SecureError> {
+    let files = |dir: &Path, certificate, key| IdentityFiles {
+        certificate: dir.join(certificate),
+        key: dir.join(key),
+        key_password: None,
+    };
+    let authority = Authority::load(&files(dir, CA_CERTIFICATE, CA_KEY), SystemTime::now())?;
+    let server = files(
+        &dir.join(NODE),
+        security_dir::CERTIFICATE,
+        security_dir::PRIVATE_KEY,
+    );
+    secret::replace(&server.certificate, &authority.renew(&server, added)?)?;
+    println!(
+        "{}\nCopy {} to the securityDir of every node. No restart is needed.",
+        describe(&server.certificate)?,
+        server.certificate.display()
+    );
+    Ok(())
+}
+
+fn describe(certificate: &Path) -> Result<String, TlsError> {
+    Ok(format!(
+        "The certificate is valid for {} until {}.",
+        certificate_hosts(certificate)?.join(", "),
+        humantime::format_rfc3339_seconds(certificate_expiry(certificate)?)
+    ))
+}

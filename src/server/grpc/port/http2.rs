@@ -1,0 +1,174 @@
+//! One HTTP/2 connection: its settings, its pings, and the pace at which it is read.
+//!
+//! The socket is read in portions, and the calls run between them, so that little data is ever
+//! inside `h2`, where no limit counts it. A connection that has not logged in gets small portions,
+//! and none while it has a few calls in progress. Its further calls wait in the socket and are not
+//! rejected, because a client that reconnects starts all of its calls at once.
+
+use std::future::{pending, poll_fn};
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use h2::server::Builder;
+use h2::{Ping, PingPong};
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::stream;
+use crate::limits::Pacer;
+use crate::server::grpc::connection::Connection;
+use crate::server::grpc::framing::STREAM_WINDOW_BYTES;
+
+/// The most calls in progress on one connection. A push consumer has one for each queue.
+const STREAMS_MAX: u32 = 4096;
+/// The flow control window after the login. It is large, so that calls which wait for their turn do
+/// not block the others. Before the login, the window is HTTP/2's default of 64 KiB.
+const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;
+/// The interval of HTTP/2 pings on a silent connection, and the time limit for the answer.
+const PING_INTERVAL: Duration = Duration::from_secs(20);
+/// The bytes that are read before the calls run, after and before the login.
+const PORTION_BYTES: usize = 256 * 1024;
+const STRANGER_PORTION_BYTES: usize = 256;
+/// The number of calls after which a connection that has not logged in is closed.
+const STRANGER_CALLS_MAX: usize = 128;
+
+/// The rest of the current portion, and the time of the latest read.
+struct Portion {
+    bytes: usize,
+    last_read: Instant,
+}
+
+/// A socket that is pending at the end of a portion. The task that refills the portion must poll it
+/// again, because no waker is registered.
+struct Portioned<'a, R>(R, &'a Mutex<Portion>);
+
+impl<R: AsyncRead + Unpin> AsyncRead for Portioned<'_, R> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        task: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let mut portion = self.1.lock();
+        if portion.bytes == 0 {
+            return Poll::Pending;
+        }
+        let mut limited = (&mut self.0).take(portion.bytes as u64);
+        ready!(Pin::new(&mut limited).poll_read(task, buffer))?;
+        (portion.bytes, portion.last_read) = (limited.limit() as usize, Instant::now());
+        Poll::Ready(Ok(()))
+    }
+}
+
+/// Runs the tasks of one connection within the budget of the [`Pacer`].
+#[derive(Clone)]
+struct Paced {
+    pacer: Arc<Pacer>,
+    lane: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Paced {
+    async fn run<T>(self, work: Pin<Box<impl Future<Output = T>>>) -> T {
+        self.pacer.paced_in(Some(&self.lane), work).await
+    }
+}
+
+/// Serves calls until the connection ends. Sends GOAWAY when the connection begins to drain.
+pub(super) fn serve(
+    read: impl AsyncRead + Unpin,
+    write: impl AsyncWrite + Unpin,
+    connection: &Arc<Connection>,
+) -> impl Future<Output = Result<(), h2::Error>> {
+    let paced = Paced {
+        pacer: connection.service.router.node.cluster.limits.pacer.clone(),
+        lane: Arc::default(),
+    };
+    (paced.clone()).run(Box::pin(accept_calls(read, write, connection, paced)))
+}
+
+async fn accept_calls(
+    read: impl AsyncRead + Unpin,
+    write: impl AsyncWrite + Unpin,
+    connection: &Arc<Connection>,
+    paced: Paced,
+) -> Result<(), h2::Error> {
+    let portion = Mutex::new(Portion {
+        bytes: portion_bytes(connection),
+        last_read: Instant::now(),
+    });
+    let handshake = Builder::new()
+        .max_concurrent_streams(STREAMS_MAX)
+        .max_header_list_size(4096)
+        .initial_window_size(STREAM_WINDOW_BYTES as u32)
+        .handshake(tokio::io::join(Portioned(read, &portion), write));
+    let mut http2 = handshake.await?;
+    let pings = http2.ping_pong().expect("the pings are taken only once");
+    let mut silent = pin!(becomes_silent(pings, &portion));
+    let mut admitted = pin!(connection.admission.admitted().fuse());
+    let mut draining = pin!(connection.draining().fuse());
+    let mut calls = 0;
+    loop {
+        tokio::select! {
+            biased;
+            () = &mut admitted => {
+                http2.set_target_window_size(CONNECTION_WINDOW_BYTES);
+                portion.lock().bytes = PORTION_BYTES;
+            }
+            () = &mut draining => http2.graceful_shutdown(),
+            accepted = http2.accept() => {
+                let Some((request, respond)) = accepted.transpose()? else {
+                    return Ok(());
+                };
+                calls += 1;
+                let call = stream::serve(connection, request, respond);
+                tokio::spawn(paced.clone().run(Box::pin(call)));
+            }
+            () = refill(&portion, connection, calls) => {}
+            () = &mut silent => return Ok(()),
+        }
+    }
+}
+
+fn portion_bytes(connection: &Connection) -> usize {
+    if connection.admission.is_stranger() {
+        STRANGER_PORTION_BYTES
+    } else {
+        PORTION_BYTES
+    }
+}
+
+/// Grants the next portion when it is due. Must be polled after each poll of the socket.
+async fn refill(portion: &Mutex<Portion>, connection: &Connection, calls: usize) {
+    poll_fn(|_| match portion.lock().bytes {
+        0 => Poll::Ready(()),
+        _ => Poll::Pending,
+    })
+    .await;
+    yield_now().await;
+    if connection.admission.is_stranger() {
+        if calls >= STRANGER_CALLS_MAX {
+            connection.drain();
+            return pending().await;
+        }
+        connection.memory.becomes_small().await;
+    }
+    portion.lock().bytes = portion_bytes(connection);
+}
+
+/// Resolves when the client has not answered a ping.
+async fn becomes_silent(mut pings: PingPong, portion: &Mutex<Portion>) {
+    loop {
+        let due = portion.lock().last_read + PING_INTERVAL;
+        if due > Instant::now() {
+            sleep_until(due).await;
+        } else if let Err(_) | Ok(Err(_)) = timeout(PING_INTERVAL, pings.ping(Ping::opaque())).await
+        {
+            return;
+        }
+    }
+}

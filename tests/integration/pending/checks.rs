@@ -1,0 +1,118 @@
+//! Back-pressure of transaction checks, with slow and with silent producers.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorumlog_chaos::wire::{Connection, Frame};
+use tokio::time::{Instant, sleep};
+
+use super::{TOPIC, keys_in, message, send, start};
+use crate::common::{Cluster, apply, simulated};
+
+/// Opens transactions that get two checks, and connects their producer to a follower.
+async fn open(count: usize) -> (Cluster, Connection) {
+    let keys = [
+        ("transactionTimeOut", "100"),
+        ("transactionCheckInterval", "1000"),
+        ("transactionCheckMax", "2"),
+    ];
+    let (cluster, to) = start(3, &keys).await;
+    for _ in 0..count / 20 {
+        join_all((0..20).map(|_| send(&to, message("m").half("g")))).await;
+    }
+    sleep(Duration::from_secs(2)).await;
+    let producer = cluster.connect(cluster.followers().await[0]).await;
+    (cluster, producer.with_timeout(super::PATIENCE))
+}
+
+async fn next_check(producer: &Connection, seconds: u64) -> Option<Frame> {
+    producer.heartbeat("producer", &["g"], &[]).await.unwrap();
+    producer.server_request(Duration::from_secs(seconds)).await
+}
+
+#[apply(simulated)]
+async fn a_slow_producer_gets_one_check_for_each_transaction_across_a_leader_change() {
+    let (mut cluster, producer) = open(120).await;
+    let (leader, mut checks) = (cluster.leader().await, 0);
+    while let Some(check) = next_check(&producer, 15).await {
+        checks += 1;
+        if checks == 40 {
+            cluster.kill(&[leader]);
+            cluster.leader().await;
+        }
+        sleep(Duration::from_millis(250)).await;
+        producer
+            .request(check.end_transaction("g", true))
+            .await
+            .unwrap();
+    }
+    let delivered = producer.max_offset(TOPIC, 0).await.unwrap();
+    assert_eq!(
+        (checks, delivered),
+        (120, 120),
+        "queued checks were repeated"
+    );
+}
+
+#[apply(simulated)]
+async fn the_answer_unknown_is_progress_for_the_checks_behind_it() {
+    let (_cluster, producer) = open(60).await;
+    while let Some(check) = next_check(&producer, 15).await {
+        sleep(Duration::from_millis(250)).await;
+        let outcome = if check.ext["tranStateTableOffset"] == "59" {
+            8
+        } else {
+            0
+        };
+        let answer = check
+            .end_transaction("g", true)
+            .with("commitOrRollback", outcome);
+        producer.call(answer).await.unwrap();
+    }
+    assert_eq!(producer.max_offset(TOPIC, 0).await, Ok(1));
+    assert_eq!(
+        producer.max_offset("TRANS_CHECK_MAX_TIME_TOPIC", 0).await,
+        Ok(59)
+    );
+}
+
+#[apply(simulated)]
+async fn a_silent_producer_gets_one_window_at_a_time_and_its_transactions_end() {
+    let (mut cluster, producer) = open(1100).await;
+    let mut checks = 0;
+    while next_check(&producer, 5).await.is_some() {
+        checks += 1;
+    }
+    assert_eq!(checks, 1024);
+    let leader = cluster.leader().await;
+    cluster.kill(&[leader]);
+    while next_check(&producer, 40).await.is_some() {
+        checks += 1;
+    }
+    assert_eq!(checks, 2200);
+    assert_eq!(
+        producer.max_offset("TRANS_CHECK_MAX_TIME_TOPIC", 0).await,
+        Ok(1100)
+    );
+}
+
+#[apply(simulated)]
+async fn answers_to_later_checks_do_not_keep_a_transaction_open() {
+    let (_cluster, producer) = open(20).await;
+    let begun = Instant::now();
+    while begun.elapsed() < Duration::from_secs(10) {
+        send(&producer, message("later").half("g")).await;
+        let check = next_check(&producer, 5).await.unwrap();
+        if check.ext["transactionId"] == "later" {
+            producer
+                .call(check.end_transaction("g", true))
+                .await
+                .unwrap();
+        }
+    }
+    assert_eq!(
+        producer.max_offset("TRANS_CHECK_MAX_TIME_TOPIC", 0).await,
+        Ok(20)
+    );
+    assert_eq!(keys_in(&producer, TOPIC, 1).await[0], "later");
+}

@@ -1,0 +1,116 @@
+//! A transaction belongs to the user who began it.
+
+use std::time::Duration;
+
+use quorumlog_chaos::wire::{Connection, Frame, Message, SendOptions};
+
+use super::fixture::*;
+use crate::common::{Cluster, Setup, apply, simulated};
+
+const OWNER: &str = "__TRANSACTION_OWNER";
+
+/// Connects root, ann and eve to a follower. All of them may send to and consume the topic `t`.
+async fn users(cluster: &Cluster) -> [Connection; 3] {
+    cluster.create_topic("t", 1).await;
+    let root = cluster.connect(cluster.followers().await[0]).await;
+    add_user(&root, "ann", Some("t")).await;
+    add_user(&root, "eve", Some("t")).await;
+    let ann = connect(&identity("ann"), root.peer()).await;
+    let eve = connect(&identity("eve"), root.peer()).await;
+    [root, ann, eve]
+}
+
+/// Sends a half message that claims to be from eve.
+async fn begin(producer: &Connection) -> Frame {
+    let half = Message::new("t", 0, "key", "text")
+        .half("g")
+        .with_property(OWNER, "eve");
+    producer
+        .call(SendOptions::default().request(&half))
+        .await
+        .unwrap()
+}
+
+async fn join(producer: &Connection) {
+    producer.heartbeat("shared-id", &["g"], &[]).await.unwrap();
+}
+
+async fn next_check(producer: &Connection) -> Option<Frame> {
+    join(producer).await;
+    producer.server_request(Duration::from_secs(10)).await
+}
+
+#[apply(simulated)]
+async fn another_user_of_the_topic_can_neither_read_nor_end_a_transaction() {
+    let cluster = secured(Setup::default()).await;
+    let [root, ann, eve] = users(&cluster).await;
+    let commit = begin(&ann).await.end_transaction("g", true);
+    for other in [&root, &eve] {
+        assert_eq!(next_check(other).await, None);
+        assert_eq!(
+            other.request(commit.clone()).await.unwrap().code,
+            NO_PERMISSION
+        );
+    }
+    let at_half = |code| Frame::request(code).with("offset", &commit.ext["commitLogOffset"]);
+    for read in [
+        at_half(33),
+        at_half(36).with("group", "t").with("delayLevel", 0),
+    ] {
+        assert_eq!(eve.request(read).await.unwrap().code, NO_PERMISSION);
+    }
+    for (user, count) in [(&root, 1), (&ann, 1), (&eve, 0)] {
+        assert_eq!(user.query_messages("t", "key").await.unwrap().len(), count);
+    }
+    // The latest heartbeat with the owner's client id comes from another user.
+    join(&ann).await;
+    assert_eq!(next_check(&eve).await, None);
+    let check = ann.server_request(TIMEOUT).await.unwrap();
+    ann.call(check.end_transaction("g", true)).await.unwrap();
+    assert_eq!(eve.request(commit).await.unwrap().code, NO_PERMISSION);
+    assert_eq!(
+        eve.query_messages("t", "key").await.unwrap()[0].property(OWNER),
+        None
+    );
+}
+
+#[apply(simulated)]
+async fn the_owner_keeps_a_resumed_transaction_after_it_is_created_again() {
+    let cluster = secured(Setup::default()).await;
+    let [root, ann, eve] = users(&cluster).await;
+    begin(&ann).await;
+    root.call(Frame::request(3003).with("username", "ann"))
+        .await
+        .unwrap();
+    let abandon = Frame::request(30003)
+        .with("producerGroup", "g")
+        .with("outcome", "abandon");
+    root.call(abandon).await.unwrap();
+    let found = root
+        .query_messages("TRANS_CHECK_MAX_TIME_TOPIC", "key")
+        .await
+        .unwrap();
+    let id = format!("{:032X}", found[0].position);
+    root.call(Frame::request(323).with("msgId", id))
+        .await
+        .unwrap();
+    assert_eq!(next_check(&eve).await, None);
+    add_user(&root, "ann", Some("t")).await;
+    let ann = connect(&identity("ann"), root.peer()).await;
+    let check = next_check(&ann).await.unwrap();
+    ann.call(check.end_transaction("g", true)).await.unwrap();
+}
+
+#[apply(simulated)]
+async fn a_transaction_from_before_authentication_has_no_owner() {
+    let mut cluster = prepare(Setup::default()).await;
+    cluster.restart_dead().await;
+    cluster.create_topic("t", 1).await;
+    begin(&cluster.connect_leader().await).await;
+    cluster.kill(&[0, 1, 2]);
+    secure(&mut cluster);
+    cluster.restart_dead().await;
+    let [_, ann, _] = users(&cluster).await;
+    let check = next_check(&ann).await.unwrap();
+    ann.call(check.end_transaction("g", true)).await.unwrap();
+}
