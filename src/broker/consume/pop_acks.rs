@@ -7,8 +7,7 @@ use super::pop_rules::invisible_ms;
 use super::pull_rules::check_queue;
 use crate::api::{
     AckRequest, BatchAckRequest, Cause, ChangeInvisibleRequest, ChangeInvisibleResponse,
-    ClientRequest, ClientResponse, Listener, MessageReceipt, Outcome, QueueAck, Refusal,
-    RequestKind,
+    ClientRequest, ClientResponse, MessageReceipt, Outcome, QueueAck, Refusal, RequestKind,
 };
 use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::node::Node;
@@ -121,21 +120,6 @@ fn check(node: &Node, request: &Request, receipt: &Receipt) -> Result<(), Refusa
     Err(Cause::InvalidReceipt.refusal(remark))
 }
 
-/// Returns whether a gRPC client has acknowledged a requeued message. A remoting client gets
-/// success in that case, as from RocketMQ.
-fn is_too_late(node: &Node, request: &Request, ack: &AckRequest) -> bool {
-    request.caller.listener == Listener::Grpc
-        && ack.receipt.as_ref().is_ok_and(|receipt| {
-            node.store.was_requeued(
-                &ack.group,
-                &ack.topic,
-                ack.queue,
-                ack.offset,
-                receipt.pop_ms,
-            )
-        })
-}
-
 fn finish(node: &Node, request: &Request, outcome: WriteOutcome) -> Outcome {
     // Wake waiting pops: an orderly queue may be unblocked, or a message visible earlier.
     match &request.body {
@@ -149,11 +133,6 @@ fn finish(node: &Node, request: &Request, outcome: WriteOutcome) -> Outcome {
         _ => {}
     }
     let (change, until_ms) = match (&request.body, outcome) {
-        (ClientRequest::Ack(ack), _) if is_too_late(node, request, ack) => {
-            let remark =
-                "the invisible time had ended, so the message was retried or dead-lettered";
-            return Err(Cause::InvalidReceipt.refusal(remark));
-        }
         (_, WriteOutcome::Command(CommandOutcome::Done)) => return Ok(ClientResponse::Done),
         (
             ClientRequest::ChangeInvisible(change),

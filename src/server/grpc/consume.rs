@@ -437,8 +437,8 @@ pub(super) async fn acknowledge(
 
 async fn acknowledge_one(call: &Call, names: &Names, handle: &str) -> Result<(), Status> {
     let handle = parse_handle(call, handle)?;
-    // An acknowledgement also succeeds after its message was requeued. The client must learn of
-    // that, so a handle that may have expired is tested first.
+    // A FIFO message is retried in place, which leaves no record once a later delivery has ended.
+    // A handle that may have expired is therefore tested first.
     if handle.expires_ms < call.node().log_time_ms() {
         hide(call, names.message(&handle), INVISIBLE_MIN_MS, false).await?;
     }

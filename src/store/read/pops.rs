@@ -66,17 +66,9 @@ impl Store {
         self.shared.read().metadata.popped.iter().next().is_some()
     }
 
-    /// Returns whether a delivery has recently ended with a copy in a retry or dead-letter topic.
-    pub fn was_requeued(
-        &self,
-        group: &str,
-        topic: &str,
-        queue: i32,
-        offset: i64,
-        pop_ms: i64,
-    ) -> bool {
-        let requeued = &self.shared.read().metadata.requeued;
-        requeued.contains(group, topic, queue, offset, pop_ms)
+    /// Returns the number of requeued deliveries that the state remembers, at most 4,096.
+    pub fn remembered_requeues(&self) -> usize {
+        self.shared.read().metadata.requeued.len()
     }
 
     /// Returns the delivery of a message, if the message is in flight.

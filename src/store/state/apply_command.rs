@@ -155,7 +155,7 @@ impl State {
                     false => CommandOutcome::Gone,
                 }
             }
-            Command::Acknowledge(receipts) => self.change_each(&receipts, Popped::acknowledge),
+            Command::Acknowledge(receipts) => self.acknowledge(&receipts),
             Command::ChangeInvisibleTime {
                 receipt,
                 until_ms,

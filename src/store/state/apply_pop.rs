@@ -198,6 +198,24 @@ impl State {
         })
     }
 
+    /// Acknowledges messages. A repetition succeeds, but the outcome is `Gone` if a message may
+    /// have been requeued instead, because its copy is still delivered.
+    pub(super) fn acknowledge(&mut self, receipts: &[Receipt]) -> CommandOutcome {
+        let is_late = receipts.iter().any(|receipt| {
+            let popped = (self.metadata.popped).get(&receipt.group, &receipt.topic, receipt.queue);
+            receipt.offsets.iter().any(|&offset| {
+                popped.and_then(|it| it.get(offset)).is_none()
+                    && self.metadata.requeued.may_contain(receipt, offset)
+            })
+        });
+        let outcome = self.change_each(receipts, Popped::acknowledge);
+        if is_late {
+            CommandOutcome::Gone
+        } else {
+            outcome
+        }
+    }
+
     /// Calls `change` with the offset and pop time of each message in the receipts. Returns `Gone`
     /// if a message was never popped, or if a call returns `false`.
     pub(crate) fn change_each(

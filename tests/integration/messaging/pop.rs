@@ -158,6 +158,19 @@ async fn a_retry_ignores_the_filter_and_is_acknowledged_in_a_batch() {
 }
 
 #[apply(simulated)]
+async fn an_acknowledgement_fails_after_the_retry_and_can_be_repeated_otherwise() {
+    let (_cluster, to) = start(single(), 1).await;
+    fill(&to, 0, 0..1).await;
+    let first = pop(&to, now()).await.remove(0);
+    fail(&to, &first).await;
+    let retry = pop(&to, waiting()).await.remove(0);
+    for _ in 0..2 {
+        assert_eq!(to.request(first.acknowledge()).await.unwrap().code, 208);
+        to.call(retry.acknowledge()).await.unwrap();
+    }
+}
+
+#[apply(simulated)]
 async fn the_broker_dead_letters_a_message_whose_attempts_are_used_up() {
     for orderly in [false, true] {
         let (_cluster, to) = start(single(), 1).await;

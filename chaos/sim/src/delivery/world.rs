@@ -30,6 +30,8 @@ const LEFTOVERS_MAX_MS: u64 = 20_000;
 /// Maximum size in bytes of a checkpoint when all messages are consumed. The topics, groups and
 /// offsets of a run take about two thirds of it.
 const IDLE_CHECKPOINT_BYTES_MAX: usize = 3072;
+/// Size in bytes of each delivery in the bounded list of requeued deliveries.
+const REQUEUE_BYTES: usize = 14;
 
 /// Returns the store of a running node, unless a power loss has made it unreadable.
 fn store(node: &Member) -> Option<&Store> {
@@ -261,7 +263,10 @@ impl World {
             );
             (self.ledger.borrow_mut().counts).set("checkpoint_bytes", checkpoint as u64);
 
-            let bytes_max = IDLE_CHECKPOINT_BYTES_MAX + self.ledger.borrow().grpc.state_bytes();
+            let requeues = store(leader).map_or(0, Store::remembered_requeues);
+            let bytes_max = IDLE_CHECKPOINT_BYTES_MAX
+                + requeues * REQUEUE_BYTES
+                + self.ledger.borrow().grpc.state_bytes();
             if pending == Some(0) && (1..=bytes_max).contains(&checkpoint) {
                 return Ok(());
             }

@@ -102,7 +102,7 @@ pub async fn pop(run: &mut Run, orderly: bool) -> Result {
         return Err(invalid("too few messages were popped before the next kill"));
     }
     let (done, slow) = popped[..2 * third].split_at(third);
-    let acknowledged = all_with_kill(run, done.iter().map(Popped::acknowledge).collect()).await?;
+    let acknowledged = with_kill(run, done.iter().map(Popped::acknowledge).collect()).await?;
     for (popped, answered) in done.iter().zip(&acknowledged) {
         pops.note_acknowledged(popped, answered)?;
     }
