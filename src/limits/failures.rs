@@ -14,8 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The time in which a bucket gains one token, and the time in which it fills.
@@ -23,8 +22,6 @@ const TOKEN_TIME: Duration = Duration::from_millis(100);
 const FILL_TIME: Duration = Duration::from_secs(2);
 /// The wait that replaces a token. It is below the clients' timeout.
 const FIRST_LOGIN_WAIT: Duration = Duration::from_secs(2);
-/// The most such waits at a time in one bucket. This bounds the rate of a guesser that reconnects.
-const FIRST_LOGINS_MAX: usize = 512;
 /// The number of buckets of one address. Names are hashed, so that a bucket does not reveal whether
 /// a user exists.
 const NAME_CLASSES: u64 = 64;
@@ -44,7 +41,6 @@ pub(super) struct Bucket {
     queue: tokio::sync::Mutex<()>,
     /// The connections with an earlier failure. Together they have one place in `queue`.
     retries: tokio::sync::Mutex<()>,
-    first_logins: Semaphore,
 }
 
 /// The price of one check. It is spent unless it is refunded.
@@ -76,7 +72,6 @@ impl FailureBudget {
                 full_at: Mutex::new(now),
                 queue: Default::default(),
                 retries: Default::default(),
-                first_logins: Semaphore::new(FIRST_LOGINS_MAX),
             })
         };
         self.buckets.entry(key).or_insert_with(full).clone()
@@ -90,15 +85,7 @@ impl Bucket {
             let _first = self.retries.lock().await;
             return Some(self.token().await);
         }
-        let waited = async {
-            let _place = self.first_logins.acquire().await;
-            sleep(FIRST_LOGIN_WAIT).await;
-        };
-        tokio::select! {
-            biased;
-            token = self.token() => Some(token),
-            () = waited => None,
-        }
+        timeout(FIRST_LOGIN_WAIT, self.token()).await.ok()
     }
 
     async fn token(self: &Arc<Self>) -> Token {
@@ -122,7 +109,7 @@ impl Token {
 #[cfg(test)]
 mod tests {
     use futures_util::future::join_all;
-    use tokio::time::timeout;
+    use tokio::time::sleep;
 
     use super::*;
 
@@ -155,7 +142,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn successes_are_free_and_no_number_of_connections_exceeds_the_rate() {
+    async fn successes_are_free_and_no_number_of_guessers_locks_a_user_out() {
         let bucket = FailureBudget::default().bucket([10, 0, 0, 1].into(), "root");
         let begun = Instant::now();
         for _ in 0..10_000 {
@@ -163,9 +150,9 @@ mod tests {
         }
         assert_eq!(begun.elapsed(), Duration::ZERO);
 
-        let guess = |_| timeout(Duration::from_secs(11), bucket.turn(false));
-        let checks = join_all((0..8000).map(guess)).await;
-        let count = checks.iter().flatten().count();
-        assert!((2000..11 * 270).contains(&count), "{count}");
+        let checks = join_all((0..8000).map(|_| bucket.turn(false))).await;
+        let early = checks.iter().flatten().count();
+        assert!((20..=40).contains(&early), "{early}");
+        assert_eq!(begun.elapsed(), FIRST_LOGIN_WAIT);
     }
 }

@@ -24,7 +24,7 @@ use crate::api::Owner;
 /// The time in which a connection must log in. A remoting signature covers the body, so the time
 /// must suffice for a large first message on a slow link.
 const LOGIN_TIME: Duration = Duration::from_secs(30);
-/// The least wait of a login on a connection on which a login has failed.
+/// The least wait of a login on a connection whose latest login has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The number of proved users that a connection remembers. Several clients can share a connection.
 const USERS_MAX: usize = 16;
@@ -54,8 +54,8 @@ pub struct Admission {
     place: Arc<Place>,
     admitted: SetOnce<()>,
     /// The users whose passwords the connection has proved.
-    users: Mutex<VecDeque<String>>,
-    /// Whether a login has failed. The lock is held during each check of an unproved user.
+    users: Mutex<VecDeque<Arc<str>>>,
+    /// Whether the latest check of an unproved user failed. The lock is held during each check.
     has_failed: tokio::sync::Mutex<bool>,
 }
 
@@ -74,7 +74,14 @@ pub enum Claim<'a> {
 #[must_use]
 pub struct Attempt<'a> {
     admission: &'a Admission,
-    unproved: Option<Unproved<'a>>,
+    check: Check<'a>,
+}
+
+/// The user whose credentials an attempt checks.
+enum Check<'a> {
+    NoUser,
+    Proved(Arc<str>),
+    Unproved(Unproved<'a>),
 }
 
 struct Unproved<'a> {
@@ -179,26 +186,30 @@ impl Admission {
 
     /// Waits until the credentials of a request may be checked. Can be cancelled.
     pub async fn attempt(&self, claim: Claim<'_>) -> Attempt<'_> {
-        let unproved = match claim {
-            // The future is boxed to keep the tasks of connections and calls small.
-            Claim::User(name) if !self.has_proved(name) => Box::pin(self.turn(name)).await,
-            _ => None,
+        let check = match claim {
+            Claim::User(name) => match self.proved(name) {
+                Some(user) => Check::Proved(user),
+                // The future is boxed to keep the tasks of connections and calls small.
+                None => Box::pin(self.turn(name)).await,
+            },
+            Claim::Exempt | Claim::Unverifiable => Check::NoUser,
         };
         Attempt {
             admission: self,
-            unproved,
+            check,
         }
     }
 
-    fn has_proved(&self, name: &str) -> bool {
-        self.users.lock().iter().any(|user| user == name)
+    fn proved(&self, name: &str) -> Option<Arc<str>> {
+        let users = self.users.lock();
+        users.iter().find(|user| &user[..] == name).cloned()
     }
 
-    /// Returns `None` if another request has proved the user in the meantime.
-    async fn turn(&self, name: &str) -> Option<Unproved<'_>> {
+    /// Returns [`Check::Proved`] if another request has proved the user in the meantime.
+    async fn turn(&self, name: &str) -> Check<'_> {
         let has_failed = self.has_failed.lock().await;
-        if self.has_proved(name) {
-            return None;
+        if let Some(user) = self.proved(name) {
+            return Check::Proved(user);
         }
         if *has_failed {
             sleep(RETRY_PAUSE).await;
@@ -210,7 +221,7 @@ impl Admission {
             let bucket = self.strangers.failures.lock().bucket(self.ip, name);
             bucket.turn(*has_failed).await
         };
-        Some(Unproved {
+        Check::Unproved(Unproved {
             name: name.to_string(),
             has_failed,
             token,
@@ -227,24 +238,27 @@ impl Drop for Admission {
 impl Attempt<'_> {
     /// Returns whether the attempt was subject to the budget, and may therefore have waited.
     pub fn is_budgeted(&self) -> bool {
-        self.unproved.is_some()
+        matches!(self.check, Check::Unproved(_))
     }
 
     /// Records the result of the check.
     pub fn finish(self, is_authentic: bool) {
         let admission = self.admission;
-        match (self.unproved, is_authentic) {
-            (None, true) => admission.admit(),
+        match (self.check, is_authentic) {
+            (Check::NoUser | Check::Proved(_), true) => admission.admit(),
+            (Check::NoUser, false) => {}
             // A password has changed, and the old one must not permit free guesses of the new one.
-            (None, false) => admission.users.lock().clear(),
-            (Some(mut unproved), false) => *unproved.has_failed = true,
-            (Some(unproved), true) => {
+            (Check::Proved(name), false) => admission.users.lock().retain(|user| *user != name),
+            (Check::Unproved(mut unproved), false) => *unproved.has_failed = true,
+            (Check::Unproved(mut unproved), true) => {
+                // A guesser gains no more from this than from a new connection.
+                *unproved.has_failed = false;
                 admission.admit();
                 if let Some(token) = unproved.token {
                     token.refund();
                 }
                 let mut users = admission.users.lock();
-                users.push_front(unproved.name);
+                users.push_front(unproved.name.into());
                 users.truncate(USERS_MAX);
             }
         }
@@ -255,6 +269,22 @@ impl Attempt<'_> {
 mod tests {
     use super::*;
     use crate::limits::Limits;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_wrong_password_does_not_slow_down_the_other_users_of_a_connection() {
+        let strangers = Limits::new(&Default::default()).strangers;
+        let admission = strangers.arrive([10, 0, 0, 1].into(), true);
+        for (name, is_authentic) in [("ann", true), ("bob", true), ("bob", false), ("bob", false)] {
+            let attempt = admission.attempt(Claim::User(name)).await;
+            attempt.finish(is_authentic);
+        }
+        assert!(!admission.attempt(Claim::User("ann")).await.is_budgeted());
+
+        admission.attempt(Claim::User("bob")).await.finish(true);
+        let begun = Instant::now();
+        admission.attempt(Claim::User("eve")).await.finish(true);
+        assert_eq!(begun.elapsed(), Duration::ZERO);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_login_permits_no_free_guesses() {

@@ -17,6 +17,7 @@ use tokio::io::{AsyncRead, ReadBuf};
 const PREFACE_BYTES: usize = 24;
 const FRAME_HEADER_BYTES: usize = 9;
 const HEADERS_FRAME: u8 = 1;
+const PRIORITY_FRAME: u8 = 2;
 const CONTINUATION_FRAME: u8 = 9;
 const PADDED_FLAG: u8 = 0x08;
 const PRIORITY_FLAG: u8 = 0x20;
@@ -33,6 +34,7 @@ pub(super) struct AuthorityFilter<R> {
     /// The layout of the payload, if it holds a fragment of a header block.
     fragment: Option<Fragment>,
     position: Position,
+    streams: usize,
 }
 
 /// The bytes around a fragment of a header block (RFC 9113, section 6.2).
@@ -172,7 +174,13 @@ impl<R> AuthorityFilter<R> {
             header: Vec::new(),
             fragment: None,
             position: Position::Field,
+            streams: 0,
         }
+    }
+
+    /// Returns the number of frames so far that can create a stream.
+    pub fn streams(&self) -> usize {
+        self.streams
     }
 
     fn filter(&mut self, mut bytes: &mut [u8]) {
@@ -197,6 +205,7 @@ impl<R> AuthorityFilter<R> {
             self.payload_left = u32::from_be_bytes([0, a, b, c]) as usize;
             self.fragment = Fragment::of(kind, flags);
             self.header.clear();
+            self.streams += usize::from(matches!(kind, HEADERS_FRAME | PRIORITY_FRAME));
         }
     }
 }

@@ -17,7 +17,6 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::authority::AuthorityFilter;
 use super::connection::{Connection, Service};
 use crate::broker::context::node::Node;
 use crate::cluster::router::Router;
@@ -137,7 +136,7 @@ async fn run_connection(
         return;
     };
     let connection = Connection::of(service, identity, admission);
-    let mut serving = Box::pin(http2::serve(AuthorityFilter::new(read), write, &connection));
+    let mut serving = Box::pin(http2::serve(read, write, &connection));
     let drains = tokio::select! {
         _ = &mut serving => false,
         () = connection.memory.account.evicted() => false,

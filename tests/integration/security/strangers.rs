@@ -8,6 +8,7 @@ use futures_util::stream;
 use quorumlog::protocol::grpc::{Code, HeartbeatResponse};
 use quorumlog_chaos::simulator;
 use quorumlog_chaos::wire::{Frame, Identity, Signer};
+use tokio::io::{AsyncWriteExt, copy, sink};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::fixture::*;
@@ -160,4 +161,28 @@ async fn a_user_can_begin_with_many_calls_and_a_stranger_cannot() {
     let codes: Vec<_> = codes.unwrap().into_iter().flatten().collect();
     assert!((100..160).contains(&codes.len()), "{}", codes.len());
     assert!(codes.iter().all(|code| *code == Code::Unauthorized));
+}
+
+#[apply(simulated)]
+async fn a_connection_is_closed_after_many_streams_that_start_no_call() {
+    // Without authentication, the connection has the limits of a user.
+    let cluster = Cluster::start().await;
+    let address = grpc::address(&cluster, 0);
+    Client::connect(address, "c").await;
+    // 100 fields of the static table exceed the size of a header list.
+    let fields = [&[0x83, 0x86, 0x84][..], &[0x90; 100]].concat();
+    for is_priority in [false, true] {
+        let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0".to_vec();
+        for stream in (1..400_u32).step_by(2).map(u32::to_be_bytes) {
+            bytes.extend(match is_priority {
+                // The stream depends on itself.
+                true => [&[0, 0, 5, 2, 0][..], &stream, &stream, &[1]].concat(),
+                false => [&[0, 0, fields.len() as u8, 1, 4][..], &stream, &fields].concat(),
+            });
+        }
+        let mut socket = simulator::connect(address).await.unwrap();
+        let _may_be_closed = socket.write_all(&bytes).await;
+        let closed = timeout(5 * SECOND, copy(&mut socket, &mut sink())).await;
+        assert!(closed.is_ok(), "the connection is still open");
+    }
 }

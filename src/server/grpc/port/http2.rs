@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::stream;
 use crate::limits::Pacer;
+use crate::server::grpc::authority::AuthorityFilter;
 use crate::server::grpc::connection::Connection;
 use crate::server::grpc::framing::STREAM_WINDOW_BYTES;
 
@@ -37,16 +38,21 @@ const PORTION_BYTES: usize = 256 * 1024;
 const STRANGER_PORTION_BYTES: usize = 256;
 /// The number of calls after which a connection that has not logged in is closed.
 const STRANGER_CALLS_MAX: usize = 128;
+/// The number of invalid streams after which any connection is closed. They start no call, so no
+/// other limit counts the memory that `h2` keeps for them.
+const INVALID_STREAMS_MAX: usize = 128;
 
 /// The rest of the current portion, and the time of the latest read.
 struct Portion {
     bytes: usize,
     last_read: Instant,
+    /// The number of streams that this portion and all earlier portions have named.
+    streams: usize,
 }
 
 /// A socket that is pending at the end of a portion. The task that refills the portion must poll it
 /// again, because no waker is registered.
-struct Portioned<'a, R>(R, &'a Mutex<Portion>);
+struct Portioned<'a, R>(AuthorityFilter<R>, &'a Mutex<Portion>);
 
 impl<R: AsyncRead + Unpin> AsyncRead for Portioned<'_, R> {
     fn poll_read(
@@ -61,6 +67,7 @@ impl<R: AsyncRead + Unpin> AsyncRead for Portioned<'_, R> {
         let mut limited = (&mut self.0).take(portion.bytes as u64);
         ready!(Pin::new(&mut limited).poll_read(task, buffer))?;
         (portion.bytes, portion.last_read) = (limited.limit() as usize, Instant::now());
+        portion.streams = self.0.streams();
         Poll::Ready(Ok(()))
     }
 }
@@ -100,9 +107,12 @@ async fn accept_calls(
     let portion = Mutex::new(Portion {
         bytes: portion_bytes(connection),
         last_read: Instant::now(),
+        streams: 0,
     });
+    let read = AuthorityFilter::new(read);
     let handshake = Builder::new()
         .max_concurrent_streams(STREAMS_MAX)
+        .max_local_error_reset_streams(Some(INVALID_STREAMS_MAX))
         .max_header_list_size(4096)
         .initial_window_size(STREAM_WINDOW_BYTES as u32)
         .handshake(tokio::io::join(Portioned(read, &portion), write));
@@ -128,6 +138,7 @@ async fn accept_calls(
                 let call = stream::serve(connection, request, respond);
                 tokio::spawn(paced.clone().run(Box::pin(call)));
             }
+            () = once(&portion, |it| it.streams > calls + INVALID_STREAMS_MAX) => return Ok(()),
             () = refill(&portion, connection, calls) => {}
             () = &mut silent => return Ok(()),
         }
@@ -142,13 +153,18 @@ fn portion_bytes(connection: &Connection) -> usize {
     }
 }
 
+/// Resolves once `condition` holds. Must be polled after each poll of the socket.
+async fn once(portion: &Mutex<Portion>, condition: impl Fn(&Portion) -> bool) {
+    poll_fn(move |_| match condition(&portion.lock()) {
+        true => Poll::Ready(()),
+        false => Poll::Pending,
+    })
+    .await
+}
+
 /// Grants the next portion when it is due. Must be polled after each poll of the socket.
 async fn refill(portion: &Mutex<Portion>, connection: &Connection, calls: usize) {
-    poll_fn(|_| match portion.lock().bytes {
-        0 => Poll::Ready(()),
-        _ => Poll::Pending,
-    })
-    .await;
+    once(portion, |it| it.bytes == 0).await;
     yield_now().await;
     if connection.admission.is_stranger() {
         if calls >= STRANGER_CALLS_MAX {
