@@ -100,7 +100,8 @@ async fn a_silent_producer_gets_one_window_at_a_time_and_its_transactions_end() 
 async fn answers_to_later_checks_do_not_keep_a_transaction_open() {
     let (_cluster, producer) = open(20).await;
     let begun = Instant::now();
-    while begun.elapsed() < Duration::from_secs(10) {
+    // The second checks can be queued behind an answered check, which adds 10 s once.
+    while begun.elapsed() < Duration::from_secs(20) {
         send(&producer, message("later").half("g")).await;
         let check = next_check(&producer, 5).await.unwrap();
         if check.ext["transactionId"] == "later" {

@@ -21,9 +21,10 @@ const WAIT_AFTER_ANSWER_MS: i64 = 10_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Check {
-    /// The place in the order of the checks. A repetition keeps it, because the producer may still
-    /// have the first copy queued.
-    turn: u64,
+    /// The place of the first copy in the order of the checks. An answer may refer to that copy.
+    first_turn: u64,
+    /// The place of the latest copy. The producer may have only that copy queued.
+    last_turn: u64,
     /// Log time, in ms, of the check or of the latest answer to an earlier check.
     since_ms: i64,
     /// Whether `since_ms` is the time of an answer.
@@ -80,10 +81,10 @@ impl CheckQueue {
 
     /// Records a check. In a full queue it replaces the check that has waited longest.
     pub(super) fn push(&mut self, id: i64, now_ms: i64) {
-        let turn = self
+        let first_turn = self
             .by_id
             .remove(&id)
-            .map_or(self.turns, |check| check.turn);
+            .map_or(self.turns, |check| check.first_turn);
         if self.by_id.len() >= WINDOW
             && let Some((&oldest, _)) = self.by_id.iter().min_by_key(|(_, check)| check.since_ms)
         {
@@ -92,7 +93,8 @@ impl CheckQueue {
         self.by_id.insert(
             id,
             Check {
-                turn,
+                first_turn,
+                last_turn: self.turns,
                 since_ms: now_ms,
                 follows_answer: false,
             },
@@ -114,7 +116,7 @@ impl CheckQueue {
         for later in self
             .by_id
             .values_mut()
-            .filter(|check| check.turn > answered.turn)
+            .filter(|check| check.last_turn > answered.first_turn)
         {
             (later.since_ms, later.follows_answer) = (now_ms, true);
         }
@@ -150,6 +152,18 @@ mod tests {
                 "{id} at {now_ms}"
             );
         }
+    }
+
+    #[test]
+    fn a_repeated_check_waits_for_the_checks_that_precede_its_latest_copy() {
+        let mut queue = CheckQueue::default();
+        for (id, now_ms) in [(1, 0), (2, 500), (1, 1_001), (3, 1_002)] {
+            queue.push(id, now_ms);
+        }
+        queue.answer(2, 1_500);
+        queue.answer(3, 2_000);
+        assert!(queue.awaits(1, 1_000, 11_500));
+        assert!(!queue.awaits(1, 1_000, 11_501));
     }
 
     #[test]
