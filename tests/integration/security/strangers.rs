@@ -166,7 +166,8 @@ async fn a_user_can_begin_with_many_calls_and_a_stranger_cannot() {
 #[apply(simulated)]
 async fn a_connection_is_closed_after_many_streams_that_start_no_call() {
     // Without authentication, the connection has the limits of a user.
-    let cluster = Cluster::start().await;
+    let mut cluster = grpc::prepare(Setup::default()).await;
+    cluster.restart_dead().await;
     let address = grpc::address(&cluster, 0);
     Client::connect(address, "c").await;
     // 100 fields of the static table exceed the size of a header list.
