@@ -207,8 +207,7 @@ pub(crate) struct Metadata {
     /// Log time, in milliseconds, of the last sweep of expired locks.
     pub locks_swept_ms: i64,
     pub sessions: Sessions,
-    /// Log position of the latest offset reset, or deletion of a group or a topic.
-    pub offsets_replaced_at: Position,
+    pub replacements: resets::Replacements,
     pub settings: Settings,
     pub users: Users,
     /// Audit lines of setting changes, oldest first, at most [`SETTING_CHANGES_MAX`].
