@@ -39,6 +39,7 @@ use self::popped::requeued::Requeued;
 use self::popped::table::PopTable;
 use self::queue::Queue;
 use self::sessions::Sessions;
+use self::sessions::replacements::Replacements;
 use self::settings::Settings;
 use super::clock::ClockState;
 use super::format::command::{
@@ -207,7 +208,7 @@ pub(crate) struct Metadata {
     /// Log time, in milliseconds, of the last sweep of expired locks.
     pub locks_swept_ms: i64,
     pub sessions: Sessions,
-    pub replacements: resets::Replacements,
+    pub replacements: Replacements,
     pub settings: Settings,
     pub users: Users,
     /// Audit lines of setting changes, oldest first, at most [`SETTING_CHANGES_MAX`].

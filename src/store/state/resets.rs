@@ -1,43 +1,11 @@
 //! Offset resets by an operator. A reset stays pending until the group's consumer has reached the
 //! new offset. Commits are ignored meanwhile, because they refer to the consumer's old offset.
 
-use std::collections::VecDeque;
-
 use quorumlog_raft::Position;
 use quorumlog_raft::sabotage::{self, Sabotage};
-use serde::{Deserialize, Serialize};
 
 use super::State;
 use crate::store::format::command::{Command, CommandOutcome, QueueId};
-
-const REPLACEMENTS_MAX: usize = 32;
-
-/// The latest resets and deletions, which replace consumer offsets.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Replacements {
-    /// Names of groups and topics with the log position of their latest replacement, oldest first.
-    latest: VecDeque<(String, Position)>,
-    /// The position of the newest evicted replacement. It counts for every name.
-    forgotten: Position,
-}
-
-impl Replacements {
-    fn record(&mut self, name: &str, position: Position) {
-        self.latest.retain(|(known, _)| known != name);
-        self.latest.push_back((name.to_string(), position));
-        if self.latest.len() > REPLACEMENTS_MAX
-            && let Some((_, evicted)) = self.latest.pop_front()
-        {
-            self.forgotten = evicted;
-        }
-    }
-
-    /// Returns whether the offsets of a group in a topic may have been replaced after `since`.
-    fn may_follow(&self, since: Position, group: &str, topic: &str) -> bool {
-        let mut later = self.latest.iter().rev().take_while(|(_, at)| since < *at);
-        since < self.forgotten || later.any(|(name, _)| name == group || name == topic)
-    }
-}
 
 impl State {
     /// Applies a command of the payload at `position`. The offset in a pull has no response that could
@@ -135,27 +103,5 @@ impl State {
                 self.metadata.resets.remove(group);
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_replacement_affects_other_names_only_once_it_is_evicted() {
-        let mut replacements = Replacements::default();
-        replacements.record("a", 10);
-        for (since, group, topic, expected) in [
-            (9, "a", "t", true),
-            (9, "g", "a", true),
-            (9, "g", "t", false),
-            (10, "a", "t", false),
-        ] {
-            assert_eq!(replacements.may_follow(since, group, topic), expected);
-        }
-        (0..REPLACEMENTS_MAX).for_each(|name| replacements.record(&name.to_string(), 20));
-        assert!(replacements.may_follow(9, "a", "t"));
-        assert!(!replacements.may_follow(10, "a", "t"));
     }
 }

@@ -28,6 +28,8 @@
 //!
 //! The scheme assumes that session ids are never reused.
 
+pub(super) mod replacements;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use quorumlog_raft::NodeId;

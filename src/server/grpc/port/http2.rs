@@ -17,7 +17,7 @@ use h2::server::Builder;
 use h2::{Ping, PingPong};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
-use tokio::task::yield_now;
+use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::stream;
@@ -121,7 +121,9 @@ async fn accept_calls(
     let mut silent = pin!(becomes_silent(pings, &portion));
     let mut admitted = pin!(connection.admission.admitted().fuse());
     let mut draining = pin!(connection.draining().fuse());
-    let mut calls = 0;
+    // The calls end with the connection. If they waited for a turn to notice the end, an evicted
+    // connection would keep its memory while new connections take its place.
+    let (mut tasks, mut calls) = (JoinSet::new(), 0);
     loop {
         tokio::select! {
             biased;
@@ -135,8 +137,9 @@ async fn accept_calls(
                     return Ok(());
                 };
                 calls += 1;
+                while tasks.try_join_next().is_some() {}
                 let call = stream::serve(connection, request, respond);
-                tokio::spawn(paced.clone().run(Box::pin(call)));
+                tasks.spawn(paced.clone().run(Box::pin(call)));
             }
             () = once(&portion, |it| it.streams > calls + INVALID_STREAMS_MAX) => return Ok(()),
             () = refill(&portion, connection, calls) => {}

@@ -51,7 +51,7 @@ impl Inbox {
             }
         }
         if self.unread.len() > before {
-            self.charge.set(self.unread.len());
+            self.charge.set(self.unread.capacity());
         }
     }
 
