@@ -52,7 +52,7 @@ test("a node from before its start to the loss of its majority", async t => {
   others.forEach(other => other.start());
   await group.healthy();
   await t.test("idle connections block no other client, and are closed", async t => {
-    const slow = Array.from({ length: 100 }, () => raw(node.web, "GET / HT"));
+    const slow = Array.from({ length: 300 }, () => raw(node.web, "GET / HT"));
     await Promise.race(slow);
     assert.equal(await Promise.race([node.get("livez").then(({ text }) => text), Promise.all(slow)]), "alive\n");
     for (const [request, answer] of [
