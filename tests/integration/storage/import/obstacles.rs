@@ -388,7 +388,9 @@ fn a_node_on_a_failed_import_advises_only_to_repeat_it() {
     site.edit(LAST_FILE, |bytes| bytes[100] ^= 1);
     assert_eq!(site.import("")["imported"], false);
     let mut serve = quorumlog();
-    serve.args(["serve", "--with-parent", "-c"]);
+    // The node stops when its standard input ends, possibly before it has found the error.
+    let (input, _open) = std::io::pipe().unwrap();
+    serve.args(["serve", "--with-parent", "-c"]).stdin(input);
     let output = serve.arg(site.path("new.conf")).output().unwrap();
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(error.contains("Repeat that command"), "{error}");
