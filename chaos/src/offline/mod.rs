@@ -23,7 +23,7 @@ use crate::history::Got;
 
 pub use error::OfflineError;
 pub use index_file::{IndexFile, Item, Key, Row};
-pub use metadata::{Identity, Mark, Vote, vote};
+pub use metadata::{Identity, Mark, Vote, mark, vote};
 pub use payload::members;
 pub use record::{dump, record};
 pub use replay::{Replayed, Stored};

@@ -58,6 +58,12 @@ fn flip(rng: &mut Rng, store: &Path, earlier: &[Flip]) -> Result<Flip> {
         let (kind, mut paths) = kinds.swap_remove(rng.below(kinds.len()));
         let path = paths.swap_remove(rng.below(paths.len()));
         let mut bytes = fs_err::read(&path).unwrap_or_default();
+        // After a crash, damage beyond the durable mark is truncated like a torn write
+        // (docs/durability.md). The torn-tail scenarios cover that part of the log.
+        if let Some(active) = damage::segments(store)?.pop().filter(|it| it.path == path) {
+            let mark = crate::offline::mark(&bytes);
+            bytes.truncate(mark.map_or(0, |it| active.offset(it.position) as usize));
+        }
         // Target segment headers and durable marks explicitly, because they are too small to be hit
         // by chance.
         if kind.ends_with(".seg") && rng.below(4) == 0 {
