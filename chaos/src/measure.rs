@@ -231,7 +231,8 @@ impl Measured {
                 code: code.unwrap_or(0),
                 why: self.text(why),
             },
-            // A master has stored the message without the required slaves, so a failover may lose it.
+            // A master has stored the message without the required slaves, so a failover may lose
+            // it.
             What::Ok(Reply::Send { code, .. }) if *code != 0 => End::Unknown {
                 code: *code,
                 why: self.text("stored without the required replicas"),

@@ -171,7 +171,8 @@ registry! {
     PendingNotCopied = "pending-not-copied";
     /// Nodes do not compare the histories of their logs.
     ForkIgnored = "fork-ignored";
-    /// A node truncates committed entries for a majority with another history, also with `SYNC_FLUSH`.
+    /// A node truncates committed entries for a majority with another history, also with
+    /// `SYNC_FLUSH`.
     ForkCut = "fork-cut";
     /// The uncommitted entries of a deposed leader count as another history.
     StaleTailIsFork = "stale-tail-is-fork";
@@ -245,8 +246,7 @@ pub fn warning() -> Result<Option<String>, String> {
         Err(unknown) => return Err(unknown),
     };
     Ok(Some(format!(
-        "SABOTAGED by {VARIABLE}={name}:{broken} This process deliberately violates its \
-         guarantees"
+        "SABOTAGED by {VARIABLE}={name}:{broken} This process deliberately violates its guarantees"
     )))
 }
 

@@ -1,8 +1,9 @@
 //! Converts RocketMQ 4's `plain_acl.yml` (ACL 1.0) into users and policies. No right is widened.
 //!
-//! In ACL 1.0, the permission that is listed for a name replaces the default completely. In ACL 2.0,
-//! an action that the entry lacks falls through to the default. Each listed name therefore gets two
-//! entries: a `Custom` entry that allows its actions, and a `Default` entry that denies all others.
+//! In ACL 1.0, the permission that is listed for a name replaces the default completely. In ACL
+//! 2.0, an action that the entry lacks falls through to the default. Each listed name therefore
+//! gets two entries: a `Custom` entry that allows its actions, and a `Default` entry that denies
+//! all others.
 
 use serde::Deserialize;
 
@@ -62,7 +63,8 @@ pub struct Converted {
 pub enum PlainError {
     /// The file is not YAML of the expected shape.
     #[error(
-        "line {0} has invalid YAML, an unknown key or a value of the wrong type, or a key is missing"
+        "line {0} has invalid YAML, an unknown key or a value of the wrong type, or a key is \
+         missing"
     )]
     Syntax(usize),
     /// A permission is misspelt.
@@ -104,8 +106,8 @@ pub fn convert(yaml: &str) -> Result<Converted, PlainError> {
             .filter(|it| !it.is_empty())
         {
             warnings.push(format!(
-                "whiteRemoteAddress of {name} is not converted: the clients at {addresses} need the \
-                 account's password and permissions"
+                "whiteRemoteAddress of {name} is not converted: the clients at {addresses} need \
+                 the account's password and permissions"
             ));
         }
         let account = plain.convert()?;

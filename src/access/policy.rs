@@ -1,8 +1,8 @@
 //! Policies, and the decision whether they allow an action on a resource.
 //!
 //! The rules are those of RocketMQ's `AclAuthorizationHandler`. An entry applies if its resource
-//! and its addresses match, and it has one of the wanted actions. `Default` entries count only if no
-//! `Custom` entry applies. The most specific entry decides, and `Deny` wins a tie.
+//! and its addresses match, and it has one of the wanted actions. `Default` entries count only if
+//! no `Custom` entry applies. The most specific entry decides, and `Deny` wins a tie.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -85,7 +85,8 @@ mod tests {
         let properties =
             "UNIQ_KEY\u{1}0A09090116294E0E2F2A7F98C3B10000\u{2}WAIT\u{1}true\u{2}TAGS\u{1}täg\u{2}";
         let send = format!(
-            "a=pg b=T c=TBW102 d=4 e=0 f=0 g=1798223918026 h=0 i={properties} j=0 k=false m=false n=b"
+            "a=pg b=T c=TBW102 d=4 e=0 f=0 g=1798223918026 h=0 i={properties} j=0 k=false m=false \
+             n=b"
         );
         let route = "fmMdnikcAi+Rg/EH/xlfffscED0=";
         for (fields, body, signature, is_valid) in [

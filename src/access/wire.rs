@@ -60,7 +60,8 @@ pub struct EntryInfo {
     pub decision: String,
 }
 
-/// Parses one of two words in any case, and returns whether it is the first. A blank text is `None`.
+/// Parses one of two words in any case, and returns whether it is the first. A blank text is
+/// `None`.
 fn choice(text: Option<&str>, words: &'static str) -> Result<Option<bool>, PolicyError> {
     let Some(text) = text.map(str::trim).filter(|text| !text.is_empty()) else {
         return Ok(None);

@@ -161,8 +161,8 @@ pub struct ChangeInvisibleResponse {
 }
 
 /// Keeps popped messages invisible for as long as their [holder](PopRequest::holder) is a member of
-/// the group, for `invisible_ms` at most. Has no effect on a message whose invisible time the client
-/// has changed.
+/// the group, for `invisible_ms` at most. Has no effect on a message whose invisible time the
+/// client has changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RenewRequest {
     /// The receipts of the messages.
@@ -180,6 +180,7 @@ pub struct ReleaseRequest {
     pub client_id: String,
 }
 
-/// Moves a popped message to its group's dead-letter topic. Has no effect if the delivery has ended.
+/// Moves a popped message to its group's dead-letter topic. Has no effect if the delivery has
+/// ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeadLetterRequest(pub AckRequest);

@@ -37,7 +37,8 @@ pub enum Refusal {
     },
     /// The leader's disk is nearly full. An operator must free space.
     #[error(
-        "the broker's disk is nearly full: {free} bytes are free and {reserve} bytes are reserved (diskReserveBytes, diskSpaceWarningLevelRatio)"
+        "the broker's disk is nearly full: {free} bytes are free and {reserve} bytes are reserved \
+         (diskReserveBytes, diskSpaceWarningLevelRatio)"
     )]
     DiskFull {
         /// The free space on the leader's disk, in bytes.
@@ -47,7 +48,8 @@ pub enum Refusal {
     },
     /// So many replicas have a nearly full disk that no majority can store the write.
     #[error(
-        "no majority can store the write, because the disks of other nodes are nearly full (diskReserveBytes, diskSpaceWarningLevelRatio)"
+        "no majority can store the write, because the disks of other nodes are nearly full \
+         (diskReserveBytes, diskSpaceWarningLevelRatio)"
     )]
     ReplicasFull,
     /// The write is larger than a log entry may be.

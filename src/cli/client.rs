@@ -53,7 +53,8 @@ impl Identity {
             }),
             _ => {
                 return Err(CliError::new(
-                    "the credentials are incomplete. Set both QUORUMLOG_ACCESS_KEY and QUORUMLOG_SECRET_KEY",
+                    "the credentials are incomplete. Set both QUORUMLOG_ACCESS_KEY and \
+                     QUORUMLOG_SECRET_KEY",
                 ));
             }
         };

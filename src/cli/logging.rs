@@ -75,7 +75,8 @@ fn writer(path: Option<&Path>, keys: &LoggingConfig) -> Result<BoxMakeWriter, Cl
             Ok(BoxMakeWriter::new(io::stderr))
         }
         Some((path, Err(error))) => Err(CliError::new(format!(
-            "cannot write {path}: {error}. Grant this user write access, or change logFile or auditLogFile"
+            "cannot write {path}: {error}. Grant this user write access, or change logFile or \
+             auditLogFile"
         ))),
     }
 }

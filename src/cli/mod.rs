@@ -189,7 +189,8 @@ impl Cli {
             }
             Command::Controller { .. } => {
                 println!(
-                    "no controller is required: brokers with enableControllerMode=true elect a leader without one (docs/modes.md)"
+                    "no controller is required: brokers with enableControllerMode=true elect a \
+                     leader without one (docs/modes.md)"
                 );
                 Ok(ExitCode::SUCCESS)
             }

@@ -2,8 +2,8 @@
 //!
 //! The command automates the manual procedure. It rewrites `brokerRole` and `brokerId` in the
 //! broker's configuration file and signals the broker to restart. The broker then runs the
-//! promotion itself; see [`quorumlog::node::role`]. If the broker does not become the master in time
-//! and has not asked the other brokers to follow it, the command restores the file.
+//! promotion itself; see [`quorumlog::node::role`]. If the broker does not become the master in
+//! time and has not asked the other brokers to follow it, the command restores the file.
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -73,8 +73,8 @@ pub(super) fn backup(args: &BackupArgs) -> CliResult {
     check_backup_space(args)?;
     let summary = recover::backup(&Env::real(), &args.from, &args.to).map_err(failed)?;
     println!(
-        "{to} is a verified backup of {}: {} bytes up to {}.\n\
-         To restore it, run `quorumlog recover -c FILE --from {to}`.",
+        "{to} is a verified backup of {}: {} bytes up to {}.\nTo restore it, run `quorumlog \
+         recover -c FILE --from {to}`.",
         summary.log.identity,
         summary.log.bytes,
         summary.end(),
@@ -112,8 +112,8 @@ pub(super) fn recover(args: &RecoverArgs) -> CliResult {
     let env = env.map_err(CliError::of)?;
     let done = match args.from.as_slice() {
         [] if args.accept_loss => Err(CliError::new(
-            "a salvage writes a new log. Move the damaged data directory to a safe place, and pass its \
-         new path with --from",
+            "a salvage writes a new log. Move the damaged data directory to a safe place, and \
+             pass its new path with --from",
         )),
         _ if args.accept_loss => salvage(args, config, &env),
         [] | [_] => recover_intact(args, &config, &env),
@@ -221,11 +221,10 @@ fn print_loss(summary: &Summary) {
         println!("WARNING: this node had not finished its resync, and may lack most of the log.");
     }
     println!(
-        "\nIf you recover the group from this log:\n\
-         - Later messages are lost, even if they were acknowledged. So are later changes of topics \
-         and groups.\n\
-         - Consumer offsets return to that point, so some messages may be delivered again.\n\
-         - The data directories of all other nodes can never rejoin the group."
+        "\nIf you recover the group from this log:\n- Later messages are lost, even if they were \
+         acknowledged. So are later changes of topics and groups.\n- Consumer offsets return to \
+         that point, so some messages may be delivered again.\n- The data directories of all \
+         other nodes can never rejoin the group."
     );
 }
 
@@ -250,17 +249,17 @@ fn print_holes(report: &Report) {
         time(report.newest_message_ms)
     );
     println!(
-        "\nIf you salvage this log:\n\
-         - Messages after the first loss get new offsets, and some are delivered again.\n\
-         - The old data directories stay unchanged, and can never rejoin the group."
+        "\nIf you salvage this log:\n- Messages after the first loss get new offsets, and some \
+         are delivered again.\n- The old data directories stay unchanged, and can never rejoin \
+         the group."
     );
     if report.unproven > 0 || !report.holes.is_empty() {
         println!("- Refused, duplicate or cancelled messages may appear.");
     }
     if !report.is_exact {
         println!(
-            "- Changes of users, settings, topics and groups may be missing, and refused changes may \
-             appear. Check them before clients connect."
+            "- Changes of users, settings, topics and groups may be missing, and refused changes \
+             may appear. Check them before clients connect."
         );
     }
     for name in &report.undeleted {

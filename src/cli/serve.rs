@@ -107,7 +107,8 @@ pub(super) fn run(args: &ServeArgs) -> CliResult {
     }
 }
 
-/// Makes the files that this process creates unreadable for other users. The log contains passwords.
+/// Makes the files that this process creates unreadable for other users. The log contains
+/// passwords.
 pub(super) fn keep_new_files_private() {
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
 }

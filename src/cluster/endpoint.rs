@@ -62,10 +62,12 @@ impl Audience {
             (Audience::Admin(_), _) if is_trusted_user() => return Ok(()),
             (Audience::Peer, _) if caller.is_peer => return Ok(()),
             (Audience::Admin(_), Principal::Anonymous(address)) => format!(
-                "{address} may not administer this server: send the request from the server's own machine, or add the address to adminWhitelist in its configuration"
+                "{address} may not administer this server: send the request from the server's own \
+                 machine, or add the address to adminWhitelist in its configuration"
             ),
             (Audience::Peer, _) => format!(
-                "{} is not a trusted broker: give both ends the same clusterSecretFile or, without a secret, add the address to peerWhitelist in this server's configuration",
+                "{} is not a trusted broker: give both ends the same clusterSecretFile or, \
+                 without a secret, add the address to peerWhitelist in this server's configuration",
                 caller.address.ip()
             ),
             (Audience::Admin(_) | Audience::Node, _) => {
@@ -208,8 +210,8 @@ pub(crate) struct Endpoint<N> {
     pub waits_for_peers: bool,
     /// See [`Request::outcome_bytes`].
     pub outcome_bytes: usize,
-    /// The effects of a write outside the log, such as notifications. Unlike the handler, it runs at
-    /// most once: on the leader whose copy was applied first.
+    /// The effects of a write outside the log, such as notifications. Unlike the handler, it runs
+    /// at most once: on the leader whose copy was applied first.
     pub effect: fn(&N, &Request, &WriteOutcome),
 }
 
@@ -242,7 +244,8 @@ impl<N> Endpoint<N> {
         Endpoint::new(RequestKind::Pop, audience, Handler::Pop(pop)).with_effects()
     }
 
-    /// Marks a request outside the write stream that causes a write, so that its outcome can be unknown.
+    /// Marks a request outside the write stream that causes a write, so that its outcome can be
+    /// unknown.
     pub(crate) const fn with_effects(self) -> Endpoint<N> {
         self.refusing(|_, _, refusal| {
             Some(Err(if refusal.is_definite() {

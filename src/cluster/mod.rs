@@ -5,8 +5,8 @@
 //! received it, and the leader's proposer batches writes into log entries. The handlers themselves
 //! are in `broker`.
 //!
-//! Three invariants hold throughout: no write is acknowledged before it is committed, no write takes
-//! effect twice, and a write whose outcome is unknown is never reported as refused.
+//! Three invariants hold throughout: no write is acknowledged before it is committed, no write
+//! takes effect twice, and a write whose outcome is unknown is never reported as refused.
 
 pub(crate) mod acks;
 pub(crate) mod availability;
@@ -131,10 +131,12 @@ pub(crate) enum Leadership {
     Known(NodeId),
     /// A leader is expected soon.
     Electing,
-    /// See [`Cluster::has_no_master`]. `is_certain` states whether the master is known to be stopped.
+    /// See [`Cluster::has_no_master`]. `is_certain` states whether the master is known to be
+    /// stopped.
     NoMaster { is_certain: bool },
-    /// This node has not reached a majority for a second. `is_certain` states whether so many voters
-    /// are known to be stopped that no leader can exist. A partitioned node cannot know that.
+    /// This node has not reached a majority for a second. `is_certain` states whether so many
+    /// voters are known to be stopped that no leader can exist. A partitioned node cannot know
+    /// that.
     NoQuorum { is_certain: bool },
 }
 
@@ -402,7 +404,8 @@ impl Cluster {
             .await
     }
 
-    /// Like [`Cluster::ask_peers`], for one peer. Returns `None` if the peer does not respond in time.
+    /// Like [`Cluster::ask_peers`], for one peer. Returns `None` if the peer does not respond in
+    /// time.
     pub(crate) async fn ask_peer(
         &self,
         peer: NodeId,
@@ -415,8 +418,8 @@ impl Cluster {
         call.await.ok()??.0.ok()
     }
 
-    /// Returns the id for the next copy of a read that this node forwards to the leader, or `None` if
-    /// this node does not know log time yet.
+    /// Returns the id for the next copy of a read that this node forwards to the leader, or `None`
+    /// if this node does not know log time yet.
     fn next_forwarded_id(&self, request: &Request) -> Option<ForwardedId> {
         let now = self.clock.is_known().then(|| self.clock.now())?;
         // Apply rejects all copies of an earlier generation.
@@ -491,8 +494,8 @@ impl Cluster {
 
     /// Waits briefly for this node to reach the monotonic read index, and returns whether it did.
     ///
-    /// After a timeout, calls fail immediately for [`CATCH_UP_BACKOFF`], because a follower can lag for a
-    /// long time, for example with a full disk.
+    /// After a timeout, calls fail immediately for [`CATCH_UP_BACKOFF`], because a follower can lag
+    /// for a long time, for example with a full disk.
     async fn catches_up(&self) -> bool {
         if self.lag.is_recent() {
             return false;

@@ -231,8 +231,8 @@ impl Proposer {
         queue.in_flight == 0 && queue.writes.is_empty() && queue.full.is_empty()
     }
 
-    /// Queues a write, and calls `done` exactly once with the result. Returns false if the write was
-    /// refused immediately.
+    /// Queues a write, and calls `done` exactly once with the result. Returns false if the write
+    /// was refused immediately.
     ///
     /// If a deadline passes before its batch is proposed, the whole batch is refused. If it passes
     /// afterwards, the outcome of that write is unknown. `done` runs on the calling thread or on a
@@ -249,9 +249,9 @@ impl Proposer {
         self.enqueue(write_kind, waits, deadline, write, encode, done)
     }
 
-    /// Queues the single write that `encode` appends, and calls `done` exactly once with the result.
-    /// `kept` is passed to `encode` and then to `done`, which must not block. The acknowledgement
-    /// policy does not apply.
+    /// Queues the single write that `encode` appends, and calls `done` exactly once with the
+    /// result. `kept` is passed to `encode` and then to `done`, which must not block. The
+    /// acknowledgement policy does not apply.
     pub fn put<K: Send + 'static>(
         &self,
         write_kind: WriteKind,
@@ -290,7 +290,8 @@ impl Proposer {
         if queue.waiting_bytes > WAITING_BYTES_MAX {
             drop(queue);
             let why = format!(
-                "the write queue is full: more than {WAITING_BYTES_MAX} bytes are waiting to be replicated"
+                "the write queue is full: more than {WAITING_BYTES_MAX} bytes are waiting to be \
+                 replicated"
             );
             done(kept, Err(Refusal::Busy(why)));
             return false;

@@ -15,8 +15,8 @@ use crate::store::{ForwardedId, WriteId};
 pub(crate) const REPLY_WITHIN: Duration = Duration::from_millis(2600);
 /// The part of a request's time that is reserved for the leader's response to travel back.
 pub(crate) const RESPONSE_MARGIN: Duration = Duration::from_millis(100);
-/// The largest write that is proposed whatever its owner has queued, in bytes. The connections' flow
-/// control bounds the number of such writes.
+/// The largest write that is proposed whatever its owner has queued, in bytes. The connections'
+/// flow control bounds the number of such writes.
 pub(super) const SMALL_WRITE_BYTES: usize = 16 * 1024;
 
 /// A decoded request on its way through the router and a handler.
@@ -105,7 +105,8 @@ impl Request {
     ///
     /// # Panics
     ///
-    /// Panics if the request is not a write. The stream numbers every write before its handler runs.
+    /// Panics if the request is not a write. The stream numbers every write before its handler
+    /// runs.
     pub fn write_id(&self) -> WriteId {
         self.id.expect("a write has an id")
     }

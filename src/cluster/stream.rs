@@ -1,4 +1,5 @@
-//! The write stream: the one queue through which every write of this node's clients reaches the log.
+//! The write stream: the one queue through which every write of this node's clients reaches the
+//! log.
 //!
 //! 1. A write joins the lane of its connection, and leaves it when its share has room (`shares`).
 //! 2. The node opens a *pass* at the leader, which may be the node itself. The leader confirms that
@@ -8,10 +9,11 @@
 //!
 //! Apply makes the repetition safe: see `store::state::sessions`. This module decides only what the
 //! client is told. A write is *in doubt* while a copy is in flight, and for good once a copy is
-//! lost. A write in doubt is never refused. It ends with the outcome from apply, or as unknown after
-//! its deadline.
+//! lost. A write in doubt is never refused. It ends with the outcome from apply, or as unknown
+//! after its deadline.
 //!
-//! This module performs no I/O. `router::sender` drives it, and `router::writes` is the leader's side.
+//! This module performs no I/O. `router::sender` drives it, and `router::writes` is the leader's
+//! side.
 
 mod shares;
 
@@ -36,7 +38,8 @@ use crate::store::{Deadline, OPEN_NUMBERS_MAX, WriteId};
 const SMALL_OUTCOME_BYTES: usize = 512;
 /// The size in bytes with which a smaller request counts.
 const REQUEST_BYTES_MIN: usize = 256;
-/// A write without room is refused this long before its deadline, so that it cannot expire in flight.
+/// A write without room is refused this long before its deadline, so that it cannot expire in
+/// flight.
 const TRANSIT_TIME: Duration = Duration::from_millis(800);
 
 /// Identifies a pass.
@@ -73,8 +76,8 @@ pub(crate) enum CopyResult {
 pub(super) struct OpenWrite {
     request: Arc<Request>,
     responder: Box<dyn Responder>,
-    /// The time until which the write waits for a leader, unless it is in doubt. Without a limit, it
-    /// waits until its deadline, even through a lasting stall.
+    /// The time until which the write waits for a leader, unless it is in doubt. Without a limit,
+    /// it waits until its deadline, even through a lasting stall.
     held_until: Option<Instant>,
     /// The write's share of the write queue.
     _permit: Option<Permit>,
@@ -116,7 +119,8 @@ struct Slot {
     client: SocketAddr,
     holds: Usage,
     numbered: Instant,
-    /// The bytes that were in flight with this write, or 0 if its time does not show the link's rate.
+    /// The bytes that were in flight with this write, or 0 if its time does not show the link's
+    /// rate.
     bytes_ahead: usize,
 }
 
@@ -252,8 +256,8 @@ impl OpenWrite {
 }
 
 impl State {
-    /// Numbers the next waiting writes that have room, and refuses those that cannot get it in time.
-    /// `log_now` is the log time at `now`. Returns whether further writes may have room.
+    /// Numbers the next waiting writes that have room, and refuses those that cannot get it in
+    /// time. `log_now` is the log time at `now`. Returns whether further writes may have room.
     fn number_waiting(&mut self, now: Instant, log_now: Deadline, ended: &mut Ended) -> bool {
         self.lanes.serve(|mut write, own, total| {
             let demand = Demand {
@@ -340,7 +344,8 @@ impl Stream {
         state.window.is_empty() && state.lanes.is_empty()
     }
 
-    /// Returns whether [`Stream::expire`] and [`Stream::take`] must be called periodically during a pass.
+    /// Returns whether [`Stream::expire`] and [`Stream::take`] must be called periodically during a
+    /// pass.
     pub fn needs_ticks(&self) -> bool {
         let state = self.state.lock();
         state.has_stuck_writes || !state.lanes.is_empty()
@@ -491,7 +496,8 @@ impl Stream {
     }
 }
 
-/// Returns the refusal of a write that has not been sent. `commits` states whether the log advances.
+/// Returns the refusal of a write that has not been sent. `commits` states whether the log
+/// advances.
 fn lack_of_room(fits_window: bool, commits: bool) -> Refusal {
     match (fits_window, commits) {
         (false, _) => {

@@ -140,7 +140,8 @@ fn warn_of_skew(cluster: &Cluster, was_skewed: bool) -> bool {
     if is_skewed && !was_skewed {
         tracing::warn!(
             skew_ms,
-            "this machine's system clock differs from group wall time; synchronize the system clocks of all nodes (docs/durability.md#clocks)"
+            "this machine's system clock differs from group wall time; synchronize the system \
+             clocks of all nodes (docs/durability.md#clocks)"
         );
     }
     is_skewed

@@ -124,7 +124,8 @@ pub(super) fn read_master_slave(
 ) -> Result<AckPolicy, ConfigError> {
     let role = source.value("brokerRole");
     if role == Some("ASYNC_MASTER") {
-        let text = "has no effect: with brokerRole=ASYNC_MASTER, sends never wait for a slave. Set brokerRole=SYNC_MASTER to apply it";
+        let text = "has no effect: with brokerRole=ASYNC_MASTER, sends never wait for a slave. \
+                    Set brokerRole=SYNC_MASTER to apply it";
         let written = WAIT_KEYS.iter().filter(|key| source.value(key).is_some());
         warnings.extend(written.map(|key| source.warn(key, text)));
         return commit_only(source, warnings);
@@ -133,7 +134,8 @@ pub(super) fn read_master_slave(
     let mut policy = policy(source, total.unwrap_or(usize::MAX), 1, warnings)?;
     if role == Some("SYNC_MASTER") && !policy.is_enabled {
         if total.is_some() || source.value("inSyncReplicas").is_some() {
-            let text = "waits for no slave, because inSyncReplicas is 1: set inSyncReplicas=2, or remove both inSyncReplicas and totalReplicas";
+            let text = "waits for no slave, because inSyncReplicas is 1: set inSyncReplicas=2, or \
+                        remove both inSyncReplicas and totalReplicas";
             warnings.push(source.warn("brokerRole", text));
         } else {
             policy.is_enabled = true;
@@ -203,7 +205,8 @@ fn policy(
         let is_set = source.value(key).is_some();
         if is_set && key != "totalReplicas" && majority > 1 && wanted <= majority {
             let text = format!(
-                "has no effect: every acknowledged message is already stored on {majority} of {nodes} nodes"
+                "has no effect: every acknowledged message is already stored on {majority} of \
+                 {nodes} nodes"
             );
             warnings.push(source.warn(key, &text));
         }
@@ -221,7 +224,8 @@ fn policy(
     if keys.min_in_sync > in_sync_min.max(majority) {
         return Err(source.error(
             "minInSyncReplicas",
-            "minInSyncReplicas applies only with enableAutoInSyncReplicas, enableControllerMode or allAckInSyncStateSet",
+            "minInSyncReplicas applies only with enableAutoInSyncReplicas, enableControllerMode \
+             or allAckInSyncStateSet",
             "Set one of these keys, or use inSyncReplicas to require a fixed number of replicas",
         ));
     }
@@ -256,13 +260,15 @@ fn commit_only(source: &Source<'_>, warnings: &mut Vec<String>) -> Result<AckPol
     let behind_max: u64 = source.number("haMaxGapNotInSync")?;
     if behind_max < IN_FLIGHT_BYTES {
         let text = format!(
-            "is raised to {IN_FLIGHT_BYTES}, because that many bytes can be in flight to a healthy replica"
+            "is raised to {IN_FLIGHT_BYTES}, because that many bytes can be in flight to a \
+             healthy replica"
         );
         warnings.push(source.warn("haMaxGapNotInSync", &text));
     }
     let unreachable_after = source.millis("haMaxTimeSlaveNotCatchup")?;
     if unreachable_after > SILENCE_MAX && source.value("haMaxTimeSlaveNotCatchup").is_some() {
-        let text = "is lowered to 2500, because a replica's connection is closed after 2.5 s without a response";
+        let text = "is lowered to 2500, because a replica's connection is closed after 2.5 s \
+                    without a response";
         warnings.push(source.warn("haMaxTimeSlaveNotCatchup", text));
     }
     Ok(AckPolicy {

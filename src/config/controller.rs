@@ -17,7 +17,8 @@ use parking_lot::Mutex;
 use super::group::{self, MembershipConfig};
 use super::read::{ConfigError, Source};
 
-const FORM: &str = "Set controllerAddr=host:port;host:port;host:port to the addresses of the brokers, with the same value on every broker";
+const FORM: &str = "Set controllerAddr=host:port;host:port;host:port to the addresses of the \
+                    brokers, with the same value on every broker";
 
 /// The name of the file in the data directory that stores the last known address of each voter,
 /// in the order of their ids.
@@ -120,7 +121,8 @@ pub(super) fn read(
     }
     let list = addresses.join(";");
     let Some((node, peers)) = place(source, &list, machine)? else {
-        let text = "does not list this broker, or its address is in use: the broker joins as a learner, which replicates the log but does not vote";
+        let text = "does not list this broker, or its address is in use: the broker joins as a \
+                    learner, which replicates the log but does not vote";
         warnings.push(source.warn("controllerAddr", text));
         return Ok((None, list));
     };
@@ -159,7 +161,8 @@ fn place(
                 listed.len(),
                 recorded.len()
             ),
-            "List one address for each voter, because voters cannot be added or removed in controller mode. A broker that is not in the list joins as a learner",
+            "List one address for each voter, because voters cannot be added or removed in \
+             controller mode. A broker that is not in the list joins as a learner",
         ));
     }
     let Some(last) = recorded.get(&node) else {
@@ -173,10 +176,12 @@ fn place(
         return Err(source.error(
             "controllerAddr",
             &format!(
-                "{} belongs to a voter that last ran at {last}, but controllerAddr lists no free address of this machine",
+                "{} belongs to a voter that last ran at {last}, but controllerAddr lists no free \
+                 address of this machine",
                 dir.display()
             ),
-            "Put this broker's new address into controllerAddr on every broker, and set brokerIP1 to its host",
+            "Put this broker's new address into controllerAddr on every broker, and set brokerIP1 \
+             to its host",
         ));
     };
     let known = recorded.iter().map(|(id, address)| (*id, address.as_str()));

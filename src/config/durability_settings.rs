@@ -132,7 +132,8 @@ fn role(source: &Source<'_>, shape: Shape, warnings: &mut Vec<String>) {
     for (key, text) in [
         (
             "brokerRole",
-            "has no effect: the group elects its leader, and a majority stores every acknowledged message",
+            "has no effect: the group elects its leader, and a majority stores every acknowledged \
+             message",
         ),
         (
             "brokerId",

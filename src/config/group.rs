@@ -66,7 +66,8 @@ pub(super) fn read(
         if source.value("controllerAddr").is_some() {
             return Err(source.error(
                 "controllerAddr",
-                "controllerAddr is set, but enableControllerMode=true is not: messages would not be replicated",
+                "controllerAddr is set, but enableControllerMode=true is not: messages would not \
+                 be replicated",
                 "Add enableControllerMode=true, or remove the key for a single broker",
             ));
         }
@@ -74,7 +75,10 @@ pub(super) fn read(
             if source.value(key).is_some() {
                 return Err(source.error(
                     key,
-                    &format!("{key} is set, but enableDLegerCommitLog=true is not: messages would not be replicated"),
+                    &format!(
+                        "{key} is set, but enableDLegerCommitLog=true is not: messages would not \
+                         be replicated"
+                    ),
                     "Add enableDLegerCommitLog=true, or remove the dLeger keys for a single broker",
                 ));
             }
@@ -129,7 +133,8 @@ pub(super) fn warn_of_even_voter_count(
 ) {
     if nodes.is_multiple_of(2) {
         let text = format!(
-            "names {nodes} nodes: a group with one node fewer would tolerate the same number of failures"
+            "names {nodes} nodes: a group with one node fewer would tolerate the same number of \
+             failures"
         );
         warnings.push(source.warn(key, &text));
     }

@@ -54,7 +54,9 @@ fn rejection_reason(key: &str) -> String {
     let why = match (keys::no_effect(key), keys::nearest(key)) {
         (Some(reason), _) => return format!("{key} has no effect: {reason}"),
         (None, Some(near)) if near != key => format!("is unknown; did you mean {near}?"),
-        (None, Some(_)) => "is read only at startup: change the file on each node, and restart the nodes one at a time.".to_string(),
+        (None, Some(_)) => "is read only at startup: change the file on each node, and restart \
+                            the nodes one at a time."
+            .to_string(),
         (None, None) => "is unknown.".to_string(),
     };
     format!(

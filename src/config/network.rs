@@ -93,7 +93,8 @@ pub(super) fn group_address(
         return Ok(None);
     };
     if shape == Shape::Pair {
-        let problem = "brokerGroupAddress is not supported in master/slave mode, where clients must be able to choose a slave";
+        let problem = "brokerGroupAddress is not supported in master/slave mode, where clients \
+                       must be able to choose a slave";
         return Err(source.error(
             KEY,
             problem,
@@ -114,7 +115,8 @@ pub(super) fn group_address(
     let is_local = |ip: IpAddr| ip.is_loopback() || source_towards(ip) == Some(ip);
     let is_here = name == "localhost" || name.trim_matches(['[', ']']).parse().is_ok_and(is_local);
     if is_here && source.value("proxyProtocolFrom").is_none() {
-        let text = "is on this machine: make the load balancer send a PROXY header and set proxyProtocolFrom, or all its clients have admin rights";
+        let text = "is on this machine: make the load balancer send a PROXY header and set \
+                    proxyProtocolFrom, or all its clients have admin rights";
         warnings.push(source.warn(KEY, text));
     }
     Ok(Some(address.to_string()))
@@ -143,8 +145,8 @@ pub(super) fn broker_host(
     let bound = (!bind_address.is_unspecified()).then(|| bind_address.to_string());
     let Some(value) = source.value("brokerIP1").or(bound.as_deref()) else {
         let ip = first_address().unwrap_or_else(|| {
-            let text =
-                "no network address of this machine was found, so routes will contain 127.0.0.1: set brokerIP1";
+            let text = "no network address of this machine was found, so routes will contain \
+                        127.0.0.1: set brokerIP1";
             warnings.push(text.to_string());
             Ipv4Addr::LOCALHOST
         });

@@ -159,8 +159,8 @@ impl Config {
     /// Reads and validates a properties file.
     ///
     /// The [`Variables`] of this process override the file, and the lines in `more` override both.
-    /// In controller mode, `machine` identifies this node by its directory or address. This function
-    /// blocks on file I/O and DNS.
+    /// In controller mode, `machine` identifies this node by its directory or address. This
+    /// function blocks on file I/O and DNS.
     ///
     /// # Errors
     ///
@@ -546,7 +546,8 @@ impl NameServerConfig {
             return Err(source.error(
                 "authenticationEnabled",
                 "a standalone name server has no users, so it would serve routes to every client",
-                "Remove the key. Require client certificates, or use the brokers' built-in name servers",
+                "Remove the key. Require client certificates, or use the brokers' built-in name \
+                 servers",
             ));
         }
         let port = match source.value("listenPort") {
@@ -556,7 +557,8 @@ impl NameServerConfig {
         let address = SocketAddr::new(network::bind_address(&source)?, port);
         let security = security::read(&source, &mut warnings)?;
         if !address.ip().is_loopback() && !security.requires_client_certificates() {
-            let text = "every machine that reaches this name server can list topics and brokers. Require client certificates, or restrict bindAddress (docs/security.md)";
+            let text = "every machine that reaches this name server can list topics and brokers. \
+                        Require client certificates, or restrict bindAddress (docs/security.md)";
             warnings.push(text.to_string());
         }
         Ok(NameServerConfig {
@@ -605,7 +607,8 @@ fn sync_flush(source: &Source<'_>, warnings: &mut Vec<String>) -> Result<bool, C
         "ASYNC_FLUSH" => {
             warnings.push(source.warn(
                 "flushDiskType",
-                "acknowledges messages before fsync: a power failure can lose acknowledged messages",
+                "acknowledges messages before fsync: a power failure can lose acknowledged \
+                 messages",
             ));
             Ok(false)
         }
@@ -653,7 +656,8 @@ fn check_raft_timeouts(source: &Source<'_>, config: &Config) -> Result<(), Confi
                 ms(config.election_min),
                 ms(config.election_max)
             ),
-            "Make the maximum about twice the minimum, so that two nodes rarely start an election at the same time",
+            "Make the maximum about twice the minimum, so that two nodes rarely start an election \
+             at the same time",
         ));
     }
     if config.heartbeat * 2 > config.election_min {
@@ -664,7 +668,8 @@ fn check_raft_timeouts(source: &Source<'_>, config: &Config) -> Result<(), Confi
                 ms(config.heartbeat),
                 ms(config.election_min)
             ),
-            "Set the interval to a third of the election timeout, so that one lost heartbeat does not cause an election",
+            "Set the interval to a third of the election timeout, so that one lost heartbeat does \
+             not cause an election",
         ));
     }
     Ok(())
@@ -717,7 +722,8 @@ fn with_front_port(source: &Source<'_>, mut config: Config) -> Result<Config, Co
                 key,
                 &format!("{key} and {other} both use port {port}"),
                 &format!(
-                    "Give each its own port (writeFrontPort is listenPort + 1 unless set); change {key} or {other}"
+                    "Give each its own port (writeFrontPort is listenPort + 1 unless set); change \
+                     {key} or {other}"
                 ),
             ));
         }

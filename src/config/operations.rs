@@ -92,15 +92,14 @@ fn labels(source: &Source<'_>) -> Result<BTreeMap<String, String>, ConfigError> 
             && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
             && name != "le"
     };
-    let label = |item: &str| {
-        match item.split_once(':') {
+    let label = |item: &str| match item.split_once(':') {
         Some((name, value)) if is_name(name) => Ok((name.to_string(), value.to_string())),
         _ => Err(source.error(
             "metricsLabel",
             &format!("metricsLabel: {item} is not a valid label"),
-            "Use name:value,name:value. A name must start with a letter, contain only letters, digits and '_', and not be 'le'",
+            "Use name:value,name:value. A name must start with a letter, contain only letters, \
+             digits and '_', and not be 'le'",
         )),
-    }
     };
     source.list("metricsLabel").map(label).collect()
 }

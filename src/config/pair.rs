@@ -48,7 +48,10 @@ pub(super) fn read(
     match source.value("brokerRole") {
         None | Some("SYNC_MASTER" | "ASYNC_MASTER") => {
             if id != 0 {
-                warnings.push(source.warn("brokerId", "has no effect: the brokerId of a master is always 0"));
+                warnings.push(source.warn(
+                    "brokerId",
+                    "has no effect: the brokerId of a master is always 0",
+                ));
             }
             Ok(Some(BrokerRole::Master))
         }
@@ -56,7 +59,8 @@ pub(super) fn read(
             broker_id @ 1.. => Ok(Some(BrokerRole::Slave { broker_id })),
             _ => Err(source.error(
                 "brokerId",
-                "brokerRole=SLAVE needs a brokerId of 1 or more, because 0 is reserved for the master",
+                "brokerRole=SLAVE needs a brokerId of 1 or more, because 0 is reserved for the \
+                 master",
                 "Set brokerId to a number that no other slave of this brokerName uses",
             )),
         },

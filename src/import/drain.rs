@@ -70,7 +70,8 @@ pub struct Unrevived {
 
 impl Observation {
     /// Returns the offsets that can hold unprocessed POP checkpoints. The offsets alone are no
-    /// backlog, because `PopReviveService` never passes the acknowledgements after the last checkpoint.
+    /// backlog, because `PopReviveService` never passes the acknowledgements after the last
+    /// checkpoint.
     pub fn unrevived(&self) -> Vec<Unrevived> {
         let mut parts = Vec::new();
         for (topic, queues) in self

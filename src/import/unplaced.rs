@@ -22,7 +22,8 @@ const RUNS_MAX: usize = 100_000;
 /// The name for all topics beyond [`NAMED_TOPICS_MAX`]. No topic has a dot in its name.
 const OTHER_TOPICS: &str = "other.topics";
 
-/// Successive records of one queue that precede its first message, without a restart of the offsets.
+/// Successive records of one queue that precede its first message, without a restart of the
+/// offsets.
 struct Run {
     records: u64,
     first_position: u64,
@@ -100,8 +101,9 @@ impl Unplaced {
         for (topic, records) in &self.lost.0 {
             counts.lost += records;
             let what = format!(
-                "{records} records of {topic:?} are in no consume queue. Either a queue is missing \
-                 or incomplete, or the topic was deleted and the store has no proof of that"
+                "{records} records of {topic:?} are in no consume queue. Either a queue is \
+                 missing or incomplete, or the topic was deleted and the store has no proof of \
+                 that"
             );
             findings.lose(topic, what);
         }

@@ -11,8 +11,8 @@ use quorumlog_raft::log::Identity;
 pub enum StartError {
     /// The data directory contains Apache RocketMQ's files. They are left untouched.
     #[error(
-        "{0} holds a RocketMQ store, with which quorumlog cannot start. Set storePathRootDir to an \
-         empty directory. To keep the data, see docs/migration.md"
+        "{0} holds a RocketMQ store, with which quorumlog cannot start. Set storePathRootDir to \
+         an empty directory. To keep the data, see docs/migration.md"
     )]
     RocketMqStore(PathBuf),
     /// The data directory or a file in it cannot be written.
@@ -53,9 +53,10 @@ pub enum StartError {
     },
     /// A master has no data, and a name server remembers replicas that are no longer registered.
     #[error(
-        "{0} is empty, but this brokerName has had slaves, which are down. Starting this broker as \
-         the master would create a second log. Mount its volume, or start a slave and run \
-         `quorumlog promote` on it. To begin a new log without their messages, start once with --alone"
+        "{0} is empty, but this brokerName has had slaves, which are down. Starting this broker \
+         as the master would create a second log. Mount its volume, or start a slave and run \
+         `quorumlog promote` on it. To begin a new log without their messages, start once with \
+         --alone"
     )]
     StoppedReplicas(PathBuf),
     /// A former master or slave is started as a voter with another group name or node id.

@@ -69,8 +69,8 @@ pub(super) struct BoundPorts {
 }
 
 impl BoundPorts {
-    /// Binds the client ports and opens the HTTP port. Removes the default gRPC port from `config` if
-    /// the port is taken.
+    /// Binds the client ports and opens the HTTP port. Removes the default gRPC port from `config`
+    /// if the port is taken.
     pub(super) async fn bind(
         ports: &dyn Ports,
         config: &mut Config,

@@ -69,8 +69,8 @@ impl<'a> Lookup<'a> {
         }
     }
 
-    /// Returns whether a name server of the last lookup remembers a replica with this broker's name.
-    /// Returns `None` if one of them does not respond.
+    /// Returns whether a name server of the last lookup remembers a replica with this broker's
+    /// name. Returns `None` if one of them does not respond.
     pub async fn was_replicated(&self) -> Option<bool> {
         let request = Request::new(code::GET_BROKER_CLUSTER_INFO)
             .with(ALLOWS_PARTIAL, true)
@@ -210,8 +210,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn name_lookups_are_asynchronous_and_time_out_together() {
-        let text = "brokerIP1=127.0.0.1\nbrokerRole=SLAVE\nbrokerId=1\n\
-                    namesrvAddr=ns1.invalid:9876;ns2.invalid:9876";
+        let text = "brokerIP1=127.0.0.1\nbrokerRole=SLAVE\nbrokerId=1\nnamesrvAddr=ns1.invalid:\
+                    9876;ns2.invalid:9876";
         let config = Config::parse(text, "test").unwrap();
         let env = Env {
             net: Arc::new(HangingDns),

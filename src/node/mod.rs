@@ -244,7 +244,8 @@ impl RunningNode {
     }
 
     /// Waits until the node must be shut down and started again, and returns the reason. This
-    /// happens when the node must truncate its log, has received a snapshot, or may have a wrong id.
+    /// happens when the node must truncate its log, has received a snapshot, or may have a wrong
+    /// id.
     pub async fn must_restart(&self) -> &'static str {
         let group = &self.router.node.cluster.group;
         let reason = tokio::select! {

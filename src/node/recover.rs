@@ -35,8 +35,8 @@ pub enum RecoverError {
     Slave,
     /// The configuration is that of a learner in controller mode.
     #[error(
-        "the recovered broker must be a voter, but controllerAddr does not list it, or its address \
-         is in use. Add it to controllerAddr, and stop it if it is running"
+        "the recovered broker must be a voter, but controllerAddr does not list it, or its \
+         address is in use. Add it to controllerAddr, and stop it if it is running"
     )]
     Learner,
     /// A name server lists a running broker with this `brokerName`, at this address.
@@ -112,7 +112,8 @@ pub fn backup(env: &Env, from: &Path, to: &Path) -> Result<Summary, RecoverError
     })
 }
 
-/// A recovery that has been checked but not executed. The node cannot start while this value exists.
+/// A recovery that has been checked but not executed. The node cannot start while this value
+/// exists.
 pub struct Recovery {
     log: offline::Recovery,
     config: Config,

@@ -209,7 +209,8 @@ impl RoleFiles {
             && let Err(error) = self.files.remove(&self.role)
         {
             tracing::warn!(
-                "cannot remove the obsolete master/slave role file {}: {error}. The broker continues as a voter; delete the file manually",
+                "cannot remove the obsolete master/slave role file {}: {error}. The broker \
+                 continues as a voter; delete the file manually",
                 self.role.display()
             );
         }

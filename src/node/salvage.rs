@@ -1,6 +1,7 @@
 //! Creation of a new group from damaged data directories and backups.
 //!
-//! [`crate::store::salvage`] selects the data. This module checks the node and writes its directory.
+//! [`crate::store::salvage`] selects the data. This module checks the node and writes its
+//! directory.
 
 use std::path::{Path, PathBuf};
 

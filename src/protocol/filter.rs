@@ -29,7 +29,8 @@ pub enum Filter {
 #[error("the tag expression contains only separators")]
 pub struct TagFilterError;
 
-/// Returns whether a tag expression selects a message with this tag, comparing texts and not hashes.
+/// Returns whether a tag expression selects a message with this tag, comparing texts and not
+/// hashes.
 pub fn lists_tag(expression: &str, tag: Option<&str>) -> bool {
     matches!(expression, "" | "*") || expression.split(SEPARATOR).any(|it| Some(it.trim()) == tag)
 }

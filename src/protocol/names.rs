@@ -96,7 +96,8 @@ pub enum NameError {
         kind: &'static str,
     },
     #[error(
-        "The specified {kind}: {name}, contains illegal characters, allowing only ^[%|a-zA-Z0-9_-]+$"
+        "The specified {kind}: {name}, contains illegal characters, allowing only \
+         ^[%|a-zA-Z0-9_-]+$"
     )]
     /// The name contains a character that is not allowed.
     Characters {
@@ -284,7 +285,8 @@ mod tests {
         assert_eq!(remark(" \t"), "The specified topic is blank.");
         assert_eq!(
             remark("bad topic!"),
-            "The specified topic: bad topic!, contains illegal characters, allowing only ^[%|a-zA-Z0-9_-]+$"
+            "The specified topic: bad topic!, contains illegal characters, allowing only \
+             ^[%|a-zA-Z0-9_-]+$"
         );
         let long = "t".repeat(128);
         assert_eq!(
@@ -293,7 +295,8 @@ mod tests {
         );
         assert_eq!(
             check_group("bad group!").unwrap_err().to_string(),
-            "The specified group: bad group!, contains illegal characters, allowing only ^[%|a-zA-Z0-9_-]+$"
+            "The specified group: bad group!, contains illegal characters, allowing only \
+             ^[%|a-zA-Z0-9_-]+$"
         );
         let long = "g".repeat(121);
         assert_eq!(

@@ -15,7 +15,8 @@ pub(crate) fn reply(code: i32) -> Reply {
 fn reason(code: i32) -> Option<&'static str> {
     Some(match code {
         50..=54 => {
-            "ACL 1.0 is replaced by ACL 2.0; use createUser and createAcl, or `quorumlog acl import`"
+            "ACL 1.0 is replaced by ACL 2.0; use createUser and createAcl, or `quorumlog acl \
+             import`"
         }
         100..=102 | 219 => "only the nodes' built-in name servers store key-value configuration",
         225 => "update one group at a time with updateSubGroup",
@@ -31,7 +32,8 @@ fn reason(code: i32) -> Option<&'static str> {
         908 => "replication uses Raft, so there is no flush offset to reset",
         1009 | 1010 => "there is no separate controller configuration; see getBrokerConfig",
         2001..=2004 => {
-            "there is no tiered or cold storage to tune; readers of old messages share the disk evenly"
+            "there is no tiered or cold storage to tune; readers of old messages share the disk \
+             evenly"
         }
         5001 => "there is only one timer engine",
         200_070..=200_079 => "there are no lite topics",

@@ -170,8 +170,8 @@ pub(super) async fn accept<F: Future<Output = ()> + Send + 'static>(
                 return;
             }
             Err(error) => {
-                // Out of file descriptors or memory: the waiting connection stays in the backlog, so an
-                // immediate retry would spin.
+                // Out of file descriptors or memory: the waiting connection stays in the backlog,
+                // so an immediate retry would spin.
                 if let Some(suppressed) = ACCEPT_LINES.allow() {
                     tracing::warn!(%error, suppressed, "cannot accept a connection; retrying");
                 }

@@ -208,8 +208,8 @@ impl Store {
         state.metadata.setting_changes.iter().cloned().collect()
     }
 
-    /// Returns a checksum of the replicated state. It is equal on replicas that have applied the same
-    /// entries. The cost grows with the size of the state.
+    /// Returns a checksum of the replicated state. It is equal on replicas that have applied the
+    /// same entries. The cost grows with the size of the state.
     pub fn digest(&self) -> u32 {
         persist::checkpoint::digest(&self.shared.read())
     }
@@ -265,8 +265,8 @@ impl Store {
         Some((lock.client.to_string(), lock.renewed_ms))
     }
 
-    /// Returns the offset at which a consumer continues if it asks for an `offset` beyond the end of
-    /// the queue after an offset epoch has begun. Returns `None` in all other cases.
+    /// Returns the offset at which a consumer continues if it asks for an `offset` beyond the end
+    /// of the queue after an offset epoch has begun. Returns `None` in all other cases.
     pub fn resume_offset(&self, group: &str, topic: &str, queue: i32, offset: i64) -> Option<i64> {
         let state = self.shared.read();
         state.resume_offset(group, topic, queue, offset)

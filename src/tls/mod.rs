@@ -1,8 +1,8 @@
 //! TLS for clients, and the links between nodes that prove the cluster secret. All cryptography is
 //! that of rustls and ring.
 //!
-//! Both kinds of TLS share the client ports with plain connections. The first byte distinguishes TLS
-//! from plain text, and the application protocol (ALPN) distinguishes a node from a client.
+//! Both kinds of TLS share the client ports with plain connections. The first byte distinguishes
+//! TLS from plain text, and the application protocol (ALPN) distinguishes a node from a client.
 
 mod acceptor;
 mod client;

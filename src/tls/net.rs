@@ -106,7 +106,8 @@ fn rejected(error: &io::Error, is_name_server: bool) -> io::Error {
     io::Error::new(
         HANDSHAKE_FAILED,
         format!(
-            "the TLS handshake failed ({error}): give both ends the same clusterSecretFile{alternative}"
+            "the TLS handshake failed ({error}): give both ends the same \
+             clusterSecretFile{alternative}"
         ),
     )
 }

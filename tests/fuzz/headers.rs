@@ -11,8 +11,8 @@ use quorumlog::server::remoting::decode;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value;
 
-/// The members of an object, repeated names included: a bad value is an error even where a later member of
-/// the same name is good.
+/// The members of an object, repeated names included: a bad value is an error even where a later
+/// member of the same name is good.
 struct Members(Vec<(String, Value)>);
 
 impl<'de> Deserialize<'de> for Members {

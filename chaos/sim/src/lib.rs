@@ -7,7 +7,8 @@
 //! - [`world`] executes a plan on the nodes of [`host`], with the workload of [`clients`].
 //! - `check` verifies the invariants after every step and at the end. The history checker is the
 //!   one in `quorumlog-chaos`, which also checks real processes.
-//! - [`master_slave`] is a second simulation, of a master, its slaves, name servers and an operator.
+//! - [`master_slave`] is a second simulation, of a master, its slaves, name servers and an
+//!   operator.
 //! - [`delivery`] is a third simulation, of timers, transactions, retries and POP.
 //! - [`writes`] is a fourth simulation, of pipelined writes under lost responses and late packets.
 //! - [`forks`] is a fifth simulation, of volumes that are wiped or rolled back, and then return.

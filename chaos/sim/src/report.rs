@@ -52,8 +52,8 @@ impl SeedResult {
     }
 }
 
-/// Minimum totals of the coverage counters per 100 seeds, by field name of [`crate::check::counts::Counts`]. They are far
-/// below the averages.
+/// Minimum totals of the coverage counters per 100 seeds, by field name of
+/// [`crate::check::counts::Counts`]. They are far below the averages.
 pub(crate) const FLOORS: &[(&str, u64)] = &[
     ("crashes", 50),
     ("power_losses", 100),

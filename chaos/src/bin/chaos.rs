@@ -18,7 +18,8 @@ use quorumlog_chaos::scenario::{
     name = "chaos",
     version,
     about = "Injects faults into a group of real quorumlog processes and checks its guarantees",
-    after_help = "Exit status: 0 all runs valid, 1 a guarantee was violated, 2 a run was inconclusive (INVALID), 3 all scenarios were skipped, 130 interrupted."
+    after_help = "Exit status: 0 all runs valid, 1 a guarantee was violated, 2 a run was \
+                  inconclusive (INVALID), 3 all scenarios were skipped, 130 interrupted."
 )]
 struct Cli {
     #[command(subcommand)]
@@ -187,7 +188,8 @@ fn print(record: &Record) {
     }
     let c = &record.coverage;
     println!(
-        "         {} acknowledged, {} refused, {} unknown ({} found), {} leader changes, {} truncations, faults {:?}",
+        "         {} acknowledged, {} refused, {} unknown ({} found), {} leader changes, {} \
+         truncations, faults {:?}",
         c.acknowledged,
         c.refused,
         c.unknown,
@@ -229,8 +231,8 @@ fn coverage(records: &[Record]) {
         records.iter().map(|record| count(&record.coverage)).sum()
     };
     println!(
-        "coverage: {} faults, {} leader changes, {} truncations, {} acknowledged, {} refused, \
-         {} unknown",
+        "coverage: {} faults, {} leader changes, {} truncations, {} acknowledged, {} refused, {} \
+         unknown",
         sum(|c| c.faults.values().sum()),
         sum(|c| c.leader_changes),
         sum(|c| c.truncations),

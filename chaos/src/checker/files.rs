@@ -90,8 +90,8 @@ fn indexes_match_the_log(node: &NodeFiles, found: &mut Vec<Violation>) {
         if keys != index.keys {
             let (actual, expected) = (index.keys.len(), keys.len());
             let what = format!(
-                "the {actual} keys in the index of the segment at {} on {} differ from the {expected} \
-                 keys of its messages",
+                "the {actual} keys in the index of the segment at {} on {} differ from the \
+                 {expected} keys of its messages",
                 index.segment,
                 name(node)
             );

@@ -220,8 +220,9 @@ impl Phase {
     /// Reads all messages back and checks the history. The read goes to every node if each serves
     /// reads from its own files, and otherwise to the leader.
     ///
-    /// `slowdown` is the machine's worst slowdown during the phase. The clients must have stopped and the group must be healthy. A history without a violation
-    /// is deleted unless `keep` is set.
+    /// `slowdown` is the machine's worst slowdown during the phase. The clients must have stopped
+    /// and the group must be healthy. A history without a violation is deleted unless `keep` is
+    /// set.
     pub async fn judge(
         self,
         leader: usize,

@@ -263,9 +263,9 @@ impl Probe {
     }
 }
 
-/// Polls the name servers for the current master. `unprobed_master` is set to the first master that is not
-/// among the probed nodes. If `record` is given, the roles are written to the history, for brokers
-/// that do not report their own role.
+/// Polls the name servers for the current master. `unprobed_master` is set to the first master that
+/// is not among the probed nodes. If `record` is given, the roles are written to the history, for
+/// brokers that do not report their own role.
 async fn follow(
     servers: Vec<SocketAddr>,
     found: Found,

@@ -8,14 +8,14 @@ use serde_json::{Value, json};
 use super::{Frame, Message, SendForm, SendOptions, batch_body, code};
 
 /// The fields that do not depend on the subject, as `name=value`.
-const CONSTANT_FIELDS: &str = "queueId=0 queueOffset=0 commitOffset=1 maxMsgNums=4 sysFlag=4 \
-    subscription=* subVersion=1 expressionType=TAG suspendTimeoutMillis=0 timestamp=0 maxNum=8 \
-    beginTimestamp=0 endTimestamp=9000000000000 readQueueNums=2 writeQueueNums=2 perm=6 \
-    topicFilterType=SINGLE_TAG delayLevel=1 commitOrRollback=8 tranStateTableOffset=0 index=0 \
-    count=2 invisibleTime=60000 pollTime=0 initMode=0 order=false isForce=true cleanOffset=true \
-    namespace=n value=v statsName=TOPIC_PUT_NUMS outcome=abandon firstId=0 endId=99 node=n0 \
-    votes=true brokerId=0 brokerAddr=127.0.0.1:1 clusterName=DefaultCluster cluster=DefaultCluster \
-    brokerControllerIdsToClean=; slaveHaAddress=127.0.0.1:1";
+const CONSTANT_FIELDS: &str = "queueId=0 queueOffset=0 commitOffset=1 maxMsgNums=4 sysFlag=4 subscription=* subVersion=1 \
+     expressionType=TAG suspendTimeoutMillis=0 timestamp=0 maxNum=8 beginTimestamp=0 \
+     endTimestamp=9000000000000 readQueueNums=2 writeQueueNums=2 perm=6 \
+     topicFilterType=SINGLE_TAG delayLevel=1 commitOrRollback=8 tranStateTableOffset=0 index=0 \
+     count=2 invisibleTime=60000 pollTime=0 initMode=0 order=false isForce=true cleanOffset=true \
+     namespace=n value=v statsName=TOPIC_PUT_NUMS outcome=abandon firstId=0 endId=99 node=n0 \
+     votes=true brokerId=0 brokerAddr=127.0.0.1:1 clusterName=DefaultCluster \
+     cluster=DefaultCluster brokerControllerIdsToClean=; slaveHaAddress=127.0.0.1:1";
 
 /// The things that a request names.
 #[derive(Clone, Debug, Default)]

@@ -286,8 +286,8 @@ mod tests {
     #[test]
     fn test_vectors_from_rocketmq_decode() {
         let binary = bytes_of(
-            "0000002a 01000026 0069 00 01dd 00000007 00000000 00000000 00000011 \
-             0005 746f706963 00000006 544257313032",
+            "0000002a 01000026 0069 00 01dd 00000007 00000000 00000000 00000011 0005 746f706963 \
+             00000006 544257313032",
         );
         let got = split(&mut BytesMut::from(&binary[..])).unwrap().unwrap();
         assert_eq!((got.code, got.version, got.opaque), (105, 477, 7));

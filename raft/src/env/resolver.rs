@@ -164,7 +164,8 @@ impl Resolver {
     }
 
     /// Returns the first connection that `dial` opens to an address of `address`. If the caller
-    /// `verifies_peer`, the last addresses that worked are tried too, even if the name has lost them.
+    /// `verifies_peer`, the last addresses that worked are tried too, even if the name has lost
+    /// them.
     ///
     /// # Errors
     ///

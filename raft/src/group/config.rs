@@ -230,8 +230,8 @@ pub enum StartError {
     #[error(
         "{0} is a backup, or its recovery or import was interrupted. A node that starts with it \
          could lose acknowledged messages and reuse queue offsets. To make a new group from it, \
-         run `quorumlog recover` (docs/runbooks.md#restore), or repeat `quorumlog import`. To join \
-         a group that works, start with an empty directory"
+         run `quorumlog recover` (docs/runbooks.md#restore), or repeat `quorumlog import`. To \
+         join a group that works, start with an empty directory"
     )]
     Unrecovered(PathBuf),
     /// The command that was writing the data directory did not finish.
@@ -242,7 +242,8 @@ pub enum StartError {
     Incomplete(PathBuf),
     /// The peer listener cannot bind its address.
     #[error(
-        "cannot listen for peers on {address}: {source}. Is another process using the port (dLegerPeers)?"
+        "cannot listen for peers on {address}: {source}. Is another process using the port \
+         (dLegerPeers)?"
     )]
     Listen {
         /// The address that could not be bound.

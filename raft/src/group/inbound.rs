@@ -1,8 +1,8 @@
 //! Dispatch of peer requests to the Raft core and the `PeerService` of a running node.
 //!
 //! Votes and appends pass this node's own checks before openraft sees them: the lease after a
-//! restart, the resync rules, the master/slave protocol, and disk space. This module also starts an early
-//! election when the connection from the leader closes.
+//! restart, the resync rules, the master/slave protocol, and disk space. This module also starts an
+//! early election when the connection from the leader closes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

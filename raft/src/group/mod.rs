@@ -152,8 +152,8 @@ impl Group {
         self.inner.links.history().forks.subscribe()
     }
 
-    /// Returns whether a voter has another history, and the connected voters with this node's history
-    /// are no majority. Such a node must not serve clients from its own state.
+    /// Returns whether a voter has another history, and the connected voters with this node's
+    /// history are no majority. Such a node must not serve clients from its own state.
     pub fn is_forked_off(&self) -> bool {
         let links = &self.inner.links;
         let forked: Vec<NodeId> = links.history().forks.borrow().keys().copied().collect();

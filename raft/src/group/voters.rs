@@ -91,7 +91,8 @@ impl Group {
         let name = NodeName(node);
         if votes && !self.inner.config.peers.contains_key(&node) {
             return Err(VoterError::Refused(format!(
-                "{name} is not in the leader's dLegerPeers: add it there on all nodes, and restart them one by one"
+                "{name} is not in the leader's dLegerPeers: add it there on all nodes, and \
+                 restart them one by one"
             )));
         }
         let _alone = self.inner.changing_voters.lock().await;
@@ -117,7 +118,8 @@ impl Group {
             }
             Step::TooFew => {
                 return Err(VoterError::Refused(format!(
-                    "the group would have fewer than {VOTERS_MIN} voters: add one before you remove one"
+                    "the group would have fewer than {VOTERS_MIN} voters: add one before you \
+                     remove one"
                 )));
             }
         };

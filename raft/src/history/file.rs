@@ -13,7 +13,8 @@ use crate::env::Files;
 
 const FILE: &str = "history";
 
-/// Returns the summary that the last process saved in `dir`, or an empty one if the file is unusable.
+/// Returns the summary that the last process saved in `dir`, or an empty one if the file is
+/// unusable.
 pub(crate) fn read(files: &dyn Files, dir: &Path) -> Summary {
     let read = || {
         let (file, mut bytes) = (files.open(&dir.join(FILE), false).ok()?, BytesMut::new());

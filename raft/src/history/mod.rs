@@ -12,15 +12,15 @@
 //! 2. Each node keeps the [`Terms`](crate::Terms) of its log, also for purged entries.
 //! 3. The handshake exchanges a [`Summary`] of both logs. A node sends its summary again whenever
 //!    its terms change, ahead of any request that depends on the change.
-//! 4. A node compares the sender's summary with its own before it handles any request. At a proof of
-//!    a fork, it closes both connections. The nodes then exchange no vote, entry, snapshot, repair or
-//!    client request until a handshake finds no fork.
+//! 4. A node compares the sender's summary with its own before it handles any request. At a proof
+//!    of a fork, it closes both connections. The nodes then exchange no vote, entry, snapshot,
+//!    repair or client request until a handshake finds no fork.
 //!
 //! # Safety
 //!
 //! One process writes all entries of a term, because a restarted leader needs a new election. A
-//! stamp and an index therefore identify a prefix of a log, as a checksum chain would. Unlike a chain
-//! value, the stamp is also known for a purged index, and costs nothing per entry.
+//! stamp and an index therefore identify a prefix of a log, as a checksum chain would. Unlike a
+//! chain value, the stamp is also known for a purged index, and costs nothing per entry.
 //!
 //! # Assumptions
 //!

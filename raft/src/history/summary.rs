@@ -114,7 +114,8 @@ impl Summary {
         })
     }
 
-    /// Returns whether Raft guarantees that the entry of `other` at `index` equals this log's entry.
+    /// Returns whether Raft guarantees that the entry of `other` at `index` equals this log's
+    /// entry.
     ///
     /// That holds if both are committed. By Leader Completeness (Raft thesis section 3.6), it also
     /// holds if a leader of at least this node's term has continued the other log.

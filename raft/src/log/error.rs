@@ -19,7 +19,8 @@ pub enum OpenError {
     },
     /// Another process holds the directory's lock.
     #[error(
-        "{path} is in use by another process; two nodes must not share a data directory (storePathRootDir)"
+        "{path} is in use by another process; two nodes must not share a data directory \
+         (storePathRootDir)"
     )]
     Locked {
         /// The data directory.
@@ -27,7 +28,8 @@ pub enum OpenError {
     },
     /// The directory belongs to another node or group.
     #[error(
-        "{path} belongs to {found}, but this node is {expected}; check dLegerGroup, dLegerSelfId and storePathRootDir"
+        "{path} belongs to {found}, but this node is {expected}; check dLegerGroup, dLegerSelfId \
+         and storePathRootDir"
     )]
     Foreign {
         /// The data directory.
@@ -55,8 +57,8 @@ pub enum OpenError {
     },
     /// Data that was known to be durable is damaged or missing.
     #[error(
-        "{path}: {entry} at byte {offset} is damaged, before the durable position \
-         {durable}; the log was not truncated"
+        "{path}: {entry} at byte {offset} is damaged, before the durable position {durable}; the \
+         log was not truncated"
     )]
     Damaged {
         /// The affected file.
@@ -70,9 +72,9 @@ pub enum OpenError {
     },
     /// An entry has a valid checksum, but was written by a newer version or for another group.
     #[error(
-        "{path}: entry {entry} at byte {offset} has a valid checksum, but was written by a \
-         newer version or by a node of another group; the log was not truncated. Start the \
-         version or the node that wrote this directory"
+        "{path}: entry {entry} at byte {offset} has a valid checksum, but was written by a newer \
+         version or by a node of another group; the log was not truncated. Start the version or \
+         the node that wrote this directory"
     )]
     Unknown {
         /// The affected file.
@@ -141,8 +143,8 @@ pub enum ReadError {
     /// The bytes on disk differ from those that were written. A retry succeeds once the segment has
     /// been repaired.
     #[error(
-        "{path}: entry {entry} at byte {offset} is damaged and is not served until it is \
-         repaired from another node"
+        "{path}: entry {entry} at byte {offset} is damaged and is not served until it is repaired \
+         from another node"
     )]
     Damaged {
         /// The affected file.

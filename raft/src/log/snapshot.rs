@@ -39,7 +39,8 @@ impl Shared {
             {
                 match self.write_snapshot(&[name], &newest) {
                     Ok(()) => tracing::warn!(
-                        "{name} was damaged, missing or outdated, and was restored from another copy of the snapshot"
+                        "{name} was damaged, missing or outdated, and was restored from another \
+                         copy of the snapshot"
                     ),
                     Err(error) => {
                         tracing::warn!(%error, "cannot restore {name} from the other snapshot copy, so only one copy is usable; check the disk")

@@ -13,8 +13,8 @@
 //! # Safety
 //!
 //! A node saves a snapshot before it deletes the segments that the snapshot covers, and otherwise
-//! only appends to its log. The copy is therefore a state that the node could have been left in by a
-//! crash. The exception is a follower that truncates uncommitted entries during the copy.
+//! only appends to its log. The copy is therefore a state that the node could have been left in by
+//! a crash. The exception is a follower that truncates uncommitted entries during the copy.
 //! Verification detects that, because every entry names the term of its predecessor.
 
 use std::collections::BTreeSet;
@@ -348,8 +348,8 @@ impl Copier<'_> {
     }
 }
 
-/// Returns the end position and the id of the last valid entry in the segment that starts at `first`
-/// and has the header `block`.
+/// Returns the end position and the id of the last valid entry in the segment that starts at
+/// `first` and has the header `block`.
 fn valid_end(
     file: &Arc<dyn LogFile>,
     block: &[u8],

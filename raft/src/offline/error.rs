@@ -11,7 +11,8 @@ use crate::types::EntryId;
 pub enum OfflineError {
     /// The process at this address runs, but does not reveal whether it has data.
     #[error(
-        "a process at {0} is running, but rejects this node, so the group may still be working. Check clusterSecretFile and peerWhitelist, or stop that process"
+        "a process at {0} is running, but rejects this node, so the group may still be working. \
+         Check clusterSecretFile and peerWhitelist, or stop that process"
     )]
     Rejected(String),
     /// A file cannot be read or written.
@@ -66,8 +67,9 @@ pub enum OfflineError {
     },
     /// The source of a backup is damaged, and was copied as it is.
     #[error(
-        "the log is damaged: {what}. {dir} is a copy that includes the damage, and only `quorumlog \
-         recover --accept-loss` can use it. Keep your earlier backups, and back up another node"
+        "the log is damaged: {what}. {dir} is a copy that includes the damage, and only \
+         `quorumlog recover --accept-loss` can use it. Keep your earlier backups, and back up \
+         another node"
     )]
     DamagedCopy {
         /// The copy.

@@ -61,8 +61,8 @@ impl NewLog {
     }
 
     /// Starts a log whose voters are the peers of `config`. An unfinished log in the data directory
-    /// is deleted. The log takes over the id of the log that it `replaces`, so that the nodes of that
-    /// log stop when they meet the new generation. Blocks on disk I/O.
+    /// is deleted. The log takes over the id of the log that it `replaces`, so that the nodes of
+    /// that log stop when they meet the new generation. Blocks on disk I/O.
     ///
     /// # Errors
     ///

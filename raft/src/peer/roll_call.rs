@@ -66,8 +66,9 @@ pub async fn roll_call(
     Ok(open(net, own, address, within).await?.0)
 }
 
-/// Sets `may_run` when the process at `address` responds, and clears it when that process closes the
-/// idle connection. The value stays set if the connection fails in any other way. Never returns.
+/// Sets `may_run` when the process at `address` responds, and clears it when that process closes
+/// the idle connection. The value stays set if the connection fails in any other way. Never
+/// returns.
 pub(super) async fn watch_exit(net: &dyn Net, own: &str, address: &str, may_run: &AtomicBool) {
     may_run.store(false, Ordering::Relaxed);
     let mut idle = None;

@@ -42,8 +42,8 @@ pub(crate) struct LogStore {
 }
 
 impl LogStore {
-    /// Sets the history from the restored checkpoint and the entries after it. Must be called before
-    /// Raft starts.
+    /// Sets the history from the restored checkpoint and the entries after it. Must be called
+    /// before Raft starts.
     pub async fn load_history(&self, restored: Option<&AppliedMark>) -> io::Result<()> {
         let mut terms = restored.map(|mark| mark.terms.clone()).unwrap_or_default();
         let applied = restored.map(|mark| mark.id.index);
@@ -99,7 +99,8 @@ impl LogStore {
         })
     }
 
-    /// Adds entries to the history, stamps this leader's first entry, and converts them for the log.
+    /// Adds entries to the history, stamps this leader's first entry, and converts them for the
+    /// log.
     fn record(&self, entries: impl IntoIterator<Item = LogEntry>) -> Vec<NewEntry> {
         let mut converted = Vec::new();
         self.history.update(|own| {

@@ -86,7 +86,8 @@ impl Terms {
         self.recent.last().copied()
     }
 
-    /// Returns the term of the entry at `index`, or `None` if it is too old. The last term has no end.
+    /// Returns the term of the entry at `index`, or `None` if it is too old. The last term has no
+    /// end.
     pub(crate) fn at(&self, index: u64) -> Option<Term> {
         let begun = self.recent.partition_point(|term| term.first <= index);
         self.recent[..begun].last().copied()

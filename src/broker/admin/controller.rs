@@ -129,12 +129,14 @@ async fn set_voter(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let (Some(id), Ok(Some(votes))) = (ext.text("node").and_then(node_id), ext.bool("votes"))
     else {
         return Err(invalid(
-            "the field node must be a dLegerSelfId such as n3, and the field votes must be true or false",
+            "the field node must be a dLegerSelfId such as n3, and the field votes must be true \
+             or false",
         ));
     };
     if node.config.controllers.is_some() || node.config.role.is_some() {
         return Err(invalid(
-            "voters can be changed only in a group that is configured with the DLedger keys (see docs/runbooks.md#grow-a-pair-into-a-group)",
+            "voters can be changed only in a group that is configured with the DLedger keys (see \
+             docs/runbooks.md#grow-a-pair-into-a-group)",
         ));
     }
     match node.cluster.group.set_voter(id, votes).await {

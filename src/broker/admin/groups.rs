@@ -170,7 +170,8 @@ pub(crate) fn requested_group(
     match json(&group).len() {
         ..=SETTINGS_BYTES_MAX => Ok(group),
         bytes => Err(format!(
-            "a group's settings may have at most {SETTINGS_BYTES_MAX} bytes, but have {bytes}: shorten attributes or groupRetryPolicy"
+            "a group's settings may have at most {SETTINGS_BYTES_MAX} bytes, but have {bytes}: \
+             shorten attributes or groupRetryPolicy"
         )),
     }
 }

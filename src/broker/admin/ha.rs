@@ -93,7 +93,8 @@ async fn add_slave(node: &Node, request: &Request) -> Result<Reply, Refusal> {
         && members.len() > SLAVES_MAX + replaced.len()
     {
         return Err(refuse(format!(
-            "the limit of {SLAVES_MAX} slaves is reached: remove lost slaves with mqadmin cleanBrokerMetadata"
+            "the limit of {SLAVES_MAX} slaves is reached: remove lost slaves with mqadmin \
+             cleanBrokerMetadata"
         ))
         .into());
     }

@@ -1,5 +1,5 @@
-//! The commands that a node writes on its own behalf, such as the creation of a consumer group for a
-//! heartbeat. They take the same path to the log as the writes of its clients.
+//! The commands that a node writes on its own behalf, such as the creation of a consumer group for
+//! a heartbeat. They take the same path to the log as the writes of its clients.
 
 use quorumlog_raft::{NodeId, WriteKind};
 

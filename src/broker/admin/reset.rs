@@ -53,7 +53,8 @@ async fn prepare(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
         _ => offsets_by_time(node, &asked, queues).await?,
     };
     let is_forced = node.live().reset_by_pull || asked.force;
-    // Behind a group address, most consumers have no connection over which the leader could call them.
+    // Behind a group address, most consumers have no connection over which the leader could call
+    // them.
     let by_pull = node.live().reset_by_pull || node.config.group_address.is_some();
     if !is_forced {
         for (queue, offset) in &mut offsets {

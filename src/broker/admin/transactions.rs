@@ -163,7 +163,8 @@ async fn resume(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
     let is_named = |named: &str| ["", topic, TRANSACTION_GIVEN_UP_TOPIC].contains(&named);
     if record.topic() != TRANSACTION_GIVEN_UP_TOPIC || !ext.text("topic").is_none_or(is_named) {
         return Err(failed(&format!(
-            "msgId does not denote an abandoned transaction of this topic. Look up the message in {TRANSACTION_GIVEN_UP_TOPIC}"
+            "msgId does not denote an abandoned transaction of this topic. Look up the message in \
+             {TRANSACTION_GIVEN_UP_TOPIC}"
         )));
     }
     node.check_message(&request.caller, topic, Actions::UPDATE)?;

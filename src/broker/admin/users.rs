@@ -25,7 +25,7 @@ use crate::store::Command;
 const INITIAL_USERS_WAIT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const WEAK_PASSWORD_FIX: &str = "Let `quorumlog user` generate a password, or keep the password \
-    of existing applications with its option --allow-weak-password";
+                                 of existing applications with its option --allow-weak-password";
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[
     changing(code::AUTH_CREATE_USER),

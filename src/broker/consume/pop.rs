@@ -109,8 +109,8 @@ async fn pop(node: &Proposing, request: &Request, args: &PopRequest) -> Outcome 
         let _counted = node.charge(Resource::PopInFlight, request, &pop.group, count)?;
         let popped = match propose_pop(node, request, &pop, selections, messages).await {
             Ok(popped) => popped,
-            // An error pauses the client for 3 s. The empty response is true only if no copy of this
-            // pop can have taken messages.
+            // An error pauses the client for 3 s. The empty response is true only if no copy of
+            // this pop can have taken messages.
             Err(Refusal::NotLeader { .. })
                 if request.forwarded_id.is_none_or(|id| id.repeats == 0) =>
             {

@@ -139,7 +139,8 @@ fn finish(node: &Node, request: &Request, outcome: WriteOutcome) -> Outcome {
             WriteOutcome::Command(CommandOutcome::InvisibleUntil(until_ms)),
         ) => (change, until_ms),
         _ => {
-            let remark = "invalid receipt: the message was already acknowledged, retried or popped again, or was never popped";
+            let remark = "invalid receipt: the message was already acknowledged, retried or \
+                          popped again, or was never popped";
             return Err(Cause::InvalidReceipt.refusal(remark));
         }
     };

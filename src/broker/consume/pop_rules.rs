@@ -53,7 +53,8 @@ pub(crate) fn retry_topic(group: &str, topic: &str) -> Result<String, Refusal> {
         format!("the retry topic {topic} cannot be popped: pop the original topic, or pull it")
     } else if retry_topic.len() > RETRY_TOPIC_CHARS_MAX {
         format!(
-            "the names of group {group} and topic {topic} are too long for a retry topic: use a shorter group name, or pull"
+            "the names of group {group} and topic {topic} are too long for a retry topic: use a \
+             shorter group name, or pull"
         )
     } else {
         return Ok(retry_topic);

@@ -49,8 +49,8 @@ struct Plan {
     topic_sys_flag: i32,
 }
 
-/// Commits the consumer offset that a local client's pull carries. This is best effort: the pull does
-/// not wait for it, and clients also send explicit commits.
+/// Commits the consumer offset that a local client's pull carries. This is best effort: the pull
+/// does not wait for it, and clients also send explicit commits.
 pub(crate) fn commit_offset(node: &Node, request: &Request) {
     let pull = match &request.body {
         ClientRequest::Pull(pull) if pull.commit_offset.is_some_and(|offset| offset >= 0) => pull,

@@ -26,8 +26,8 @@ pub(crate) fn read(kept: &str) -> BTreeMap<&str, &str> {
         .collect()
 }
 
-/// Returns the message types that a topic with the stored attributes `kept` accepts. A topic without
-/// a type accepts all.
+/// Returns the message types that a topic with the stored attributes `kept` accepts. A topic
+/// without a type accepts all.
 pub(crate) fn message_types(kept: &str) -> Vec<MessageType> {
     let wanted = read(kept).get("message.type").copied();
     let wanted = wanted.filter(|name| !matches!(*name, "MIXED" | "UNSPECIFIED"));
@@ -35,8 +35,8 @@ pub(crate) fn message_types(kept: &str) -> Vec<MessageType> {
     MessageType::ALL.into_iter().filter(is_accepted).collect()
 }
 
-/// Checks the requested `+key=value` and `-key` changes. `before` holds the stored attributes if the
-/// topic exists.
+/// Checks the requested `+key=value` and `-key` changes. `before` holds the stored attributes if
+/// the topic exists.
 ///
 /// # Errors
 ///

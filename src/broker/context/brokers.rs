@@ -298,9 +298,9 @@ impl Registry {
 
     /// Returns a topic's settings for each broker name in its route.
     ///
-    /// The node behind a write front may lag or be down, but all names of a group must offer the same
-    /// queues. So if one front of a group has registered the topic, all its fronts are included with
-    /// the group's settings, provided that the group accepts writes to the topic.
+    /// The node behind a write front may lag or be down, but all names of a group must offer the
+    /// same queues. So if one front of a group has registered the topic, all its fronts are
+    /// included with the group's settings, provided that the group accepts writes to the topic.
     fn settings_by_broker(&self, topic: &str) -> BTreeMap<&String, &RegisteredTopic> {
         let mut settings_by_broker = BTreeMap::new();
         let Some(brokers) = self.topics.get(topic) else {

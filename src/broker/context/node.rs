@@ -144,7 +144,10 @@ impl Node {
         };
         drop(known);
         let config = Arc::new(self.config.changed(&changes).unwrap_or_else(|why| {
-            tracing::error!("ignoring the settings from updateBrokerConfig, because they are invalid on this node: {why}");
+            tracing::error!(
+                "ignoring the settings from updateBrokerConfig, because they are invalid on this \
+                 node: {why}"
+            );
             self.config.clone()
         }));
         *self.live.write() = (changes, config.clone());

@@ -1,13 +1,13 @@
 //! Coalesces the consumer offsets that pulls carry, before they join the write stream.
 //!
 //! No client waits for these writes, so the flow control of a connection does not bound them. Each
-//! queue therefore has at most one open write, and one successor that later pulls replace. An explicit
-//! commit discards the successor, so that the client's latest offset wins.
+//! queue therefore has at most one open write, and one successor that later pulls replace. An
+//! explicit commit discards the successor, so that the client's latest offset wins.
 //!
-//! Another connection can change the offset meanwhile. Each such write therefore carries a point of the
-//! log that precedes its pull. Apply drops the write after a reset or a deletion beyond that point.
-//! Not every commit is logged, so the leader itself drops the write if it has validated a commit at or
-//! beyond that point, or if the point is from another term.
+//! Another connection can change the offset meanwhile. Each such write therefore carries a point of
+//! the log that precedes its pull. Apply drops the write after a reset or a deletion beyond that
+//! point. Not every commit is logged, so the leader itself drops the write if it has validated a
+//! commit at or beyond that point, or if the point is from another term.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -66,7 +66,8 @@ fn check_enabled(expression_type: &str, sql: bool) -> Result<(), Refusal> {
         return Ok(());
     }
     let remark = format!(
-        "The broker does not support consumer to filter message by {expression_type}: SQL92 needs enablePropertyFilter=true"
+        "The broker does not support consumer to filter message by {expression_type}: SQL92 needs \
+         enablePropertyFilter=true"
     );
     Err(Cause::Disabled.refusal(remark))
 }

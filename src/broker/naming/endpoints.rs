@@ -33,12 +33,13 @@ pub(crate) const TOPICS_BEFORE: &str = "topicsBefore";
 pub(crate) const LOST_MAJORITY: &str = "lostMajority";
 /// Extension field of a registration that sets [`Registrant::group_address`].
 pub(crate) const GROUP_ADDRESS: &str = "groupAddress";
-/// Extension field of the reply to `QUERY_DATA_VERSION`, which RocketMQ's name server does not send.
+/// Extension field of the reply to `QUERY_DATA_VERSION`, which RocketMQ's name server does not
+/// send.
 pub(crate) const IS_QUORUMLOG: &str = "quorumlog";
 /// Extension field of a request for the cluster table. The caller accepts an incomplete table.
 pub(crate) const ALLOWS_PARTIAL: &str = "allowsPartial";
-/// Extension field of a request for the cluster table, with a broker name. The reply has the field if
-/// that name has had a replica.
+/// Extension field of a request for the cluster table, with a broker name. The reply has the field
+/// if that name has had a replica.
 pub(crate) const WAS_REPLICATED: &str = "wasReplicated";
 /// Extension field of the cluster table with the local group's gRPC addresses, separated by commas.
 /// The reply has the field only if the request has it.
@@ -211,7 +212,8 @@ fn topics(server: &impl NameServer, cluster: Option<&str>) -> Result<Reply, Refu
     )
 }
 
-/// Lists the cluster names and the broker names. Tools ask `brokerAddr` for the other system topics.
+/// Lists the cluster names and the broker names. Tools ask `brokerAddr` for the other system
+/// topics.
 fn system_topics(server: &impl NameServer, _: &Request) -> Result<Reply, Refusal> {
     let mut brokers = server.brokers();
     brokers.retain(|it| group_of(&it.name) == it.name);
@@ -258,7 +260,8 @@ fn set_permission(server: &impl NameServer, request: &Request) -> Result<Prepare
             return Ok(permission_set(request, 0).into());
         }
         let remark = format!(
-            "this name server belongs to {}. Send the request to a name server of {name}, which informs all others",
+            "this name server belongs to {}. Send the request to a name server of {name}, which \
+             informs all others",
             node.config.broker_name
         );
         return Err((response::SYSTEM_ERROR, remark).into());
@@ -327,7 +330,8 @@ fn register(server: &impl NameServer, request: &Request) -> Result<Reply, Refusa
         // missing from the routes.
         if broker.name == node.config.broker_name && local_group::excludes(node, &broker.address) {
             return Err(reject(format!(
-                "this name server's broker group is also named {}, and has no node at {}. If that node belongs to another group, give its group another brokerName",
+                "this name server's broker group is also named {}, and has no node at {}. If that \
+                 node belongs to another group, give its group another brokerName",
                 broker.name, broker.address
             )));
         }

@@ -46,7 +46,8 @@ pub(super) fn set(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
     });
     if bytes > KEY_VALUE_BYTES_MAX || (value.is_some() && stored + bytes > KEY_VALUES_BYTES_MAX) {
         let remark = format!(
-            "the entry has {bytes} bytes (limit {KEY_VALUE_BYTES_MAX}), and the stored entries have {stored} bytes (limit {KEY_VALUES_BYTES_MAX} in total)"
+            "the entry has {bytes} bytes (limit {KEY_VALUE_BYTES_MAX}), and the stored entries \
+             have {stored} bytes (limit {KEY_VALUES_BYTES_MAX} in total)"
         );
         return Err((response::INVALID_PARAMETER, remark).into());
     }

@@ -29,8 +29,8 @@ pub(crate) struct Registration {
     /// The `brokerId`: 0 for the leader and for a write front.
     pub id: u64,
     pub address: String,
-    /// Whether the node was the last leader, and has given up broker 0 for lack of a majority. For a
-    /// write front, whether the node reaches no leader.
+    /// Whether the node was the last leader, and has given up broker 0 for lack of a majority. For
+    /// a write front, whether the node reaches no leader.
     pub lost_majority: bool,
     /// The number of peers that have been unreachable for each of several times. A change causes a
     /// new registration.

@@ -122,8 +122,8 @@ impl RouteInputs<'_> {
         Some(self.entry(addresses))
     }
 
-    /// Returns the entries of the cluster table. Tools look up every broker name of a route there, so
-    /// it includes the write fronts.
+    /// Returns the entries of the cluster table. Tools look up every broker name of a route there,
+    /// so it includes the write fronts.
     pub fn cluster_entries(&self) -> Vec<RouteBroker> {
         let mut entries = vec![self.cluster_entry()];
         if self.uses_fronts() && self.voters().len() > 1 {
@@ -244,8 +244,8 @@ impl RouteInputs<'_> {
         named.or_else(|| self.nodes.get(&view.node))
     }
 
-    /// Returns whether this node was the last leader, but cannot reach a majority of voters that may
-    /// still be running. Those voters may have elected another leader.
+    /// Returns whether this node was the last leader, but cannot reach a majority of voters that
+    /// may still be running. Those voters may have elected another leader.
     fn may_be_replaced(&self) -> bool {
         let voters = self.voters();
         let elsewhere = self.unreachable.difference(self.stopped);

@@ -55,7 +55,8 @@ fn overridden_keys(node: &Node) -> Vec<String> {
         .filter(|(key, value)| node.config.values().get(*key) != Some(*value));
     let warning = |(key, value)| {
         format!(
-            "{key}={value} was set at run time and overrides the configuration file. To remove the override, run `mqadmin updateBrokerConfig -k {key} -v ''`"
+            "{key}={value} was set at run time and overrides the configuration file. To remove \
+             the override, run `mqadmin updateBrokerConfig -k {key} -v ''`"
         )
     };
     differs.map(warning).collect()
@@ -79,7 +80,8 @@ fn shared_broker_ids(node: &Node) -> Vec<String> {
         .filter(|two| two[0].broker_id == two[1].broker_id);
     let warning = |two: &[NodeInfo]| {
         format!(
-            "the slaves at {} and {} both have brokerId={}, so clients find only one of them: give each slave a unique brokerId",
+            "the slaves at {} and {} both have brokerId={}, so clients find only one of them: \
+             give each slave a unique brokerId",
             two[0].address, two[1].address, two[0].broker_id
         )
     };

@@ -62,8 +62,8 @@ fn ensure_pending_topic(node: &Node, messages: &Messages, ensure: &mut Vec<Comma
     }
 }
 
-/// Checks `messages` and the topics and groups that `ensure` creates against the limits, and returns
-/// their write.
+/// Checks `messages` and the topics and groups that `ensure` creates against the limits, and
+/// returns their write.
 pub(crate) fn admit(
     node: &Node,
     request: &Request,
@@ -191,7 +191,8 @@ pub(crate) fn ensure_dlq(
 
 fn illegal_queue(requested: i32, topic: &TopicConfig, request: &Request) -> Refusal {
     let remark = format!(
-        "request queueId[{requested}] is illegal, TopicConfig [topicName={}, readQueueNums={}, writeQueueNums={}, perm={}] Producer: {}",
+        "request queueId[{requested}] is illegal, TopicConfig [topicName={}, readQueueNums={}, \
+         writeQueueNums={}, perm={}] Producer: {}",
         topic.name,
         topic.read_queues,
         topic.write_queues,

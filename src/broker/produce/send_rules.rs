@@ -276,7 +276,8 @@ pub(crate) fn hold<'a>(
     }
     if delay.is_some() {
         return illegal(
-            "a transactional message (TRAN_MSG) cannot be delayed: remove the DELAY and TIMER_* properties",
+            "a transactional message (TRAN_MSG) cannot be delayed: remove the DELAY and TIMER_* \
+             properties",
         );
     }
     let group = properties
@@ -287,7 +288,8 @@ pub(crate) fn hold<'a>(
         || group.len() > names::RETRY_TOPIC_CHARS_MAX
     {
         return illegal(
-            "a transactional message needs a producer group (PGROUP) of at most 255 printable bytes",
+            "a transactional message needs a producer group (PGROUP) of at most 255 printable \
+             bytes",
         );
     }
     Ok(Some(Hold::Half { group }))
@@ -353,7 +355,8 @@ pub(crate) fn check_cancellation(
         (None, _) => Ok(()),
         (Some(key), Some(Hold::Timer { .. })) if !key.is_empty() => Ok(()),
         _ => Err(Cause::IllegalMessage.refusal(
-            "timer message illegal: a cancellation needs the UNIQ_KEY of a timer in TIMER_DEL_UNIQKEY, and the timer's delivery time, which must be in the future",
+            "timer message illegal: a cancellation needs the UNIQ_KEY of a timer in \
+             TIMER_DEL_UNIQKEY, and the timer's delivery time, which must be in the future",
         )),
     }
 }
@@ -363,7 +366,8 @@ pub(crate) fn check_not_held(found: &Scanned<'_>, sys_flag: i32) -> Result<(), R
     if !is_half(found, sys_flag) && !found.timer && found.cancels.is_none() {
         return Ok(());
     }
-    let remark = "a batch cannot have transactional messages (TRAN_MSG) or timer messages (TIMER_*): send them one by one";
+    let remark = "a batch cannot have transactional messages (TRAN_MSG) or timer messages \
+                  (TIMER_*): send them one by one";
     Err(Cause::IllegalMessage.refusal(remark))
 }
 
@@ -385,7 +389,8 @@ pub(crate) fn check_properties(properties: &[u8]) -> Result<(), Refusal> {
         return Ok(());
     }
     let remark = format!(
-        "the message is illegal: msg properties length limit {PROPERTIES_BYTES_MAX}B, but they have {}B",
+        "the message is illegal: msg properties length limit {PROPERTIES_BYTES_MAX}B, but they \
+         have {}B",
         properties.len()
     );
     Err(Cause::IllegalMessage.refusal(remark))
@@ -447,7 +452,8 @@ pub(crate) fn check_stored_bytes<'a>(
         return Ok(());
     }
     let remark = format!(
-        "the batch is illegal: its {count} messages take {bytes}B in the log, limit {WRITE_BYTES_MAX}B"
+        "the batch is illegal: its {count} messages take {bytes}B in the log, limit \
+         {WRITE_BYTES_MAX}B"
     );
     Err(Cause::IllegalMessage.refusal(remark))
 }

@@ -112,7 +112,9 @@ fn check_bytes(of_kind: u64, of_all: u64, limit: u64) -> Result<(), Refusal> {
         return Ok(());
     }
     Err(Refusal::Busy(format!(
-        "too many pending messages: this client has {of_kind} bytes of this kind (delayed, timer or half) and all clients have {of_all}, with a limit of {limit}. Retry after some are delivered, or enlarge fileReservedBytes or the disks"
+        "too many pending messages: this client has {of_kind} bytes of this kind (delayed, timer \
+         or half) and all clients have {of_all}, with a limit of {limit}. Retry after some are \
+         delivered, or enlarge fileReservedBytes or the disks"
     )))
 }
 
@@ -128,7 +130,9 @@ fn check_open(of_group: usize, of_all: usize) -> Result<(), Refusal> {
         return Ok(());
     }
     Err(Refusal::Busy(format!(
-        "too many open transactions: this producer group has {of_group}, and its share is {share} while all groups have {of_all}. Commit them or roll them back, or see `quorumlog transaction list`"
+        "too many open transactions: this producer group has {of_group}, and its share is {share} \
+         while all groups have {of_all}. Commit them or roll them back, or see `quorumlog \
+         transaction list`"
     )))
 }
 

@@ -23,10 +23,12 @@ use crate::store::{Command, Store, StoreError};
 const NO_SPACE: &str =
     "the disk is too full to record a deletion (docs/runbooks.md#free-disk-space)";
 
-const HELD_BY_PENDING: &str = "pending messages fill more than half of the oldest segments, so copying them would free too little space. \
-    Deletion resumes when they are delivered, or when more segments are due for deletion";
-const HELD_BY_POPPED: &str = "the disk has no room for copies of the POP messages in flight in the oldest segment. \
-    Acknowledge them, delete their groups with their offsets, or free disk space";
+const HELD_BY_PENDING: &str = "pending messages fill more than half of the oldest segments, so \
+                               copying them would free too little space. Deletion resumes when \
+                               they are delivered, or when more segments are due for deletion";
+const HELD_BY_POPPED: &str = "the disk has no room for copies of the POP messages in flight in \
+                              the oldest segment. Acknowledge them, delete their groups with \
+                              their offsets, or free disk space";
 /// A trim that deletes nothing.
 const NO_TRIM: Command = Command::Trim {
     position: 0,
@@ -138,7 +140,8 @@ async fn round(node: &Proposing, planner: &mut Planner) -> Result<Progress, Refu
         tracing::warn!(
             position,
             disk_percent,
-            "disk usage exceeds diskSpaceCleanForciblyRatio: deleted the oldest messages even if they had not expired"
+            "disk usage exceeds diskSpaceCleanForciblyRatio: deleted the oldest messages even if \
+             they had not expired"
         );
     } else if position > before {
         tracing::info!(position, "retention deleted old messages");

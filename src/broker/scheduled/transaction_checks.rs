@@ -48,8 +48,8 @@ fn wait_ms(stage: Stage, keys: &TransactionConfig) -> i64 {
     }
 }
 
-/// Returns the [`Half::since_ms`] below which a transaction in `stage` is to be checked. Only checks
-/// for which a producer was connected count towards `transactionCheckMax`.
+/// Returns the [`Half::since_ms`] below which a transaction in `stage` is to be checked. Only
+/// checks for which a producer was connected count towards `transactionCheckMax`.
 fn check_cutoff_ms(stage: Stage, keys: &TransactionConfig, now_ms: i64) -> Option<i64> {
     (stage.checks < keys.checks_max).then(|| now_ms - wait_ms(stage, keys))
 }
@@ -173,7 +173,8 @@ async fn abandon_due(
                 count,
                 first_group = &*first.group,
                 first_topic = &*first.topic,
-                "giving up on transactions that were neither committed nor rolled back: moved their messages to {TRANSACTION_GIVEN_UP_TOPIC}"
+                "giving up on transactions that were neither committed nor rolled back: moved \
+                 their messages to {TRANSACTION_GIVEN_UP_TOPIC}"
             );
         }
     }

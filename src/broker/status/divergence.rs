@@ -1,4 +1,5 @@
-//! Replicas that differ: their description in the health verdict, and the offset epoch after a fork.
+//! Replicas that differ: their description in the health verdict, and the offset epoch after a
+//! fork.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -52,7 +53,8 @@ fn describe(branch: &Branch) -> String {
 /// Returns the audit text of a fork's epoch. It is the same on every node of this history.
 fn audit_text(fork: &Fork) -> String {
     format!(
-        "new offset epoch: the history {:016x}/{:016x} differs from entry {} on, and may have used the same queue offsets",
+        "new offset epoch: the history {:016x}/{:016x} differs from entry {} on, and may have \
+         used the same queue offsets",
         fork.theirs.log.map_or(0, |log| log.id),
         fork.theirs.writer,
         fork.index

@@ -63,7 +63,8 @@ pub struct NodeReport {
     pub disk_bytes: Option<u64>,
     /// The label of a leader that is known to work, even if this node cannot connect to it.
     pub active_leader: Option<String>,
-    /// Whether the group commits without this node, whose users and routes therefore become outdated.
+    /// Whether the group commits without this node, whose users and routes therefore become
+    /// outdated.
     pub is_left_behind: bool,
     /// Whether the leader has accepted the node's write stream.
     pub has_write_stream: bool,
@@ -128,7 +129,8 @@ pub struct NodeReport {
     pub promotion: Option<Promotion>,
     /// Problems between the brokers of a master/slave group that only an operator can resolve.
     pub conflicts: Vec<String>,
-    /// A description of both logs, by the name of each node that has another history than this node.
+    /// A description of both logs, by the name of each node that has another history than this
+    /// node.
     pub forks: BTreeMap<String, String>,
     /// Recent checksums of the applied state, by the index of the last applied entry.
     pub digests: BTreeMap<u64, u32>,
@@ -302,12 +304,14 @@ const UNREACHABLE: Problem = (
 const FORKED: Problem = (
     "has a log with a different history",
     "have logs with a different history",
-    "Do not delete the data of {} or of any other node: each history may hold the only copy of some messages. Choose one (docs/runbooks.md#resolve-two-histories).",
+    "Do not delete the data of {} or of any other node: each history may hold the only copy of \
+     some messages. Choose one (docs/runbooks.md#resolve-two-histories).",
 );
 const OTHER_STATE: Problem = (
     "has applied the log with a different result than the leader",
     "have applied the log with a different result than the leader",
-    "Check that {} and the leader have the same version and segment size, and see docs/durability.md#state-digests.",
+    "Check that {} and the leader have the same version and segment size, and see \
+     docs/durability.md#state-digests.",
 );
 const FULL: Problem = (
     "has a full disk",
@@ -330,7 +334,8 @@ const SKEWED: Problem = (
     "Check the time synchronization (NTP) of {}, and then of the other nodes.",
 );
 
-/// Describes the fork between a member without a report and the members with one, if there is a fork.
+/// Describes the fork between a member without a report and the members with one, if there is a
+/// fork.
 fn fork<'a>(member: &Member, members: &'a [Member]) -> Option<&'a String> {
     let fork = reports(members).find_map(|report| report.forks.get(&member.name));
     fork.filter(|_| member.report.is_none())
@@ -415,7 +420,11 @@ pub(crate) fn assess(members: &[Member]) -> Health {
     let links = missing_links(members);
     if !links.is_empty() && !sabotage::on(Sabotage::LinksIgnored) {
         summary.extend(links);
-        advice.push("Check the firewall and the peer addresses of those nodes, and stop no node until then (docs/failover.md#one-way-links).".into());
+        advice.push(
+            "Check the firewall and the peer addresses of those nodes, and stop no node until \
+             then (docs/failover.md#one-way-links)."
+                .into(),
+        );
     }
     advice.extend(
         members
@@ -491,14 +500,18 @@ fn writes(
         _ if reachable < needed => (
             format!("the majority is lost ({reachable} of {voters} nodes, {needed} are needed)"),
             Some(
-                "Writes resume automatically when a majority is reachable again. Only if the data of a majority is permanently lost, run `quorumlog recover` on a surviving node: it loses the messages that this node lacks.",
+                "Writes resume automatically when a majority is reachable again. Only if the data \
+                 of a majority is permanently lost, run `quorumlog recover` on a surviving node: \
+                 it loses the messages that this node lacks.",
             ),
         ),
         (_, Some(why)) => (why.clone(), None),
         (None, None) => (
             "no leader is reachable".to_string(),
             Some(
-                "An election takes about a second. If this persists, check the nodes' logs for a node that may not vote. Only if the data of a majority is permanently lost, see `quorumlog recover`.",
+                "An election takes about a second. If this persists, check the nodes' logs for a \
+                 node that may not vote. Only if the data of a majority is permanently lost, see \
+                 `quorumlog recover`.",
             ),
         ),
     };
@@ -576,7 +589,8 @@ mod tests {
             ),
             (
                 "Lfc",
-                "degraded: n0 leads, 3 of 3 in sync; n2 has a system clock that differs from group wall time. Check",
+                "degraded: n0 leads, 3 of 3 in sync; n2 has a system clock that differs from \
+                 group wall time. Check",
             ),
             (
                 "Lf-",
@@ -588,15 +602,18 @@ mod tests {
             ),
             (
                 "Lbdf-",
-                "degraded: n0 leads, 3 of 5 in sync; n4 is unreachable; n2 has a full disk; n1 is behind. Start n4",
+                "degraded: n0 leads, 3 of 5 in sync; n4 is unreachable; n2 has a full disk; n1 is \
+                 behind. Start n4",
             ),
             (
                 "Rdd",
-                "unavailable: writes are refused because of a test; n1 and n2 have full disks. Free disk space on n1 and n2.",
+                "unavailable: writes are refused because of a test; n1 and n2 have full disks. \
+                 Free disk space on n1 and n2.",
             ),
             (
                 "R--",
-                "unavailable: writes are refused because the majority is lost (1 of 3 nodes, 2 are needed); n1 and n2 are unreachable",
+                "unavailable: writes are refused because the majority is lost (1 of 3 nodes, 2 \
+                 are needed); n1 and n2 are unreachable",
             ),
             (
                 "-f-s",
@@ -604,7 +621,8 @@ mod tests {
             ),
             (
                 "-ff",
-                "unavailable: writes are refused because no leader is reachable; n0 is unreachable.",
+                "unavailable: writes are refused because no leader is reachable; n0 is \
+                 unreachable.",
             ),
             (
                 "-s",

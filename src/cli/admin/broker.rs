@@ -63,7 +63,8 @@ impl Broker {
             }
         }
         Err(CliError::unknown(format!(
-            "no broker responds: {}. Check that the brokers are running and that the addresses use their listenPort",
+            "no broker responds: {}. Check that the brokers are running and that the addresses \
+             use their listenPort",
             failures.join("; ")
         )))
     }
@@ -195,7 +196,8 @@ impl Broker {
     }
 
     /// Returns a group's offsets in all topics that it consumes here, and also in `topics`. A
-    /// consumer group has no offsets in a broker group that was added while its consumers were down.
+    /// consumer group has no offsets in a broker group that was added while its consumers were
+    /// down.
     pub fn progress_with(
         &self,
         group: &str,
@@ -237,7 +239,8 @@ pub(super) fn messages((_, ends): &(MessageQueue, QueueEnds)) -> i64 {
 /// Returns the error message for a topic that no broker group has.
 pub(super) fn no_such_topic(name: &str) -> String {
     format!(
-        "topic {name} does not exist. See `quorumlog topic list`, or create it with `quorumlog topic create {name}`"
+        "topic {name} does not exist. See `quorumlog topic list`, or create it with `quorumlog \
+         topic create {name}`"
     )
 }
 

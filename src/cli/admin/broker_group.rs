@@ -1,5 +1,5 @@
-//! `quorumlog broker-group`: drains a broker group, shows its backlog, and removes a lost group from
-//! the name servers.
+//! `quorumlog broker-group`: drains a broker group, shows its backlog, and removes a lost group
+//! from the name servers.
 
 pub(in crate::cli) mod migrate;
 
@@ -90,7 +90,8 @@ fn permit(which: &Which, permission: u32, effect: &str) -> Result<(), CliError> 
 
 /// The contents of a broker group that would be lost with it.
 struct Backlog {
-    /// One object for each topic and consumer group with a lag, and for each kind of pending message.
+    /// One object for each topic and consumer group with a lag, and for each kind of pending
+    /// message.
     rows: Vec<Value>,
     /// The store time of the newest message in ms since the Unix epoch, or 0.
     last_message_ms: i64,
@@ -138,7 +139,8 @@ fn show_backlog(cluster: &Cluster, name: &str) -> Result<(), CliError> {
 fn backlog(broker: &Broker, subscriptions: &group::Subscriptions) -> Result<Backlog, CliError> {
     if !broker.group.has_leader {
         return Err(CliError::unknown(
-            "the group has no leader or master, so its offsets may be stale. Check it with `quorumlog status`",
+            "the group has no leader or master, so its offsets may be stale. Check it with \
+             `quorumlog status`",
         ));
     }
     let (mut rows, mut consumed, mut last_message_ms) = (Vec::new(), BTreeSet::new(), 0);

@@ -15,7 +15,8 @@ use quorumlog::protocol::body::stats::Progress;
 use quorumlog::protocol::codes::request as code;
 use quorumlog::protocol::names::is_retry_topic;
 
-const GROUP_CREATION_HINT: &str = "A group is created when its first consumer starts, for example with `quorumlog read TOPIC --group NAME`";
+const GROUP_CREATION_HINT: &str = "A group is created when its first consumer starts, for example \
+                                   with `quorumlog read TOPIC --group NAME`";
 
 /// The topics that each consumer group consumes in any broker group, without retry topics.
 pub(super) type Subscriptions = BTreeMap<String, BTreeSet<String>>;
@@ -129,7 +130,8 @@ fn selected_topics(
     let connected = cluster.ask(|broker| broker.consumers(group))?;
     if connected.iter().any(|(_, (_, broadcasts))| *broadcasts) {
         return Err(CliError::new(format!(
-            "group {group} uses broadcasting mode: each consumer stores its own offsets, so the broker cannot show or reset them"
+            "group {group} uses broadcasting mode: each consumer stores its own offsets, so the \
+             broker cannot show or reset them"
         )));
     }
     if let Some(topic) = topic {
@@ -202,8 +204,8 @@ fn reset(
             let list = json["offsets_before"].to_string();
             let list = list.trim_matches(['[', ']']);
             let text = format!(
-                "reset group {group} in {topic}{on}: lag changed from {was} to {now}\n\
-                 to undo: quorumlog group reset {group} --topic {topic}{option} --to-offsets {list}"
+                "reset group {group} in {topic}{on}: lag changed from {was} to {now}\nto undo: \
+                 quorumlog group reset {group} --topic {topic}{option} --to-offsets {list}"
             );
             cluster.print(&cluster.row(broker, json), &text)?;
         }
@@ -270,7 +272,8 @@ fn check_offsets(
         Ok(())
     } else {
         Err(CliError::new(format!(
-            "--to-offsets takes {}, each within the range of its queue. See `quorumlog topic show {topic}`",
+            "--to-offsets takes {}, each within the range of its queue. See `quorumlog topic show \
+             {topic}`",
             counted(queues as i64, "offset")
         )))
     }

@@ -14,8 +14,10 @@ use quorumlog::protocol::names::is_pending_topic;
 
 #[derive(clap::Args, Debug)]
 #[command(
-    after_help = "Exit status: 0 stored, 1 not stored, 3 unknown (not found, and a broker group did not respond; retry later).\n\
-    If the producer has already received an [UNKNOWN] response, \"not stored\" is final. If the producer received no response, the send may still be in progress."
+    after_help = "Exit status: 0 stored, 1 not stored, 3 unknown (not found, and a broker group \
+                  did not respond; retry later).\nIf the producer has already received an \
+                  [UNKNOWN] response, \"not stored\" is final. If the producer received no \
+                  response, the send may still be in progress."
 )]
 pub(in crate::cli) struct QueryArgs {
     /// A message key, a unique id (UNIQ_KEY), or the offset message id that the broker returned
@@ -190,7 +192,8 @@ fn describe(message: &Record<'_>) -> String {
     let id = properties.value(property::UNIQ_KEY).unwrap_or("none");
     if is_pending_topic(topic) {
         return format!(
-            "stored at {time}, then recalled, rolled back or discarded: position {position}, unique id {id}"
+            "stored at {time}, then recalled, rolled back or discarded: position {position}, \
+             unique id {id}"
         );
     }
     let what = if properties.value(property::TRAN_MSG).is_some()
@@ -203,11 +206,13 @@ fn describe(message: &Record<'_>) -> String {
     // A message that has not been delivered yet has the queue offset `i64::MAX`.
     if offset == i64::MAX {
         format!(
-            "stored, waiting for {what}: topic {topic}, queue {queue}, position {position}, stored at {time}, unique id {id}"
+            "stored, waiting for {what}: topic {topic}, queue {queue}, position {position}, \
+             stored at {time}, unique id {id}"
         )
     } else {
         format!(
-            "stored: topic {topic}, queue {queue}, offset {offset}, position {position}, stored at {time}, unique id {id}"
+            "stored: topic {topic}, queue {queue}, offset {offset}, position {position}, stored \
+             at {time}, unique id {id}"
         )
     }
 }

@@ -147,7 +147,8 @@ fn begin(broker: &Broker, args: &ReadArgs) -> Result<Option<Cursors>, CliError> 
     }
     if args.group.is_some() && broker.consumers(group)?.0 > 0 {
         return Err(CliError::new(format!(
-            "group {group} has running consumers, which would miss the messages read here. Stop them, or omit --group"
+            "group {group} has running consumers, which would miss the messages read here. Stop \
+             them, or omit --group"
         )));
     }
     let mut cursors = Cursors::new();

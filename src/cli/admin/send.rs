@@ -86,7 +86,8 @@ fn open(
 }
 
 /// Removes the groups that the topic's route lists as not writable, and returns an error for each.
-/// Moves the other groups of the route to the front, starting with a random group that has a leader.
+/// Moves the other groups of the route to the front, starting with a random group that has a
+/// leader.
 fn order_by_route(args: &SendArgs, topic: &str, groups: &mut Vec<BrokerGroup>) -> Vec<CliError> {
     let route = async |server: &Connection| server.route(topic).await;
     // A new topic may have no route yet. The groups themselves know whether they have it.
@@ -100,7 +101,8 @@ fn order_by_route(args: &SendArgs, topic: &str, groups: &mut Vec<BrokerGroup>) -
     groups.rotate_left(start);
     groups.sort_by_key(|group| (!group.has_leader, is_writable(group).is_none()));
     let closed = groups.extract_if(.., |it| it.has_leader && is_writable(it) == Some(false));
-    let why = "the route has no writable queue. Check the permissions of the topic and of the broker group";
+    let why = "the route has no writable queue. Check the permissions of the topic and of the \
+               broker group";
     closed
         .map(|group| CliError::new(group.label(why)))
         .collect()

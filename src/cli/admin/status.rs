@@ -20,7 +20,8 @@ use quorumlog::protocol::codes::request as code;
 
 #[derive(clap::Args, Debug)]
 #[command(
-    after_help = "Exit status: 0 if every broker group has a leader or master, 1 if a group has none, 3 if the state of a group is unknown."
+    after_help = "Exit status: 0 if every broker group has a leader or master, 1 if a group has \
+                  none, 3 if the state of a group is unknown."
 )]
 pub(in crate::cli) struct StatusArgs {
     #[command(flatten)]
@@ -307,12 +308,14 @@ fn render(nodes: &[NodeStatus], members: &[Member]) -> String {
     match leader {
         Some(leader) => text.push_str(&leader_lines(leader)),
         None if reports(nodes).next().is_none() => {}
-        None if master_slave => {
-            text.push_str("no master: writes fail until the master returns or a slave is promoted (docs/runbooks.md#promote-a-slave)\n")
-        }
-        None => {
-            text.push_str("no leader: writes are rejected until a majority of the nodes is running and able to vote. Check the logs of the nodes\n")
-        }
+        None if master_slave => text.push_str(
+            "no master: writes fail until the master returns or a slave is promoted \
+             (docs/runbooks.md#promote-a-slave)\n",
+        ),
+        None => text.push_str(
+            "no leader: writes are rejected until a majority of the nodes is running and able to \
+             vote. Check the logs of the nodes\n",
+        ),
     }
     if let Some((_, best)) = best_informed(nodes) {
         text.push_str(&statistics_lines(best, nodes));
@@ -538,12 +541,16 @@ mod tests {
         assert_eq!(
             render(&nodes, &[member("n2", "h:3", 3, true)]),
             "\
-NODE  ADDRESS  ROLE      STATE        TERM  LEADER  APPENDED  DURABLE  COMMITTED  APPLIED  END   LAG
-n0    h:1      follower  catching up  7     n1      118       118      -          117      4900  100 B
-n1    h:2      leader    serving      7     n1      120       119      118        118      5000  0 B
+NODE  ADDRESS  ROLE      STATE        TERM  LEADER  APPENDED  DURABLE  COMMITTED  APPLIED  END   \
+             LAG
+n0    h:1      follower  catching up  7     n1      118       118      -          117      4900  \
+             100 B
+n1    h:2      leader    serving      7     n1      120       119      118        118      5000  0 \
+             B
 n2    h:3      -         unreachable  -     -       -         -        -          -        -     -
 
-group G, mode DLedger: n1 is the leader in term 7, lease valid (last quorum response 12 ms ago, lease duration 300 ms)
+group G, mode DLedger: n1 is the leader in term 7, lease valid (last quorum response 12 ms ago, \
+             lease duration 300 ms)
   n0: durable up to index 118, last response 9 ms ago
   n2: progress unknown, no response yet
   in-sync replicas: 2
@@ -569,7 +576,8 @@ brokerId  ADDRESS  ROLE    STATE        EPOCH  APPENDED  DURABLE  COMMITTED  APP
 1         h:1      slave   no master    2      -         -        -          -        4900  -
 
 group G, mode master/slave
-no master: writes fail until the master returns or a slave is promoted (docs/runbooks.md#promote-a-slave)
+no master: writes fail until the master returns or a slave is promoted \
+             (docs/runbooks.md#promote-a-slave)
 time without writes: 7.0 s in total, 6.0 s in the current outage
 send results since the nodes started: none
 unreachable: h:2 cannot be reached: connection refused

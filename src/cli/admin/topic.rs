@@ -119,7 +119,8 @@ fn create(cluster: &Cluster, name: &str, queues: i32) -> Result<(), CliError> {
             format!(", or add --broker-name {name} to extend it to that broker group")
         });
         return Err(CliError::new(format!(
-            "topic {name} already exists with {queues}. Use `mqadmin updateTopic` to change it{extend}"
+            "topic {name} already exists with {queues}. Use `mqadmin updateTopic` to change \
+             it{extend}"
         )));
     }
     let created = cluster

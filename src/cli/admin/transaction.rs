@@ -181,14 +181,18 @@ fn resolve(selection: &Selection, outcome: &str, participle: &str) -> Result<(),
         let done = cluster.apply(|broker| resolve_in(broker, selection, outcome))?;
         let resolved = done.iter().map(|(_, (resolved, _))| resolved).sum();
         let mut json = json!({"group": group, "outcome": outcome, "resolved": resolved});
-        let (count, on) = (counted(resolved, "transaction"), cluster.on(&done, &mut json));
+        let (count, on) = (
+            counted(resolved, "transaction"),
+            cluster.on(&done, &mut json),
+        );
         cluster.print(&json, &format!("{participle} {count} of group {group}{on}"))?;
         let missing = Vec::from_iter(done.into_iter().flat_map(|(_, (_, missing))| missing));
         if missing.is_empty() {
             return Ok(());
         }
         Err(CliError::new(format!(
-            "group {group} has no open transaction with the id {}: it may have ended already. See `quorumlog transaction list {group}`",
+            "group {group} has no open transaction with the id {}: it may have ended already. See \
+             `quorumlog transaction list {group}`",
             missing.join(", ")
         )))
     })
@@ -241,7 +245,8 @@ fn resume(cluster: &Cluster, key: &str) -> Result<(), CliError> {
         .filter_map(|(broker, reply)| Some((broker, records(&reply.as_ref()?.body).pop()?.ok()?)));
     let Some((broker, record)) = found.max_by_key(|(_, record)| record.store_ms()) else {
         return Err(cluster.absent(format!(
-            "no abandoned transaction has the key or unique id {key}. See `quorumlog read {TRANSACTION_GIVEN_UP_TOPIC}`"
+            "no abandoned transaction has the key or unique id {key}. See `quorumlog read \
+             {TRANSACTION_GIVEN_UP_TOPIC}`"
         )));
     };
     let id = offset_message_id(record.store_host(), record.physical_offset() as u64);

@@ -69,7 +69,8 @@ pub(in crate::cli) fn run(command: UserCommand) -> Result<(), CliError> {
                 && user.status.is_none()
             {
                 return Err(CliError::new(
-                    "nothing would change. Pass --new-password, --password-stdin, --type or --status",
+                    "nothing would change. Pass --new-password, --password-stdin, --type or \
+                     --status",
                 ));
             }
             put(code::AUTH_UPDATE_USER, new_password, &user)

@@ -62,8 +62,8 @@ pub(super) fn run(args: &DiskArgs) -> CliResult {
 
 fn text(report: &DiskReport) -> String {
     format!(
-        "disk of {}\n  1 KiB append + fdatasync, preallocated: p50 {:.3} ms  p99 {:.3} ms  max {:.3} ms  ({} writes)\n  \
-         1 MiB writes, each with fdatasync: {:.0} MB/s  ({} writes)\n  {}",
+        "disk of {}\n  1 KiB append + fdatasync, preallocated: p50 {:.3} ms  p99 {:.3} ms  max \
+         {:.3} ms  ({} writes)\n  1 MiB writes, each with fdatasync: {:.0} MB/s  ({} writes)\n  {}",
         report.dir,
         report.append.p50_ms,
         report.append.p99_ms,

@@ -78,7 +78,8 @@ impl Finder {
 
     /// Fails if a selected group had no leader at the start, so that the result does not cover it.
     pub fn check_complete(&self) -> Result<(), CliError> {
-        let why = "the broker group has no leader or master, and was not measured. Check it with `quorumlog status`";
+        let why = "the broker group has no leader or master, and was not measured. Check it with \
+                   `quorumlog status`";
         let skipped = self.groups.iter().filter(|group| !group.has_leader);
         CliError::join(skipped.map(|group| CliError::unknown(group.label(why)))).map_or(Ok(()), Err)
     }
@@ -94,7 +95,8 @@ impl Finder {
         match self.find().map_err(|e| self.explain(&e))? {
             Some(found) if !found.is_empty() => Ok(found),
             Some(_) => Err(CliError::new(format!(
-                "topic {} is not readable and writable on any master. Check the cluster with `quorumlog status`",
+                "topic {} is not readable and writable on any master. Check the cluster with \
+                 `quorumlog status`",
                 self.topic
             ))),
             None => Err(CliError::new(format!(
@@ -118,7 +120,8 @@ impl Finder {
                 Err(error) if Instant::now() > deadline => return Err(self.explain(&error)),
                 Ok(_) if Instant::now() > deadline => {
                     return Err(CliError::new(format!(
-                        "topic {} was created, but its route did not list every broker group as writable within {ROUTE_TIMEOUT:?}. Select a group with --broker-name",
+                        "topic {} was created, but its route did not list every broker group as \
+                         writable within {ROUTE_TIMEOUT:?}. Select a group with --broker-name",
                         self.topic
                     )));
                 }

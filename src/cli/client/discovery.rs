@@ -49,7 +49,8 @@ impl BrokerGroup {
     pub fn reachable_at(&self) -> Result<&[String], String> {
         if self.addresses.is_empty() {
             return Err(format!(
-                "the name servers have lost all nodes of this broker group. Start the nodes, or run `quorumlog broker-group forget {}` if the group was removed",
+                "the name servers have lost all nodes of this broker group. Start the nodes, or \
+                 run `quorumlog broker-group forget {}` if the group was removed",
                 self.name
             ));
         }
@@ -161,7 +162,9 @@ impl ServerArgs {
             None => "the address list is empty".to_string(),
         };
         CliError::new(format!(
-            "cannot find a broker through the name servers {} ({why}). Start `quorumlog cluster`, or select your cluster with --namesrv or --broker. If it needs TLS, pass --client-config",
+            "cannot find a broker through the name servers {} ({why}). Start `quorumlog cluster`, \
+             or select your cluster with --namesrv or --broker. If it needs TLS, pass \
+             --client-config",
             self.namesrv
         ))
     }
@@ -175,7 +178,8 @@ pub(in crate::cli) fn only_group<'a>(
     let [group] = groups else {
         let names = Vec::from_iter(groups.iter().map(|group| group.name.as_str()));
         return Err(CliError::new(format!(
-            "{what} applies to one broker group, and the name servers list several. Select one with --broker-name {}",
+            "{what} applies to one broker group, and the name servers list several. Select one \
+             with --broker-name {}",
             names.join(" or ")
         )));
     };

@@ -70,7 +70,8 @@ async fn wait_registered(node: &Node, count: usize) -> Result<(), CliError> {
         }
         if started.elapsed() > READY_TIMEOUT {
             return Err(CliError::new(format!(
-                "the name server {server} lists {listed} of {count} broker groups after {READY_TIMEOUT:?}. Check its log: {}",
+                "the name server {server} lists {listed} of {count} broker groups after \
+                 {READY_TIMEOUT:?}. Check its log: {}",
                 node.log_file().display()
             )));
         }
@@ -161,7 +162,8 @@ async fn wait_serving(nodes: &[Node]) -> Result<Vec<View>, CliError> {
             let logs = nodes.iter().map(|node| node.log_file());
             let logs: Vec<String> = logs.map(|log| log.display().to_string()).collect();
             return Err(CliError::new(format!(
-                "the cluster is not ready after {READY_TIMEOUT:?}: {} of {} nodes respond. Check their logs: {}",
+                "the cluster is not ready after {READY_TIMEOUT:?}: {} of {} nodes respond. Check \
+                 their logs: {}",
                 views.len(),
                 nodes.len(),
                 logs.join(", ")

@@ -265,8 +265,8 @@ mod tests {
         assert!(!checked.passed());
         assert_eq!(
             render(&nodes, &[checked]),
-            "NODE  ROLE    TERM  ADDRESS          NAME SERVER     SENT / READ BACK\n\
-             n0    leader  3     127.0.0.1:30911  127.0.0.1:9876  1,000 / 999\n"
+            "NODE  ROLE    TERM  ADDRESS          NAME SERVER     SENT / READ BACK\nn0    leader  \
+             3     127.0.0.1:30911  127.0.0.1:9876  1,000 / 999\n"
         );
     }
 

@@ -27,7 +27,8 @@ pub(super) fn check_ports(nodes: &[Node]) -> Result<(), CliError> {
         for (key, port) in node.ports() {
             TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|error| {
                 CliError::new(format!(
-                    "port {port} ({key} of {}) cannot be used: {error}. Choose other ports with --base-port",
+                    "port {port} ({key} of {}) cannot be used: {error}. Choose other ports with \
+                     --base-port",
                     node.name
                 ))
             })?;

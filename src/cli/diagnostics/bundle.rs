@@ -76,7 +76,8 @@ pub(in crate::cli) fn run(args: &BundleArgs) -> CliResult {
     files.push(("notes.txt".to_string(), notes.clone()));
     archive(file, &files).map_err(unwritten)?;
     println!(
-        "{notes}{out}: {} files. They contain addresses, topic names and group names, but no messages",
+        "{notes}{out}: {} files. They contain addresses, topic names and group names, but no \
+         messages",
         files.len()
     );
     Ok(ExitCode::SUCCESS)

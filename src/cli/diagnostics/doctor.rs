@@ -28,7 +28,8 @@ use quorumlog::tls::{Acceptor, SecureNet, certificate_expiry};
 
 #[derive(clap::Args, Debug)]
 #[command(
-    after_help = "Run this command on the node's machine, as the user that runs the node. Exit status: 0 if no check failed, 1 otherwise."
+    after_help = "Run this command on the node's machine, as the user that runs the node. Exit \
+                  status: 0 if no check failed, 1 otherwise."
 )]
 pub(in crate::cli) struct DoctorArgs {
     /// The node's configuration file
@@ -406,7 +407,8 @@ fn clocks(times: &[i64], is_synchronised: Option<bool>) -> Finding {
     Level::Warn.when(!is_ok).finding(
         "clock",
         fact,
-        "Run NTP on all nodes. Store times, timers and POP receipts follow the median of their clocks",
+        "Run NTP on all nodes. Store times, timers and POP receipts follow the median of their \
+         clocks",
     )
 }
 
@@ -425,7 +427,8 @@ fn open_files(group: Option<&GroupReport>) -> Finding {
         .when(limit < 256)
         .max(Level::Warn.when(limit < OPEN_FILES_WANTED));
     let advice = format!(
-        "Each connection uses one file descriptor. Raise the limit to {OPEN_FILES_WANTED} (ulimit -Hn, or LimitNOFILE in the systemd unit)"
+        "Each connection uses one file descriptor. Raise the limit to {OPEN_FILES_WANTED} (ulimit \
+         -Hn, or LimitNOFILE in the systemd unit)"
     );
     level.finding("limits", format!("{limit} open files"), &advice)
 }
@@ -493,7 +496,8 @@ fn peers(config: &Config) -> Vec<Finding> {
                 "{name} at {address}: round trip {:.1} ms",
                 took.as_secs_f64() * 1000.0
             );
-            let advice = "Set raftHeartbeatInterval to twice the round-trip time, and the election timeouts to three and six times the interval";
+            let advice = "Set raftHeartbeatInterval to twice the round-trip time, and the \
+                          election timeouts to three and six times the interval";
             Level::Warn
                 .when(took * 2 > within)
                 .finding("peer", fact, advice)

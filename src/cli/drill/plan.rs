@@ -33,7 +33,8 @@ fn text(given: &ExternalCluster, kinds: &[Kind]) -> String {
         let _ = write!(text, " {} ({})", node.name, node.address);
     }
     text.push_str(
-        "\nEach drill creates a topic and sends a few hundred messages per second to it. The topics are not deleted.\n",
+        "\nEach drill creates a topic and sends a few hundred messages per second to it. The \
+         topics are not deleted.\n",
     );
     for kind in kinds {
         let _ = write!(text, "\n{kind}: {}\n", kind.what());

@@ -57,7 +57,8 @@ pub(in crate::cli) fn run(args: &SecretArgs) -> CliResult {
         "The old secret is then rejected"
     };
     println!(
-        "step {step} of 3: copy {file} to every node and name server, and restart them one at a time. {then}"
+        "step {step} of 3: copy {file} to every node and name server, and restart them one at a \
+         time. {then}"
     );
     Ok(ExitCode::SUCCESS)
 }

@@ -176,8 +176,8 @@ pub(super) enum AfterRead {
     ReturnToPeer,
 }
 
-/// `lacks_item` states whether the handler returned [`Refusal::NotHere`]. `is_fresh` returns whether
-/// this node held the lease both before and after the read.
+/// `lacks_item` states whether the handler returned [`Refusal::NotHere`]. `is_fresh` returns
+/// whether this node held the lease both before and after the read.
 pub(super) fn after_read(
     placement: Placement,
     is_forwarded: bool,

@@ -102,7 +102,8 @@ enum Served {
 }
 
 impl<N: Send + Sync> Router<N> {
-    /// Subscribes to the changes that can revoke a user's read. The caller authorizes it afterwards.
+    /// Subscribes to the changes that can revoke a user's read. The caller authorizes it
+    /// afterwards.
     pub(super) fn user_changes(&self, request: &Request) -> UserChanges {
         let may_be_revoked = request.caller.login.id().is_some() && !request.body.kind().is_write();
         may_be_revoked.then(|| self.authorizer().changes())
@@ -204,8 +205,8 @@ impl<N: Send + Sync> Pending<N> {
         self.end(served);
     }
 
-    /// Serves a read, but fails it when this node stops. The client would otherwise wait for 30 s, and
-    /// after an error it waits for 3 s.
+    /// Serves a read, but fails it when this node stops. The client would otherwise wait for 30 s,
+    /// and after an error it waits for 3 s.
     async fn read_until_shutdown(&mut self) -> Served {
         let router = self.router.clone();
         let stopping = || Served::Here(Err(Refusal::Busy("this node is stopping".into())));
@@ -233,8 +234,8 @@ impl<N: Send + Sync> Pending<N> {
         }
     }
 
-    /// Performs the next step of a read that this node cannot serve as the leader. Returns `None` if
-    /// another step must follow.
+    /// Performs the next step of a read that this node cannot serve as the leader. Returns `None`
+    /// if another step must follow.
     async fn step(&mut self, gate: LogRefusal) -> Option<Served> {
         self.attempt.is_late = Instant::now() >= self.request.deadline;
         let state = self.router.node_state(gate);
@@ -344,7 +345,8 @@ impl<N: Send + Sync> Pending<N> {
             if let Some(outcome) = others.into_iter().next() {
                 return Some(Served::Elsewhere(outcome));
             }
-            // A node outside the group expects no leader, and the client needs time to ask elsewhere.
+            // A node outside the group expects no leader, and the client needs time to ask
+            // elsewhere.
             let is_member = view.borrow().members.contains(&cluster.node());
             if Instant::now() >= self.request.deadline
                 || cluster.leadership().is_lost()

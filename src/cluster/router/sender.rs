@@ -156,7 +156,8 @@ impl<N: Send + Sync> Sender<N> {
             if is_local && busy < Pacer::SLICE {
                 coop::consume_budget().await;
             } else {
-                // Raft runs first, and the connections that are ready add their writes to the batch.
+                // Raft runs first, and the connections that are ready add their writes to the
+                // batch.
                 cluster.limits.pacer.spend(std::mem::take(&mut busy));
                 yield_now().await;
             }

@@ -1,7 +1,7 @@
 //! The rules that divide a pass into batches.
 //!
-//! A batch is only a means of transport. The results of its writes return together, so a batch holds
-//! only writes that normally take equally long.
+//! A batch is only a means of transport. The results of its writes return together, so a batch
+//! holds only writes that normally take equally long.
 
 use std::time::Duration;
 

@@ -1,16 +1,17 @@
 //! The leader's side of the write stream. `stream` describes the protocol.
 //!
-//! The leader runs the handlers of a pass and proposes their writes in the order of arrival. It holds
-//! nothing: if it cannot take a write now, it returns that write and the rest of the pass.
+//! The leader runs the handlers of a pass and proposes their writes in the order of arrival. It
+//! holds nothing: if it cannot take a write now, it returns that write and the rest of the pass.
 //!
 //! An earlier copy of a retry may be in the log, and may have changed what the handler sees. A
-//! retry therefore gets no response without apply. If its handler refuses it or finds nothing to do,
-//! the leader proposes an empty operation with its number. It does the same if it has no valid lease,
-//! because another leader may have changed the state.
+//! retry therefore gets no response without apply. If its handler refuses it or finds nothing to
+//! do, the leader proposes an empty operation with its number. It does the same if it has no valid
+//! lease, because another leader may have changed the state.
 //!
 //! The handlers of a pass run in a row, and their time grows with the size of a request. The leader
-//! therefore delays the results of large writes until their handlers are within a share of its time.
-//! A stream bounds its bytes in flight, so the delay leaves the remaining time to small writes.
+//! therefore delays the results of large writes until their handlers are within a share of its
+//! time. A stream bounds its bytes in flight, so the delay leaves the remaining time to small
+//! writes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,8 +59,8 @@ struct Attempt<N: 'static> {
     /// A large write's share of the write queue.
     _permit: Option<Permit>,
     /// Whether all proposed writes had been applied before the handler ran. It is set only for a
-    /// local request that can be redundant. A peer could lose the response to a skipped write, and its
-    /// retry would then be overtaken.
+    /// local request that can be redundant. A peer could lose the response to a skipped write, and
+    /// its retry would then be overtaken.
     was_idle: bool,
     /// The handler's response, which holds if apply finds that no earlier copy has taken effect.
     fallback: Option<Box<Outcome>>,

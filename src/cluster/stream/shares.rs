@@ -30,8 +30,8 @@ const LIGHT_BYTES: usize = 16 << 10;
 /// flight adds another only when it has waited for [`COMMAND_WAIT`].
 const COMMAND_BYTES: usize = 16 << 10;
 const COMMAND_WAIT: Duration = Duration::from_millis(500);
-/// A connection's commands keep their turn, and do not wait, until they exceed this many bytes without
-/// a pause. A consumer that leaves a queue sends such a burst before its successor commits.
+/// A connection's commands keep their turn, and do not wait, until they exceed this many bytes
+/// without a pause. A consumer that leaves a queue sends such a burst before its successor commits.
 const BURST_BYTES: usize = 1 << 20;
 /// The bounds of the bytes in flight, and their value while the link's rate is unknown.
 const IN_FLIGHT_MIN: usize = 1 << 20;
@@ -39,8 +39,8 @@ const IN_FLIGHT_MAX: usize = 8 << 20;
 const IN_FLIGHT_INITIAL: usize = 2 << 20;
 /// The time in which the leader should be able to receive and commit the bytes in flight.
 const QUEUE_TIME: Duration = Duration::from_millis(300);
-/// The number of open calls from which a connection waits that already has writes in flight. Sends can
-/// wait for replicas, so they count separately from commands, as their bytes do.
+/// The number of open calls from which a connection waits that already has writes in flight. Sends
+/// can wait for replicas, so they count separately from commands, as their bytes do.
 const SHARED_CALLS_MAX: usize = CALLS_PER_LINK / 4;
 /// The number of open calls with sends from which all sends wait.
 const SEND_CALLS_MAX: usize = CALLS_PER_LINK * 3 / 8;
@@ -59,7 +59,8 @@ pub(super) struct Usage {
     pub bytes: usize,
     /// The part of `bytes` that belongs to other writes than sends.
     pub command_bytes: usize,
-    /// Of a connection, the bytes of its commands since it last had none in flight and no write waiting.
+    /// Of a connection, the bytes of its commands since it last had none in flight and no write
+    /// waiting.
     pub burst_bytes: usize,
 }
 
@@ -127,7 +128,8 @@ pub(super) struct Path {
 }
 
 impl Path {
-    /// Records that `bytes` bytes were in flight at `sent`, and that the last of them has its result.
+    /// Records that `bytes` bytes were in flight at `sent`, and that the last of them has its
+    /// result.
     pub fn measure(&mut self, bytes: usize, sent: Instant) {
         // The time of a few bytes shows only the latency.
         if !self.is_local && bytes >= IN_FLIGHT_MIN / 2 {
@@ -232,9 +234,9 @@ impl<W> Lanes<W> {
         push(&mut lane.waiting, write);
     }
 
-    /// Passes the first write of each lane in turn to `decide`, with the holdings of that lane and of
-    /// all lanes, until every lane is empty or waits. Stops early and returns true when the writes
-    /// have taken the slots or the bytes of one round.
+    /// Passes the first write of each lane in turn to `decide`, with the holdings of that lane and
+    /// of all lanes, until every lane is empty or waits. Stops early and returns true when the
+    /// writes have taken the slots or the bytes of one round.
     pub fn serve(&mut self, mut decide: impl FnMut(W, Usage, Usage) -> Turn<W>) -> bool {
         let (before, mut blocked) = (self.total, Vec::new());
         while self.total.slots - before.slots < ROUND_WRITES

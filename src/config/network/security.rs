@@ -129,8 +129,10 @@ pub(in crate::config) fn read(
     if auth.authenticates && !secret.as_ref().is_some_and(|it| it.is_enforced) {
         return Err(source.error(
             "authenticationEnabled",
-            "authentication needs an enforced cluster secret, because the peer port would bypass it",
-            "Run `quorumlog secret FILE`, and set clusterSecretFile=FILE on all nodes (docs/security.md)",
+            "authentication needs an enforced cluster secret, because the peer port would bypass \
+             it",
+            "Run `quorumlog secret FILE`, and set clusterSecretFile=FILE on all nodes \
+             (docs/security.md)",
         ));
     }
     let (server_tls, client_tls) = tls::read(source, warnings)?;
@@ -226,7 +228,8 @@ impl SecurityConfig {
     /// Rejects the settings of a slave or a learner that could not reach its master's client port.
     pub(in crate::config) fn check_joining(&self, source: &Source<'_>) -> Result<(), ConfigError> {
         if self.server_tls.mode == TlsMode::Enforcing && self.secret.is_none() {
-            let problem = "a slave or a learner cannot join brokers that enforce TLS without a cluster secret";
+            let problem = "a slave or a learner cannot join brokers that enforce TLS without a \
+                           cluster secret";
             return Err(source.error(
                 "tls.server.mode",
                 problem,

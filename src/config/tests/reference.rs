@@ -10,7 +10,8 @@ use crate::config::{AckPolicy, Config};
 const INTRODUCTION: &str = "\
 # Configuration reference
 
-<!-- Generated from src/config/keys.rs. Do not edit: CONTRIBUTING.md explains how to regenerate. -->
+<!-- Generated from src/config/keys.rs. Do not edit: CONTRIBUTING.md explains how to regenerate. \
+                            -->
 
 A configuration file is a Java properties file in UTF-8, like RocketMQ's `broker.conf`. The
 [conf](../conf) directory has examples. Check a file with `quorumlog config check FILE`.
@@ -19,7 +20,8 @@ A configuration file is a Java properties file in UTF-8, like RocketMQ's `broker
 - An empty value counts as not set. If a key is set twice, the last value applies.
 - Numbers are plain integers without a unit suffix.
 - Keys with \"yes\" in the *Run time* column can be
-  [changed in a running group](administration.md#change-settings-at-run-time). All other keys need a
+  [changed in a running group](administration.md#change-settings-at-run-time). All other keys need \
+                            a
   [restart](runbooks.md#restart-a-group).
 
 `quorumlog namesrv` reads only `listenPort` (default 9876), `bindAddress`, `adminWhitelist` and
@@ -27,14 +29,16 @@ A configuration file is a Java properties file in UTF-8, like RocketMQ's `broker
 
 ## Environment variables
 
-Every key can be set by a variable named `QUORUMLOG_` and the key. Case, `_` and `.` do not matter in
+Every key can be set by a variable named `QUORUMLOG_` and the key. Case, `_` and `.` do not matter \
+                            in
 the key: `QUORUMLOG_DLEGER_PEERS` sets `dLegerPeers`, and `QUORUMLOG_TLS_SERVER_MODE` sets
 `tls.server.mode`.
 
 - A variable overrides the file, and `serve -n` overrides both. To use only variables, pass
   `-c /dev/null`.
 - Values have no escapes. An empty or unknown variable is ignored with a warning.
-- `serve`, `namesrv`, `config check`, `doctor`, `bundle`, `promote` and `recover` read the variables.
+- `serve`, `namesrv`, `config check`, `doctor`, `bundle`, `promote` and `recover` read the \
+                            variables.
   Run these commands with the environment of the node. The temporary nodes of `cluster` and `drill`
   do not inherit the variables.
 - Keep `brokerRole` and `brokerId` in the file, because `quorumlog promote` changes them there.
@@ -85,7 +89,8 @@ fn page() -> String {
         page += "| --- | --- | --- | --- | --- |\n";
         page.extend(keys.iter().map(row));
     }
-    page += "\n## Unsupported RocketMQ keys\n\nA node fails to start if one of these keys is `true`.\n\n";
+    page += "\n## Unsupported RocketMQ keys\n\nA node fails to start if one of these keys is \
+             `true`.\n\n";
     page += "| Keys | Reason |\n| --- | --- |\n";
     for (names, reason, _) in keys::UNSUPPORTED {
         writeln!(page, "| {} | {} |", code_list(names), sentence(reason)).unwrap();
@@ -106,8 +111,8 @@ fn the_configuration_reference_is_up_to_date() {
     }
     assert!(
         std::fs::read_to_string(&path).unwrap() == page(),
-        "docs/configuration.md is stale. Run: \
-         UPDATE_DOCS=1 cargo test --lib configuration_reference"
+        "docs/configuration.md is stale. Run: UPDATE_DOCS=1 cargo test --lib \
+         configuration_reference"
     );
 }
 

@@ -55,7 +55,8 @@ fn ambiguous_variables_are_errors() {
     for (lines, expected) in [
         (
             "QUORUMLOG_LISTEN_PORT=7 QUORUMLOG_LISTENPORT=8",
-            "QUORUMLOG_LISTEN_PORT: listenPort is also set by environment variable QUORUMLOG_LISTENPORT",
+            "QUORUMLOG_LISTEN_PORT: listenPort is also set by environment variable \
+             QUORUMLOG_LISTENPORT",
         ),
         (
             "QUORUMLOG_ENABLE_DLEDGER_COMMIT_LOG=true",
@@ -78,15 +79,15 @@ fn ambiguous_variables_are_errors() {
 #[test]
 fn the_variables_of_services_and_tools_are_not_keys() {
     let lines = "QUORUMLOG_PORT=tcp://10.0.0.1:9876 QUORUMLOG_LISTEN_PORT=tcp://10.0.0.2:10911 \
-        QUORUMLOG_SERVICE_HOST=10.0.0.1 QUORUMLOG_SERVICE_PORT_BROKER=10911 \
-        QUORUMLOG_NODES_PORT_9876_TCP_ADDR=10.0.0.1 QUORUMLOG_SECRET_KEY=x LISTEN_PORT=7";
+                 QUORUMLOG_SERVICE_HOST=10.0.0.1 QUORUMLOG_SERVICE_PORT_BROKER=10911 \
+                 QUORUMLOG_NODES_PORT_9876_TCP_ADDR=10.0.0.1 QUORUMLOG_SECRET_KEY=x LISTEN_PORT=7";
     assert_eq!(variables(lines).names(), None);
 }
 
 #[test]
 fn secrets_and_unknown_values_are_never_shown() {
     let lines = "QUORUMLOG_TLS_SERVER_KEY_PASSWORD=hunter2 QUORUMLOG_LISTEN_PROT=hunter2 \
-        QUORUMLOG_BROKER_NAME=shown";
+                 QUORUMLOG_BROKER_NAME=shown";
     let warnings = load("", lines).unwrap().warnings.concat();
     assert!(warnings.contains("QUORUMLOG_LISTEN_PROT") && warnings.contains("mean listenPort?"));
     let errors = load("", "QUORUMLOG_INIT_AUTHENTICATION_USER=hunter2").unwrap_err();

@@ -1,8 +1,9 @@
 //! Every endpoint that changes something takes effect at most once, although a follower loses the
 //! leader's response, its request arrives late, or the leader changes.
 //!
-//! Each case is a request, and the writes that conflict with it. A single node executes both in that
-//! order, which gives the expected state and response. The tests fail for an endpoint without a case.
+//! Each case is a request, and the writes that conflict with it. A single node executes both in
+//! that order, which gives the expected state and response. The tests fail for an endpoint without
+//! a case.
 
 use std::cell::Cell;
 use std::fmt::Write;
@@ -60,7 +61,8 @@ const FAULTS: [Fault; 4] = [
     Fault::DeposedLeader,
 ];
 
-/// Returns the valid request with `code`, with some fields replaced. An empty value removes a field.
+/// Returns the valid request with `code`, with some fields replaced. An empty value removes a
+/// field.
 pub(super) fn with(code: i32, changes: &[(&'static str, &str)]) -> Call {
     let (mut fields, body) = valid(code).expect("a valid request for every endpoint");
     fields.retain(|(name, _)| changes.iter().all(|(changed, _)| changed != name));

@@ -64,7 +64,8 @@ impl Group {
         find().unwrap()
     }
 
-    /// Drops all bytes from its peers to `server`. The opposite direction of open connections works.
+    /// Drops all bytes from its peers to `server`. The opposite direction of open connections
+    /// works.
     pub fn cut_input(&self, server: &Server) {
         for peer in self.servers() {
             self.cut(peer, server);

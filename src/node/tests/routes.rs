@@ -55,10 +55,10 @@ pub(super) fn valid(code: i32) -> Option<(Vec<(&'static str, &'static str)>, Str
         30..=32 => (queue.to_vec(), body("")),
         33 => (vec![("offset", "0")], body("")),
         34 => {
-            let text = "{\"clientID\":\"c1\",\"producerDataSet\":[{\"groupName\":\"pg\"}],\
-                \"consumerDataSet\":[{\"groupName\":\"g\",\"messageModel\":1,\
-                \"consumeType\":1,\"consumeFromWhere\":0,\"subscriptionDataSet\":[{\"topic\":\"t\",\
-                \"subString\":\"*\",\"subVersion\":\"5\"}]}]}";
+            let text = "{\"clientID\":\"c1\",\"producerDataSet\":[{\"groupName\":\"pg\"}],\"\
+                        consumerDataSet\":[{\"groupName\":\"g\",\"messageModel\":1,\"consumeType\"\
+                        :1,\"consumeFromWhere\":0,\"subscriptionDataSet\":[{\"topic\":\"t\",\"\
+                        subString\":\"*\",\"subVersion\":\"5\"}]}]}";
             (Vec::new(), body(text))
         }
         35 => (vec![("clientID", "c2"), group], body("")),
@@ -110,8 +110,8 @@ pub(super) fn valid(code: i32) -> Option<(Vec<(&'static str, &'static str)>, Str
         ),
         38 => (vec![group], body("")),
         41 | 42 => {
-            let text = "{\"clientId\":\"c1\",\"consumerGroup\":\"g\",\"mqSet\":[\
-                {\"brokerName\":\"b\",\"queueId\":0,\"topic\":\"t\"}]}";
+            let text = "{\"clientId\":\"c1\",\"consumerGroup\":\"g\",\"mqSet\":[{\"brokerName\":\"\
+                        b\",\"queueId\":0,\"topic\":\"t\"}]}";
             (Vec::new(), body(text))
         }
         46 => (Vec::new(), body("{\"clientId\":\"c1\",\"group\":\"g\"}")),

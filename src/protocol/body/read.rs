@@ -12,8 +12,8 @@ use super::{
     Subscription,
 };
 
-/// Maximum number of objects and lists in a body. An empty object has two bytes, but its parsed form
-/// has about a hundred.
+/// Maximum number of objects and lists in a body. An empty object has two bytes, but its parsed
+/// form has about a hundred.
 const OBJECTS_MAX: usize = 50_000;
 
 pub(super) const CONSUME_TYPES: [&str; 3] =

@@ -11,14 +11,17 @@ fn matches(text: &str) -> bool {
 
 #[test]
 fn an_expression_is_true_false_or_unknown() {
-    let true_ones = "a = 5; a = '5'; a <> 6; a>=5; a <= 5L; 4 < a; a > (-1); a < b; f > 1.; f = .15e1; big > 4000000000; \
-        s = 'it''s'; t = TRUE; s = false; a between 5 AND 6; a NOT BETWEEN 6 AND b; TAGS in ('B', 'A'); a NOT IN ('6'); \
-        x IS NULL; a IS NOT NULL; s CONTAINS 't'; s STARTSWITH 'it'; s NOT ENDSWITH 'it'; x = 1 OR a = 5; x = y; \
-        a = 5 OR a = 6 AND b = 0; NOT a = 6; a = 5 OR s > 1; a /* is */ = 5 -- five\n; android IS NULL; TRUE";
-    let false_ones = "a > 5; a < 5; a = '05'; a = x; A IS NOT NULL; x = 1 AND a = 6; (a = 5 OR a = 6) AND b = 0; t; \
-        x CONTAINS 'a'; x NOT CONTAINS 'a'; s CONTAINS ''; a BETWEEN 6 AND 7";
-    let neither = "x = 1; x <> 1; x > 1; a > x; x IN ('a'); x BETWEEN 1 AND 2; x; x = 1 AND a = 5; x = 1 OR a = 6; \
-        s > 1; s > 1 OR a = 5; f > 1; big > 1";
+    let true_ones = "a = 5; a = '5'; a <> 6; a>=5; a <= 5L; 4 < a; a > (-1); a < b; f > 1.; f = \
+                     .15e1; big > 4000000000; s = 'it''s'; t = TRUE; s = false; a between 5 AND \
+                     6; a NOT BETWEEN 6 AND b; TAGS in ('B', 'A'); a NOT IN ('6'); x IS NULL; a \
+                     IS NOT NULL; s CONTAINS 't'; s STARTSWITH 'it'; s NOT ENDSWITH 'it'; x = 1 \
+                     OR a = 5; x = y; a = 5 OR a = 6 AND b = 0; NOT a = 6; a = 5 OR s > 1; a /* \
+                     is */ = 5 -- five\n; android IS NULL; TRUE";
+    let false_ones = "a > 5; a < 5; a = '05'; a = x; A IS NOT NULL; x = 1 AND a = 6; (a = 5 OR a \
+                      = 6) AND b = 0; t; x CONTAINS 'a'; x NOT CONTAINS 'a'; s CONTAINS ''; a \
+                      BETWEEN 6 AND 7";
+    let neither = "x = 1; x <> 1; x > 1; a > x; x IN ('a'); x BETWEEN 1 AND 2; x; x = 1 AND a = \
+                   5; x = 1 OR a = 6; s > 1; s > 1 OR a = 5; f > 1; big > 1";
     for (texts, wanted) in [
         (true_ones, (true, false)),
         (false_ones, (false, true)),

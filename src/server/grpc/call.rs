@@ -152,8 +152,8 @@ impl Call {
         })
     }
 
-    /// Starts a typed request immediately, and returns the future of its outcome. Dropping the future
-    /// cancels a long poll.
+    /// Starts a typed request immediately, and returns the future of its outcome. Dropping the
+    /// future cancels a long poll.
     pub fn request(&self, body: ClientRequest) -> BoxFuture<'static, Outcome> {
         let (waiting, cancelled) = tokio::sync::watch::channel(());
         let channel = body.kind().is_poll().then(|| {
@@ -241,7 +241,10 @@ pub(super) async fn authenticate(
             signature::verify_date(date, hex, password)
         })
     } else {
-        Err(Cause::Denied.refusal("authentication failed: x-mq-date-time is not a time within 24 hours of the broker's clock"))
+        Err(Cause::Denied.refusal(
+            "authentication failed: x-mq-date-time is not a time within 24 hours of the broker's \
+             clock",
+        ))
     };
     if login.as_ref().is_err_and(|it| !it.is_retryable()) {
         audit::failed_login(authorizer, connection.identity.peer, method, name);
@@ -267,8 +270,8 @@ fn credentials(authorization: &str) -> (&str, &str) {
     )
 }
 
-/// Returns whether the signed text is a date near `now_ms`. Without this check, the signature of any
-/// remoting request would also be valid here.
+/// Returns whether the signed text is a date near `now_ms`. Without this check, the signature of
+/// any remoting request would also be valid here.
 fn is_recent(date: &str, now_ms: i64) -> bool {
     let compact = NaiveDateTime::parse_from_str(date, "%Y%m%dT%H%M%SZ").map(|it| it.and_utc());
     let parsed = compact.or_else(|_| DateTime::parse_from_rfc3339(date).map(|it| it.to_utc()));

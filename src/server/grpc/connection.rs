@@ -38,8 +38,8 @@ impl Service {
     }
 }
 
-/// The idempotency keys of the latest sends whose result was unknown. Clients report only their last
-/// attempt, so the refusal of a later attempt must not look definite.
+/// The idempotency keys of the latest sends whose result was unknown. Clients report only their
+/// last attempt, so the refusal of a later attempt must not look definite.
 #[derive(Default)]
 pub(super) struct UnknownSends {
     order: VecDeque<[u8; 16]>,

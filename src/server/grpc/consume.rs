@@ -49,7 +49,8 @@ const REPETITIONS_MAX: usize = 1;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const ACK_ENTRIES_MAX: usize = 1024;
 
-/// Pops messages from all queues, whichever queue the request names. Some clients name only queue 0.
+/// Pops messages from all queues, whichever queue the request names. Some clients name only queue
+/// 0.
 pub(super) async fn receive(
     call: &Arc<Call>,
     request: grpc::ReceiveMessageRequest,
@@ -170,7 +171,10 @@ fn invisible_ms(requested: Option<&grpc::Duration>, min_ms: i64) -> Result<i64, 
     }
     // Applications match the proxy's words before the colon.
     let size = if ms < min_ms { "small" } else { "large" };
-    Err(Code::IllegalInvisibleTime.because(format!("the invisibleTime is too {size}: invisible_duration must be from {min_ms} ms to 12 hours, but is {ms} ms")))
+    Err(Code::IllegalInvisibleTime.because(format!(
+        "the invisibleTime is too {size}: invisible_duration must be from {min_ms} ms to 12 \
+         hours, but is {ms} ms"
+    )))
 }
 
 /// Returns the length of a long poll, given the client's wish and its deadline.
@@ -309,8 +313,8 @@ struct Batch {
 }
 
 impl Batch {
-    /// Converts the leading messages that fit into a response once they are decompressed. The others
-    /// become visible again, and their delivery does not count as an attempt.
+    /// Converts the leading messages that fit into a response once they are decompressed. The
+    /// others become visible again, and their delivery does not count as an attempt.
     async fn of(
         call: &Call,
         pop: &PopRequest,
@@ -397,7 +401,8 @@ fn parse_handle(call: &Call, text: &str) -> Result<ReceiptHandle, Status> {
 }
 
 /// Converts the outcome of a request with a receipt. The Java client repeats such a call forever
-/// after any error but INVALID_RECEIPT_HANDLE, so every permanent error about the message has that code.
+/// after any error but INVALID_RECEIPT_HANDLE, so every permanent error about the message has that
+/// code.
 fn acknowledged(outcome: Outcome) -> Result<(), Status> {
     outcome.map(drop).map_err(|refusal| match refusal.cause() {
         Some(Cause::TopicNotFound | Cause::IllegalQueue | Cause::InvalidReceipt) => {

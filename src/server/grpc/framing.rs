@@ -1,7 +1,7 @@
 //! gRPC's length-prefixed messages, and the accounting of their memory.
 //!
-//! tonic encodes the responses. Requests are read here, because tonic allocates by the length that a
-//! message announces, before any limit of the broker could count it.
+//! tonic encodes the responses. Requests are read here, because tonic allocates by the length that
+//! a message announces, before any limit of the broker could count it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -220,11 +220,12 @@ fn counted(memory: Arc<Memory>, body: Body) -> Response<Body> {
     response
 }
 
-/// Returns the number of fields in an encoded message, and in the fields that `is_nested` selects by
-/// their depth and number. Returns `None` if the encoding is invalid or there are more than `max`.
+/// Returns the number of fields in an encoded message, and in the fields that `is_nested` selects
+/// by their depth and number. Returns `None` if the encoding is invalid or there are more than
+/// `max`.
 ///
-/// Two bytes can encode an empty message that takes hundreds of bytes when it is decoded, so a large
-/// request must pass this check first.
+/// Two bytes can encode an empty message that takes hundreds of bytes when it is decoded, so a
+/// large request must pass this check first.
 pub(super) fn count_fields(
     mut bytes: &[u8],
     depth: u32,

@@ -2,8 +2,8 @@
 //!
 //! A client keeps one connection for each distinct list of addresses, and uses the first address
 //! that works. Each broker group therefore has one list with all its nodes. Several lists per group
-//! would help a retry to avoid a paused node, but each list has its own telemetry stream, and the Java
-//! client deadlocks if transaction checks arrive on as many streams as it has processors.
+//! would help a retry to avoid a paused node, but each list has its own telemetry stream, and the
+//! Java client deadlocks if transaction checks arrive on as many streams as it has processors.
 //! `libraries` lists the clients that need another shape.
 
 use std::net::SocketAddr;

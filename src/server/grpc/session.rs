@@ -105,8 +105,8 @@ pub(super) struct Session {
     stream: Mutex<Option<mpsc::UnboundedSender<Outgoing>>>,
     /// The commands that await an answer, by their nonces.
     calls: Mutex<BTreeMap<String, oneshot::Sender<TelemetryCommand>>>,
-    /// The hashes of the latest attempt ids whose polls have returned messages, each with the number
-    /// of later polls that have repeated it.
+    /// The hashes of the latest attempt ids whose polls have returned messages, each with the
+    /// number of later polls that have repeated it.
     attempts: Mutex<VecDeque<(u64, usize)>>,
     /// The time at which the client last failed to read a batch.
     failed_batch: Mutex<Option<Instant>>,
@@ -167,7 +167,8 @@ impl Session {
             })
     }
 
-    /// Records whether the client has just failed to read a batch, and returns whether it recently has.
+    /// Records whether the client has just failed to read a batch, and returns whether it recently
+    /// has.
     pub fn has_failed_batch(&self, has_just_failed: bool) -> bool {
         let mut failed = self.failed_batch.lock();
         *failed = has_just_failed.then(Instant::now).or(*failed);

@@ -290,7 +290,8 @@ fn batch_ack(body: &[u8]) -> Result<BatchAckRequest, Refusal> {
         count += offsets.len().max(1);
         if count > BATCH_ACKS_MAX {
             return Err(Cause::InvalidParameter.refusal(format!(
-                "the batch of acknowledgements names more than {BATCH_ACKS_MAX} messages: send smaller batches"
+                "the batch of acknowledgements names more than {BATCH_ACKS_MAX} messages: send \
+                 smaller batches"
             )));
         }
         acks.push(QueueAck {

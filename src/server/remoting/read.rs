@@ -44,8 +44,8 @@ const SHUTDOWN_FLUSH_TIME: Duration = Duration::from_secs(1);
 const LARGE_FRAME_BYTES: usize = 256 * 1024;
 /// The time without progress after which an incomplete large frame passes its turn on.
 const LARGE_FRAME_TURN: Duration = Duration::from_secs(1);
-/// A send, and any other request, of more bytes is processed outside the runtime. Parsing JSON takes
-/// far longer than copying a message body.
+/// A send, and any other request, of more bytes is processed outside the runtime. Parsing JSON
+/// takes far longer than copying a message body.
 const INLINE_SEND_BYTES_MAX: usize = 1024 * 1024 + 64 * 1024;
 const INLINE_BYTES_MAX: usize = 32 * 1024;
 
@@ -149,8 +149,8 @@ impl<R: AsyncRead + Unpin> Input<R> {
     }
 }
 
-/// Returns the most bytes to read when `received` of a frame's `announced` bytes have arrived. A read
-/// ends with a large frame, so that no later frame keeps the large allocation alive.
+/// Returns the most bytes to read when `received` of a frame's `announced` bytes have arrived. A
+/// read ends with a large frame, so that no later frame keeps the large allocation alive.
 fn read_limit(announced: usize, received: usize) -> usize {
     if announced > LARGE_FRAME_BYTES {
         announced - received

@@ -4,8 +4,9 @@
 //! status report of each group in its own cluster.
 //!
 //! The node sends these requests with the cluster secret, which bypasses the users of the other
-//! group. A visitor has rights only in this node's group. The page therefore receives a [`Summary`],
-//! and never the report or the text of a refusal. It links to the other group's page for the rest.
+//! group. A visitor has rights only in this node's group. The page therefore receives a
+//! [`Summary`], and never the report or the text of a refusal. It links to the other group's page
+//! for the rest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

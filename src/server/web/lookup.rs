@@ -41,8 +41,8 @@ pub(super) fn messages(node: &Node, asked: &str, rights: &Rights<'_>) -> Result<
     Ok(json!({"rows": Value::from_iter(rows), "rows_max": LIMITS.messages_max}))
 }
 
-/// Returns consecutive messages of a queue: from `offset`, from `time`, or else the newest messages.
-/// Blocks on disk reads.
+/// Returns consecutive messages of a queue: from `offset`, from `time`, or else the newest
+/// messages. Blocks on disk reads.
 ///
 /// Without `has_content`, the rows omit everything that a producer has written. They also omit the
 /// ids, because the search returns the body of a message to any visitor who knows its id.

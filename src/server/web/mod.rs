@@ -66,7 +66,8 @@ pub async fn open(keys: &WebConfig, tls: &Arc<Acceptor>) -> Result<Option<Arc<Si
         Err(error) => {
             let (host, port) = (&keys.host, *keys.ports().start());
             let why = format!(
-                "cannot listen on {host}:{port} for the web page and /metrics: {error}. Change metricsPromExporterPort or metricsPromExporterHost"
+                "cannot listen on {host}:{port} for the web page and /metrics: {error}. Change \
+                 metricsPromExporterPort or metricsPromExporterHost"
             );
             if keys.port.is_some() {
                 return Err(why);

@@ -1,7 +1,7 @@
 //! Request routing and access control for the HTTP port.
 //!
-//! The `Host` header is checked to prevent DNS rebinding. With authentication, every path except the
-//! health probes needs a login, and the probes state no details.
+//! The `Host` header is checked to prevent DNS rebinding. With authentication, every path except
+//! the health probes needs a login, and the probes state no details.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
@@ -50,7 +50,8 @@ const FILES: [(&str, &str, &str); 10] = [
     ("/icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
 ];
 /// Content security policy: no resources from other origins, and no strings inserted as HTML.
-const POLICY: &str = "default-src 'self'; base-uri 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
+const POLICY: &str = "default-src 'self'; base-uri 'none'; frame-ancestors 'none'; \
+                      require-trusted-types-for 'script'";
 /// Paths that accept any `Host` header unless the port is bound to loopback, because monitoring
 /// systems use arbitrary names for a machine.
 const MONITORING_PATHS: [&str; 3] = ["/metrics", "/livez", "/readyz"];
@@ -150,7 +151,8 @@ impl Site {
         // A request without a `Host` header does not come from a browser.
         let host = request.headers().get(header::HOST);
         if !is_open && host.is_some_and(|host| !is_own_name(host.as_bytes(), &self.keys)) {
-            let why = "this host name is not allowed: use the node's IP address, or add the name to webHostNames";
+            let why = "this host name is not allowed: use the node's IP address, or add the name \
+                       to webHostNames";
             return Err((StatusCode::FORBIDDEN, why.into()));
         }
         Ok(())
@@ -211,23 +213,35 @@ impl Site {
             "/page/cluster" => as_json(&self.other_groups.get(node).await.map_err(unavailable)?),
             "/page/topics" => self.read(move || tables::topics(&node, &query)).await,
             "/page/groups" => self.read(move || tables::groups(&node, &query)).await,
-            "/page/topic" => self.read(move || details::topic(&node, &query, &rights(&node, &caller))).await,
+            "/page/topic" => {
+                self.read(move || details::topic(&node, &query, &rights(&node, &caller)))
+                    .await
+            }
             "/page/group" => {
                 let members = details::members(&node, query.text("group")).await;
-                self.read(move || details::group(&node, &query, &rights(&node, &caller), members)).await
+                self.read(move || details::group(&node, &query, &rights(&node, &caller), members))
+                    .await
             }
             "/page/queue" => {
                 let has_content = self.keys.needs_login || self.keys.shows_messages;
-                self.read(move || lookup::queue(&node, &query, &rights(&node, &caller), has_content)).await
+                self.read(move || {
+                    lookup::queue(&node, &query, &rights(&node, &caller), has_content)
+                })
+                .await
             }
-            "/page/messages" => self.read(move || lookup::messages(&node, query.text("q"), &rights(&node, &caller))).await,
+            "/page/messages" => {
+                self.read(move || lookup::messages(&node, query.text("q"), &rights(&node, &caller)))
+                    .await
+            }
             "/page/drill" => {
                 let dir = self.keys.drill_dir.clone();
                 self.read(move || Ok(drill(&dir, query.text("q")))).await
             }
             _ => Err((
                 StatusCode::NOT_FOUND,
-                "not found: the paths are /, /metrics, /livez, /readyz?for=write|read and /status.json".into(),
+                "not found: the paths are /, /metrics, /livez, /readyz?for=write|read and \
+                 /status.json"
+                    .into(),
             )),
         }
     }

@@ -146,7 +146,8 @@ pub struct QueueId {
 /// The order of the variants is part of the log format: add new variants at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Creates a topic or replaces its configuration. Its attributes are changes to the stored ones.
+    /// Creates a topic or replaces its configuration. Its attributes are changes to the stored
+    /// ones.
     PutTopic(TopicConfig),
     /// Creates a topic unless it exists.
     EnsureTopic(TopicConfig),
@@ -156,8 +157,8 @@ pub enum Command {
         /// Topic name.
         name: String,
     },
-    /// Creates a subscription group or replaces its configuration. Its attributes are changes to the
-    /// stored ones: the key `-name` removes an attribute, and `+name` or `name` sets it.
+    /// Creates a subscription group or replaces its configuration. Its attributes are changes to
+    /// the stored ones: the key `-name` removes an attribute, and `+name` or `name` sets it.
     PutGroup(SubscriptionGroupConfig),
     /// Creates a subscription group unless it exists.
     EnsureGroup(SubscriptionGroupConfig),
@@ -427,8 +428,8 @@ pub enum CommandOutcome {
 /// every 20 s, and rely on it for 30 s.
 pub const LOCK_EXPIRY_MS: i64 = 35_000;
 
-/// Applies comma-separated `+key=value` and `-key` changes to the `stored` attributes of a topic, which
-/// are `+key=value` pairs.
+/// Applies comma-separated `+key=value` and `-key` changes to the `stored` attributes of a topic,
+/// which are `+key=value` pairs.
 pub(crate) fn merge_topic_attributes(stored: &str, changes: &str) -> String {
     let mut merged = BTreeMap::new();
     for part in stored.split(',').chain(changes.split(',')).map(str::trim) {

@@ -21,8 +21,8 @@ const LOCK_TRIES: usize = 50;
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
 
 /// Keeps the latest database open until the next one is opened, which a broker never does. sled
-/// panics if the fsync that closes a database fails, so a node on a failing disk would abort instead
-/// of reporting its error. Closing is unnecessary, because every write is flushed.
+/// panics if the fsync that closes a database fails, so a node on a failing disk would abort
+/// instead of reporting its error. Closing is unnecessary, because every write is flushed.
 static KEPT_OPEN: Mutex<Option<sled::Db>> = Mutex::new(None);
 
 /// Rows to write to one table. A `None` value removes the row. If `all` is set, rows that are not

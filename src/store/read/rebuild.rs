@@ -112,7 +112,8 @@ impl Shared {
         file: Option<&[u8]>,
         _writing: &MutexGuard<'_, ()>,
     ) -> io::Result<()> {
-        // The directory may have been deleted. It is restored only while the log's directory exists.
+        // The directory may have been deleted. It is restored only while the log's directory
+        // exists.
         if self.files.exists(&self.log.dir())? {
             self.files.create_dir_all(&self.checkpoints)?;
         }

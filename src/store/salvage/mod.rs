@@ -1,4 +1,5 @@
-//! Salvage of a log with holes: its intact messages and its state become the operations of a new log.
+//! Salvage of a log with holes: its intact messages and its state become the operations of a new
+//! log.
 //!
 //! # Steps
 //!

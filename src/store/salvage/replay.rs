@@ -119,8 +119,8 @@ impl Replay {
         Ok(replay)
     }
 
-    /// Continues after the entry `id`, which ends at or before `end`. Records any hole, and replaces
-    /// an inexact state with the newest checkpoint that is proven to precede that point.
+    /// Continues after the entry `id`, which ends at or before `end`. Records any hole, and
+    /// replaces an inexact state with the newest checkpoint that is proven to precede that point.
     fn skip_to(&mut self, log: &DamagedLog, files: &dyn Files, id: EntryId, end: Position) {
         let report = &mut self.report;
         let entries = report.last.map_or(0, |last| last.index + 1)..id.index + 1;

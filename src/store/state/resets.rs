@@ -8,8 +8,9 @@ use super::State;
 use crate::store::format::command::{Command, CommandOutcome, QueueId};
 
 impl State {
-    /// Applies a command of the payload at `position`. The offset in a pull has no response that could
-    /// order it, so it is dropped if a reset or deletion of that offset may have followed the pull.
+    /// Applies a command of the payload at `position`. The offset in a pull has no response that
+    /// could order it, so it is dropped if a reset or deletion of that offset may have followed the
+    /// pull.
     pub(crate) fn command_at(&mut self, command: Command, position: Position) -> CommandOutcome {
         let replacements = &mut self.metadata.replacements;
         match &command {

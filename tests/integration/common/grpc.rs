@@ -136,7 +136,8 @@ impl Client {
         let mac = Hmac::<sha1::Sha1>::new_from_slice(password.as_bytes()).unwrap();
         let signature = mac.chain_update(date).finalize().into_bytes();
         let value = format!(
-            "MQv2-HMAC-SHA1 Credential={user}, SignedHeaders=x-mq-date-time, Signature={signature:X}"
+            "MQv2-HMAC-SHA1 Credential={user}, SignedHeaders=x-mq-date-time, \
+             Signature={signature:X}"
         );
         self.with("x-mq-date-time", date)
             .with("authorization", &value)

@@ -259,7 +259,8 @@ impl Pair {
         }
     }
 
-    /// Waits until broker `at` serves as the master with `count` replicas in sync, including itself.
+    /// Waits until broker `at` serves as the master with `count` replicas in sync, including
+    /// itself.
     pub async fn until_in_sync(&self, at: usize, count: usize) {
         until("the replicas are in sync", async || {
             let table = self.connect(at).await.runtime_info().await;
@@ -451,8 +452,8 @@ pub async fn until_stored(to: &Connection, topic: &str) {
     until("a send returns SEND_OK", is_stored).await;
 }
 
-/// Waits until the slave with the data directory `store` has recorded the loss of its master. A slave
-/// that stops before then cannot tell what it lacks, and waits for the old master.
+/// Waits until the slave with the data directory `store` has recorded the loss of its master. A
+/// slave that stops before then cannot tell what it lacks, and waits for the old master.
 pub async fn until_master_is_lost(store: &Path) {
     let is_recorded = async || store.join("lost-master").exists();
     until("the slave has recorded the loss of its master", is_recorded).await;

@@ -56,7 +56,8 @@ const EXPECTED: &[Expected] = &[
         ],
         105,
         &["code 17, here 0"],
-        "A retry topic has a route before the first heartbeat of its group, because clients would retry only after 30 s",
+        "A retry topic has a route before the first heartbeat of its group, because clients would \
+         retry only after 30 s",
     ),
     expected(
         &[
@@ -75,7 +76,8 @@ const EXPECTED: &[Expected] = &[
         &["go_admin"],
         105,
         &["code 0, here 17"],
-        "Deleting a topic removes its route immediately. RocketMQ keeps the route until request 216",
+        "Deleting a topic removes its route immediately. RocketMQ keeps the route until request \
+         216",
     ),
     expected(
         &[
@@ -95,7 +97,8 @@ const EXPECTED: &[Expected] = &[
         ],
         14,
         &["code 22, here 0"],
-        "A new group starts at the first offset of an empty queue, so that it cannot skip the first message",
+        "A new group starts at the first offset of an empty queue, so that it cannot skip the \
+         first message",
     ),
     // A poll that sees the message only at its deadline returns 20, as recorded.
     Expected {
@@ -104,7 +107,8 @@ const EXPECTED: &[Expected] = &[
             &["cpp_push"],
             11,
             &["code 20, here 19"],
-            "A long poll skips messages that do not match, and reports no new messages at its deadline",
+            "A long poll skips messages that do not match, and reports no new messages at its \
+             deadline",
         )
     },
     expected(
@@ -138,7 +142,8 @@ const EXPECTED: &[Expected] = &[
         &["cpp_send"],
         10,
         &["field transactionId is missing", "field msgId is *"],
-        "A batch from the C++ client is stored as separate messages. RocketMQ stores one unreadable message",
+        "A batch from the C++ client is stored as separate messages. RocketMQ stores one \
+         unreadable message",
     ),
     expected(
         &["dl_follower"],

@@ -197,7 +197,8 @@ fn file_of(cluster: &Cluster) -> PathBuf {
         .map(|at| {
             let (address, pid) = (cluster.address(at), cluster.pid(at));
             format!(
-                "n{at}.address = {address}\nn{at}.pause = kill -STOP {pid}\nn{at}.resume = kill -CONT {pid}\n"
+                "n{at}.address = {address}\nn{at}.pause = kill -STOP {pid}\nn{at}.resume = kill \
+                 -CONT {pid}\n"
             )
         })
         .collect();

@@ -52,8 +52,8 @@ fn now() -> f64 {
     now.tv_sec as f64 + now.tv_nsec as f64 / 1e9
 }
 
-/// Kills the leader with SIGKILL between `PROGRESS` acknowledged sends and `PROGRESS` more, restarts it, and waits
-/// for `PROGRESS` more. Returns when it was killed.
+/// Kills the leader with SIGKILL between `PROGRESS` acknowledged sends and `PROGRESS` more,
+/// restarts it, and waits for `PROGRESS` more. Returns when it was killed.
 async fn kill_leader_under(cluster: &mut Cluster, producer: &mut Script) -> f64 {
     producer.wait(PATIENCE, |rows| acknowledged(rows).len() >= PROGRESS);
     let leader = cluster.leader().await;
@@ -139,8 +139,8 @@ async fn the_cpp_client_sends_and_consumes_by_tag_through_a_leader_kill() {
     );
     check_duplicates(&sent, killed, &delivered);
     println!(
-        "C++ client, push by tag: {} sent, {} acknowledged, {} of the tag delivered, longest gap between two \
-         acknowledged sends {:?}",
+        "C++ client, push by tag: {} sent, {} acknowledged, {} of the tag delivered, longest gap \
+         between two acknowledged sends {:?}",
         sent.len(),
         acknowledged(&sent).len(),
         wanted.len(),
@@ -184,8 +184,8 @@ async fn the_cpp_client_consumes_in_order_through_a_leader_kill() {
     check_duplicates(&sent, killed, &delivered);
     check_order(&delivered);
     println!(
-        "C++ client, orderly: {} sent, {} acknowledged, {} delivered, longest gap between two acknowledged \
-         sends {:?}",
+        "C++ client, orderly: {} sent, {} acknowledged, {} delivered, longest gap between two \
+         acknowledged sends {:?}",
         sent.len(),
         acknowledged(&sent).len(),
         delivered.len(),

@@ -143,6 +143,7 @@ async fn consumers_miss_nothing_when_nodes_die() {
     let kills = kills.map_or(KILLS, |kills| kills.parse().expect("a number"));
     let (with, without) = tokio::join!(sum_of_pauses(true, kills), sum_of_pauses(false, kills));
     println!(
-        "{kills} deaths: a queue was paused for {with:?} with reads from followers, for {without:?} without"
+        "{kills} deaths: a queue was paused for {with:?} with reads from followers, for \
+         {without:?} without"
     );
 }

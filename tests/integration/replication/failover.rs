@@ -25,15 +25,15 @@ pub(super) enum Fault {
 }
 
 impl Fault {
-    /// Returns the longest time from the fault to the next acknowledged write, if the first election
-    /// succeeds. It includes 50 ms for timer ticks and messages.
+    /// Returns the longest time from the fault to the next acknowledged write, if the first
+    /// election succeeds. It includes 50 ms for timer ticks and messages.
     fn one_election(self) -> Duration {
         match self {
             // The followers see the connections close, and start an election soon after the lease
             // of 300 ms has expired.
             Fault::Kill => Duration::from_millis(500),
-            // The lease, an election timeout of up to 300 ms, and 200 ms in which the old leader may
-            // still respond to a forwarded send.
+            // The lease, an election timeout of up to 300 ms, and 200 ms in which the old leader
+            // may still respond to a forwarded send.
             Fault::Pause => Duration::from_millis(850),
         }
     }

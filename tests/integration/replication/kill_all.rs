@@ -12,8 +12,8 @@ const QUEUES: i32 = 4;
 /// Number of messages that are acknowledged before each restart.
 const MESSAGES: usize = 100;
 
-/// Restarts all nodes under load, `kills` times after SIGKILL and then once after SIGTERM, and checks
-/// the history.
+/// Restarts all nodes under load, `kills` times after SIGKILL and then once after SIGTERM, and
+/// checks the history.
 pub(super) async fn restart_all_under_load(kills: usize) {
     // With small segments and large bodies, a kill can coincide with the creation of a segment.
     let setup = Setup::default().with("mappedFileSizeCommitLog", "1048576");

@@ -16,8 +16,8 @@ const TOPIC: &str = "stopping";
 const ATTEMPTS: u32 = 3;
 /// Pause between two sends of a producer.
 const PACE: Duration = Duration::from_millis(10);
-/// Longest time between two acknowledgements of one producer. It includes [`PACE`], and 10 ms before
-/// each retry. An election takes at least 400 ms.
+/// Longest time between two acknowledgements of one producer. It includes [`PACE`], and 10 ms
+/// before each retry. An election takes at least 400 ms.
 const GAP_MAX: Duration = Duration::from_millis(50);
 
 #[apply(simulated)]

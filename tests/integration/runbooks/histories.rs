@@ -5,8 +5,8 @@ use std::fs::rename;
 use super::document::Runbook;
 use super::site::{Mode, Site, done};
 
-/// Runs the group once with empty directories. The volumes end in `.old`, and all nodes are stopped.
-/// Also returns the node with the longest old log.
+/// Runs the group once with empty directories. The volumes end in `.old`, and all nodes are
+/// stopped. Also returns the node with the longest old log.
 async fn start_once_without_volumes() -> (Site, usize) {
     let keys = "autoCreateTopicEnable=false";
     let mut site = Site::start_in(&std::env::temp_dir(), Mode::DLedger, keys).await;

@@ -69,8 +69,8 @@ struct Attack {
     request: fn(usize) -> Frame,
 }
 
-/// Returns whether the server is a debug build, which needs more than ten times as long for the same
-/// work. It gets longer election timeouts and smaller batches.
+/// Returns whether the server is a debug build, which needs more than ten times as long for the
+/// same work. It gets longer election timeouts and smaller batches.
 fn is_debug_server() -> bool {
     cfg!(debug_assertions) && other_server().is_none()
 }

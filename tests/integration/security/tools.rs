@@ -10,7 +10,8 @@ use crate::common::drills::read_report;
 
 const TLS: &str = "tls.enable=true\ntls.client.trustCertPath=ca.pem\n";
 const PLAIN_ACL: &str = "accounts:\n- accessKey: legacy\n  secretKey: 12345678\n  \
-    whiteRemoteAddress: 10.*.*.*\n  defaultTopicPerm: PUB\n  topicPerms:\n  - orders=DENY\n";
+                         whiteRemoteAddress: 10.*.*.*\n  defaultTopicPerm: PUB\n  topicPerms:\n  \
+                         - orders=DENY\n";
 
 #[tokio::test]
 async fn the_commands_use_credentials_and_tls() {
@@ -86,7 +87,8 @@ async fn the_commands_use_credentials_and_tls() {
         ("legacy", "send other three", true, "1"),
         (
             "root",
-            "bench produce --namesrv NAMING --topic other --connections 2 --in-flight 2 --duration 4 --warm-up 0",
+            "bench produce --namesrv NAMING --topic other --connections 2 --in-flight 2 \
+             --duration 4 --warm-up 0",
             true,
             "msg/s",
         ),

@@ -53,8 +53,8 @@ fn probe() -> Message {
     Message::new(TOPIC, 0, "probe", "body")
 }
 
-/// Starts a broker on a small disk. Its messages expire at once, but are deleted only on request, or
-/// if `forces_deletion` is set and a tenth of the disk is used.
+/// Starts a broker on a small disk. Its messages expire at once, but are deleted only on request,
+/// or if `forces_deletion` is set and a tenth of the disk is used.
 async fn start_on_small_disk(forces_deletion: bool) -> (Cluster, SmallDisk, Connection) {
     let other_hour = chrono::Local::now() + chrono::TimeDelta::hours(12);
     let setup = Setup {

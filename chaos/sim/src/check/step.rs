@@ -168,7 +168,8 @@ impl StepChecker {
             Some(((node, term, index), id)) => violated(
                 "I-16 a leader commits only through an entry of its own term",
                 format!(
-                    "n{node}, leader of term {term}, advanced the commit index to {index}, which is {id:?}"
+                    "n{node}, leader of term {term}, advanced the commit index to {index}, which \
+                     is {id:?}"
                 ),
             ),
         }

@@ -70,7 +70,8 @@ impl GrpcMessages {
         self.messages[id].is_consumed = true;
     }
 
-    /// Returns the size that the topics, the group and the keys of the sends can add to a checkpoint.
+    /// Returns the size that the topics, the group and the keys of the sends can add to a
+    /// checkpoint.
     pub fn state_bytes(&self) -> usize {
         match self.messages.len() {
             0 => 0,

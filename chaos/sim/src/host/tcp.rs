@@ -84,7 +84,8 @@ pub type Rules = BTreeMap<(Machine, Machine), Firewall>;
 /// The buffers of all sockets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Buffers {
-    /// Size of each send buffer and of each receive buffer. Data in flight occupies the send buffer.
+    /// Size of each send buffer and of each receive buffer. Data in flight occupies the send
+    /// buffer.
     pub bytes: usize,
     /// Probability that a write accepts only a part of the data that fits. With the same
     /// probability, the accepted data travels in two segments.

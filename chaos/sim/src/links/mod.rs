@@ -1,4 +1,5 @@
-//! Simulation of links that work in one direction, of slow name lookups, and of leadership transfers.
+//! Simulation of links that work in one direction, of slow name lookups, and of leadership
+//! transfers.
 //!
 //! A run consists of rounds. Each round begins with a healthy group, applies faults that then stay
 //! unchanged, and compares the claims of each node with its behaviour.

@@ -205,7 +205,8 @@ impl World {
             }
             Some(Event::FullDisk) => {
                 self.nodes[first].disk.set_free(Some(RESERVE / 8 * 7));
-                // The leader must dial a successor, and a majority with space that the successor dials.
+                // The leader must dial a successor, and a majority with space that the successor
+                // dials.
                 let helpers = |from| {
                     (0..voters)
                         .filter(|to| {

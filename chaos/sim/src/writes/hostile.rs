@@ -88,7 +88,8 @@ pub(super) async fn stall(client: &Client, send_back: Frame, mut rng: Rng) {
     }
 }
 
-/// Checks that a run without faults has kept its leader, and that no write has waited for its client.
+/// Checks that a run without faults has kept its leader, and that no write has waited for its
+/// client.
 pub(super) fn check(counts: &Counters, node: &NodeHandles) -> Verdict {
     if counts.get("leader_changes") > 0 {
         return violated(ISOLATION, "the leader has changed without a fault");

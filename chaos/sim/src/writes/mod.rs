@@ -1,12 +1,13 @@
-//! Simulation of the write path: pipelined sends and metadata changes at all nodes of a group, while
-//! responses are lost, packets are delayed, connections are reset and nodes fail.
+//! Simulation of the write path: pipelined sends and metadata changes at all nodes of a group,
+//! while responses are lost, packets are delayed, connections are reset and nodes fail.
 //!
 //! - [`plan`] derives the fault schedule from the seed.
 //! - `world` runs the nodes, injects the faults, and observes the committed state after every step.
 //! - `clients` send the requests, and `objects` defines the metadata that the requests change.
 //! - `history` records the requests and the observations, and checks the invariants.
 //! - `model` is the sequential specification of an object.
-//! - `workload` runs all clients. `pulls`, `pops`, `transactions` and `hostile` hold their invariants.
+//! - `workload` runs all clients. `pulls`, `pops`, `transactions` and `hostile` hold their
+//!   invariants.
 //! - [`testbed`] runs a group for directed tests.
 
 mod clients;

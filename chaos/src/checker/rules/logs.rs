@@ -109,8 +109,8 @@ fn same_entry_same_prefix(dumps: &[Dumped<'_>], findings: &mut Findings) {
             if *other != hash || !same_before {
                 findings.add(Invariant::LogMatching, || {
                     format!(
-                        "entry {index} of term {term} is {other:x} after term {other_before:?} on {node}, but \
-                         {hash:x} after term {before:?} on {}",
+                        "entry {index} of term {term} is {other:x} after term {other_before:?} on \
+                         {node}, but {hash:x} after term {before:?} on {}",
                         dump.node
                     )
                 });
@@ -164,8 +164,8 @@ fn leaders_have_it(
         if *index >= dump.log.first && has != Some(*term) {
             findings.add(Invariant::LeaderCompleteness, || {
                 format!(
-                    "{} led term {led}, but its log has term {has:?} at index {index}, where {} has a committed \
-                     entry of term {term}",
+                    "{} led term {led}, but its log has term {has:?} at index {index}, where {} \
+                     has a committed entry of term {term}",
                     dump.node, committed[index].node
                 )
             });

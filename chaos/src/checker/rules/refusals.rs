@@ -64,7 +64,8 @@ fn answered_in_time(
     if late {
         findings.add(Invariant::Refusal, || {
             format!(
-                "{key} (op {}) did not complete within {timeout_ms} ms plus a grace period of {grace:?}",
+                "{key} (op {}) did not complete within {timeout_ms} ms plus a grace period of \
+                 {grace:?}",
                 send.id
             )
         });
@@ -87,8 +88,8 @@ fn states_outcome(send: &Op<'_>, key: &str, findings: &mut Findings) {
     if reply == code::SYSTEM_ERROR && !says {
         findings.add(Invariant::Refusal, || {
             format!(
-                "{key} (op {}) got a system error that does not state whether the message may \
-                 be stored: {text:?}",
+                "{key} (op {}) got a system error that does not state whether the message may be \
+                 stored: {text:?}",
                 send.id
             )
         });

@@ -70,7 +70,12 @@ pub async fn dead_core(run: &mut Run) -> Result {
     let logged_cause = log.contains("quorumlog stops because of a fatal error: ");
     run.require(
         status.code().is_some_and(|code| code != 0) && logged_cause,
-        || format!("n{leader}, whose log failed, exited with {status}; logged the cause: {logged_cause}"),
+        || {
+            format!(
+                "n{leader}, whose log failed, exited with {status}; logged the cause: \
+                 {logged_cause}"
+            )
+        },
     );
     run.wait_acknowledged_within(150, RECOVERS_WITHIN).await?;
     run.end(fault).await

@@ -171,8 +171,8 @@ pub async fn crashes(run: &mut Run) -> Result {
     Ok(())
 }
 
-/// Starts a cluster whose messages expire at once, but are deleted only by [`delete_expired`]. Stops
-/// the load when n0 has `segments` segments.
+/// Starts a cluster whose messages expire at once, but are deleted only by [`delete_expired`].
+/// Stops the load when n0 has `segments` segments.
 async fn start_expired(run: &mut Run, setup: Setup, segments: usize) -> Result {
     let setup = setup
         .with("fileReservedTime", "0")

@@ -142,7 +142,8 @@ impl FaultyFiles {
         disk.durable_names.remove(path);
     }
 
-    /// Makes every later read of a file fail, as on a bad disk. A new file of that name is readable.
+    /// Makes every later read of a file fail, as on a bad disk. A new file of that name is
+    /// readable.
     pub fn make_unreadable(&self, path: &Path) {
         let mut disk = self.disk();
         if let Ok(inode) = disk.inode(path) {

@@ -164,8 +164,8 @@ impl DiskSpace {
         }
     }
 
-    /// If this node rejects entries for lack of disk space, returns the number of bytes that must be
-    /// freed before a restarted node accepts them.
+    /// If this node rejects entries for lack of disk space, returns the number of bytes that must
+    /// be freed before a restarted node accepts them.
     pub fn shortage(&self) -> Option<u64> {
         let (disk, left) = (*self.disk.borrow(), self.log.bytes_before_roll());
         let no_segment = left.is_some_and(|left| left < MAX_IN_FLIGHT_BYTES);
@@ -240,7 +240,8 @@ impl DiskSpace {
                     free,
                     reserve,
                     free_inodes = space.inodes,
-                    "writes refused: the disk is nearly full. Free disk space, or lower fileReservedTime"
+                    "writes refused: the disk is nearly full. Free disk space, or lower \
+                     fileReservedTime"
                 )
             } else {
                 tracing::info!(free, reserve, "writes accepted again: the disk has space")

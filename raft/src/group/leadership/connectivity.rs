@@ -145,7 +145,8 @@ impl Connectivity {
             .or_else(|| self.bypassing_leader())
     }
 
-    /// Returns whether this node is connected to the peer that it follows, and that peer has a lease.
+    /// Returns whether this node is connected to the peer that it follows, and that peer has a
+    /// lease.
     pub fn reaches_leader(&self) -> bool {
         let leader = self.view.borrow().leader;
         let link = leader

@@ -6,7 +6,8 @@
 //! 2. It chooses a successor that reaches a majority with enough space.
 //! 3. It closes its gate for the rest of the term, and openraft asks the successor to campaign.
 //! 4. If the leader knows no other leader after two leases, it ends its term and campaigns.
-//!    openraft never resumes heartbeats in the term of a transfer, and no follower may be able to win.
+//!    openraft never resumes heartbeats in the term of a transfer, and no follower may be able to
+//!    win.
 //!
 //! # Safety
 //!
@@ -159,8 +160,8 @@ impl Transfers {
         })
     }
 
-    /// Returns whether this node may have started a transfer in `term`. The successor can then become
-    /// the leader at any moment, regardless of the lease.
+    /// Returns whether this node may have started a transfer in `term`. The successor can then
+    /// become the leader at any moment, regardless of the lease.
     pub fn has_started(&self, term: u64) -> bool {
         term <= self.term.load(Ordering::Acquire)
     }
@@ -177,7 +178,8 @@ impl Transfers {
         }
     }
 
-    /// Transfers leadership. A transfer that has begun runs to its end even if the future is dropped.
+    /// Transfers leadership. A transfer that has begun runs to its end even if the future is
+    /// dropped.
     pub async fn run(self: &Arc<Self>, reason: Reason) -> Result<(), TransferError> {
         let (transfers, view) = (self.clone(), self.connectivity.view.borrow().clone());
         if view.role != Role::Leader {
@@ -231,8 +233,8 @@ impl Transfers {
         choose(reason, leader, &others, view.voters.len() / 2 + 1)
     }
 
-    /// Performs the steps 3 and 4. An error means that the Raft core has stopped, which the watchdog
-    /// handles.
+    /// Performs the steps 3 and 4. An error means that the Raft core has stopped, which the
+    /// watchdog handles.
     async fn hand_over(&self, to: NodeId) {
         let Connectivity {
             raft, config, view, ..

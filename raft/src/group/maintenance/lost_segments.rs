@@ -179,8 +179,8 @@ impl Sources {
         None
     }
 
-    /// Replaces the lost snapshot of an open log with a peer's snapshot, and returns whether it did.
-    /// The snapshot must cover the purged entries, and must not end inside a segment.
+    /// Replaces the lost snapshot of an open log with a peer's snapshot, and returns whether it
+    /// did. The snapshot must cover the purged entries, and must not end inside a segment.
     pub async fn restore_snapshot(&self, config: &RaftConfig, log: &Log) -> io::Result<bool> {
         let voted = log.vote().map_or(0, |vote| vote.term);
         for link in self.links.all().values() {

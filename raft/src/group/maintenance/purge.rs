@@ -60,8 +60,7 @@ async fn purge(raft: &RaftNode, catch_up: &CatchUp, index: u64) {
         .is_err()
     {
         tracing::warn!(
-            "a replica is too far behind to delay retention any longer: it will be sent a \
-             snapshot"
+            "a replica is too far behind to delay retention any longer: it will be sent a snapshot"
         );
         catch_up.serve_from(index);
     }

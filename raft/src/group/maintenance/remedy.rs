@@ -1,7 +1,8 @@
 //! Advice for operators on damage that a node cannot repair.
 //!
 //! A node cannot know whether the whole log of another replica is intact. The advice therefore
-//! lists the remedies by rising loss, each with its condition. No remedy deletes or replaces a file.
+//! lists the remedies by rising loss, each with its condition. No remedy deletes or replaces a
+//! file.
 
 use crate::group::config::{RaftConfig, StartError, StartRole};
 use crate::log::OpenError;
@@ -16,13 +17,14 @@ pub(crate) enum Cause {
 }
 
 const RESYNC: &str = "If another node is the leader or master, and `quorumlog status` shows all \
-    other nodes in sync and without damage, stop this node, move its data directory to a safe \
-    place, and start it with an empty one (docs/runbooks.md#replace-a-disk)";
+                      other nodes in sync and without damage, stop this node, move its data \
+                      directory to a safe place, and start it with an empty one \
+                      (docs/runbooks.md#replace-a-disk)";
 const PROMOTE: &str = "If the slaves are intact, promote a slave (docs/runbooks.md#on-a-master)";
 const RECOVER: &str = "If no replica is intact, run `quorumlog recover` on this node \
-    (docs/runbooks.md#recover-from-the-last-surviving-node)";
+                       (docs/runbooks.md#recover-from-the-last-surviving-node)";
 const SALVAGE: &str = "If no replica is intact, keep all files and run `quorumlog recover \
-    --accept-loss` (docs/runbooks.md#salvage-a-damaged-log)";
+                       --accept-loss` (docs/runbooks.md#salvage-a-damaged-log)";
 
 /// Returns the remedies for the node `config`, as sentences without the final period.
 pub(crate) fn remedy(config: &RaftConfig, cause: Cause) -> String {

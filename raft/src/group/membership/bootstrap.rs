@@ -95,9 +95,8 @@ pub(crate) async fn compare_config(links: Links, config: RaftConfig) {
         };
         if let Some(difference) = ours.difference(theirs) {
             tracing::warn!(
-                "dLegerPeers of node {} lists {difference} than this node's: it must be the \
-                 same on all nodes, and the group cannot be bootstrapped while the node ids \
-                 differ",
+                "dLegerPeers of node {} lists {difference} than this node's: it must be the same \
+                 on all nodes, and the group cannot be bootstrapped while the node ids differ",
                 NodeName(*node)
             );
         }
@@ -125,11 +124,11 @@ pub(crate) async fn check_members(raft: &RaftNode, config: &RaftConfig) -> Resul
         return Ok(());
     }
     Err(StartError::State(format!(
-        "{} belongs to a single-node group and cannot join other nodes: it was bootstrapped \
-         while dLegerPeers listed only {}, or without the dLeger keys. To join the others \
-         without its messages, move the directory away and start while they are all up. To \
-         continue alone, list only this node in dLegerPeers. To take its messages into a group, \
-         see docs/runbooks.md#grow-a-pair-into-a-group",
+        "{} belongs to a single-node group and cannot join other nodes: it was bootstrapped while \
+         dLegerPeers listed only {}, or without the dLeger keys. To join the others without its \
+         messages, move the directory away and start while they are all up. To continue alone, \
+         list only this node in dLegerPeers. To take its messages into a group, see \
+         docs/runbooks.md#grow-a-pair-into-a-group",
         config.dir.display(),
         NodeName(config.node)
     )))
@@ -201,8 +200,8 @@ fn differences(configured: &BTreeSet<NodeId>, stored: &BTreeSet<NodeId>) -> Vec<
     });
     let missing = stored.difference(configured).map(|node| {
         format!(
-            "node {} is a member of the group but is missing from dLegerPeers: it is \
-             unreachable, but still counts towards the majority",
+            "node {} is a member of the group but is missing from dLegerPeers: it is unreachable, \
+             but still counts towards the majority",
             NodeName(*node)
         )
     });

@@ -301,10 +301,10 @@ impl LostDataGuard {
         let text = match (unreachable.as_str(), wiped.as_str()) {
             ("", "") => String::new(),
             ("", wiped) => format!(
-                "the data directory is empty, and so is that of {wiped}: too few intact nodes \
-                 are left to guarantee that every acknowledged message survives, so no leader \
-                 can be elected. Restore a data directory if you can. Only if the data is \
-                 permanently lost, run `quorumlog recover` on a node that still has its data \
+                "the data directory is empty, and so is that of {wiped}: too few intact nodes are \
+                 left to guarantee that every acknowledged message survives, so no leader can be \
+                 elected. Restore a data directory if you can. Only if the data is permanently \
+                 lost, run `quorumlog recover` on a node that still has its data \
                  (docs/runbooks.md#recover-from-the-last-surviving-node)"
             ),
             (unreachable, _) => format!(

@@ -5,8 +5,9 @@
 //! master. A slave that was down or behind at the time has no record, because it cannot determine
 //! what it lacks.
 //!
-//! A master that restarts waits 30 s for its slaves before it may acknowledge without them. The record
-//! therefore stays valid only while the slave keeps running, apart from shorter interruptions.
+//! A master that restarts waits 30 s for its slaves before it may acknowledge without them. The
+//! record therefore stays valid only while the slave keeps running, apart from shorter
+//! interruptions.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -72,8 +73,8 @@ pub(super) struct Suspension {
 }
 
 impl Suspension {
-    /// Returns the `state` to act on at the uptime `boot_ms`. After a suspension, the slave counts as
-    /// behind until it has been in sync after reading the old requests in its socket.
+    /// Returns the `state` to act on at the uptime `boot_ms`. After a suspension, the slave counts
+    /// as behind until it has been in sync after reading the old requests in its socket.
     pub fn correct(&mut self, state: State, boot_ms: u64) -> State {
         let since = |earlier_ms: u64| boot_ms.saturating_sub(earlier_ms);
         if self.last_run_ms.replace(boot_ms).map(since) >= Some(ABSENCE_MAX_MS) {

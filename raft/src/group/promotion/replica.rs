@@ -178,7 +178,8 @@ impl Replica {
             {
                 State::Unknown => self.valid_witness(),
                 State::LostInSync(term) if recorded.is_some_and(|witness| witness.term == term) => {
-                    // An expired record stays in the file, so that this process does not rewrite it.
+                    // An expired record stays in the file, so that this process does not rewrite
+                    // it.
                     self.valid_witness().or(recorded)
                 }
                 State::LostInSync(term) if term == self.term() => {

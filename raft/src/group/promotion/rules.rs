@@ -260,8 +260,9 @@ impl<'a> Situation<'a> {
     }
 
     /// Returns the address of another process with the candidate's identity. A master that restarts
-    /// at its recorded address is the original, and ignores a copy that does not lead. A master that
-    /// has never had a slave has no recorded address, so it cannot prove that it is the original.
+    /// at its recorded address is the original, and ignores a copy that does not lead. A master
+    /// that has never had a slave has no recorded address, so it cannot prove that it is the
+    /// original.
     fn duplicate(&self, best: &Report) -> Option<String> {
         let recorded = best.members.nodes.get(&self.node);
         let is_original = !self.attempt.claim.is_promotion

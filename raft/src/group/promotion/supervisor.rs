@@ -401,8 +401,8 @@ impl Supervisor {
         let mut contents = Vec::new();
         if takeover.may_lose && !sabotage::on(Sabotage::OffsetEpochSkipped) {
             let payload = (self.epoch_payload)(self.env.clock.wall_ms(), &record);
-            // The epoch must open a segment, which a membership entry does. It must also precede the
-            // new membership, so that no crash leaves a master without its epoch.
+            // The epoch must open a segment, which a membership entry does. It must also precede
+            // the new membership, so that no crash leaves a master without its epoch.
             contents.push(EntryPayload::Membership(membership(&own.members)?));
             contents.push(EntryPayload::Normal(Payload(payload.into())));
         }
@@ -486,12 +486,13 @@ impl Supervisor {
                 .filter(|link| link.current().is_some());
             if supersedes(&other.group, &group) {
                 Some(format!(
-                    "the group was recovered as {}, and this broker's data directory cannot rejoin. \
-                     It may hold the only copy of some messages \
+                    "the group was recovered as {}, and this broker's data directory cannot \
+                     rejoin. It may hold the only copy of some messages \
                      (docs/runbooks.md#recover-from-the-last-surviving-node)",
                     other.group
                 ))
-            } else if other.group != group { Some(format!(
+            } else if other.group != group {
+                Some(format!(
                     "the broker at {address} has a different log ({}) from this broker ({}), \
                      because a master was started on an empty or recovered directory. Each log \
                      may hold the only copy of some messages \

@@ -136,7 +136,8 @@ pub(crate) enum FrameError {
     #[error("the stored entry is out of sequence: its id is {found}, expected index {index}")]
     Index { found: EntryId, index: u64 },
     #[error(
-        "the stored entry breaks the sequence of terms: it records previous term {found}, but the entry before it in the log has term {expected}"
+        "the stored entry breaks the sequence of terms: it records previous term {found}, but the \
+         entry before it in the log has term {expected}"
     )]
     Chain { found: u64, expected: u64 },
 }

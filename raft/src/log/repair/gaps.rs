@@ -69,8 +69,8 @@ pub(crate) fn covers(id: EntryId, next: &Header) -> bool {
 }
 
 impl Survey {
-    /// Returns whether the log can start at `snapshot` instead of filling the gap. The snapshot must
-    /// not end inside a segment that is kept, because indexes are built from whole segments.
+    /// Returns whether the log can start at `snapshot` instead of filling the gap. The snapshot
+    /// must not end inside a segment that is kept, because indexes are built from whole segments.
     pub fn can_start_at(&self, snapshot: &Checkpoint) -> bool {
         let mark = &snapshot.mark;
         matches!(&self.loss, Loss::Gap(gap) if covers(mark.id, &gap.next))

@@ -35,7 +35,8 @@ pub(super) struct Syncing {
 }
 
 impl Active {
-    /// Makes `segment`, whose file is `file`, the active segment. `mark` is its newest durable mark.
+    /// Makes `segment`, whose file is `file`, the active segment. `mark` is its newest durable
+    /// mark.
     pub fn new(
         shared: &Shared,
         segment: Arc<Segment>,

@@ -132,7 +132,8 @@ impl DamagedLog {
         self.snapshot.as_ref()
     }
 
-    /// Returns the last entry that is known to have existed. Later entries can be lost without trace.
+    /// Returns the last entry that is known to have existed. Later entries can be lost without
+    /// trace.
     pub fn last_known(&self) -> Option<EntryId> {
         self.sources
             .iter()

@@ -289,8 +289,8 @@ impl Link {
             .send_modify(|matched| *matched = matched.after_rejection(term, index));
     }
 
-    /// Returns whether the peer has rejected an entry from the leader of `term`, for example because
-    /// its disk is full, and has not stored that entry since.
+    /// Returns whether the peer has rejected an entry from the leader of `term`, for example
+    /// because its disk is full, and has not stored that entry since.
     pub(crate) fn is_rejecting(&self, term: u64) -> bool {
         self.matched(term)
             .is_some_and(|matched| matched.index < matched.rejected)
@@ -323,7 +323,8 @@ impl Link {
     }
 
     /// Calls the peer's `PeerService` and waits for the response, for at most `deadline` in total.
-    /// Calls are sent in the order in which they were first polled. Dropping the future cancels the call.
+    /// Calls are sent in the order in which they were first polled. Dropping the future cancels the
+    /// call.
     pub(crate) async fn call(
         &self,
         request: Bytes,

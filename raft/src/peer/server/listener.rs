@@ -205,7 +205,8 @@ impl PeerAcceptor {
             Err(error) => {
                 if self.filter.should_log(ip) {
                     tracing::warn!(
-                        "rejected a connection from {} on the peer port: {error}. If the caller is a node, check its clusterSecretFile",
+                        "rejected a connection from {} on the peer port: {error}. If the caller \
+                         is a node, check its clusterSecretFile",
                         ip.to_canonical()
                     );
                 }
@@ -262,8 +263,8 @@ impl PeerAcceptor {
         let runs = runs.entry(hello.from).or_default();
         if ended.is_some_and(|ended| runs.replace(ended, hello.incarnation)) {
             self.warn_once(format!(
-                "duplicate node id {}: two processes are running with the same dLegerSelfId, or with a copied data directory. \
-                 Stop one of them",
+                "duplicate node id {}: two processes are running with the same dLegerSelfId, or \
+                 with a copied data directory. Stop one of them",
                 NodeName(hello.from)
             ));
         }

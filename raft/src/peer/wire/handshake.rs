@@ -84,8 +84,9 @@ impl Identity {
 
     /// Compares this node with the member that sent `hello`. Records a fork, or a later generation.
     ///
-    /// A recovery supersedes only the log from which it started. A volume that was recovered long ago
-    /// must not stop a group that was created since, and neither must an empty node that has joined it.
+    /// A recovery supersedes only the log from which it started. A volume that was recovered long
+    /// ago must not stop a group that was created since, and neither must an empty node that has
+    /// joined it.
     pub(crate) fn compare(&self, hello: &Hello) -> Result<(), Forked> {
         let own = self.history.summary();
         if own.has_other_log_id(&hello.history) || hello.group == self.group.get() {
@@ -140,7 +141,8 @@ pub(crate) enum HandshakeError {
     #[error("no handshake within {HANDSHAKE_TIMEOUT:?}")]
     Slow,
     #[error(
-        "the connection was closed during the handshake; the other node may need this node's address in peerWhitelist"
+        "the connection was closed during the handshake; the other node may need this node's \
+         address in peerWhitelist"
     )]
     Closed,
     #[error("not a quorumlog peer (first bytes {0})")]

@@ -33,7 +33,8 @@ pub(crate) struct PeerStatus {
 /// A node's connections to the rest of its group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Contacts {
-    /// The node itself if it leads with a lease, or the leader that has contacted it within a lease.
+    /// The node itself if it leads with a lease, or the leader that has contacted it within a
+    /// lease.
     pub active_leader: Option<NodeId>,
     /// The leader that receives the node's writes, unless a link between the two is missing.
     pub writes_to: Option<NodeId>,

@@ -3,9 +3,10 @@
 //! Such a client is connected to one node only. If that node fails, the load balancer connects the
 //! client to another node, and Java 4.9 and Go clients send no heartbeat there for up to 30 s.
 //!
-//! Each node therefore keeps a record for each member of each consumer group, and the nodes exchange
-//! changed records. The record with the highest version wins, so the nodes converge in any order of
-//! delivery. Every record of a member is also registered in [`Clients`], without a connection.
+//! Each node therefore keeps a record for each member of each consumer group, and the nodes
+//! exchange changed records. The record with the highest version wins, so the nodes converge in any
+//! order of delivery. Every record of a member is also registered in [`Clients`], without a
+//! connection.
 //!
 //! A member whose connection closes stays for a few seconds, because the load balancer may have
 //! closed it. A member whose node fails stays until its heartbeat is overdue. A new connection that
@@ -102,8 +103,8 @@ impl SharedMembers {
         }
     }
 
-    /// Records a heartbeat on a local connection, and returns the new records. `now_ms` is log time,
-    /// which orders heartbeats at nodes that have not heard of each other's.
+    /// Records a heartbeat on a local connection, and returns the new records. `now_ms` is log
+    /// time, which orders heartbeats at nodes that have not heard of each other's.
     pub fn heartbeat(
         &mut self,
         connection: u64,
@@ -229,7 +230,8 @@ impl SharedMembers {
                 self.cursors.insert(peer, response.cursor);
                 self.merge(response.records);
             }
-            // The next poll fetches all records, because this node may expire some of them meanwhile.
+            // The next poll fetches all records, because this node may expire some of them
+            // meanwhile.
             None => _ = self.cursors.remove(&peer),
         }
     }
@@ -258,8 +260,8 @@ impl SharedMembers {
         }
     }
 
-    /// Stores the records that are newer than this node's, unless they exceed their owner's share of
-    /// `maxRegistrationBytes`.
+    /// Stores the records that are newer than this node's, unless they exceed their owner's share
+    /// of `maxRegistrationBytes`.
     pub fn merge(&mut self, records: impl IntoIterator<Item = MemberRecord>) {
         for record in records {
             let key = (record.consumer.group.clone(), record.client_id.clone());
@@ -311,8 +313,8 @@ impl SharedMembers {
                 .is_some_and(|it| it.process == process)
     }
 
-    /// Returns whether a record is too old to keep. The record of a former member is kept longest, so
-    /// that no older record can restore the member.
+    /// Returns whether a record is too old to keep. The record of a former member is kept longest,
+    /// so that no older record can restore the member.
     fn is_expired(&self, presence: Presence, age: Duration) -> bool {
         let is_orphan = presence < Presence::Disconnected && !self.has_connection(presence);
         age >= if is_orphan {

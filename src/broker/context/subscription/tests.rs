@@ -172,7 +172,8 @@ fn expression_types_other_than_tag_are_named_in_the_refusal() {
     assert_eq!(code(&refusal), 1);
     assert_eq!(
         refusal.to_string(),
-        "The broker does not support consumer to filter message by SQL92: SQL92 needs enablePropertyFilter=true"
+        "The broker does not support consumer to filter message by SQL92: SQL92 needs \
+         enablePropertyFilter=true"
     );
     let mut registered = known("a > 1", 1);
     registered.subscription = registered.subscription.map(|known| {
@@ -184,7 +185,8 @@ fn expression_types_other_than_tag_are_named_in_the_refusal() {
     let refusal = filter_of(&pull(false, 0, None), &registered, true, false).unwrap_err();
     assert_eq!(
         refusal.to_string(),
-        "The broker does not support consumer to filter message by XYZ: SQL92 needs enablePropertyFilter=true"
+        "The broker does not support consumer to filter message by XYZ: SQL92 needs \
+         enablePropertyFilter=true"
     );
     sql.expression_type = "".into();
     sql.expression = Some("A".into());

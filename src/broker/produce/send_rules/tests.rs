@@ -347,7 +347,8 @@ fn a_delayed_message_records_its_real_destination() {
     let client = "DELAY\u{1}99\u{2}REAL_TOPIC\u{1}old\u{2}";
     assert_eq!(
         readable(&stored_properties(client, "K", "C", &at, false)),
-        "UNIQ_KEY=K MSG_REGION=DefaultRegion CLUSTER=C TRACE_ON=true DELAY=2 REAL_TOPIC=t REAL_QID=3 "
+        "UNIQ_KEY=K MSG_REGION=DefaultRegion CLUSTER=C TRACE_ON=true DELAY=2 REAL_TOPIC=t \
+         REAL_QID=3 "
     );
     assert_eq!(at.stored_at(), ("SCHEDULE_TOPIC_XXXX", 1));
 }

@@ -32,8 +32,8 @@ const CONNECT_ATTEMPTS: usize = 5;
 const ROUTED_WITHIN: Duration = Duration::from_secs(60);
 
 const SEND_BACK_WARNING: &str = "WARNING: a draining broker refuses send-backs. Go clients up to \
-    v2.1.2 and old C++ clients ignore that, and lose the messages that they fail to consume. \
-    Upgrade them first.";
+                                 v2.1.2 and old C++ clients ignore that, and lose the messages \
+                                 that they fail to consume. Upgrade them first.";
 
 #[derive(clap::Args, Debug)]
 pub(in crate::cli) struct MigrateArgs {
@@ -139,9 +139,9 @@ fn order_warning(plan: &copy::Plan) -> String {
     let ordered = ordered.filter(|it| it.order || it.attributes.contains("message.type=FIFO"));
     let ordered = Vec::from_iter(ordered.map(|topic| topic.name.as_str()));
     format!(
-        "WARNING: the order per key is not kept. Keys move to other queues, and consumers read old \
-         and new queues side by side. `quorumlog import` keeps the order. Topics that are marked \
-         as ordered: {}.",
+        "WARNING: the order per key is not kept. Keys move to other queues, and consumers read \
+         old and new queues side by side. `quorumlog import` keeps the order. Topics that are \
+         marked as ordered: {}.",
         if ordered.is_empty() {
             "none".to_string()
         } else {

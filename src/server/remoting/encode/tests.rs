@@ -37,7 +37,8 @@ fn refusals_have_the_documented_codes_and_remarks() {
             }
             .into(),
             1,
-            "[REFUSED] in-sync replicas not enough: the leader has had no response from a majority for 400 ms (lease 300 ms)",
+            "[REFUSED] in-sync replicas not enough: the leader has had no response from a \
+             majority for 400 ms (lease 300 ms)",
         ),
         (
             LogRefusal::Stopping.into(),
@@ -51,17 +52,20 @@ fn refusals_have_the_documented_codes_and_remarks() {
             }
             .into(),
             14,
-            "[REFUSED] service not available now: the broker's disk is nearly full: 1 bytes are free and 2 bytes are reserved (diskReserveBytes, diskSpaceWarningLevelRatio)",
+            "[REFUSED] service not available now: the broker's disk is nearly full: 1 bytes are \
+             free and 2 bytes are reserved (diskReserveBytes, diskSpaceWarningLevelRatio)",
         ),
         (
             LogRefusal::ReplicasFull.into(),
             14,
-            "[REFUSED] service not available now: no majority can store the write, because the disks of other nodes are nearly full (diskReserveBytes, diskSpaceWarningLevelRatio)",
+            "[REFUSED] service not available now: no majority can store the write, because the \
+             disks of other nodes are nearly full (diskReserveBytes, diskSpaceWarningLevelRatio)",
         ),
         (
             LogRefusal::TooLarge { bytes: 9, limit: 8 }.into(),
             13,
-            "[REFUSED] the message is illegal: the write needs 9 bytes in the log, but the limit is 8",
+            "[REFUSED] the message is illegal: the write needs 9 bytes in the log, but the limit \
+             is 8",
         ),
         (
             Refusal::Busy("the write queue is full".to_string()),

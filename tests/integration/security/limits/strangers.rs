@@ -39,8 +39,8 @@ enum Attack {
     HttpRequests,
 }
 
-/// Each attack with its user and its connections per node. `nobody` has no rights, and `unknown` does
-/// not exist.
+/// Each attack with its user and its connections per node. `nobody` has no rights, and `unknown`
+/// does not exist.
 const ATTACKS: [(Attack, Option<&str>, usize); 9] = [
     (Attack::TinyFrames, None, 2),
     (Attack::TinyFrames, Some("nobody"), 2),
