@@ -5,11 +5,14 @@
 //! that runs the handler and replicates the write. The `server` module owns the sockets.
 
 mod admin;
-mod consume;
+mod clients;
 pub mod context;
 pub(crate) mod naming;
+mod pending;
+mod pop;
 mod produce;
-mod scheduled;
+mod pull;
+mod retention;
 pub mod status;
 
 use std::sync::Arc;
@@ -21,7 +24,7 @@ pub(crate) use self::admin::ha::IDENTIFY;
 pub(crate) use self::context::system_properties::{check_reserve, missing_feature};
 
 use self::context::long_poll::LongPolls;
-use self::context::node::Node;
+pub use self::context::node::Node;
 use crate::cluster::endpoint::Endpoints;
 use crate::cluster::router::Router;
 use crate::cluster::{Cluster, availability, timekeeping};
@@ -33,23 +36,23 @@ pub(crate) fn endpoints() -> Endpoints<Node> {
     let broker = [
         produce::send::ENDPOINTS,
         produce::reply::ENDPOINTS,
-        consume::pull::ENDPOINTS,
-        consume::offsets::ENDPOINTS,
-        consume::heartbeat::ENDPOINTS,
-        consume::membership::ENDPOINTS,
-        consume::consumer_list::ENDPOINTS,
+        pull::read::ENDPOINTS,
+        pull::offsets::ENDPOINTS,
+        clients::heartbeat::ENDPOINTS,
+        clients::membership::ENDPOINTS,
+        clients::consumer_list::ENDPOINTS,
         admin::client_calls::ENDPOINTS,
         admin::reset::ENDPOINTS,
-        consume::locks::ENDPOINTS,
+        pull::locks::ENDPOINTS,
         produce::send_back::ENDPOINTS,
-        scheduled::transactions::ENDPOINTS,
-        scheduled::timers::ENDPOINTS,
+        pending::transactions::ENDPOINTS,
+        pending::timers::ENDPOINTS,
         status::report::ENDPOINTS,
-        consume::assignment::ENDPOINTS,
-        consume::pop::ENDPOINTS,
-        consume::pop_acks::ENDPOINTS,
-        consume::renewal::ENDPOINTS,
-        scheduled::retries::ENDPOINTS,
+        pull::assignment::ENDPOINTS,
+        pop::receive::ENDPOINTS,
+        pop::acks::ENDPOINTS,
+        pop::renewal::ENDPOINTS,
+        pop::retries::ENDPOINTS,
         naming::LAYOUT_ENDPOINTS,
         admin::topics::ENDPOINTS,
         admin::groups::ENDPOINTS,
@@ -71,7 +74,7 @@ pub(crate) fn endpoints() -> Endpoints<Node> {
 
 /// Removes everything that was registered over a connection that has closed.
 pub(crate) fn connection_closed(node: &Node, connection_id: u64) {
-    consume::heartbeat::unregister_connection(node, connection_id);
+    clients::heartbeat::unregister_connection(node, connection_id);
     node.brokers.lock().connection_closed(connection_id);
 }
 
@@ -93,25 +96,25 @@ pub(crate) fn start(
     tokio::spawn(availability::run(cluster.clone(), config.dir.clone()));
     let node = Arc::new(Node::new(config, cluster.clone(), long_polls));
     let router = Router::start(node.clone(), cluster, endpoints(), |node, request| {
-        consume::membership::identify(node, request);
-        consume::pull::commit_offset(node, request);
+        clients::membership::identify(node, request);
+        pull::read::commit_offset(node, request);
     });
     tokio::spawn(naming::system_topics::run(node.clone()));
     tokio::spawn(status::divergence::run(node.clone()));
     tokio::spawn(status::runtime_keys::run(node.clone()));
-    tokio::spawn(scheduled::cancellation::run(router.proposing()));
-    tokio::spawn(scheduled::delay::run(router.proposing()));
-    tokio::spawn(scheduled::recount::run(node.clone()));
-    tokio::spawn(scheduled::retention::run(router.proposing()));
-    tokio::spawn(scheduled::retries::run(router.proposing()));
-    tokio::spawn(scheduled::timers::run(router.proposing()));
-    tokio::spawn(scheduled::transaction_checks::run(router.proposing()));
-    tokio::spawn(consume::renewal::run(router.proposing()));
-    tokio::spawn(consume::heartbeat::expire_clients(node.clone()));
-    tokio::spawn(consume::heartbeat::remove_revoked_clients(node.clone()));
+    tokio::spawn(pending::cancellation::run(router.proposing()));
+    tokio::spawn(pending::delay::run(router.proposing()));
+    tokio::spawn(retention::recount::run(node.clone()));
+    tokio::spawn(retention::deletion::run(router.proposing()));
+    tokio::spawn(pop::retries::run(router.proposing()));
+    tokio::spawn(pending::timers::run(router.proposing()));
+    tokio::spawn(pending::transaction_checks::run(router.proposing()));
+    tokio::spawn(pop::renewal::run(router.proposing()));
+    tokio::spawn(clients::heartbeat::expire_clients(node.clone()));
+    tokio::spawn(clients::heartbeat::remove_revoked_clients(node.clone()));
     tokio::spawn(admin::users::initialize(router.proposing()));
     if node.config.group_address.is_some() {
-        tokio::spawn(consume::membership::run(node.clone()));
+        tokio::spawn(clients::membership::run(node.clone()));
     }
     if node.config.namesrv_port != 0 {
         let server = node.clone();

@@ -23,7 +23,7 @@ use tokio::sync::oneshot;
 
 use super::error::{CliError, CliResult, runtime};
 use super::logging;
-use quorumlog::broker::context::node::Node;
+use quorumlog::broker::Node;
 use quorumlog::config::{Config, Variables};
 use quorumlog::node::{self, StartOptions};
 use quorumlog::server::listener::fit_to_descriptor_limit;

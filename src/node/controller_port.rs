@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::api::{Listener, Principal};
-use crate::broker::context::node::Node;
+use crate::broker::Node;
 use crate::cluster::router::Router;
 use crate::protocol::codes::request::CONTROLLER_GET_METADATA_INFO;
 use crate::protocol::frame::Frame;

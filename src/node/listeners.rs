@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 
 use super::error::StartError;
 use crate::api::Listener;
-use crate::broker::context::node::Node;
+use crate::broker::Node;
 use crate::cluster::router::Router;
 use crate::config::Config;
 use crate::server::gateway::Gateway;

@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::error::StartError;
 use super::lookup::Lookup;
-use crate::broker::context::node::Node;
+use crate::broker::Node;
 use crate::client::{ClientError, Connector, Request};
 use crate::config::Config;
 use crate::protocol::codes::request as code;

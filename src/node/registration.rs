@@ -10,7 +10,7 @@ use quorumlog_raft::Role;
 use tokio::time::{Instant, sleep};
 
 use super::lookup::version_request;
-use crate::broker::context::node::Node;
+use crate::broker::Node;
 use crate::broker::naming::{
     ALL_TOPICS, BrokerName, GROUP_ADDRESS, IS_QUORUMLOG, LOST_MAJORITY, Registration, ServerKind,
     TOPICS_BEFORE, TOPICS_FROM, registration,

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::query_message::message_at;
 use crate::access::Actions;
 use crate::api::{Cause, ClientChannel, ClientResponse, Refusal, RequestKind, ServerCommand};
-use crate::broker::context::clients;
+use crate::broker::clients::registry;
 use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::node::Node;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, Read, admin_read, needs};
@@ -64,7 +64,7 @@ async fn call(
     deadline: Instant,
 ) -> Option<Reply> {
     let command = ServerCommand::Admin { code, ext, body };
-    clients::call(client, command, deadline)
+    registry::call(client, command, deadline)
         .await?
         .ok()?
         .into_reply()

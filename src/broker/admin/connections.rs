@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::api::{ClientResponse, Refusal, RequestKind};
-use crate::broker::context::clients::Connected;
+use crate::broker::clients::registry::Connected;
 use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::node::Node;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, Read, admin_read, needs};

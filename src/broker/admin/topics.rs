@@ -9,7 +9,7 @@ use crate::api::{Cause, Refusal, RequestKind};
 use crate::broker::context::attributes;
 use crate::broker::context::node::Node;
 use crate::broker::context::topic_settings::settings;
-use crate::broker::scheduled::retention::delete_expired;
+use crate::broker::retention::deletion::delete_expired;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin_read, done, needs};
 use crate::cluster::request::Request;
 use crate::config::Config;

@@ -8,10 +8,10 @@ use quorumlog_raft::WriteKind;
 use serde_json::json;
 use tokio::time::Instant;
 
+use super::registry::{Registrant, TopicRange, group_of};
 use super::server::NameServer;
 use super::{key_values, local_group};
 use crate::api::{Cause, ClientResponse, Listener, Outcome, Refusal, RequestKind, RouteRequest};
-use crate::broker::context::brokers::{Registrant, TopicRange, group_of};
 use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::node::Node;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin_read, needs};

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use quorumlog_raft::{NodeId, View};
 
+use super::registry::UNREACHABLE_AFTER;
 use super::route::RouteInputs;
 use super::system_topics::node_info;
 use crate::api::GrpcAddresses;
-use crate::broker::context::brokers::UNREACHABLE_AFTER;
 use crate::broker::context::node::Node;
 use crate::config::Config;
 use crate::protocol::body::{RouteBroker, TopicRoute};

@@ -6,7 +6,7 @@
 //! - The local group (`local_group`, `route`) is the Raft group of the node that hosts the name
 //!   server. Its routes are computed from Raft's state on each request, so they are correct as soon
 //!   as a leader is elected, and it never sends a registration.
-//! - Remote brokers (`context::brokers`) register over a connection, as they do with RocketMQ.
+//! - Remote brokers (`naming::registry`) register over a connection, as they do with RocketMQ.
 //!
 //! The built-in name server has both kinds, and `quorumlog namesrv` has only remote brokers.
 //! `endpoints` holds the request table for both. `registration` and `queues` are the broker's side
@@ -18,7 +18,7 @@ mod layout;
 mod local_group;
 mod queues;
 mod registration;
-
+pub(super) mod registry;
 mod route;
 mod server;
 pub(super) mod system_topics;

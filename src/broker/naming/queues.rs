@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::select_ok;
 use tokio::time::timeout;
 
-use crate::broker::context::brokers::group_of;
+use super::registry::group_of;
 use crate::broker::context::node::Node;
 use crate::client::{ClientError, Connector, TopicRoute};
 use crate::protocol::body::{MessageQueue, RouteBroker};

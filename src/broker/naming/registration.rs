@@ -13,7 +13,7 @@ use super::local_group::ClusterSnapshot;
 use crate::broker::context::node::Node;
 use crate::broker::context::topic_settings::settings;
 
-use crate::broker::context::brokers::{TopicRange, UNREACHABLE_AFTER};
+use super::registry::{TopicRange, UNREACHABLE_AFTER};
 use crate::limits::Pacer;
 use crate::protocol::body::{self, TopicSettings};
 use crate::protocol::permission::PERM_WRITE;

@@ -10,7 +10,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
 
 use super::local_group;
-use crate::broker::context::brokers::{Registry, group_of};
+use super::registry::{Registry, group_of};
 use crate::broker::context::node::Node;
 use crate::protocol::body::{RouteBroker, TopicRoute};
 

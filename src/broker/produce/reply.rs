@@ -7,7 +7,7 @@ use super::send_rules as rules;
 use crate::api::{
     Caller, Cause, ClientResponse, Outcome, ReplyRequest, RequestKind, SendRequest, ServerCommand,
 };
-use crate::broker::context::clients::call;
+use crate::broker::clients::registry::call;
 use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::node::Node;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, needs};

@@ -18,7 +18,7 @@ use crate::broker::context::system_properties::{check_reserve, check_supported};
 use crate::broker::context::topic_settings::template;
 
 use crate::broker::naming::system_topics::delay_topic;
-use crate::broker::scheduled::capacity;
+use crate::broker::pending::capacity;
 use crate::cluster::endpoint::{Audience, Endpoint, Prepared, needs, unexpected};
 use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::cluster::write::{Change, Message, Messages, Write};

@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::api::Login;
 use crate::api::{ClientResponse, Listener, Outcome, Principal, RequestKind};
-use crate::broker::context::node::Node;
+use crate::broker::Node;
 use crate::cluster::Freshness;
 use crate::cluster::endpoint::needs;
 use crate::cluster::endpoint::{Audience, Endpoint, Endpoints, Placement};

@@ -24,7 +24,7 @@ use crate::api::{
     Caller, Cause, ClientChannel, ClientRequest, Listener, Login, Outcome, Refusal, Responder, Sdk,
     ServerCommand,
 };
-use crate::broker::context::node::Node;
+use crate::broker::Node;
 use crate::cluster::request::Request;
 use crate::limits::Turn;
 use crate::protocol::grpc::{Code, Status};

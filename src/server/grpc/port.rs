@@ -18,7 +18,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::connection::{Connection, Service};
-use crate::broker::context::node::Node;
+use crate::broker::Node;
 use crate::cluster::router::Router;
 use crate::cluster::wait_for_change;
 use crate::limits::Admission;

@@ -15,7 +15,7 @@ use super::message::is_compressed;
 use super::session::{Outgoing, Sent};
 use super::status::{self, require};
 use crate::api::{ClientRequest, ReleaseRequest, UnregisterRequest};
-use crate::broker::context::node::Node;
+use crate::broker::Node;
 use crate::protocol::body::{EXPRESSION_TAG, Subscription};
 use crate::protocol::grpc::{
     self, ClientType, Code, Command, Duration, FilterExpression, FilterType, PubSub, RetryPolicy,

@@ -20,7 +20,7 @@ use tokio::sync::Mutex;
 use tokio::task::JoinError;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::broker::context::node::Node;
+use crate::broker::Node;
 use crate::broker::status::health::{GroupReport, Member, State};
 use crate::broker::status::report;
 use crate::client::{ClientError, Connector, Request};

@@ -14,7 +14,7 @@ use super::query::{PAGE_ROWS, Query, QueryError};
 use super::tables;
 use crate::access::Actions;
 use crate::api::{ClientRequest, ClientResponse};
-use crate::broker::context::node::Node;
+use crate::broker::Node;
 use crate::protocol::body::connections::{self, Connection};
 use crate::protocol::codes::request as code;
 use crate::protocol::frame::{Frame, encode_request};

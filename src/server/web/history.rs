@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
-use crate::broker::context::node::Node;
+use crate::broker::Node;
 use crate::broker::status::health::{GroupReport, Health, NodeReport, State};
 use crate::broker::status::report;
 

@@ -9,7 +9,7 @@ use hyper::{Request, StatusCode, header};
 use super::query::Query;
 use crate::access::{Actions, Denied, Grant, Kind, Secret};
 use crate::api::Caller;
-use crate::broker::context::node::Node;
+use crate::broker::Node;
 use crate::cluster::endpoint::authorizer::Authorizer;
 use crate::cluster::endpoint::needs;
 use crate::server::audit;

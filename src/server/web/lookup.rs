@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::login::Rights;
 use super::query::{Query, QueryError};
-use crate::broker::context::node::Node;
+use crate::broker::Node;
 use crate::cluster::endpoint::needs;
 use crate::protocol::filter::Filter;
 use crate::protocol::message::{

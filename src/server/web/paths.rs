@@ -24,7 +24,7 @@ use super::scrape::Scraper;
 use super::slots::Slot;
 use super::{details, lookup, tables};
 use crate::api::Caller;
-use crate::broker::context::node::Node;
+use crate::broker::Node;
 use crate::broker::status::health::{GroupReport, State};
 use crate::broker::status::report;
 use crate::cluster::stats::metrics::Metrics;

@@ -11,7 +11,7 @@ use std::time::UNIX_EPOCH;
 use super::bounded::Bounded;
 use super::series::{Labels, Series};
 use super::tables::{self, Lag};
-use crate::broker::context::node::Node;
+use crate::broker::Node;
 use crate::broker::status::health::NodeReport;
 use crate::cluster::stats::metrics::{Event, Metrics, OTHER};
 use crate::config::WebConfig;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use super::query::{Query, QueryError};
-use crate::broker::context::node::Node;
+use crate::broker::Node;
 use crate::protocol::names;
 use crate::store::QueueLag;
 

@@ -14,11 +14,14 @@ pub const MODULES_MAX: usize = 15;
 const HARNESS_USERS: [&str; 2] = ["cli::drill", "cli::cluster"];
 
 /// Modules that must work for every transport.
-const DATA_PLANE: [&str; 4] = [
+const DATA_PLANE: [&str; 7] = [
     "broker::context",
-    "broker::scheduled",
+    "broker::clients",
+    "broker::pending",
+    "broker::retention",
     "broker::produce",
-    "broker::consume",
+    "broker::pull",
+    "broker::pop",
 ];
 
 /// Modules that belong to the remoting transport.

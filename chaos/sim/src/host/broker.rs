@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorumlog::broker::context::node::Node;
+use quorumlog::broker::Node;
 use quorumlog::node::RunningNode;
 use quorumlog::protocol::filter::Filter;
 use quorumlog::store::{ClockState, ReadLimits, ReadOutcome, Store, Wait};

@@ -3,14 +3,14 @@
 
 use quorumlog_raft::WriteKind;
 
-use super::pop_rules::invisible_ms;
-use super::pull_rules::check_queue;
+use super::rules::invisible_ms;
 use crate::api::{
     AckRequest, BatchAckRequest, Cause, ChangeInvisibleRequest, ChangeInvisibleResponse,
     ClientRequest, ClientResponse, MessageReceipt, Outcome, QueueAck, Refusal, RequestKind,
 };
 use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::node::Node;
+use crate::broker::pull::rules::check_queue;
 use crate::cluster::endpoint::{Audience, Endpoint, Prepare, Prepared, needs};
 use crate::cluster::request::Request;
 use crate::store::format::pop::Receipt;

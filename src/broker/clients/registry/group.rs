@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::bounds::subscription_bytes;
 use crate::api::{Caller, ClientChannel};
-use crate::broker::context::subscription::SubscriptionData;
+use crate::broker::clients::subscription::SubscriptionData;
 use crate::limits::Permit;
 use crate::protocol::body::{ConsumeType, MessageModel, Subscription};
 

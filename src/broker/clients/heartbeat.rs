@@ -12,15 +12,15 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::membership;
 use super::notifications::{notify_again, notify_members_changed};
+use super::registry::ClientsError;
+use super::registry::check_name;
+use super::subscription::compile;
 use crate::access::{Actions, Grant};
 use crate::api::{
     Caller, Cause, ClientResponse, HeartbeatResponse, Outcome, Refusal, RequestKind,
     UnregisterRequest,
 };
-use crate::broker::context::clients::ClientsError;
-use crate::broker::context::clients::check_name;
 use crate::broker::context::node::Node;
-use crate::broker::context::subscription::compile;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, needs};
 use crate::cluster::request::Request;
 use crate::limits::Pacer;

@@ -18,10 +18,10 @@ use quorumlog_raft::sabotage::{self, Sabotage};
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::consumer_list::all_members;
 use crate::api::{
     Caller, ClientResponse, Outcome, Refusal, ReleaseRequest, RenewRequest, RequestKind,
 };
+use crate::broker::clients::consumer_list::all_members;
 use crate::broker::context::node::{Node, Proposing};
 use crate::cluster::endpoint::{Audience, Endpoint, Prepared, done, needs};
 use crate::cluster::request::{REPLY_WITHIN, Request};

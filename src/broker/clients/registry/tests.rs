@@ -7,7 +7,7 @@ use proptest::prelude::*;
 
 use super::bounds::{NAME_BYTES_MAX, TOPICS_PER_GROUP_MAX};
 use super::*;
-use crate::broker::context::subscription::EXPRESSION_BYTES_MAX;
+use crate::broker::clients::subscription::EXPRESSION_BYTES_MAX;
 use crate::limits::{Limits, Resource};
 
 /// A connection that can be closed.

@@ -97,7 +97,7 @@ pub(crate) fn admit(
 
 /// Returns the limit that the disk sets for the size of pending messages: a third of the space that
 /// the log can use. They then fill less than half of the log when disk usage forces deletions.
-pub(super) fn disk_limit(log_bytes: u64, available_bytes: u64) -> u64 {
+pub(crate) fn disk_limit(log_bytes: u64, available_bytes: u64) -> u64 {
     log_bytes.saturating_add(available_bytes) / 3
 }
 

@@ -19,7 +19,7 @@ use super::delivery::PIPELINE;
 use super::transactions::{self, Resolution, push_checks};
 use crate::access::Actions;
 use crate::api::{ClientChannel, Refusal, ServerCommand};
-use crate::broker::context::clients::Connected;
+use crate::broker::clients::registry::Connected;
 use crate::broker::context::node::{Node, Proposing};
 use crate::cluster::request::REPLY_WITHIN;
 use crate::config::TransactionConfig;

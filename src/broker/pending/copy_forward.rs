@@ -36,7 +36,7 @@ const REPLAN_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The segments that retention wants to delete, but that pending messages may hold back.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Candidates {
+pub(crate) struct Candidates {
     /// The start position of the first segment.
     pub start: Position,
     /// The end position of each segment, oldest first.
@@ -50,7 +50,7 @@ pub(super) struct Candidates {
 /// A decision reads the index entries of all pending messages in the candidates. The planner
 /// therefore remembers a negative decision until the candidates or the pending messages change.
 #[derive(Default)]
-pub(super) struct Planner {
+pub(crate) struct Planner {
     /// The candidates, the size of all pending messages and the time of the last negative decision.
     futile: Option<(Candidates, u64, Instant)>,
 }
@@ -118,7 +118,7 @@ fn segments_to_copy(candidates: &Candidates, pending: &[u64], budget: u64) -> us
 }
 
 /// Copies the pending messages that are located before position `before`.
-pub(super) async fn copy_before(node: &Proposing, before: Position) -> Result<(), Refusal> {
+pub(crate) async fn copy_before(node: &Proposing, before: Position) -> Result<(), Refusal> {
     loop {
         let (mut copies, host) = (Vec::new(), node.address());
         for pending in node.store.pending_queues(PIPELINE.messages_max) {
@@ -163,7 +163,7 @@ fn copy(node: &Node, message: &Bytes) -> Option<Write> {
 
 /// Returns the queue offset at which a timer message or a cancellation was first stored. A recall
 /// handle contains this offset. Returns `None` for any other record.
-pub(super) fn first_offset(record: &Record<'_>) -> Option<i64> {
+pub(crate) fn first_offset(record: &Record<'_>) -> Option<i64> {
     let is_timer = record.topic() == TIMER_TOPIC && TimerKind::of(record).0 != TimerKind::Delayed;
     is_timer.then(|| match record.prepared_transaction_offset() {
         0 => record.queue_offset(),

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::consumer_list::all_members;
 use crate::api::{AssignmentResponse, ClientResponse, Outcome, RequestKind};
+use crate::broker::clients::consumer_list::all_members;
 use crate::broker::context::long_poll::ANY_QUEUE;
 use crate::broker::context::node::Node;
 use crate::broker::naming::read_queues;

@@ -3,8 +3,8 @@
 //!
 //! A pop runs on the leader. It waits for available messages, claims their queues, reads the
 //! messages and proposes a `Pop` command. The client receives only the messages that the applied
-//! command grants, so the next leader knows which messages are invisible. `pop_acks` handles
-//! acknowledgements, and `scheduled::retries` copies unacknowledged messages to the retry queue of
+//! command grants, so the next leader knows which messages are invisible. `acks` handles
+//! acknowledgements, and `pop::retries` copies unacknowledged messages to the retry queue of
 //! the group and topic. Every pop also reads that queue.
 
 use std::ops::Range;
@@ -15,19 +15,19 @@ use futures_util::FutureExt;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::pop_rules::{self as rules, PoppedMessage};
-use super::pull::TIME_LIMIT;
-use super::pull_rules::{check_access, check_queue};
+use super::claims::{Claim, WaitQueue};
 use super::renewal::holder_of;
+use super::rules::{self, PoppedMessage};
 use crate::api::{
     ClientRequest, ClientResponse, NotificationRequest, NotificationResponse, Outcome, PeekRequest,
     PeekResponse, PopRequest, PopSource, Refusal, RequestKind,
 };
+use crate::broker::clients::subscription::compile;
 use crate::broker::context::errors::unreadable;
 use crate::broker::context::long_poll::{ANY_QUEUE, LongPoll};
 use crate::broker::context::node::{Node, Proposing, read_queue};
-use crate::broker::context::pop_claims::{Claim, WaitQueue};
-use crate::broker::context::subscription::compile;
+use crate::broker::pull::read::TIME_LIMIT;
+use crate::broker::pull::rules::{check_access, check_queue};
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, needs};
 use crate::cluster::proposer::Proposer;
 use crate::cluster::request::{REPLY_WITHIN, Request};

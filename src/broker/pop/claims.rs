@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 
-use super::long_poll::{ANY_QUEUE, LongPolls};
 use crate::api::PopSource;
+use crate::broker::context::long_poll::{ANY_QUEUE, LongPolls};
 use crate::protocol::names::pop_retry_topic;
 use crate::store::format::pop::PopQueue;
 use crate::store::state::popped::Available;

@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 use procfs::{Current, Meminfo};
 use quorumlog_raft::Role;
 
-use super::node::Node;
+use crate::broker::context::node::Node;
 use crate::cluster::Freshness;
 use crate::store::SubscriptionGroupConfig;
 

@@ -7,7 +7,7 @@ use quorumlog_raft::WriteKind;
 use crate::api::{
     Cause, ClientResponse, LockRequest, Outcome, Refusal, RequestKind, UnlockRequest,
 };
-use crate::broker::context::clients::check_name;
+use crate::broker::clients::registry::check_name;
 use crate::broker::context::node::Node;
 use crate::cluster::endpoint::{Audience, Endpoint, Prepared, done, needs, unexpected};
 use crate::cluster::request::Request;

@@ -1,6 +1,6 @@
 //! Consumer lag, computed from the committed offsets and the pulls that this node has served.
 
-use super::node::Node;
+use crate::broker::context::node::Node;
 use crate::protocol::body::MessageModel;
 use crate::store::QueueLag;
 

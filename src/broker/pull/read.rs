@@ -3,7 +3,7 @@
 //! Any node that serves reads may return committed messages. Only a node with current state may
 //! report that there is no new message. A slave without a master counts as current, and serves
 //! pulls without the writes that they otherwise cause. `subscription` selects the filter, and
-//! `pull_rules` holds the checks and limits.
+//! `rules` holds the checks and limits.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,13 +11,13 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tokio::time::{Instant, sleep_until};
 
-use super::pull_rules::{check, limits, response as to_response};
+use super::rules::{check, limits, response as to_response};
 use crate::api::{
     ClientRequest, ClientResponse, CommitOffsetRequest, Outcome, PullRequest, PullResponse,
     PullStatus, Refusal, RequestKind,
 };
+use crate::broker::clients::subscription::{filter_of, may_serve_unfiltered};
 use crate::broker::context::node::{Node, read_queue};
-use crate::broker::context::subscription::{filter_of, may_serve_unfiltered};
 use crate::cluster::Freshness;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, needs};
 use crate::cluster::request::{REPLY_WITHIN, Request};

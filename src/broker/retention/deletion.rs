@@ -11,11 +11,11 @@ use chrono::{Local, TimeZone, Timelike};
 use quorumlog_raft::{Position, Refusal as LogRefusal, WriteKind};
 use tokio::time::sleep;
 
-use super::copy_forward::{self, Candidates, Planner};
-use super::{capacity, delivery};
 use crate::api::Refusal;
 use crate::broker::context::errors::unreadable;
 use crate::broker::context::node::{Node, Proposing};
+use crate::broker::pending::copy_forward::{self, Candidates, Planner};
+use crate::broker::pending::{capacity, delivery};
 use crate::cluster::endpoint::Prepared;
 use crate::config::RetentionConfig;
 use crate::store::{Command, Store, StoreError};

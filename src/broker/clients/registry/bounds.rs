@@ -1,6 +1,6 @@
 //! Limits on the memory that heartbeats can occupy in the client registry.
 
-use crate::broker::context::subscription::EXPRESSION_BYTES_MAX;
+use crate::broker::clients::subscription::EXPRESSION_BYTES_MAX;
 use crate::limits::Exceeded;
 use crate::protocol::body::{Heartbeat, Subscription};
 

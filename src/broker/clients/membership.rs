@@ -9,11 +9,11 @@ use quorumlog_raft::NodeId;
 use tokio::time::{Instant, sleep};
 
 use super::notifications::notify_members_changed;
+use super::registry::shared::SharedMembers;
 use crate::api::{
     Cause, ClientChannel, ClientRequest, ClientResponse, Listener, MemberRecord, MembersRequest,
     Outcome, RequestKind, SendRequest,
 };
-use crate::broker::context::clients::shared::SharedMembers;
 use crate::broker::context::node::Node;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement};
 use crate::cluster::request::Request;

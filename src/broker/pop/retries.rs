@@ -11,13 +11,13 @@ use bytes::Bytes;
 use quorumlog_raft::WriteKind;
 use tokio::time::{Instant, sleep};
 
-use super::delivery::{self, PIPELINE, POLL_INTERVAL, RETRY_DELAY};
 use crate::api::{
     AckRequest, Cause, ClientResponse, DeadLetterRequest, Outcome, Refusal, RequestKind,
 };
 use crate::broker::context::errors::unreadable;
 use crate::broker::context::node::{Node, Proposing};
 use crate::broker::context::system_properties::reserved_value;
+use crate::broker::pending::delivery::{self, PIPELINE, POLL_INTERVAL, RETRY_DELAY};
 use crate::cluster::endpoint::{Audience, Endpoint, Prepared, needs};
 use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::cluster::wait_for_change;
