@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SetOnce};
 use tokio::time::{Instant, timeout};
 
+use super::allocator::release_free_memory;
 use super::resource::Gauge;
 use crate::api::Owner;
 use crate::protocol::frame::FRAME_BYTES_MAX;
@@ -39,6 +40,8 @@ const AGE_MAX_MS: u64 = 1000;
 pub struct Buffers {
     gauge: Arc<Gauge>,
     created: Instant,
+    /// The highest usage in bytes since free memory was last released.
+    peak: AtomicU64,
     holdings: Mutex<BTreeMap<u64, Arc<Holding>>>,
     /// The bytes of large frames that may be received at a time: half of the limit.
     large_frames: Arc<Semaphore>,
@@ -87,6 +90,7 @@ impl Buffers {
         let large_bytes = (gauge.limit / 2).min(u32::MAX.into()) as usize;
         Arc::new(Buffers {
             created: Instant::now(),
+            peak: AtomicU64::new(0),
             holdings: Mutex::default(),
             large_frames: Arc::new(Semaphore::new(large_bytes)),
             writes: AtomicU64::new(0),
@@ -130,6 +134,17 @@ impl Buffers {
         self.created.elapsed().as_millis() as u64
     }
 
+    /// Releases free memory each time that the usage falls by a quarter of the limit from above
+    /// half of it. Ordinary load stays below that, and keeps reusing its pages.
+    fn release_after_peak(&self) {
+        let (used, limit) = (self.gauge.used(), self.gauge.limit);
+        let peak = self.peak.fetch_max(used, Relaxed);
+        if peak > limit / 2 && used < peak - limit / 4 {
+            self.peak.store(used, Relaxed);
+            release_free_memory();
+        }
+    }
+
     /// Closes one connection if the open connections hold more than the limit.
     fn evict(&self) {
         let mut holdings = self.holdings.lock();
@@ -152,7 +167,7 @@ impl Buffers {
         let own = holdings
             .iter()
             .filter(|(_, holding)| holder(holding) == largest);
-        let victim = own.max_by_key(|(_, it)| cost(it)).map(|(id, _)| *id);
+        let victim = own.max_by_key(|(_, held)| cost(held)).map(|(id, _)| *id);
         if let Some(victim) = victim.and_then(|id| holdings.remove(&id)) {
             let _is_first = victim.evicted.set(());
             self.gauge.reject(owner, held);
@@ -193,6 +208,7 @@ impl Account {
         if before == 0 || now < before {
             holding.since_ms.store(buffers.now_ms(), Relaxed);
         }
+        buffers.release_after_peak();
         if now > before && buffers.gauge.used() > buffers.gauge.limit {
             buffers.evict();
         }

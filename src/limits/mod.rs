@@ -9,6 +9,7 @@
 //! - [`Strangers`] bounds the connections that have not logged in, and the rate of failed logins.
 //! - The [`Pacer`] bounds the time for which requests occupy a thread that also runs Raft.
 
+mod allocator;
 mod backlog;
 mod buffers;
 mod decompression;
@@ -24,6 +25,7 @@ mod strangers;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+pub use self::allocator::limit_malloc_arenas;
 pub use self::backlog::Backlog;
 pub use self::buffers::{Account, Buffers, Turn};
 pub use self::decompression::{DecompressionPool, MeasuredBatch, Reservation};
