@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use quorumlog_chaos::wire::{Frame, Topic};
+use quorumlog_chaos::wire::{Connection, Frame, Topic};
 use tokio::time::sleep;
 
 use super::script::java_libraries;
@@ -108,6 +108,16 @@ async fn mqadmin_reports_the_lag_without_a_majority() {
             .call(Frame::request(208).with("consumerGroup", "g"))
             .await;
         reply.is_ok_and(|reply| reply.remark_text().contains("may be stale"))
+    })
+    .await;
+    // `mqadmin` queries every broker of a route, and prints 0 if one of them is down.
+    let names = Connection::open(cluster.name_server(left), PATIENCE)
+        .await
+        .unwrap();
+    until("the route lists no stopped node", async || {
+        let brokers = names.route("t").await.unwrap().broker_datas.into_iter();
+        let mut addresses = brokers.flat_map(|broker| broker.broker_addrs.into_values());
+        addresses.all(|address| std::net::TcpStream::connect(address).is_ok())
     })
     .await;
     let told = mqadmin(cluster.dir(), &["statsAll", "-t", "t", "-n", &name_server]);
