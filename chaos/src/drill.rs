@@ -6,12 +6,12 @@
 //! - `phase` runs the clients and records their history.
 //! - `judge` runs the checker, and `expectations` checks the guarantees specific to one drill.
 //! - `watch` measures a cluster without injecting faults.
-//! - `procedures` runs the manual switch and the recovery from one survivor.
-//! - `applications` measures the pauses of models of RocketMQ's Java client.
+//! - `deployed` has the drills of operator procedures and of applications, and their fixture.
+//! - `run` repeats the steps of any drill, and builds its section of the report.
 //! - `modes` compares the replication modes under the same faults.
 //! - `report` writes the results as JSON and HTML.
 
-mod applications;
+mod deployed;
 mod error;
 mod expectations;
 mod external_cluster;
@@ -20,19 +20,18 @@ mod judge;
 mod kind;
 pub mod modes;
 mod phase;
-mod procedures;
 pub mod report;
 mod run;
 mod scripts;
 mod state;
 mod watch;
 
-pub use applications::Outage;
+pub use deployed::applications::Outage;
+pub use deployed::procedures::Procedure;
 pub use error::DrillError;
 pub use external_cluster::{ExternalCluster, ExternalClusterError};
 pub use group::Group;
-pub use kind::{Kind, Verb};
+pub use kind::{Kind, Named, Verb};
 pub use phase::{PROBE_TIMEOUT, Settings};
-pub use procedures::Procedure;
-pub use run::{Drilled, aborted, drill, skipped};
+pub use run::{Drilled, drill};
 pub use watch::{Watch, watch};

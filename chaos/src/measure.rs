@@ -65,7 +65,8 @@ impl Sample {
     /// Returns whether the attempt was refused for lack of a majority, with the documented code and
     /// remark.
     pub(crate) fn is_refused_by_the_gate(&self) -> bool {
-        matches!(&self.end, End::Refused { code: code::SYSTEM_ERROR, why } if why.starts_with(NO_MAJORITY_REMARK))
+        matches!(&self.end, End::Refused { code: code::SYSTEM_ERROR, why }
+            if why.starts_with(NO_MAJORITY_REMARK))
     }
 
     /// Returns the latency of the attempt.
@@ -190,7 +191,7 @@ impl Measured {
                 let nodes = args.get(NODES).map_or("", String::as_str).split(',');
                 self.faults.push(Span {
                     label: args.get(LABEL).unwrap_or(fault).clone(),
-                    nodes: nodes.map(str::to_owned).collect(),
+                    nodes: nodes.map(|node| node.trim().to_owned()).collect(),
                     start: event.t,
                     end: None,
                     fault: fault.clone(),

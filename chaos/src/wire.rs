@@ -32,7 +32,9 @@ pub use kinds::Popped;
 pub use outcome::{SendOutcome, Stored, classify};
 pub use raw::{Reaction, frame_bytes, poke};
 pub use record::{Record, RecordError, decode_records};
-pub use route::{BrokerData, Cluster, FRONT, QueueData, Route, first_answer, resolve};
+pub use route::{
+    BrokerData, Cluster, FRONT, QueueData, ResolveError, Route, first_answer, resolve,
+};
 pub use send::{Message, SendForm, SendOptions, batch_body};
 
 /// The request and response codes that the tests use.
@@ -102,8 +104,6 @@ pub mod code {
     pub const SYSTEM_BUSY: i32 = 2;
     /// RocketMQ's `ResponseCode.REQUEST_CODE_NOT_SUPPORTED`.
     pub const NOT_SUPPORTED: i32 = 3;
-    /// RocketMQ's `ResponseCode.FLUSH_DISK_TIMEOUT`.
-    pub const FLUSH_DISK_TIMEOUT: i32 = 10;
     /// RocketMQ's `ResponseCode.SLAVE_NOT_AVAILABLE`.
     pub const SLAVE_NOT_AVAILABLE: i32 = 11;
     /// RocketMQ's `ResponseCode.FLUSH_SLAVE_TIMEOUT`.
@@ -124,8 +124,6 @@ pub mod code {
     pub const PULL_OFFSET_MOVED: i32 = 21;
     /// RocketMQ's `ResponseCode.QUERY_NOT_FOUND`.
     pub const QUERY_NOT_FOUND: i32 = 22;
-    /// RocketMQ's `ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST`.
-    pub const GROUP_NOT_EXIST: i32 = 26;
     /// RocketMQ's `ResponseCode.INVALID_PARAMETER`.
     pub const INVALID_PARAMETER: i32 = 29;
 }

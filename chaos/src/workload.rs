@@ -15,8 +15,8 @@ mod running;
 mod tests;
 mod topic;
 
-pub(crate) use application::java::{JavaClients, Observations, Stream};
 pub use application::{Application, Audit, SendResult, Sent};
+pub(crate) use application::{Ledger, Queue, Stream};
 pub(crate) use client::READERS;
 pub use client::{Client, Dial, Environment};
 pub use consume::{Offsets, Readers, group};

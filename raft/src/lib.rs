@@ -17,12 +17,14 @@
 //! types      ids, positions, entries, the state machine trait
 //! env        traits for files, network and clock
 //! sabotage   deliberate bugs for mutation tests
+//! tasks      supervised tasks
 //! begin      polling a future before it is spawned, to preserve order
 //! checksum   byte buffers with a cached CRC32C
 //! ```
 //!
 //! On every node, `purged <= checkpoint <= applied <= committed <= appended`, and every committed
-//! entry is durable on a majority of the voters.
+//! entry is durable on a majority of the voters. The recorded commit index is saved lazily, so
+//! after a restart it can be out of this order until the next commit.
 //!
 //! "Raft thesis" in this crate refers to Diego Ongaro, *Consensus: Bridging Theory and Practice*
 //! (Stanford University, 2014).
@@ -39,6 +41,7 @@ pub mod offline;
 mod peer;
 pub mod sabotage;
 mod storage;
+pub mod tasks;
 pub mod types;
 
 pub use begin::poll_once;

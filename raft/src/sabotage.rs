@@ -223,13 +223,21 @@ pub fn on(mistake: Sabotage) -> bool {
     matches!(chosen(), Ok(Some(chosen)) if chosen.0 == mistake)
 }
 
+/// The environment variable names a bug that does not exist.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{setting} is not a known sabotage. Known names:\n{}", .known.join("\n"))]
+pub struct UnknownSabotage {
+    setting: String,
+    known: Vec<String>,
+}
+
 /// Returns the warning to log at startup: always `None`, because this build has no deliberate bugs.
 ///
 /// # Errors
 ///
 /// Never fails in this build.
 #[cfg(not(feature = "sabotage"))]
-pub const fn warning() -> Result<Option<String>, String> {
+pub const fn warning() -> Result<Option<String>, UnknownSabotage> {
     Ok(None)
 }
 
@@ -239,11 +247,9 @@ pub const fn warning() -> Result<Option<String>, String> {
 ///
 /// Fails if the environment variable names an unknown bug. The program must not start then.
 #[cfg(feature = "sabotage")]
-pub fn warning() -> Result<Option<String>, String> {
-    let (_, name, broken) = match chosen() {
-        Ok(Some(chosen)) => chosen,
-        Ok(None) => return Ok(None),
-        Err(unknown) => return Err(unknown),
+pub fn warning() -> Result<Option<String>, UnknownSabotage> {
+    let Some((_, name, broken)) = chosen()? else {
+        return Ok(None);
     };
     Ok(Some(format!(
         "SABOTAGED by {VARIABLE}={name}:{broken} This process deliberately violates its guarantees"
@@ -255,8 +261,9 @@ type Entry = (Sabotage, &'static str, &'static str);
 
 /// Returns the bug that the environment variable selects. The variable is read only once.
 #[cfg(feature = "sabotage")]
-fn chosen() -> Result<Option<Entry>, String> {
-    static CHOSEN: std::sync::OnceLock<Result<Option<Entry>, String>> = std::sync::OnceLock::new();
+fn chosen() -> Result<Option<Entry>, UnknownSabotage> {
+    static CHOSEN: std::sync::OnceLock<Result<Option<Entry>, UnknownSabotage>> =
+        std::sync::OnceLock::new();
     let read = || match std::env::var_os(VARIABLE) {
         Some(name) => find(&name.to_string_lossy()),
         None => Ok(None),
@@ -265,17 +272,15 @@ fn chosen() -> Result<Option<Entry>, String> {
 }
 
 #[cfg(feature = "sabotage")]
-fn find(name: &str) -> Result<Option<Entry>, String> {
+fn find(name: &str) -> Result<Option<Entry>, UnknownSabotage> {
     if name.is_empty() {
         return Ok(None);
     }
     let found = ALL.iter().find(|entry| entry.1 == name);
-    found.copied().map(Some).ok_or_else(|| {
-        let mut text = format!("{VARIABLE}={name} is not a known sabotage. Known names:");
-        for (_, name, broken) in ALL {
-            text.push_str(&format!("\n{name}\t{}", broken.trim()));
-        }
-        text
+    let describe = |(_, name, broken): &Entry| format!("{name}\t{}", broken.trim());
+    found.copied().map(Some).ok_or_else(|| UnknownSabotage {
+        setting: format!("{VARIABLE}={name}"),
+        known: ALL.iter().map(describe).collect(),
     })
 }
 
@@ -291,9 +296,7 @@ mod tests {
             assert!(!broken.trim().is_empty(), "{name}");
         }
         assert!(find("").expect("an empty name is valid").is_none());
-        let unknown = find("ack-before-synk")
-            .err()
-            .expect("there is no such name");
+        let unknown = find("ack-before-synk").err().unwrap().to_string();
         assert!(unknown.contains("\nack-before-sync\t"), "{unknown}");
     }
 }

@@ -19,6 +19,9 @@ pub use self::terms::{Stamp, Terms};
 /// `dLegerPeers`) plus 1.
 pub type NodeId = u64;
 
+/// An error of a higher layer, such as the caller's state machine. It is only displayed.
+pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
 /// Displays a node id as operators write it, for log lines and errors: node 1 is `n0`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeName(pub NodeId);
@@ -243,7 +246,8 @@ pub enum Refusal {
 }
 
 /// Raft role of a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Role {
     /// The voter that accepts proposals and replicates them.
     Leader,
@@ -254,7 +258,21 @@ pub enum Role {
     /// A member that replicates the leader's log but does not vote.
     Learner,
     /// The Raft core has shut down.
+    #[default]
     Stopped,
+}
+
+impl Role {
+    /// Returns the name of the role in status reports.
+    pub fn name(self) -> &'static str {
+        match self {
+            Role::Leader => "leader",
+            Role::Follower => "follower",
+            Role::Candidate => "candidate",
+            Role::Learner => "learner",
+            Role::Stopped => "stopped",
+        }
+    }
 }
 
 /// A node's current view of its group. A new view is published whenever a field changes.

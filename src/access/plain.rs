@@ -88,7 +88,7 @@ pub fn convert(yaml: &str) -> Result<Converted, PlainError> {
     let (mut accounts, mut warnings) = (Vec::<Account>::new(), Vec::new());
     if let Some(list) = file
         .global_white_remote_addresses
-        .filter(|it| !it.is_empty())
+        .filter(|text| !text.is_empty())
     {
         warnings.push(format!(
             "globalWhiteRemoteAddresses is not converted: the clients at {} need credentials",
@@ -103,7 +103,7 @@ pub fn convert(yaml: &str) -> Result<Converted, PlainError> {
         if let Some(addresses) = plain
             .white_remote_address
             .as_ref()
-            .filter(|it| !it.is_empty())
+            .filter(|text| !text.is_empty())
         {
             warnings.push(format!(
                 "whiteRemoteAddress of {name} is not converted: the clients at {addresses} need \
@@ -230,7 +230,9 @@ mod tests {
             assert!(!account.is_super);
             assert_eq!(account.password, Secret::new("012345678"));
             let allows = |kind, name, actions| {
-                (account.policies).allow(kind, name, actions, [10, 0, 0, 1].into())
+                account
+                    .policies
+                    .allow(kind, name, actions, [10, 0, 0, 1].into())
             };
             for (topic, permission) in [("t", listed), ("other", default)] {
                 for (word, action) in [("PUB", Actions::PUB), ("SUB", Actions::SUB)] {

@@ -75,7 +75,9 @@ impl Actions {
 
     /// Returns RocketMQ's names of the actions.
     pub fn names(self) -> Vec<&'static str> {
-        let contained = (Actions::NAMES.iter()).filter(|(_, it)| self.or(*it) == self);
+        let contained = Actions::NAMES
+            .iter()
+            .filter(|(_, action)| self.or(*action) == self);
         let count = if self == Actions::ALL { 1 } else { usize::MAX };
         contained.take(count).map(|(name, _)| *name).collect()
     }
@@ -147,7 +149,7 @@ impl FromStr for Pattern {
         }
         let (kind, name) = text.trim().split_once(':').ok_or_else(invalid)?;
         let mut kinds = [Kind::Cluster, Kind::Topic, Kind::Group, Kind::Namespace].into_iter();
-        let kind = kinds.find(|it| format!("{it:?}").eq_ignore_ascii_case(kind));
+        let kind = kinds.find(|known| format!("{known:?}").eq_ignore_ascii_case(kind));
         let (kind, stem) = (kind.ok_or_else(invalid)?, name.strip_suffix('*'));
         // An entry that can never match would be a silent hole if it denies.
         let is_plain = |c: char| c.is_ascii_graphic() && c != '*';
@@ -263,7 +265,9 @@ impl Policies {
 
     fn has_custom_wildcard(&self, kind: Kind, actions: Actions, ip: IpAddr) -> bool {
         let mut entries = self.entries(actions, ip);
-        entries.any(|(policy, it, _)| policy == PolicyType::Custom && it.rank(kind, "").is_some())
+        entries.any(|(policy, pattern, _)| {
+            policy == PolicyType::Custom && pattern.rank(kind, "").is_some()
+        })
     }
 
     /// Returns whether an entry allows one of `actions` on some resource of a type.

@@ -55,7 +55,11 @@ pub fn sign(ext: &mut SentExt, body: &[u8], credentials: &Credentials) {
 pub fn verify_date(date: &str, hex: &str, password: &Secret) -> bool {
     let byte = |at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
     let signature: Option<Vec<u8>> = (0..hex.len()).step_by(2).map(byte).collect();
-    signature.is_some_and(|it| mac(password, [date.as_bytes()]).verify_slice(&it).is_ok())
+    signature.is_some_and(|bytes| {
+        mac(password, [date.as_bytes()])
+            .verify_slice(&bytes)
+            .is_ok()
+    })
 }
 
 /// Returns whether a request was signed with `password`. The comparison takes constant time.
@@ -106,7 +110,7 @@ mod tests {
             ("topic=T", "", "", false),
         ] {
             let mut ext = SentExt::new();
-            for (name, value) in fields.split(' ').filter_map(|it| it.split_once('=')) {
+            for (name, value) in fields.split(' ').filter_map(|field| field.split_once('=')) {
                 ext.push(name, value);
             }
             ext.push(SIGNATURE, signature);

@@ -19,6 +19,13 @@ const PASSWORD_BYTES_MAX: usize = 256;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct LoginId(u64);
 
+impl LoginId {
+    /// Returns the text that stored idempotency keys hash. It must never change.
+    pub fn stable_text(self) -> String {
+        format!("LoginId({})", self.0)
+    }
+}
+
 /// A user with its policies.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {
@@ -244,7 +251,8 @@ fn changed(
                 policies: Policies::default(),
             };
             let new = blank.with(fields, next);
-            let settings = |it: &User| (it.password.clone(), it.is_super, it.login.is_some());
+            let settings =
+                |user: &User| (user.password.clone(), user.is_super, user.login.is_some());
             match before {
                 Some(before) if settings(&before) != settings(&new) => {
                     return Err(ChangeError::Exists);

@@ -66,7 +66,9 @@ fn choice(text: Option<&str>, words: &'static str) -> Result<Option<bool>, Polic
     let Some(text) = text.map(str::trim).filter(|text| !text.is_empty()) else {
         return Ok(None);
     };
-    let place = (words.split(" or ")).position(|word| word.eq_ignore_ascii_case(text));
+    let place = words
+        .split(" or ")
+        .position(|word| word.eq_ignore_ascii_case(text));
     Ok(Some(
         place.ok_or_else(|| PolicyError::new(text, words))? == 0,
     ))
@@ -127,7 +129,9 @@ impl UserInfo {
         Ok(UserFields {
             is_super: choice(self.user_type.as_deref(), "Super or Normal")?,
             is_enabled: choice(self.user_status.as_deref(), "enable or disable")?,
-            password: self.password.filter(|it| !it.expose().is_empty()),
+            password: self
+                .password
+                .filter(|password| !password.expose().is_empty()),
         })
     }
 }
@@ -153,7 +157,9 @@ impl AclInfo {
             });
             PolicyInfo {
                 policy_type: Some(format!("{wanted:?}")),
-                entries: entries.filter(|it| it.resource.contains(filter)).collect(),
+                entries: entries
+                    .filter(|entry| entry.resource.contains(filter))
+                    .collect(),
             }
         };
         let mut policies = Vec::from([PolicyType::Custom, PolicyType::Default].map(policy));
@@ -194,7 +200,9 @@ impl EntryInfo {
         let allows = choice(Some(&self.decision), DECISIONS)?;
         Ok(Entry {
             actions: actions.try_fold(first, |all, one| one.map(|one| all.or(one)))?,
-            sources: sources.map(|it| network(it)).collect::<Result<_, _>>()?,
+            sources: sources
+                .map(|source| network(source))
+                .collect::<Result<_, _>>()?,
             allows: allows.ok_or_else(|| PolicyError::new("", DECISIONS))?,
         })
     }

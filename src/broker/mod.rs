@@ -1,5 +1,7 @@
 //! Request handlers and background tasks of the broker.
 //!
+//! Each folder except `context` is a feature, with its own state, endpoints and tasks.
+//!
 //! Each file holds a family of related handlers and their rows of the endpoint table. A handler
 //! validates a request and returns a response or a write. The `cluster` module chooses the node
 //! that runs the handler and replicates the write. The `server` module owns the sockets.
@@ -8,6 +10,7 @@ mod admin;
 mod clients;
 pub mod context;
 pub(crate) mod naming;
+mod node;
 mod pending;
 mod pop;
 mod produce;
@@ -15,17 +18,20 @@ mod pull;
 mod retention;
 pub mod status;
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use quorumlog_raft::Group;
+use quorumlog_raft::tasks::Tasks;
 
 pub(crate) use self::admin::groups::requested_group;
 pub(crate) use self::admin::ha::IDENTIFY;
 pub(crate) use self::context::system_properties::{check_reserve, missing_feature};
 
+use self::context::Context;
 use self::context::long_poll::LongPolls;
-pub use self::context::node::Node;
-use crate::cluster::endpoint::Endpoints;
+use self::naming::NameServer;
+pub use self::node::Node;
+use crate::cluster::endpoint::{Endpoint, Endpoints};
 use crate::cluster::router::Router;
 use crate::cluster::{Cluster, availability, timekeeping};
 use crate::config::Config;
@@ -33,92 +39,76 @@ use crate::store::Store;
 
 /// Returns the table of all endpoints that a node serves.
 pub(crate) fn endpoints() -> Endpoints<Node> {
-    let broker = [
-        produce::send::ENDPOINTS,
-        produce::reply::ENDPOINTS,
-        pull::read::ENDPOINTS,
-        pull::offsets::ENDPOINTS,
-        clients::heartbeat::ENDPOINTS,
-        clients::membership::ENDPOINTS,
-        clients::consumer_list::ENDPOINTS,
-        admin::client_calls::ENDPOINTS,
-        admin::reset::ENDPOINTS,
-        pull::locks::ENDPOINTS,
-        produce::send_back::ENDPOINTS,
-        pending::transactions::ENDPOINTS,
-        pending::timers::ENDPOINTS,
-        status::report::ENDPOINTS,
-        pull::assignment::ENDPOINTS,
-        pop::receive::ENDPOINTS,
-        pop::acks::ENDPOINTS,
-        pop::renewal::ENDPOINTS,
-        pop::retries::ENDPOINTS,
-        naming::LAYOUT_ENDPOINTS,
-        admin::topics::ENDPOINTS,
-        admin::groups::ENDPOINTS,
-        admin::transactions::ENDPOINTS,
-        admin::query_message::ENDPOINTS,
-        admin::connections::ENDPOINTS,
-        admin::consume_stats::ENDPOINTS,
-        admin::rates::ENDPOINTS,
-        admin::settings::ENDPOINTS,
-        admin::users::ENDPOINTS,
-        admin::node_commands::ENDPOINTS,
-        admin::ha::ENDPOINTS,
-        admin::controller::ENDPOINTS,
-        status::runtime_info::ENDPOINTS,
-    ];
-    let name_server = [naming::common_endpoints(), naming::LOCAL_GROUP_ENDPOINTS];
-    Endpoints::new(&broker, &name_server)
+    static BROKER: LazyLock<Vec<Endpoint<Node>>> = LazyLock::new(|| {
+        let features = [
+            lift(clients::ENDPOINTS, |node| &node.clients),
+            lift(naming::ENDPOINTS, |node| &node.naming),
+            lift(pending::ENDPOINTS, |node| &node.pending),
+            lift(produce::ENDPOINTS, |node| &node.produce),
+            lift(pull::ENDPOINTS, |node| &node.pull),
+            lift(pop::ENDPOINTS, |node| &node.pop),
+            lift(admin::ENDPOINTS, |node| &node.admin),
+            lift(status::ENDPOINTS, |node| &node.status),
+        ];
+        features.into_iter().flatten().collect()
+    });
+    static NAME_SERVER: LazyLock<Vec<Endpoint<Node>>> = LazyLock::new(|| {
+        let tables = [naming::common_endpoints(), naming::LOCAL_GROUP_ENDPOINTS];
+        lift(&tables, |node| &node.naming)
+    });
+    Endpoints::new(&[&BROKER], &[&NAME_SERVER])
+}
+
+fn lift<F: Send + Sync>(
+    tables: &[&'static [Endpoint<F>]],
+    feature: fn(&Node) -> &Arc<F>,
+) -> Vec<Endpoint<Node>> {
+    let rows = tables.iter().copied().flatten();
+    rows.map(|row| row.lift(feature)).collect()
 }
 
 /// Removes everything that was registered over a connection that has closed.
 pub(crate) fn connection_closed(node: &Node, connection_id: u64) {
-    clients::heartbeat::unregister_connection(node, connection_id);
-    node.brokers.lock().connection_closed(connection_id);
+    clients::heartbeat::unregister_connection(&node.clients, connection_id);
+    node.naming.registry().connection_closed(connection_id);
 }
 
-/// Creates the broker on a running Raft group and spawns its background tasks on the current
-/// runtime. The caller must then put the router into the group's peer slot and open the listeners.
+/// Creates the broker on a running Raft group and adds its background tasks to `tasks`.
+/// The caller must then put the router into the group's peer slot and open the listeners.
 pub(crate) fn start(
     config: Config,
     group: Group,
     store: Store,
     long_polls: Arc<LongPolls>,
+    tasks: &Tasks,
 ) -> Arc<Router<Node>> {
     let view = group.view();
     store.count_while(move || {
         let view = view.borrow();
         view.ready && view.leader == Some(view.node)
     });
-    let cluster = Cluster::new(&config, group, store);
-    tokio::spawn(timekeeping::run(cluster.clone()));
-    tokio::spawn(availability::run(cluster.clone(), config.dir.clone()));
-    let node = Arc::new(Node::new(config, cluster.clone(), long_polls));
-    let router = Router::start(node.clone(), cluster, endpoints(), |node, request| {
-        clients::membership::identify(node, request);
-        pull::read::commit_offset(node, request);
-    });
-    tokio::spawn(naming::system_topics::run(node.clone()));
-    tokio::spawn(status::divergence::run(node.clone()));
-    tokio::spawn(status::runtime_keys::run(node.clone()));
-    tokio::spawn(pending::cancellation::run(router.proposing()));
-    tokio::spawn(pending::delay::run(router.proposing()));
-    tokio::spawn(retention::recount::run(node.clone()));
-    tokio::spawn(retention::deletion::run(router.proposing()));
-    tokio::spawn(pop::retries::run(router.proposing()));
-    tokio::spawn(pending::timers::run(router.proposing()));
-    tokio::spawn(pending::transaction_checks::run(router.proposing()));
-    tokio::spawn(pop::renewal::run(router.proposing()));
-    tokio::spawn(clients::heartbeat::expire_clients(node.clone()));
-    tokio::spawn(clients::heartbeat::remove_revoked_clients(node.clone()));
-    tokio::spawn(admin::users::initialize(router.proposing()));
-    if node.config.group_address.is_some() {
-        tokio::spawn(clients::membership::run(node.clone()));
-    }
-    if node.config.namesrv_port != 0 {
-        let server = node.clone();
-        tokio::spawn(async move { naming::expire_brokers(&*server).await });
-    }
+    let cluster = Cluster::new(&config, group, store, tasks);
+    tasks.spawn("keep time", timekeeping::run(cluster.clone()));
+    let downtime = availability::run(cluster.clone(), config.dir.clone());
+    tasks.spawn_finite("measure downtime", downtime);
+    let context = Arc::new(Context::new(config, cluster.clone(), long_polls));
+    let router = Router::start(
+        Arc::new(Node::new(context)),
+        cluster,
+        endpoints(),
+        |node, request| {
+            clients::membership::identify(&node.clients, request);
+            pull::read::commit_offset(&node.pull, request);
+        },
+        tasks,
+    );
+    let node = router.proposing();
+    clients::start_tasks(node.clients.clone(), tasks);
+    naming::start_tasks(node.naming.clone(), tasks);
+    pending::start_tasks(node.with(&node.pending), tasks);
+    retention::start_tasks(node.with(&node.retention), tasks);
+    pop::start_tasks(node.with(&node.pop), tasks);
+    admin::start_tasks(node.with(&node.admin), tasks);
+    status::start_tasks(node.status.clone(), tasks);
     router
 }

@@ -15,9 +15,9 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum as _};
 use quorumlog_chaos::drill::report::{Target, Verdict};
-use quorumlog_chaos::drill::{Kind, Outage, PROBE_TIMEOUT, Procedure, Settings};
+use quorumlog_chaos::drill::{Kind, Named, Outage, PROBE_TIMEOUT, Procedure, Settings};
 use quorumlog_chaos::wire;
 
 use self::report::{Clock, create_output_dir, finish, places};
@@ -75,7 +75,8 @@ pub(super) struct ApplicationArgs {
 #[derive(Args, Debug, Clone)]
 struct RunArgs {
     /// Number of repetitions of each drill
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    #[arg(long, value_name = "N", default_value_t = 3)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=100_000))]
     repeat: u32,
     /// Output directory for report.json, report.html and the histories of failed drills
     #[arg(long, value_name = "DIR", default_value = "drill-report")]
@@ -134,7 +135,7 @@ pub(super) fn run(command: DrillCommand) -> CliResult {
 /// needs neither.
 fn use_identity() {
     let Identity { credentials, tls } = Identity::get();
-    let signer = |it: &Credentials| wire::Signer::new(&it.username, it.password.expose());
+    let signer = |user: &Credentials| wire::Signer::new(&user.username, user.password.expose());
     wire::Identity::set_default(wire::Identity {
         signer: credentials.as_ref().map(signer),
         tls: tls.clone(),
@@ -156,7 +157,7 @@ fn perform(command: DrillCommand) -> CliResult {
         DrillCommand::ManualSwitch(args) => (&[], &[Procedure::ManualSwitch], args),
         DrillCommand::Handover(args) => (&[], &[Procedure::Handover], args),
         DrillCommand::LastSurvivor(args) => (&[], &[Procedure::LastSurvivor], args),
-        DrillCommand::All(args) => (Kind::all(), Procedure::all(), args),
+        DrillCommand::All(args) => (Kind::value_variants(), Procedure::value_variants(), args),
         DrillCommand::Applications(args) => return applications(&args),
         DrillCommand::Modes => return modes::run(),
         DrillCommand::Watch(args) => {
@@ -164,6 +165,10 @@ fn perform(command: DrillCommand) -> CliResult {
             return watching::run(&args);
         }
     };
+    perform_all(kinds, procedures, &args)
+}
+
+fn perform_all(kinds: &[Kind], procedures: &[Procedure], args: &DrillArgs) -> CliResult {
     if args.on.is_some() && kinds.is_empty() {
         return Err(CliError::new(
             "this drill runs only on a temporary cluster. To measure the procedure on your own \
@@ -172,39 +177,31 @@ fn perform(command: DrillCommand) -> CliResult {
     }
     let (clock, settings) = (Clock::start(), args.run.settings(args.rate));
     create_output_dir(&settings.out)?;
-    let (mut drills, what, nodes) = match &args.on {
-        Some(file) => match plan::confirm(file, kinds, args.yes_damage_this_group)? {
-            Some(given) => {
-                use_identity();
-                let nodes = places(given.nodes.iter().map(|n| (&n.name, n.address)));
-                let drills = stage::on_external_cluster(given, kinds, &settings)?;
-                (drills, format!("the cluster in {}", file.display()), nodes)
-            }
-            None => return Ok(ExitCode::from(Verdict::Unjudged.exit_code())),
-        },
-        None if kinds.is_empty() => (
-            Vec::new(),
-            "temporary brokers on loopback".to_owned(),
-            Vec::new(),
-        ),
-        None => stage::on_temporary_cluster(kinds, &settings, args.loopback)?,
-    };
-    if args.on.is_none() {
-        drills.extend(stage::procedures(procedures, &settings)?);
-    } else {
-        let reason = "runs only on a temporary cluster";
-        drills.extend(
-            procedures
-                .iter()
-                .map(|one| one.not_run(Verdict::Skipped, reason.to_owned())),
-        );
-    }
-    let target = Target {
-        what,
-        nodes,
+    let mut target = Target {
+        what: "temporary brokers on loopback".to_owned(),
+        nodes: Vec::new(),
         rate: args.rate,
         seed: settings.seed,
     };
+    let mut drills = Vec::new();
+    if let Some(file) = &args.on {
+        let Some(given) = plan::confirm(file, kinds, args.yes_damage_this_group)? else {
+            return Ok(ExitCode::from(Verdict::Unjudged.exit_code()));
+        };
+        use_identity();
+        target.what = format!("the cluster in {}", file.display());
+        target.nodes = places(&given.nodes);
+        drills = stage::on_external_cluster(given, kinds, &settings)?;
+        for procedure in procedures {
+            drills.push(procedure.not_run(Verdict::Skipped, "runs only on a temporary cluster"));
+        }
+    } else {
+        if !kinds.is_empty() {
+            drills = stage::on_temporary_cluster(kinds, &settings, args.loopback, &mut target)?;
+        }
+        let performed = stage::on_own_brokers(procedures, Procedure::drill, &settings)?;
+        drills.extend(performed);
+    }
     finish(&clock, target, drills, &settings.out)
 }
 
@@ -214,10 +211,10 @@ fn applications(args: &ApplicationArgs) -> CliResult {
     let (clock, settings) = (Clock::start(), args.run.settings(RATE));
     create_output_dir(&settings.out)?;
     let outages = match args.outages.as_slice() {
-        [] => Outage::all(),
+        [] => Outage::value_variants(),
         chosen => chosen,
     };
-    let drills = stage::applications(outages, &settings)?;
+    let drills = stage::on_own_brokers(outages, Outage::drill, &settings)?;
     let target = Target {
         what: "temporary brokers on loopback, with models of RocketMQ's Java client".to_owned(),
         nodes: Vec::new(),

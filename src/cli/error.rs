@@ -30,9 +30,9 @@ impl CliError {
     }
 
     /// Creates the error of a request to which a broker group could not respond.
-    pub(super) fn unknown(text: impl Into<String>) -> CliError {
+    pub(super) fn unknown(text: impl ToString) -> CliError {
         CliError {
-            text: text.into(),
+            text: text.to_string(),
             is_unknown: true,
         }
     }
@@ -69,6 +69,11 @@ impl CliError {
 }
 
 pub(super) type CliResult = Result<ExitCode, CliError>;
+
+/// Returns 0 for a success, and 1 otherwise.
+pub(super) fn exit_status(is_success: bool) -> ExitCode {
+    ExitCode::from(u8::from(!is_success))
+}
 
 /// Builds a Tokio runtime with I/O and timers enabled.
 pub(super) fn runtime(builder: &mut Builder) -> Result<Runtime, CliError> {

@@ -33,7 +33,8 @@ use self::error::{CliResult, runtime};
     name = "quorumlog",
     version = logging::VERSION.as_str(),
     about = "A RocketMQ-compatible message broker whose commit log is a Raft log",
-    after_help = "To try it, run `quorumlog cluster`, which starts three nodes on this machine. Then, in another terminal:\n  \
+    after_help = "To try it, run `quorumlog cluster`, which starts three nodes on this machine. \
+                  Then, in another terminal:\n  \
                   quorumlog topic create orders\n  \
                   quorumlog send orders one two three\n  \
                   quorumlog read orders --group billing --count 1\n  \

@@ -35,10 +35,17 @@ pub(super) fn run(args: &NamesrvArgs) -> CliResult {
         let mut stop = serve::StopSignals::new(false)?;
         let port = config.address.port();
         let bound = listener::bind(&*Env::real().ports, config.address, "listenPort");
-        let socket = bound.and_then(listener::BoundPort::listen).map_err(CliError::new)?;
-        serve::print_line(std::io::stdout(), &format!("name server listening on port {port}"));
+        let socket = bound
+            .and_then(listener::BoundPort::listen)
+            .map_err(CliError::of)?;
+        serve::print_line(
+            std::io::stdout(),
+            &format!("name server listening on port {port}"),
+        );
         tokio::select! {
-            () = service.serve(socket) => Err(CliError::new("the name server can no longer accept connections. Restart it")),
+            () = service.serve(socket) => Err(CliError::new(
+                "the name server can no longer accept connections. Restart it"
+            )),
             reason = stop.recv() => {
                 tracing::info!("the name server was asked to stop, and is exiting: {reason}");
                 Ok(ExitCode::SUCCESS)

@@ -29,7 +29,6 @@ use quorumlog::broker::status::health::NodeReport;
 use quorumlog::broker::status::report;
 use quorumlog::client::{ClientError, Connector, Request};
 use quorumlog::config::{BrokerRole, Config, Variables, promoted};
-use quorumlog::node::StartError;
 use quorumlog::node::role::RoleFiles;
 use quorumlog::protocol::codes::request as code;
 
@@ -46,7 +45,8 @@ pub(super) struct PromoteArgs {
     #[arg(long)]
     alone: bool,
     /// Undo the change if the broker has not become the master within this time
-    #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = clap::value_parser!(u64).range(2..=86_400))]
+    #[arg(long, value_name = "SECONDS", default_value_t = 30)]
+    #[arg(value_parser = clap::value_parser!(u64).range(2..=86_400))]
     wait: u64,
 }
 
@@ -92,14 +92,10 @@ pub(super) fn run(args: &PromoteArgs) -> CliResult {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn promote(args: &PromoteArgs, config: &Config) -> Result<NodeReport, CliError> {
-    let (path, file) = (&args.file, args.file.display());
-    let address = SocketAddr::from((config.broker_ip, config.listen_port)).to_string();
-    let net = Identity::get().net_beside(config).map_err(CliError::of)?;
-    let connector = Connector::new(net, REQUEST_TIMEOUT);
-    let broker = find_broker(&connector, &address, path).await?;
-    let before = node_report(&connector, &address).await.unwrap_or_default();
-    if before.role == "leader" {
+/// Fails if the broker is the master, or might not survive a restart.
+async fn check_promotable(connector: &Connector, address: &str) -> Result<(), CliError> {
+    let before = node_report(connector, address).await.unwrap_or_default();
+    if before.leads() {
         return Err(CliError::new(format!(
             "{address} is the master already. Nothing was changed"
         )));
@@ -110,6 +106,16 @@ async fn promote(args: &PromoteArgs, config: &Config) -> Result<NodeReport, CliE
              Repair it first (docs/runbooks.md#restore-a-lost-segment). Nothing was changed"
         )));
     }
+    Ok(())
+}
+
+async fn promote(args: &PromoteArgs, config: &Config) -> Result<NodeReport, CliError> {
+    let (path, file) = (&args.file, args.file.display());
+    let address = SocketAddr::from((config.broker_ip, config.listen_port)).to_string();
+    let net = Identity::get().net_beside(config).map_err(CliError::of)?;
+    let connector = Connector::new(net, REQUEST_TIMEOUT);
+    let broker = find_broker(&connector, &address, path).await?;
+    check_promotable(&connector, &address).await?;
     let failed = |error: io::Error| CliError::new(format!("cannot update {file}: {error}"));
     let original = std::fs::read(path).map_err(failed)?;
     let is_slave = config.role != Some(BrokerRole::Master);
@@ -120,16 +126,16 @@ async fn promote(args: &PromoteArgs, config: &Config) -> Result<NodeReport, CliE
     Config::read_all(&text, &variables, &file.to_string(), &|_: &Path| None)
         .map_err(|error| CliError::new(format!("{error}. Nothing was changed")))?;
     let role_files = RoleFiles::new(&Env::real(), &config.dir);
-    let unwritable = |error: StartError| CliError::new(error.to_string());
     let undo = || {
         rewrite(path, &original).map_err(failed)?;
-        role_files.cancel_promotion(config.role).map_err(unwritable)
+        role_files
+            .cancel_promotion(config.role)
+            .map_err(CliError::of)
     };
     let old_vote = vote_of(&config.dir);
     rewrite(path, &changed).map_err(failed)?;
-    let requested = role_files
-        .request_promotion(args.alone)
-        .map_err(|error| error.to_string());
+    let requested = role_files.request_promotion(args.alone);
+    let requested = requested.map_err(|error| error.to_string());
     let signal = |()| {
         kill_process(broker, RESTART_SIGNAL)
             .map_err(|error| format!("cannot signal the broker's process: {error}"))
@@ -160,9 +166,8 @@ async fn promote(args: &PromoteArgs, config: &Config) -> Result<NodeReport, CliE
     } else {
         "the broker has exited: start it again"
     };
-    Err(CliError::new(format!(
-        "{late}. {file} was restored, and {next}"
-    )))
+    let text = format!("{late}. {file} was restored, and {next}");
+    Err(CliError::new(text))
 }
 
 /// Atomically and durably replaces the content of a file. Follows symbolic links, and keeps the
@@ -240,7 +245,7 @@ async fn wait_until_master(
 ) -> NodeReport {
     loop {
         let report = node_report(connector, address).await.unwrap_or_default();
-        if report.role == "leader" && report.ready {
+        if report.leads() && report.ready {
             return report;
         }
         if let Some(promotion) = report.promotion.filter(|promotion| promotion.is_running)

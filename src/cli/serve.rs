@@ -118,7 +118,8 @@ fn make_private(dir: &Path) {
     let made = std::fs::create_dir_all(dir)
         .and_then(|()| std::fs::set_permissions(dir, Permissions::from_mode(0o700)));
     if let Err(error) = made {
-        tracing::warn!(%error, "cannot close {} to other users; set its mode to 700", dir.display());
+        let dir = dir.display();
+        tracing::warn!(%error, "cannot close {dir} to other users; set its mode to 700");
     }
 }
 
@@ -131,7 +132,12 @@ pub(super) fn raise_descriptor_limit() {
         ..limit
     };
     if let Err(error) = setrlimit(Resource::Nofile, raised) {
-        tracing::warn!(%error, "cannot raise the limit of open files from {:?}; this limit restricts the number of client connections (ulimit -n)", limit.current);
+        tracing::warn!(
+            %error,
+            "cannot raise the limit of open files from {:?}; this limit restricts the number \
+             of client connections (ulimit -n)",
+            limit.current
+        );
     }
 }
 
@@ -157,12 +163,16 @@ async fn serve(config: Config, args: &ServeArgs) -> Result<Exit, CliError> {
             started.map_err(CliError::of)?
         }
         reason = stop.recv() => {
-            tracing::info!("the broker was asked to stop before startup finished, and is exiting: {reason}");
+            tracing::info!(
+                "the broker was asked to stop before startup finished, and is \
+                 exiting: {reason}"
+            );
             return Ok(Exit::Stop);
         }
         _ = restart.recv() => return Ok(Exit::Restart),
     };
-    tokio::spawn(announce_when_ready(node.router().node.clone()));
+    let mut announcement = tokio::task::JoinSet::new();
+    announcement.spawn(announce_when_ready(node.router().node.clone()));
     let (reason, exit) = tokio::select! {
         reason = stop.recv() => (reason, Exit::Stop),
         _ = restart.recv() => ("SIGUSR1, restarting to reload the configuration", Exit::Restart),

@@ -13,9 +13,8 @@ pub(super) fn render(heading: &[&str], rows: &[Vec<String>]) -> String {
     for row in std::iter::once(&heading).chain(rows) {
         let mut line = String::new();
         for (width, cell) in widths.iter().zip(row) {
-            line.push_str(cell);
-            let missing = width - cell.chars().count().min(*width);
-            line.extend(std::iter::repeat_n(' ', missing + 2));
+            line += cell;
+            line += &" ".repeat(width + 2 - cell.chars().count());
         }
         text.push_str(line.trim_end());
         text.push('\n');

@@ -76,6 +76,11 @@ impl Connector {
         })
     }
 
+    /// Sends one request over a new connection.
+    pub(crate) async fn call(&self, to: &str, request: &Request) -> Result<Response, ClientError> {
+        self.connect(to).await?.call(request).await
+    }
+
     /// Runs `call` on each server in order, until a server responds with any code.
     ///
     /// A server that times out may still execute the request, so `call` must be idempotent.

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use quorumlog_raft::env::Net;
 use quorumlog_raft::env::memory::MemoryNet;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -94,10 +94,7 @@ async fn a_send_is_reported_as_not_stored_only_if_the_response_proves_it() {
     let message = NewMessage {
         group: "g",
         topic: "t",
-        queue_id: 0,
-        born_ms: 0,
-        properties: Vec::new(),
-        body: Bytes::new(),
+
         ..NewMessage::default()
     };
     for (code, remark, not_stored) in [

@@ -106,11 +106,7 @@ impl Acks {
     }
 
     fn required(&self, in_sync: usize) -> RequiredAcks {
-        let AckPolicy {
-            copies,
-            in_sync_min,
-            ..
-        } = self.policy;
+        let (copies, in_sync_min) = (self.policy.copies, self.policy.in_sync_min);
         match required_acks(copies, in_sync_min, in_sync, true) {
             RequiredAcks::Refuse if in_sync_min <= self.majority() => {
                 RequiredAcks::Copies(in_sync_min)
@@ -136,11 +132,7 @@ impl Acks {
             // The leader is always in its own in-sync set, so an empty set means another role.
             let leads = !cache.in_sync.is_empty();
             let too_few = leads && self.required(cache.in_sync.len()) == RequiredAcks::Refuse;
-            cache.too_few_since = if too_few {
-                cache.too_few_since.or(Some(now))
-            } else {
-                None
-            };
+            cache.too_few_since = too_few.then(|| cache.too_few_since.unwrap_or(now));
         }
         then(&cache)
     }
@@ -159,11 +151,9 @@ impl Acks {
         let Some((since, in_sync)) = too_few else {
             return Ok(());
         };
-        let why = format!(
-            "{} of {required_min} replicas are in sync ({})",
-            in_sync.len(),
-            self.list(&in_sync)
-        );
+        let (count, names) = (in_sync.len(), self.list(&in_sync));
+        assert!(count < required_min, "{count} of {required_min} suffice");
+        let why = format!("{count} of {required_min} replicas are in sync ({names})");
         Err((Refusal::NoQuorum(why), since.elapsed()))
     }
 
@@ -186,6 +176,7 @@ impl Acks {
 
     /// Waits until the required replicas have a committed entry, or until `deadline`.
     pub async fn confirm(&self, entry: EntryId, deadline: Instant) -> AckStatus {
+        assert!(self.policy.is_enabled, "only a policy delays {entry:?}");
         let mut copies = self.group.copies(entry);
         let mut have = BTreeSet::new();
         loop {
@@ -257,24 +248,17 @@ impl Acks {
         };
         let members = self.group.view().borrow().members.clone();
         let gone = members.into_iter().filter(|node| !now.contains(node));
-        let gone: Vec<String> = gone
-            .map(|node| {
-                format!(
-                    "{} ({})",
-                    self.names.of(node),
-                    self.out_of_sync_reason(node)
-                )
-            })
-            .collect();
-        let (present, gone) = (
-            self.list(now),
-            if gone.is_empty() {
-                "none".to_string()
-            } else {
-                gone.join(", ")
-            },
+        let describe = |node| {
+            let reason = self.out_of_sync_reason(node);
+            format!("{} ({reason})", self.names.of(node))
+        };
+        let present = self.list(now);
+        let gone = Vec::from_iter(gone.map(describe)).join(", ");
+        let gone = if gone.is_empty() { "none" } else { &gone };
+        tracing::info!(
+            in_sync = %present, out_of_sync = %gone, %writes,
+            "the set of replicas in sync has changed"
         );
-        tracing::info!(in_sync = %present, out_of_sync = %gone, %writes, "the set of replicas in sync has changed");
         let at =
             DateTime::from_timestamp_millis(self.group.env().clock.wall_ms()).unwrap_or_default();
         let mut cache = self.cache.lock();

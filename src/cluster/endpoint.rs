@@ -6,6 +6,7 @@
 pub(crate) mod authorizer;
 pub(crate) mod needs;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::TryFutureExt;
@@ -111,19 +112,22 @@ pub(crate) enum Placement {
 /// Merges the responses of the nodes that succeeded. The list is not empty.
 pub(crate) type Merge = fn(Vec<ClientResponse>) -> ClientResponse;
 /// Serves a read. The future is dropped when the client disconnects.
-pub(crate) type Read<N> = for<'a> fn(&'a N, &'a Request) -> BoxFuture<'a, Outcome>;
+pub(crate) type Read<N> =
+    &'static (dyn for<'a> Fn(&'a N, &'a Request) -> BoxFuture<'a, Outcome> + Sync);
 /// Like [`Read`], for a handler that runs on the leader and proposes its own commands.
-pub(crate) type Lead<N> = for<'a> fn(&'a Proposing<N>, &'a Request) -> BoxFuture<'a, Outcome>;
+pub(crate) type Lead<N> =
+    &'static (dyn for<'a> Fn(&'a Proposing<N>, &'a Request) -> BoxFuture<'a, Outcome> + Sync);
 /// Validates a request and builds its write. It runs for every copy, so it must have no effect.
-pub(crate) type Prepare<N> = fn(&N, &Request) -> Result<Prepared, Refusal>;
+pub(crate) type Prepare<N> = &'static (dyn Fn(&N, &Request) -> Result<Prepared, Refusal> + Sync);
 /// Like [`Prepare`], for a handler that must read messages first.
-pub(crate) type ReadAndPrepare<N> =
-    for<'a> fn(&'a N, &'a Request) -> BoxFuture<'a, Result<Prepared, Refusal>>;
+pub(crate) type ReadAndPrepare<N> = &'static (
+             dyn for<'a> Fn(&'a N, &'a Request) -> BoxFuture<'a, Result<Prepared, Refusal>> + Sync
+         );
 /// Converts the result of an applied write into the request's outcome. It does not get the write,
 /// because another leader may have prepared the copy that took effect. It can run repeatedly too.
-pub(crate) type Finish<N> = fn(&N, &Request, WriteOutcome) -> Outcome;
+pub(crate) type Finish<N> = &'static (dyn Fn(&N, &Request, WriteOutcome) -> Outcome + Sync);
 /// Decides what the client receives for a refusal. `None` ends the request without a response.
-pub(crate) type Refuse<N> = fn(&N, &Request, Refusal) -> Option<Outcome>;
+pub(crate) type Refuse<N> = &'static (dyn Fn(&N, &Request, Refusal) -> Option<Outcome> + Sync);
 
 /// Adapts the future of an admin handler, which returns a remoting reply, to [`Read`].
 pub(crate) fn admin_read<'a>(
@@ -175,7 +179,7 @@ impl From<Command> for Prepared {
 }
 
 /// The functions that serve an endpoint.
-pub(crate) enum Handler<N> {
+pub(crate) enum Handler<N: 'static> {
     /// A request that is safe to repeat. Its handler cannot propose.
     Read(Placement, Read<N>),
     /// A pop. It has no number, because a long poll would hold the window of the write stream.
@@ -190,7 +194,7 @@ pub(crate) enum Handler<N> {
 }
 
 /// One row of the endpoint table.
-pub(crate) struct Endpoint<N> {
+pub(crate) struct Endpoint<N: 'static> {
     /// The kind of request that the endpoint serves.
     pub kind: RequestKind,
     /// The callers that may send the request.
@@ -212,7 +216,7 @@ pub(crate) struct Endpoint<N> {
     pub outcome_bytes: usize,
     /// The effects of a write outside the log, such as notifications. Unlike the handler, it runs
     /// at most once: on the leader whose copy was applied first.
-    pub effect: fn(&N, &Request, &WriteOutcome),
+    pub effect: &'static (dyn Fn(&N, &Request, &WriteOutcome) + Sync),
 }
 
 impl<N> Endpoint<N> {
@@ -223,11 +227,11 @@ impl<N> Endpoint<N> {
             time_limit: REPLY_WITHIN,
             is_expensive: false,
             handler,
-            refuse: |_, _, refusal| Some(Err(refusal.for_read())),
+            refuse: &|_, _, refusal| Some(Err(refusal.for_read())),
             rejection: Cause::InvalidParameter,
             waits_for_peers: false,
             outcome_bytes: 0,
-            effect: |_, _, _| {},
+            effect: &|_, _, _| {},
         }
     }
 
@@ -247,7 +251,7 @@ impl<N> Endpoint<N> {
     /// Marks a request outside the write stream that causes a write, so that its outcome can be
     /// unknown.
     pub(crate) const fn with_effects(self) -> Endpoint<N> {
-        self.refusing(|_, _, refusal| {
+        self.refusing(&|_, _, refusal| {
             Some(Err(if refusal.is_definite() {
                 refusal.for_read()
             } else {
@@ -258,7 +262,7 @@ impl<N> Endpoint<N> {
 
     pub(crate) const fn action(kind: RequestKind, audience: Audience, act: Lead<N>) -> Endpoint<N> {
         Endpoint::new(kind, audience, Handler::Action(act))
-            .refusing(|_, _, refusal| Some(Err(refusal)))
+            .refusing(&|_, _, refusal| Some(Err(refusal)))
     }
 
     pub(crate) const fn write(
@@ -319,6 +323,102 @@ impl<N> Endpoint<N> {
         Endpoint { refuse, ..self }
     }
 }
+
+impl<F: Send + Sync> Endpoint<F> {
+    /// Converts the endpoint of a feature into an endpoint of the node that has the feature as its
+    /// `part`. The adapters are never freed, so call this once for each endpoint and process.
+    pub(crate) fn lift<N: Send + Sync>(&'static self, part: fn(&N) -> &Arc<F>) -> Endpoint<N> {
+        fn leak<T: ?Sized>(adapter: Box<T>) -> &'static T {
+            Box::leak(adapter)
+        }
+        macro_rules! lifted {
+            ($function:expr $(, $argument:ident)?) => {
+                leak(Box::new(move |node, request $(, $argument)?| {
+                    $function(part(node), request $(, $argument)?)
+                }))
+            };
+        }
+        let leading = |lead: Lead<F>| -> Lead<N> {
+            leak(Box::new(move |node, request| {
+                Box::pin(async move { lead(&node.with(part(node)), request).await })
+            }))
+        };
+        let handler = match self.handler {
+            Handler::Read(placement, read) => Handler::Read(placement, lifted!(read)),
+            Handler::Pop(lead) => Handler::Pop(leading(lead)),
+            Handler::Action(lead) => Handler::Action(leading(lead)),
+            Handler::Write(kind, prepare, finish) => {
+                Handler::Write(kind, lifted!(prepare), lifted!(finish, outcome))
+            }
+            Handler::ReadThenWrite(kind, prepare, finish) => {
+                Handler::ReadThenWrite(kind, lifted!(prepare), lifted!(finish, outcome))
+            }
+        };
+        Endpoint {
+            kind: self.kind,
+            audience: self.audience,
+            time_limit: self.time_limit,
+            is_expensive: self.is_expensive,
+            handler,
+            refuse: lifted!(self.refuse, refusal),
+            rejection: self.rejection,
+            waits_for_peers: self.waits_for_peers,
+            outcome_bytes: self.outcome_bytes,
+            effect: lifted!(self.effect, outcome),
+        }
+    }
+}
+
+/// Builds the row of an admin request from its code, its handler, its [`Audience`] with a rule of
+/// [`needs`] and, for a read, its [`Placement`].
+///
+/// A `read` or an `action` returns `Result<Reply, Refusal>`, and a `write` is a [`Prepare`].
+macro_rules! admin {
+    ($code:ident => read async $handler:path, $who:ident $(($rule:ident))?, $at:expr) => {
+        admin!(@read, $code, { use Placement::*; $at }, Audience::$who $((needs::$rule))?,
+            &|node, request| admin_read($handler(node, request)))
+    };
+    ($code:ident => read $handler:path, $who:ident $(($rule:ident))?, $at:expr) => {
+        admin!(@read, $code, { use Placement::*; $at }, Audience::$who $((needs::$rule))?,
+            &|node, request| admin_read(async move { $handler(node, request) }))
+    };
+    ($code:ident => write $prepare:path, $who:ident($rule:ident)) => {
+        admin!(@write, $code, quorumlog_raft::WriteKind::State, Audience::$who(needs::$rule),
+            &|node, request| $prepare(node, request), &done)
+    };
+    ($code:ident => action $handler:path, $who:ident($rule:ident)) => {
+        admin!(@action, $code, Audience::$who(needs::$rule),
+            &|node, request| admin_read($handler(node, request)))
+    };
+    (@$constructor:ident, $code:ident, $($argument:expr),+) => {{
+        use $crate::cluster::endpoint::*;
+        let kind = $crate::api::RequestKind::Admin($crate::protocol::codes::request::$code);
+        Endpoint::$constructor(kind, $($argument),+)
+    }};
+}
+
+/// Builds the row of a producer's or consumer's request, whose rule is [`needs::client`]. The
+/// handler also gets the payload. A write names its [`WriteKind`] and its [`Finish`] step.
+macro_rules! client {
+    ($kind:ident => read async $handler:path, $at:ident) => {
+        client!(@read, $kind, Placement::$at,
+            &|node, request| Box::pin($handler(node, request, request.payload())))
+    };
+    ($kind:ident => write async $prepare:path, $write:ident, $finish:path) => {
+        client!(@read_then_write, $kind, quorumlog_raft::WriteKind::$write,
+            &|node, request| Box::pin($prepare(node, request, request.payload())), &$finish)
+    };
+    ($kind:ident => write $prepare:path, $write:ident, $finish:path) => {
+        client!(@write, $kind, quorumlog_raft::WriteKind::$write,
+            &|node, request| $prepare(node, request, request.payload()), &$finish)
+    };
+    (@$constructor:ident, $kind:ident, $how:expr, $($function:expr),+) => {{
+        use $crate::cluster::endpoint::*;
+        let kind = $crate::api::RequestKind::$kind;
+        Endpoint::$constructor(kind, $how, Audience::Client(needs::client), $($function),+)
+    }};
+}
+pub(crate) use {admin, client};
 
 type Table<N> = HashMap<RequestKind, &'static Endpoint<N>, foldhash::fast::FixedState>;
 

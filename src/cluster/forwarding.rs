@@ -50,11 +50,14 @@ pub(super) struct Forwarding {
     monotonic_read_index: AtomicU64,
     /// The latest point of the log that a leader has reported with the results of writes.
     pub leader_point: Mutex<LogPoint>,
+    /// The id of the next read that this node forwards to the leader.
+    pub next_request: AtomicU64,
 }
 
 impl Forwarding {
     pub fn new(group: Group, limits: Arc<Limits>) -> Forwarding {
         Forwarding {
+            next_request: group.incarnation().into(),
             group,
             limits,
             reads: Semaphore::new(READS_MAX),
@@ -114,10 +117,9 @@ impl Forwarding {
             Ok(call) => call,
             Err(too_large) => return Ok(Some((Err(too_large), self.monotonic_read_index()))),
         };
-        match PeerAnswer::decode(self.group.call(node, call, left).await?) {
-            Ok(PeerAnswer::Served { applied, outcome }) => Ok(Some((outcome, applied))),
-            Ok(_) => Ok(None),
-            Err(why) => Err(CallError::NoAnswer(why.to_string())),
+        match self.call(node, call, left).await? {
+            PeerAnswer::Served { applied, outcome } => Ok(Some((outcome, applied))),
+            _ => Ok(None),
         }
     }
 
@@ -145,12 +147,11 @@ impl Forwarding {
         open: OpenPass,
     ) -> Result<Result<OpenedPass, Stall>, CallError> {
         let call = PeerRequest::OpenPass(open).encode();
-        match PeerAnswer::decode(self.group.call(leader, call, REPLY_WITHIN).await?) {
-            Ok(PeerAnswer::Pass(opened)) => Ok(opened),
-            Ok(_) => Err(CallError::NotSent(
+        match self.call(leader, call, REPLY_WITHIN).await? {
+            PeerAnswer::Pass(opened) => Ok(opened),
+            _ => Err(CallError::NotSent(
                 "the node is not ready to serve requests".into(),
             )),
-            Err(why) => Err(CallError::NoAnswer(why.to_string())),
         }
     }
 
@@ -171,18 +172,22 @@ impl Forwarding {
         let left = give_up
             .expect("a batch has a write")
             .duration_since(Instant::now());
-        match PeerAnswer::decode(self.group.call(leader, call, left).await?) {
-            Ok(PeerAnswer::Batch(results, point)) if results.len() == copies.len() => {
+        match self.call(leader, call, left).await? {
+            PeerAnswer::Batch(results, point) if results.len() == copies.len() => {
                 let mut known = self.leader_point.lock();
                 *known = point.max(*known);
                 Ok(results)
             }
-            Ok(PeerAnswer::NotServed) => Ok(vec![CopyResult::Returned(None); copies.len()]),
-            Ok(_) => Err(CallError::NoAnswer(
+            PeerAnswer::NotServed => Ok(vec![CopyResult::Returned(None); copies.len()]),
+            _ => Err(CallError::NoAnswer(
                 "the response does not match the batch".into(),
             )),
-            Err(why) => Err(CallError::NoAnswer(why.to_string())),
         }
+    }
+
+    async fn call(&self, to: NodeId, call: Bytes, time: Duration) -> Result<PeerAnswer, CallError> {
+        let answer = PeerAnswer::decode(self.group.call(to, call, time).await?);
+        answer.map_err(|why| CallError::NoAnswer(why.to_string()))
     }
 
     async fn replaced(&self, leader: NodeId) {
@@ -201,6 +206,13 @@ impl Forwarding {
         }
     }
 
+    /// Returns the peers to query. An unreachable peer would make every query wait for its timeout.
+    fn reachable_peers(&self) -> impl Iterator<Item = NodeId> {
+        let unreachable = self.group.unreachable_peers(UNREACHABLE_AFTER);
+        let peers = self.group.others().into_iter();
+        peers.filter(move |node| !unreachable.contains(node))
+    }
+
     /// Sends a request to all reachable peers in parallel, and returns the outcomes that arrive
     /// before `give_up`.
     pub async fn ask_others(&self, request: &Request, give_up: Instant) -> Vec<Outcome> {
@@ -210,10 +222,7 @@ impl Forwarding {
         let Ok(_permit) = permit.transpose() else {
             return Vec::new();
         };
-        // Skip unreachable peers, or every query would wait for the full timeout.
-        let unreachable = self.group.unreachable_peers(UNREACHABLE_AFTER);
-        let peers = self.group.others().into_iter();
-        let peers = peers.filter(|node| !unreachable.contains(node));
+        let peers = self.reachable_peers();
         let calls = peers.map(|node| self.ask(node, request, give_up));
         let replies = join_all(calls).await.into_iter();
         replies.filter_map(|reply| Some(reply.ok()??.0)).collect()
@@ -223,13 +232,7 @@ impl Forwarding {
     /// Returns the outcome from the first peer that serves it.
     pub async fn ask_sequentially(&self, request: &Request) -> Result<Option<Outcome>, Refusal> {
         let _permit = self.admit(request)?;
-        let unreachable = self.group.unreachable_peers(UNREACHABLE_AFTER);
-        for node in self
-            .group
-            .others()
-            .into_iter()
-            .filter(|node| !unreachable.contains(node))
-        {
+        for node in self.reachable_peers() {
             match self.ask(node, request, request.deadline).await {
                 Ok(Some((outcome, _))) => return Ok(Some(outcome)),
                 Ok(None) | Err(CallError::NotSent(_)) => {}
@@ -244,9 +247,7 @@ impl Forwarding {
 
     /// Waits until the reachable peers have applied the log up to `index`, for at most `within`.
     pub async fn wait_applied(&self, index: u64, within: Duration) {
-        let unreachable = self.group.unreachable_peers(UNREACHABLE_AFTER);
-        let peers = self.group.others().into_iter();
-        let peers = peers.filter(|node| !unreachable.contains(node));
+        let peers = self.reachable_peers();
         let call = PeerRequest::WaitApplied(index).encode();
         join_all(peers.map(|node| self.group.call(node, call.clone(), within))).await;
     }
@@ -254,9 +255,8 @@ impl Forwarding {
     /// Queries the clocks of a peer. Returns `None` if there is no valid response within `within`.
     pub async fn ask_time(&self, node: NodeId, within: Duration) -> Option<PeerTime> {
         let call = PeerRequest::Time.encode();
-        let answer = self.group.call(node, call, within).await.ok()?;
-        match PeerAnswer::decode(answer) {
-            Ok(PeerAnswer::Time(time)) => Some(time),
+        match self.call(node, call, within).await.ok()? {
+            PeerAnswer::Time(time) => Some(time),
             _ => None,
         }
     }
@@ -265,9 +265,8 @@ impl Forwarding {
     /// or if there is no valid response within `within`.
     pub async fn ask_downtime(&self, node: NodeId, within: Duration) -> Option<Ledger> {
         let call = PeerRequest::Downtime.encode();
-        let answer = self.group.call(node, call, within).await.ok()?;
-        match PeerAnswer::decode(answer) {
-            Ok(PeerAnswer::Downtime(ledger)) => ledger,
+        match self.call(node, call, within).await.ok()? {
+            PeerAnswer::Downtime(ledger) => ledger,
             _ => None,
         }
     }

@@ -25,11 +25,12 @@ pub(crate) mod write;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use prometheus::Histogram;
+use quorumlog_raft::tasks::{Spawner, Tasks};
 use quorumlog_raft::{Group, NodeId, Refusal as LogRefusal, Role, View, WriteKind};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -49,7 +50,7 @@ use crate::api::{
     Caller, ClientRequest, ClientResponse, LogPoint, Owner, ProposeRequest, Refusal, Responder,
 };
 use crate::config::Config;
-use crate::limits::{Backlog, Limits};
+use crate::limits::Limits;
 use crate::store::format::codec;
 use crate::store::{Command, Deadline, ForwardedId, Store};
 
@@ -85,30 +86,32 @@ pub struct Cluster {
     pub(crate) authorizer: Arc<Authorizer>,
     /// The limits on the resources that clients can grow.
     pub(crate) limits: Arc<Limits>,
-    /// The responses to forwarded reads that have not been sent yet.
-    pub(crate) peer_backlog: Arc<Backlog>,
     /// The replicated state.
     pub store: Store,
     pub(crate) clock: Arc<Clock>,
     stream: Arc<Stream>,
-    /// Whether the last attempt to open a pass of the write stream has succeeded.
-    pub(crate) has_pass: Arc<AtomicBool>,
     /// The longest time that a client's write waits for a leader or a lease (`writeHoldTimeout`).
     write_hold: Duration,
-    /// The id of the next request that this node forwards to the leader.
-    next_request: Arc<AtomicU64>,
+    reads: Arc<LocalReads>,
+    /// Becomes `true` when the node's shutdown begins.
+    stops: watch::Sender<bool>,
+    /// Starts tasks that stop with the node.
+    pub(crate) tasks: Spawner,
+}
+
+/// The settings and the state that decide whether this node serves reads from its own state.
+struct LocalReads {
     slave_read: bool,
     /// In master/slave mode, the time without a request from a master after which this node serves
     /// reads from its own state. `None` in the other modes.
     master_timeout: Option<Duration>,
     /// Whether this node registers with external name servers (`namesrvAddr`).
     registers: bool,
-    lag: Arc<Lag>,
-    barrier: Arc<Barrier>,
+    /// The time at which a read last timed out waiting for this node to catch up.
+    lagged: Mutex<Option<Instant>>,
+    barrier: Barrier,
     /// Whether long polls must end because this node's state may no longer be current.
-    outdated: watch::Receiver<bool>,
-    /// Becomes `true` when the node's shutdown begins.
-    pub(crate) stops: watch::Sender<bool>,
+    outdated: watch::Sender<bool>,
 }
 
 /// Whether this node's state is current enough to report that a queue has no new message.
@@ -167,9 +170,8 @@ impl Leadership {
 }
 
 impl Cluster {
-    /// Creates the handle and spawns its background tasks on the current runtime.
-    pub(crate) fn new(config: &Config, group: Group, store: Store) -> Cluster {
-        let (outdated, receiver) = watch::channel(false);
+    /// Creates the handle and adds its background tasks to `tasks`.
+    pub(crate) fn new(config: &Config, group: Group, store: Store, tasks: &Tasks) -> Cluster {
         let clock = Arc::new(Clock::new(group.env().clock.clone(), store.clone()));
         let time = clock.clone();
         let names = NodeNames {
@@ -178,45 +180,54 @@ impl Cluster {
             store: store.clone(),
         };
         let acks = Arc::new(Acks::new(group.clone(), config.acks, names.clone()));
-        tokio::spawn(acks.clone().watch());
+        tasks.spawn_finite("in-sync set", acks.clone().watch());
         let policy = config.acks.is_enabled.then(|| acks.clone());
         let now_ms = Box::new(move || time.log_time_ms());
         let limits = Arc::new(Limits::new(&config.limits));
         let cluster = Cluster {
-            proposer: Proposer::new(group.clone(), now_ms, policy),
+            proposer: Proposer::new(group.clone(), now_ms, policy, tasks),
             acks,
             stats: Arc::default(),
             downtime: Arc::new(Downtime::new(group.env().clock.clone())),
             names,
             clock,
             stream: Arc::new(Stream::new(group.incarnation())),
-            has_pass: Arc::default(),
             write_hold: config.write_hold,
-            next_request: Arc::new(group.incarnation().into()),
             forwarding: Arc::new(Forwarding::new(group.clone(), limits.clone())),
             limits,
-            peer_backlog: Arc::default(),
             authorizer: Arc::new(Authorizer::new(
                 config.security.auth.clone(),
                 &config.cluster,
                 store.users(),
             )),
-            slave_read: config.slave_read,
-            master_timeout: config
-                .is_master_slave()
-                .then(|| LOST_AFTER.max(2 * config.election_max)),
-            registers: !config.name_servers.is_empty(),
-            lag: Arc::default(),
-            barrier: Arc::default(),
+            reads: Arc::new(LocalReads {
+                slave_read: config.slave_read,
+                master_timeout: config
+                    .is_master_slave()
+                    .then(|| LOST_AFTER.max(2 * config.election_max)),
+                registers: !config.name_servers.is_empty(),
+                lagged: Mutex::default(),
+                barrier: Barrier::default(),
+                outdated: watch::Sender::new(false),
+            }),
             store,
-            outdated: receiver,
+            tasks: tasks.handle(),
             stops: watch::Sender::new(false),
             group,
         };
-        tokio::spawn(watch_freshness(cluster.clone(), outdated));
+        tasks.spawn("freshness", watch_freshness(cluster.clone()));
         let (stats, view) = (cluster.stats.clone(), cluster.group.view());
-        tokio::spawn(stats::count_leader_changes(stats, view));
+        tasks.spawn_finite("leader changes", stats::count_leader_changes(stats, view));
         cluster
+    }
+
+    /// Begins shutdown: long polls end, connections close and the listeners stop accepting.
+    pub(crate) fn stop_serving(&self) {
+        self.stops.send_replace(true);
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        *self.stops.borrow()
     }
 
     /// Resolves when shutdown has begun.
@@ -257,7 +268,7 @@ impl Cluster {
                 is_certain: is_certain(),
             };
         }
-        if self.master_timeout.is_none() && self.has_lost_majority() {
+        if self.reads.master_timeout.is_none() && self.has_lost_majority() {
             return Leadership::NoQuorum {
                 is_certain: is_certain(),
             };
@@ -293,6 +304,11 @@ impl Cluster {
         LogPoint { term, position }.max(*self.forwarding.leader_point.lock())
     }
 
+    /// Returns whether the last attempt to open a pass of the write stream has succeeded.
+    pub(crate) fn has_pass(&self) -> bool {
+        self.stream.has_pass.load(Ordering::Relaxed)
+    }
+
     /// Appends an admitted write to the write stream.
     pub(crate) fn submit(&self, mut request: Request, responder: Box<dyn Responder>) {
         let is_own = request.caller.owner() == Owner::Node;
@@ -302,12 +318,11 @@ impl Cluster {
         let permit = request.is_counted.then(|| self.forwarding.admit(&request));
         let has_client = !is_own || request.caller.address != Caller::NODE.address;
         let held_until = has_client.then(|| request.arrived + self.write_hold);
-        match permit.transpose() {
-            Ok(permit) => {
-                (self.stream).push(OpenWrite::new(request, responder, held_until, permit))
-            }
-            Err(refusal) => responder.respond(Err(refusal)),
-        }
+        let write = match permit.transpose() {
+            Ok(permit) => OpenWrite::new(request, responder, held_until, permit),
+            Err(refusal) => return responder.respond(Err(refusal)),
+        };
+        self.stream.push(write);
     }
 
     /// Appends a command of this node to the write stream. The future resolves to a log index at or
@@ -373,29 +388,16 @@ impl Cluster {
             let is_applied = self.group.wait_applied(applied, left).await;
             is_applied.then_some(()).ok_or_else(behind)
         };
-        let late = |_| {
-            Err(Refusal::NoQuorum(
-                "no majority answered in time".to_string(),
-            ))
-        };
-        let result = timeout_at(deadline, self.barrier.pass(write)).await;
-        result.unwrap_or_else(late)
+        let result = timeout_at(deadline, self.reads.barrier.pass(write)).await;
+        result.map_err(|_| Refusal::NoQuorum("no majority answered in time".into()))?
     }
 
     /// Sends a request to all reachable peers, and returns the responses that arrive within 500 ms.
     /// Refusals are omitted.
     pub(crate) async fn ask_others(&self, request: &Request) -> Vec<ClientResponse> {
-        let outcomes = (self.forwarding).ask_others(request, Instant::now() + PEER_QUERY_TIMEOUT);
+        let give_up = Instant::now() + PEER_QUERY_TIMEOUT;
+        let outcomes = self.forwarding.ask_others(request, give_up);
         outcomes.await.into_iter().flatten().collect()
-    }
-
-    /// Waits until the reachable peers have applied everything that this node has applied, for at
-    /// most 500 ms.
-    pub(crate) async fn wait_applied_by_peers(&self) {
-        let index = self.store.applied_index();
-        self.forwarding
-            .wait_applied(index, PEER_QUERY_TIMEOUT)
-            .await;
     }
 
     /// Like [`Cluster::ask_others`], for a request that this node sends on its own behalf.
@@ -412,9 +414,8 @@ impl Cluster {
         body: ClientRequest,
     ) -> Option<ClientResponse> {
         let request = Request::new(body, Caller::NODE, Instant::now());
-        let call = self
-            .forwarding
-            .ask(peer, &request, request.arrived + PEER_QUERY_TIMEOUT);
+        let give_up = request.arrived + PEER_QUERY_TIMEOUT;
+        let call = self.forwarding.ask(peer, &request, give_up);
         call.await.ok()??.0.ok()
     }
 
@@ -433,7 +434,7 @@ impl Cluster {
         let give_up = request.deadline + request.long_poll();
         let left = give_up.duration_since(Instant::now() + RESPONSE_MARGIN);
         Some(ForwardedId {
-            request: self.next_request.fetch_add(1, Ordering::Relaxed),
+            request: self.forwarding.next_request.fetch_add(1, Ordering::Relaxed),
             repeats: 0,
             deadline: Deadline {
                 ms: now.ms + left.as_millis() as i64,
@@ -445,7 +446,7 @@ impl Cluster {
     /// Returns whether this node may serve pulls as a follower: `slaveReadEnable` is set, and the
     /// node has replayed its log since it started, as far as it can without a majority.
     pub(crate) fn follower_serves(&self) -> bool {
-        self.slave_read
+        self.reads.slave_read
             && (self.has_replayed() || self.leadership().is_lost())
             && !self.group.is_left_behind()
     }
@@ -458,7 +459,7 @@ impl Cluster {
     /// slave that can still forward requests to a working master.
     pub(crate) fn has_no_master(&self) -> bool {
         let connectivity = self.group.connectivity();
-        self.master_timeout.is_some_and(|limit| {
+        self.reads.master_timeout.is_some_and(|limit| {
             let view = self.group.view();
             let view = view.borrow();
             view.voters.len() == 1
@@ -469,7 +470,7 @@ impl Cluster {
 
     /// Resolves when [`Cluster::has_no_master`] is true.
     async fn loses_master(&self) {
-        let Some(limit) = self.master_timeout else {
+        let Some(limit) = self.reads.master_timeout else {
             return std::future::pending().await;
         };
         while !self.has_no_master() {
@@ -497,13 +498,14 @@ impl Cluster {
     /// After a timeout, calls fail immediately for [`CATCH_UP_BACKOFF`], because a follower can lag
     /// for a long time, for example with a full disk.
     async fn catches_up(&self) -> bool {
-        if self.lag.is_recent() {
+        let lagged = *self.reads.lagged.lock();
+        if lagged.is_some_and(|at| at.elapsed() < CATCH_UP_BACKOFF) {
             return false;
         }
         let index = self.forwarding.monotonic_read_index();
         let caught_up = self.group.wait_applied(index, CATCH_UP_TIMEOUT).await;
         if !caught_up {
-            self.lag.begin();
+            *self.reads.lagged.lock() = Some(Instant::now());
         }
         caught_up
     }
@@ -539,33 +541,16 @@ impl Cluster {
 
     /// Resolves when this node must end its long polls because its state may be stale.
     pub(crate) async fn becomes_outdated(&self) {
-        let mut outdated = self.outdated.clone();
-        if outdated.wait_for(|outdated| *outdated).await.is_err() {
-            std::future::pending::<()>().await;
-        }
-    }
-}
-
-/// The time at which a read last timed out waiting for this node to catch up.
-#[derive(Default)]
-struct Lag(Mutex<Option<Instant>>);
-
-impl Lag {
-    fn is_recent(&self) -> bool {
-        let seen = *self.0.lock();
-        seen.is_some_and(|at| at.elapsed() < CATCH_UP_BACKOFF)
-    }
-
-    fn begin(&self) {
-        *self.0.lock() = Some(Instant::now());
+        let mut outdated = self.reads.outdated.subscribe();
+        let _ = outdated.wait_for(|outdated| *outdated).await;
     }
 }
 
 /// Signals when long polls must end: immediately if this node stops serving reads, and after one
 /// second of uncertainty. The delay covers brief lease lapses, because an error pauses a client for
 /// 3 s.
-async fn watch_freshness(cluster: Cluster, outdated: watch::Sender<bool>) {
-    let mut view = cluster.group.view();
+async fn watch_freshness(cluster: Cluster) {
+    let (mut view, outdated) = (cluster.group.view(), &cluster.reads.outdated);
     let mut uncertain_since: Option<Instant> = None;
     loop {
         let now = Instant::now();

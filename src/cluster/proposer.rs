@@ -10,10 +10,11 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prometheus::Histogram;
 use quorumlog_raft::group::MAX_PAYLOAD_BYTES;
 use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_raft::tasks::{Tasks, detach};
 use quorumlog_raft::{Done, Group, ProposeError, WriteKind};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -44,7 +45,7 @@ const _: () = assert!(WRITE_BYTES_MAX < ENCODED_WRITE_BYTES_MAX);
 const WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The part of the Raft group that the proposer uses. Tests provide their own implementation.
-trait Log: Send + Sync + 'static {
+pub(super) trait Log: Send + Sync + 'static {
     /// Proposes one entry. Entries are appended in call order, and the inner future resolves to the
     /// result. If the outer future is dropped before it resolves, nothing was proposed.
     fn propose(
@@ -97,6 +98,17 @@ impl<N> Proposing<N> {
     pub(super) fn new(node: Arc<N>, proposer: Proposer) -> Proposing<N> {
         Proposing { node, proposer }
     }
+
+    /// Returns the same proposer together with a part of the node.
+    pub(crate) fn with<F>(&self, part: &Arc<F>) -> Proposing<F> {
+        Proposing::new(part.clone(), self.proposer.clone())
+    }
+}
+
+impl<N> Clone for Proposing<N> {
+    fn clone(&self) -> Self {
+        self.with(&self.node)
+    }
 }
 
 impl<N> Deref for Proposing<N> {
@@ -108,16 +120,13 @@ impl<N> Deref for Proposing<N> {
 }
 
 struct Shared {
-    log: Arc<dyn Log>,
+    log: Box<dyn Log>,
     now_ms: NowMs,
     acks: Option<Arc<Acks>>,
     queue: Mutex<Queue>,
     /// Wakes the driver task when a batch can be proposed or an earlier deadline is queued.
     driver: Notify,
     commits: OnceLock<Histogram>,
-    /// Makes the next batch fail as if this node had lost leadership.
-    #[cfg(test)]
-    loses_leadership: std::sync::atomic::AtomicBool,
 }
 
 /// The writes that wait to be proposed. New writes join the last batch; the driver takes the first.
@@ -132,6 +141,9 @@ struct Queue {
     in_flight: usize,
     /// The deadline for which the task that proposes batches has set its timer.
     watched: Option<Instant>,
+    /// Makes the next batch fail as if this node had lost leadership.
+    #[cfg(test)]
+    loses_leadership: bool,
 }
 
 struct Batch {
@@ -167,6 +179,12 @@ impl Queue {
         self.in_flight < limit
     }
 
+    /// Counts the end of an entry in flight.
+    fn end_flight(&mut self) {
+        assert!(self.in_flight > 0, "no entry is in flight");
+        self.in_flight -= 1;
+    }
+
     /// Takes the batch to propose next.
     fn next(&mut self) -> Option<Batch> {
         if self.full.is_empty() {
@@ -174,6 +192,11 @@ impl Queue {
         }
         let batch = self.full.pop_front()?;
         self.waiting_bytes -= batch.payload.len();
+        let sealed = self.full.iter().map(|batch| batch.payload.len());
+        debug_assert_eq!(
+            self.waiting_bytes,
+            sealed.sum::<usize>() + self.builder.len()
+        );
         Some(batch)
     }
 
@@ -200,23 +223,22 @@ impl Batch {
 }
 
 impl Proposer {
-    /// Creates a proposer and spawns its driver task on the current runtime.
-    pub(crate) fn new(group: Group, now_ms: NowMs, acks: Option<Arc<Acks>>) -> Proposer {
-        Proposer::over(Arc::new(group), now_ms, acks)
-    }
-
-    fn over(log: Arc<dyn Log>, now_ms: NowMs, acks: Option<Arc<Acks>>) -> Proposer {
+    /// Creates a proposer and adds its driver task to `tasks`.
+    pub(super) fn new(
+        log: impl Log,
+        now_ms: NowMs,
+        acks: Option<Arc<Acks>>,
+        tasks: &Tasks,
+    ) -> Proposer {
         let shared = Arc::new(Shared {
-            log,
+            log: Box::new(log),
             now_ms,
             acks,
             queue: Mutex::new(Queue::default()),
             driver: Notify::new(),
             commits: OnceLock::new(),
-            #[cfg(test)]
-            loses_leadership: Default::default(),
         });
-        tokio::spawn(drive(shared.clone()));
+        tasks.spawn("proposer", drive(shared.clone()));
         Proposer { shared }
     }
 
@@ -227,7 +249,7 @@ impl Proposer {
 
     /// Returns whether every write that was queued so far has been applied or refused.
     pub(crate) fn is_idle(&self) -> bool {
-        let queue = self.shared.lock();
+        let queue = self.shared.queue.lock();
         queue.in_flight == 0 && queue.writes.is_empty() && queue.full.is_empty()
     }
 
@@ -260,16 +282,10 @@ impl Proposer {
         encode: impl FnOnce(&K, &mut EntryBuilder),
         done: impl FnOnce(K, Result<WriteOutcome, Refusal>) + Send + 'static,
     ) {
-        self.enqueue(
-            write_kind,
-            false,
-            deadline,
-            kept,
-            encode,
-            |kept, written| {
-                done(kept, written.map(|written| written.outcome));
-            },
-        );
+        let done = |kept, written: Result<Written, _>| {
+            done(kept, written.map(|written| written.outcome));
+        };
+        self.enqueue(write_kind, false, deadline, kept, encode, done);
     }
 
     fn enqueue<K: Send + 'static>(
@@ -286,7 +302,7 @@ impl Proposer {
             done(kept, Err(Refusal::NoQuorum(why.to_string())));
             return false;
         }
-        let mut queue = self.shared.lock();
+        let mut queue = self.shared.queue.lock();
         if queue.waiting_bytes > WAITING_BYTES_MAX {
             drop(queue);
             let why = format!(
@@ -301,13 +317,9 @@ impl Proposer {
             queue.builder.set_timestamp(now_ms);
         }
         let before = queue.builder.len();
-        let writes = queue.builder.units();
         encode(&kept, &mut queue.builder);
-        assert_eq!(
-            queue.builder.units(),
-            writes + 1,
-            "`encode` must append one write"
-        );
+        let (units, writes) = (queue.builder.units(), queue.writes.len());
+        assert_eq!(units, writes + 1, "`encode` must append one write");
         let bytes = queue.builder.len() - before;
         if bytes > ENCODED_WRITE_BYTES_MAX {
             queue.builder.remove_last(before);
@@ -338,18 +350,12 @@ impl Proposer {
     /// Simulates one loss of leadership between the leader check and the proposal.
     #[cfg(test)]
     pub(crate) fn lose_leadership_once(&self) {
-        let shared = &self.shared;
-        shared
-            .loses_leadership
-            .store(true, std::sync::atomic::Ordering::SeqCst);
+        self.shared.queue.lock().loses_leadership = true;
     }
 
     #[cfg(test)]
     pub(crate) fn has_lost_leadership(&self) -> bool {
-        let shared = &self.shared;
-        !shared
-            .loses_leadership
-            .load(std::sync::atomic::Ordering::SeqCst)
+        !self.shared.queue.lock().loses_leadership
     }
 
     /// Queues a command and returns a future for its outcome. The command is queued before this
@@ -366,16 +372,9 @@ impl Proposer {
     ) -> impl Future<Output = Result<CommandOutcome, Refusal>> + Send + use<> {
         let (sender, receiver) = oneshot::channel();
         let encode = |(): &(), entry: &mut EntryBuilder| entry.push_command(command);
-        self.put(
-            write::kind_of(command),
-            deadline,
-            (),
-            encode,
-            move |(), outcome| {
-                // The caller may have dropped the future.
-                let _ = sender.send(outcome);
-            },
-        );
+        // The caller may have dropped the future.
+        let done = move |(), outcome| drop(sender.send(outcome));
+        self.put(write::kind_of(command), deadline, (), encode, done);
         async move {
             match receiver.await {
                 Ok(Ok(WriteOutcome::Command(CommandOutcome::Rejected(why)))) => {
@@ -392,22 +391,12 @@ impl Proposer {
     }
 }
 
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock()
-    }
-}
-
 /// The driver task: proposes batches in order, within the limit on entries in flight.
 async fn drive(shared: Arc<Shared>) {
     loop {
         let (batch, deadline) = {
-            let mut queue = shared.lock();
-            let batch = if queue.may_propose() {
-                queue.next()
-            } else {
-                None
-            };
+            let mut queue = shared.queue.lock();
+            let batch = queue.may_propose().then(|| queue.next()).flatten();
             queue.in_flight += usize::from(batch.is_some());
             queue.watched = queue.first_deadline();
             (batch, queue.watched)
@@ -423,11 +412,8 @@ async fn drive(shared: Arc<Shared>) {
             continue;
         };
         #[cfg(test)]
-        if shared
-            .loses_leadership
-            .swap(false, std::sync::atomic::Ordering::SeqCst)
-        {
-            shared.lock().in_flight -= 1;
+        if std::mem::take(&mut shared.queue.lock().loses_leadership) {
+            shared.queue.lock().end_flight();
             fail(batch.writes, &Refusal::NotLeader { leader: None });
             continue;
         }
@@ -442,14 +428,14 @@ async fn drive(shared: Arc<Shared>) {
         };
         match proposed {
             Some(Ok(outcome)) => {
-                tokio::spawn(complete_entry(shared.clone(), outcome, batch.writes, begun));
+                detach(complete_entry(shared.clone(), outcome, batch.writes, begun));
             }
             Some(Err(error)) => {
-                shared.lock().in_flight -= 1;
+                shared.queue.lock().end_flight();
                 fail(batch.writes, &error.into());
             }
             None => {
-                shared.lock().in_flight -= 1;
+                shared.queue.lock().end_flight();
                 refuse_as_late(batch.writes);
             }
         }
@@ -461,7 +447,7 @@ async fn drive(shared: Arc<Shared>) {
 /// too.
 fn refuse_late(shared: &Shared) {
     let batch = {
-        let mut queue = shared.lock();
+        let mut queue = shared.queue.lock();
         match queue.first_deadline() {
             Some(deadline) if deadline <= Instant::now() => queue.next(),
             _ => None,
@@ -514,7 +500,7 @@ async fn complete_entry(
         };
         fail(late.collect(), &refusal);
     };
-    shared.lock().in_flight -= 1;
+    shared.queue.lock().end_flight();
     shared.driver.notify_one();
     let done = match result {
         Ok(done) => done,
@@ -550,7 +536,11 @@ fn deliver(result: &Bytes, writes: Vec<Option<Queued>>, acknowledged: AckStatus)
     let outcomes = match decode_outcomes(result) {
         Ok(outcomes) => outcomes,
         Err(error) => {
-            tracing::error!(%error, "internal error: a log entry was applied, but its outcomes cannot be decoded; its writes are reported as unknown");
+            tracing::error!(
+                %error,
+                "internal error: a log entry was applied, but its outcomes cannot be decoded; its \
+                 writes are reported as unknown"
+            );
             let error = Refusal::Unknown(error.to_string());
             return fail(writes.into_iter().flatten().collect(), &error);
         }

@@ -118,12 +118,16 @@ impl Request {
 
     /// Returns whether the client reads its responses more slowly than they are produced.
     pub fn is_backlogged(&self) -> bool {
-        (self.channel.as_ref()).is_some_and(|channel| channel.is_backlogged())
+        self.channel
+            .as_ref()
+            .is_some_and(|channel| channel.is_backlogged())
     }
 
     /// Waits until the client's connection is no longer backlogged.
     pub async fn wait_drained(&self) {
-        if let Some(channel) = self.channel.as_ref().filter(|it| it.is_backlogged()) {
+        if let Some(channel) = &self.channel
+            && channel.is_backlogged()
+        {
             channel.drained().await;
         }
     }

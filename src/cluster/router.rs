@@ -18,6 +18,7 @@ mod writes;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use quorumlog_raft::tasks::Tasks;
 
 use self::reads::ReplyTo;
 use self::sender::Sender;
@@ -29,24 +30,24 @@ use super::request::Request;
 use crate::api::Responder;
 
 impl<N: Send + Sync> Router<N> {
-    /// Creates a router, and spawns the sender of the write stream on the current runtime.
+    /// Creates a router, and adds the sender of the write stream to `tasks`.
     pub(crate) fn start(
         node: Arc<N>,
         cluster: Cluster,
         endpoints: Endpoints<N>,
         observe: fn(&N, &Request),
+        tasks: &Tasks,
     ) -> Arc<Router<N>> {
         let router = Arc::new(Router {
             proposing: Arc::new(Proposing::new(node.clone(), cluster.proposer.clone())),
             node,
-            write_hold: cluster.write_hold,
             cluster,
             endpoints,
             observe,
             passes: Mutex::default(),
             rests_until: Mutex::new(tokio::time::Instant::now()),
         });
-        tokio::spawn(Sender::run(router.clone()));
+        tasks.spawn("write stream", Sender::run(router.clone()));
         router
     }
 

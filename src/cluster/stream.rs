@@ -20,6 +20,7 @@ mod shares;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -94,6 +95,8 @@ pub(super) struct Stream {
     state: Mutex<State>,
     /// Wakes the sender.
     pub changed: Notify,
+    /// Whether the last attempt to open a pass has succeeded.
+    pub has_pass: AtomicBool,
 }
 
 #[derive(Default)]
@@ -173,7 +176,9 @@ impl OpenWrite {
     }
 
     fn is_lost(&self) -> bool {
-        (self.failure.as_ref()).is_some_and(|failure| !failure.is_definite())
+        self.failure
+            .as_ref()
+            .is_some_and(|failure| !failure.is_definite())
     }
 
     fn is_in_doubt(&self) -> bool {
@@ -205,6 +210,7 @@ impl OpenWrite {
 
     /// Records the result of a copy, and returns the outcome if the write ends.
     fn record(&mut self, result: CopyResult, now: impl FnOnce() -> Instant) -> Option<Outcome> {
+        assert!(self.in_flight > 0, "a result without a copy: {result:?}");
         self.in_flight -= 1;
         let mut stall = None;
         match result {
@@ -235,15 +241,10 @@ impl OpenWrite {
     }
 
     fn needs(&self) -> Usage {
-        let Request {
-            wire_bytes,
-            outcome_bytes,
-            ..
-        } = *self.request;
-        let bytes = wire_bytes.max(REQUEST_BYTES_MIN);
+        let bytes = self.request.wire_bytes.max(REQUEST_BYTES_MIN);
         let command_bytes = usize::from(!self.is_send()) * bytes;
         // The outcome of a command can be as large as its request.
-        let outcome_bytes = outcome_bytes.max(command_bytes);
+        let outcome_bytes = self.request.outcome_bytes.max(command_bytes);
         Usage {
             slots: 1,
             outcome_bytes: usize::from(outcome_bytes > SMALL_OUTCOME_BYTES)
@@ -256,10 +257,15 @@ impl OpenWrite {
 }
 
 impl State {
+    fn enqueue(&mut self, write: OpenWrite, push: fn(&mut VecDeque<OpenWrite>, OpenWrite)) {
+        self.lanes.add(write.request.caller.address, write, push);
+    }
+
     /// Numbers the next waiting writes that have room, and refuses those that cannot get it in
     /// time. `log_now` is the log time at `now`. Returns whether further writes may have room.
     fn number_waiting(&mut self, now: Instant, log_now: Deadline, ended: &mut Ended) -> bool {
         self.lanes.serve(|mut write, own, total| {
+            assert!(!write.is_in_doubt(), "a write in doubt keeps its number");
             let demand = Demand {
                 is_send: write.is_send(),
                 arrived: write.request.arrived,
@@ -309,6 +315,11 @@ impl State {
             self.lowest += 1;
             self.lanes.release(slot.client, slot.holds);
         }
+        let (slots, held) = (self.window.len() as u64, self.lanes.slots() as u64);
+        assert_eq!(slots, held, "every slot is held by a lane");
+        assert!(slots <= OPEN_NUMBERS_MAX, "the window has {slots} slots");
+        let (cursor, end) = (self.cursor, self.lowest + slots);
+        assert!(cursor <= Some(end), "the cursor {cursor:?} is beyond {end}");
     }
 }
 
@@ -324,6 +335,7 @@ impl Stream {
         Stream {
             state: Mutex::new(state),
             changed: Notify::new(),
+            has_pass: AtomicBool::new(false),
         }
     }
 
@@ -354,14 +366,11 @@ impl Stream {
     /// Counts a call to the leader that begins (1) or ends (-1).
     pub fn count_call(&self, kind: RequestKind, change: isize) {
         let calls = &mut self.state.lock().path.calls[usize::from(kind == RequestKind::Send)];
-        *calls = calls.saturating_add_signed(change);
+        *calls = calls.checked_add_signed(change).expect("the call began");
     }
 
     pub fn push(&self, write: OpenWrite) {
-        self.state
-            .lock()
-            .lanes
-            .add(write.request.caller.address, write, VecDeque::push_back);
+        self.state.lock().enqueue(write, VecDeque::push_back);
         self.changed.notify_one();
     }
 
@@ -419,7 +428,9 @@ impl Stream {
     pub fn record(&self, pass: PassId, number: u64, result: CopyResult) {
         let mut guard = self.state.lock();
         let state = &mut *guard;
-        let at = (number.checked_sub(state.lowest)).filter(|_| pass.session == state.pass.session);
+        let at = number
+            .checked_sub(state.lowest)
+            .filter(|_| pass.session == state.pass.session);
         let slot = at.and_then(|at| state.window.get_mut(at as usize));
         // Another copy may have ended the write.
         let Some(slot) = slot else { return };
@@ -488,9 +499,7 @@ impl Stream {
         let (in_doubt, others): (Vec<_>, Vec<_>) = open.partition(OpenWrite::is_in_doubt);
         state.advance();
         for write in others.into_iter().rev() {
-            state
-                .lanes
-                .add(write.request.caller.address, write, VecDeque::push_front);
+            state.enqueue(write, VecDeque::push_front);
         }
         in_doubt
     }
@@ -512,6 +521,11 @@ fn lack_of_room(fits_window: bool, commits: bool) -> Refusal {
 
 fn respond(ended: Ended) {
     for (write, outcome) in ended {
+        let is_refused = outcome.as_ref().is_err_and(Refusal::is_definite);
+        assert!(
+            !(is_refused && write.is_in_doubt()),
+            "in doubt: {outcome:?}"
+        );
         write.respond(outcome);
     }
 }

@@ -46,7 +46,11 @@ pub(crate) enum Change {
     /// The messages of a send.
     Messages(Messages),
     /// A pending message, its record length, and the copy that replaces it.
-    Delivery(PendingMessage, u32, Messages),
+    Delivery {
+        pending: PendingMessage,
+        bytes: u32,
+        copy: Messages,
+    },
     /// A popped message, and the copy that replaces it in a retry or dead-letter topic.
     Requeue(Box<Requeue>, Messages),
     /// A command that changes the replicated metadata.
@@ -121,12 +125,14 @@ impl Change {
         match self {
             // Retention moves a pending message to free its segment, which must work on a full
             // disk.
-            Change::Delivery(.., copy) if names::is_pending_topic(&copy.topic) => {
+            Change::Delivery { copy, .. } if names::is_pending_topic(&copy.topic) => {
                 WriteKind::Reclaim
             }
             Change::Requeue(from, _) if from.is_eviction() => WriteKind::Reclaim,
             Change::Empty { .. } => WriteKind::Reclaim,
-            Change::Messages(_) | Change::Delivery(..) | Change::Requeue(..) => WriteKind::Messages,
+            Change::Messages(_) | Change::Delivery { .. } | Change::Requeue(..) => {
+                WriteKind::Messages
+            }
             Change::Command(command) => kind_of(command),
         }
     }
@@ -135,7 +141,7 @@ impl Change {
     pub fn body_bytes(&self) -> usize {
         match self {
             Change::Messages(messages)
-            | Change::Delivery(.., messages)
+            | Change::Delivery { copy: messages, .. }
             | Change::Requeue(_, messages) => messages.body_bytes(),
             Change::Command(_) | Change::Empty { .. } => 0,
         }
@@ -146,7 +152,7 @@ impl Change {
         match self {
             Change::Messages(Messages { waits, .. }) | Change::Empty { waits } => *waits,
             // A promoted slave that has the message but not its recall would deliver the message.
-            Change::Command(Command::Recall(..)) => true,
+            Change::Command(Command::Recall { .. }) => true,
             _ => false,
         }
     }
@@ -157,12 +163,13 @@ impl Change {
                 let records: SmallVec<[NewRecord<'_>; 1]> = messages.records().collect();
                 entry.push_send(&records, messages.deduplicate);
             }
-            Change::Delivery(waiting, bytes, copy) => {
-                entry.push_delivery(
-                    *waiting,
-                    *bytes,
-                    &copy.records().next().expect("a copy is one message"),
-                );
+            Change::Delivery {
+                pending,
+                bytes,
+                copy,
+            } => {
+                let record = copy.records().next().expect("a copy is one message");
+                entry.push_delivery(*pending, *bytes, &record);
             }
             Change::Requeue(from, copy) => {
                 entry.push_requeue(from, &copy.records().next().expect("a copy is one message"));
@@ -203,7 +210,8 @@ impl Messages {
     /// Returns the size of all bodies and properties, in bytes.
     pub fn body_bytes(&self) -> usize {
         let each = self.each.iter();
-        each.map(|it| it.body.len() + it.properties.len()).sum()
+        each.map(|message| message.body.len() + message.properties.len())
+            .sum()
     }
 
     pub fn records(&self) -> impl ExactSizeIterator<Item = NewRecord<'_>> {

@@ -76,6 +76,27 @@ pub struct ReplicaConfig {
 }
 
 impl ReplicaConfig {
+    fn warn_if_unused(&self, source: &Source<'_>, majority: usize, warnings: &mut Vec<String>) {
+        if self.all && source.value("inSyncReplicas").is_some() {
+            let text = "has no effect with allAckInSyncStateSet: all in-sync replicas must store \
+                        each message";
+            warnings.push(source.warn("inSyncReplicas", text));
+        }
+        if self.auto
+            && let Some(why) = self.why_not_adaptive(majority)
+        {
+            let text = format!("has no effect {why}");
+            warnings.push(source.warn("enableAutoInSyncReplicas", &text));
+        }
+        let has_minimum = self.auto || self.controller || self.all;
+        // In a group that elects its leader, a value up to the majority has caused a warning above.
+        let is_reported = majority > 1 && self.min_in_sync <= majority;
+        if !has_minimum && !is_reported && source.value("minInSyncReplicas").is_some() {
+            let text = "has no effect without enableAutoInSyncReplicas or allAckInSyncStateSet";
+            warnings.push(source.warn("minInSyncReplicas", text));
+        }
+    }
+
     /// Returns the replicas that must store a message, and the minimum number of in-sync replicas
     /// below which writes are refused.
     pub fn policy(self) -> (Copies, usize) {
@@ -229,24 +250,7 @@ fn policy(
             "Set one of these keys, or use inSyncReplicas to require a fixed number of replicas",
         ));
     }
-    if keys.all && source.value("inSyncReplicas").is_some() {
-        let text =
-            "has no effect with allAckInSyncStateSet: all in-sync replicas must store each message";
-        warnings.push(source.warn("inSyncReplicas", text));
-    }
-    if keys.auto
-        && let Some(why) = keys.why_not_adaptive(majority)
-    {
-        let text = format!("has no effect {why}");
-        warnings.push(source.warn("enableAutoInSyncReplicas", &text));
-    }
-    let has_minimum = keys.auto || keys.controller || keys.all;
-    // In a group that elects its leader, a value up to the majority has caused a warning above.
-    let is_reported = majority > 1 && keys.min_in_sync <= majority;
-    if !has_minimum && !is_reported && source.value("minInSyncReplicas").is_some() {
-        let text = "has no effect without enableAutoInSyncReplicas or allAckInSyncStateSet";
-        warnings.push(source.warn("minInSyncReplicas", text));
-    }
+    keys.warn_if_unused(source, majority, warnings);
     Ok(AckPolicy {
         is_enabled: keys.in_sync.max(keys.min_in_sync) > 1 || keys.all,
         copies,

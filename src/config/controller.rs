@@ -89,6 +89,27 @@ pub(super) fn read(
             "Remove one of them. Both modes provide automatic leader election",
         ));
     }
+    let list = sorted_addresses(source)?.join(";");
+    let Some((node, peers)) = place(source, &list, machine)? else {
+        let text = "does not list this broker, or its address is in use: the broker joins as a \
+                    learner, which replicates the log but does not vote";
+        warnings.push(source.warn("controllerAddr", text));
+        return Ok((None, list));
+    };
+    let group = MembershipConfig {
+        name: broker_name.to_string(),
+        node,
+        names: peers
+            .keys()
+            .map(|id| (*id, format!("n{}", id - 1)))
+            .collect(),
+        peers,
+    };
+    Ok((Some(group), list))
+}
+
+/// Reads and validates `controllerAddr`.
+fn sorted_addresses<'s>(source: &'s Source<'_>) -> Result<Vec<&'s str>, ConfigError> {
     let fail = |problem: &str| source.error("controllerAddr", problem, FORM);
     let Some(list) = source.value("controllerAddr") else {
         return Err(fail(
@@ -108,34 +129,15 @@ pub(super) fn read(
     }
     let limit = group::MEMBERS_MAX;
     match addresses.len() {
-        1 => {
-            return Err(fail(
-                "controllerAddr names one node: messages would not be replicated",
-            ));
-        }
+        1 => Err(fail(
+            "controllerAddr names one node: messages would not be replicated",
+        )),
         count if count == 0 || count > limit => {
             let problem = format!("controllerAddr names {count} nodes, but must name 2 to {limit}");
-            return Err(fail(&problem));
+            Err(fail(&problem))
         }
-        _ => {}
+        _ => Ok(addresses),
     }
-    let list = addresses.join(";");
-    let Some((node, peers)) = place(source, &list, machine)? else {
-        let text = "does not list this broker, or its address is in use: the broker joins as a \
-                    learner, which replicates the log but does not vote";
-        warnings.push(source.warn("controllerAddr", text));
-        return Ok((None, list));
-    };
-    let group = MembershipConfig {
-        name: broker_name.to_string(),
-        node,
-        names: peers
-            .keys()
-            .map(|id| (*id, format!("n{}", id - 1)))
-            .collect(),
-        peers,
-    };
-    Ok((Some(group), list))
 }
 
 /// A voter's own id, and the address of each voter.

@@ -53,41 +53,9 @@ pub(super) fn read(
     warnings: &mut Vec<String>,
 ) -> Result<MembershipConfig, ConfigError> {
     if !source.flag("enableDLegerCommitLog")? {
-        // A misspelling of this key shows that the operator wants replication.
-        if let Some(found) = misspelt(source, "enableDLegerCommitLog")
-            && found.value.eq_ignore_ascii_case("true")
-        {
-            return Err(source.error(
-                &found.key,
-                &format!("{} is unknown: messages would not be replicated", found.key),
-                "Did you mean enableDLegerCommitLog?",
-            ));
-        }
-        if source.value("controllerAddr").is_some() {
-            return Err(source.error(
-                "controllerAddr",
-                "controllerAddr is set, but enableControllerMode=true is not: messages would not \
-                 be replicated",
-                "Add enableControllerMode=true, or remove the key for a single broker",
-            ));
-        }
-        for key in ["dLegerPeers", "dLegerSelfId", "dLegerGroup"] {
-            if source.value(key).is_some() {
-                return Err(source.error(
-                    key,
-                    &format!(
-                        "{key} is set, but enableDLegerCommitLog=true is not: messages would not \
-                         be replicated"
-                    ),
-                    "Add enableDLegerCommitLog=true, or remove the dLeger keys for a single broker",
-                ));
-            }
-        }
-        return Ok(MembershipConfig::single_node(
-            broker_name,
-            1,
-            SINGLE_BROKER_ADDRESS.to_string(),
-        ));
+        reject_replication_keys(source)?;
+        let address = SINGLE_BROKER_ADDRESS.to_string();
+        return Ok(MembershipConfig::single_node(broker_name, 1, address));
     }
     let name = required(
         source,
@@ -96,11 +64,7 @@ pub(super) fn read(
     )?;
     let (names, peers) = members(source, required(source, "dLegerPeers", PEERS_FORM)?)?;
     let self_id = required(source, "dLegerSelfId", SELF_FORM)?;
-    let Some(node) = names
-        .iter()
-        .find(|(_, name)| name.as_str() == self_id)
-        .map(|(id, _)| *id)
-    else {
+    let Some((&node, _)) = names.iter().find(|(_, name)| *name == self_id) else {
         let listed: Vec<&str> = names.values().map(String::as_str).collect();
         return Err(source.error(
             "dLegerSelfId",
@@ -123,6 +87,41 @@ pub(super) fn read(
         names,
         peers,
     })
+}
+
+/// Fails if a broker without DLedger mode has a key that suggests replication.
+fn reject_replication_keys(source: &Source<'_>) -> Result<(), ConfigError> {
+    // A misspelling of this key shows that the operator wants replication.
+    if let Some(found) = misspelt(source, "enableDLegerCommitLog")
+        && found.value.eq_ignore_ascii_case("true")
+    {
+        return Err(source.error(
+            &found.key,
+            &format!("{} is unknown: messages would not be replicated", found.key),
+            "Did you mean enableDLegerCommitLog?",
+        ));
+    }
+    if source.value("controllerAddr").is_some() {
+        return Err(source.error(
+            "controllerAddr",
+            "controllerAddr is set, but enableControllerMode=true is not: messages would not \
+             be replicated",
+            "Add enableControllerMode=true, or remove the key for a single broker",
+        ));
+    }
+    for key in ["dLegerPeers", "dLegerSelfId", "dLegerGroup"] {
+        if source.value(key).is_some() {
+            return Err(source.error(
+                key,
+                &format!(
+                    "{key} is set, but enableDLegerCommitLog=true is not: messages would not \
+                     be replicated"
+                ),
+                "Add enableDLegerCommitLog=true, or remove the dLeger keys for a single broker",
+            ));
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn warn_of_even_voter_count(
@@ -219,34 +218,36 @@ pub fn node_id(name: &str) -> Option<u64> {
     digits.parse::<u64>().ok().map(|number| number + 1)
 }
 
+/// The invalid part of an address.
+#[derive(Debug, thiserror::Error)]
+pub enum AddressError {
+    /// The address has no colon.
+    #[error("the address has no port")]
+    NoPort,
+    /// The port is not a number in the valid range.
+    #[error("port {0} is not from 1 to 65535")]
+    Port(String),
+    /// The host is empty or has an invalid character.
+    #[error("host {0:?} is not a valid host name or IP address")]
+    Host(String),
+}
+
 /// Validates the syntax of `host:port`. The host is a name, an IPv4 address, or an IPv6 address in
 /// brackets.
 ///
 /// # Errors
 ///
-/// Returns a description of the invalid part.
-pub fn check_address(address: &str) -> Result<(), String> {
-    let (host, port) = address
-        .rsplit_once(':')
-        .ok_or_else(|| "the address has no port".to_string())?;
-    match port.parse::<u16>() {
-        Ok(1..) => {}
-        _ => return Err(format!("port {port} is not from 1 to 65535")),
+/// Returns the invalid part.
+pub fn check_address(address: &str) -> Result<(), AddressError> {
+    let (host, port) = address.rsplit_once(':').ok_or(AddressError::NoPort)?;
+    if !matches!(port.parse::<u16>(), Ok(1..)) {
+        return Err(AddressError::Port(port.into()));
     }
-    let bare = host
-        .strip_prefix('[')
-        .and_then(|h| h.strip_suffix(']'))
-        .filter(|h| h.parse::<std::net::Ipv6Addr>().is_ok())
-        .is_some();
-    let plain = !host.is_empty()
-        && host
-            .bytes()
-            .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.' | b'_'));
-    if bare || plain {
-        Ok(())
-    } else {
-        Err(format!(
-            "host {host:?} is not a valid host name or IP address"
-        ))
+    let inner = host.strip_prefix('[').and_then(|ip| ip.strip_suffix(']'));
+    let is_ipv6 = inner.is_some_and(|ip| ip.parse::<std::net::Ipv6Addr>().is_ok());
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
+    if is_ipv6 || (!host.is_empty() && host.bytes().all(is_plain)) {
+        return Ok(());
     }
+    Err(AddressError::Host(host.into()))
 }

@@ -117,7 +117,8 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
              this [group address](clients.md#group-address). Not supported in master/slave mode."),
         key("writeFronts", Flag, Fixed("true"),
             "Adds [write fronts](clients.md#write-fronts) to routes. No effect in master/slave \
-             mode or with a group address. RocketMQ's name server gets them only if the key is set."),
+             mode or with a group address. RocketMQ's name server gets them only if the key is \
+             set."),
         key("writeFrontPort", PORT, Derived("`listenPort` + 1"), "The port of the write front."),
         key("vipChannelEnabled", Flag, Fixed("true"),
             "Also serves clients at the [VIP ports](deployment.md#ports)."),
@@ -284,8 +285,8 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
             "The backlog, relative to the machine's memory, above which a consumer is redirected \
              to a follower."),
         live("maxTransferCountOnMessageInMemory", number("messages", 1, INT), Fixed("32"),
-            "The maximum number of messages in a pull response, wherever they are read from. Values \
-             above 1,024 mean 1,024."),
+            "The maximum number of messages in a pull response, wherever they are read from. \
+             Values above 1,024 mean 1,024."),
         live("enablePropertyFilter", Flag, Fixed("false"),
             "Allows [SQL92 filters](protocol.md#sql92)."),
         live("useServerSideResetOffset", Flag, Fixed("true"),
@@ -371,7 +372,8 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
             "The PEM certificates that sign the certificate of the server."),
         key("tls.client.authServer", Flag, Fixed("true"),
             "Whether the server's certificate and host name are verified."),
-        key("tls.client.certPath", PATH, Unset, "The PEM certificate chain to present to the server."),
+        key("tls.client.certPath", PATH, Unset,
+            "The PEM certificate chain to present to the server."),
         key("tls.client.keyPath", PATH, Unset, "Its PEM private key."),
         key("tls.client.keyPassword", Secret("text"), Unset, "The password of that key."),
     ]),
@@ -421,7 +423,8 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
         key("logFile", PATH, Unset,
             "The log file, instead of standard error. Rotated files end in `.1`, `.2` and so on."),
         key("auditLogFile", PATH, Unset,
-            "A file that also receives the [audit lines](security.md#the-audit-log), and no others."),
+            "A file that also receives the [audit lines](security.md#the-audit-log), and no \
+             others."),
         key("logFileMaxBytes", number("bytes", 1024, 1 << 40), Fixed("67108864"),
             "The size at which the log file is rotated."),
         key("logFileCount", number("files", 2, 100), Fixed("5"),

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::node::Config;
 use super::pair::BrokerRole;
+use super::read::ConfigError;
 use super::{keys, properties};
 use crate::protocol::names::TRACE_TOPIC;
 
@@ -17,6 +18,19 @@ const VALUE_BYTES_MAX: usize = 128;
 /// Configuration values as text, by key.
 pub(crate) type Values = BTreeMap<String, String>;
 
+/// The reason why a run-time change is rejected, as a message for the operator.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ChangeError {
+    #[error("line {0} contains an invalid escape sequence")]
+    Escape(usize),
+    #[error("{}", rejection_reason(.0))]
+    NotLive(String),
+    #[error("the value of {0} is longer than {VALUE_BYTES_MAX} bytes")]
+    TooLong(String),
+    #[error("{}. {}", .0.problem, .0.fix)]
+    Value(ConfigError),
+}
+
 /// Parses the properties text of an `updateBrokerConfig` request. An empty value removes an earlier
 /// run-time change.
 ///
@@ -24,21 +38,18 @@ pub(crate) type Values = BTreeMap<String, String>;
 ///
 /// Returns a message for the operator if any key cannot be changed at run time, or if any value is
 /// invalid.
-pub(crate) fn read_changes(text: &str) -> Result<Values, String> {
-    let asked = properties::parse(text)
-        .map_err(|line| format!("line {line} contains an invalid escape sequence"))?;
+pub(crate) fn read_changes(text: &str) -> Result<Values, ChangeError> {
+    let asked = properties::parse(text).map_err(ChangeError::Escape)?;
     let changes: Values = asked
         .into_iter()
         .map(|asked| (asked.key, asked.value.trim().to_string()))
         .collect();
     for (key, value) in &changes {
         if !live_keys().any(|live| live == key) {
-            return Err(rejection_reason(key));
+            return Err(ChangeError::NotLive(key.clone()));
         }
         if value.len() > VALUE_BYTES_MAX {
-            return Err(format!(
-                "the value of {key} is longer than {VALUE_BYTES_MAX} bytes"
-            ));
+            return Err(ChangeError::TooLong(key.clone()));
         }
     }
     parse_values(&changes).map(|_| changes)
@@ -66,9 +77,9 @@ fn rejection_reason(key: &str) -> String {
 }
 
 /// Parses a configuration that contains only the given keys.
-fn parse_values(values: &Values) -> Result<Config, String> {
+fn parse_values(values: &Values) -> Result<Config, ChangeError> {
     let text = format!("brokerIP1=127.0.0.1\n{}", as_properties(values));
-    Config::parse(&text, "").map_err(|error| format!("{}. {}", error.problem, error.fix))
+    Config::parse(&text, "").map_err(ChangeError::Value)
 }
 
 /// Formats values as a Java properties file, with non-ASCII characters escaped.
@@ -112,7 +123,7 @@ impl Config {
     /// # Errors
     ///
     /// Returns a message for the operator if a value is invalid.
-    pub(crate) fn changed(&self, changes: &Values) -> Result<Config, String> {
+    pub(crate) fn changed(&self, changes: &Values) -> Result<Config, ChangeError> {
         let mut values = self.values_of_requests();
         values.extend(self.values_of_retention());
         values.extend(changes.clone());
@@ -135,11 +146,8 @@ impl Config {
     /// Returns the effective values, including defaults. They contain no secrets, so any client may
     /// read them.
     pub(crate) fn values(&self) -> Values {
-        let written = self
-            .durability_settings
-            .iter()
-            .filter(|(_, value)| value != "-")
-            .cloned();
+        let settings = self.durability_settings.iter();
+        let written = settings.filter(|(_, value)| value != "-").cloned();
         let all = written
             .chain(self.values_of_node())
             .chain(self.values_of_log());
@@ -344,7 +352,7 @@ mod tests {
                 "neither true nor false",
             ),
         ] {
-            let why = read_changes(text).unwrap_err();
+            let why = read_changes(text).unwrap_err().to_string();
             assert!(why.contains(reason), "{why}");
         }
     }

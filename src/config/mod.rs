@@ -25,7 +25,7 @@ pub use acks::{AckPolicy, Copies, ReplicaConfig};
 pub use controller::{
     CONTROLLERS_FILE, Claim, LocalMachine, assign_voters, voters as controller_voters,
 };
-pub use group::{MembershipConfig, check_address, node_id};
+pub use group::{AddressError, MembershipConfig, check_address, node_id};
 pub use kinds::{TimerConfig, TransactionConfig};
 pub use network::Access;
 pub use network::grpc::GrpcConfig;

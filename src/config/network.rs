@@ -104,6 +104,7 @@ pub(super) fn group_address(
     let name = address.rsplit_once(':').map_or(address, |(name, _)| name);
     let unusable = || format!("clients cannot connect to {name}");
     check_address(address)
+        .map_err(|why| why.to_string())
         .and_then(|()| host(name).ok_or_else(unusable))
         .map_err(|why| {
             let fix = "Use the address of the load balancer, for example mq.example.com:10911";
@@ -285,7 +286,8 @@ mod tests {
             ),
         ] {
             let parsed = Config::parse(&format!("brokerIP1=10.0.0.1\n{lines}"), "b.conf");
-            let text = parsed.map_or_else(|error| error.to_string(), |it| it.warnings.concat());
+            let text =
+                parsed.map_or_else(|error| error.to_string(), |config| config.warnings.concat());
             assert!(
                 text.contains(wanted) && text.is_empty() == wanted.is_empty(),
                 "{lines}: {text}"

@@ -225,44 +225,9 @@ impl Config {
         let broker_name = source.broker_name()?;
         let bind_address = network::bind_address(&source)?;
         let (broker_host, broker_ip) = network::broker_host(&source, bind_address, &mut warnings)?;
-        let is_controller_mode = source.flag("enableControllerMode")?;
-        let elects_leader = is_controller_mode || source.flag("enableDLegerCommitLog")?;
-        let (group, controllers) = if is_controller_mode {
-            let read = controller::read(&source, &broker_name, machine, &mut warnings);
-            let (group, controllers) = read?;
-            (group, Some(controllers))
-        } else {
-            (
-                Some(group::read(&source, &broker_name, &mut warnings)?),
-                None,
-            )
-        };
-        let role = if elects_leader {
-            group.is_none().then_some(BrokerRole::Learner)
-        } else {
-            pair::read(&source, &mut warnings)?
-        };
-        let group = match group.filter(|_| role.is_none()) {
-            Some(group) => group,
-            None => pair::group(&source, &broker_name, &broker_host)?,
-        };
-        let voters = controllers.as_deref().map(controller::voters);
-        let voters = voters.as_ref().unwrap_or(&group.peers).len();
-        if is_controller_mode {
-            group::warn_of_even_voter_count(&source, "controllerAddr", voters, &mut warnings);
-        }
-        let shape = match (elects_leader, role) {
-            (true, None) => Shape::Group,
-            (true, Some(_)) => Shape::Learner,
-            (false, Some(_)) => Shape::Pair,
-            (false, None) => Shape::Single,
-        };
-        durability_settings::check(&source, shape, &mut warnings)?;
-        let mut acks = match shape {
-            Shape::Group | Shape::Learner => acks::read(&source, voters, &mut warnings)?,
-            Shape::Pair => acks::read_master_slave(&source, &mut warnings)?,
-            Shape::Single => AckPolicy::default(),
-        };
+        let replication =
+            Replication::read(&source, &broker_name, &broker_host, machine, &mut warnings)?;
+        let (role, shape, mut acks) = (replication.role, replication.shape, replication.acks);
         let message_bytes_max = message_bytes_max(&source, &mut warnings)?;
         // A single large message in flight must not put a replica out of sync.
         acks.behind_max = acks.behind_max.max(2 * message_bytes_max);
@@ -289,9 +254,9 @@ impl Config {
             },
             name_servers,
             dir: source.data_dir(),
-            group,
+            group: replication.group,
             role,
-            controllers,
+            controllers: replication.controllers,
             acks,
             sync_flush: sync_flush(&source, &mut warnings)?,
             flush_interval: source.millis("flushIntervalCommitLog")?,
@@ -428,6 +393,67 @@ impl Config {
     }
 }
 
+/// The part of a [`Config`] that depends on the replication mode.
+struct Replication {
+    shape: Shape,
+    group: MembershipConfig,
+    role: Option<BrokerRole>,
+    controllers: Option<String>,
+    acks: AckPolicy,
+}
+
+impl Replication {
+    fn read(
+        source: &Source<'_>,
+        broker_name: &str,
+        broker_host: &str,
+        machine: &dyn LocalMachine,
+        warnings: &mut Vec<String>,
+    ) -> Result<Replication, ConfigError> {
+        let is_controller_mode = source.flag("enableControllerMode")?;
+        let elects_leader = is_controller_mode || source.flag("enableDLegerCommitLog")?;
+        let (group, controllers) = if is_controller_mode {
+            let (group, controllers) = controller::read(source, broker_name, machine, warnings)?;
+            (group, Some(controllers))
+        } else {
+            (Some(group::read(source, broker_name, warnings)?), None)
+        };
+        let role = if elects_leader {
+            group.is_none().then_some(BrokerRole::Learner)
+        } else {
+            pair::read(source, warnings)?
+        };
+        let group = match group.filter(|_| role.is_none()) {
+            Some(group) => group,
+            None => pair::group(source, broker_name, broker_host)?,
+        };
+        let voters = controllers.as_deref().map(controller::voters);
+        let voters = voters.as_ref().unwrap_or(&group.peers).len();
+        if is_controller_mode {
+            group::warn_of_even_voter_count(source, "controllerAddr", voters, warnings);
+        }
+        let shape = match (elects_leader, role) {
+            (true, None) => Shape::Group,
+            (true, Some(_)) => Shape::Learner,
+            (false, Some(_)) => Shape::Pair,
+            (false, None) => Shape::Single,
+        };
+        durability_settings::check(source, shape, warnings)?;
+        let acks = match shape {
+            Shape::Group | Shape::Learner => acks::read(source, voters, warnings)?,
+            Shape::Pair => acks::read_master_slave(source, warnings)?,
+            Shape::Single => AckPolicy::default(),
+        };
+        Ok(Replication {
+            shape,
+            group,
+            role,
+            controllers,
+            acks,
+        })
+    }
+}
+
 fn trace_topic(source: &Source<'_>) -> Result<Option<String>, ConfigError> {
     let name = source.name("msgTraceTopicName")?;
     let is_enabled = source.flag("traceTopicEnable")?;
@@ -458,7 +484,10 @@ fn all_errors(
     let mut wrong = first.clone();
     let mut errors = vec![first];
     loop {
-        let variable = (variables.0.iter()).position(|it| it.origin(file).0 == wrong.file);
+        let variable = variables
+            .0
+            .iter()
+            .position(|set| set.origin(file).0 == wrong.file);
         let line = wrong.line.and_then(|line| lines.get_mut(line - 1));
         match (variable, line) {
             (Some(at), _) => removed.push(variables.0.remove(at).key),

@@ -144,13 +144,13 @@ impl Variables {
     /// Returns one `NAME=value` line per variable for a support bundle. The values of secrets, and
     /// of ignored and unknown keys, are hidden.
     pub fn without_secrets(&self) -> String {
-        let line = |it: &Property| {
-            let value = if may_be_shown(it) {
-                &it.value
+        let line = |property: &Property| {
+            let value = if may_be_shown(property) {
+                &property.value
             } else {
                 "(hidden)"
             };
-            Some(format!("{}={value}\n", it.variable.as_ref()?))
+            Some(format!("{}={value}\n", property.variable.as_ref()?))
         };
         self.0.iter().filter_map(line).collect()
     }

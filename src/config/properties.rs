@@ -72,7 +72,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Property>, usize> {
 /// Returns the number of a line with an invalid escape.
 pub fn raw_properties(text: &str) -> Result<BTreeMap<String, String>, usize> {
     let properties = parse(text)?.into_iter();
-    Ok(properties.map(|it| (it.key, it.value)).collect())
+    Ok(properties.map(|line| (line.key, line.value)).collect())
 }
 
 /// Returns a slave's configuration file with `brokerId` set to 0 and `brokerRole` set to `role`.
@@ -234,8 +234,8 @@ mod tests {
     fn promotion_changes_only_the_role_and_the_id() {
         let text =
             b"# brokerRole \xd6\xf7\nbrokerName = b\n brokerId = 2\nbrokerRole=SLAVE\nlistenPort=1";
-        let expected =
-            b"# brokerRole \xd6\xf7\nbrokerName = b\nbrokerId=0\nbrokerRole=ASYNC_MASTER\nlistenPort=1";
+        let expected = b"# brokerRole \xd6\xf7\nbrokerName = b\nbrokerId=0\n\
+              brokerRole=ASYNC_MASTER\nlistenPort=1";
         assert_eq!(promoted(text, "ASYNC_MASTER"), expected);
     }
 

@@ -101,7 +101,7 @@ impl<'a> Source<'a> {
                 continue;
             }
             let earlier = self.values.insert(key.clone(), property.clone());
-            if let Some((other, None)) = earlier.map(|it| it.origin(self.file)) {
+            if let Some((other, None)) = earlier.map(|earlier| earlier.origin(self.file)) {
                 let problem = format!("{key} is also set by {other}");
                 return Err(self.error(key, &problem, "Remove one of the two variables"));
             }
@@ -143,6 +143,11 @@ impl<'a> Source<'a> {
             problem: problem.to_string(),
             fix: fix.to_string(),
         }
+    }
+
+    /// Like [`Source::error`], for a problem that starts with `key=value`.
+    pub fn invalid(&self, key: &str, problem: &str, fix: &str) -> ConfigError {
+        self.error(key, &format!("{key}={} {problem}", self.text(key)), fix)
     }
 
     /// Formats a warning about a key. The value is included only for public keys,
@@ -189,11 +194,9 @@ impl<'a> Source<'a> {
             .filter(|number| (min..=max).contains(number));
         let number = number.and_then(|number| T::try_from(number).ok());
         number.map(Some).ok_or_else(|| {
-            self.error(
-                key,
-                &format!("{key}={value} is not an integer from {min} to {max}"),
-                &format!("Set {key} to a number in this range, or remove it to use the default"),
-            )
+            let fix =
+                format!("Set {key} to a number in this range, or remove it to use the default");
+            self.invalid(key, &format!("is not an integer from {min} to {max}"), &fix)
         })
     }
 
@@ -212,10 +215,8 @@ impl<'a> Source<'a> {
     /// Returns the boolean in the file, without a default.
     pub fn boolean(&self, key: &str) -> Result<Option<bool>, ConfigError> {
         let parse = |value: &str| {
-            value.to_ascii_lowercase().parse().map_err(|_| {
-                let problem = format!("{key}={value} is neither true nor false");
-                self.error(key, &problem, "Use true or false")
-            })
+            let parsed = value.to_ascii_lowercase().parse();
+            parsed.map_err(|_| self.invalid(key, "is neither true nor false", "Use true or false"))
         };
         self.value(key).map(parse).transpose()
     }
@@ -233,11 +234,8 @@ impl<'a> Source<'a> {
             .find(|(word, _)| word.eq_ignore_ascii_case(value));
         found.map(|(_, meaning)| *meaning).ok_or_else(|| {
             let words = Vec::from_iter(words.iter().map(|(word, _)| *word)).join(", ");
-            self.error(
-                key,
-                &format!("{key}={value} is not valid"),
-                &format!("Use one of {words}"),
-            )
+            let fix = format!("Use one of {words}");
+            self.invalid(key, "is not valid", &fix)
         })
     }
 
@@ -270,10 +268,11 @@ impl<'a> Source<'a> {
             (None, None) => return Ok("broker-a".to_string()),
         };
         if name.contains(FRONT) {
-            return Err(self.error(
+            let fix = format!("Set a brokerName without '{FRONT}'");
+            return Err(self.invalid(
                 key,
-                &format!("{key}={name} contains '{FRONT}', which is reserved for write fronts"),
-                &format!("Set a brokerName without '{FRONT}'"),
+                &format!("contains '{FRONT}', which is reserved for write fronts"),
+                &fix,
             ));
         }
         Ok(name)
@@ -291,11 +290,8 @@ impl<'a> Source<'a> {
         if fits {
             return Ok(Some(value.to_string()));
         }
-        Err(self.error(
-            key,
-            &format!("{key}={value} is not a valid name"),
-            "Use at most 127 letters, digits, '-', '_' and '.'",
-        ))
+        let fix = "Use at most 127 letters, digits, '-', '_' and '.'";
+        Err(self.invalid(key, "is not a valid name", fix))
     }
 }
 

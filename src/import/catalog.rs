@@ -50,7 +50,7 @@ impl Catalog {
             let origin = names::pop_retry_origin(stored.as_deref().unwrap_or_default());
             let is_excluded = excluded
                 .iter()
-                .any(|it| it == name || Some(&**it) == origin);
+                .any(|excluded| excluded == name || Some(&**excluded) == origin);
             let topic =
                 stored.and_then(|stored| match is_excluded || taken.insert(stored.clone()) {
                     true => topic_config(stored, settings),
@@ -70,7 +70,9 @@ impl Catalog {
                 why,
             });
             let group = findings.keep(group);
-            catalog.groups.extend(group.map(|it| (name.clone(), it)));
+            catalog
+                .groups
+                .extend(group.map(|group| (name.clone(), group)));
         }
         for (group, topics) in &tables.groups.forbidden_table {
             for (topic, _) in topics.iter().filter(|(_, bits)| **bits != 0) {
@@ -126,8 +128,9 @@ fn stored_name(name: &str, tables: &Tables) -> Result<String, String> {
         .match_indices('_')
         .map(|(at, _)| (&rest[..at], Some(&rest[at + 1..])));
     let topics = &tables.topics.topic_config_table;
-    let splits = splits.filter(|(_, origin)| origin.is_some_and(|it| topics.contains_key(it)));
-    let readings = Vec::from_iter(splits.chain([(rest, None)]));
+    let splits =
+        splits.filter(|(_, origin)| origin.is_some_and(|topic| topics.contains_key(topic)));
+    let readings: Vec<_> = splits.chain([(rest, None)]).collect();
     let matching = |is_owner: &dyn Fn(&str) -> bool| {
         Vec::from_iter(
             readings
@@ -149,7 +152,8 @@ fn stored_name(name: &str, tables: &Tables) -> Result<String, String> {
 
 fn topic_config(name: String, settings: &TopicSettings) -> Result<TopicConfig, String> {
     for (key, value, feature) in UNSUPPORTED_ATTRIBUTES {
-        if settings.attributes.get(key).is_some_and(|it| it == value) {
+        let found = settings.attributes.get(key);
+        if found.is_some_and(|found| found == value) {
             return Err(format!(
                 "quorumlog does not support {feature} ({key}={value})"
             ));
@@ -175,7 +179,7 @@ fn group_config(name: &str, settings: &Value) -> Result<SubscriptionGroupConfig,
     let mut settings = GroupSettings::deserialize(settings).map_err(|error| error.to_string())?;
     settings.group_name = Some(name.to_string());
     let attributes = settings.attributes.take().unwrap_or_default();
-    requested_group(settings, attributes)
+    requested_group(settings, attributes).map_err(|refusal| refusal.to_string())
 }
 
 #[cfg(test)]

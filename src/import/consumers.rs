@@ -44,17 +44,20 @@ impl Consumers<'_> {
         // RocketMQ can keep the offsets of a deleted group, but a commit needs the group.
         let mut deleted = BTreeSet::from_iter(offsets.keys().map(|(_, group, _)| *group));
         deleted.retain(|group| !self.catalog.groups.contains_key(*group));
-        let temporary = deleted.iter().map(|it| SubscriptionGroupConfig::new(it));
+        let temporary = deleted
+            .iter()
+            .map(|name| SubscriptionGroupConfig::new(name));
         let groups = self.catalog.groups.values().cloned().chain(temporary);
-        let mut commands = Vec::from_iter(groups.map(Command::PutGroup));
+        let mut commands: Vec<_> = groups.map(Command::PutGroup).collect();
         commands.extend(self.request_modes());
         let (mut expired, mut weight) = (0, 0);
         for (&(topic, group, queue), &offset) in &offsets {
             let key = (topic.to_string(), group.to_string(), queue);
-            let first = self.queues.offsets(topic, queue).map_or(0, |it| it.start);
+            let range = self.queues.offsets(topic, queue);
+            let first = range.map_or(0, |range| range.start);
             // The messages from the group's offset on are delivered again anyway.
             let popped = in_flight.get(&key).into_iter();
-            let mut popped = Vec::from_iter(popped.flat_map(|it| it.range(..offset)));
+            let mut popped: Vec<_> = popped.flat_map(|popped| popped.range(..offset)).collect();
             expired += popped.extract_if(.., |(at, _)| **at < first).count();
             report.popped += popped.len();
             weight += popped.len() + QUEUE_WEIGHT * popped.len().min(1);
@@ -101,7 +104,7 @@ impl Consumers<'_> {
                 return false;
             };
             let count = config.read_queues.max(config.write_queues) as i32;
-            let end = self.queues.offsets(topic, queue).map(|it| it.end);
+            let end = self.queues.offsets(topic, queue).map(|range| range.end);
             let Some(end) = end.or((0..count).contains(&queue).then_some(0)) else {
                 return false;
             };
@@ -175,7 +178,7 @@ impl Consumers<'_> {
         }
         let runs = popped.chunk_by(|(_, a), (_, b)| a == b);
         for batch in runs.flat_map(|run| run.chunks(POP_MESSAGES_MAX)) {
-            let offsets = Vec::from_iter(batch.iter().map(|(offset, _)| **offset));
+            let offsets: Vec<_> = batch.iter().map(|(offset, _)| **offset).collect();
             let scanned = offsets[0]..offsets[offsets.len() - 1] + 1;
             commands.push(commit(scanned.start));
             let selection = PopSelection {

@@ -65,13 +65,15 @@ impl Conversion<'_> {
         for (name, topic) in &self.catalog.topics {
             self.sink.command(Command::PutTopic(topic.clone()))?;
             let used = self.queues.of(name).filter(|(_, offsets)| offsets.end > 0);
-            (self.report.queues).extend(used.map(|(queue, Range { start, end })| QueueReport {
-                topic: name.clone(),
-                new_topic: topic.name.clone(),
-                queue,
-                old: (start, end),
-                new: None,
-            }));
+            self.report
+                .queues
+                .extend(used.map(|(queue, Range { start, end })| QueueReport {
+                    topic: name.clone(),
+                    new_topic: topic.name.clone(),
+                    queue,
+                    old: (start, end),
+                    new: None,
+                }));
         }
         self.report.topics = self.catalog.topics.len();
         self.report.groups = self.catalog.groups.len();
@@ -87,8 +89,8 @@ impl Conversion<'_> {
     /// Creates each topic with all queues that it ever had, and starts them at their first offsets.
     fn create_topics(&mut self) -> Result<(), ImportError> {
         for (name, topic) in &self.catalog.topics {
-            let firsts = self.queues.of(name).map(|(id, it)| (id, it.start));
-            let mut firsts = Vec::from_iter(firsts);
+            let firsts = self.queues.of(name).map(|(id, range)| (id, range.start));
+            let mut firsts: Vec<_> = firsts.collect();
             let used = firsts.last().map_or(1, |(id, _)| *id as u32 + 1);
             self.sink.command(Command::PutTopic(TopicConfig {
                 write_queues: topic.write_queues.max(used),
@@ -127,7 +129,7 @@ impl Conversion<'_> {
             let place = self.queues.place(record, &self.catalog)?;
             self.count(record, place.is_some(), &mut unplaced);
             let observed = pending.observe(record, place, source);
-            observed.map_err(|what| log.damaged(position, what))?;
+            observed.map_err(|what| log.damaged(position, what.to_string()))?;
             let is_copied = || place.is_some() && self.catalog.topics.contains_key(record.topic());
             expired += u64::from(record.store_ms() < expiry_ms && is_copied());
             place.map_or(Ok(()), |place| self.copy_message(record, place.offset))
@@ -260,7 +262,9 @@ impl Conversion<'_> {
         if let Err(why) = check_message(record, &properties) {
             let (destination, why) = (record.real_topic(), format!("a pending message {why}"));
             self.catalog.excluded.insert(destination.to_string());
-            (self.findings.obstacles).push(ImportError::topic(destination, why));
+            self.findings
+                .obstacles
+                .push(ImportError::topic(destination, why));
             return Ok(());
         }
         *count += 1;

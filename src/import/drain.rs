@@ -105,7 +105,7 @@ impl Observation {
         let rows = self.tables.offsets.rows();
         let revived =
             rows.filter(|(topic, group, _)| is_revive_topic(topic) && *group == REVIVE_GROUP);
-        ends.chain(revived.flat_map(|(.., it)| it.values().copied()))
+        ends.chain(revived.flat_map(|(.., offsets)| offsets.values().copied()))
             .collect()
     }
 
@@ -114,7 +114,10 @@ impl Observation {
     pub fn backlog(&self, abandoned: &[String]) -> Vec<Backlog> {
         let mut rows = self.lag();
         let delayed = self.remaining(SCHEDULE_TOPIC, |id| Some(self.tables.delay_offset(id)));
-        let checked = |id| (self.tables).offset(TRANSACTION_HALF_TOPIC, TRANSACTION_GROUP, id);
+        let checked = |id| {
+            self.tables
+                .offset(TRANSACTION_HALF_TOPIC, TRANSACTION_GROUP, id)
+        };
         let halves = self.remaining(TRANSACTION_HALF_TOPIC, checked);
         rows.extend([
             Backlog::new(
@@ -145,9 +148,9 @@ impl Observation {
         let hiding = BY_KEY.iter().filter(|(key, _)| self.conf.is_on(key));
         rows.extend(hiding.map(|(key, what)| Backlog::new(what, Some(key), None)));
         let is_abandoned =
-            |name: &Option<String>| name.as_ref().is_some_and(|it| abandoned.contains(it));
-        rows.retain(|it| {
-            it.messages != Some(0) && !is_abandoned(&it.name) && !is_abandoned(&it.group)
+            |name: &Option<String>| name.as_ref().is_some_and(|name| abandoned.contains(name));
+        rows.retain(|row| {
+            row.messages != Some(0) && !is_abandoned(&row.name) && !is_abandoned(&row.group)
         });
         rows
     }
@@ -193,13 +196,8 @@ impl Observation {
 
     /// Counts the timers in the wheel and in front of it. RocketMQ 4 has no timers.
     fn timers(&self) -> Option<i64> {
-        if !self
-            .queues
-            .get(TIMER_TOPIC)
-            .into_iter()
-            .flatten()
-            .any(|it| it.end > 0)
-        {
+        let timers = self.queues.get(TIMER_TOPIC).into_iter();
+        if !timers.flatten().any(|queue| queue.end > 0) {
             return Some(0);
         }
         // A disabled wheel reports zeros, whatever it holds.
@@ -228,7 +226,7 @@ pub fn may_lose_send_backs(consumers: &Value) -> bool {
 /// consumer offset still names, and the internal topics that RocketMQ may not list.
 pub fn queue_counts(tables: &Tables, conf: &BrokerConf) -> BTreeMap<String, i32> {
     let mut counts = BTreeMap::from(
-        [SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC].map(|it| (it.into(), 1)),
+        [SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC].map(|topic| (topic.into(), 1)),
     );
     for (name, topic) in &tables.topics.topic_config_table {
         let count = topic.read_queue_nums.max(topic.write_queue_nums);
@@ -237,13 +235,13 @@ pub fn queue_counts(tables: &Tables, conf: &BrokerConf) -> BTreeMap<String, i32>
     let levels = tables.delay_offsets.offset_table.keys().copied();
     // RocketMQ lists 18 queues for any number of levels, and an offset only after a delivery.
     let configured = conf.value("messageDelayLevel");
-    let configured = configured.map(|it| it.split_whitespace().count() as i32);
+    let configured = configured.map(|levels| levels.split_whitespace().count() as i32);
     let levels = levels
         .chain(configured)
         .map(|level| (SCHEDULE_TOPIC, level));
     let rows = tables.offsets.rows();
-    let named =
-        rows.flat_map(|(topic, _, it)| it.keys().map(move |id| (topic, id.saturating_add(1))));
+    let named = rows
+        .flat_map(|(topic, _, queues)| queues.keys().map(move |id| (topic, id.saturating_add(1))));
     for (topic, needed) in named.chain(levels) {
         if let Some(count) = counts.get_mut(topic) {
             *count = needed.min(names::QUEUES_MAX).max(*count);
@@ -256,39 +254,39 @@ pub fn queue_counts(tables: &Tables, conf: &BrokerConf) -> BTreeMap<String, i32>
 mod tests {
     use super::*;
 
-    fn set_queue(it: &mut Observation, topic: &str, offsets: Range<i64>) {
-        it.queues.insert(topic.into(), vec![0..0, offsets]);
+    fn set_queue(old: &mut Observation, topic: &str, offsets: Range<i64>) {
+        old.queues.insert(topic.into(), vec![0..0, offsets]);
     }
 
-    fn set_offset(it: &mut Observation, key: &str, offset: i64) {
-        let table = &mut it.tables.offsets.offset_table;
+    fn set_offset(old: &mut Observation, key: &str, offset: i64) {
+        let table = &mut old.tables.offsets.offset_table;
         table.insert(key.into(), [(1, offset)].into());
     }
 
-    fn set_key(it: &mut Observation, key: &str, value: &str) {
-        it.conf.0.insert(key.into(), value.into());
+    fn set_key(old: &mut Observation, key: &str, value: &str) {
+        old.conf.0.insert(key.into(), value.into());
     }
 
     fn drained() -> Observation {
-        let mut it = Observation::default();
+        let mut old = Observation::default();
         for topic in ["t", SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC] {
-            set_queue(&mut it, topic, 5..9);
+            set_queue(&mut old, topic, 5..9);
         }
-        set_queue(&mut it, "expired", 7..7);
-        set_offset(&mut it, "t@g", 9);
-        set_offset(&mut it, "RMQ_SYS_TRANS_HALF_TOPIC@CID_RMQ_SYS_TRANS", 9);
-        it.tables.delay_offsets.offset_table.insert(2, 9);
-        set_key(&mut it, "brokerPermission", "4");
+        set_queue(&mut old, "expired", 7..7);
+        set_offset(&mut old, "t@g", 9);
+        set_offset(&mut old, "RMQ_SYS_TRANS_HALF_TOPIC@CID_RMQ_SYS_TRANS", 9);
+        old.tables.delay_offsets.offset_table.insert(2, 9);
+        set_key(&mut old, "brokerPermission", "4");
         let idle = ["timerCongestNum", "timerOffsetBehind"];
-        it.runtime = idle.map(|key| (key.into(), "0".into())).into();
-        it
+        old.runtime = idle.map(|key| (key.into(), "0".into())).into();
+        old
     }
 
     #[test]
     fn every_configured_delay_level_is_observed() {
-        let mut it = Observation::default();
-        set_key(&mut it, "messageDelayLevel", &"1s ".repeat(20));
-        assert_eq!(queue_counts(&it.tables, &it.conf)[SCHEDULE_TOPIC], 20);
+        let mut old = Observation::default();
+        set_key(&mut old, "messageDelayLevel", &"1s ".repeat(20));
+        assert_eq!(queue_counts(&old.tables, &old.conf)[SCHEDULE_TOPIC], 20);
     }
 
     #[test]
@@ -296,42 +294,50 @@ mod tests {
         assert_eq!(drained().backlog(&[]), []);
         type Change = fn(&mut Observation);
         let table: [(Change, &str, Option<i64>); 11] = [
-            (|it| set_offset(it, "t@slow", 2), "lag", Some(4)),
+            (|old| set_offset(old, "t@slow", 2), "lag", Some(4)),
             (
-                |it| it.queues.get_mut("t").unwrap()[0] = 0..3,
+                |old| old.queues.get_mut("t").unwrap()[0] = 0..3,
                 "lag",
                 Some(3),
             ),
-            (|it| set_queue(it, "%DLQ%g", 0..1), "dead letters", Some(1)),
-            (|it| set_queue(it, "%RETRY%g", 0..1), "no consumer", Some(1)),
             (
-                |it| set_queue(it, SCHEDULE_TOPIC, 5..11),
+                |old| set_queue(old, "%DLQ%g", 0..1),
+                "dead letters",
+                Some(1),
+            ),
+            (
+                |old| set_queue(old, "%RETRY%g", 0..1),
+                "no consumer",
+                Some(1),
+            ),
+            (
+                |old| set_queue(old, SCHEDULE_TOPIC, 5..11),
                 "delayed",
                 Some(2),
             ),
             (
-                |it| set_queue(it, TRANSACTION_HALF_TOPIC, 5..10),
+                |old| set_queue(old, TRANSACTION_HALF_TOPIC, 5..10),
                 "unchecked",
                 Some(1),
             ),
             (
-                |it| drop(it.runtime.insert("timerCongestNum".into(), "3".into())),
+                |old| drop(old.runtime.insert("timerCongestNum".into(), "3".into())),
                 "timers",
                 Some(3),
             ),
-            (|it| it.runtime.clear(), "timers", None),
+            (|old| old.runtime.clear(), "timers", None),
             (
-                |it| set_key(it, "timerWheelEnable", "false"),
+                |old| set_key(old, "timerWheelEnable", "false"),
                 "timers",
                 None,
             ),
             (
-                |it| set_key(it, "transRocksDBEnable", "true"),
+                |old| set_key(old, "transRocksDBEnable", "true"),
                 "transactions in",
                 None,
             ),
             (
-                |it| set_key(it, "brokerPermission", "6"),
+                |old| set_key(old, "brokerPermission", "6"),
                 "the broker accepts",
                 None,
             ),

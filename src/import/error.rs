@@ -128,6 +128,17 @@ pub enum ImportError {
     Failed(String),
 }
 
+/// The defect of a record in one of RocketMQ's own topics.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum InvalidRecord {
+    #[error("the timer has no due time")]
+    Timer,
+    #[error("the transaction outcome is invalid")]
+    Outcome,
+    #[error("the POP record is invalid: {0}")]
+    Pop(serde_json::Error),
+}
+
 impl ImportError {
     pub(super) fn read(path: &Path) -> impl FnOnce(io::Error) -> ImportError {
         |source| ImportError::Read {

@@ -46,12 +46,12 @@ impl Queues {
         ] {
             topics
                 .iter()
-                .for_each(|it| catalog.reject(it, why, findings));
+                .for_each(|topic| catalog.reject(topic, why, findings));
         }
         let mut topics = BTreeMap::new();
         for topic in list(&root.join("consumequeue"))? {
             if catalog.topics.contains_key(&topic) || is_tracked(&topic) {
-                let stored = catalog.topics.get(&topic).map_or("", |it| &it.name);
+                let stored = catalog.topics.get(&topic).map_or("", |topic| &topic.name);
                 let is_pop_retry = names::pop_retry_origin(stored).is_some();
                 match findings.keep(open_topic(source, &topic, is_pop_retry)) {
                     Some(queues) => drop(topics.insert(topic, queues)),
@@ -63,11 +63,15 @@ impl Queues {
         }
         let is_unused = |name: &String| is_built_in(name, conf) && !topics.contains_key(name);
         let is_kept = |name: &String| name == names::TRANSACTION_GIVEN_UP_TOPIC || !is_unused(name);
-        (catalog.topics).retain(|name, _| !catalog.excluded.contains(name) && is_kept(name));
+        catalog
+            .topics
+            .retain(|name, _| !catalog.excluded.contains(name) && is_kept(name));
         let all = || topics.values().flat_map(BTreeMap::values);
         let last_records = all().filter_map(|queue| queue.last_record.clone());
         Ok(Queues {
-            last_record: last_records.max_by_key(|it| it.start).unwrap_or_default(),
+            last_record: last_records
+                .max_by_key(|record| record.start)
+                .unwrap_or_default(),
             read_ahead: (READ_AHEAD_SLOTS / (all().count() as u64 + 1)).clamp(8, 4096),
             topics,
         })
@@ -110,7 +114,8 @@ impl Queues {
         let (topic, id) = (record.topic(), record.queue_id());
         let fields = (record.physical_offset() as u64, record.queue_offset());
         let (tail, read_ahead) = (self.last_record.end, self.read_ahead);
-        let known = self.topics.get_mut(topic).and_then(|it| it.get_mut(&id));
+        let queues = self.topics.get_mut(topic);
+        let known = queues.and_then(|queues| queues.get_mut(&id));
         Ok(match known {
             Some(queue) => queue.place(fields, tail, read_ahead)?,
             None if catalog.excluded.contains(topic) => None,
@@ -138,7 +143,9 @@ impl Queues {
             }
         }
         let index = end.entry.map_or(-1, |(_, index)| index);
-        let uncommitted = source.committed.map_or(0, |it| index.saturating_sub(it));
+        let uncommitted = source
+            .committed
+            .map_or(0, |last| index.saturating_sub(last));
         let lost = lost.max(uncommitted.min(0).unsigned_abs());
         let last = self.last_record.start;
         let is_continued = last >= end.position
@@ -205,16 +212,12 @@ fn open_topic(
 /// Checks that a topic which the table of topics lacks has no messages. RocketMQ deletes the
 /// consume queues with their topic, so the table may be out of date.
 fn check_deleted(source: &Source, topic: &str) -> Result<(), ImportError> {
-    let is_directory = source
-        .replica
-        .root
-        .join("consumequeue")
-        .join(topic)
-        .is_dir();
+    let queues_dir = source.replica.root.join("consumequeue");
+    let is_directory = queues_dir.join(topic).is_dir();
     if !is_directory
         || open_topic(source, topic, false)?
             .values()
-            .all(|it| it.unmatched() == 0)
+            .all(|queue| queue.unmatched() == 0)
     {
         return Ok(());
     }

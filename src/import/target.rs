@@ -15,8 +15,7 @@ use crate::protocol::message::NewRecord;
 use crate::store::format::entry::decode_outcomes;
 use crate::store::space::{BYTES_PER_MESSAGE, Demand};
 use crate::store::{
-    Command, CommandOutcome, Deduplication, EntryBuilder, Machine, Store, StoreError, StoreOptions,
-    WriteOutcome,
+    Command, CommandOutcome, Deduplication, EntryBuilder, Machine, Store, StoreError, WriteOutcome,
 };
 
 /// The payload size at which an entry is complete, in bytes.
@@ -87,11 +86,7 @@ impl Target {
             ..RaftConfig::voter(&group.name, group.node, &group.peers, "", &config.dir)
         };
         let log = runtime.block_on(NewLog::create(raft, replaces, env))?;
-        let options = StoreOptions {
-            dir: config.dir.clone(),
-            env: env.clone(),
-        };
-        let (store, machine) = Store::open(options, log.reader())?;
+        let (store, machine) = Store::open(&config.dir, env, log.reader())?;
         Ok(Target {
             store,
             machine,
@@ -163,7 +158,9 @@ impl Target {
         self.append()?;
         self.runtime.block_on(self.log.flush())?;
         self.verify_log(progress)?;
-        queues.iter_mut().try_for_each(|it| self.verify_queue(it))?;
+        queues
+            .iter_mut()
+            .try_for_each(|queue| self.verify_queue(queue))?;
         // This waits for the last index and checkpoint files.
         drop(self.machine);
         Ok(self.runtime.block_on(self.log.finish())?)
@@ -218,7 +215,8 @@ impl Sink for Target {
     }
 
     fn message(&mut self, record: &NewRecord<'_>, offset: Option<i64>) -> Result<(), ImportError> {
-        (self.entry).push_send(std::slice::from_ref(record), Deduplication::Off);
+        self.entry
+            .push_send(std::slice::from_ref(record), Deduplication::Off);
         self.added(offset)
     }
 }

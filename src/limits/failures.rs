@@ -60,7 +60,7 @@ impl FailureBudget {
         let now = Instant::now();
         if self.pruned.is_none_or(|pruned| now - pruned >= FILL_TIME) {
             self.pruned = Some(now);
-            (self.buckets)
+            self.buckets
                 .retain(|_, bucket| Arc::strong_count(bucket) > 1 || *bucket.full_at.lock() > now);
         }
         let mut key = (Some(network(ip)), xxh3_64(name.as_bytes()) % NAME_CLASSES);

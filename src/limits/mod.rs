@@ -50,6 +50,8 @@ pub struct Limits {
     pub write_queue: Arc<Quota>,
     /// Reads that wait for the disk or for another node.
     pub queued_reads: Arc<Quota>,
+    /// The responses to forwarded reads that have not been sent yet.
+    pub peer_backlog: Arc<Backlog>,
     /// Bytes of long polls.
     pub long_polls: Arc<Quota>,
     /// Bytes of group memberships and subscriptions.
@@ -73,7 +75,7 @@ impl Limits {
         };
         let gauges = BTreeMap::from(Resource::ALL.map(gauge));
         let quota = |resource| Quota::new(gauges[&resource].clone());
-        let stored = Resource::STORED.map(|it| (it, StoredQuota::new(quota(it))));
+        let stored = Resource::STORED.map(|part| (part, StoredQuota::new(quota(part))));
         Limits {
             strangers: Strangers::new(quota(Resource::Connections)),
             buffers: Buffers::new(gauges[&Resource::Buffers].clone()),
@@ -82,6 +84,7 @@ impl Limits {
             long_polls: quota(Resource::LongPolls),
             registrations: quota(Resource::Registrations),
             send_rate: SendRate::new(gauges[&Resource::SendRate].clone()),
+            peer_backlog: Arc::default(),
             pacer: Arc::default(),
             decompression: DecompressionPool::default(),
             stored: stored.into(),

@@ -131,7 +131,7 @@ impl Pacer {
     /// Runs `work` on this thread, while another thread takes over the runtime's other tasks. A
     /// single-threaded runtime waits for `work`.
     pub fn unblocking<T>(work: impl FnOnce() -> T) -> T {
-        match Handle::try_current().map(|it| it.runtime_flavor()) {
+        match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
             Ok(RuntimeFlavor::MultiThread) => block_in_place(work),
             _ => work(),
         }

@@ -72,6 +72,7 @@ impl Quota {
     fn change(&self, owner: Owner, from: u64, to: u64, is_checked: bool) -> Result<(), Exceeded> {
         let mut all = self.held.lock();
         let before = all.get(&owner).copied().unwrap_or(0);
+        assert!(from <= before, "{owner:?} returns {from} of {before}");
         let (held, used) = (before - from + to, self.gauge.used() - from + to);
         if is_checked && to > from && !is_within_share(held, used, self.gauge.limit) {
             drop(all);
@@ -82,6 +83,7 @@ impl Quota {
             0 => all.remove(&owner),
             _ => all.insert(owner, held),
         };
+        assert_eq!(all.is_empty(), used == 0, "{used} in use by {all:?}");
         Ok(())
     }
 }

@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::BytesMut;
 use futures_util::future::BoxFuture;
-use quorumlog_raft::env::{Net, PeerListener, PeerStream, SERVED_ELSEWHERE, Trust};
+use quorumlog_raft::env::{Env, Net, PeerListener, PeerStream, SERVED_ELSEWHERE, Trust};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use crate::api::{Listener, Principal};
 use crate::broker::Node;
 use crate::cluster::router::Router;
+use crate::config::Config;
 use crate::protocol::codes::request::CONTROLLER_GET_METADATA_INFO;
 use crate::protocol::frame::Frame;
 use crate::server::remoting::{Origin, dispatch};
@@ -36,10 +37,13 @@ pub(super) struct ControllerPort {
 }
 
 impl ControllerPort {
-    pub fn new(net: Arc<dyn Net>) -> Arc<ControllerPort> {
-        Arc::new(ControllerPort {
-            net,
-            router: OnceLock::new(),
+    /// Wraps the network of `env`, if the peer port of this node responds to clients.
+    pub fn install(config: &Config, env: &mut Env) -> Option<Arc<ControllerPort>> {
+        (config.controllers.is_some() && config.security.secret.is_none()).then(|| {
+            let (net, router) = (env.net.clone(), OnceLock::new());
+            let port = Arc::new(ControllerPort { net, router });
+            env.net = port.clone();
+            port
         })
     }
 

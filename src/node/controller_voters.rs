@@ -199,7 +199,10 @@ pub(super) async fn follow(config: Config, group: Group, conflict: Arc<Notify>) 
                 return conflict.notify_one();
             }
             for (voter, address) in assigned.iter().filter(|(id, at)| voters[*id] != **at) {
-                tracing::info!(node = %NodeName(*voter), %address, "looking for a voter at another address of controllerAddr");
+                tracing::info!(
+                    node = %NodeName(*voter), %address,
+                    "looking for a voter at another address of controllerAddr"
+                );
                 group.set_peer_address(*voter, address);
             }
             voters = assigned;

@@ -6,15 +6,10 @@ use std::path::Path;
 use quorumlog_raft::env::{Files, is_full};
 
 use super::error::StartError;
-use crate::config::Config;
 use crate::store::{read_file, replace_file};
 
 /// Creates the data directory, and checks that it is usable.
-pub(super) fn prepare(files: &dyn Files, config: &Config) -> Result<(), StartError> {
-    check(files, &config.dir)
-}
-
-fn check(files: &dyn Files, dir: &Path) -> Result<(), StartError> {
+pub(super) fn prepare(files: &dyn Files, dir: &Path) -> Result<(), StartError> {
     if holds_rocketmq(files, dir) {
         return Err(StartError::RocketMqStore(dir.to_path_buf()));
     }
@@ -72,7 +67,8 @@ pub(super) fn remove(files: &dyn Files, path: &Path) -> Result<(), StartError> {
     if !exists(files, path) {
         return Ok(());
     }
-    (files.remove(path))
+    files
+        .remove(path)
         .and_then(|()| path.parent().map_or(Ok(()), |dir| files.sync_dir(dir)))
         .map_err(write_error(path))
 }
@@ -110,7 +106,7 @@ mod tests {
                     std::fs::write(path, b"").unwrap();
                 }
             }
-            let outcome = check(&*Env::real().files, dir.path());
+            let outcome = prepare(&*Env::real().files, dir.path());
             assert_eq!(outcome.is_err(), rejected, "{names:?}");
             if let Err(error) = outcome.map_err(|error| error.to_string()) {
                 assert!(error.contains("holds a RocketMQ store"), "{error}");

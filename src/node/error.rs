@@ -27,8 +27,8 @@ pub enum StartError {
         source: io::Error,
     },
     /// A client port or the HTTP port cannot be opened. The text names its configuration key.
-    #[error("{0}")]
-    Listen(String),
+    #[error(transparent)]
+    Listen(#[from] crate::server::listener::ListenError),
     /// A slave or learner has no data and no name server through which to find its master.
     #[error(
         "no name server is configured, but a slave, or a broker that is not listed in \

@@ -6,8 +6,10 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use quorumlog_raft::env::Ports;
-use tokio::task::JoinSet;
+use quorumlog_raft::tasks::Tasks;
+use tokio::sync::watch;
 
 use super::error::StartError;
 use crate::api::Listener;
@@ -16,7 +18,7 @@ use crate::cluster::router::Router;
 use crate::config::Config;
 use crate::server::gateway::Gateway;
 use crate::server::grpc;
-use crate::server::listener::{self, BoundPort};
+use crate::server::listener::{self, BoundPort, ListenError};
 use crate::server::web::{self, Site};
 use crate::tls::Acceptor;
 
@@ -38,18 +40,22 @@ fn bind(
     config: &Config,
     port: u16,
     key: &'static str,
-) -> Result<BoundPort, String> {
+) -> Result<BoundPort, ListenError> {
     listener::bind(ports, SocketAddr::new(config.bind_address, port), key)
 }
 
 /// Listens on the gRPC port. Only listening shows whether the port is free, and the node must know
 /// that before it announces its addresses.
-fn open_grpc(ports: &dyn Ports, config: &mut Config) -> Result<Option<grpc::Port>, StartError> {
+fn open_grpc(
+    ports: &dyn Ports,
+    config: &mut Config,
+    tasks: &Tasks,
+) -> Result<Option<grpc::Port>, StartError> {
     if config.grpc.port == 0 {
         return Ok(None);
     }
     match bind(ports, config, config.grpc.port, "grpcServerPort").and_then(BoundPort::listen) {
-        Ok(socket) => Ok(Some(grpc::Port::new(socket))),
+        Ok(socket) => Ok(Some(grpc::Port::new(socket, tasks))),
         Err(why) if config.grpc.is_required => Err(StartError::Listen(why)),
         Err(why) => {
             tracing::warn!("this node serves no gRPC clients: {why}, or set it to 0");
@@ -65,7 +71,7 @@ pub(super) struct BoundPorts {
     /// The HTTP port, which already reports that the node is starting.
     site: Option<Arc<Site>>,
     grpc: Option<grpc::Port>,
-    pub tls: Arc<Acceptor>,
+    tls: Arc<Acceptor>,
 }
 
 impl BoundPorts {
@@ -74,18 +80,19 @@ impl BoundPorts {
     pub(super) async fn bind(
         ports: &dyn Ports,
         config: &mut Config,
+        tasks: &Tasks,
     ) -> Result<BoundPorts, StartError> {
         let tls = Arc::new(Acceptor::new(&config.security)?);
         let mut clients = Vec::new();
         for (key, port, kind) in client_ports(config) {
-            let bound = bind(ports, config, port, key).map_err(StartError::Listen)?;
+            let bound = bind(ports, config, port, key)?;
             clients.push((bound, kind));
         }
         let site = match &config.web {
-            Some(keys) => web::open(keys, &tls).await.map_err(StartError::Listen)?,
+            Some(keys) => web::open(keys, &tls, tasks).await?,
             None => None,
         };
-        let grpc = open_grpc(ports, config)?;
+        let grpc = open_grpc(ports, config, tasks)?;
         Ok(BoundPorts {
             clients,
             site,
@@ -94,27 +101,45 @@ impl BoundPorts {
         })
     }
 
-    /// Starts to listen, and adds the accept loops to `loops`.
+    /// Starts to listen, and adds the accept loops to `tasks`. Each loop holds a receiver of `open`
+    /// until its last connection has closed.
     ///
     /// Fails if another process that had bound the same port started to listen first.
     pub(super) fn serve(
         self,
         router: &Arc<Router<Node>>,
-        loops: &mut JoinSet<()>,
+        tasks: &Tasks,
+        open: &watch::Sender<()>,
     ) -> Result<(), StartError> {
+        let tls = self.tls.clone();
+        tasks.spawn("TLS reload", async { match tls.reload().await {} });
         if let Some(site) = self.site {
             site.attach(&router.node);
         }
         let (node, limits) = (&router.node, router.node.cluster.limits.clone());
         let gateway = Gateway::new(node.config.access.clone(), limits, self.tls);
         let gateway = Arc::new(gateway.with_login(node.config.security.auth.authenticates));
-        let serve = |socket, kind| listener::serve(socket, kind, router.clone(), gateway.clone());
+        let supervise = |name, port: BoxFuture<'static, ()>| {
+            let (open, node) = (open.subscribe(), node.clone());
+            tasks.spawn(name, async move {
+                port.await;
+                drop(open);
+                // Only during a shutdown is the end of a port not fatal.
+                if node.cluster.is_stopping() {
+                    std::future::pending().await
+                }
+            });
+        };
+        let serve = |socket, kind| {
+            let port = listener::serve(socket, kind, router.clone(), gateway.clone());
+            supervise("remoting port", Box::pin(port));
+        };
         for (port, kind) in self.clients {
-            let socket = port.listen().map_err(StartError::Listen)?;
-            loops.spawn(serve(socket, kind));
+            serve(port.listen()?, kind);
         }
         if let Some(port) = self.grpc {
-            loops.spawn(port.serve(router.clone(), gateway.clone()));
+            let port = port.serve(router.clone(), gateway.clone());
+            supervise("gRPC port", Box::pin(port));
         }
         // RocketMQ's VIP channel is the port two below a broker port. Few clients use it, so the
         // node runs without it if that port is taken.
@@ -125,7 +150,7 @@ impl BoundPorts {
                 continue;
             };
             match bind(ports, config, port, key).and_then(BoundPort::listen) {
-                Ok(socket) => drop(loops.spawn(serve(socket, kind))),
+                Ok(socket) => serve(socket, kind),
                 Err(why) => tracing::warn!(
                     "the VIP channel ({key} - 2) is unavailable: {why}, or set \
                      vipChannelEnabled=false"

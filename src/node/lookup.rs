@@ -77,13 +77,8 @@ impl<'a> Lookup<'a> {
             .with(WAS_REPLICATED, &self.config.broker_name);
         let mut remembers = false;
         for (connection, _) in self.connections.iter().flatten() {
-            remembers |= connection
-                .call(&request)
-                .await
-                .ok()?
-                .ext
-                .text(WAS_REPLICATED)
-                .is_some();
+            let response = connection.call(&request).await.ok()?;
+            remembers |= response.ext.text(WAS_REPLICATED).is_some();
         }
         Some(remembers)
     }
@@ -177,12 +172,7 @@ pub(super) fn version_request(config: &Config, address: &str) -> Request {
 
 async fn identify(connector: &Connector, address: &str) -> Result<Process, ClientError> {
     let request = Request::new(code::GET_BROKER_HA_STATUS).with(IDENTIFY, true);
-    connector
-        .connect(address)
-        .await?
-        .call(&request)
-        .await?
-        .json()
+    connector.call(address, &request).await?.json()
 }
 
 #[cfg(test)]

@@ -70,8 +70,10 @@ pub(super) async fn confirm_first_start(
     let mut discovery = Discovery::new(config, env);
     loop {
         let roster = discovery.lookup.roster(|_, _| false).await;
-        let (running, silent): (Vec<_>, Vec<_>) =
-            roster.brokers.iter().partition(|it| it.process.is_some());
+        let (running, silent): (Vec<_>, Vec<_>) = roster
+            .brokers
+            .iter()
+            .partition(|broker| broker.process.is_some());
         if !running.is_empty() {
             let others = Vec::from_iter(running.iter().map(|broker| broker.address.as_str()));
             return Err(StartError::EmptyMaster {
@@ -234,12 +236,7 @@ impl<'a> Discovery<'a> {
         if let Some(id) = own_id {
             request = request.with("group", &group.name).with("slaveNode", id);
         }
-        let response = self
-            .connector
-            .connect(address)
-            .await?
-            .call(&request)
-            .await?;
+        let response = self.connector.call(address, &request).await?;
         let text = |name| response.ext.text(name).unwrap_or_default().to_string();
         Ok(Master {
             group: text("group"),

@@ -32,9 +32,9 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use quorumlog_raft::env::Env;
 use quorumlog_raft::group::{OnFatal, StartRole, exit_process};
+use quorumlog_raft::tasks::Tasks;
 use quorumlog_raft::{Group, LogReader, RaftConfig, StateMachine};
-use tokio::sync::Notify;
-use tokio::task::JoinSet;
+use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 use self::controller_port::ControllerPort;
@@ -47,14 +47,16 @@ use crate::broker::context::long_poll::LongPolls;
 use crate::broker::naming::BrokerName;
 use crate::cluster::router::Router;
 use crate::cluster::router::peer_slot::PeerSlot;
-use crate::config::{BrokerRole, Config};
-use crate::store::{Machine, Store, StoreOptions};
+use crate::config::Config;
+use crate::store::{Machine, Store};
 use crate::tls::{SecureNet, TlsError};
 
 /// Time limit of [`RunningNode::shutdown`].
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Part of [`SHUTDOWN_TIMEOUT`] that client connections get to receive their last responses.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(1500);
+
+type WrapMachine = Box<dyn FnOnce(Machine) -> Box<dyn StateMachine> + Send>;
 
 /// Settings of one start that are not in the configuration file. The default suits production.
 pub struct StartOptions {
@@ -67,10 +69,10 @@ pub struct StartOptions {
     /// Whether to open the client ports and the HTTP port. If `false`, the caller passes requests
     /// to [`RunningNode::router`].
     pub open_ports: bool,
-    /// Called when the node can no longer write its log. The default exits the process.
+    /// Called when the node cannot write its log, or loses a task. The default exits the process.
     pub on_fatal: OnFatal,
     /// Wraps the state machine, so that the simulation can observe applied entries.
-    pub wrap_machine: Box<dyn FnOnce(Machine) -> Box<dyn StateMachine> + Send>,
+    pub wrap_machine: WrapMachine,
     /// Overrides Raft settings that have no configuration key.
     pub adjust_raft: Box<dyn FnOnce(&mut RaftConfig) + Send>,
 }
@@ -88,15 +90,14 @@ impl Default for StartOptions {
     }
 }
 
-/// A started node. Call [`RunningNode::shutdown`] to stop it: dropping the value closes the client
-/// ports but leaves Raft running.
+/// A started node. Call [`RunningNode::shutdown`] to stop it: dropping the value aborts its tasks
+/// but leaves Raft running.
 pub struct RunningNode {
     router: Arc<Router<Node>>,
-    /// Accept loops of the client ports. Each loop ends after its last connection has closed.
-    listeners: JoinSet<()>,
-    /// Background tasks for name server registration, master discovery and upkeep of the role
-    /// files.
-    tasks: JoinSet<()>,
+    /// Each client port holds a receiver until its last connection has closed.
+    open_ports: watch::Sender<()>,
+    /// All tasks of the node, except those of Raft.
+    tasks: Tasks,
     /// Set if the operator accepted a loss for this start, so that a restart can pass that on.
     alone: Option<RoleFiles>,
     /// Notified if another broker in controller mode turns out to have this node's id.
@@ -128,15 +129,14 @@ async fn assemble(
     env: Env,
     options: StartOptions,
 ) -> Result<RunningNode, StartError> {
+    let on_fatal = Arc::new(options.on_fatal);
+    let on_task_exit = on_fatal.clone();
+    let tasks = Tasks::new(move |reason| on_task_exit(reason));
     let mut env = secured(env, &config)?;
-    let controller_port = (config.controllers.is_some() && config.security.secret.is_none())
-        .then(|| ControllerPort::new(env.net.clone()));
-    if let Some(port) = &controller_port {
-        env.net = port.clone();
-    }
-    data_dir::prepare(&*env.files, &config)?;
+    let controller_port = ControllerPort::install(&config, &mut env);
+    data_dir::prepare(&*env.files, &config.dir)?;
     let ports = if options.open_ports {
-        Some(BoundPorts::bind(&*env.ports, &mut config).await?)
+        Some(BoundPorts::bind(&*env.ports, &mut config, &tasks).await?)
     } else {
         None
     };
@@ -150,81 +150,62 @@ async fn assemble(
     let expands = role == StartRole::ExpandToVoters;
     let mut raft = RaftConfig {
         role,
-        roster_source: (config.is_master_slave()).then(|| lookup::roster_source(&config, &env)),
+        roster_source: config
+            .is_master_slave()
+            .then(|| lookup::roster_source(&config, &env)),
         bootstraps: options.bootstrap,
         ..raft_config(&config)
     };
     (options.adjust_raft)(&mut raft);
 
-    // The store needs the recovered log, and Raft needs the store's state machine. Raft therefore
-    // calls `open_store` between the two steps.
-    let long_polls = Arc::new(LongPolls::default());
-    let (store_sender, store) = std::sync::mpsc::sync_channel(1);
-    let store_options = StoreOptions {
-        dir: config.dir.clone(),
-        env: env.clone(),
-    };
-    let arrivals = long_polls.clone();
-    let open_store = move |log: LogReader| {
-        let (store, machine) = Store::open(store_options, log).map_err(|e| e.to_string())?;
-        store.set_arriving_listener(arrivals);
-        // Sending fails only if the start was cancelled.
-        let _ = store_sender.send(store);
-        Ok((options.wrap_machine)(machine))
-    };
-    let slot = PeerSlot::default();
-    let service = Arc::new(slot.clone());
-    let group = Group::start(raft, env, open_store, service, options.on_fatal).await?;
-    let store = store.try_recv().expect("Group::start has opened the store");
-
-    let mut tasks = JoinSet::new();
-    if let Some(tls) = ports.as_ref().map(|ports| ports.tls.clone()) {
-        tasks.spawn(async { match tls.reload().await {} });
-    }
+    let (long_polls, slot) = (Arc::new(LongPolls::default()), PeerSlot::default());
+    let (wrap, polls) = (options.wrap_machine, long_polls.clone());
+    let on_fatal = Box::new(move |reason| on_fatal(reason));
+    let (group, store) = start_group(raft, env, slot.clone(), polls, wrap, on_fatal).await?;
     let alone = history.alone.then(|| role_files.clone());
-    if config.role == Some(BrokerRole::Master) {
-        tasks.spawn(role_files.track_master(group.clone()));
-    } else if expands {
-        tasks.spawn(role_files.clear_role_when_expanded(group.clone()));
-    } else if let Err(error) = role_files.record_role(config.role) {
+    if let Err(error) = role_files.maintain(config.role, expands, &group, &tasks) {
         group.shutdown().await;
         return Err(error);
     }
-    let looks_up_brokers = group.standing().is_some() || group.is_learner();
 
-    let id_conflict = Arc::new(Notify::new());
-    let voters = controller_voters::follow(config.clone(), group.clone(), id_conflict.clone());
-    tasks.spawn(voters);
-
-    let router = crate::broker::start(config, group, store, long_polls);
+    let router = crate::broker::start(config, group, store, long_polls, &tasks);
     slot.set(&router);
     if let Some(port) = controller_port {
         port.router.get_or_init(|| Arc::downgrade(&router));
     }
-    let mut node = RunningNode {
+    let node = RunningNode {
         router,
-        listeners: JoinSet::new(),
+        open_ports: watch::Sender::default(),
         tasks,
         alone,
-        id_conflict,
+        id_conflict: Arc::default(),
     };
-    if let Some(ports) = ports
-        && let Err(error) = ports.serve(&node.router, &mut node.listeners)
-    {
-        node.shutdown().await;
-        return Err(error);
-    }
-    if looks_up_brokers {
-        node.tasks
-            .spawn(master_discovery::run(node.router.node.clone()));
-    }
-    for server in &node.router.node.config.name_servers {
-        for name in [BrokerName::Group, BrokerName::Front] {
-            let registration = registration::run(node.router.node.clone(), server.clone(), name);
-            node.tasks.spawn(registration);
-        }
-    }
-    Ok(node)
+    node.serve(ports).await
+}
+
+/// Recovers the log and the store, and starts Raft.
+async fn start_group(
+    raft: RaftConfig,
+    env: Env,
+    slot: PeerSlot<Node>,
+    long_polls: Arc<LongPolls>,
+    wrap_machine: WrapMachine,
+    on_fatal: OnFatal,
+) -> Result<(Group, Store), StartError> {
+    // The store needs the recovered log, and Raft needs the store's state machine. Raft therefore
+    // calls `open_store` between the two steps.
+    let (store_sender, store) = std::sync::mpsc::sync_channel(1);
+    let (store_dir, store_env) = (raft.dir.clone(), env.clone());
+    let open_store = move |log: LogReader| {
+        let (store, machine) =
+            Store::open(&store_dir, &store_env, log).map_err(|e| e.to_string())?;
+        store.set_arriving_listener(long_polls);
+        // Sending fails only if the start was cancelled.
+        let _ = store_sender.send(store);
+        Ok(wrap_machine(machine))
+    };
+    let group = Group::start(raft, env, open_store, Arc::new(slot), on_fatal).await?;
+    Ok((group, store.try_recv().expect("Raft has opened the store")))
 }
 
 /// Returns `env` with the network of a node, which uses the cluster secret. Blocks.
@@ -238,6 +219,30 @@ pub fn secured(env: Env, config: &Config) -> Result<Env, TlsError> {
 }
 
 impl RunningNode {
+    /// Listens for clients, and starts the tasks that contact other brokers and name servers.
+    async fn serve(self, ports: Option<BoundPorts>) -> Result<RunningNode, StartError> {
+        let (node, tasks) = (&self.router.node, &self.tasks);
+        if let Some(ports) = ports
+            && let Err(error) = ports.serve(&self.router, tasks, &self.open_ports)
+        {
+            self.shutdown().await;
+            return Err(error);
+        }
+        let (group, conflict) = (&node.cluster.group, self.id_conflict.clone());
+        let voters = controller_voters::follow(node.config.clone(), group.clone(), conflict);
+        tasks.spawn_finite("controller voters", voters);
+        if group.standing().is_some() || group.is_learner() {
+            tasks.spawn("master discovery", master_discovery::run(node.clone()));
+        }
+        for server in &node.config.name_servers {
+            for name in [BrokerName::Group, BrokerName::Front] {
+                let registration = registration::run(node.clone(), server.clone(), name);
+                tasks.spawn_finite("registration", registration);
+            }
+        }
+        Ok(self)
+    }
+
     /// Returns the entry point for client requests, which also gives access to the node's state.
     pub fn router(&self) -> &Arc<Router<Node>> {
         &self.router
@@ -269,14 +274,15 @@ impl RunningNode {
     /// Stops the node gracefully, within 5 seconds.
     ///
     /// A leader first transfers leadership, and forwards client requests to its successor until
-    /// its connections are closed. The HTTP port stays open until the runtime ends.
+    /// its connections are closed. The tasks stop last, because those requests need them.
     pub async fn shutdown(self) {
         let node = &self.router.node;
         let steps = async {
             node.cluster.group.transfer().await;
-            node.stop_serving();
-            let _ = timeout(DRAIN_TIMEOUT, self.listeners.join_all()).await;
+            node.cluster.stop_serving();
+            let _ = timeout(DRAIN_TIMEOUT, self.open_ports.closed()).await;
             node.cluster.group.shutdown().await;
+            self.tasks.stop().await;
         };
         if timeout(SHUTDOWN_TIMEOUT, steps).await.is_err() {
             tracing::warn!(
@@ -288,4 +294,4 @@ impl RunningNode {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

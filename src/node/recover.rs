@@ -84,7 +84,10 @@ impl Summary {
 }
 
 /// Verifies the operations of a payload, and raises `newest_ms` to the store times of its messages.
-fn check_payload(payload: &[u8], newest_ms: &mut Option<i64>) -> Result<(), String> {
+fn check_payload(
+    payload: &[u8],
+    newest_ms: &mut Option<i64>,
+) -> Result<(), quorumlog_raft::BoxError> {
     for operation in describe(payload)? {
         let record = match &operation {
             Described::Send(records) => records.last(),
@@ -198,7 +201,8 @@ pub(super) async fn check_unregistered(config: &Config, env: &Env) -> Result<(),
         }
     }
     let roster = Lookup::new(config, env).roster(|_, _| false).await;
-    if let Some(running) = roster.brokers.into_iter().find(|it| it.process.is_some()) {
+    let mut brokers = roster.brokers.into_iter();
+    if let Some(running) = brokers.find(|broker| broker.process.is_some()) {
         return Err(RecoverError::BrokerRunning(running.address));
     }
     Ok(())

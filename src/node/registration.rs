@@ -52,7 +52,10 @@ pub(super) async fn run(node: Arc<Node>, server: String, name: BrokerName) {
 
 fn warn_once(server: &str, error: ClientError, logged: &mut Option<ClientError>) {
     if logged.as_ref() != Some(&error) {
-        tracing::warn!(%server, reason = %error, "this broker is not registered with the name server (namesrvAddr); retrying");
+        tracing::warn!(
+            %server, reason = %error,
+            "this broker is not registered with the name server (namesrvAddr); retrying"
+        );
         *logged = Some(error);
     }
 }
@@ -84,7 +87,7 @@ async fn stay_registered(
     } else {
         POLL_INTERVAL
     };
-    let mut next_heartbeat = Instant::now();
+    let mut next_heartbeat = (kind == ServerKind::Quorumlog).then(Instant::now);
     loop {
         view.borrow_and_update();
         let is_registered = |current: &Registration| {
@@ -107,22 +110,8 @@ async fn stay_registered(
                 Err(error) => return Err(error),
             }
         }
-        if let Some((registered, _)) = &last
-            && kind == ServerKind::Quorumlog
-            && next_heartbeat <= Instant::now()
-        {
-            next_heartbeat = Instant::now() + HEARTBEAT_INTERVAL;
-            let heartbeat = broker_request(code::BROKER_HEARTBEAT, node, registered);
-            connection.send_oneway(&heartbeat).await?;
-        }
-        // A name server that lost power has lost this registration without closing the connection.
-        // A takeover relies on its list, so a master or slave must notice that within a second.
-        if let (BrokerName::Group, Some((own, _))) = (name, &last)
-            && node.cluster.group.standing().is_some()
-        {
-            connection
-                .request(&version_request(&node.config, &own.address))
-                .await?;
+        if let Some((own, _)) = &last {
+            keep_alive(node, &connection, name, own, &mut next_heartbeat).await?;
         }
         tokio::select! {
             biased;
@@ -131,6 +120,28 @@ async fn stay_registered(
             _ = wait_for_change(&mut view, poll_interval) => {}
         }
     }
+}
+
+/// Sends a heartbeat if one is due, and checks that the name server still responds.
+async fn keep_alive(
+    node: &Node,
+    connection: &Connection,
+    name: BrokerName,
+    own: &Registration,
+    next_heartbeat: &mut Option<Instant>,
+) -> Result<(), ClientError> {
+    if next_heartbeat.is_some_and(|due| due <= Instant::now()) {
+        *next_heartbeat = Some(Instant::now() + HEARTBEAT_INTERVAL);
+        let heartbeat = broker_request(code::BROKER_HEARTBEAT, node, own);
+        connection.send_oneway(&heartbeat).await?;
+    }
+    // A name server that lost power has lost this registration without closing the connection.
+    // A takeover relies on its list, so a master or slave must notice that within a second.
+    if name == BrokerName::Group && node.cluster.group.standing().is_some() {
+        let request = version_request(&node.config, &own.address);
+        connection.request(&request).await?;
+    }
+    Ok(())
 }
 
 async fn kind_of(node: &Node, connection: &Connection) -> Result<ServerKind, ClientError> {

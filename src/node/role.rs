@@ -22,6 +22,7 @@ use quorumlog_raft::Group;
 use quorumlog_raft::env::{Env, Files};
 use quorumlog_raft::group::{Claim, StartRole};
 use quorumlog_raft::log::identity_in;
+use quorumlog_raft::tasks::Tasks;
 
 use super::data_dir::{exists, read_text, remove, write_text};
 use super::error::StartError;
@@ -201,8 +202,26 @@ impl RoleFiles {
         Ok(())
     }
 
+    /// Records the role of a started node, or adds a task that does so when the role is settled.
+    pub(super) fn maintain(
+        self,
+        role: Option<BrokerRole>,
+        expands: bool,
+        group: &Group,
+        tasks: &Tasks,
+    ) -> Result<(), StartError> {
+        if role == Some(BrokerRole::Master) {
+            tasks.spawn_finite("role file", self.track_master(group.clone()));
+        } else if expands {
+            tasks.spawn_finite("role file", self.clear_role_when_expanded(group.clone()));
+        } else {
+            self.record_role(role)?;
+        }
+        Ok(())
+    }
+
     /// Removes the role file once the former master and slaves serve as a group of voters.
-    pub(super) async fn clear_role_when_expanded(self, group: Group) {
+    async fn clear_role_when_expanded(self, group: Group) {
         let mut view = group.view();
         let expanded = view.wait_for(|view| view.ready && view.voters.len() > 1);
         if expanded.await.is_ok()
@@ -218,7 +237,7 @@ impl RoleFiles {
 
     /// Records the master role once the takeover has ended. Then logs a warning when this node
     /// turns out to be a slave.
-    pub(super) async fn track_master(self, group: Group) {
+    async fn track_master(self, group: Group) {
         if let Some(mut standing) = group.standing() {
             let _ = standing.wait_for(|now| !now.is_candidate).await;
         }

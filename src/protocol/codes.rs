@@ -139,8 +139,6 @@ pub mod response {
     pub const SYSTEM_BUSY: i32 = 2;
     /// The broker does not implement the request code.
     pub const REQUEST_CODE_NOT_SUPPORTED: i32 = 3;
-    /// The message is stored, but its fsync timed out.
-    pub const FLUSH_DISK_TIMEOUT: i32 = 10;
     /// The message is stored, but too few replicas are in sync to confirm it.
     pub const SLAVE_NOT_AVAILABLE: i32 = 11;
     /// The message is stored, but the required replicas did not confirm it in time.
@@ -194,11 +192,11 @@ pub mod response {
             ($($name:ident)*) => { match code { $($name => Some(stringify!($name)),)* _ => None } };
         }
         among! {
-            RPC_TIME_OUT SUCCESS SYSTEM_ERROR SYSTEM_BUSY SLAVE_NOT_AVAILABLE FLUSH_SLAVE_TIMEOUT MESSAGE_ILLEGAL
-            SERVICE_NOT_AVAILABLE NO_PERMISSION TOPIC_NOT_EXIST PULL_NOT_FOUND PULL_RETRY_IMMEDIATELY
-            PULL_OFFSET_MOVED QUERY_NOT_FOUND SUBSCRIPTION_PARSE_FAILED SUBSCRIPTION_NOT_EXIST
-            SUBSCRIPTION_NOT_LATEST SUBSCRIPTION_GROUP_NOT_EXIST INVALID_PARAMETER NO_MESSAGE POLLING_FULL
-            POLLING_TIMEOUT ILLEGAL_OPERATION
+            RPC_TIME_OUT SUCCESS SYSTEM_ERROR SYSTEM_BUSY SLAVE_NOT_AVAILABLE FLUSH_SLAVE_TIMEOUT
+            MESSAGE_ILLEGAL SERVICE_NOT_AVAILABLE NO_PERMISSION TOPIC_NOT_EXIST PULL_NOT_FOUND
+            PULL_RETRY_IMMEDIATELY PULL_OFFSET_MOVED QUERY_NOT_FOUND SUBSCRIPTION_PARSE_FAILED
+            SUBSCRIPTION_NOT_EXIST SUBSCRIPTION_NOT_LATEST SUBSCRIPTION_GROUP_NOT_EXIST
+            INVALID_PARAMETER NO_MESSAGE POLLING_FULL POLLING_TIMEOUT ILLEGAL_OPERATION
         }
     }
 }

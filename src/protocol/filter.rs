@@ -32,7 +32,10 @@ pub struct TagFilterError;
 /// Returns whether a tag expression selects a message with this tag, comparing texts and not
 /// hashes.
 pub fn lists_tag(expression: &str, tag: Option<&str>) -> bool {
-    matches!(expression, "" | "*") || expression.split(SEPARATOR).any(|it| Some(it.trim()) == tag)
+    matches!(expression, "" | "*")
+        || expression
+            .split(SEPARATOR)
+            .any(|part| Some(part.trim()) == tag)
 }
 
 impl Filter {

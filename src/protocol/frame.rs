@@ -10,7 +10,9 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::codes::response;
-use super::header::{FLAG_RESPONSE, Header, SentExt, read_binary, read_json, write_string};
+use super::header::{
+    FLAG_RESPONSE, Header, HeaderError, SentExt, read_binary, read_json, write_string,
+};
 
 /// Maximum length in bytes of a frame including its length field
 /// (`com.rocketmq.remoting.frameMaxLength`).
@@ -65,7 +67,7 @@ pub enum FrameError {
     SerializeType(u8),
     /// The header is malformed.
     #[error("the frame header cannot be read: {0}")]
-    Header(String),
+    Header(HeaderError),
     /// The input of [`Frame::decode_whole`] is not exactly one frame.
     #[error("expected exactly one whole frame, but found {found} bytes")]
     NotWhole {
@@ -144,7 +146,10 @@ impl Frame {
     /// Returns the length in bytes that the frame at the start of `buffer` announces, or 0 if its
     /// prefix is incomplete or invalid.
     pub fn announced_bytes(buffer: &[u8]) -> usize {
-        prefix(buffer).ok().flatten().map_or(0, |it| it.frame_bytes)
+        prefix(buffer)
+            .ok()
+            .flatten()
+            .map_or(0, |sizes| sizes.frame_bytes)
     }
 
     /// Decodes a buffer that contains exactly one frame.

@@ -26,7 +26,8 @@ impl Code {
     /// Returns the name of a code in snake case, as RocketMQ's metrics have it.
     pub fn name_of(code: i32) -> String {
         let name = format!("{:?}", Code::try_from(code).unwrap_or(Code::Unspecified));
-        let separated = |it: char| it.is_uppercase().then_some('_').into_iter().chain([it]);
+        let separator = |letter: char| letter.is_uppercase().then_some('_');
+        let separated = |letter| separator(letter).into_iter().chain([letter]);
         String::from_iter(name.chars().flat_map(separated).skip(1)).to_lowercase()
     }
 }

@@ -17,6 +17,23 @@ pub(super) use binary::read as read_binary;
 pub(super) use json::read as read_json;
 pub(super) use sent::write_string;
 
+/// Maximum number of ext fields in a header. A typical request has about 20.
+const FIELDS_MAX: usize = 1024;
+
+/// The defect of a malformed header.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum HeaderError {
+    /// A JSON header lacks the described token at this byte offset.
+    #[error("at byte {0}: {1} expected")]
+    Expected(usize, &'static str),
+    /// The described field at this byte offset exceeds a binary header.
+    #[error("at byte {0}: {1} does not fit")]
+    Truncated(usize, &'static str),
+    /// A binary header has too many ext fields.
+    #[error("more than {FIELDS_MAX} ext fields")]
+    TooManyFields,
+}
+
 /// Bit of `flag` that marks a response.
 pub const FLAG_RESPONSE: i32 = 1;
 /// Bit of `flag` that marks a request without a response.

@@ -32,8 +32,7 @@ pub const TOPIC_BYTES_MAX: usize = 255;
 
 /// `sysFlag` bit: the body is compressed.
 pub const SYS_FLAG_COMPRESSED: i32 = 1;
-/// `sysFlag` bit: the message has several tags.
-pub const SYS_FLAG_MULTI_TAGS: i32 = 1 << 1;
+
 /// Mask of the transaction state in `sysFlag`.
 pub const SYS_FLAG_TRANSACTION_MASK: i32 = 3 << 2;
 /// Transaction state of a half message.
@@ -116,4 +115,4 @@ pub mod property {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

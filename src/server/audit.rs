@@ -51,7 +51,10 @@ impl Rejections {
     pub fn record(&self, client: SocketAddr, request: &str, detail: &str) {
         self.count.fetch_add(1, Relaxed);
         if let Some(suppressed) = self.lines.allow() {
-            tracing::warn!(target: "audit", %client, request, detail, suppressed, "audit: {} failed", self.reason);
+            tracing::warn!(
+                target: "audit", %client, request, detail, suppressed,
+                "audit: {} failed", self.reason
+            );
         }
     }
 }

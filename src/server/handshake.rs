@@ -48,7 +48,9 @@ pub(super) async fn open(
     gateway: &Gateway,
     admission: &mut Admission,
 ) -> Option<(Identity, Reader, Writer)> {
-    let deadline = (admission.deadline()).unwrap_or_else(|| Instant::now() + gateway.idle_max);
+    let deadline = admission
+        .deadline()
+        .unwrap_or_else(|| Instant::now() + gateway.idle_max);
     tokio::select! {
         biased;
         () = admission.evicted() => None,
@@ -116,32 +118,37 @@ async fn identify(
     let (id, access) = (next_id(), &gateway.access);
     // An IPv6 socket reports IPv4 peers with IPv4-mapped addresses.
     let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
-    match read_header(stream).await {
+    let claimed = match read_header(stream).await {
         // Without a PROXY header, the unknown client must not inherit the load balancer's rights.
-        Ok(None) if access.is_proxy(peer.ip()) && !peer.ip().is_loopback() => Some(identified(
-            id,
-            peer,
-            Some(([0, 0, 0, 0], 0).into()),
-            gateway,
-        )),
-        Ok(None) => Some(identified(id, peer, None, gateway)),
+        Ok(None) if access.is_proxy(peer.ip()) && !peer.ip().is_loopback() => {
+            Some(([0, 0, 0, 0], 0).into())
+        }
+        Ok(None) => None,
         Ok(Some(claimed)) => {
             if !access.is_proxy(peer.ip())
                 && let Some(suppressed) = LINES.allow()
             {
-                tracing::warn!(%peer, %claimed, suppressed, "ignoring the client address in a PROXY header: the sender is not in proxyProtocolFrom");
+                tracing::warn!(
+                    %peer, %claimed, suppressed,
+                    "ignoring the client address in a PROXY header: the sender is not in \
+                     proxyProtocolFrom"
+                );
             }
-            Some(identified(id, peer, Some(claimed), gateway))
+            Some(claimed)
         }
         Err(error) => {
             if error.kind() == ErrorKind::InvalidData
                 && let Some(suppressed) = LINES.allow()
             {
-                tracing::warn!(%peer, %error, suppressed, "closing a connection with a malformed PROXY header");
+                tracing::warn!(
+                    %peer, %error, suppressed,
+                    "closing a connection with a malformed PROXY header"
+                );
             }
-            None
+            return None;
         }
-    }
+    };
+    Some(identified(id, peer, claimed, gateway))
 }
 
 /// Establishes the address and the principal of a new connection.
@@ -155,14 +162,11 @@ pub(crate) fn identified(
     gateway: &Gateway,
 ) -> Identity {
     let access = &gateway.access;
-    let trusted = claimed.filter(|it| access.is_proxy(socket.ip()) && !it.ip().is_unspecified());
+    let trusted =
+        claimed.filter(|client| access.is_proxy(socket.ip()) && !client.ip().is_unspecified());
     let address = trusted.unwrap_or(socket);
-    let other = if trusted.is_some() {
-        Some(socket)
-    } else {
-        claimed
-    };
-    let ips = || std::iter::once(address).chain(other).map(|it| it.ip());
+    let other = trusted.map_or(claimed, |_| Some(socket));
+    let ips = || std::iter::once(address).chain(other).map(|from| from.ip());
     let untrusted = ips().find(|ip| !access.is_admin(*ip));
     let principal = untrusted.map_or(Principal::Admin, Principal::Anonymous);
     let is_peer = !gateway.tls.enforces_secret() && ips().all(|ip| access.is_peer(ip));

@@ -6,11 +6,10 @@ use std::os::fd::RawFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quorumlog_raft::env::{self, ClientListener, ClientSocket, Ports};
 use rustix::process::{Resource, getrlimit};
-use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::gateway::Gateway;
@@ -70,7 +69,7 @@ impl Handler for Routed {
     }
 
     fn stopping(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.router.node.stopping())
+        Box::pin(self.router.node.cluster.stopping())
     }
 }
 
@@ -96,20 +95,18 @@ pub struct BoundPort {
 ///
 /// # Errors
 ///
-/// Returns a message for the operator that names `key` if the address cannot be bound.
+/// Fails if the address cannot be bound.
 pub fn bind(
     ports: &dyn Ports,
     address: SocketAddr,
     key: &'static str,
-) -> Result<BoundPort, String> {
-    match ports.bind(address) {
-        Ok(socket) => Ok(BoundPort {
-            socket,
-            address,
-            key,
-        }),
-        Err(error) => Err(cannot_listen(address, key, &error)),
-    }
+) -> Result<BoundPort, ListenError> {
+    let socket = ports.bind(address);
+    Ok(BoundPort {
+        socket: socket.map_err(|error| ListenError::Client(address, key, error))?,
+        address,
+        key,
+    })
 }
 
 impl BoundPort {
@@ -117,21 +114,34 @@ impl BoundPort {
     ///
     /// # Errors
     ///
-    /// Returns a message for the operator if the socket cannot listen.
-    pub fn listen(self) -> Result<Box<dyn ClientListener>, String> {
+    /// Fails if the socket cannot listen.
+    pub fn listen(self) -> Result<Box<dyn ClientListener>, ListenError> {
         let listener = self.socket.listen();
-        listener.map_err(|error| cannot_listen(self.address, self.key, &error))
+        listener.map_err(|error| ListenError::Client(self.address, self.key, error))
     }
 }
 
-fn cannot_listen(address: SocketAddr, key: &str, error: &io::Error) -> String {
-    let cause = match error.kind() {
+/// Reason why a port cannot be opened. Each message names the configuration key to change.
+#[derive(Debug, thiserror::Error)]
+pub enum ListenError {
+    /// A client port, with its address and its key.
+    #[error("cannot listen on {0} ({1}): {2}: {cause}; change {1}", cause = cause_of(.2))]
+    Client(SocketAddr, &'static str, io::Error),
+    /// The HTTP port, with its host and its number.
+    #[error(
+        "cannot listen on {0}:{1} for the web page and /metrics: {2}. Change \
+         metricsPromExporterPort or metricsPromExporterHost"
+    )]
+    Http(String, u16, io::Error),
+}
+
+fn cause_of(error: &io::Error) -> &'static str {
+    match error.kind() {
         io::ErrorKind::AddrInUse => "another process is using the port",
         io::ErrorKind::PermissionDenied => "this user is not permitted to bind the port",
         io::ErrorKind::AddrNotAvailable => "the address does not belong to this machine",
         _ => "the port cannot be used",
-    };
-    format!("cannot listen on {address} ({key}): {error}: {cause}; change {key}")
+    }
 }
 
 /// Serves remoting connections with `handler` until it stops.
@@ -148,20 +158,23 @@ pub(super) async fn serve_with(
 }
 
 /// Spawns `run` for each new connection until `stopping` resolves, and then waits for all
-/// connections to close.
+/// connections to close. Aborts the connections if it is dropped, or if the socket fails.
 pub(super) async fn accept<F: Future<Output = ()> + Send + 'static>(
     listener: Box<dyn ClientListener>,
     gateway: &Gateway,
     mut stopping: BoxFuture<'_, ()>,
     run: impl Fn(ClientSocket, Admission) -> F,
 ) {
-    // Each connection holds a sender, so the channel closes with the last connection.
-    let (open, mut all_closed) = mpsc::channel::<()>(1);
+    let mut connections = JoinSet::new();
 
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             () = &mut stopping => break,
+            Some(ended) = connections.join_next() => match ended {
+                Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+                _ => continue,
+            },
         };
         let socket = match accepted {
             Ok(socket) => socket,
@@ -182,18 +195,20 @@ pub(super) async fn accept<F: Future<Output = ()> + Send + 'static>(
         let peer = socket.peer;
         if !socket.descriptor.is_none_or(keeps_descriptor_reserve) {
             if let Some(suppressed) = ACCEPT_LINES.allow() {
-                tracing::warn!(%peer, suppressed, "rejecting connection: the limit of open files (ulimit -n) is reached, the rest is reserved for the log");
+                tracing::warn!(
+                    %peer, suppressed,
+                    "rejecting connection: the limit of open files (ulimit -n) is reached, the \
+                     rest is reserved for the log"
+                );
             }
             continue;
         }
-        let Some(admission) = gateway.arrive(peer.ip()) else {
-            continue;
-        };
-        let open = open.clone();
-        tokio::spawn(run(socket, admission).map(|()| drop(open)));
+        if let Some(admission) = gateway.arrive(peer.ip()) {
+            connections.spawn(run(socket, admission));
+        }
     }
-    drop((listener, open));
-    all_closed.recv().await;
+    drop(listener);
+    while connections.join_next().await.is_some() {}
 }
 
 /// Returns whether keeping a connection leaves the node its reserved file descriptors.
@@ -223,7 +238,7 @@ pub fn fit_to_descriptor_limit(values: &mut LimitValues) {
     let usable = descriptor_limit().map_or(u64::MAX, for_clients);
     if let Some(connections) = values
         .get_mut(&limits::Resource::Connections)
-        .filter(|it| **it > usable)
+        .filter(|limit| **limit > usable)
     {
         tracing::info!(
             "the limit of open files (ulimit -n) lowers maxClientConnections to {usable}"

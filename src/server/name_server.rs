@@ -70,11 +70,9 @@ impl Service {
             Ok(_) => None,
             Err(reply) => return *reply,
         };
-        let (encoder, code, client) = (
-            Encoder::of(&frame.header),
-            frame.header.code,
-            origin.address,
-        );
+        let encoder = Encoder::of(&frame.header);
+        let code = frame.header.code;
+        let client = origin.address;
         let request = origin.request(frame, Login::Exempt, arrived);
         let outcome = request.and_then(|request| self.handle(&request));
         audit::finished(client, code, audited, &outcome);

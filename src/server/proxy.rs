@@ -40,18 +40,12 @@ async fn read_v1(stream: &mut (impl AsyncBufRead + Unpin)) -> io::Result<SocketA
             ));
         }
     }
-    Ok(
-        match v1::Header::try_from(&line[..])
-            .map_err(malformed)?
-            .addresses
-        {
-            v1::Addresses::Tcp4(ends) => (ends.source_address, ends.source_port).into(),
-            v1::Addresses::Tcp6(ends) => {
-                (ends.source_address.to_canonical(), ends.source_port).into()
-            }
-            v1::Addresses::Unknown => UNKNOWN.into(),
-        },
-    )
+    let header = v1::Header::try_from(&line[..]).map_err(malformed)?;
+    Ok(match header.addresses {
+        v1::Addresses::Tcp4(ends) => (ends.source_address, ends.source_port).into(),
+        v1::Addresses::Tcp6(ends) => (ends.source_address.to_canonical(), ends.source_port).into(),
+        v1::Addresses::Unknown => UNKNOWN.into(),
+    })
 }
 
 async fn read_v2(stream: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Option<SocketAddr>> {

@@ -23,6 +23,12 @@ const DIGEST_PERIOD_MS: i64 = 60_000;
 /// Minimum real time between two digests. A replay passes many periods in a second.
 const DIGEST_PAUSE: Duration = Duration::from_secs(10);
 const DIGESTS_KEPT: usize = 4;
+/// Number of entries between two checks of the state's invariants.
+const CHECK_PERIOD: u64 = 4;
+/// Rows of each table that a periodic check examines.
+const PERIODIC_CHECK_ROWS: usize = 64;
+/// Rows of each table that are examined at a checkpoint or a restore.
+const CHECKPOINT_CHECK_ROWS: usize = 4096;
 
 /// Applies committed entries to the store, in log order.
 ///
@@ -41,6 +47,7 @@ pub struct Machine {
 
 impl Machine {
     pub(crate) fn new(shared: Arc<Shared>, checkpointer: Checkpointer) -> Machine {
+        shared.check_invariants(CHECKPOINT_CHECK_ROWS);
         let restored = shared.read().mark.clone();
         Machine {
             shared,
@@ -82,6 +89,9 @@ impl Machine {
         }
         let trimmed = (state.metadata.trimmed > trimmed).then_some(Job::Trimmed);
         drop(state);
+        if entry.id.index.is_multiple_of(CHECK_PERIOD) {
+            self.shared.check_invariants(PERIODIC_CHECK_ROWS);
+        }
         if let Some(job) = trimmed {
             self.checkpointer.submit(job);
         }
@@ -107,6 +117,9 @@ impl Machine {
         let Some(sealed) = seal(&mut self.shared.write(), entry) else {
             return;
         };
+        let order = [self.shared.log.first_position(), sealed.first];
+        debug_assert!(order.is_sorted(), "purged, checkpoint: {order:?}");
+        self.shared.check_invariants(CHECKPOINT_CHECK_ROWS);
         let unwritten = self.shared.read_at_length(|state| Unwritten {
             keys: state.window.slots_from(sealed.first),
             checkpoint: Some(checkpoint::encode(state)),

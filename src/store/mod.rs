@@ -21,6 +21,7 @@ mod clock;
 mod error;
 pub mod format;
 mod index;
+mod invariants;
 mod machine;
 mod persist;
 mod read;
@@ -29,14 +30,13 @@ pub mod space;
 pub mod state;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::SocketAddrV4;
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorumlog_raft::LogReader;
 use quorumlog_raft::env::{Env, WriterMode};
-use quorumlog_raft::{LogReader, Position};
 use tokio::sync::watch;
 
 use self::persist::checkpointer::Checkpointer;
@@ -70,61 +70,40 @@ pub use clock::ClockState;
 pub use error::StoreError;
 pub use machine::Machine;
 
-/// Options for [`Store::open`].
-#[derive(Clone)]
-pub struct StoreOptions {
-    /// The node's data directory (`storePathRootDir`). The store creates `checkpoint/` and
-    /// `tables/` (the route cache) in it. Index files are next to the log's segments.
-    pub dir: PathBuf,
-    /// The file system and threading mode. With [`WriterMode::Task`] the store uses no background
-    /// thread and no route cache.
-    pub env: Env,
-}
-
-impl fmt::Debug for StoreOptions {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("StoreOptions")
-            .field("dir", &self.dir)
-            .finish_non_exhaustive()
-    }
-}
-
 impl Store {
     /// Restores the newest usable checkpoint, and returns the read handle and the state machine
     /// that continues from that checkpoint.
+    ///
+    /// The store creates `checkpoint/` and `tables/` (the route cache) in the data directory `dir`.
+    /// With [`WriterMode::Task`] it uses no background thread and no route cache.
     ///
     /// # Errors
     ///
     /// Returns [`StoreError::Io`] if the directory is unusable, or if the start of the log was
     /// purged and its snapshot cannot be read.
-    pub fn open(options: StoreOptions, log: LogReader) -> Result<(Store, Machine), StoreError> {
-        Store::open_over(options, Arc::new(log))
+    pub fn open(dir: &Path, env: &Env, log: LogReader) -> Result<(Store, Machine), StoreError> {
+        Store::open_over(dir, env, Arc::new(log))
     }
 
     fn open_over(
-        options: StoreOptions,
+        dir: &Path,
+        env: &Env,
         log: Arc<dyn LogBytes>,
     ) -> Result<(Store, Machine), StoreError> {
-        let StoreOptions { dir, env } = options;
         let checkpoints = dir.join("checkpoint");
         let mut state = persist::restore::restore(&*env.files, &*log, &checkpoints)
-            .map_err(StoreError::io(&dir))?;
+            .map_err(StoreError::io(dir))?;
         let (route_cache, cached_routes) = match env.writer {
-            WriterMode::Thread => RouteCache::open(&dir),
+            WriterMode::Thread => RouteCache::open(dir),
             WriterMode::Task => (None, CachedRoutes::default()),
         };
         if route_cache.is_some() && state.mark.is_some() {
             state.changes = state::changes::Changes::all();
         }
-        let shared = Arc::new(Shared::new(
-            state,
-            log,
-            env.files.clone(),
-            checkpoints,
-            cached_routes,
-        ));
+        let shared = Shared::new(state, log, env.files.clone(), checkpoints, cached_routes);
+        let shared = Arc::new(shared);
         let checkpointer = Checkpointer::start(shared.clone(), route_cache, env.writer)
-            .map_err(StoreError::io(&dir))?;
+            .map_err(StoreError::io(dir))?;
         let machine = Machine::new(shared.clone(), checkpointer);
         Ok((Store { shared }, machine))
     }
@@ -154,8 +133,8 @@ impl Store {
 
     /// Returns all topics, sorted by name.
     pub fn topics(&self) -> Vec<TopicConfig> {
-        let mut topics =
-            Vec::from_iter(self.shared.read().topics.iter().map(|it| it.config.clone()));
+        let config = |topic: &state::Topic| topic.config.clone();
+        let mut topics: Vec<_> = self.shared.read().topics.iter().map(config).collect();
         // Sorting takes longest, so it must not block apply.
         topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         topics
@@ -163,13 +142,8 @@ impl Store {
 
     /// Returns the names of all topics, sorted.
     pub fn topic_names(&self) -> Vec<String> {
-        let mut names = Vec::from_iter(
-            self.shared
-                .read()
-                .topics
-                .iter()
-                .map(|it| it.config.name.clone()),
-        );
+        let name = |topic: &state::Topic| topic.config.name.clone();
+        let mut names: Vec<_> = self.shared.read().topics.iter().map(name).collect();
         names.sort_unstable();
         names
     }
@@ -181,24 +155,14 @@ impl Store {
 
     /// Returns all subscription groups, sorted by name.
     pub fn groups(&self) -> Vec<SubscriptionGroupConfig> {
-        self.shared
-            .read()
-            .metadata
-            .groups
-            .values()
-            .cloned()
-            .collect()
+        let groups = &self.shared.read().metadata.groups;
+        groups.values().cloned().collect()
     }
 
     /// Returns the latest announcement of each node, sorted by node id.
     pub fn nodes(&self) -> Vec<NodeInfo> {
-        self.shared
-            .read()
-            .metadata
-            .nodes
-            .values()
-            .cloned()
-            .collect()
+        let nodes = &self.shared.read().metadata.nodes;
+        nodes.values().cloned().collect()
     }
 
     /// Returns the recent changes of durability settings and run-time configuration, oldest first.
@@ -356,20 +320,6 @@ impl Store {
         })
     }
 
-    /// Returns the filled-in record that starts at `position`, or `None` if no applied message
-    /// starts there. May block on disk I/O.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the log or an index cannot be read, or if the record is damaged.
-    pub fn message_at(
-        &self,
-        position: Position,
-        store_host: SocketAddrV4,
-    ) -> Result<Option<Bytes>, StoreError> {
-        self.shared.message_at(position, store_host)
-    }
-
     /// Returns the filled-in records at the given queue offsets. May block on disk I/O.
     ///
     /// Reading stops at the first missing offset, or before the total size exceeds `bytes_max`. The
@@ -418,7 +368,7 @@ impl Store {
         query: &KeyQuery,
         store_host: SocketAddrV4,
     ) -> Result<Vec<Bytes>, StoreError> {
-        self.shared.messages_by_key(query, &|_| true, store_host)
+        self.select_by_key(query, &|_| true, store_host)
     }
 
     /// Returns the newest pending messages for `topic` that have the `UNIQ_KEY` `key` and that
@@ -445,43 +395,7 @@ impl Store {
             },
         };
         let selects = |record: &Record<'_>| PendingMessage::of(record).is_some() && selects(record);
-        self.shared.messages_by_key(&query, &selects, store_host)
-    }
-
-    /// Finds a queue offset by store time. May block on disk I/O.
-    ///
-    /// Returns the first offset whose store time is at least `timestamp_ms`, or the end of the
-    /// queue if there is none. With `upper`, returns the last offset before the first later store
-    /// time, or the first offset if there is none. Both hold even if store times have stepped back.
-    /// Returns 0 for a queue that never held a message.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the log or an index cannot be read, or if a record is damaged.
-    pub fn offset_by_time(
-        &self,
-        topic: &str,
-        queue: i32,
-        timestamp_ms: i64,
-        upper: bool,
-    ) -> Result<i64, StoreError> {
-        self.shared
-            .offset_by_time(topic, queue, timestamp_ms, upper)
-    }
-
-    /// Returns the store time of the message at a queue offset, or `None` if there is no such
-    /// message. May block on disk I/O.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the log or an index cannot be read, or if the record is damaged.
-    pub fn store_time(
-        &self,
-        topic: &str,
-        queue: i32,
-        offset: i64,
-    ) -> Result<Option<i64>, StoreError> {
-        self.shared.store_time(topic, queue, offset)
+        self.select_by_key(&query, &selects, store_host)
     }
 
     /// Returns the number of log bytes between the message at `offset` and the end of the applied

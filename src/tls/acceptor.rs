@@ -89,7 +89,9 @@ impl Acceptor {
 
     /// Returns whether a connection must prove the cluster secret to act as a node.
     pub fn enforces_secret(&self) -> bool {
-        self.secret.as_ref().is_some_and(|it| it.config.is_enforced)
+        self.secret
+            .as_ref()
+            .is_some_and(|secret| secret.config.is_enforced)
     }
 
     /// Returns the time at which the configured certificate in use expires.
@@ -135,13 +137,15 @@ impl Acceptor {
         let handshake = async {
             let hello = LazyConfigAcceptor::new(Default::default(), stream);
             let begun = hello.await.map_err(explain_server_name)?;
-            let is_node =
-                (begun.client_hello().alpn().into_iter().flatten()).any(|it| it == PROTOCOL);
+            let is_node = {
+                let protocols = begun.client_hello().alpn();
+                protocols.is_some_and(|mut all| all.any(|name| name == PROTOCOL))
+            };
             let config = if is_node {
-                let config = self.secret.as_ref().map(|it| it.server.clone());
+                let config = self.secret.as_ref().map(|secret| secret.server.clone());
                 config.ok_or("the caller has a cluster secret, but clusterSecretFile is not set")
             } else {
-                let config = self.loaded.read().as_ref().map(|it| select(it).clone());
+                let config = self.loaded.read().as_ref().map(select).cloned();
                 config.ok_or("tls.server.mode is disabled")
             };
             let mut stream = begun.into_stream(config.map_err(io::Error::other)?).await?;
@@ -171,7 +175,7 @@ impl Acceptor {
     /// Loads the files unless their checksum is `seen`, and returns their checksum.
     fn reload_if_changed(&self, seen: Option<u32>) -> u32 {
         let identity = self.settings.identity.iter();
-        let paths = identity.flat_map(|it| [&it.certificate, &it.key]);
+        let paths = identity.flat_map(|files| [&files.certificate, &files.key]);
         let paths = paths.chain(&self.settings.client_authorities);
         let contents = paths.map(|path| files::read(path).unwrap_or_default());
         let checksum = contents.fold(0, |sum, bytes| crc32c::crc32c_append(sum, &bytes));
@@ -212,7 +216,7 @@ fn load(settings: &ServerTlsConfig) -> Result<Loaded, TlsError> {
     let suites = provider
         .cipher_suites
         .iter()
-        .map(|it| (suite_name(it), *it));
+        .map(|suite| (suite_name(suite), *suite));
     provider.cipher_suites = select("tls.ciphers", &settings.ciphers, suites)?;
     let versions = [
         ("TLSv1.2".to_string(), &TLS12),

@@ -67,7 +67,8 @@ impl ClusterSecret {
         let text = files::read(&config.file)?;
         let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
         let secrets = Vec::from_iter(lines.filter(|line| !line.is_empty() && line[0] != b'#'));
-        if !(1..=2).contains(&secrets.len()) || secrets.iter().any(|it| it.len() < SECRET_BYTES_MIN)
+        if !(1..=2).contains(&secrets.len())
+            || secrets.iter().any(|secret| secret.len() < SECRET_BYTES_MIN)
         {
             let problem = "clusterSecretFile needs one or two lines of at least 32 characters";
             let fix = "Create the file with `quorumlog secret`";
@@ -119,7 +120,7 @@ fn key_pair(secret: &[u8]) -> Result<Arc<CertifiedKey>, Error> {
     let extracted = Salt::new(HKDF_SHA256, PROTOCOL).extract(secret);
     let expanded = extracted.expand(&[b"ed25519 seed"], HKDF_SHA256);
     expanded
-        .and_then(|it| it.fill(&mut seed))
+        .and_then(|key| key.fill(&mut seed))
         .map_err(|_| failed())?;
     let signer = any_eddsa_type(&PrivatePkcs8KeyDer::from(
         [ED25519_PKCS8_PREFIX, &seed].concat(),

@@ -114,7 +114,7 @@ pub(super) fn certified(
     let own = chain
         .first()
         .and_then(|der| x509_cert::Certificate::from_der(der).ok());
-    let certified = own.and_then(|it| it.tbs_certificate.subject_public_key_info.to_der().ok());
+    let certified = own.and_then(|own| own.tbs_certificate.subject_public_key_info.to_der().ok());
     if certified.as_deref() != signer.public_key().as_deref() {
         return Err(TlsError::settings(
             "the key does not belong to the first certificate",
@@ -128,7 +128,7 @@ pub(super) fn expiry(chain: &[CertificateDer<'_>]) -> Option<SystemTime> {
     let parsed = chain
         .iter()
         .filter_map(|der| x509_cert::Certificate::from_der(der).ok());
-    let ends = parsed.map(|it| it.tbs_certificate.validity.not_after.to_unix_duration());
+    let ends = parsed.map(|cert| cert.tbs_certificate.validity.not_after.to_unix_duration());
     Some(UNIX_EPOCH + ends.min()?)
 }
 

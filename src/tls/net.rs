@@ -72,9 +72,11 @@ impl SecureNet {
         open: impl Fn() -> Opened<'a>,
     ) -> io::Result<Box<dyn PeerStream>> {
         let servers = self.name_servers.as_ref();
-        let is_name_server = servers.is_none_or(|all| all.iter().any(|it| it == address));
+        let is_name_server = servers.is_none_or(|all| all.iter().any(|server| server == address));
         let secret = self.secret.as_ref();
-        if let Some(secret) = secret.filter(|it| it.config.covers_name_servers || !is_name_server) {
+        if let Some(secret) =
+            secret.filter(|secret| secret.config.covers_name_servers || !is_name_server)
+        {
             // The name is not verified, and a host name may be one that TLS does not permit.
             match connect(&secret.client.clone().into(), "node", open().await?).await {
                 Ok(link) => return Ok(link),

@@ -70,7 +70,7 @@ fn unpack((name, node): (&str, &str)) -> Store {
     let kinds = kinds.map(|names| {
         names
             .iter()
-            .flat_map(|it| read_all(&root.join(it)))
+            .flat_map(|name| read_all(&root.join(name)))
             .collect()
     });
     let (report, findings) = import(&root, true);
@@ -94,7 +94,7 @@ fn read_all(path: &Path) -> Vec<(PathBuf, Vec<u8>)> {
         path.read_dir()
             .into_iter()
             .flatten()
-            .map(|it| it.unwrap().path()),
+            .map(|entry| entry.unwrap().path()),
     );
     paths.sort();
     paths.iter().flat_map(|path| read_all(path)).collect()
@@ -202,7 +202,7 @@ mod tests {
     proptest! {
         // PROPTEST_CASES overrides the number.
         #![proptest_config(ProptestConfig {
-            cases: std::env::var("PROPTEST_CASES").map_or(40, |it| it.parse().unwrap()),
+            cases: std::env::var("PROPTEST_CASES").map_or(40, |text| text.parse().unwrap()),
             rng_seed: proptest::test_runner::RngSeed::Fixed(1),
             failure_persistence: None,
             ..ProptestConfig::default()

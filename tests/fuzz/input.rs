@@ -95,7 +95,8 @@ impl<'a> Input<'a> {
 /// Defines methods of `Deserializer` from the call of the visitor.
 macro_rules! methods {
     ($self:ident, $visitor:ident; $($($method:ident $(($($type:ty),*))?)|+ => $call:expr;)*) => {
-        $($(fn $method<V: Visitor<'de>>($self, $($(_: $type,)*)? $visitor: V) -> Result<V::Value, Error> {
+        $($(fn $method<V: Visitor<'de>>($self, $($(_: $type,)*)? $visitor: V)
+            -> Result<V::Value, Error> {
             $call
         })+)*
     };
@@ -120,11 +121,13 @@ impl<'de> Deserializer<'de> for &mut Input<'_> {
         deserialize_bytes | deserialize_byte_buf => visitor.visit_bytes(self.bytes());
         deserialize_unit | deserialize_unit_struct(Name) => visitor.visit_unit();
         deserialize_newtype_struct(Name) => visitor.visit_newtype_struct(self);
-        deserialize_option => if self.byte() % 2 == 1 { visitor.visit_some(self) } else { visitor.visit_none() };
+        deserialize_option =>
+            if self.byte() % 2 == 1 { visitor.visit_some(self) } else { visitor.visit_none() };
         deserialize_seq => visitor.visit_seq(Items(self.below(5), self));
         deserialize_map => visitor.visit_map(Items(self.below(4), self));
         deserialize_tuple(usize) | deserialize_tuple_struct(Name, usize)
-            | deserialize_struct(Name, &'static [Name]) => visitor.visit_seq(Items(usize::MAX, self));
+            | deserialize_struct(Name, &'static [Name]) =>
+            visitor.visit_seq(Items(usize::MAX, self));
     }
 
     fn deserialize_enum<V: Visitor<'de>>(

@@ -89,7 +89,7 @@ pub fn with_node(test: impl AsyncFnOnce(&mut Node)) {
         let mut node = Node::start(&disk).await;
         for code in [17, 200, 310] {
             let response = node.call(node.subject.request(code)).await;
-            assert_eq!(response.map(|it| it.code), Some(0), "request {code}");
+            assert_eq!(response.map(|reply| reply.code), Some(0), "request {code}");
         }
         test(&mut node).await;
         sleep(Duration::from_millis(300)).await;

@@ -56,7 +56,7 @@ pub async fn step(node: &mut Node, input: &mut Input<'_>) {
 pub fn request(subject: &Subject, input: &mut Input<'_>) -> Frame {
     let code = request::ALL
         .get(usize::from(input.byte()))
-        .map_or(310, |it| it.0);
+        .map_or(310, |row| row.0);
     let mut subject = subject.clone();
     for _ in 0..input.below(3) {
         let name = PROPERTIES[input.below(PROPERTIES.len())];

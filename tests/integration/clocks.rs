@@ -1,15 +1,9 @@
 //! Log time and group wall time across restarts, promotions and restores with changed system
 //! clocks. `real_clients::clock_steps` covers steps while the group runs.
 
-use std::time::Duration;
-
-use quorumlog_chaos::wire::{Connection, Message, Pull};
-
-use crate::common::clocks::{self, HOUR_MS, PROBES, probe, real_ms, store};
-use crate::common::pair::{Pair, create_topic};
-use crate::common::requests::search_offset;
-use crate::common::{Setup, apply, read_at_least, simulated};
-use crate::storage::recovery::{quorumlog, restore};
+use crate::common::clocks::{self, HOUR_MS, PROBES, probe, real_ms};
+use crate::common::prelude::*;
+use crate::storage::recovery::restore;
 
 const TOPIC: &str = "timed";
 const LEVELS: &str = "1s 1h";
@@ -21,8 +15,8 @@ fn message(key: &str, property: &str, value: i64) -> Message {
 /// Sends a timer and a delayed message that are due in a second, and asserts that they are the only
 /// deliveries since the last call. Any message that was due too early would precede them.
 async fn assert_nothing_else_is_due(to: &Connection, from: &mut i64) {
-    store(to, &message("soon", "TIMER_DELAY_MS", 1_000)).await;
-    store(to, &message("soon", "DELAY", 1)).await;
+    put(to, &message("soon", "TIMER_DELAY_MS", 1_000)).await;
+    put(to, &message("soon", "DELAY", 1)).await;
     let pull = Pull::new("g", TOPIC, 0, *from);
     for record in read_at_least(to, pull, 2, Duration::from_secs(60)).await {
         assert_eq!(record.body, "soon", "delivered early");
@@ -37,13 +31,13 @@ async fn a_pair_recovers_from_a_first_start_with_a_wrong_clock() {
     let clock = [clocks::clock(&dir.path().join("clock"), 24 * HOUR_MS)];
     let mut pair = Pair::of_files(Vec::new()).await;
     pair.environment = clock[0].environment();
-    pair.add_master().await;
+    pair.add(&example_file(0)).await;
     let master = pair.connect(0).await;
     for topic in [PROBES, TOPIC] {
         create_topic(&master, topic).await;
     }
     let environment = std::mem::take(&mut pair.environment);
-    pair.add_slave(1).await;
+    pair.add(&example_file(1)).await;
     pair.until_filled(1).await;
     probe(&master, 24 * HOUR_MS).await.unwrap();
 
@@ -52,7 +46,7 @@ async fn a_pair_recovers_from_a_first_start_with_a_wrong_clock() {
     pair.restart_with(1, &levels);
     pair.restart_with(0, &levels);
     let (master, mut from) = (pair.connect(0).await, 0);
-    store(
+    put(
         &master,
         &message("timer", "TIMER_DELIVER_MS", real_ms() + HOUR_MS),
     )
@@ -61,7 +55,7 @@ async fn a_pair_recovers_from_a_first_start_with_a_wrong_clock() {
     probe(&master, 0).await.unwrap();
 
     // After a promotion the timer follows the clock, but the delay level does not.
-    store(&master, &message("level", "DELAY", 2)).await;
+    put(&master, &message("level", "DELAY", 2)).await;
     pair.until_filled(1).await;
     clocks::set(&clock, 8 * HOUR_MS);
     pair.environment = environment;
@@ -73,7 +67,10 @@ async fn a_pair_recovers_from_a_first_start_with_a_wrong_clock() {
     probe(&master, 8 * HOUR_MS).await.unwrap();
     let pull = Pull::new("g", TOPIC, 0, from);
     let due = read_at_least(&master, pull, 1, Duration::from_secs(60)).await;
-    assert_eq!(Vec::from_iter(due.iter().map(|it| &it.body)), ["timer"]);
+    assert_eq!(
+        Vec::from_iter(due.iter().map(|record| &record.body)),
+        ["timer"]
+    );
     assert_nothing_else_is_due(&master, &mut (due[0].offset + 1)).await;
 }
 
@@ -82,7 +79,7 @@ async fn a_majority_restart_sets_wall_time_but_does_not_advance_log_time() {
     let setup = Setup::default().with("messageDelayLevel", LEVELS);
     let (mut cluster, clocks) = clocks::start(setup, 0).await;
     cluster.create_topic(TOPIC, 1).await;
-    store(
+    put(
         &cluster.connect_leader().await,
         &message("level", "DELAY", 2),
     )
@@ -92,7 +89,7 @@ async fn a_majority_restart_sets_wall_time_but_does_not_advance_log_time() {
         cluster.kill(&[0, 1, 2]);
         clocks::set(&clocks, ahead_ms);
         cluster.restart_dead().await;
-        let follower = cluster.connect(cluster.followers().await[0]).await;
+        let follower = cluster.connect_follower().await;
         probe(&follower, ahead_ms).await.unwrap();
         assert_nothing_else_is_due(&follower, &mut from).await;
     }
@@ -101,11 +98,7 @@ async fn a_majority_restart_sets_wall_time_but_does_not_advance_log_time() {
 /// The restore leaves a gap in the queue offsets exactly where the store times step back.
 #[apply(simulated)]
 async fn searches_by_time_work_after_a_restore_with_an_earlier_clock() {
-    let setup = Setup {
-        nodes: 1,
-        ..Setup::default()
-    };
-    let (mut cluster, clocks) = clocks::start(setup, 8 * HOUR_MS).await;
+    let (mut cluster, clocks) = clocks::start(Setup::single(), 8 * HOUR_MS).await;
     let leader = cluster.connect_leader().await;
     let first = probe(&leader, 8 * HOUR_MS).await.unwrap();
     let (file, backup) = (cluster.dir().join("n0.conf"), cluster.dir().join("backup"));

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::join;
-use quorumlog_chaos::wire::{Connection, Topic, WireError};
+use quorumlog_chaos::wire::{Connection, Frame, Message, SendOptions, Topic, WireError};
 use quorumlog_chaos::workload::{Client, Environment, Node, Offsets, Producers};
 use tokio::io::split;
 use tokio::task::JoinSet;
@@ -62,6 +62,16 @@ pub async fn connect(from: &Interface, to: SocketAddr) -> Result<Connection, Wir
         .map_err(|error| failed(error.to_string()))?;
     let (read, write) = split(socket);
     Ok(Connection::over(read, write, to, REQUEST_TIMEOUT))
+}
+
+/// Builds the request that sends a message.
+pub fn send_request(message: &Message) -> Frame {
+    let options = SendOptions {
+        // The default is the time of the real machine.
+        born_ms: Some(1),
+        ..SendOptions::default()
+    };
+    options.request(message)
 }
 
 /// Runs the producers, offset committers and readers until [`Signals::stop`] is set.

@@ -13,6 +13,7 @@
 //! - [`writes`] is a fourth simulation, of pipelined writes under lost responses and late packets.
 //! - [`forks`] is a fifth simulation, of volumes that are wiped or rolled back, and then return.
 //! - [`links`] is a sixth simulation, of one-way links, name lookups and leadership transfers.
+//! - [`driver`] steps every world, and `member` has the voters of the last four.
 //! - [`scripted`] runs integration tests on virtual time.
 //! - [`trace`] records the events of a run.
 //! - [`sweep`] runs many seeds, and [`report`] sums up their coverage.
@@ -20,6 +21,7 @@
 mod check;
 pub mod clients;
 pub mod delivery;
+pub mod driver;
 pub mod forks;
 pub mod host;
 pub mod links;
@@ -34,4 +36,4 @@ pub mod world;
 pub mod writes;
 
 pub use check::counts;
-pub use check::step::Violation;
+pub use check::verdict::Violation;

@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use clap::{Parser, Subcommand};
+use quorumlog_sim::driver::Outcome;
 use quorumlog_sim::host::scheduler::elapsed;
 use quorumlog_sim::plan::Plan;
 use quorumlog_sim::report::SeedResult;
@@ -57,6 +58,23 @@ struct Seed {
     plan: bool,
 }
 
+impl Seed {
+    /// Derives the plan of one world from the seed and the length of the run, and runs the plan.
+    fn run<P: std::fmt::Debug, C: serde::Serialize>(
+        &self,
+        derive: fn(u64, u64) -> P,
+        run: fn(P, Arc<Trace>) -> Outcome<C>,
+        trace: &Arc<Trace>,
+    ) -> SeedResult {
+        let plan = derive(self.seed, self.settings.seconds());
+        if self.plan {
+            eprintln!("{plan:#?}");
+        }
+        let outcome = run(plan, trace.clone());
+        SeedResult::new(self.seed, &outcome, trace.digest())
+    }
+}
+
 fn main() -> ExitCode {
     let outcome = match Args::parse().command {
         What::Seed(seed) => run_seed(seed),
@@ -75,48 +93,13 @@ fn run_seed(args: Seed) -> std::io::Result<ExitCode> {
     quorumlog_sim::host::panics::install_hook();
     let Seed { seed, settings, .. } = args;
     let trace = Arc::new(Trace::new(args.trace.as_deref())?);
-    let show = |plan: &dyn std::fmt::Debug| {
-        if args.plan {
-            eprintln!("{plan:#?}");
-        }
-    };
     let line = match settings.world {
-        World::Raft => {
-            let plan = Plan::new(seed, settings.seconds());
-            show(&plan);
-            let outcome = quorumlog_sim::world::run(plan, trace.clone());
-            SeedResult::new(seed, &outcome, trace.digest())
-        }
-        World::Delivery => {
-            let plan = delivery::plan::Plan::new(seed, settings.seconds());
-            show(&plan);
-            let outcome = delivery::run(plan, trace.clone());
-            SeedResult::new(seed, &outcome, trace.digest())
-        }
-        World::Writes => {
-            let plan = writes::plan::Plan::new(seed, settings.seconds());
-            show(&plan);
-            let outcome = writes::run(plan, trace.clone());
-            SeedResult::new(seed, &outcome, trace.digest())
-        }
-        World::Forks => {
-            let plan = forks::Plan::new(seed, settings.seconds());
-            show(&plan);
-            let outcome = forks::run(plan, trace.clone());
-            SeedResult::new(seed, &outcome, trace.digest())
-        }
-        World::Links => {
-            let plan = links::Plan::new(seed, settings.seconds());
-            show(&plan);
-            let outcome = links::run(plan, trace.clone());
-            SeedResult::new(seed, &outcome, trace.digest())
-        }
-        World::MasterSlave => {
-            let plan = master_slave::plan::Plan::new(seed, settings.seconds());
-            show(&plan);
-            let outcome = master_slave::run(plan, trace.clone());
-            SeedResult::new(seed, &outcome, trace.digest())
-        }
+        World::Raft => args.run(Plan::new, quorumlog_sim::world::run, &trace),
+        World::Delivery => args.run(delivery::plan::Plan::new, delivery::run, &trace),
+        World::Writes => args.run(writes::plan::Plan::new, writes::run, &trace),
+        World::Forks => args.run(forks::Plan::new, forks::run, &trace),
+        World::Links => args.run(links::Plan::new, links::run, &trace),
+        World::MasterSlave => args.run(master_slave::plan::Plan::new, master_slave::run, &trace),
     };
     trace.finish()?;
     println!("{}", serde_json::to_string(&line)?);
@@ -176,7 +159,6 @@ fn run_twice(seed: u64, settings: Settings) -> std::io::Result<ExitCode> {
     let run = || {
         let line = sweep::run(Path::new(OWN_EXECUTABLE), seed, settings);
         line.map(|line| (line.trace_hash, line.trace_lines))
-            .map_err(std::io::Error::other)
     };
     let (first, second) = (run()?, run()?);
     if first == second {

@@ -450,7 +450,7 @@ mod tests {
         assert_eq!(kinds.len(), 14);
         for special in [
             |kind: &FaultKind| matches!(kind, FaultKind::Crash(nodes) if nodes.len() == 1),
-            |kind: &FaultKind| matches!(kind, FaultKind::PowerLoss { nodes, .. } if nodes.len() >= 3),
+            |kind: &_| matches!(kind, FaultKind::PowerLoss { nodes, .. } if nodes.len() >= 3),
             |kind: &FaultKind| matches!(kind, FaultKind::Cut(cuts) if cuts.len() == 2),
             |kind: &FaultKind| matches!(kind, FaultKind::ClockJump(_, ms) if *ms < -10_000),
             |kind: &FaultKind| matches!(kind, FaultKind::Fail(_, Op::Write, _)),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::world::Outcome;
+use crate::driver::Outcome;
 
 /// Result of one seed, printed as one line of JSON.
 #[derive(Clone, Debug, Serialize, Deserialize)]

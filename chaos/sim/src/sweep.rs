@@ -1,5 +1,6 @@
 //! Runs a range of seeds. Each seed gets its own process, so no state carries over between seeds.
 
+use std::io;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -52,13 +53,9 @@ impl Settings {
 
     /// Returns the arguments of the command that runs `seed`.
     fn arguments(self, seed: u64) -> String {
-        let world = match self.world {
-            World::Raft => "",
-            World::MasterSlave => " --world master-slave",
-            World::Delivery => " --world delivery",
-            World::Writes => " --world writes",
-            World::Forks => " --world forks",
-            World::Links => " --world links",
+        let world = match clap::ValueEnum::to_possible_value(&self.world) {
+            Some(name) if self.world != World::Raft => format!(" --world {}", name.get_name()),
+            _ => String::new(),
         };
         format!("seed {seed}{world} --seconds {}", self.seconds())
     }
@@ -139,19 +136,19 @@ pub fn sweep(program: &Path, sweep: &Sweep) -> SweepResult {
 ///
 /// # Errors
 ///
-/// Returns a description if the process cannot be started or exits without printing a result.
-pub fn run(program: &Path, seed: u64, settings: Settings) -> Result<SeedResult, String> {
+/// Returns an error if the process cannot be started or exits without printing a result.
+pub fn run(program: &Path, seed: u64, settings: Settings) -> io::Result<SeedResult> {
     let run = Command::new(program)
         .args(settings.arguments(seed).split(' '))
         .stdin(Stdio::null())
         .stderr(Stdio::null())
-        .output()
-        .map_err(|error| error.to_string())?;
-    serde_json::from_slice(&run.stdout).map_err(|_| format!("no verdict, {}", run.status))
+        .output()?;
+    serde_json::from_slice(&run.stdout)
+        .map_err(|_| io::Error::other(format!("no verdict, {}", run.status)))
 }
 
 impl SweepResult {
-    fn ended(&mut self, seed: u64, settings: Settings, line: Result<SeedResult, String>) {
+    fn ended(&mut self, seed: u64, settings: Settings, line: io::Result<SeedResult>) {
         let why = match line {
             Ok(line) => {
                 self.totals.add(&line.counts);
@@ -161,7 +158,7 @@ impl SweepResult {
                 };
                 format!("{violation}\n{}", line.evidence.unwrap_or_default())
             }
-            Err(why) => why,
+            Err(why) => why.to_string(),
         };
         println!("seed {seed} FAILED: {why}");
         println!("  repeat: {}", settings.repeat(seed));

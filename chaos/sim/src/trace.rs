@@ -1,7 +1,7 @@
 //! Record of a run: the client history, and a hashed trace of all events. Two runs of the same seed
 //! produce the same trace.
 
-use std::fmt::Display;
+use std::fmt::{Debug, Display};
 use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::Path;
@@ -63,9 +63,12 @@ impl Trace {
         lines.line(format_args!("{time} {line}"));
     }
 
-    /// Appends a hash of all network traffic, so that runs with different traffic have different
-    /// traces.
-    pub(crate) fn note_traffic(&self, network: &Network) {
+    /// Appends the violation that ended the run, if any. Also appends a hash of all network
+    /// traffic, so that runs with different traffic have different traces.
+    pub(crate) fn note_end(&self, violation: Option<&impl Debug>, network: &Network) {
+        if let Some(violation) = violation {
+            self.note(format_args!("violation: {violation:?}"));
+        }
         self.note(format_args!("traffic {:016x}", network.digest()));
     }
 

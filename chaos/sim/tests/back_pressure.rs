@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorumlog::protocol::codes::request;
-use quorumlog_chaos::wire::{Connection, Frame, Message, SendOptions, Topic, code};
-use quorumlog_sim::clients::connect;
+use quorumlog_chaos::wire::{Connection, Frame, Message, Topic, code};
+use quorumlog_sim::clients::{connect, send_request};
 use quorumlog_sim::host::tcp::Buffers;
 use quorumlog_sim::writes::testbed::Testbed;
 use serde_json::json;
@@ -72,7 +72,7 @@ impl Client {
 type Running = Rc<Cell<Option<Results>>>;
 
 fn spawn(group: &mut Testbed, node: usize, work: impl AsyncFnOnce(&Client) + 'static) -> Running {
-    let (interface, address) = (group.clients.clone(), group.address(node));
+    let (interface, address) = (group.clients(), group.address(node));
     group.spawn(async move {
         let (connection, begun) = (connect(&interface, address).await.unwrap(), Instant::now());
         let client = Client {
@@ -120,11 +120,7 @@ fn start(keys: &str) -> Testbed {
 }
 
 fn send(bytes: usize) -> Frame {
-    let options = SendOptions {
-        born_ms: Some(1),
-        ..SendOptions::default()
-    };
-    options.request(&Message::new("t", 0, "key", vec![0; bytes]))
+    send_request(&Message::new("t", 0, "key", vec![0; bytes]))
 }
 
 fn commit_or_lock(number: u64) -> Frame {
@@ -175,7 +171,7 @@ fn sends_that_lack_replicas_are_not_transmitted_repeatedly() {
     let link = (group.address(FOLLOWER).ip(), group.address(LEADER).ip());
     let transmitted = Arc::new(AtomicUsize::new(0));
     let counter = transmitted.clone();
-    group.simulation.network.tap(move |written| {
+    group.network().tap(move |written| {
         if (written.from, written.to) == link {
             counter.fetch_add(written.bytes.len(), Ordering::Relaxed);
         }
@@ -192,7 +188,7 @@ fn sends_that_lack_replicas_are_not_transmitted_repeatedly() {
 /// Keeps 12 MiB in flight at a follower whose link to the leader carries 3 MB/s.
 fn overload_thin_link(body_bytes: usize, commit_max_ms: u128) {
     let mut group = start("");
-    let network = &group.simulation.network;
+    let network = group.network();
     network.set_buffers(Buffers {
         bytes: 1 << 20,
         short_write_percent: 0,

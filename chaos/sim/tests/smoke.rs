@@ -3,13 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_sim::driver::Outcome;
 use quorumlog_sim::host::tcp::Firewall;
 use quorumlog_sim::plan::{Fault, FaultKind, LostFile, MAX_RATE, NORMAL_RATE, Plan};
 use quorumlog_sim::trace::Trace;
 use quorumlog_sim::{delivery, links, master_slave, world, writes};
 
-fn trace() -> Arc<Trace> {
-    Arc::new(Trace::new(None).unwrap())
+/// Runs a plan that must have no violation, and returns its counters.
+fn passes<P, C>(run: fn(P, Arc<Trace>) -> Outcome<C>, plan: P) -> C {
+    let outcome = run(plan, Arc::new(Trace::new(None).unwrap()));
+    assert_eq!(outcome.violation, None);
+    outcome.counts
 }
 
 /// Returns the plan of `seed` with a light load, because the load determines the time of a run.
@@ -25,9 +29,7 @@ fn light_plan(seed: u64, seconds: u64) -> Plan {
 
 #[test]
 fn a_short_raft_run_has_no_violation() {
-    let outcome = world::run(light_plan(2, 8), trace());
-    let counts = &outcome.counts;
-    assert_eq!(outcome.violation, None);
+    let counts = passes(world::run, light_plan(2, 8));
     assert!(counts.coverage.acknowledged > 50, "{counts:?}");
     assert!(counts.simulated_ms >= 8000, "{counts:?}");
 }
@@ -35,9 +37,7 @@ fn a_short_raft_run_has_no_violation() {
 /// The seed promotes a slave while the master runs behind a partition.
 #[test]
 fn a_strict_master_slave_run_loses_nothing() {
-    let outcome = master_slave::run(master_slave::plan::Plan::new(14, 22), trace());
-    let counts = &outcome.counts;
-    assert_eq!(outcome.violation, None);
+    let counts = passes(master_slave::run, master_slave::plan::Plan::new(14, 22));
     assert!(
         counts.get("strict_promotions_without_master") > 0,
         "{counts:?}"
@@ -51,26 +51,20 @@ fn a_short_delivery_run_has_no_violation() {
         retention: delivery::plan::Retention::Unlimited,
         ..delivery::plan::Plan::new(2, 10)
     };
-    let outcome = delivery::run(plan, trace());
-    let counts = &outcome.counts;
-    assert_eq!(outcome.violation, None);
+    let counts = passes(delivery::run, plan);
     assert!(counts.get("acknowledged_pops") > 0, "{counts:?}");
     assert!(counts.get("grpc_repeated_sends") > 0, "{counts:?}");
 }
 
 #[test]
 fn a_short_run_of_pipelined_writes_has_no_violation() {
-    let outcome = writes::run(writes::plan::Plan::new(1, 10), trace());
-    let counts = &outcome.counts;
-    assert_eq!(outcome.violation, None);
+    let counts = passes(writes::run, writes::plan::Plan::new(1, 10));
     assert!(counts.get("acknowledged") > 100, "{counts:?}");
 }
 
 #[test]
 fn hostile_clients_do_not_delay_other_clients() {
-    let outcome = writes::run(writes::plan::Plan::new(8, 8), trace());
-    let counts = &outcome.counts;
-    assert_eq!(outcome.violation, None);
+    let counts = passes(writes::run, writes::plan::Plan::new(8, 8));
     assert!(counts.get("requests_without_faults") > 100, "{counts:?}");
     assert_eq!(counts.get("stalled_readers"), 3, "{counts:?}");
 }
@@ -90,9 +84,7 @@ fn an_isolated_leader_with_a_slow_clock_serves_no_stale_reads() {
         faults: (1500..7000).step_by(1100).map(isolate_leader).collect(),
         ..light_plan(1, 12)
     };
-    let outcome = world::run(plan, trace());
-    let counts = &outcome.counts;
-    assert_eq!(outcome.violation, None);
+    let counts = passes(world::run, plan);
     assert!(counts.stranded >= 5, "{counts:?}");
     assert!(counts.coverage.leader_changes >= 5, "{counts:?}");
 }
@@ -120,21 +112,18 @@ fn a_node_that_loses_files_recovers_them() {
             .collect(),
         ..light_plan(50, 10)
     };
-    let outcome = world::run(plan, trace());
-    assert_eq!(outcome.violation, None);
-    assert!(outcome.counts.ended_by_disk > 0, "{:?}", outcome.counts);
+    let counts = passes(world::run, plan);
+    assert!(counts.ended_by_disk > 0, "{counts:?}");
 }
 
 #[test]
 #[ignore]
 fn every_set_of_missing_links_that_drop_packets() {
-    let outcome = links::run(links::Plan::of_all_links(Firewall::Drops), trace());
-    assert_eq!(outcome.violation, None);
+    passes(links::run, links::Plan::of_all_links(Firewall::Drops));
 }
 
 #[test]
 #[ignore]
 fn every_set_of_missing_links_that_reject_packets() {
-    let outcome = links::run(links::Plan::of_all_links(Firewall::Rejects), trace());
-    assert_eq!(outcome.violation, None);
+    passes(links::run, links::Plan::of_all_links(Firewall::Rejects));
 }

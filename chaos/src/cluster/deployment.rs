@@ -3,87 +3,25 @@
 //! roles, members and addresses can change.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::ops::Deref;
+use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use rustix::process::Signal;
 
-use super::ClusterError;
 use super::host::process::{ServerProcess, without_inherited_keys};
 use super::network::site::{Placement, Site};
 use super::setup::BROKER;
 use super::view::{agreed_leader, views};
+use super::{Broker, ClusterError};
 use crate::retry::retry;
 use crate::wire::Connection;
-use crate::workload::Node;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time allowed for a broker to exit after SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// One broker of a deployment, which may or may not be running.
-pub struct Broker {
-    /// Name of the broker: `n0`, `n1` and so on.
-    pub name: String,
-    /// Client address. Each broker has its own loopback address, like a separate machine.
-    pub address: SocketAddr,
-    /// Address to use for the broker in `dLegerPeers` or `controllerAddr`.
-    pub peer: SocketAddr,
-    /// Configuration file.
-    pub file: PathBuf,
-    /// Data directory.
-    pub store: PathBuf,
-    /// File that collects the output of all the broker's processes.
-    pub log_file: PathBuf,
-    /// Length in bytes of the log file when the latest process started.
-    log_start: usize,
-    process: Option<ServerProcess>,
-}
-
-impl Broker {
-    /// Returns the broker's name and address for a workload.
-    pub fn node(&self) -> Node {
-        Node {
-            name: self.name.clone(),
-            address: self.address,
-        }
-    }
-
-    /// Returns the output of the broker's latest process.
-    pub fn log(&self) -> String {
-        let bytes = fs_err::read(&self.log_file).unwrap_or_default();
-        String::from_utf8_lossy(bytes.get(self.log_start..).unwrap_or_default()).into_owned()
-    }
-
-    /// Sets the `key = value` lines of `keys` in the configuration file. An empty value removes
-    /// the key.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the file cannot be read or written.
-    pub fn configure(&self, keys: &str) -> Result<(), ClusterError> {
-        let text = fs_err::read_to_string(&self.file)?;
-        Ok(fs_err::write(&self.file, with_keys(&text, keys))?)
-    }
-
-    /// Sends a signal, unless the broker is down.
-    ///
-    /// # Errors
-    ///
-    /// Returns the error of `kill(2)`.
-    pub fn signal(&self, signal: Signal) -> Result<(), ClusterError> {
-        let process = self.process.as_ref();
-        Ok(process.map_or(Ok(()), |process| process.signal(signal))?)
-    }
-
-    /// Returns whether the broker was started and has not been stopped or killed.
-    pub fn is_started(&self) -> bool {
-        self.process.is_some()
-    }
-}
 
 /// A name server and its brokers. Dropping it kills the processes and keeps their files.
 pub struct Deployment {
@@ -97,7 +35,7 @@ pub struct Deployment {
     /// Number of loopback addresses that were assigned.
     machines: u8,
     /// The name server, unless another deployment owns it.
-    _name_server_process: Option<ServerProcess>,
+    name_server_process: Option<ServerProcess>,
 }
 
 impl Deployment {
@@ -107,21 +45,44 @@ impl Deployment {
     ///
     /// Fails if no port is free or the name server cannot be started.
     pub fn create(server: &Path, dir: &Path) -> Result<Deployment, ClusterError> {
-        let port = free_ports()?;
-        let file = dir.join("namesrv.conf");
-        fs_err::write(&file, format!("bindAddress=127.0.0.1\nlistenPort={port}\n"))?;
-        let mut command = Command::new(server);
-        command.args(["namesrv", "-c"]).arg(file);
-        let process = ServerProcess::spawn(&mut command, &dir.join("namesrv.log"))?;
-        Ok(Deployment {
+        let mut deployment = Deployment {
             server: server.to_owned(),
             dir: dir.to_owned(),
-            name_server: SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
+            name_server: SocketAddr::from((Ipv4Addr::LOCALHOST, free_ports()?)),
             broker_name: BROKER.to_owned(),
             brokers: Vec::new(),
             machines: 0,
-            _name_server_process: Some(process),
-        })
+            name_server_process: None,
+        };
+        deployment.start_name_server("")?;
+        Ok(deployment)
+    }
+
+    /// Starts the name server with the additional `keys`. A running name server is killed first.
+    ///
+    /// # Errors
+    ///
+    /// Fails if its file cannot be written or its process cannot be started.
+    pub fn start_name_server(&mut self, keys: &str) -> Result<(), ClusterError> {
+        self.kill_name_server();
+        let (file, port) = (self.dir.join("namesrv.conf"), self.name_server.port());
+        let text = format!("bindAddress=127.0.0.1\nlistenPort={port}\n{keys}");
+        fs_err::write(&file, text)?;
+        let mut command = Command::new(&self.server);
+        command.args(["namesrv", "-c"]).arg(file);
+        let log = self.dir.join("namesrv.log");
+        self.name_server_process = Some(ServerProcess::spawn(&mut command, &log)?);
+        Ok(())
+    }
+
+    /// Kills the name server with SIGKILL, unless it is down.
+    pub fn kill_name_server(&mut self) {
+        self.name_server_process = None;
+    }
+
+    /// Adds a broker whose configuration file the caller writes. The broker is not started.
+    pub fn push(&mut self, broker: Broker) {
+        self.brokers.push(broker);
     }
 
     /// Returns an empty deployment for another broker group under the same name server.
@@ -133,7 +94,7 @@ impl Deployment {
             broker_name: broker_name.to_owned(),
             brokers: Vec::new(),
             machines: 0,
-            _name_server_process: None,
+            name_server_process: None,
         }
     }
 
@@ -145,18 +106,8 @@ impl Deployment {
     /// Fails if no ports are free or the files cannot be created.
     pub fn add(&mut self, keys: &str) -> Result<usize, ClusterError> {
         let at = self.brokers.len();
-        let name = format!("n{at}");
-        let unassigned = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-        let broker = Broker {
-            address: unassigned,
-            peer: unassigned,
-            file: self.dir.join(format!("{name}.conf")),
-            store: self.dir.join(&name),
-            log_file: self.dir.join(format!("{name}.log")),
-            log_start: 0,
-            process: None,
-            name,
-        };
+        let address = self.next_address()?;
+        let broker = Broker::new(&self.dir, &format!("n{at}"), address);
         // The disk limits are disabled, because other programs may fill this machine's disk.
         let common = format!(
             "brokerName={}\nnamesrvAddr={}\nstorePathRootDir={}\n\
@@ -166,9 +117,9 @@ impl Deployment {
             broker.store.display()
         );
         fs_err::create_dir_all(&broker.store)?;
-        fs_err::write(&broker.file, with_keys(&common, keys))?;
+        fs_err::write(&broker.file, common)?;
+        broker.configure(&format!("{keys}\n{}", address_keys(address)))?;
         self.brokers.push(broker);
-        self.relocate(at)?;
         Ok(at)
     }
 
@@ -179,14 +130,18 @@ impl Deployment {
     ///
     /// Fails if no ports are free or the file cannot be written.
     pub fn relocate(&mut self, at: usize) -> Result<(), ClusterError> {
+        let address = self.next_address()?;
+        self.brokers[at].set_address(address);
+        self[at].configure(&address_keys(address))
+    }
+
+    /// Returns an unused loopback address, which stands for a separate machine.
+    fn next_address(&mut self) -> Result<SocketAddr, ClusterError> {
         self.machines += 1;
-        let (ip, port) = (Ipv4Addr::new(127, 0, 0, self.machines), free_ports()?);
-        let broker = &mut self.brokers[at];
-        broker.address = SocketAddr::from((ip, port));
-        broker.peer = SocketAddr::from((ip, port + 4));
-        broker.configure(&format!(
-            "brokerIP1={ip}\nbindAddress={ip}\nlistenPort={port}"
-        ))
+        Ok(SocketAddr::from((
+            [127, 0, 0, self.machines],
+            free_ports()?,
+        )))
     }
 
     /// Returns the value of `dLegerPeers` for the brokers `members`.
@@ -245,8 +200,7 @@ impl Deployment {
     ///
     /// Fails if the broker is already running or its process cannot be started.
     pub fn start(&mut self, at: usize) -> Result<(), ClusterError> {
-        let file = self[at].file.display().to_string();
-        self.start_with(at, &["serve", "-c", &file])
+        self.brokers[at].start(&self.server)
     }
 
     /// Like [`Deployment::start`], with the `arguments` of a `serve` command.
@@ -255,21 +209,12 @@ impl Deployment {
     ///
     /// Fails if the broker is already running or its process cannot be started.
     pub fn start_with(&mut self, at: usize, arguments: &[&str]) -> Result<(), ClusterError> {
-        let broker = &mut self.brokers[at];
-        if broker.is_started() {
-            let node = broker.name.clone();
-            return Err(ClusterError::Running { node });
-        }
-        let mut command = Command::new(&self.server);
-        command.args(arguments).arg("--with-parent");
-        broker.log_start = fs_err::metadata(&broker.log_file).map_or(0, |log| log.len() as usize);
-        broker.process = Some(ServerProcess::spawn(&mut command, &broker.log_file)?);
-        Ok(())
+        self.brokers[at].start_with(&self.server, arguments)
     }
 
     /// Kills a broker with SIGKILL, unless it is down.
     pub fn kill(&mut self, at: usize) {
-        self.brokers[at].process = None;
+        self.brokers[at].kill();
     }
 
     /// Stops a broker with SIGTERM and waits for its exit, unless it is down.
@@ -278,18 +223,13 @@ impl Deployment {
     ///
     /// Fails if the broker does not exit within a minute. It is then killed.
     pub async fn stop(&mut self, at: usize) -> Result<(), ClusterError> {
-        self[at].signal(Signal::TERM)?;
-        let Some(mut process) = self.brokers[at].process.take() else {
+        if !self[at].is_started() {
             return Ok(());
-        };
-        let exited = async || match process.try_wait()? {
-            Some(_) => Ok(()),
-            None => Err(ClusterError::StillRunning {
-                node: self[at].name.clone(),
-                within: STOP_TIMEOUT,
-            }),
-        };
-        retry(STOP_TIMEOUT, Duration::from_millis(5), exited).await
+        }
+        self[at].signal(Signal::TERM)?;
+        let exit = self.brokers[at].wait_exit(STOP_TIMEOUT).await;
+        self.kill(at);
+        exit.map(drop)
     }
 
     /// Kills a broker and empties its data directory.
@@ -350,15 +290,11 @@ impl Deployment {
     /// Returns [`ClusterError::Ended`] for the first broker that has exited.
     pub fn check_alive(&mut self) -> Result<(), ClusterError> {
         for broker in &mut self.brokers {
-            let exit = broker.process.as_mut().map(ServerProcess::try_wait);
-            if let Some(status) = exit.transpose()?.flatten() {
-                broker.process = None;
-                let log = broker.log();
-                let lines = Vec::from_iter(log.lines());
+            if let Some(status) = broker.try_wait()? {
                 return Err(ClusterError::Ended {
                     node: broker.name.clone(),
                     status,
-                    log: lines[lines.len().saturating_sub(10)..].join("\n"),
+                    log: broker.log_tail(10),
                 });
             }
         }
@@ -405,32 +341,18 @@ impl Deref for Deployment {
     }
 }
 
+impl DerefMut for Deployment {
+    fn deref_mut(&mut self) -> &mut [Broker] {
+        &mut self.brokers
+    }
+}
+
+fn address_keys(address: SocketAddr) -> String {
+    let (ip, port) = (address.ip(), address.port());
+    format!("brokerIP1={ip}\nbindAddress={ip}\nlistenPort={port}")
+}
+
 /// Returns the first of eight free ports.
 fn free_ports() -> Result<u16, ClusterError> {
     Ok(Site::create(Placement::Loopback, 1)?.first_port(0))
-}
-
-/// Returns the properties `text` with the lines of `keys` set. A later line replaces an earlier
-/// line with the same key, and an empty value removes the key.
-fn with_keys(text: &str, keys: &str) -> String {
-    let lines = text.lines().chain(keys.lines());
-    let settings = lines.filter(|line| !line.trim_start().starts_with('#'));
-    let mut values = std::collections::BTreeMap::new();
-    for (key, value) in settings.filter_map(|line| line.split_once('=')) {
-        values.insert(key.trim(), value.trim());
-    }
-    values.retain(|_, value| !value.is_empty());
-    let line = |(key, value)| format!("{key}={value}\n");
-    values.into_iter().map(line).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn keys_are_replaced_added_and_removed() {
-        let changed = with_keys("a=1\nb=2\nc=3\n", "# d = 5\nb = x=y\nc=\n\ne = 4");
-        assert_eq!(changed, "a=1\nb=x=y\ne=4\n");
-    }
 }

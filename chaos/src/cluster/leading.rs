@@ -3,10 +3,7 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
-
 use super::ClusterError;
-use super::node_process::NodeProcess;
 use super::processes::Cluster;
 use super::view::{View, Views, agreed_leader, newest_leader, views};
 use crate::retry::retry;
@@ -26,18 +23,16 @@ impl Cluster {
     ///
     /// Fails if a node exits unexpectedly, or the nodes do not agree within 30 s.
     pub async fn wait_serving(&mut self) -> Result<(), ClusterError> {
-        let begun = Instant::now();
-        loop {
-            self.all_alive()?;
+        let agreed = async || {
+            // An exit ends the wait at once.
+            if let Err(exited) = self.all_alive() {
+                return Ok(Err(exited));
+            }
             let views = self.views().await;
-            if agreed_leader(&views).is_some() {
-                return Ok(());
-            }
-            if begun.elapsed() > SERVING_WITHIN {
-                return Err(not_serving(&views));
-            }
-            sleep(POLL).await;
-        }
+            let leader = agreed_leader(&views).ok_or_else(|| not_serving(&views));
+            leader.map(|_| Ok(()))
+        };
+        retry(SERVING_WITHIN, POLL, agreed).await?
     }
 
     /// Waits for a leader and returns its index.
@@ -75,7 +70,7 @@ impl Cluster {
     /// Fails if no leader appears within 30 s.
     pub async fn followers(&self) -> Result<Vec<usize>, ClusterError> {
         let leader = self.leader().await?;
-        let follows = |at: &usize| *at != leader && self[*at].is_running();
+        let follows = |at: &usize| *at != leader && self[*at].is_started();
         Ok((0..self.len()).filter(follows).collect())
     }
 
@@ -93,6 +88,15 @@ impl Cluster {
         Connection::open(self[at].address, REQUEST_WITHIN)
             .await
             .map_err(|source| self.wire_error(at, source))
+    }
+
+    /// Waits for a leader, and connects to its broker port.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no leader appears within 30 s, or the connection cannot be established.
+    pub async fn connect_leader(&self) -> Result<Connection, ClusterError> {
+        self.connect(self.leader().await?).await
     }
 
     /// Connects to the name server port of node `at`.
@@ -138,7 +142,7 @@ impl Cluster {
             return Ok(());
         };
         let node = self.iter().find(|node| node.name == ended.node);
-        let log = node.map(NodeProcess::log_tail);
+        let log = node.map(|node| node.log_tail(40));
         Err(ClusterError::Ended {
             node: ended.node,
             status: ended.status,

@@ -2,6 +2,7 @@
 //!
 //! - [`Cluster`] starts, signals and stops the nodes, and finds the leader.
 //! - [`Deployment`] runs brokers of any replication mode with a standalone name server.
+//! - [`Broker`] is one node of either: its files and its process.
 //! - `network` places the nodes on loopback or in network namespaces, and injects network faults.
 //! - `faults` injects faults into disks, files, system calls and clocks.
 //! - `host` wraps system commands, cgroups and process statistics.
@@ -9,6 +10,7 @@
 //! - `doctor` detects which faults this machine supports, and `leftover` cleans up after killed
 //!   runs.
 
+mod broker;
 mod deployment;
 #[cfg(feature = "harness")]
 pub mod doctor;
@@ -18,13 +20,13 @@ mod host;
 mod leading;
 mod leftover;
 mod network;
-mod node_process;
 mod observe;
 mod processes;
 mod setup;
 mod view;
 
-pub use deployment::{Broker, Deployment};
+pub use broker::Broker;
+pub use deployment::Deployment;
 pub use error::ClusterError;
 pub use faults::clock::WallClock;
 pub use faults::disk;
@@ -44,7 +46,6 @@ pub use network::peer_handshake;
 pub(crate) use network::proxy;
 pub use network::site::{Placement, Site};
 pub use network::switch;
-pub use node_process::NodeProcess;
 pub use observe::Observed;
 pub(crate) use observe::observe_all;
 pub use processes::{Cluster, Ended};

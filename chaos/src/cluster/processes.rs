@@ -5,17 +5,15 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rustix::process::Signal;
-use tokio::time::{Instant, sleep};
 
 use super::ClusterError;
+use super::broker::Broker;
 use super::network::site::Site;
-use super::node_process::NodeProcess;
 use super::observe::Observed;
-use super::setup::Setup;
+use super::setup::{Setup, prepare};
 use crate::history::Recorder;
 use crate::workload::Node;
 
@@ -35,7 +33,7 @@ pub struct Cluster {
     site: Arc<Site>,
     /// The server binary used for subsequent starts.
     pub server: PathBuf,
-    nodes: Vec<NodeProcess>,
+    nodes: Vec<Broker>,
     recorder: Option<Arc<Recorder>>,
     /// Unexpected exits of node processes, in the order in which they were noticed.
     pub(super) ended: Vec<Ended>,
@@ -66,7 +64,7 @@ impl Cluster {
             });
         }
         let nodes = (0..site.nodes())
-            .map(|at| NodeProcess::prepare(site, at, setup))
+            .map(|at| prepare(site, at, setup))
             .collect::<Result<_, _>>()?;
         Ok(Cluster {
             server: setup.server.clone(),
@@ -94,12 +92,12 @@ impl Cluster {
 
     /// Returns the names and addresses of all nodes, for a workload.
     pub fn nodes(&self) -> Vec<Node> {
-        self.iter().map(NodeProcess::node).collect()
+        self.iter().map(Broker::node).collect()
     }
 
     /// Returns all nodes with their process ids, for the observer.
     pub fn observed(&self) -> Vec<Observed> {
-        let observed = |of: &NodeProcess| Observed {
+        let observed = |of: &Broker| Observed {
             node: of.node(),
             pid: Arc::clone(&of.pid),
         };
@@ -108,7 +106,7 @@ impl Cluster {
 
     /// Returns the indexes of the running, unpaused nodes.
     pub(super) fn awake(&self) -> impl Iterator<Item = usize> {
-        (0..self.len()).filter(|at| self[*at].is_running() && !self[*at].is_paused)
+        (0..self.len()).filter(|at| self[*at].is_started() && !self[*at].is_paused)
     }
 
     /// Returns whether the running, unpaused nodes other than `nodes` form a majority.
@@ -122,22 +120,11 @@ impl Cluster {
     ///
     /// Fails if the node is already running or its process cannot be started.
     pub fn spawn(&mut self, at: usize) -> Result<(), ClusterError> {
-        let node_process = &mut self.nodes[at];
-        node_process.log_start =
-            fs_err::metadata(&node_process.log).map_or(0, |log| log.len() as usize);
-        if node_process.process.is_some() {
-            return Err(ClusterError::Running {
-                node: node_process.name.clone(),
-            });
+        let node = &mut self.nodes[at];
+        if let Some(recorder) = self.recorder.as_ref().filter(|_| !node.is_started()) {
+            recorder.boot(&node.name);
         }
-        if let Some(recorder) = &self.recorder {
-            recorder.boot(&node_process.name);
-        }
-        let process = self.site.at_node(at, || node_process.start(&self.server))?;
-        node_process.pid.store(process.id(), Ordering::Relaxed);
-        node_process.process = Some(process);
-        node_process.is_paused = false;
-        Ok(())
+        self.site.at_node(at, || node.start(&self.server))
     }
 
     /// Starts every node that is not running, and waits until the nodes agree on a leader.
@@ -147,7 +134,7 @@ impl Cluster {
     /// Fails if a node cannot start or exits, or no leader is elected in time.
     pub async fn restart_dead(&mut self) -> Result<(), ClusterError> {
         for at in 0..self.len() {
-            if !self[at].is_running() {
+            if !self[at].is_started() {
                 self.spawn(at)?;
             }
         }
@@ -161,15 +148,14 @@ impl Cluster {
     /// Fails if one of the nodes is not running.
     pub fn kill(&mut self, nodes: &[usize]) -> Result<(), ClusterError> {
         for at in nodes {
-            self.nodes[*at].signal(Signal::KILL)?;
+            self.nodes[*at].signal_running(Signal::KILL)?;
         }
         for at in nodes {
-            let node_process = &mut self.nodes[*at];
-            if let Some(mut process) = node_process.process.take() {
-                let status = process.wait().map_err(ClusterError::io(format!(
-                    "waiting for {}",
-                    node_process.name
-                )))?;
+            let node = &mut self.nodes[*at];
+            if let Some(mut process) = node.process.take() {
+                let status = process
+                    .wait()
+                    .map_err(ClusterError::io(format!("waiting for {}", node.name)))?;
                 // Any other status means that the process exited before the signal arrived.
                 let by_us = status.signal() == Some(Signal::KILL.as_raw());
                 self.note_end(*at, status, by_us);
@@ -190,10 +176,8 @@ impl Cluster {
     ///
     /// Fails if the node is not running or does not stop within 2 s.
     pub fn pause(&mut self, at: usize) -> Result<(), ClusterError> {
-        let node_process = &mut self.nodes[at];
-        let paused = node_process.running()?.pause();
-        node_process.is_paused = true;
-        paused.map_err(ClusterError::io(format!("pausing {}", node_process.name)))
+        self.nodes[at].is_paused = self[at].is_started();
+        self[at].pause()
     }
 
     /// Resumes node `at` with SIGCONT.
@@ -202,7 +186,7 @@ impl Cluster {
     ///
     /// Fails if the node is not running.
     pub fn resume(&mut self, at: usize) -> Result<(), ClusterError> {
-        self.nodes[at].signal(Signal::CONT)?;
+        self.nodes[at].signal_running(Signal::CONT)?;
         self.nodes[at].is_paused = false;
         Ok(())
     }
@@ -213,7 +197,7 @@ impl Cluster {
     ///
     /// Fails if the node is not running or does not exit within 15 s.
     pub async fn terminate(&mut self, at: usize) -> Result<ExitStatus, ClusterError> {
-        self.nodes[at].signal(Signal::TERM)?;
+        self.nodes[at].signal_running(Signal::TERM)?;
         self.wait_end(at, ENDING_WITHIN).await
     }
 
@@ -227,22 +211,9 @@ impl Cluster {
         at: usize,
         within: Duration,
     ) -> Result<ExitStatus, ClusterError> {
-        let begun = Instant::now();
-        let node_process = &mut self.nodes[at];
-        node_process.pid()?;
-        loop {
-            if let Some(status) = node_process.ended()? {
-                self.note_end(at, status, true);
-                return Ok(status);
-            }
-            if begun.elapsed() > within {
-                return Err(ClusterError::StillRunning {
-                    node: node_process.name.clone(),
-                    within,
-                });
-            }
-            sleep(Duration::from_millis(2)).await;
-        }
+        let status = self.nodes[at].wait_exit(within).await?;
+        self.note_end(at, status, true);
+        Ok(status)
     }
 
     /// Checks for exited processes, and returns all unexpected exits since the cluster was created.
@@ -252,7 +223,7 @@ impl Cluster {
     /// Fails if the status of a process cannot be read.
     pub fn unexpected_ends(&mut self) -> Result<&[Ended], ClusterError> {
         for at in 0..self.len() {
-            if let Some(status) = self.nodes[at].ended()? {
+            if let Some(status) = self.nodes[at].try_wait()? {
                 self.note_end(at, status, false);
             }
         }
@@ -260,11 +231,8 @@ impl Cluster {
     }
 
     fn note_end(&mut self, at: usize, status: ExitStatus, expected: bool) {
-        let node_process = &mut self.nodes[at];
-        node_process.pid.store(0, Ordering::Relaxed);
-        node_process.process = None;
-        node_process.is_paused = false;
-        let node = node_process.name.clone();
+        self.nodes[at].kill();
+        let node = self[at].name.clone();
         if let Some(recorder) = &self.recorder {
             recorder.exit(&node, &status.to_string(), expected);
         }
@@ -276,15 +244,15 @@ impl Cluster {
 
 /// Gives access to all nodes, whether or not they are running.
 impl Deref for Cluster {
-    type Target = [NodeProcess];
+    type Target = [Broker];
 
-    fn deref(&self) -> &[NodeProcess] {
+    fn deref(&self) -> &[Broker] {
         &self.nodes
     }
 }
 
 impl DerefMut for Cluster {
-    fn deref_mut(&mut self) -> &mut [NodeProcess] {
+    fn deref_mut(&mut self) -> &mut [Broker] {
         &mut self.nodes
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::external_cluster::commands::CommandError;
 use crate::cluster::ClusterError;
 use crate::history::HistoryError;
-use crate::wire::WireError;
+use crate::wire::{ResolveError, WireError};
 use crate::workload::DrainError;
 
 /// An error that aborts a drill. An aborted drill is inconclusive.
@@ -47,7 +47,7 @@ pub enum DrillError {
         "invalid name server address: {0}. Use --namesrv HOST:PORT, and separate several \
          addresses with `;`"
     )]
-    NameServer(String),
+    NameServer(#[from] ResolveError),
     /// No name server responded.
     #[error("no name server responds: {0}")]
     Unreachable(WireError),

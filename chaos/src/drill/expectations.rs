@@ -97,7 +97,7 @@ pub fn service(limit_ms: f64, done: &[Done]) -> Guarantee {
 }
 
 /// Returns the lowest speed of the machine in any repetition.
-fn slowest(done: &[Done]) -> Speed {
+pub fn slowest(done: &[Done]) -> Speed {
     let speeds = done.iter().map(|one| one.speed);
     speeds.fold(Speed::default(), Speed::slowest)
 }
@@ -196,21 +196,9 @@ fn in_sync(done: &[Done], writes: &[Sample]) -> Guarantee {
 /// A write that completed after the restart may be acknowledged, and an overloaded node may reject
 /// a write before it checks the majority. Neither says anything about this guarantee.
 fn counts_without_majority(lost: &Lost, writes: &[Sample]) -> Option<Counts> {
-    let is_busy = |sample: &Sample| {
-        matches!(
-            sample.end,
-            End::Refused {
-                code: code::SYSTEM_BUSY,
-                ..
-            }
-        )
-    };
     let during = |sample: &&Sample| (lost.from.effective..lost.until).contains(&sample.done);
-    let relevant = writes
-        .iter()
-        .filter(during)
-        .filter(|sample| !is_busy(sample));
-    let relevant = Vec::from_iter(relevant.cloned());
+    let mut relevant: Vec<_> = writes.iter().filter(during).cloned().collect();
+    relevant.retain(|sample| !is_refused_with(sample, code::SYSTEM_BUSY));
     measure::counts_from_refusal(&relevant, &lost.survivor, lost.from.effective, lost.until)
 }
 
@@ -219,9 +207,7 @@ fn full(done: &[Done], writes: &[Sample]) -> Guarantee {
     let times = done.iter().filter_map(|done| done.damaged);
     let refused: Vec<usize> = times
         .map(|(from, to)| {
-            let for_room = |s: &&Sample| {
-                matches!(s.end, End::Refused { code, .. } if code == code::SERVICE_NOT_AVAILABLE)
-            };
+            let for_room = |sample: &&Sample| is_refused_with(sample, code::SERVICE_NOT_AVAILABLE);
             let within = |s: &&Sample| (from..to).contains(&s.begun);
             writes.iter().filter(within).filter(for_room).count()
         })
@@ -244,6 +230,10 @@ fn full(done: &[Done], writes: &[Sample]) -> Guarantee {
     }
     let text = "A leader with a full disk refuses writes and does not store them (code 14)";
     Guarantee::new("full", text, verdict, found)
+}
+
+fn is_refused_with(sample: &Sample, expected: i32) -> bool {
+    matches!(sample.end, End::Refused { code, .. } if code == expected)
 }
 
 fn sum(all: &[Counts]) -> Counts {

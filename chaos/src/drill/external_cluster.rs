@@ -82,7 +82,8 @@ impl ExternalCluster {
             let (node, key, value) = split(line).map_err(wrong)?;
             let entry = found.entry(node.to_owned()).or_default();
             if key == "address" {
-                entry.0 = resolve(value).map_err(wrong)?.first().copied();
+                let addresses = resolve(value).map_err(|error| wrong(error.to_string()))?;
+                entry.0 = addresses.first().copied();
             } else {
                 entry.1.insert(verb(key).map_err(wrong)?, value.to_owned());
             }

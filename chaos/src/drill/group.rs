@@ -105,11 +105,6 @@ impl Group {
         &self.nodes
     }
 
-    /// Returns the node names, in the order of [`Group::nodes`].
-    pub fn names(&self) -> impl Iterator<Item = &str> {
-        self.nodes.iter().map(|node| node.name.as_str())
-    }
-
     /// Returns the reason why the drill cannot run on this group, or `None` if it can.
     pub fn lacks(&self, kind: Kind) -> Option<String> {
         kind.needs()

@@ -18,8 +18,6 @@ const LEASE: Duration = Duration::from_millis(400);
 /// The checker's results, summed over the phases checked so far.
 #[derive(Clone, Debug, Default)]
 pub struct Judged {
-    /// Number of histories checked.
-    pub phases: u32,
     pub totals: Totals,
     /// The claims against which the last history was checked.
     claims: Option<Claims>,
@@ -79,7 +77,6 @@ pub fn judge(events: &[Event], claims: Claims, slowdown: f64, judged: &mut Judge
         ..usual
     };
     let report = checker::check(events, &options);
-    judged.phases += 1;
     judged.claims = Some(claims);
     judged.lost += report.lost as u64;
     let totals = &mut judged.totals;
@@ -190,7 +187,7 @@ impl Judged {
             read_back,
             commits,
         } = self.totals;
-        let what = match id {
+        let mut what = match id {
             "rpo" => format!(
                 "{wrong} of {acknowledged} acknowledged messages missing; {read_back} records \
                  read back"
@@ -204,7 +201,6 @@ impl Judged {
             "reads" => format!("{wrong} invalid reads"),
             _ => format!("{wrong} stale offsets returned after {commits} acknowledged commits"),
         };
-        let mut what = what;
         for line in self.evidence.get(id).into_iter().flatten() {
             what.push_str("; ");
             what.push_str(line);

@@ -1,8 +1,34 @@
 //! The list of drills, with the description, required actions and recovery limits of each.
 
-use std::fmt;
-
 use clap::ValueEnum;
+
+use super::report::{Drill, Verdict};
+
+/// A list of drills, whose names and descriptions are those of the command line.
+pub trait Named: ValueEnum + Copy {
+    /// Returns the name used on the command line and in reports.
+    fn name(self) -> String {
+        name(self)
+    }
+
+    /// Returns the description shown to operators, which is the variant's doc comment.
+    fn what(self) -> String {
+        let value = self.to_possible_value().unwrap_or_default();
+        // clap removes the final full stop from help texts.
+        format!("{}.", value.get_help().cloned().unwrap_or_default())
+    }
+
+    /// Returns the report section of this drill if it was not run for `reason`.
+    fn not_run(self, verdict: Verdict, reason: impl ToString) -> Drill {
+        Drill {
+            name: self.name(),
+            what: self.what(),
+            verdict,
+            reason: Some(reason.to_string()),
+            ..Drill::default()
+        }
+    }
+}
 
 /// An action that injects or repairs a fault on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -84,22 +110,9 @@ pub enum Kind {
     Transfer,
 }
 
+impl Named for Kind {}
+
 impl Kind {
-    /// Returns all drills, in the order in which they run.
-    pub fn all() -> &'static [Kind] {
-        Kind::value_variants()
-    }
-
-    /// Returns the name used on the command line and in reports.
-    pub fn name(self) -> String {
-        name(self)
-    }
-
-    /// Returns the description shown to operators.
-    pub fn what(self) -> String {
-        description(self)
-    }
-
     /// Returns the fault that the drill injects.
     pub fn damage(self) -> Verb {
         match self {
@@ -157,23 +170,10 @@ impl Kind {
     }
 }
 
-/// Returns the doc comment of `value`.
-pub fn description(value: impl ValueEnum) -> String {
-    let value = value.to_possible_value().unwrap_or_default();
-    // clap removes the final full stop from help texts.
-    format!("{}.", value.get_help().cloned().unwrap_or_default())
-}
-
 /// Returns the name of `value` on the command line and in files.
-pub fn name(value: impl ValueEnum) -> String {
+fn name(value: impl ValueEnum) -> String {
     let value = value.to_possible_value();
     value.map_or_else(String::new, |value| value.get_name().to_owned())
-}
-
-impl fmt::Display for Kind {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&self.name())
-    }
 }
 
 #[cfg(test)]
@@ -183,7 +183,7 @@ mod tests {
     #[test]
     fn every_verb_is_used_by_a_drill_and_names_and_descriptions_are_derived() {
         for verb in Verb::value_variants() {
-            let mut kinds = Kind::all().iter();
+            let mut kinds = Kind::value_variants().iter();
             assert!(kinds.any(|kind| kind.needs().contains(verb)), "{verb:?}");
         }
         assert_eq!(

@@ -11,13 +11,14 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use futures_util::TryFutureExt as _;
 use rustix::process::Signal;
 use tokio::time::sleep;
 
 use self::plan::Fault;
 pub use self::plan::{MODES, Mode};
+use super::deployed::rig::{Layout, Rig, failed};
 use super::expectations::never;
-use super::procedures::rig::{Failover, Rig};
 use super::report::Verdict;
 use crate::cluster::ClusterError;
 use crate::measure::speed::Speed;
@@ -57,7 +58,8 @@ pub struct FaultReport {
 /// to the first fault that could not be evaluated.
 pub async fn run(server: &Path, mode: &Mode) -> Vec<FaultReport> {
     let keys = format!("haMaxGapNotInSync={MAX_GAP_BYTES}\n{}", mode.config);
-    let mut rig = match Rig::start(server, mode.failover, mode.brokers, &keys).await {
+    let brokers = Rig::start(server, mode.layout, mode.brokers, &keys);
+    let mut rig = match brokers.and_then(Rig::with_clients).await {
         Ok(rig) => rig,
         Err(error) => return vec![aborted("none", &error)],
     };
@@ -100,12 +102,12 @@ async fn drill_fault(
     let (first, start) = (followers[0], Instant::now());
     match fault {
         Fault::KillOne => rig.brokers.kill(first),
-        Fault::KillTwo => followers.iter().for_each(|at| rig.brokers.kill(*at)),
+        Fault::KillTwo => rig.kill(&followers),
         Fault::PauseOne => rig.brokers[first].signal(Signal::STOP)?,
         Fault::FallBehind => fall_behind(rig, leader, first).await?,
         Fault::KillLeader => {
             rig.brokers.kill(leader);
-            if mode.failover == Failover::Manual {
+            if mode.layout == Layout::MasterSlave {
                 rig.promote(first, leader, mode.master_role()).await?;
             }
         }
@@ -114,8 +116,7 @@ async fn drill_fault(
     let sends = rig.application.sends_since(start);
     let outage = outage(&sends, start, Instant::now());
     rig.brokers[first].signal(Signal::CONT)?;
-    rig.start_all()?;
-    rig.wait_in_sync().await?;
+    rig.repair().await?;
     let may_lose = mode.may_lose && fault == Fault::KillLeader;
     let (data, verdict) = check_data(&rig.audit().await?, may_lose, rig.speed());
     Ok(FaultReport {
@@ -134,10 +135,7 @@ async fn fall_behind(rig: &Rig, leader: usize, replica: usize) -> Result<(), Clu
         leader.create_topic(&Topic::new(BALLAST, 1)).await?;
         Ok::<_, WireError>(leader)
     };
-    let leader = prepare.await.map_err(|source| ClusterError::Wire {
-        what: "creating a topic".to_owned(),
-        source,
-    })?;
+    let leader = prepare.await.map_err(failed("creating a topic"))?;
     rig.brokers[replica].signal(Signal::STOP)?;
     for number in 0..LAG_MIB {
         let message = Message::new(BALLAST, 0, &format!("large {number}"), vec![7; 1 << 20]);
@@ -150,29 +148,18 @@ async fn fall_behind(rig: &Rig, leader: usize, replica: usize) -> Result<(), Clu
 
 /// Describes and judges an audit. `may_lose` allows the loss of acknowledged messages.
 fn check_data(audit: &Audit, may_lose: bool, speed: Speed) -> (String, Verdict) {
-    let lost = if may_lose {
-        Verdict::Held
-    } else {
-        Verdict::Broken
-    };
+    use Verdict::{Broken, Held};
+    let lost = if may_lose { Held } else { Broken };
     let missed = if audit.consumers_finished {
-        Verdict::Broken
+        Broken
     } else {
         never(speed)
     };
     let mut findings = vec![
         (audit.lost.len(), "acknowledged lost", lost),
-        (
-            audit.refused_but_stored.len(),
-            "refused but stored",
-            Verdict::Broken,
-        ),
-        (audit.duplicates.len(), "stored twice", Verdict::Broken),
-        (
-            audit.reused_offsets.len(),
-            "offsets reused",
-            Verdict::Broken,
-        ),
+        (audit.refused_but_stored.len(), "refused but stored", Broken),
+        (audit.duplicates.len(), "stored twice", Broken),
+        (audit.reused_offsets.len(), "offsets reused", Broken),
         (audit.missed.len(), "missed by a consumer", missed),
     ];
     findings.retain(|(count, ..)| *count > 0);

@@ -5,20 +5,104 @@ use std::time::Duration;
 use super::error::DrillError;
 use super::expectations;
 use super::group::Group;
-use super::kind::Kind;
+use super::kind::{Kind, Named};
 use super::phase::Settings;
 use super::report::timeline::Timeline;
-use super::report::{self, Drill, Run, Statistic, Verdict, answers, ms};
+use super::report::{self, Drill, Guarantee, Run, Statistic, Totals, Verdict, answers, ms};
 use super::scripts::{self, Done, From, Lost, millis};
 use super::state::DrillState;
+use crate::measure::speed::Speed;
 use crate::measure::{self, Measured, Sample};
 use crate::rng::Rng;
+use crate::workload::Node;
 
 /// Fault-free time before each repetition, so that the report shows normal behaviour.
 const BASELINE: Duration = Duration::from_millis(300);
 /// Maximum random extension, in milliseconds, of the fault-free time before each repetition, so
 /// that faults hit every point of the heartbeat interval.
 const JITTER_MS: usize = 200;
+
+/// The steps in which drills differ. An error of any step aborts the drill.
+pub(super) trait Steps {
+    /// Returns the limit for the outage in one repetition, in milliseconds.
+    fn limit_ms(&self) -> f64;
+
+    /// Prepares repetition `number`, injects the fault, repairs it, and measures the outage.
+    async fn repetition(&mut self, number: u32, rng: &mut Rng) -> Result<(Run, Done), DrillError>;
+
+    /// Checks the data after a repetition from which the group has recovered.
+    async fn audit(&mut self, _run: &mut Run) -> Result<(), DrillError> {
+        Ok(())
+    }
+
+    /// Checks the data after the last repetition.
+    async fn finish(&mut self) -> Result<(), DrillError> {
+        Ok(())
+    }
+
+    /// Evaluates the guarantees and the measurements of all repetitions.
+    fn findings(&self, runs: &[Run], done: &[Done]) -> Findings;
+}
+
+/// The results from which [`run`] builds a section of the report.
+pub(super) struct Findings {
+    pub guarantees: Vec<Guarantee>,
+    pub figures: Vec<Statistic>,
+    pub totals: Totals,
+    pub measured: Measured,
+    pub nodes: Vec<Node>,
+    pub speed: Speed,
+    pub probe_timeout: Duration,
+}
+
+/// Repeats the `steps` of `drill`, and calls `progress` after each repetition. The drill stops
+/// after the first repetition from which the group does not recover.
+pub(super) async fn run(
+    drill: impl Named,
+    steps: &mut impl Steps,
+    settings: &Settings,
+    progress: &dyn Fn(&Run),
+) -> Drill {
+    let (mut runs, mut all_done) = (Vec::new(), Vec::new());
+    let mut rng = Rng::new(settings.seed);
+    let repeat = async {
+        for number in 1..=settings.repeat.max(1) {
+            let (mut run, done) = steps.repetition(number, &mut rng).await?;
+            run.number = number;
+            run.slow = expectations::recovery(steps.limit_ms(), &done) == Verdict::Slow;
+            all_done.push(done);
+            let has_recovered = run.problem.is_none();
+            if has_recovered {
+                steps.audit(&mut run).await?;
+            }
+            progress(&run);
+            runs.push(run);
+            if !has_recovered {
+                break;
+            }
+        }
+        steps.finish().await
+    };
+    let reason = repeat.await.err().map(|error| error.to_string());
+    let found = steps.findings(&runs, &all_done);
+    let names: Vec<_> = found.nodes.iter().map(|node| node.name.as_str()).collect();
+    let until = all_done.last().map_or(0, |done| done.until);
+    Drill {
+        name: drill.name(),
+        what: drill.what(),
+        verdict: report::verdict(&found.guarantees, reason.is_none()),
+        reason,
+        speed: found.speed,
+        warning: found.speed.warning(),
+        probe_timeout_ms: millis(found.probe_timeout),
+        promises: found.guarantees,
+        figures: found.figures,
+        runs,
+        answers: answers(&found.measured.writes),
+        totals: found.totals,
+        timeline: Timeline::build(&found.measured, &names, 0, until),
+    }
+}
 
 /// The result of [`drill`].
 pub struct Drilled {
@@ -28,111 +112,70 @@ pub struct Drilled {
     pub group: Option<Group>,
 }
 
-/// Runs one drill, and calls `progress` after each repetition. The drill stops after the first
-/// repetition from which the group does not recover.
+/// Runs one drill on `group`, and calls `progress` after each repetition.
 pub async fn drill(
     kind: Kind,
     group: Group,
     settings: &Settings,
-    mut progress: impl FnMut(&Run),
+    progress: &dyn Fn(&Run),
 ) -> Drilled {
     if let Some(reason) = group.lacks(kind) {
         return Drilled {
-            drill: skipped(kind, reason),
+            drill: kind.not_run(Verdict::Skipped, reason),
             group: Some(group),
         };
     }
-    let mut state = DrillState::new(group, &kind.name(), settings);
-    let (mut runs, mut done) = (Vec::new(), Vec::new());
-    let outcome = repeat(kind, &mut state, |run, what| {
-        progress(&run);
-        runs.push(run);
-        done.push(what);
-    })
-    .await;
-    let healthy = outcome.is_ok() && runs.iter().all(|run| run.problem.is_none());
-    let reason = outcome.err().map(|error| error.to_string());
-    let until = done.last().map_or(0, |done| done.until);
-    let names: Vec<&str> = state.group.names().collect();
-    let (judged, figures) = (&state.judged, figures(kind, &runs));
-    let mut promises = judged.promises();
-    // Insert after the most important guarantee, which is that no message is lost.
-    let own = |all: &Measured| expectations::promises(kind, &done, &all.writes);
-    promises.splice(1..1, state.meter.look_at_all(own));
-    let drill = state.meter.look(|measured| Drill {
-        name: kind.name(),
-        what: kind.what(),
-        verdict: report::verdict(&promises, reason.is_none()),
-        reason,
-        speed: state.slowest,
-        warning: state.slowest.warning(),
-        probe_timeout_ms: millis(state.probe_timeout),
-        promises,
-        figures,
-        runs,
-        answers: answers(&measured.writes),
-        totals: judged.totals,
-        timeline: Timeline::build(measured, &names, 0, until),
-    });
-    Drilled {
-        drill,
-        group: healthy.then_some(state.group),
-    }
+    let mut state = DrillState::new(group, kind, settings);
+    let drill = run(kind, &mut state, settings, progress).await;
+    let healthy = drill.reason.is_none() && drill.runs.iter().all(|run| run.problem.is_none());
+    let group = healthy.then_some(state.group);
+    Drilled { drill, group }
 }
 
-/// Returns the report section of a drill that could not start because of `error`.
-pub fn aborted(kind: Kind, error: &DrillError) -> Drill {
-    Drill {
-        verdict: Verdict::Unjudged,
-        ..skipped(kind, error.to_string())
+impl Steps for DrillState {
+    fn limit_ms(&self) -> f64 {
+        self.kind.recovers_within_ms()
     }
-}
 
-/// Returns the report section of a drill that was skipped for `reason`.
-pub fn skipped(kind: Kind, reason: String) -> Drill {
-    Drill {
-        name: kind.name(),
-        what: kind.what(),
-        reason: Some(reason),
-        ..Drill::default()
-    }
-}
-
-async fn repeat(
-    kind: Kind,
-    state: &mut DrillState,
-    mut ended: impl FnMut(Run, Done),
-) -> Result<(), DrillError> {
-    let mut rng = Rng::new(state.settings.seed);
-    for number in 1..=state.settings.repeat.max(1) {
-        state.ready().await?;
-        let from = state.meter.now();
+    async fn repetition(&mut self, number: u32, rng: &mut Rng) -> Result<(Run, Done), DrillError> {
+        self.ready(number - 1).await?;
+        let from_ms = ms(self.meter.now());
         let jitter = Duration::from_millis(rng.below(JITTER_MS) as u64);
-        state.measure_baseline(BASELINE + jitter).await;
-        let mut done = scripts::run(kind, state).await?;
-        done.until = state.meter.now();
-        done.by_command = state.group.by_commands();
-        done.speed = state.speed();
-        state.slowest = state.slowest.slowest(done.speed);
-        let by_all = state.meter.look_at_all(|all| seen(&done, all));
-        done.outage_ms = if kind.gap_counts() {
+        self.measure_baseline(BASELINE + jitter).await;
+        let mut done = scripts::run(self).await?;
+        done.until = self.meter.now();
+        done.by_command = self.group.by_commands();
+        done.speed = self.speed();
+        self.slowest = self.slowest.slowest(done.speed);
+        let by_all = self.meter.look_at_all(|all| seen(&done, all));
+        done.outage_ms = if self.kind.gap_counts() {
             by_all.write_gap_ms
         } else {
             by_all.rto_write_ms
         };
-        let run = state.meter.look(|measured| Run {
-            number,
-            from_ms: ms(from),
-            slow: expectations::recovery(kind.recovers_within_ms(), &done) == Verdict::Slow,
-            ..seen(&done, measured)
-        });
-        let broken = run.problem.is_some();
-        ended(run, done);
-        if broken {
-            break;
+        let run = self.meter.look(|measured| seen(&done, measured));
+        Ok((Run { from_ms, ..run }, done))
+    }
+
+    async fn finish(&mut self) -> Result<(), DrillError> {
+        self.end_phase().await
+    }
+
+    fn findings(&self, runs: &[Run], done: &[Done]) -> Findings {
+        let mut guarantees = self.judged.promises();
+        // Insert after the most important guarantee, which is that no message is lost.
+        let own = |all: &Measured| expectations::promises(self.kind, done, &all.writes);
+        guarantees.splice(1..1, self.meter.look_at_all(own));
+        Findings {
+            guarantees,
+            figures: figures(self.kind, runs),
+            totals: self.judged.totals,
+            measured: self.meter.look(Measured::clone),
+            nodes: self.group.nodes().to_vec(),
+            speed: self.slowest,
+            probe_timeout: self.probe_timeout,
         }
     }
-    state.finish().await
 }
 
 /// Computes the measurements of one repetition from the probe's samples since the fault.

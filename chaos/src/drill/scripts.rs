@@ -13,6 +13,7 @@ use super::state::{DrillState, HEALTHY_WITHIN};
 use crate::history::QUORUM_LOSS;
 use crate::measure::speed::Speed;
 use crate::measure::{self, LABEL, Measured, NODES};
+use crate::retry::retry;
 
 /// The interval in which a fault or a repair took effect. Recovery is measured from it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -87,27 +88,27 @@ const REFUSALS_WITHIN_MS: f64 = 5_000.0;
 const MS: Duration = Duration::from_millis(1);
 
 /// Runs one repetition of a drill.
-pub async fn run(kind: Kind, state: &mut DrillState) -> Result<Done, DrillError> {
+pub async fn run(state: &mut DrillState) -> Result<Done, DrillError> {
     let all: Vec<usize> = (0..state.group.nodes().len()).collect();
     let leader = state.group.leader().await?;
-    match kind {
+    match state.kind {
         Kind::LeaderKill | Kind::Transfer => {
-            strike(kind, state, &[leader], "leader", Duration::ZERO).await
+            strike(state, &[leader], "leader", Duration::ZERO).await
         }
         Kind::LeaderPause | Kind::LeaderIsolate | Kind::SlowDisk => {
-            strike(kind, state, &[leader], "leader", MS * 1500).await
+            strike(state, &[leader], "leader", MS * 1500).await
         }
-        Kind::DiskFull => strike(kind, state, &[leader], "leader", MS * 1000).await,
-        Kind::PowerCut => strike(kind, state, &all, "all", Duration::ZERO).await,
+        Kind::DiskFull => strike(state, &[leader], "leader", MS * 1000).await,
+        Kind::PowerCut => strike(state, &all, "all", Duration::ZERO).await,
         Kind::FollowerLag => {
             let follower = (leader + 1) % all.len();
-            strike(kind, state, &[follower], "follower", MS * 2000).await
+            strike(state, &[follower], "follower", MS * 2000).await
         }
         Kind::MajorityLoss => majority_loss(state, leader).await,
         Kind::RollingRestart => {
             let mut done = Done::default();
             for at in all {
-                let one = strike(kind, state, &[at], "in turn", Duration::ZERO).await?;
+                let one = strike(state, &[at], "in turn", Duration::ZERO).await?;
                 done.rejoin = done.rejoin.max(one.rejoin);
                 done.begun = if at == 0 { one.begun } else { done.begun };
                 (done.problem, done.crashed) = (one.problem, one.crashed);
@@ -124,13 +125,12 @@ pub async fn run(kind: Kind, state: &mut DrillState) -> Result<Done, DrillError>
 /// Injects the drill's fault into `nodes` for at least `hold`, and then repairs it. Waits for
 /// writes to resume before the repair, or after it if the service cannot recover earlier.
 async fn strike(
-    kind: Kind,
     state: &mut DrillState,
     nodes: &[usize],
     who: &str,
     hold: Duration,
 ) -> Result<Done, DrillError> {
-    let begun = Instant::now();
+    let (kind, begun) = (state.kind, Instant::now());
     let damage = damage(state, kind.damage(), nodes, who).await?;
     let mut done = Done {
         hit: match who {
@@ -146,7 +146,7 @@ async fn strike(
     };
     // A rolling restart starts each node again immediately.
     if !kind.ends_service() && kind != Kind::RollingRestart {
-        done.problem = wait_acknowledged(kind, state, damage.effective).await;
+        done.problem = wait_acknowledged(state, damage.effective).await;
         done.recovers = (!kind.gap_counts()).then_some(damage);
         sleep(AFTERWARDS).await;
     }
@@ -156,7 +156,7 @@ async fn strike(
     repair(state, kind.damage(), nodes, &mut done).await?;
     if kind.ends_service() {
         done.recovers = Some(back.into());
-        let waited = wait_acknowledged(kind, state, back).await;
+        let waited = wait_acknowledged(state, back).await;
         done.problem = done.problem.or(waited);
     }
     sleep(AFTERWARDS).await;
@@ -172,7 +172,7 @@ async fn majority_loss(state: &mut DrillState, leader: usize) -> Result<Done, Dr
     let minority = damage(state, kind.damage(), first, "follower").await?;
     // A majority is still available, so writes must continue.
     sleep(MS * 300).await;
-    let interrupted = wait_acknowledged(kind, state, minority.effective).await;
+    let interrupted = wait_acknowledged(state, minority.effective).await;
     let majority = damage(state, kind.damage(), last, "follower").await?;
     state.recorder.fault_start(QUORUM_LOSS, &[]);
     sleep(MS * 1200).await;
@@ -203,7 +203,7 @@ async fn majority_loss(state: &mut DrillState, leader: usize) -> Result<Done, Dr
     // This ends the second kill in the history. The repair ends the first.
     state.recorder.fault_end(&kind.damage().key());
     repair(state, kind.damage(), &others, &mut done).await?;
-    let waited = wait_acknowledged(kind, state, back).await;
+    let waited = wait_acknowledged(state, back).await;
     done.problem = done.problem.or(waited);
     sleep(AFTERWARDS).await;
     Ok(done)
@@ -274,9 +274,9 @@ async fn repair(
 
 /// Waits for the acknowledgement of a write that began at or after `since`. Returns a description
 /// of the problem if none arrives.
-async fn wait_acknowledged(kind: Kind, state: &DrillState, since: u64) -> Option<String> {
+async fn wait_acknowledged(state: &DrillState, since: u64) -> Option<String> {
     let begun = Instant::now();
-    let limit_ms = kind.recovers_within_ms();
+    let limit_ms = state.kind.recovers_within_ms();
     let resumed = wait_until(state, limit_ms, |all| all.acknowledged_since(since)).await;
     let waited = begun.elapsed().as_secs();
     (!resumed).then(|| format!("no write was acknowledged within {waited} s"))
@@ -286,13 +286,11 @@ async fn wait_acknowledged(kind: Kind, state: &DrillState, since: u64) -> Option
 /// Returns false after giving up.
 async fn wait_until(state: &DrillState, limit_ms: f64, holds: impl Fn(&Measured) -> bool) -> bool {
     let begun = Instant::now();
-    while !state.meter.look_at_all(&holds) {
-        if !may_wait(state.speed(), begun, limit_ms) {
-            return false;
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-    true
+    let ended = async || match state.meter.look_at_all(&holds) {
+        false if may_wait(state.speed(), begun, limit_ms) => Err(()),
+        held => Ok(held),
+    };
+    retry(Duration::MAX, POLL_INTERVAL, ended).await == Ok(true)
 }
 
 /// Returns whether a wait that started at `begun` continues. It ends only when the machine's speed

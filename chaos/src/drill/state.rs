@@ -8,6 +8,7 @@ use super::error::DrillError;
 use super::group::Group;
 use super::judge::Judged;
 use super::judge::claims::Claims;
+use super::kind::{Kind, Named};
 use super::phase::{Meter, Phase, PhaseTarget, Settings, create_topic, new_topic};
 use crate::history::Recorder;
 use crate::measure::speed::Speed;
@@ -25,7 +26,7 @@ pub struct DrillState {
     pub judged: Judged,
     /// The recorder of the current phase.
     pub recorder: Arc<Recorder>,
-    name: String,
+    pub kind: Kind,
     pub meter: Meter,
     phase: Option<Phase>,
     /// The machine's speed before the fault of the current repetition.
@@ -34,24 +35,21 @@ pub struct DrillState {
     pub slowest: Speed,
     /// The probe's longest timeout in any phase.
     pub probe_timeout: Duration,
-    /// Number of repetitions started.
-    runs: u32,
 }
 
 impl DrillState {
-    pub fn new(group: Group, name: &str, settings: &Settings) -> DrillState {
+    pub fn new(group: Group, kind: Kind, settings: &Settings) -> DrillState {
         DrillState {
             meter: Meter::start(!group.by_commands()),
             group,
             settings: settings.clone(),
             judged: Judged::default(),
             recorder: Arc::new(Recorder::in_memory(|| 0)),
-            name: name.to_owned(),
+            kind,
             phase: None,
             baseline: Speed::default(),
             slowest: Speed::default(),
             probe_timeout: settings.probe_timeout,
-            runs: 0,
         }
     }
 
@@ -74,19 +72,18 @@ impl DrillState {
         self.baseline.slowest(self.meter.stalls.speed())
     }
 
-    /// Prepares the next repetition, starting a new phase if necessary.
-    pub async fn ready(&mut self) -> Result<(), DrillError> {
-        if self.runs.is_multiple_of(RUNS_PER_PHASE) {
-            self.finish().await?;
-            self.begin(self.runs / RUNS_PER_PHASE + 1).await?;
+    /// Prepares the repetition after the `completed` ones, starting a new phase if necessary.
+    pub async fn ready(&mut self, completed: u32) -> Result<(), DrillError> {
+        if completed.is_multiple_of(RUNS_PER_PHASE) {
+            self.end_phase().await?;
+            self.begin(completed / RUNS_PER_PHASE + 1).await?;
         }
-        self.runs += 1;
         Ok(())
     }
 
     async fn begin(&mut self, number: u32) -> Result<(), DrillError> {
         self.group.wait_healthy(HEALTHY_WITHIN).await?;
-        let name = format!("{}-{number}", self.name);
+        let name = format!("{}-{number}", self.kind.name());
         let nodes = self.group.nodes().to_vec();
         let topic = new_topic(&name);
         create_topic(&nodes, &topic).await?;
@@ -107,7 +104,7 @@ impl DrillState {
     }
 
     /// Ends the current phase and checks its history. The group must be healthy.
-    pub async fn finish(&mut self) -> Result<(), DrillError> {
+    pub async fn end_phase(&mut self) -> Result<(), DrillError> {
         let Some(mut phase) = self.phase.take() else {
             return Ok(());
         };

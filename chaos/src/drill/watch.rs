@@ -75,7 +75,7 @@ pub async fn watch(
     stop: impl Future<Output = ()>,
     mut progress: impl FnMut(&str),
 ) -> Result<Watched, DrillError> {
-    let servers = resolve(&what.name_servers).map_err(DrillError::NameServer)?;
+    let servers = resolve(&what.name_servers)?;
     let groups = discover::find(&servers, what.broker.as_deref()).await?;
     let topic = match &what.topic {
         Some(topic) if discover::has_topic(&servers, topic).await? => {
@@ -84,12 +84,7 @@ pub async fn watch(
         Some(topic) => topic.clone(),
         None => new_topic("watch"),
     };
-    let (begun, is_single) = (std::time::Instant::now(), groups.len() == 1);
-    let name = |broker: &str| {
-        format!("watch {}", if is_single { "" } else { broker })
-            .trim_end()
-            .to_owned()
-    };
+    let begun = std::time::Instant::now();
     let start = async |(number, (broker, found)): (u32, (String, Result<Found, DrillError>))| {
         let meter = Meter::since(begun, false);
         let started = async { Probe::start(what, &servers, found?, &topic, number, meter).await };
@@ -105,13 +100,9 @@ pub async fn watch(
     if probes.is_empty() {
         return Err(unprobed.swap_remove(0).1);
     }
-    for Found {
-        broker,
-        nodes,
-        master,
-    } in probes.iter().map(|probe| &probe.found)
-    {
-        let (count, master) = (nodes.len(), &nodes[*master].name);
+    for Probe { found, .. } in &probes {
+        let (broker, count) = (&found.broker, found.nodes.len());
+        let master = &found.nodes[found.master].name;
         progress(&format!(
             "broker {broker} with {count} nodes, master {master}"
         ));
@@ -127,14 +118,26 @@ pub async fn watch(
     }
     let outages = join_all(probes.iter_mut().map(Probe::stop)).await;
     progress("reading all messages back");
+    Ok(judge_all(probes, &unprobed, &hooked, outages.contains(&true)).await)
+}
+
+/// Reads all messages back, and builds one section of the report for each group.
+async fn judge_all(
+    probes: Vec<Probe>,
+    unprobed: &[(String, DrillError)],
+    hooked: &[Hooked],
+    any_outage: bool,
+) -> Watched {
+    let groups = probes.len() + unprobed.len();
+    let name = |broker: &str| match groups {
+        1 => "watch".to_owned(),
+        _ => format!("watch {broker}"),
+    };
     let brokers = probes.iter().map(Probe::describe).collect();
-    let nodes = probes
-        .iter()
-        .flat_map(|it| it.found.nodes.clone())
-        .collect();
+    let nodes = Vec::from_iter(probes.iter().flat_map(|probe| probe.found.nodes.clone()));
     let judge = async |probe: Probe| Drill {
         name: name(&probe.found.broker),
-        ..probe.judge(&hooked, outages.contains(&true)).await
+        ..probe.judge(hooked, any_outage).await
     };
     let mut drills = join_all(probes.into_iter().map(judge)).await;
     drills.extend(unprobed.iter().map(|(broker, error)| Drill {
@@ -144,11 +147,11 @@ pub async fn watch(
         reason: Some(error.to_string()),
         ..Drill::default()
     }));
-    Ok(Watched {
+    Watched {
         drills,
         brokers,
         nodes,
-    })
+    }
 }
 
 /// The clients that measure one broker group.
@@ -235,7 +238,8 @@ impl Probe {
         // The ordinary clients may take seconds to stop, which must not count as an outage.
         self.until = self.meter.now();
         self.phase.stop_clients().await;
-        (self.meter).look(|measured| summary::has_outage(measured, self.until))
+        self.meter
+            .look(|measured| summary::has_outage(measured, self.until))
     }
 
     /// Reads all messages back, and builds the group's section of the report.
@@ -377,7 +381,7 @@ mod tests {
         tokio::select! {
             biased;
             () = second_started.notified() => {}
-            () = run_hooks(&what, &recorders, &mut hooked, &mut progress) => panic!("all hooks ended"),
+            () = run_hooks(&what, &recorders, &mut hooked, &mut progress) => panic!("hooks ended"),
         }
         let failed: Vec<bool> = hooked.iter().map(|hook| hook.failed.is_some()).collect();
         assert_eq!(failed, [false, true]);

@@ -18,3 +18,20 @@ pub enum OfflineError {
         what: String,
     },
 }
+
+/// The reason why a file cannot be parsed.
+#[derive(Debug, thiserror::Error)]
+pub enum FileError {
+    #[error("a checksum does not match, or the tables do not fit the file")]
+    Index,
+    #[error("both slots are damaged")]
+    Slots,
+    #[error("the header is truncated")]
+    TruncatedHeader,
+    #[error("the header is damaged")]
+    DamagedHeader,
+    #[error("the header has an unknown version")]
+    Version,
+    #[error("the segment belongs to another group")]
+    OtherGroup,
+}

@@ -2,6 +2,7 @@
 //! by key.
 
 use super::bytes::Fields;
+use super::error::FileError;
 
 const BLOCK_VALUES: usize = 256;
 
@@ -38,10 +39,8 @@ pub struct IndexFile {
     pub keys: Vec<Key>,
 }
 
-pub fn parse(bytes: &[u8]) -> Result<IndexFile, &'static str> {
-    Blocks { bytes, at: 0 }
-        .index()
-        .ok_or("a checksum does not match, or the tables do not fit the file")
+pub fn parse(bytes: &[u8]) -> Result<IndexFile, FileError> {
+    Blocks { bytes, at: 0 }.index().ok_or(FileError::Index)
 }
 
 struct Blocks<'a> {

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use super::OfflineError;
 use super::bytes::{Fields, u32_at, u64_at};
+use super::error::FileError;
 
 const SLOT_BYTES: usize = 64;
 const VOTE_MAGIC: u32 = 0x514c_5631;
@@ -89,8 +90,8 @@ fn parse_identity(bytes: &[u8]) -> Option<Identity> {
 /// # Errors
 ///
 /// Fails if both slots are corrupt.
-pub fn vote(bytes: &[u8]) -> Result<Option<Vote>, &'static str> {
-    let content = newest(bytes, OWN, VOTE_MAGIC).ok_or("both slots are damaged")?;
+pub fn vote(bytes: &[u8]) -> Result<Option<Vote>, FileError> {
+    let content = newest(bytes, OWN, VOTE_MAGIC).ok_or(FileError::Slots)?;
     Ok((content[16] == 1).then(|| Vote {
         term: u64_at(content, 0),
         voted_for: u64_at(content, 8),
@@ -99,8 +100,8 @@ pub fn vote(bytes: &[u8]) -> Result<Option<Vote>, &'static str> {
 }
 
 /// Parses a `purged` file, and returns the index of the last purged entry.
-pub fn purged(bytes: &[u8]) -> Result<Option<u64>, &'static str> {
-    let content = newest(bytes, OWN, PURGED_MAGIC).ok_or("both slots are damaged")?;
+pub fn purged(bytes: &[u8]) -> Result<Option<u64>, FileError> {
+    let content = newest(bytes, OWN, PURGED_MAGIC).ok_or(FileError::Slots)?;
     Ok((content[24] == 1).then(|| u64_at(content, 8)))
 }
 

@@ -153,15 +153,15 @@ pub fn entries(group: &str, segments: impl Iterator<Item = Vec<u8>>) -> Vec<(Ent
 }
 
 impl NodeFiles {
-    fn damaged(&mut self, path: &Path, what: impl Into<String>) {
+    fn damaged(&mut self, path: &Path, what: impl ToString) {
         self.damage.push(Damage {
             path: path.to_owned(),
-            what: what.into(),
+            what: what.to_string(),
         });
     }
 
-    fn bad_index(&mut self, path: PathBuf, what: &str) {
-        let what = what.to_owned();
+    fn bad_index(&mut self, path: PathBuf, what: impl ToString) {
+        let what = what.to_string();
         self.bad_indexes.push(Damage { path, what });
     }
 

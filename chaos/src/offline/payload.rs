@@ -193,34 +193,46 @@ pub struct Units {
     pub units: Vec<Write>,
 }
 
-/// Decodes a payload. The error describes the invalid part.
-pub fn units(payload: &Bytes) -> Result<Units, String> {
+/// The invalid part of a payload.
+#[derive(Debug, thiserror::Error)]
+pub enum PayloadError {
+    #[error("unknown payload version")]
+    Version,
+    #[error("truncated {0}")]
+    Truncated(&'static str),
+    #[error("unit {0} is truncated")]
+    TruncatedUnit(u32),
+    #[error("unit {number}: {what}")]
+    Unit { number: u32, what: String },
+    #[error("{0} trailing bytes after the last unit")]
+    Trailing(usize),
+}
+
+/// Decodes a payload.
+pub fn units(payload: &Bytes) -> Result<Units, PayloadError> {
     if payload.is_empty() {
         return Ok(Units::default());
     }
     let mut fields = Fields(payload);
     if fields.u8() != Some(6) {
-        return Err("unknown payload version".to_owned());
+        return Err(PayloadError::Version);
     }
-    let count = fields.u32().ok_or("truncated unit count")?;
-    let time_ms = fields.i64().ok_or("truncated timestamp")?;
+    let count = fields.u32().ok_or(PayloadError::Truncated("unit count"))?;
+    let time_ms = fields.i64().ok_or(PayloadError::Truncated("timestamp"))?;
     let mut units = Vec::new();
     for number in 0..count {
         let kind = fields.u8();
         let len = fields.u32().unwrap_or(u32::MAX) as usize;
         let start = payload.len() - fields.0.len();
         if fields.take(len).is_none() {
-            return Err(format!("unit {number} is truncated"));
+            return Err(PayloadError::TruncatedUnit(number));
         }
         let content = payload.slice(start..start + len);
         let unit = write(kind.unwrap_or(0), &content, start);
-        units.push(unit.map_err(|what| format!("unit {number}: {what}"))?);
+        units.push(unit.map_err(|what| PayloadError::Unit { number, what })?);
     }
     if !fields.is_empty() {
-        return Err(format!(
-            "{} trailing bytes after the last unit",
-            fields.0.len()
-        ));
+        return Err(PayloadError::Trailing(fields.0.len()));
     }
     Ok(Units { time_ms, units })
 }
@@ -233,13 +245,7 @@ fn send(content: &Bytes, start: usize) -> Result<Unit, String> {
         .ok_or("invalid flags")?;
     let key = match flags & 4 {
         0 => None,
-        _ => Some(
-            fields
-                .u64()
-                .zip(fields.u64())
-                .ok_or("truncated key")?
-                .into(),
-        ),
+        _ => Some(fields.u64().zip(fields.u64()).ok_or("truncated key")?),
     };
     let count = fields
         .u32()
@@ -254,7 +260,7 @@ fn send(content: &Bytes, start: usize) -> Result<Unit, String> {
     }
     Ok(Unit::Send {
         deduplicate: flags & 1 == 1,
-        key,
+        key: key.map(Into::into),
         records,
     })
 }
@@ -268,7 +274,8 @@ fn write(kind: u8, content: &Bytes, start: usize) -> Result<Write, String> {
     };
     let first = match kind & 0x20 {
         0 => Vec::new(),
-        _ => (fields.u32())
+        _ => fields
+            .u32()
             .and_then(|len| versioned(fields.take(len as usize)?))
             .ok_or("invalid preceding commands")?,
     };

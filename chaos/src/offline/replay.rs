@@ -225,7 +225,7 @@ impl Replay {
         let names = self.topics.keys().filter(|name| {
             let names = name.strip_prefix("%RETRY%");
             names
-                .and_then(|it| it.split_once('+'))
+                .and_then(|rest| rest.split_once('+'))
                 .is_some_and(&selects)
         });
         for name in Vec::from_iter(names.cloned()) {
@@ -321,19 +321,7 @@ impl Replay {
             Command::DeleteGroup(name, true) => {
                 self.delete_pop_retries(entry, |(group, _)| group == name);
             }
-            Command::DeleteTopic(name) => {
-                self.delete_pop_retries(entry, |(_, topic)| topic == name);
-                if let Some(gone) = self.topics.remove(&name) {
-                    if gone.next.values().any(|next| *next > 0) {
-                        self.ended.push_back((gone.name.clone(), gone.next));
-                        if self.ended.len() > ENDED_TOPICS {
-                            self.ended.pop_front();
-                        }
-                    }
-                    let deleted = (entry.index, gone.name, gone.incarnation);
-                    self.done.deleted.push(deleted);
-                }
-            }
+            Command::DeleteTopic(name) => self.delete_topic(entry, &name),
             Command::OpenSession(node, id, replaces)
                 if self.sessions.get(&node).map(|session| session.id) == replaces =>
             {
@@ -344,6 +332,20 @@ impl Replay {
                 self.sessions.insert(node, session);
             }
             _ => {}
+        }
+    }
+
+    fn delete_topic(&mut self, entry: &Entry, name: &str) {
+        self.delete_pop_retries(entry, |(_, topic)| topic == name);
+        if let Some(gone) = self.topics.remove(name) {
+            if gone.next.values().any(|next| *next > 0) {
+                self.ended.push_back((gone.name.clone(), gone.next));
+                if self.ended.len() > ENDED_TOPICS {
+                    self.ended.pop_front();
+                }
+            }
+            let deleted = (entry.index, gone.name, gone.incarnation);
+            self.done.deleted.push(deleted);
         }
     }
 
@@ -385,18 +387,17 @@ impl Replay {
         (deduplicate, given): (bool, Option<[u64; 2]>),
         records: Vec<Placed>,
     ) -> bool {
-        for placed in &records {
-            let record = &placed.record;
+        for Placed { record, .. } in &records {
             let got = got_of(record, &record.topic, record.queue);
             self.done.keys.push((entry.index, got.key));
         }
         let Some(first) = records.first().map(|placed| &placed.record) else {
             return false;
         };
-        let destination = (first.property("REAL_TOPIC"))
-            .filter(|_| WAITING.contains(&&*first.topic))
-            .unwrap_or(&first.topic);
-        let incarnation = self.topics.get(destination).map(|it| it.incarnation);
+        let destination = first.property("REAL_TOPIC");
+        let destination = destination.filter(|_| WAITING.contains(&&*first.topic));
+        let destination = self.topics.get(destination.unwrap_or(&first.topic));
+        let incarnation = destination.map(|topic| topic.incarnation);
         let Some(topic) = self.topics.get_mut(&first.topic) else {
             return false;
         };
@@ -405,29 +406,13 @@ impl Replay {
             return false;
         }
         let waits_in = WAITING.into_iter().find(|name| **name == *topic.name);
-        let recognised = !["%RETRY%", "%DLQ%"]
-            .iter()
-            .any(|prefix| topic.name.starts_with(prefix))
-            && waits_in.is_none();
+        let is_retry = topic.name.starts_with("%RETRY%") || topic.name.starts_with("%DLQ%");
         let mut key = given.map(|key| SendKey::Given(key, incarnation));
-        if recognised && key.is_none() {
-            let known_by = |placed: &Placed| {
-                let body = &placed.record.body;
-                let crc = (crc32fast::hash(body) & 0x7fff_ffff, crc32c::crc32c(body));
-                let key = placed.record.key()?;
-                let of_go = key.len() == 32 && key.get(12..20) == Some("00000000");
-                let sender = of_go.then(|| placed.record.born_host.ip());
-                Some((key.to_owned(), crc, sender))
-            };
-            let messages = records.iter().map(known_by).collect::<Option<_>>();
-            key = messages
-                .filter(|_| deduplicate)
-                .map(|messages| SendKey::Content(topic.name.clone(), topic.incarnation, messages));
+        if deduplicate && !is_retry && waits_in.is_none() && key.is_none() {
+            key = content_key(topic, &records);
         }
-        if key
-            .as_ref()
-            .is_some_and(|key| self.window.known.contains_key(key))
-        {
+        let is_known = |key| self.window.known.contains_key(key);
+        if key.as_ref().is_some_and(is_known) {
             return false;
         }
         let next = topic.next.entry(queue).or_insert(self.first_offset);
@@ -454,6 +439,20 @@ impl Replay {
         }
         true
     }
+}
+
+/// Returns the key that identifies a send by its content, if all its messages have unique keys.
+fn content_key(topic: &Live, records: &[Placed]) -> Option<SendKey> {
+    let known_by = |placed: &Placed| {
+        let body = &placed.record.body;
+        let crc = (crc32fast::hash(body) & 0x7fff_ffff, crc32c::crc32c(body));
+        let key = placed.record.key()?;
+        let of_go = key.len() == 32 && key.get(12..20) == Some("00000000");
+        let sender = of_go.then(|| placed.record.born_host.ip());
+        Some((key.to_owned(), crc, sender))
+    };
+    let known = records.iter().map(known_by).collect::<Option<_>>();
+    known.map(|known| SendKey::Content(topic.name.clone(), topic.incarnation, known))
 }
 
 fn keys(record: &Record) -> Vec<Key> {

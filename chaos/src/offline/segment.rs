@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 
 use super::bytes::{u32_at, u64_at};
+use super::error::FileError;
 use super::metadata::{Mark, mark};
 
 /// Size of a segment's header in bytes. The first entry follows it.
@@ -80,21 +81,21 @@ pub enum Stop {
 
 impl Segment {
     /// Parses the header of a segment file with the content `bytes`.
-    pub fn open(path: PathBuf, bytes: Bytes, group: u32) -> Result<Segment, &'static str> {
+    pub fn open(path: PathBuf, bytes: Bytes, group: u32) -> Result<Segment, FileError> {
         let Some(blocks) = bytes.get(..HEADER_BYTES) else {
-            return Err("the header is truncated");
+            return Err(FileError::TruncatedHeader);
         };
         let is_whole = |block: &&[u8]| {
             let crc = crc32c::crc32c_append(crc32c::crc32c(&block[..12]), &block[16..72]);
             &block[..8] == b"QLSEGMNT" && u32_at(block, 12) == crc
         };
         let mut copies = blocks.chunks(3 * 4096);
-        let block = copies.find(is_whole).ok_or("the header is damaged")?;
+        let block = copies.find(is_whole).ok_or(FileError::DamagedHeader)?;
         if u32_at(block, 8) != 2 {
-            return Err("the header has an unknown version");
+            return Err(FileError::Version);
         }
         if u32_at(block, 16) != group {
-            return Err("the segment belongs to another group");
+            return Err(FileError::OtherGroup);
         }
         Ok(Segment {
             path,

@@ -316,10 +316,21 @@ impl Run {
     async fn wait_durable(&self, at: usize, goal: u64, within: Duration) -> Result<u64> {
         wait_until(within, async || match self.cluster.view(at).await {
             None => Err(format!("n{at} does not respond")),
-            Some(view) => (view.durable.filter(|index| *index >= goal))
+            Some(view) => view
+                .durable
+                .filter(|index| *index >= goal)
                 .ok_or_else(|| format!("n{at} does not have entry {goal} durable: {view:?}")),
         })
         .await
+    }
+
+    /// Returns the leader if `leads` is set, and otherwise a random follower.
+    pub async fn leader_or_follower(&mut self, leads: bool) -> Result<usize> {
+        if leads {
+            Ok(self.cluster.leader().await?)
+        } else {
+            self.some_follower().await
+        }
     }
 
     /// Returns a random running follower.

@@ -2,7 +2,7 @@
 //! deleting topics (O9), and backup and restore (O10).
 
 use super::prelude::*;
-use crate::cluster::tool;
+use crate::cluster::{Deployment, tool};
 use crate::measure::unavailable;
 use crate::wire::Topic;
 use crate::workload::got_of;
@@ -17,7 +17,7 @@ const OUTAGE_MIN: Duration = ms(250);
 /// membership change.
 async fn change_voter(run: &mut Run, change: &str, at: usize, steps: usize) -> Result {
     let begun = |run: &Run| -> usize {
-        let logs = run.cluster.iter().flat_map(|node| node.log_text());
+        let logs = run.cluster.iter().map(|node| node.log());
         logs.map(|log| log.matches("changing the group's membership").count())
             .sum()
     };
@@ -95,7 +95,7 @@ pub(super) async fn hand_over(
     name: &'static str,
     spans: &mut Vec<(&str, u64, u64)>,
 ) -> Result<bool> {
-    let leader = run.cluster.connect(run.cluster.leader().await?).await?;
+    let leader = run.cluster.connect_leader().await?;
     let fault = run.fault(name, format!("n{to}"));
     let request = Frame::request(ELECT_MASTER).with("brokerId", to + 1);
     let is_done = leader.call(request).await.is_ok();
@@ -185,9 +185,7 @@ async fn routes_converge(
             .broker(BROKER)
             .and_then(|group| group.broker_addrs.get(&0));
         let is_right = master == Some(&leader);
-        is_right
-            .then_some(())
-            .ok_or_else(|| violated(format!("{leader} leads: {route:?}")))
+        ensure(is_right, violated(format!("{leader} leads: {route:?}")))
     })
     .await?;
     for (name, exists) in topics {
@@ -209,21 +207,11 @@ async fn routes_converge(
     Ok(())
 }
 
-/// Starts a standalone name server, which knows only what the nodes register.
-fn start_name_server(run: &mut Run) -> Result<SocketAddr> {
-    let site = Site::create(Placement::Loopback, 1)?;
-    let address = SocketAddr::new(site.address(0), site.first_port(0));
-    let conf = run.dir.join("namesrv.conf");
-    fs_err::write(&conf, format!("listenPort={}", address.port()))?;
-    let log = std::fs::File::create(run.dir.join("namesrv.log"))?;
-    let mut command = tokio::process::Command::new(&run.server);
-    command.args(["namesrv", "-c"]).arg(conf).kill_on_drop(true);
-    run.keep((command.stdout(log.try_clone()?).stderr(log).spawn()?, site));
-    Ok(address)
-}
-
 pub async fn topics(run: &mut Run) -> Result {
-    let apart = start_name_server(run)?;
+    // A standalone name server knows only what the nodes register.
+    let standalone = Deployment::create(&run.server, &run.dir)?;
+    let apart = standalone.name_server;
+    run.keep(standalone);
     run.start_loaded(run.setup().with("namesrvAddr", &apart.to_string()), 200)
         .await?;
     let mut topics = BTreeMap::new();
@@ -238,7 +226,7 @@ pub async fn topics(run: &mut Run) -> Result {
         run.wait_acknowledged(100).await?;
         // Delete a topic that the old leader knows, so that it misses the deletion.
         if let Some((name, exists)) = topics.iter_mut().find(|(_, exists)| **exists == Some(true)) {
-            let next = run.cluster.connect(run.cluster.leader().await?).await?;
+            let next = run.cluster.connect_leader().await?;
             *exists = next.delete_topic(name).await.ok().map(|()| false);
         }
         run.end(fault?).await?;
@@ -267,12 +255,12 @@ pub async fn backup(run: &mut Run) -> Result {
     run.stop_load().await;
     let site = Arc::new(Site::create(Placement::Loopback, 3)?);
     let mut restored = Cluster::prepare(&site, &Setup::new(&run.server, &dir))?;
-    let file = restored[(at + 1) % 3].write_configuration()?;
+    let file = &restored[(at + 1) % 3].file;
     let recover = tool(&server, "recover --yes --from");
     recover.arg(&backup).arg("-c").arg(file).run()?;
     restored.restart_dead().await?;
     restored.create_topic("after-restore", 1).await?;
-    let copy = restored.connect(restored.leader().await?).await?;
+    let copy = restored.connect_leader().await?;
     for (queue, end) in (0..).zip(ends) {
         let end = end.map_err(invalid)?;
         let read = async |from: &Connection| -> Result<Vec<_>> {

@@ -41,3 +41,8 @@ pub(super) const fn ms(ms: u64) -> Duration {
 pub(super) const fn secs(secs: u64) -> Duration {
     Duration::from_secs(secs)
 }
+
+/// Turns a condition into the result that [`wait_until`] expects. `lack` describes its failure.
+pub(super) fn ensure<E>(holds: bool, lack: E) -> Result<(), E> {
+    if holds { Ok(()) } else { Err(lack) }
+}

@@ -360,10 +360,11 @@ impl Connection {
         producers: &[&str],
         consumers: &[Consumer],
     ) -> Result<(), WireError> {
+        let producers = producers.iter().map(|group| json!({"groupName": group}));
         let body = json!({
             "clientID": client,
             "consumerDataSet": consumers.iter().map(Consumer::json).collect::<Vec<_>>(),
-            "producerDataSet": producers.iter().map(|group| json!({"groupName": group})).collect::<Vec<_>>(),
+            "producerDataSet": producers.collect::<Vec<_>>(),
             "heartbeatFingerprint": 0, "withoutSub": false,
         });
         let request = Frame::request(code::HEARTBEAT).with_body(body.to_string());

@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 use super::{Frame, Message, SendForm, SendOptions, batch_body, code};
 
 /// The fields that do not depend on the subject, as `name=value`.
-const CONSTANT_FIELDS: &str = "queueId=0 queueOffset=0 commitOffset=1 maxMsgNums=4 sysFlag=4 subscription=* subVersion=1 \
+const CONSTANT_FIELDS: &str = "queueId=0 queueOffset=0 commitOffset=1 maxMsgNums=4 \
+     sysFlag=4 subscription=* subVersion=1 \
      expressionType=TAG suspendTimeoutMillis=0 timestamp=0 maxNum=8 beginTimestamp=0 \
      endTimestamp=9000000000000 readQueueNums=2 writeQueueNums=2 perm=6 \
      topicFilterType=SINGLE_TAG delayLevel=1 commitOrRollback=8 tranStateTableOffset=0 index=0 \
@@ -49,7 +50,7 @@ impl Subject {
         let mut frame = Frame::request(code).with_body(self.body(code));
         for (name, value) in CONSTANT_FIELDS
             .split(' ')
-            .filter_map(|it| it.split_once('='))
+            .filter_map(|field| field.split_once('='))
         {
             frame = frame.with(name, value);
         }
@@ -108,15 +109,15 @@ impl Subject {
         } = self;
         let subscription = json!({"topic": topic, "subString": "*", "subVersion": 1});
         let body: Value = match code {
-            18 => {
-                json!({"topicConfigList": [{"topicName": topic, "readQueueNums": 3, "writeQueueNums": 3, "perm": 6}]})
-            }
+            18 => json!({"topicConfigList": [
+                {"topicName": topic, "readQueueNums": 3, "writeQueueNums": 3, "perm": 6}]}),
             25 => return "transactionCheckMax=20".into(),
             34 => json!({
                 "clientID": client,
                 "producerDataSet": [{"groupName": group}],
                 "consumerDataSet": [{"groupName": group, "messageModel": "CLUSTERING",
-                    "consumeType": "CONSUME_PASSIVELY", "consumeFromWhere": "CONSUME_FROM_FIRST_OFFSET",
+                    "consumeType": "CONSUME_PASSIVELY",
+                    "consumeFromWhere": "CONSUME_FROM_FIRST_OFFSET",
                     "subscriptionDataSet": [subscription]}],
             }),
             41 | 42 => json!({"clientId": client, "consumerGroup": group,
@@ -127,9 +128,8 @@ impl Subject {
                 "messageModel": "CLUSTERING", "strategyName": "AVG", "mode": "POP"}),
             1006 => json!([broker]),
             3001 | 3002 => json!({"password": "a-new-password"}),
-            3006 | 3007 => {
-                json!({"policies": [{"entries": [{"resource": "*", "actions": ["All"], "decision": "Allow"}]}]})
-            }
+            3006 | 3007 => json!({"policies": [
+                {"entries": [{"resource": "*", "actions": ["All"], "decision": "Allow"}]}]}),
             200_151 => {
                 json!({"acks": [{"c": group, "t": topic, "q": 0, "pt": 1, "so": 0, "b": "AQ=="}]})
             }

@@ -66,6 +66,12 @@ pub struct QueueData {
 }
 
 impl Route {
+    /// Returns whether the route lists a master for the broker `name`.
+    pub fn has_master(&self, name: &str) -> bool {
+        let broker = self.broker(name);
+        broker.is_some_and(|broker| broker.broker_addrs.contains_key(&0))
+    }
+
     /// Returns the addresses of the broker `name`.
     pub fn broker(&self, name: &str) -> Option<&BrokerData> {
         self.broker_datas
@@ -112,20 +118,31 @@ impl Connection {
     }
 }
 
+/// The reason why a list of servers yields no address.
+#[derive(Debug, thiserror::Error)]
+pub enum ResolveError {
+    /// The list has no entry.
+    #[error("`{0}` contains no server address")]
+    Empty(String),
+    /// The lookup of this entry was the last to fail.
+    #[error("`{0}`: {1}")]
+    Lookup(String, std::io::Error),
+}
+
 /// Resolves a `HOST:PORT;HOST:PORT` list with blocking DNS lookups, skipping entries that fail.
 ///
 /// # Errors
 ///
 /// Fails if no entry can be resolved.
-pub fn resolve(list: &str) -> Result<Vec<SocketAddr>, String> {
+pub fn resolve(list: &str) -> Result<Vec<SocketAddr>, ResolveError> {
     let mut found = Vec::new();
-    let mut why = format!("`{list}` contains no server address");
+    let mut why = ResolveError::Empty(list.to_owned());
     for one in list.split([';', ',']).map(str::trim) {
         match one.to_socket_addrs() {
             // Prefer IPv4, on which brokers listen.
             Ok(all) => found.extend(all.min_by_key(SocketAddr::is_ipv6)),
             Err(_) if one.is_empty() => {}
-            Err(error) => why = format!("`{one}`: {error}"),
+            Err(error) => why = ResolveError::Lookup(one.to_owned(), error),
         }
     }
     if found.is_empty() {

@@ -6,37 +6,65 @@
 //! that never loses a message and never skips an offset. An [`Audit`] compares the ledger with the
 //! stored messages.
 
-mod clients;
-pub(super) mod java;
+mod java;
 mod ledger;
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
 
-use self::clients::{GROUPS, Locator, QUEUES, TOPIC};
-pub use self::ledger::{Audit, SendResult, Sent};
-use self::ledger::{Ledger, Placed};
+use self::java::{Client, PUSH, RESTARTING, RUNNING, connect};
+use self::ledger::Placed;
+pub use self::ledger::{Audit, Ledger, Queue, SendResult, Sent, Stream};
 use crate::retry::retry;
-use crate::wire::{Pull, Topic, WireError};
+use crate::wire::{FRONT, Pull, Route, Topic, WireError};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const FAST_ROUTE_INTERVAL: Duration = Duration::from_millis(500);
+/// Number of keys of the ordered producer. The keys cover the queues of a group and three fronts.
+const KEYS: usize = 8;
 
 /// Running producers and consumers of one topic. Dropping the value stops them.
 pub struct Application {
     name_server: SocketAddr,
+    topic: String,
+    /// The route with which the clients start.
+    route: Route,
     ledger: Arc<Mutex<Ledger>>,
-    _clients: JoinSet<()>,
+    producers: JoinSet<()>,
+    /// The consumers and the route refreshes.
+    others: JoinSet<()>,
 }
 
 impl Application {
-    /// The topic that the application uses.
-    pub const TOPIC: &str = TOPIC;
+    /// The topic that [`Application::start`] uses.
+    pub const TOPIC: &str = "orders";
+    /// Number of queues on each broker group.
+    pub(crate) const QUEUES: i32 = 2;
+    /// The default interval between route refreshes (`pollNameServerInterval`).
+    pub(crate) const ROUTE_INTERVAL: Duration = Duration::from_secs(30);
+    /// The time for all attempts of one send.
+    pub(crate) const TIMEOUT: Duration = java::TIMEOUT;
 
-    /// Creates the topic and the consumer groups at the broker `master`, and starts the clients.
+    /// Creates an application without clients.
+    pub(crate) fn new(name_server: SocketAddr, topic: &str, route: Route) -> Application {
+        Application {
+            name_server,
+            topic: topic.to_owned(),
+            route,
+            ledger: Arc::default(),
+            producers: JoinSet::new(),
+            others: JoinSet::new(),
+        }
+    }
+
+    /// Creates the topic and two consumer groups at the broker `master`, and starts their consumers
+    /// and one producer per queue. These clients refresh their routes twice per second and after
+    /// every error, so their pauses are those of the brokers.
     ///
     /// # Errors
     ///
@@ -46,31 +74,89 @@ impl Application {
         master: SocketAddr,
         within: Duration,
     ) -> Result<Application, WireError> {
+        let topic = Topic::new(Self::TOPIC, Self::QUEUES);
         let prepare = async || {
-            let broker = clients::connect(master).await?;
-            broker.create_topic(&Topic::new(TOPIC, QUEUES)).await?;
-            for group in GROUPS {
-                group.join(&broker).await?;
-                for queue in 0..QUEUES {
-                    broker.commit_offset(group.name, TOPIC, queue, 0).await?;
+            let broker = connect(master).await?;
+            broker.create_topic(&topic).await?;
+            for group in [RUNNING, RESTARTING] {
+                java::join(&broker, group, Self::TOPIC).await?;
+                for queue in 0..Self::QUEUES {
+                    broker.commit_offset(group, Self::TOPIC, queue, 0).await?;
                 }
             }
-            Ok::<(), WireError>(())
+            connect(name_server).await?.route(Self::TOPIC).await
         };
-        retry(within, POLL_INTERVAL, prepare).await?;
-        let ledger = Arc::new(Mutex::new(Ledger::default()));
-        let mut tasks = JoinSet::new();
-        for queue in 0..QUEUES {
-            tasks.spawn(clients::produce(name_server, queue, Arc::clone(&ledger)));
+        let route = retry(within, POLL_INTERVAL, prepare).await?;
+        let mut application = Application::new(name_server, Self::TOPIC, route);
+        for queue in application.queues() {
+            let client = application.client(None, Instant::now(), FAST_ROUTE_INTERVAL);
+            application.producers.spawn(client.produce_to(queue));
         }
-        for group in GROUPS {
-            tasks.spawn(group.consume(name_server, Arc::clone(&ledger)));
+        for group in [RUNNING, RESTARTING] {
+            let client = application.client(Some(group), Instant::now(), FAST_ROUTE_INTERVAL);
+            application.others.spawn(client.poll(application.queues()));
         }
-        Ok(Application {
-            name_server,
-            ledger,
-            _clients: tasks,
-        })
+        Ok(application)
+    }
+
+    /// Starts a producer, an ordered producer and a push consumer with the Java client's default
+    /// settings. They first refresh their routes at `refresh_at`.
+    pub(crate) fn start_default_clients(&mut self, refresh_at: Instant) {
+        let client = |group| self.client(group, refresh_at, Self::ROUTE_INTERVAL);
+        let [producer, ordered, consumer] = [None, None, Some(PUSH)].map(client);
+        // A stream that never succeeds must be visible too.
+        let streams = &mut self.ledger.lock().successes;
+        streams.insert(Stream::Producer, Vec::new());
+        self.producers.spawn(producer.produce());
+        for key in 0..KEYS {
+            streams.insert(Stream::Ordered(key), Vec::new());
+            self.producers.spawn(ordered.clone().produce_in_order(key));
+        }
+        for queue in self.queues() {
+            streams.insert(Stream::Consumer(queue.clone()), Vec::new());
+            self.others.spawn(consumer.clone().consume(queue));
+        }
+    }
+
+    /// Creates a client that refreshes its route at `first`, and then once per `interval`.
+    fn client(
+        &mut self,
+        group: Option<&'static str>,
+        first: Instant,
+        interval: Duration,
+    ) -> Arc<Client> {
+        if let Some(group) = group {
+            self.ledger().groups.entry(group.to_owned()).or_default();
+        }
+        let client = Arc::new(Client {
+            name_server: self.name_server,
+            topic: self.topic.clone(),
+            group,
+            route: Mutex::new(self.route.clone()),
+            connections: tokio::sync::Mutex::default(),
+            ledger: Arc::clone(&self.ledger),
+        });
+        self.others
+            .spawn(Arc::clone(&client).refresh_periodically(first, interval));
+        client
+    }
+
+    /// Returns the queues of all broker groups. A write front has the queues of its group.
+    fn queues(&self) -> Vec<Queue> {
+        let names = self.route.queue_datas.iter().map(|data| &data.broker_name);
+        let groups: BTreeSet<_> = names.filter_map(|name| name.split(FRONT).next()).collect();
+        let queues = |group| (0..Self::QUEUES).map(move |id| Queue::new(group, id));
+        groups.into_iter().flat_map(queues).collect()
+    }
+
+    /// Returns the observations so far. The clients block while the guard exists.
+    pub(crate) fn ledger(&self) -> MutexGuard<'_, Ledger> {
+        self.ledger.lock()
+    }
+
+    /// Stops the producers. The consumers keep running.
+    pub(crate) async fn stop_producers(&mut self) {
+        self.producers.shutdown().await;
     }
 
     /// Returns the sends that completed at or after `since`, in the order of completion.
@@ -106,28 +192,24 @@ impl Application {
     pub async fn audit(&self, within: Duration) -> Result<Audit, WireError> {
         let sends = self.ledger.lock().sends.len();
         let stored = retry(within, POLL_INTERVAL, async || self.read_topic().await).await?;
-        let passed = async || {
-            self.ledger
-                .lock()
-                .has_passed(&stored)
-                .then_some(())
-                .ok_or(())
-        };
-        let consumers_finished = retry(within, POLL_INTERVAL, passed).await.is_ok();
-        Ok(Audit {
-            consumers_finished,
-            ..self.ledger.lock().audit(sends, &stored)
-        })
+        let passed = async || self.ledger().has_passed(&stored).then_some(()).ok_or(());
+        // The audit reports a consumer that lags.
+        let _passed = retry(within, POLL_INTERVAL, passed).await;
+        Ok(self.ledger().audit(sends, &stored))
     }
 
     async fn read_topic(&self) -> Result<Vec<Placed>, WireError> {
-        let mut locator = Locator::of_master(self.name_server);
-        let master = locator.connection().await?;
+        // Unlike a route, this table never contains a group address.
+        let cluster = connect(self.name_server).await?.cluster().await?;
+        let no_master = || WireError::Closed("the route has no master".to_owned());
         let mut stored = Vec::new();
-        for queue in 0..QUEUES {
-            let end = master.max_offset(TOPIC, queue).await?;
-            let pull = Pull::new(GROUPS[0].name, TOPIC, queue, 0);
-            stored.extend(master.pull_up_to(pull, end).await?.iter().map(Placed::of));
+        for queue in self.queues() {
+            let broker = cluster.broker_addr_table.get(&queue.broker);
+            let address = broker.and_then(|broker| broker.broker_addrs.get(&0)?.parse().ok());
+            let master = connect(address.ok_or_else(no_master)?).await?;
+            let end = master.max_offset(&self.topic, queue.id).await?;
+            let pull = Pull::new(RUNNING, &self.topic, queue.id, 0);
+            stored.extend(Placed::all(&queue, &master.pull_up_to(pull, end).await?));
         }
         Ok(stored)
     }

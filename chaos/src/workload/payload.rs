@@ -23,15 +23,27 @@ pub fn body(key: &str, len: usize) -> Bytes {
     out.freeze()
 }
 
-/// Verifies a body and returns its key, or a description of the corruption.
-pub(crate) fn key_of(got: &[u8]) -> Result<String, String> {
-    let (key, expected) = header(got).ok_or("no header")?;
-    if got.len() != expected {
-        return Err(format!("{} bytes instead of {expected}", got.len()));
+/// The corruption of a body.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub(crate) enum BodyError {
+    #[error("no header")]
+    NoHeader,
+    #[error("{len} bytes instead of {expected}")]
+    Length { len: usize, expected: usize },
+    #[error("byte {0} differs")]
+    Byte(usize),
+}
+
+/// Verifies a body and returns its key.
+pub(crate) fn key_of(got: &[u8]) -> Result<String, BodyError> {
+    let (key, expected) = header(got).ok_or(BodyError::NoHeader)?;
+    let len = got.len();
+    if len != expected {
+        return Err(BodyError::Length { len, expected });
     }
     let made = body(key, expected);
     match made.iter().zip(got).position(|(made, got)| made != got) {
-        Some(at) => Err(format!("byte {at} differs")),
+        Some(at) => Err(BodyError::Byte(at)),
         None => Ok(key.to_owned()),
     }
 }

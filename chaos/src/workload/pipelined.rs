@@ -1,5 +1,6 @@
 //! Producers that pipeline their sends, and never retry.
 
+use std::iter::zip;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -55,7 +56,7 @@ async fn produce(name: String, queue: i32, mut clients: Vec<Client>, signals: Si
             let keys: Vec<_> = (0..BURST)
                 .map(|at| format!("{name}-{burst}-{at}"))
                 .collect();
-            let sends = (clients.iter_mut().zip(&keys)).map(|(one, key)| one.send(queue, key));
+            let sends = zip(&mut clients, &keys).map(|(client, key)| client.send(queue, key));
             // Tokio's task budget could change the order in which the requests are written.
             let outcomes = unconstrained(join_all(sends)).await;
             let stored = outcomes.iter().filter(|one| one.stored().is_some());

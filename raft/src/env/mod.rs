@@ -322,7 +322,7 @@ impl WriterMode {
     ) -> tokio::task::JoinHandle<T> {
         match self {
             WriterMode::Thread => tokio::task::spawn_blocking(work),
-            WriterMode::Task => tokio::spawn(async move { work() }),
+            WriterMode::Task => crate::tasks::detach(async move { work() }),
         }
     }
 }

@@ -72,12 +72,12 @@ impl RealFile {
 fn identify(path: &Path) -> io::Result<((u64, u64), u64)> {
     let fields = StatxFlags::INO | StatxFlags::SIZE;
     match rustix::fs::statx(CWD, path, AtFlags::empty(), fields) {
-        Ok(it) => {
-            let device = rustix::fs::makedev(it.stx_dev_major, it.stx_dev_minor);
-            Ok(((device, it.stx_ino), it.stx_size))
+        Ok(stat) => {
+            let device = rustix::fs::makedev(stat.stx_dev_major, stat.stx_dev_minor);
+            Ok(((device, stat.stx_ino), stat.stx_size))
         }
         // Kernels before 4.11 lack `statx`.
-        Err(_) => std::fs::metadata(path).map(|it| ((it.dev(), it.ino()), it.len())),
+        Err(_) => std::fs::metadata(path).map(|stat| ((stat.dev(), stat.ino()), stat.len())),
     }
 }
 
@@ -226,8 +226,8 @@ fn open_direct(path: &Path) -> io::Result<Option<File>> {
 
     // ext4 with `data=journal` accepts the flag, and then uses the page cache.
     let alignment = rustix::fs::statx(CWD, path, AtFlags::empty(), StatxFlags::DIOALIGN);
-    let is_emulated = alignment.is_ok_and(|it| {
-        it.stx_mask & StatxFlags::DIOALIGN.bits() != 0 && it.stx_dio_offset_align == 0
+    let is_emulated = alignment.is_ok_and(|stat| {
+        stat.stx_mask & StatxFlags::DIOALIGN.bits() != 0 && stat.stx_dio_offset_align == 0
     });
     if is_emulated || !DIRECT_FILE_SYSTEMS.contains(&rustix::fs::statfs(path)?.f_type) {
         return Ok(None);
@@ -271,7 +271,13 @@ impl Files for RealFiles {
         let file = open_direct(path)?;
         if file.is_none() {
             static LOGGED: Once = Once::new();
-            LOGGED.call_once(|| tracing::info!(path = %path.display(), "the log uses buffered writes, because direct I/O needs ext4 without data=journal, or XFS"));
+            LOGGED.call_once(|| {
+                tracing::info!(
+                    path = %path.display(),
+                    "the log uses buffered writes, because direct I/O needs ext4 without \
+                     data=journal, or XFS"
+                );
+            });
         }
         Ok(file.map(RealFile::shared))
     }

@@ -9,27 +9,34 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
-use futures_util::stream::{self, BoxStream};
-use futures_util::{FutureExt, StreamExt, TryFutureExt};
-use openraft::raft::{
-    AppendEntriesRequest, StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
-};
+use futures_util::{FutureExt, TryFutureExt};
 use openraft::vote::{RaftLeaderId, RaftVote as _};
 use tokio::task::JoinSet;
 
 use super::config::{RaftConfig, StartError};
 use super::membership::lost_data_rules::Others;
-use crate::env::{Env, WriterMode};
+use crate::env::{Env, PeerListener, WriterMode};
 use crate::log::{Directory, Log, Wanted};
-use crate::peer::{self, ConfigChecksum, Identity, Inbound, Links, PeerStatus};
-use crate::storage::entry::{RaftVote, TypeConfig, raft_log_id};
+use crate::peer::{
+    self, ConfigChecksum, Identity, Inbound, InboundError, Links, PeerStatus, Response,
+};
+use crate::storage::entry::{AppendEntriesRequest, RaftVote, raft_log_id};
 use crate::storage::log_entry;
 use crate::types::NodeId;
 
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum total size in bytes of the log entries in one response to a peer.
 const FETCHED_BYTES: u64 = 1 << 20;
+
+/// Binds the peer port.
+pub(super) async fn listen(
+    config: &RaftConfig,
+    env: &Env,
+) -> Result<Box<dyn PeerListener>, StartError> {
+    let address = config.listen.clone();
+    let listener = env.net.listen(&address).await;
+    listener.map_err(|source| StartError::Listen { address, source })
+}
 
 /// The temporary links and listener of a starting node.
 pub(super) struct StartupPeers {
@@ -45,11 +52,7 @@ impl StartupPeers {
         env: &Env,
         others: &BTreeMap<NodeId, String>,
     ) -> Result<StartupPeers, StartError> {
-        let listener = env.net.listen(&config.listen).await;
-        let listener = listener.map_err(|source| StartError::Listen {
-            address: config.listen.clone(),
-            source,
-        })?;
+        let listener = listen(config, env).await?;
         let links = Links::start(us, others, env.net.clone());
         let inbound = Arc::new(BeforeStart {
             log: Some(log.clone()),
@@ -103,67 +106,21 @@ impl BeforeStart {
     }
 }
 
-const NOT_STARTED: &str =
-    "this node is starting: it is repairing its log or checking whether it is still the master";
-
-fn not_started<T: Send + 'static>() -> BoxFuture<'static, Result<T, String>> {
-    Box::pin(async { Err(NOT_STARTED.to_string()) })
-}
-
 impl Inbound for BeforeStart {
-    fn vote(
-        &self,
-        _: VoteRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Result<VoteResponse<TypeConfig>, String>> {
-        not_started()
-    }
-
-    fn pre_vote(
-        &self,
-        _: VoteRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Result<VoteResponse<TypeConfig>, String>> {
-        not_started()
-    }
-
-    fn append(
-        &self,
-        _: AppendEntriesRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Result<StreamAppendResult<TypeConfig>, String>> {
-        not_started()
-    }
-
-    fn stream(
-        &self,
-        _: BoxStream<'static, AppendEntriesRequest<TypeConfig>>,
-    ) -> BoxStream<'static, Result<StreamAppendResult<TypeConfig>, String>> {
-        stream::once(async { Err(NOT_STARTED.to_string()) }).boxed()
-    }
-
-    fn transfer(
-        &self,
-        _: TransferLeaderRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Result<TransferLeaderResponse<TypeConfig>, String>> {
-        not_started()
-    }
-
     fn peer_status(&self) -> Option<PeerStatus> {
         Some(status(self.log.as_ref()?, self.incarnation, self.config))
     }
 
-    fn copies(&self, from: Wanted) -> BoxFuture<'static, Result<Vec<u8>, String>> {
+    fn copies(&self, from: Wanted) -> Response<Vec<u8>> {
         let (directory, mode) = (self.directory.clone(), self.mode);
         let copies = async move { mode.spawn_blocking(move || directory.copies(from)).await? };
-        copies.map_err(|error| error.to_string()).boxed()
+        copies.err_into().boxed()
     }
 
-    fn entries(
-        &self,
-        after: Option<u64>,
-        wanted: bool,
-    ) -> BoxFuture<'static, Result<AppendEntriesRequest<TypeConfig>, String>> {
+    fn entries(&self, after: Option<u64>, wanted: bool) -> Response<AppendEntriesRequest> {
         match &self.log {
             Some(log) => entries(log.clone(), self.node, after, wanted),
-            None => not_started(),
+            None => InboundError::Starting.response(),
         }
     }
 
@@ -203,23 +160,17 @@ pub(super) fn entries(
     node: NodeId,
     after: Option<u64>,
     wanted: bool,
-) -> BoxFuture<'static, Result<AppendEntriesRequest<TypeConfig>, String>> {
+) -> Response<AppendEntriesRequest> {
     Box::pin(async move {
-        let read = |indexes, limit| {
-            log.read_entries(indexes, limit)
-                .map_err(|error| error.to_string())
-        };
         let mut previous = log.purged().filter(|purged| Some(purged.index) >= after);
         if let Some(after) = after.filter(|_| previous.is_none()) {
-            let first = read(after..after.saturating_add(1), 0)
-                .await?
-                .first()
-                .map(|record| record.id);
+            let found = log.read_entries(after..after.saturating_add(1), 0).await?;
+            let first = found.first().map(|record| record.id);
             previous = first.filter(|id| id.index == after);
         }
         let from = previous.map_or(0, |id| id.index + 1);
         let found = if wanted && previous.map(|id| id.index) == after {
-            read(from..u64::MAX, FETCHED_BYTES).await?
+            log.read_entries(from..u64::MAX, FETCHED_BYTES).await?
         } else {
             Vec::new()
         };
@@ -227,9 +178,7 @@ pub(super) fn entries(
         Ok(AppendEntriesRequest {
             vote: RaftVote::from_leader_id(RaftLeaderId::new(0, node), false),
             prev_log_id: previous.map(raft_log_id),
-            entries: entries
-                .collect::<Result<_, _>>()
-                .map_err(|error| error.to_string())?,
+            entries: entries.collect::<Result<_, _>>()?,
             leader_commit: None,
         })
     })

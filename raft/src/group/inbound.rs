@@ -14,10 +14,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream;
 use futures_util::stream::BoxStream;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
-};
+use openraft::raft::StreamAppendError;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -30,17 +27,23 @@ use super::maintenance::install::Install;
 use super::membership::lost_data::LostDataGuard;
 use super::promotion::replica::Replica;
 use crate::log::{Log, Wanted};
-use crate::peer::{ConfigChecksum, Inbound, PeerStatus, Report, SnapshotPart};
+use crate::peer::{
+    ConfigChecksum, Inbound, InboundError, PeerStatus, Report, Response, Responses, SnapshotPart,
+};
 use crate::sabotage::{self, Sabotage};
 use crate::storage::RaftNode;
-use crate::storage::entry::TypeConfig;
-use crate::types::{NodeId, PeerService, Role, View, epoch_of};
+use crate::storage::entry::{
+    AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use crate::types::{EntryId, NodeId, PeerService, Role, View, epoch_of};
 
 /// Delay between the campaigns of successive followers after the leader disconnects. It lets the
 /// first candidate collect durable votes before the next one starts.
 const CAMPAIGN_STEP: Duration = Duration::from_millis(60);
 
 /// Handler for the peer requests of a running node.
+#[derive(Clone)]
 pub(crate) struct RaftInbound {
     pub raft: RaftNode,
     pub service: Arc<dyn PeerService>,
@@ -65,10 +68,6 @@ pub(crate) struct RaftInbound {
     pub lease: Duration,
 }
 
-/// Reason for rejecting a vote request within one lease of startup.
-const LEASE_MAY_HOLD: &str =
-    "this node has just started, and a lease that it granted before may still be valid";
-
 /// Returns the delay before this node campaigns after the leader `lost` disconnects, or `None` if
 /// it should not campaign.
 ///
@@ -90,37 +89,28 @@ fn still_gone(view: &View, lost: NodeId, silence: Duration, lease: Duration) -> 
     view.role == Role::Follower && view.leader == Some(lost) && silence >= lease
 }
 
-/// Rejects a master whose log may lack entries that this node has applied.
-///
-/// A node that is becoming a voter does not compare logs, so it rejects every later epoch.
-fn check_master(
-    replica: Option<&Replica>,
-    is_expanding: bool,
-    log: &Log,
-    request: &AppendEntriesRequest<TypeConfig>,
-) -> Result<(), String> {
-    let epoch = epoch_of(request.vote.leader_id.term);
-    let is_later =
-        || (log.appended()).is_some_and(|last| last.term > 0 && epoch > epoch_of(last.term));
-    match replica {
-        Some(replica) => replica.admit(request),
-        None if is_expanding && !log.needs_resync() && is_later() => {
-            Err("this node is configured as a voter, and has missed a promotion".to_string())
-        }
-        None => Ok(()),
+impl RaftInbound {
+    /// Runs this node's checks of an append request, and records the contact with its leader.
+    fn admit_append(&self, request: &AppendEntriesRequest) -> Result<(), InboundError> {
+        self.check_master(request)?;
+        self.lost_data.check_append(request)?;
+        self.disk_space.check_append(request)?;
+        self.leader_contact.record(request);
+        Ok(())
     }
-}
 
-/// Converts an AppendEntries response to the form used in streams.
-fn append_result(
-    answer: AppendEntriesResponse<TypeConfig>,
-    request: &Range,
-) -> Result<StreamAppendResult<TypeConfig>, String> {
-    match (&answer, request.previous) {
-        (AppendEntriesResponse::Conflict, None) => {
-            Err("a request without a previous log id cannot conflict".into())
+    /// Rejects a master whose log may lack entries that this node has applied.
+    ///
+    /// A node that is becoming a voter does not compare logs, so it rejects every later epoch.
+    fn check_master(&self, request: &AppendEntriesRequest) -> Result<(), InboundError> {
+        let (log, epoch) = (&self.log, epoch_of(request.vote.leader_id.term));
+        let is_old = |last: EntryId| last.term > 0 && epoch > epoch_of(last.term);
+        let has_missed = || !log.needs_resync() && log.appended().is_some_and(is_old);
+        match &self.replica {
+            Some(replica) => replica.admit(request),
+            None if self.is_expanding && has_missed() => Err(InboundError::MissedPromotion),
+            None => Ok(()),
         }
-        _ => Ok(answer.into_stream_result(request.previous, request.last)),
     }
 }
 
@@ -128,8 +118,8 @@ fn append_result(
 /// a stream with its error, to be chained after their responses.
 fn admit<R: Send + 'static, T: Send + 'static>(
     requests: BoxStream<'static, R>,
-    check: impl Fn(&R) -> Result<(), String> + Send + 'static,
-) -> (BoxStream<'static, R>, BoxStream<'static, Result<T, String>>) {
+    check: impl Fn(&R) -> Result<(), InboundError> + Send + 'static,
+) -> (BoxStream<'static, R>, Responses<T>) {
     let why = Arc::new(Mutex::new(None));
     let reported = why.clone();
     let admitted = requests.take_while(move |request| {
@@ -138,18 +128,9 @@ fn admit<R: Send + 'static, T: Send + 'static>(
         *reported.lock() = admitted.err();
         std::future::ready(continues)
     });
-    let rejection = stream::once(async move {
-        let mut why = why.lock();
-        why.take().map(Err)
-    });
+    let rejection = stream::once(async move { why.lock().take().map(Err) });
     let rejection = rejection.filter_map(std::future::ready);
     (admitted.boxed(), rejection.boxed())
-}
-
-/// The log id that precedes the entries of an append request, and the id of its last entry.
-struct Range {
-    previous: Option<crate::storage::entry::RaftLogId>,
-    last: Option<crate::storage::entry::RaftLogId>,
 }
 
 impl Inbound for RaftInbound {
@@ -160,91 +141,53 @@ impl Inbound for RaftInbound {
         members.map(|(_, peer)| peer.address.clone()).collect()
     }
 
-    fn vote(
-        &self,
-        request: VoteRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Result<VoteResponse<TypeConfig>, String>> {
+    fn vote(&self, request: VoteRequest) -> Response<VoteResponse> {
         // The lease does not apply to a transfer: the leader requested it and has given up its
         // lease.
         if !request.leadership_transfer && self.leader_contact.previous_lease_may_hold(self.lease) {
-            return Box::pin(async { Err(LEASE_MAY_HOLD.to_string()) });
+            return InboundError::LeaseMayHold.response();
         }
         if let Err(why) = self.lost_data.check_vote(&request) {
-            return Box::pin(async { Err(why) });
+            return why.response();
         }
         if let Some(replica) = self.replica.clone() {
             return Box::pin(replica.promise(request));
         }
         let raft = self.raft.clone();
-        Box::pin(async move { raft.vote(request).await.map_err(|error| error.to_string()) })
+        Box::pin(async move { Ok(raft.vote(request).await?) })
     }
 
-    fn pre_vote(
-        &self,
-        request: VoteRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Result<VoteResponse<TypeConfig>, String>> {
+    fn pre_vote(&self, request: VoteRequest) -> Response<VoteResponse> {
         if self.leader_contact.previous_lease_may_hold(self.lease) {
-            return Box::pin(async { Err(LEASE_MAY_HOLD.to_string()) });
+            return InboundError::LeaseMayHold.response();
         }
         if let Err(why) = self.lost_data.check_vote(&request) {
-            return Box::pin(async { Err(why) });
+            return why.response();
         }
         let raft = self.raft.clone();
-        Box::pin(async move {
-            raft.pre_vote(request)
-                .await
-                .map_err(|error| error.to_string())
-        })
+        Box::pin(async move { Ok(raft.pre_vote(request).await?) })
     }
 
-    fn append(
-        &self,
-        request: AppendEntriesRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Result<StreamAppendResult<TypeConfig>, String>> {
-        let checked = check_master(
-            self.replica.as_deref(),
-            self.is_expanding,
-            &self.log,
-            &request,
-        )
-        .and_then(|()| self.lost_data.check_append(&request));
-        if let Err(why) = checked.and_then(|()| self.disk_space.check_append(&request)) {
-            return Box::pin(async { Err(why) });
+    fn append(&self, request: AppendEntriesRequest) -> Response<StreamAppendResult> {
+        if let Err(why) = self.admit_append(&request) {
+            return why.response();
         }
-        self.leader_contact.record(&request);
-        let raft = self.raft.clone();
-        let range = Range {
-            previous: request.prev_log_id,
-            last: request
-                .entries
-                .last()
-                .map(|entry| entry.id)
-                .or(request.prev_log_id),
-        };
+        let (raft, previous) = (self.raft.clone(), request.prev_log_id);
+        let last = request.entries.last().map(|entry| entry.id).or(previous);
         Box::pin(async move {
-            let answer = raft
-                .append_entries(request)
-                .await
-                .map_err(|error| error.to_string())?;
-            append_result(answer, &range)
+            match (raft.append_entries(request).await?, previous) {
+                (AppendEntriesResponse::Conflict, None) => Err(InboundError::ImpossibleConflict),
+                (answer, _) => Ok(answer.into_stream_result(previous, last)),
+            }
         })
     }
 
     fn stream(
         &self,
-        requests: BoxStream<'static, AppendEntriesRequest<TypeConfig>>,
-    ) -> BoxStream<'static, Result<StreamAppendResult<TypeConfig>, String>> {
-        let (leader_contact, lost_data) = (self.leader_contact.clone(), self.lost_data.clone());
-        let disk_space = self.disk_space.clone();
-        let (log, replica) = (self.log.clone(), self.replica.clone());
-        let is_expanding = self.is_expanding;
-        let (admitted, rejection) = admit(requests, move |request| {
-            check_master(replica.as_deref(), is_expanding, &log, request)?;
-            lost_data.check_append(request)?;
-            disk_space.check_append(request)?;
-            leader_contact.record(request);
-            Ok(())
-        });
+        requests: BoxStream<'static, AppendEntriesRequest>,
+    ) -> Responses<StreamAppendResult> {
+        let inbound = self.clone();
+        let (admitted, rejection) = admit(requests, move |request| inbound.admit_append(request));
         self.raft
             .stream_append(admitted)
             .map(|answer| match answer {
@@ -254,43 +197,26 @@ impl Inbound for RaftInbound {
                 {
                     Ok(Ok(Some(at)))
                 }
-                answer => answer.map_err(|error| error.to_string()),
+                answer => Ok(answer?),
             })
             .chain(rejection)
             .boxed()
     }
 
-    fn transfer(
-        &self,
-        request: TransferLeaderRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Result<TransferLeaderResponse<TypeConfig>, String>> {
+    fn transfer(&self, request: TransferLeaderRequest) -> Response<TransferLeaderResponse> {
         if !self.lost_data.may_vote() {
-            return Box::pin(async {
-                Err("this node needs a resync and cannot become leader".to_string())
-            });
+            return InboundError::CannotLead.response();
         }
         let raft = self.raft.clone();
-        Box::pin(async move {
-            raft.handle_transfer_leader(request)
-                .await
-                .map_err(|error| error.to_string())
-        })
+        Box::pin(async move { Ok(raft.handle_transfer_leader(request).await?) })
     }
 
-    fn copies(&self, from: Wanted) -> BoxFuture<'static, Result<Vec<u8>, String>> {
+    fn copies(&self, from: Wanted) -> Response<Vec<u8>> {
         let (log, directory) = (self.log.clone(), self.log.directory());
-        Box::pin(async move {
-            let copies = log.blocking(move || directory.copies(from)).await;
-            copies.map_err(|error| error.to_string())
-        })
+        Box::pin(async move { Ok(log.blocking(move || directory.copies(from)).await?) })
     }
 
-    fn snapshot(
-        &self,
-        from: NodeId,
-        part: SnapshotPart,
-        bytes: Bytes,
-    ) -> BoxFuture<'static, Result<u64, String>> {
+    fn snapshot(&self, from: NodeId, part: SnapshotPart, bytes: Bytes) -> Response<u64> {
         let (install, shortage) = (self.install.clone(), self.disk_space.shortage());
         Box::pin(async move { install.receive(from, part, bytes, shortage).await })
     }
@@ -309,21 +235,12 @@ impl Inbound for RaftInbound {
         })
     }
 
-    fn report(&self) -> BoxFuture<'static, Result<Report, String>> {
+    fn report(&self) -> Response<Report> {
         let replica = self.replica.clone();
-        Box::pin(async move {
-            replica
-                .ok_or("this node is a voter or a learner")?
-                .report()
-                .await
-        })
+        Box::pin(async move { replica.ok_or(InboundError::NotMasterSlave)?.report().await })
     }
 
-    fn entries(
-        &self,
-        after: Option<u64>,
-        wanted: bool,
-    ) -> BoxFuture<'static, Result<AppendEntriesRequest<TypeConfig>, String>> {
+    fn entries(&self, after: Option<u64>, wanted: bool) -> Response<AppendEntriesRequest> {
         before_start::entries(self.log.clone(), self.view.borrow().node, after, wanted)
     }
 
@@ -345,7 +262,7 @@ impl Inbound for RaftInbound {
         }
         let (raft, leader_contact) = (self.raft.clone(), self.leader_contact.clone());
         let (view, lease) = (self.view.clone(), self.lease);
-        tokio::spawn(async move {
+        crate::tasks::detach(async move {
             sleep(after).await;
             leader_contact.campaigning.store(false, Ordering::Release);
             let gone = still_gone(&view.borrow(), from, leader_contact.silence(), lease);

@@ -8,9 +8,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::RaftError;
 use openraft::metrics::RaftMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
-use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 
 use super::config::RaftConfig;
 use super::gate::admission::{self, GateInput, LastOpen};
@@ -20,26 +18,29 @@ use super::gate::quorum::Quorum;
 use super::leadership::connectivity::Connectivity;
 use super::leadership::transfer::Transfers;
 use super::maintenance::install::Install;
+use super::membership::lost_data::LostDataGuard;
 use super::promotion::replica::Replica;
 use super::view;
 use crate::env::Env;
 use crate::log::Log;
-use crate::peer::Links;
+use crate::peer::{CatchUp, Identity, Links};
 use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::{Payload, TypeConfig};
 use crate::storage::{AppliedAt, RaftNode};
+use crate::tasks::Tasks;
 use crate::types::{PeerService, Refusal, View, WriteKind};
 
 /// State shared by all [`super::Group`] handles of a node.
 pub(super) struct Inner {
     pub config: RaftConfig,
-    /// Random id of this process.
-    pub incarnation: u64,
+    pub us: Identity,
     pub env: Env,
     pub raft: RaftNode,
     pub log: Log,
     pub install: Arc<Install>,
     pub links: Links,
+    pub catch_up: Arc<CatchUp>,
+    pub lost_data: Arc<LostDataGuard>,
     /// The state of the master/slave protocol, or `None` in other modes.
     pub replica: Option<Arc<Replica>>,
     pub connectivity: Arc<Connectivity>,
@@ -62,7 +63,7 @@ pub(super) struct Inner {
     pub stopping: Arc<AtomicBool>,
     /// Background tasks, aborted on shutdown or when the last handle is dropped. They must not hold
     /// a handle.
-    pub tasks: Mutex<JoinSet<()>>,
+    pub tasks: Tasks,
 }
 
 impl Inner {

@@ -13,12 +13,26 @@ use tokio::sync::watch;
 use super::Group;
 use super::promotion::replica::Standing;
 use super::roster::{Process, Roster};
-use crate::types::{NodeId, Peer, Role, epoch_of};
+use crate::types::{BoxError, NodeId, Peer, Role, epoch_of};
 
 /// Each epoch allocates node ids from its own range of this size, because a promoted slave may not
 /// know the ids that the old master allocated last.
 const IDS_PER_EPOCH: u64 = 100;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Reason why a learner was not added or removed.
+#[derive(Debug, thiserror::Error)]
+pub enum LearnerError {
+    /// Only [`Group::set_voter`] removes a voter.
+    #[error("the node is a voter")]
+    IsVoter,
+    /// Only the leader changes the membership.
+    #[error("this node is not the leader")]
+    NotLeader,
+    /// Another membership change is in progress, or the Raft core has stopped.
+    #[error(transparent)]
+    Raft(BoxError),
+}
 
 impl Group {
     /// Allocates a node id that is higher than `known`, than every member's id, and than every id
@@ -51,7 +65,7 @@ impl Group {
     /// # Errors
     ///
     /// Fails if this node is not the leader or the membership change fails. A retry is safe.
-    pub async fn add_learner(&self, node: NodeId, address: &str) -> Result<(), String> {
+    pub async fn add_learner(&self, node: NodeId, address: &str) -> Result<(), LearnerError> {
         let inner = &self.inner;
         let _alone = inner.changing_voters.lock().await;
         let peer = |address: &str| Peer {
@@ -87,15 +101,15 @@ impl Group {
     ///
     /// Fails if `node` is a voter, if this node is not the leader, or if the membership change
     /// fails.
-    pub async fn remove_learner(&self, node: NodeId) -> Result<(), String> {
+    pub async fn remove_learner(&self, node: NodeId) -> Result<(), LearnerError> {
         let _alone = self.inner.changing_voters.lock().await;
         if self.inner.view.borrow().voters.contains(&node) {
-            return Err("the node is a voter".to_string());
+            return Err(LearnerError::IsVoter);
         }
         self.remove(BTreeSet::from([node])).await
     }
 
-    async fn remove(&self, learners: BTreeSet<NodeId>) -> Result<(), String> {
+    async fn remove(&self, learners: BTreeSet<NodeId>) -> Result<(), LearnerError> {
         if !learners.is_empty() {
             self.change(ChangeMembers::RemoveNodes(learners.clone()))
                 .await?;
@@ -104,13 +118,13 @@ impl Group {
         Ok(())
     }
 
-    async fn change(&self, change: ChangeMembers<NodeId, Peer>) -> Result<(), String> {
+    async fn change(&self, change: ChangeMembers<NodeId, Peer>) -> Result<(), LearnerError> {
         match self.inner.raft.change_membership(change, true).await {
             Ok(_) => Ok(()),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
-                Err("this node is not the leader".to_string())
+                Err(LearnerError::NotLeader)
             }
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(LearnerError::Raft(error.into())),
         }
     }
 
@@ -137,7 +151,8 @@ impl Group {
     pub fn set_roster(&self, roster: Roster) {
         if let Some(replica) = &self.inner.replica {
             let roster = Some(roster);
-            (replica.roster)
+            replica
+                .roster
                 .send_if_modified(|known| std::mem::replace(known, roster.clone()) != roster);
         }
     }

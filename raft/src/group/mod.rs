@@ -42,6 +42,7 @@ use self::inner::Inner;
 pub use self::leadership::connectivity::Connectivity;
 use self::leadership::transfer::Reason;
 pub use self::leadership::transfer::TransferError;
+pub use self::learners::LearnerError;
 pub use self::maintenance::watchdog::{OnFatal, exit_process};
 pub use self::promotion::replica::Standing;
 pub use self::promotion::rules::Blocker;
@@ -89,22 +90,22 @@ impl Group {
     /// Locks the data directory, recovers the log, starts Raft and listens for peers. On the first
     /// start of a group, the configured peers become its voters.
     ///
-    /// `make_machine` restores the state machine from the recovered log. It runs before Raft
+    /// `restore` restores the state machine from the recovered log. It runs before Raft
     /// starts, on a thread that may block. `on_fatal` is called if the log or the Raft core fails
     /// later; production code passes [`exit_process`].
     ///
     /// # Errors
     ///
-    /// Fails if the configuration is invalid, the log cannot be opened or repaired, `make_machine`
+    /// Fails if the configuration is invalid, the log cannot be opened or repaired, `restore`
     /// fails, or the peer port is unavailable.
     pub async fn start(
         config: RaftConfig,
         env: Env,
-        make_machine: impl FnOnce(LogReader) -> Result<Box<dyn StateMachine>, String> + Send + 'static,
+        restore: impl FnOnce(LogReader) -> Result<Box<dyn StateMachine>, BoxError> + Send + 'static,
         service: Arc<dyn PeerService>,
         on_fatal: OnFatal,
     ) -> Result<Group, StartError> {
-        let inner = start::start(config, env, Box::new(make_machine), service, on_fatal).await?;
+        let inner = start::start(config, env, Box::new(restore), service, on_fatal).await?;
         Ok(Group {
             inner: Arc::new(inner),
         })
@@ -139,10 +140,12 @@ impl Group {
         // Cannot fail: the senders live as long as this node.
         tokio::select! {
             biased;
-            () = diverged => "this broker has entries that a later master lacks: restarting to truncate them",
-            _ = outvoted.wait_for(|is| *is) => "a majority has lost entries under ASYNC_FLUSH that this node has: restarting to truncate them",
-            _ = received.wait_for(|is| *is) => "the leader has deleted entries that this node lacks or has no space for: restarting to install the \
-                 leader's snapshot",
+            () = diverged => "this broker has entries that a later master lacks: restarting to \
+                 truncate them",
+            _ = outvoted.wait_for(|is| *is) => "a majority has lost entries under ASYNC_FLUSH that \
+                 this node has: restarting to truncate them",
+            _ = received.wait_for(|is| *is) => "the leader has deleted entries that this node \
+                 lacks or has no space for: restarting to install the leader's snapshot",
         }
     }
 
@@ -201,7 +204,7 @@ impl Group {
 
     /// Returns a random id that identifies this run of the node.
     pub fn incarnation(&self) -> u64 {
-        self.inner.incarnation
+        self.inner.us.incarnation
     }
 
     /// Returns the environment that this node was started with.
@@ -440,11 +443,7 @@ impl Group {
             link.has(entry).await;
             Some(link.target)
         };
-        let others = links
-            .values()
-            .cloned()
-            .map(has)
-            .collect::<FuturesUnordered<_>>();
+        let others: FuturesUnordered<_> = links.values().cloned().map(has).collect();
         let inner = self.inner.clone();
         let own = async move {
             let is_durable = inner
@@ -575,12 +574,13 @@ impl Group {
             .await?;
         let mut terms = Vec::new();
         let mut from = log.reader().first_position();
-        for end in &ends[ends.len().saturating_sub(MAX_TERMS)..] {
+        // The oldest returned term begins where the term before it ends.
+        for end in &ends[ends.len().saturating_sub(MAX_TERMS + 1)..] {
             terms.push((end.term, from));
             let entry = log.read_entries(end.index..end.index + 1, 0).await?;
             from = entry.first().map_or(from, |entry| entry.end());
         }
-        Ok(terms)
+        Ok(terms.split_off(terms.len().saturating_sub(MAX_TERMS)))
     }
 
     /// Transfers leadership if this node is the leader, then stops the node and closes its log. The
@@ -598,16 +598,22 @@ impl Group {
         let mut view = inner.view.clone();
         let stopped = view.wait_for(|view| view.role == Role::Stopped);
         let _ = timeout(HANDOVER, stopped).await.map(|view| view.is_ok());
-        inner.tasks.lock().abort_all();
         inner.links.all().values().for_each(|link| link.stop());
+        let _ = timeout(STOP_TIMEOUT, inner.tasks.stop()).await;
+        let node = NodeName(inner.config.node);
         match timeout(STOP_TIMEOUT, inner.log.close()).await {
-            Ok(Ok(())) => tracing::info!(node = %NodeName(inner.config.node), "stopped"),
+            Ok(Ok(())) => tracing::info!(%node, "stopped"),
             Ok(Err(error)) => {
-                tracing::warn!(node = %NodeName(inner.config.node), %error, "cannot close the log cleanly during shutdown; the next start will recover it")
+                tracing::warn!(
+                    %node, %error,
+                    "cannot close the log cleanly during shutdown; the next start will recover \
+                     it"
+                )
             }
             Err(_) => tracing::warn!(
-                node = %NodeName(inner.config.node),
-                "closing the log timed out: the disk is too slow. The next start will recover the log"
+                %node,
+                "closing the log timed out: the disk is too slow. The next start will recover \
+                 the log"
             ),
         }
     }

@@ -1,4 +1,7 @@
 //! Startup of a node: opens and repairs the log, and starts the Raft core and the background tasks.
+//!
+//! A task that ends when the core or the log stops is started with `spawn_finite`. The watchdog
+//! then reports the cause, which a report of that task's exit would hide.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -6,12 +9,10 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use openraft::{Config, SnapshotPolicy};
-use parking_lot::Mutex;
 use rand::Rng;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 
-use super::config::{RaftConfig, StartError, StartRole};
+use super::config::{Claim, RaftConfig, StartError, StartRole};
 use super::gate::admission::LastOpen;
 use super::gate::disk_space::DiskSpace;
 use super::gate::proposal::Budget;
@@ -30,17 +31,18 @@ use super::membership::{bootstrap, forks, generation};
 use super::promotion::replica::Replica;
 use super::promotion::supervisor::Supervisor;
 use super::promotion::{self, expand, masterless};
-use super::view;
+use super::{before_start, view};
 use crate::env::{Env, PeerListener, WriterMode, random};
 use crate::log::lost_vote;
 use crate::log::{Log, LogReader, OpenError, Options, Vote};
 use crate::peer::{self, CatchUp, ConfigChecksum, Identity, Links, Network};
 use crate::sabotage::{self, Sabotage};
 use crate::storage::{LogStore, Machine, RaftNode};
-use crate::types::{NodeName, PeerService, StateMachine};
+use crate::tasks::Tasks;
+use crate::types::{BoxError, NodeName, PeerService, StateMachine, View};
 
 /// Builds the state machine from the recovered log.
-type MakeMachine = Box<dyn FnOnce(LogReader) -> Result<Box<dyn StateMachine>, String> + Send>;
+type MakeMachine = Box<dyn FnOnce(LogReader) -> Result<Box<dyn StateMachine>, BoxError> + Send>;
 
 /// Implements [`super::Group::start`].
 ///
@@ -60,266 +62,321 @@ pub(super) fn start(
     })
 }
 
+/// The protocol by which a node gets its role.
+#[derive(Clone, Copy)]
+enum Mode {
+    Elections,
+    /// The node runs a takeover if it has a claim.
+    MasterSlave(Option<Claim>),
+}
+
+/// A node whose log and state machine are ready for the Raft core.
+struct Recovered {
+    config: RaftConfig,
+    env: Env,
+    us: Identity,
+    mode: Mode,
+    store: LogStore,
+    machine: Machine,
+}
+
+/// The destination of fatal errors. It ignores them during a shutdown, which stops the core.
+#[derive(Clone)]
+struct Fatal {
+    stopping: Arc<AtomicBool>,
+    on_fatal: Arc<OnFatal>,
+}
+
+impl Fatal {
+    fn report(&self, reason: String) {
+        if !self.stopping.load(Ordering::Acquire) {
+            (self.on_fatal)(reason);
+        }
+    }
+
+    fn new_tasks(&self) -> Tasks {
+        let fatal = self.clone();
+        Tasks::new(move |reason| fatal.report(reason))
+    }
+}
+
 async fn run(
-    mut config: RaftConfig,
+    config: RaftConfig,
     env: Env,
     make: MakeMachine,
     service: Arc<dyn PeerService>,
     on_fatal: OnFatal,
 ) -> Result<Inner, StartError> {
     check(&config)?;
-    if let Some(warning) = sabotage::warning().map_err(StartError::Config)? {
-        tracing::warn!("{warning}");
+    let (stopping, on_fatal) = (Arc::default(), Arc::new(on_fatal));
+    let fatal = Fatal { stopping, on_fatal };
+    let repairing = fatal.new_tasks();
+    let recovered = recover(config, env, make, &repairing).await?;
+    let mode = recovered.mode;
+    let view = watch::Sender::new(view::unknown(recovered.config.node));
+    let mut node = start_core(recovered, service, view.subscribe(), &fatal).await?;
+    // Stop startup repair, which may hold the peer port.
+    repairing.stop().await;
+    if node.config.repairs {
+        spawn_repair(&node);
     }
+    let listener = listen_as_member(&node).await;
+    if listener.is_err() {
+        // Report the original error, not the result of the shutdown.
+        let _ = node.raft.shutdown().await;
+    }
+    let listener = listener?;
+    bootstrap::connect_members(&node.raft, &node.links).await;
+    node.disk_space.update(&node.env);
+    if let Mode::MasterSlave(claim) = mode {
+        node.replica = Some(spawn_master_slave(&node, claim).await);
+    }
+    spawn_replication(&node, listener, view);
+    spawn_membership(&node, mode);
+    spawn_monitors(&node, fatal);
+    Ok(node)
+}
+
+/// Opens the log, completes interrupted changes, and restores the state machine. Damage that these
+/// steps find is repaired by a task in `repairing`.
+async fn recover(
+    mut config: RaftConfig,
+    env: Env,
+    make: MakeMachine,
+    repairing: &Tasks,
+) -> Result<Recovered, StartError> {
     generation::load(&mut config, &*env.files)?;
     let us = identity(&config);
     let history = us.history.clone();
     history.update(|own| *own = crate::history::file::read(&*env.files, &config.dir));
     let starting = Starting::new(&config, &us, &env);
     let log = open_repaired(&config, &env, &starting).await?;
-    let mut repairing = JoinSet::new();
     if config.repairs {
-        repairing.spawn(starting.clone().repair_open(log.clone()));
+        repairing.spawn_finite("startup repair", starting.clone().repair_open(log.clone()));
     }
+    let io = |source| OpenError::io(&config.dir, source);
     promotion::apply_pending_truncation(&log)
         .await
-        .map_err(|source| OpenError::io(&config.dir, source))?;
+        .map_err(io)?;
     starting.begin_at_snapshot(&log).await?;
     check_vote(&config, &log).await?;
     accept_new_sole_voter(&config, &log).await?;
-    let tag = ConfigChecksum::of(&config.peers, &config.must_match);
     if config.expands_to_voters() {
         expand::expand_to_voters(&config, &log, &us, &env).await?;
     }
     // A master with a new directory bootstraps the group instead of running a takeover.
     let is_new = log.appended().is_none() && !config.requests_promotion();
-    let claim = match config.role {
-        StartRole::Master(claim) if !is_new => Some(claim),
-        _ => None,
+    let mode = match config.role {
+        StartRole::Master(claim) => Mode::MasterSlave((!is_new).then_some(claim)),
+        StartRole::Slave => Mode::MasterSlave(None),
+        _ => Mode::Elections,
     };
-    if config.is_master_slave() {
-        let committed = masterless::commit_stored(&log).await;
-        committed.map_err(|source| OpenError::io(&config.dir, source))?;
+    let is_master_slave = matches!(mode, Mode::MasterSlave(_));
+    if is_master_slave {
+        masterless::commit_stored(&log).await.map_err(io)?;
     }
-    let raft_config = raft_config(&config)?;
-    let machine = make_machine(make, log.reader(), &env).await?;
-    let core = |error: &dyn std::fmt::Display| StartError::Core(error.to_string());
-    let machine = Machine::new(log.clone(), machine).map_err(|error| core(&error))?;
-    let applied = machine.applied();
+    let reader = log.reader();
+    let machine = blocking(&env, move || make(reader)).await?;
+    let machine = machine.map_err(|error| StartError::State(error.to_string()))?;
+    let machine = Machine::new(log.clone(), machine).map_err(core_error)?;
     let store = LogStore {
         node: config.node,
-        log: log.clone(),
-        applied: applied.clone(),
+        log,
+        applied: machine.applied(),
         has_sole_voter: config.peers.len() == 1,
-        is_master_slave: config.is_master_slave(),
-        history: history.clone(),
+        is_master_slave,
+        history,
         clock: env.clock.clone(),
     };
     let loaded = store.load_history(machine.mark.as_ref()).await;
-    loaded.map_err(|error| core(&error))?;
-    let links = Links::start(&us, &config.peers, env.net.clone());
+    loaded.map_err(core_error)?;
+    Ok(Recovered {
+        config,
+        env,
+        us,
+        mode,
+        store,
+        machine,
+    })
+}
+
+/// Connects to the peers, and starts the Raft core. The node has no listener and no tasks yet.
+async fn start_core(
+    recovered: Recovered,
+    service: Arc<dyn PeerService>,
+    view: watch::Receiver<View>,
+    fatal: &Fatal,
+) -> Result<Inner, StartError> {
+    let (config, store) = (recovered.config, recovered.store);
+    let (log, applied) = (store.log.clone(), store.applied.clone());
+    let settings = raft_config(&config)?;
+    let links = Links::start(&recovered.us, &config.peers, recovered.env.net.clone());
     for (node, address) in &config.leaders() {
         links.set_peer_address(*node, address);
     }
-    let campaigns = config.campaigns();
-    let voter_config = campaigns.then_some(tag);
-    let lost_data = LostDataGuard::new(&config, log.clone(), links.clone(), voter_config);
-    let lost_data = Arc::new(lost_data);
-    let voted = log.clone();
-
+    let lost_data = Arc::new(LostDataGuard::new(&config, log.clone(), links.clone()));
     let catch_up = Arc::new(CatchUp::new(log.clone(), config.catch_up_rate));
+    let voted = log.clone();
     let network = Network {
         catch_up: catch_up.clone(),
-        is_master_slave: config.is_master_slave(),
+        is_master_slave: store.is_master_slave,
         links: links.clone(),
         saved_term: Arc::new(move || voted.vote().map_or(0, |vote| vote.term)),
     };
-
-    let raft = RaftNode::new(config.node, raft_config, network, store, machine)
-        .await
-        .map_err(|error| core(&error))?;
-    // Stop startup repair, which may hold the peer port.
-    repairing.shutdown().await;
-    let mut tasks = JoinSet::new();
-    if config.repairs {
-        tasks.spawn(repair::while_running(
-            config.clone(),
-            log.clone(),
-            links.clone(),
-            env.clone(),
-        ));
-        tasks.spawn(scrub::names(log.clone()));
-        tasks.spawn(scrub::small_files(log.clone()));
-        tasks.spawn(scrub::segments(log.clone()));
-    }
-    let listener = match listen_as_member(&raft, &config, &log, &env).await {
-        Ok(listener) => listener,
-        Err(error) => {
-            // Report the original error, not the result of the shutdown.
-            let _ = raft.shutdown().await;
-            return Err(error);
-        }
-    };
-    bootstrap::connect_members(&raft, &links).await;
-
-    let (leader_commit, leader_commit_rx) = watch::channel(None);
-    let (view, view_of) = watch::channel(view::unknown(config.node));
+    let raft = RaftNode::new(config.node, settings, network, store, recovered.machine);
+    let raft = raft.await.map_err(core_error)?;
     let disk_space = Arc::new(DiskSpace::new(log.clone(), config.clone(), links.clone()));
-    disk_space.update(&env);
-    let stopping = Arc::new(AtomicBool::new(false));
-    let leader_contact = Arc::new(LeaderContact::new(leader_commit));
     let connectivity = Arc::new(Connectivity {
         config: config.clone(),
         raft: raft.clone(),
         links: links.clone(),
-        view: view_of.clone(),
-        leader_contact: leader_contact.clone(),
+        view: view.clone(),
+        leader_contact: Arc::new(LeaderContact::new(watch::Sender::default())),
     });
-    let transfers = Transfers::new(connectivity.clone(), disk_space.clone());
-    let mut replica = None;
-    if config.is_master_slave() {
-        let (us, raft, log, links) = (us.clone(), raft.clone(), log.clone(), links.clone());
-        let opened = Replica::open(
-            us,
-            raft,
-            log,
-            links,
-            disk_space.clone(),
-            env.clock.clone(),
-            claim.is_some(),
-        )
-        .await;
-        let supervisor = Supervisor::new(opened.clone(), env.clone(), config.epoch_payload, claim);
-        tasks.spawn(supervisor.run());
-        tasks.spawn(opened.clone().record_lost_master(stopping.clone()));
-        tasks.spawn(masterless::commit_without_master(opened.clone()));
-        replica = Some(opened);
-    }
-    let install = Arc::new(Install::new(log.clone(), !campaigns));
-    let inbound = Arc::new(RaftInbound {
-        install: install.clone(),
-        raft: raft.clone(),
-        service: service.clone(),
-        leader_contact,
-        connectivity: connectivity.clone(),
-        view: view_of.clone(),
-        lost_data: lost_data.clone(),
-        disk_space: disk_space.clone(),
-        log: log.clone(),
-        replica: replica.clone(),
-        is_expanding: config.expands_to_voters(),
-        campaigns,
-        incarnation: us.incarnation,
-        config: tag,
-        lease: config.timers.election_max,
-    });
-    let incarnation = us.incarnation;
-    let superseded = generation::follow(
-        config.clone(),
-        us.group.clone(),
-        log.clone(),
-        lost_data.clone(),
-    );
-    tasks.spawn(generation::retire_founder(
-        config.clone(),
-        log.clone(),
-        links.clone(),
-    ));
-    let is_outvoted = watch::Sender::default();
-    tasks.spawn(forks::save_summaries(
-        config.clone(),
-        env.clone(),
-        history.clone(),
-    ));
-    tasks.spawn(forks::rejoin_if_outvoted(
-        config.clone(),
-        log.clone(),
-        history,
-        is_outvoted.clone(),
-    ));
-    tasks.spawn(peer::serve(listener, us, links.clone(), inbound));
-    tasks.spawn(view::follow(
-        raft.clone(),
-        applied.clone(),
-        leader_commit_rx.clone(),
-        view,
-    ));
-    tasks.spawn(install::offer(
-        catch_up.clone(),
-        links.clone(),
-        view_of.clone(),
-    ));
-    tasks.spawn(purge::run(raft.clone(), catch_up));
-    // In master/slave mode, the supervisor removes the resync marker.
-    if !config.is_master_slave() {
-        let asking = lost_data.clone();
-        tasks.spawn(async move { asking.run().await });
-    }
-    if !config.is_learner() && claim.is_none() {
-        tasks.spawn(bootstrap::bootstrap_group(
-            raft.clone(),
-            config.clone(),
-            lost_data.clone(),
-            leader_commit_rx,
-        ));
-    }
-    // A sole voter elects itself immediately, and has no configured peers to compare with.
-    if !config.is_learner() && config.peers.len() > 1 {
-        tasks.spawn(bootstrap::compare_config(links.clone(), config.clone()));
-        tasks.spawn(campaign(
-            raft.clone(),
-            lost_data,
-            config.timers.election_max,
-        ));
-        tasks.spawn(bootstrap::connect_learners(raft.clone(), links.clone()));
-        tasks.spawn(transfers.clone().avoid_full_disk());
-    }
-    tasks.spawn(disk_space.clone().watch(env.clone()));
-    tasks.spawn(connectivity.clone().poll());
-    let dying = watchdog::wait(raft.clone(), log.fatal());
-    tasks.spawn(end_with(dying, superseded, stopping.clone(), on_fatal));
     Ok(Inner {
         metrics: raft.metrics(),
+        install: Arc::new(Install::new(log.clone(), !config.campaigns())),
+        transfers: Transfers::new(connectivity.clone(), disk_space.clone()),
         config,
-        incarnation,
-        env,
+        us: recovered.us,
+        env: recovered.env,
         raft,
         log,
-        install,
         links,
-        replica,
+        catch_up,
+        lost_data,
+        replica: None,
         connectivity,
-        transfers,
-        is_outvoted,
+        is_outvoted: Default::default(),
         beginning_epoch: Default::default(),
         last_id: AtomicU64::new(0),
         changing_voters: Default::default(),
         service,
         applied,
-        view: view_of,
+        view,
         disk_space,
         last_open: LastOpen::new(),
         budget: Budget::new(),
-        stopping,
-        tasks: Mutex::new(tasks),
+        stopping: fatal.stopping.clone(),
+        tasks: fatal.new_tasks(),
     })
 }
 
-async fn listen_as_member(
-    raft: &RaftNode,
-    config: &RaftConfig,
-    log: &Log,
-    env: &Env,
-) -> Result<Box<dyn PeerListener>, StartError> {
-    // During a resync the log passes through old memberships, so skip the check.
-    if !log.needs_resync() {
-        bootstrap::check_members(raft, config).await?;
+fn spawn_repair(node: &Inner) {
+    let Inner { tasks, log, .. } = node;
+    let (config, links) = (node.config.clone(), node.links.clone());
+    let repair = repair::while_running(config, log.clone(), links, node.env.clone());
+    tasks.spawn("repair", repair);
+    tasks.spawn("scrub of file names", scrub::names(log.clone()));
+    tasks.spawn("scrub of small files", scrub::small_files(log.clone()));
+    tasks.spawn("scrub of segments", scrub::segments(log.clone()));
+}
+
+async fn spawn_master_slave(node: &Inner, claim: Option<Claim>) -> Arc<Replica> {
+    let (tasks, env) = (&node.tasks, node.env.clone());
+    let (us, raft, log) = (node.us.clone(), node.raft.clone(), node.log.clone());
+    let (links, disk_space) = (node.links.clone(), node.disk_space.clone());
+    let clock = env.clock.clone();
+    let replica = Replica::open(us, raft, log, links, disk_space, clock, claim.is_some()).await;
+    let supervisor = Supervisor::new(replica.clone(), env, node.config.epoch_payload, claim);
+    tasks.spawn_finite("master/slave supervisor", supervisor.run());
+    let record = replica.clone().record_lost_master(node.stopping.clone());
+    tasks.spawn("record of a lost master", record);
+    let commit = masterless::commit_without_master(replica.clone());
+    tasks.spawn_finite("commit without a master", commit);
+    replica
+}
+
+fn spawn_replication(node: &Inner, listener: Box<dyn PeerListener>, view: watch::Sender<View>) {
+    let Inner { tasks, config, .. } = node;
+    let Inner { log, links, .. } = node;
+    let retire = generation::retire_founder(config.clone(), log.clone(), links.clone());
+    tasks.spawn_finite("founder marker", retire);
+    let (history, is_outvoted) = (node.us.history.clone(), node.is_outvoted.clone());
+    let save = forks::save_summaries(config.clone(), node.env.clone(), history.clone());
+    tasks.spawn("history summaries", save);
+    let rejoin = forks::rejoin_if_outvoted(config.clone(), log.clone(), history, is_outvoted);
+    tasks.spawn_finite("rejoin after a fork", rejoin);
+    let commit = node.connectivity.leader_contact.leader_commit.subscribe();
+    let inbound = Arc::new(RaftInbound {
+        install: node.install.clone(),
+        raft: node.raft.clone(),
+        service: node.service.clone(),
+        leader_contact: node.connectivity.leader_contact.clone(),
+        connectivity: node.connectivity.clone(),
+        view: node.view.clone(),
+        lost_data: node.lost_data.clone(),
+        disk_space: node.disk_space.clone(),
+        log: log.clone(),
+        replica: node.replica.clone(),
+        is_expanding: config.expands_to_voters(),
+        campaigns: config.campaigns(),
+        incarnation: node.us.incarnation,
+        config: ConfigChecksum::of(&config.peers, &config.must_match),
+        lease: config.timers.election_max,
+    });
+    let serve = peer::serve(listener, node.us.clone(), links.clone(), inbound);
+    tasks.spawn("peer listener", serve);
+    let follow = view::follow(node.raft.clone(), node.applied.clone(), commit, view);
+    tasks.spawn_finite("view", follow);
+    let offer = install::offer(node.catch_up.clone(), links.clone(), node.view.clone());
+    tasks.spawn("snapshot offers", offer);
+    let purge = purge::run(node.raft.clone(), node.catch_up.clone());
+    tasks.spawn("purge", purge);
+}
+
+fn spawn_membership(node: &Inner, mode: Mode) {
+    let Inner { tasks, config, .. } = node;
+    let (raft, guard) = (&node.raft, &node.lost_data);
+    // In master/slave mode, the supervisor removes the resync marker.
+    if let Mode::Elections = mode {
+        let guard = guard.clone();
+        tasks.spawn_finite("resync", async move { guard.run().await });
     }
-    let listener = env.net.listen(&config.listen).await;
-    listener.map_err(|source| StartError::Listen {
-        address: config.listen.clone(),
-        source,
-    })
+    if !config.is_learner() && !matches!(mode, Mode::MasterSlave(Some(_))) {
+        let commit = node.connectivity.leader_contact.leader_commit.subscribe();
+        let task = bootstrap::bootstrap_group(raft.clone(), config.clone(), guard.clone(), commit);
+        tasks.spawn_finite("bootstrap", task);
+    }
+    // A sole voter elects itself immediately, and has no configured peers to compare with.
+    if !config.is_learner() && config.peers.len() > 1 {
+        let compare = bootstrap::compare_config(node.links.clone(), config.clone());
+        tasks.spawn_finite("comparison of configurations", compare);
+        let campaign = campaign(raft.clone(), guard.clone(), config.timers.election_max);
+        tasks.spawn_finite("first campaign", campaign);
+        let connect = bootstrap::connect_learners(raft.clone(), node.links.clone());
+        tasks.spawn_finite("links to learners", connect);
+        let transfer = node.transfers.clone().avoid_full_disk();
+        tasks.spawn("transfer from a full disk", transfer);
+    }
+}
+
+fn spawn_monitors(node: &Inner, fatal: Fatal) {
+    let Inner { tasks, env, .. } = node;
+    tasks.spawn("disk space", node.disk_space.clone().watch(env.clone()));
+    tasks.spawn("connectivity", node.connectivity.clone().poll());
+    let dying = watchdog::wait(node.raft.clone(), node.log.fatal());
+    let (config, name) = (node.config.clone(), node.us.group.clone());
+    let superseded = generation::follow(config, name, node.log.clone(), node.lost_data.clone());
+    tasks.spawn_finite("watchdog", async move {
+        fatal.report(tokio::select! {
+            biased;
+            reason = dying => reason,
+            reason = superseded => reason,
+        });
+    });
+}
+
+async fn listen_as_member(node: &Inner) -> Result<Box<dyn PeerListener>, StartError> {
+    // During a resync the log passes through old memberships, so skip the check.
+    if !node.log.needs_resync() {
+        bootstrap::check_members(&node.raft, &node.config).await?;
+    }
+    before_start::listen(&node.config, &node.env).await
+}
+
+fn core_error(error: impl ToString) -> StartError {
+    StartError::Core(error.to_string())
 }
 
 fn check(config: &RaftConfig) -> Result<(), StartError> {
@@ -332,6 +389,10 @@ fn check(config: &RaftConfig) -> Result<(), StartError> {
             "dLegerSelfId names node {}, which is not among dLegerPeers",
             NodeName(config.node)
         ));
+    }
+    let warning = sabotage::warning().map_err(|error| StartError::Config(error.to_string()))?;
+    if let Some(warning) = warning {
+        tracing::warn!("{warning}");
     }
     Ok(())
 }
@@ -464,25 +525,19 @@ async fn open_log(config: &RaftConfig, env: &Env) -> Result<Log, StartError> {
         reserve: config.disk_reserve / 2,
         flush: config.flush,
     };
-    if env.writer == WriterMode::Task {
-        return Ok(Log::open(options, env)?);
-    }
-    let env = env.clone();
-    let opened = tokio::task::spawn_blocking(move || Log::open(options, &env)).await;
-    Ok(opened.map_err(|error| StartError::Core(error.to_string()))??)
+    let owned = env.clone();
+    Ok(blocking(env, move || Log::open(options, &owned)).await??)
 }
 
-async fn make_machine(
-    make: MakeMachine,
-    log: LogReader,
+/// Runs `work` on tokio's blocking pool, or inline in the simulation.
+async fn blocking<T: Send + 'static>(
     env: &Env,
-) -> Result<Box<dyn StateMachine>, StartError> {
-    if env.writer == WriterMode::Task {
-        return make(log).map_err(StartError::State);
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, StartError> {
+    match env.writer {
+        WriterMode::Task => Ok(work()),
+        WriterMode::Thread => tokio::task::spawn_blocking(work).await.map_err(core_error),
     }
-    let made = tokio::task::spawn_blocking(move || make(log)).await;
-    made.map_err(|error| StartError::Core(error.to_string()))?
-        .map_err(StartError::State)
 }
 
 /// Returns the identity with which the node `config` connects to its peers.
@@ -497,22 +552,5 @@ fn identity(config: &RaftConfig) -> Identity {
         lease: config.timers.election_max,
         accepts_unknown_nodes: config.is_learner() || config.peers.len() == 1,
         whitelist: config.peer_whitelist.clone(),
-    }
-}
-
-async fn end_with(
-    dying: impl Future<Output = String>,
-    superseded: impl Future<Output = String>,
-    stopping: Arc<AtomicBool>,
-    on_fatal: OnFatal,
-) {
-    let reason = tokio::select! {
-        biased;
-        reason = dying => reason,
-        reason = superseded => reason,
-    };
-    // During a shutdown the core is expected to stop.
-    if !stopping.load(Ordering::Acquire) {
-        on_fatal(reason);
     }
 }

@@ -126,13 +126,8 @@ pub fn inspect(
     let mut report = Report::default();
     let newest = small_files(dir, files, &mut report);
     let log_dir = dir.join(LOG);
-    let names = files
-        .list(&log_dir)
-        .map_err(|source| OpenError::io(&log_dir, source))?;
-    let mut segments: Vec<Position> = names
-        .iter()
-        .filter_map(|name| segment::parse_name(name))
-        .collect();
+    let mut segments =
+        segment::list(files, &log_dir).map_err(|source| OpenError::io(&log_dir, source))?;
     segments.drain(..count_purged(&segments, report.purged, newest));
     let group = report
         .identity
@@ -274,25 +269,25 @@ struct Next {
     header: Option<Header>,
 }
 
-fn walk(
-    files: &dyn Files,
-    found: &Opened,
-    next: Next,
-    report: &mut Report,
-    visit: &mut dyn FnMut(&Inspected<'_>),
-) {
+type Visit<'a> = &'a mut dyn FnMut(&Inspected<'_>);
+
+fn walk(files: &dyn Files, found: &Opened, next: Next, report: &mut Report, visit: Visit<'_>) {
     let header = &found.header;
-    let finding = |offset, index, what: String| fatal(&found.path, offset, index, what);
+    let mut fail = |offset, index, what: String| {
+        report
+            .findings
+            .push(fatal(&found.path, offset, index, what));
+    };
     let file = match files.open_read_only(&found.path) {
         Ok(file) => file,
-        Err(error) => return report.findings.push(finding(0, None, error.to_string())),
+        Err(error) => return fail(0, None, error.to_string()),
     };
     let len = file.len().unwrap_or(0);
     let held = header.first + len.saturating_sub(HEADER_BYTES).min(header.capacity);
     let limit = next.first.unwrap_or(held);
     if limit > held {
         let what = format!("a part of the log is missing before position {limit}");
-        report.findings.push(finding(len, None, what));
+        fail(len, None, what);
     }
     let mut scanner = Scanner::new(file, header.group, header.first, limit, beginning(header));
     let mut table = Table::empty(header);
@@ -306,29 +301,18 @@ fn walk(
             Ok(Step::Bad(error)) => break Some(error),
             Err(error) => {
                 let offset = HEADER_BYTES + (table.end - header.first);
-                let index = Some(table.next_index());
-                report
-                    .findings
-                    .push(finding(offset, index, error.to_string()));
+                fail(offset, Some(table.next_index()), error.to_string());
                 break None;
             }
         }
     };
-    let end = table.end;
-    let offset = HEADER_BYTES + (end - header.first);
+    let (end, offset) = (table.end, HEADER_BYTES + (table.end - header.first));
+    let durable = found.mark.map_or(0, |mark| mark.position);
     if let Some(error) = bad {
         classify_end(found, next.first.is_some(), &table, &error, offset, report);
-    } else if let Some(mark) = found
-        .mark
-        .filter(|mark| next.first.is_none() && end < mark.position)
-    {
-        let what = format!(
-            "the file ends before the durable position {}",
-            mark.position
-        );
-        report
-            .findings
-            .push(finding(offset, Some(table.next_index()), what));
+    } else if next.first.is_none() && end < durable {
+        let what = format!("the file ends before the durable position {durable}");
+        fail(offset, Some(table.next_index()), what);
     }
     if let Some(next) = &next.header {
         check_table(files, found, &table, next, report);

@@ -353,10 +353,7 @@ impl Log {
             let table = entries::table_to_reopen(&self.shared, keep)?;
             let mut state = self.shared.state.lock();
             self.check(&state)?;
-            match state.truncate_after(keep, table, done) {
-                Ok(job) => self.push(job),
-                Err((error, _)) => Err(error),
-            }
+            self.push(state.truncate_after(keep, table, done)?)
         })
         .await
     }

@@ -36,26 +36,54 @@ impl Log {
     /// Opens or initializes the data directory, recovers the log and starts the writer.
     ///
     /// Blocks on disk I/O. In `WriterMode::Task` it must be called within a runtime.
-    pub fn open(options: Options, env: &Env) -> Result<Log, OpenError> {
-        open(options, env)
+    pub fn open(mut options: Options, env: &Env) -> Result<Log, OpenError> {
+        options.segment_bytes = options.segment_bytes.clamp(1, MAX_SEGMENT);
+        let files = env.files.as_ref();
+        let log_dir = options.dir.join(LOG);
+        let io = |source| OpenError::io(&log_dir, source);
+        files.create_dir_all(&log_dir).map_err(io)?;
+        let lock = take_lock(files, &options.dir)?;
+        sync_names(files, &options.dir, &log_dir)?;
+        let (state, start) = recover(files, &options, lock)?;
+        let needs_resync = resync_marker::exists(files, &options.dir.join(RESYNC_MARKER))?;
+        let is_founder = resync_marker::exists(files, &options.dir.join(FOUNDER))?;
+        let shared = Arc::new(Shared {
+            identity: Mutex::new(Identity {
+                group: options.group.clone(),
+                node: options.node,
+            }),
+            is_founder: AtomicBool::new(is_founder),
+            options,
+            log_dir: log_dir.clone(),
+            group: state.group,
+            files: env.files.clone(),
+            writer: env.writer,
+            state: Mutex::new(state),
+            queue: Queue::default(),
+            snapshots: Default::default(),
+            needs_resync: AtomicBool::new(needs_resync),
+            next_segment_missing: AtomicBool::new(false),
+            damaged_segments: Default::default(),
+            fatal: watch::Sender::default(),
+        });
+        let writer = Writer::new(shared.clone(), start).map_err(io)?;
+        run::start(&shared, writer, env.clock.clone()).map_err(io)?;
+        Ok(Log::of(shared))
     }
 }
 
-fn open(mut options: Options, env: &Env) -> Result<Log, OpenError> {
-    options.segment_bytes = options.segment_bytes.clamp(1, MAX_SEGMENT);
-    let files = env.files.as_ref();
+/// Recovers the files of a locked directory, and returns the states of the log and of its writer.
+fn recover(
+    files: &dyn Files,
+    options: &Options,
+    lock: Box<dyn DirLock>,
+) -> Result<(State, Start), OpenError> {
     let log_dir = options.dir.join(LOG);
-    files
-        .create_dir_all(&log_dir)
-        .map_err(|source| OpenError::io(&log_dir, source))?;
-    let lock = take_lock(files, &options.dir)?;
-    sync_names(files, &options.dir, &log_dir)?;
-    let (mut vote_file, vote) = claim(files, &options)?;
-    let needs_resync = resync_marker::exists(files, &options.dir.join(RESYNC_MARKER))?;
-    let is_founder = resync_marker::exists(files, &options.dir.join(FOUNDER))?;
+    let (mut vote_file, vote) = claim(files, options)?;
     let purged_path = options.dir.join(PURGED);
     let group = group_tag(&options.group);
     let io = |source| OpenError::io(&log_dir, source);
+    let vote_io = |source| OpenError::io(&options.dir.join(VOTE), source);
     replacement::discard(files, &log_dir).map_err(io)?;
     let (mut purged_file, purged, found) = loop {
         let (purged_file, purged) = PurgedFile::open(files, &purged_path)?;
@@ -64,9 +92,7 @@ fn open(mut options: Options, env: &Env) -> Result<Log, OpenError> {
             found => break (purged_file, purged, found?),
         }
     };
-    vote_file
-        .renew()
-        .map_err(|source| OpenError::io(&options.dir.join(VOTE), source))?;
+    vote_file.renew().map_err(vote_io)?;
     purged_file
         .renew(purged)
         .map_err(|source| OpenError::io(&purged_path, source))?;
@@ -75,9 +101,9 @@ fn open(mut options: Options, env: &Env) -> Result<Log, OpenError> {
     if let Some(last) = segments.all.last() {
         vote_file
             .save_newest(Some(last.header.first))
-            .map_err(|source| OpenError::io(&options.dir.join(VOTE), source))?;
+            .map_err(vote_io)?;
     }
-    let state = initial_state(&options, &log_dir, group, &segments, purged, vote);
+    let state = initial_state(options, &log_dir, group, &segments, purged, vote);
     let start = Start {
         vote: vote_file,
         purged: purged_file,
@@ -89,29 +115,7 @@ fn open(mut options: Options, env: &Env) -> Result<Log, OpenError> {
         end: state.end,
         lock,
     };
-    let (fatal, _) = watch::channel(None);
-    let shared = Arc::new(Shared {
-        identity: Mutex::new(Identity {
-            group: options.group.clone(),
-            node: options.node,
-        }),
-        is_founder: AtomicBool::new(is_founder),
-        options,
-        log_dir: log_dir.clone(),
-        group,
-        files: env.files.clone(),
-        writer: env.writer,
-        state: Mutex::new(state),
-        queue: Queue::default(),
-        snapshots: Default::default(),
-        needs_resync: AtomicBool::new(needs_resync),
-        next_segment_missing: AtomicBool::new(false),
-        damaged_segments: Default::default(),
-        fatal,
-    });
-    let writer = Writer::new(shared.clone(), start).map_err(io)?;
-    run::start(&shared, writer, env.clock.clone()).map_err(io)?;
-    Ok(Log::of(shared))
+    Ok((state, start))
 }
 
 /// Fsyncs the directories. The previous process may have crashed between a rename and the directory
@@ -150,10 +154,7 @@ fn take_lock(files: &dyn Files, dir: &Path) -> Result<Box<dyn DirLock>, OpenErro
 /// Returns whether nothing in the data directory `dir` depends on a node id: the directory has no
 /// identity, or it has no log and has never voted.
 pub fn is_blank(files: &dyn Files, dir: &Path) -> bool {
-    let has_no_log = || {
-        let names = files.list(&dir.join(LOG));
-        names.is_ok_and(|names| names.iter().all(|name| segment::parse_name(name).is_none()))
-    };
+    let has_no_log = || segment::list(files, &dir.join(LOG)).is_ok_and(|all| all.is_empty());
     matches!(files.exists(&dir.join(NODE_ID)), Ok(false))
         || (has_no_log() && matches!(VoteFile::open(files, &dir.join(VOTE)), Ok((_, None))))
 }
@@ -200,11 +201,8 @@ fn claim(files: &dyn Files, options: &Options) -> Result<(VoteFile, Option<Vote>
     }
     // No identity file: this is a first start, possibly interrupted earlier, or the file was lost.
     let log_dir = options.dir.join(LOG);
-    let names = files
-        .list(&log_dir)
-        .map_err(|source| OpenError::io(&log_dir, source))?;
-    let has_log = names.iter().any(|name| segment::parse_name(name).is_some());
-    if has_log || matches!(VoteFile::open(files, &vote_path), Ok((_, Some(_)))) {
+    let all = segment::list(files, &log_dir).map_err(|source| OpenError::io(&log_dir, source))?;
+    if !all.is_empty() || matches!(VoteFile::open(files, &vote_path), Ok((_, Some(_)))) {
         return Err(OpenError::IdentityLost(path));
     }
     resync_marker::create(files, &options.dir.join(RESYNC_MARKER))?;

@@ -43,7 +43,11 @@ impl Shared {
                          copy of the snapshot"
                     ),
                     Err(error) => {
-                        tracing::warn!(%error, "cannot restore {name} from the other snapshot copy, so only one copy is usable; check the disk")
+                        tracing::warn!(
+                            %error,
+                            "cannot restore {name} from the other snapshot copy, so only one copy \
+                             is usable; check the disk"
+                        )
                     }
                 }
             }

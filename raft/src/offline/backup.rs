@@ -112,7 +112,9 @@ pub(super) fn is_vacant(files: &dyn Files, dir: &Path) -> Result<bool, OfflineEr
         damaged::names(files, &dir.join(LOG))?,
     ]
     .concat();
-    let is_empty = (names.iter()).all(|name| [LOCK, LOG, "lost+found"].contains(&name.as_str()));
+    let is_empty = names
+        .iter()
+        .all(|name| [LOCK, LOG, "lost+found"].contains(&name.as_str()));
     Ok(is_empty || (has(files, dir, UNRECOVERED)? && !has(files, dir, NODE_ID)?))
 }
 

@@ -10,14 +10,14 @@ use crate::log::format::codec::decode_members;
 use crate::log::format::names::{DAMAGED, LOCK, LOG, NODE_ID, RESYNC_MARKER, UNRECOVERED};
 use crate::log::format::{identity, resync_marker, segment, snapshot};
 use crate::log::inspect::{Inspected, inspect};
-use crate::types::{EntryId, Members};
+use crate::types::{BoxError, EntryId, Members};
 
 const UNRECOVERED_TEXT: &str =
     "This is a backup or an unfinished recovery. A node can use it after `quorumlog recover`.\n";
 
 /// Callback that receives the payload of every normal entry during verification. An error marks the
 /// log as damaged. It may see an entry more than once.
-pub type CheckPayload<'a> = &'a mut (dyn FnMut(&[u8]) -> Result<(), String> + Send);
+pub type CheckPayload<'a> = &'a mut (dyn FnMut(&[u8]) -> Result<(), BoxError> + Send);
 
 /// Summary of a verified log.
 #[derive(Clone, Debug, PartialEq, Eq)]

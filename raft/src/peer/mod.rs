@@ -22,7 +22,7 @@ pub(crate) use self::client::link::Link;
 pub(crate) use self::client::links::Links;
 pub(crate) use self::client::network::Network;
 pub use self::roll_call::{NoAnswer, RollCallAnswer, roll_call};
-pub(crate) use self::server::inbound::Inbound;
+pub(crate) use self::server::inbound::{Inbound, InboundError, Response, Responses};
 pub(crate) use self::server::listener::serve;
 pub(crate) use self::wire::codec::SnapshotPart;
 pub use self::wire::frame::CALL_BYTES_MAX;

@@ -11,10 +11,6 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use openraft::entry::EntryPayload;
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
-use openraft::raft::{
-    AppendEntriesRequest, StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
-};
 use openraft::vote::{RaftLeaderId, RaftVote as _};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -25,7 +21,11 @@ use super::*;
 use crate::begin::begin;
 use crate::env::Net;
 use crate::env::memory::MemoryNet;
-use crate::storage::entry::{LogEntry, Payload, RaftVote, TypeConfig, raft_log_id};
+use crate::log::tests::support::{self, until};
+use crate::storage::entry::{
+    AppendEntriesRequest, LogEntry, Payload, RaftVote, StreamAppendResult, TypeConfig, VoteRequest,
+    VoteResponse, raft_log_id,
+};
 use crate::types::{EntryId, NodeId, Peer, WriteKind};
 
 /// A fake node. It acknowledges streamed appends only while `open` is true, grants votes, and
@@ -37,7 +37,7 @@ struct FakeNode {
     called: Mutex<Vec<Bytes>>,
 }
 
-fn matched(request: &AppendEntriesRequest<TypeConfig>) -> StreamAppendResult<TypeConfig> {
+fn matched(request: &AppendEntriesRequest) -> StreamAppendResult {
     let last = request.entries.last().map(|entry| entry.id);
     Ok(last.or(request.prev_log_id))
 }
@@ -46,31 +46,22 @@ fn matched(request: &AppendEntriesRequest<TypeConfig>) -> StreamAppendResult<Typ
 struct Shared(Arc<FakeNode>);
 
 impl Inbound for Shared {
-    fn vote(
-        &self,
-        request: VoteRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Result<VoteResponse<TypeConfig>, String>> {
+    fn vote(&self, request: VoteRequest) -> Response<VoteResponse> {
         Box::pin(async move { Ok(VoteResponse::new(request.vote, None, true)) })
     }
 
-    fn pre_vote(
-        &self,
-        request: VoteRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Result<VoteResponse<TypeConfig>, String>> {
+    fn pre_vote(&self, request: VoteRequest) -> Response<VoteResponse> {
         Box::pin(async move { Ok(VoteResponse::new(request.vote, None, false)) })
     }
 
-    fn append(
-        &self,
-        request: AppendEntriesRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Result<StreamAppendResult<TypeConfig>, String>> {
+    fn append(&self, request: AppendEntriesRequest) -> Response<StreamAppendResult> {
         Box::pin(async move { Ok(matched(&request)) })
     }
 
     fn stream(
         &self,
-        requests: BoxStream<'static, AppendEntriesRequest<TypeConfig>>,
-    ) -> BoxStream<'static, Result<StreamAppendResult<TypeConfig>, String>> {
+        requests: BoxStream<'static, AppendEntriesRequest>,
+    ) -> Responses<StreamAppendResult> {
         let fake = self.0.clone();
         let open = fake.open.clone();
         requests
@@ -90,15 +81,8 @@ impl Inbound for Shared {
             .boxed()
     }
 
-    fn transfer(
-        &self,
-        _request: TransferLeaderRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Result<TransferLeaderResponse<TypeConfig>, String>> {
-        Box::pin(async { Err("not here".into()) })
-    }
-
-    fn copies(&self, _: crate::log::Wanted) -> BoxFuture<'static, Result<Vec<u8>, String>> {
-        Box::pin(async { Err("it has none".to_string()) })
+    fn copies(&self, _: crate::log::Wanted) -> Response<Vec<u8>> {
+        InboundError::Starting.response()
     }
 
     fn peer_status(&self) -> Option<PeerStatus> {
@@ -116,12 +100,8 @@ impl Inbound for Shared {
         })
     }
 
-    fn entries(
-        &self,
-        _: Option<u64>,
-        _: bool,
-    ) -> BoxFuture<'static, Result<AppendEntriesRequest<TypeConfig>, String>> {
-        Box::pin(async { Err("it has none".to_string()) })
+    fn entries(&self, _: Option<u64>, _: bool) -> Response<AppendEntriesRequest> {
+        InboundError::Starting.response()
     }
 
     fn call(&self, _from: NodeId, request: Bytes) -> BoxFuture<'static, Bytes> {
@@ -177,8 +157,7 @@ async fn pair() -> Pair {
     let server = tokio::spawn(serve(listener, identity(2), links(2), inbound));
     let links = links(1);
     links.get(2).unwrap().connected().await.unwrap();
-    let log =
-        crate::log::tests::support::open(&crate::env::faulty::FaultyFiles::new(1), 1000).unwrap();
+    let log = support::open(&crate::env::faulty::FaultyFiles::new(1), 1000).unwrap();
     let saved_term = Arc::new(AtomicU64::new(1));
     let term = saved_term.clone();
     Pair {
@@ -199,7 +178,7 @@ fn leader_vote() -> RaftVote {
     RaftVote::from_leader_id(RaftLeaderId::new(1, 1), true)
 }
 
-fn request(index: u64, bytes: usize) -> AppendEntriesRequest<TypeConfig> {
+fn request(index: u64, bytes: usize) -> AppendEntriesRequest {
     let id = |index| raft_log_id(EntryId { term: 1, index });
     AppendEntriesRequest {
         vote: leader_vote(),
@@ -224,17 +203,6 @@ async fn a_node_reports_its_status() {
     let link = pair.network.links.get(2).unwrap();
     let asked = link.peer_status(Duration::from_secs(20));
     assert_eq!(asked.await, Shared(pair.fake.clone()).peer_status());
-}
-
-async fn until(condition: impl Fn() -> bool) {
-    let wait = async {
-        while !condition() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(20), wait)
-        .await
-        .unwrap();
 }
 
 #[tokio::test(start_paused = true)]

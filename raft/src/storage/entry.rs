@@ -6,6 +6,7 @@ use std::io;
 
 use bytes::Bytes;
 use openraft::entry::{EntryPayload, RaftEntry, RaftPayload};
+use openraft::impls::leader_id_std::LeaderId;
 use openraft::{LogId, Membership, OptionalSend};
 
 use crate::checksum::Checksummed;
@@ -44,7 +45,7 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type NodeId = NodeId;
     type Node = Peer;
     type Term = u64;
-    type LeaderId = openraft::impls::leader_id_std::LeaderId<u64, NodeId>;
+    type LeaderId = LeaderId<u64, NodeId>;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
     type Payload = EntryPayload<Payload, NodeId, Peer>;
     type Entry = LogEntry;
@@ -60,12 +61,17 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type ErrorSource = openraft::impls::BoxedErrorSource;
 }
 
-pub(crate) type TermId =
-    <openraft::impls::leader_id_std::LeaderId<u64, NodeId> as openraft::vote::RaftLeaderId>::Committed;
+pub(crate) type TermId = <LeaderId<u64, NodeId> as openraft::vote::RaftLeaderId>::Committed;
 pub(crate) type RaftLogId = LogId<TermId>;
-pub(crate) type RaftVote =
-    openraft::impls::Vote<openraft::impls::leader_id_std::LeaderId<u64, NodeId>>;
+pub(crate) type RaftVote = openraft::impls::Vote<LeaderId<u64, NodeId>>;
 pub(crate) type EntryContent = EntryPayload<Payload, NodeId, Peer>;
+pub(crate) type AppendEntriesRequest = openraft::raft::AppendEntriesRequest<TypeConfig>;
+pub(crate) type AppendEntriesResponse = openraft::raft::AppendEntriesResponse<TypeConfig>;
+pub(crate) type StreamAppendResult = openraft::raft::StreamAppendResult<TypeConfig>;
+pub(crate) type TransferLeaderRequest = openraft::raft::TransferLeaderRequest<TypeConfig>;
+pub(crate) type TransferLeaderResponse = openraft::raft::TransferLeaderResponse<TypeConfig>;
+pub(crate) type VoteRequest = openraft::raft::VoteRequest<TypeConfig>;
+pub(crate) type VoteResponse = openraft::raft::VoteResponse<TypeConfig>;
 
 /// A log entry in openraft's form, with its position.
 #[derive(Clone, Debug)]

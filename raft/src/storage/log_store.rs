@@ -292,7 +292,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<RaftLogId>) -> Result<(), io::Error> {
-        self.log.set_committed(committed.as_ref().map(entry_id));
+        let (id, applied) = (committed.as_ref().map(entry_id), self.applied.borrow().id);
+        let order = [applied, id, self.log.appended()].map(|id| id.map(|id| id.index));
+        // The commit index comes from a peer, so release builds do not assert it.
+        debug_assert!(order.is_sorted(), "applied, committed, appended: {order:?}");
+        self.log.set_committed(id);
         if !self.is_master_slave {
             self.history
                 .update(|own| own.committed = own.committed.max(committed.map(|id| id.index())));

@@ -43,7 +43,7 @@ type MachineSnapshot = Snapshot<TermId, NodeId, Peer, SnapshotData>;
 
 /// Wraps the caller's state machine for openraft.
 pub(crate) struct Machine {
-    log: Log,
+    pub(super) log: Log,
     /// The mutex only makes the type `Sync`. It is never locked, because openraft calls through
     /// `&mut self`.
     inner: Mutex<Box<dyn StateMachine>>,
@@ -243,11 +243,13 @@ impl RaftStateMachine<TypeConfig> for Machine {
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
+        let mut last = None;
         let result = loop {
             match entries.next().await {
                 None => break Ok(()),
                 Some(Err(error)) => break Err(error),
                 Some(Ok((entry, responder))) => {
+                    last = Some(entry.id.index());
                     let applied = self.apply_one(entry);
                     if let Some(responder) = responder {
                         // Publish first, so that a proposer that receives the result sees the entry
@@ -258,12 +260,18 @@ impl RaftStateMachine<TypeConfig> for Machine {
                 }
             }
         };
+        let committed = self.log.committed().map(|id| id.index);
+        assert!(last <= committed, "applied {last:?} of {committed:?}");
         self.publish();
         result
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotData {
-        SnapshotData(self.log.snapshot_mark())
+        let snapshot = self.log.snapshot_mark();
+        let [saved, applied] = [&snapshot, &self.mark].map(|mark| Some(mark.as_ref()?.id.index));
+        let order = [self.log.purged().map(|id| id.index), saved, applied];
+        assert!(order.is_sorted(), "purged, snapshot, applied: {order:?}");
+        SnapshotData(snapshot)
     }
 
     async fn install_snapshot(&mut self, _: &Meta, _: SnapshotData) -> Result<(), io::Error> {

@@ -7,7 +7,7 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{OptionalSend, StorageError, StoredMembership};
 use std::io;
 
-use super::entry::{RaftLogId, TermId, TypeConfig};
+use super::entry::{RaftLogId, TermId, TypeConfig, entry_id};
 use super::{LogStore, Machine, SnapshotData};
 use crate::env::{Env, WriterMode};
 use crate::log::{FlushMode, Log, Options};
@@ -29,9 +29,9 @@ impl StateMachine for Stateless {
 
 /// Adapts [`Machine`] to the suite.
 ///
-/// The suite applies entries that were never in a log, so this wrapper assigns their positions. The
-/// suite also builds and installs snapshots at run time, which a node never does, so the wrapper
-/// emulates that. The retention scenarios test real snapshot installation.
+/// The suite applies entries that were never in a log, so this wrapper assigns their positions and
+/// commits them. The suite also builds and installs snapshots at run time, which a node never does,
+/// so the wrapper emulates that. The retention scenarios test real snapshot installation.
 struct Positioned(Machine, Option<SnapshotData>);
 
 impl RaftStateMachine<TypeConfig> for Positioned {
@@ -50,11 +50,14 @@ impl RaftStateMachine<TypeConfig> for Positioned {
     {
         let entries: Vec<_> = entries.collect().await;
         for item in entries {
+            let committed = self.0.log.committed();
             let item = item.map(|(mut entry, responder)| {
                 entry.position = self.0.applied().borrow().position;
+                self.0.log.set_committed(Some(entry_id(&entry.id)));
                 (entry, responder)
             });
             self.0.apply(futures_util::stream::iter([item])).await?;
+            self.0.log.set_committed(committed);
         }
         Ok(())
     }

@@ -38,9 +38,7 @@ fn is_full(refusal: &Refusal) -> bool {
 async fn full_refusal(cluster: &Cluster) {
     eventually("writes are refused", || {
         let mut nodes = cluster.nodes.values();
-        nodes.any(
-            |node| matches!(node.group.gate(WriteKind::Messages), Err(refusal) if is_full(&refusal)),
-        )
+        nodes.any(|node| matches!(node.group.gate(WriteKind::Messages), Err(why) if is_full(&why)))
     })
     .await;
 }

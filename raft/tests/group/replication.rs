@@ -526,3 +526,15 @@ async fn a_leader_counts_as_a_copy_only_when_its_own_disk_has_the_entry() {
     write_ms.store(0, Ordering::SeqCst);
     assert_eq!(timeout(PATIENCE, copies.next()).await, Ok(Some(leader)));
 }
+
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
+async fn the_newest_terms_keep_their_positions_when_older_terms_are_omitted() {
+    let (mut cluster, mut all) = (Cluster::new(1), Vec::new());
+    for _ in 0..101 {
+        cluster.stop_node(1).await;
+        cluster.start_node(1).await;
+        cluster.leader().await;
+        all.extend(cluster.group(1).terms().await.unwrap().pop());
+    }
+    assert_eq!(cluster.group(1).terms().await.unwrap(), all[1..]);
+}

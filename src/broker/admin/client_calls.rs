@@ -10,13 +10,13 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
+use super::Admin;
 use super::query_message::message_at;
 use crate::access::Actions;
-use crate::api::{Cause, ClientChannel, ClientResponse, Refusal, RequestKind, ServerCommand};
+use crate::api::{Cause, ClientChannel, ClientResponse, Refusal, ServerCommand};
 use crate::broker::clients::registry;
 use crate::broker::context::errors::truncate_for_remark;
-use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, Read, admin_read, needs};
+use crate::cluster::endpoint::{Endpoint, admin};
 use crate::cluster::request::Request;
 use crate::protocol::body::{json, offsets};
 use crate::protocol::codes::{request as code, response};
@@ -27,33 +27,16 @@ use crate::protocol::message::{Record, parse_offset_message_id};
 /// Timeout for a consumer's response to an admin request, as in RocketMQ.
 const CONSUMER_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[
-    to_consumer(
-        code::GET_CONSUMER_RUNNING_INFO,
-        Audience::Observer(needs::get_consumers),
-    ),
-    to_consumer(
-        code::CONSUME_MESSAGE_DIRECTLY,
-        Audience::Admin(needs::consume_directly),
-    ),
-    Endpoint::read(
-        RequestKind::Admin(code::INVOKE_BROKER_TO_GET_CONSUMER_STATUS),
-        Placement::EachNode(merge_status),
-        Audience::Observer(needs::get_progress),
-        |node, request| admin_read(status(node, request)),
-    ),
+pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
+    admin!(GET_CONSUMER_RUNNING_INFO => read async ask_consumer,
+        Observer(get_consumers), NodeOfClient)
+    .within(CONSUMER_TIMEOUT),
+    admin!(CONSUME_MESSAGE_DIRECTLY => read async ask_consumer,
+        Admin(consume_directly), NodeOfClient)
+    .within(CONSUMER_TIMEOUT),
+    admin!(INVOKE_BROKER_TO_GET_CONSUMER_STATUS => read async status,
+        Observer(get_progress), EachNode(merge_status)),
 ];
-
-const fn to_consumer(code: i32, audience: Audience) -> Endpoint<Node> {
-    let ask: Read<Node> = |node, request| admin_read(ask_consumer(node, request));
-    Endpoint::read(
-        RequestKind::Admin(code),
-        Placement::NodeOfClient,
-        audience,
-        ask,
-    )
-    .within(CONSUMER_TIMEOUT)
-}
 
 /// Sends a remoting request to a client, and returns the reply if it arrives by `deadline`.
 async fn call(
@@ -75,13 +58,11 @@ fn not_connected(remark: String) -> Refusal {
 }
 
 /// Asks a consumer to report its running info, or to consume one message immediately.
-async fn ask_consumer(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+async fn ask_consumer(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     let asked = &request.frame().header.ext;
-    let (group, id) = (
-        asked.required("consumerGroup")?,
-        asked.required("clientId")?,
-    );
-    let Some((consumer, _)) = node.clients.member(group, id) else {
+    let group = asked.required("consumerGroup")?;
+    let id = asked.required("clientId")?;
+    let Some(consumer) = node.clients.registry().member(group, id) else {
         let (group, id) = (truncate_for_remark(group), truncate_for_remark(id));
         return Err(not_connected(format!(
             "The Consumer <{group}> <{id}> not online"
@@ -113,14 +94,8 @@ async fn ask_consumer(node: &Node, request: &Request) -> Result<Reply, Refusal> 
         }
         ext.push("groupSysFlag", node.group_or_new(group)?.sys_flag);
     }
-    let answer = call(
-        &*consumer,
-        request.frame().header.code,
-        ext,
-        body,
-        request.deadline,
-    )
-    .await;
+    let code = request.frame().header.code;
+    let answer = call(&*consumer.channel, code, ext, body, request.deadline).await;
     answer.ok_or_else(|| {
         let remark = format!("consumer <{group}> <{id}> Timeout: the client did not answer");
         (response::CONSUME_MSG_TIMEOUT, remark).into()
@@ -129,13 +104,11 @@ async fn ask_consumer(node: &Node, request: &Request) -> Result<Reply, Refusal> 
 
 /// Asks the group's members on this node for their offsets. The reply maps each client id to the
 /// text that the client returned, and [`merge_status`] combines the replies of all nodes.
-async fn status(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+async fn status(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     let asked = &request.frame().header.ext;
-    let (topic, group) = (
-        truncate_for_remark(asked.required("topic")?),
-        truncate_for_remark(asked.required("group")?),
-    );
-    let mut members = node.clients.members(group);
+    let topic = truncate_for_remark(asked.required("topic")?);
+    let group = truncate_for_remark(asked.required("group")?);
+    let mut members = node.clients.registry().members(group);
     if members.is_empty() {
         return Err(not_connected(format!(
             "No Any Consumer online in the consumer group: [{group}]"
@@ -149,7 +122,7 @@ async fn status(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     ext.push("group", group);
     let (code, ext) = (code::GET_CONSUMER_STATUS_FROM_CLIENT, &ext);
     let tables = members.into_iter().map(|id| async move {
-        let (member, _) = node.clients.member(group, &id)?;
+        let member = node.clients.registry().member(group, &id)?.channel;
         let answer = call(&*member, code, ext.clone(), Bytes::new(), request.deadline).await?;
         Some((id, offsets::read_table(&answer.body)?))
     });

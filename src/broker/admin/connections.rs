@@ -7,49 +7,31 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::api::{ClientResponse, Refusal, RequestKind};
+use super::Admin;
+use crate::api::{ClientResponse, Refusal};
 use crate::broker::clients::registry::Connected;
 use crate::broker::context::errors::truncate_for_remark;
-use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, Read, admin_read, needs};
+use crate::cluster::endpoint::{Endpoint, admin};
 use crate::cluster::request::Request;
 use crate::protocol::body::connections::{self, Connection};
-use crate::protocol::codes::{request as code, response};
+use crate::protocol::codes::response;
 use crate::protocol::frame::Reply;
 use crate::protocol::header::language_name;
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[
-    route(
-        code::GET_CONSUMER_CONNECTION_LIST,
-        needs::get_consumers,
-        |node, request| admin_read(async { consumers(node, request) }),
-    ),
-    route(
-        code::GET_PRODUCER_CONNECTION_LIST,
-        needs::get_cluster,
-        |node, request| admin_read(async { producers(node, request) }),
-    ),
-    route(
-        code::GET_ALL_PRODUCER_INFO,
-        needs::get_cluster,
-        |node, _| admin_read(async { Ok(all_producers(node)) }),
-    ),
-    route(
-        code::QUERY_TOPIC_CONSUME_BY_WHO,
-        needs::get_topic,
-        |node, request| admin_read(async { groups_of_topic(node, request) }),
-    ),
+pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
+    admin!(GET_CONSUMER_CONNECTION_LIST => read consumers,
+        Observer(get_consumers), EachNode(merge))
+    .expensive(),
+    admin!(GET_PRODUCER_CONNECTION_LIST => read producers,
+        Observer(get_cluster), EachNode(merge))
+    .expensive(),
+    admin!(GET_ALL_PRODUCER_INFO => read all_producers,
+        Observer(get_cluster), EachNode(merge))
+    .expensive(),
+    admin!(QUERY_TOPIC_CONSUME_BY_WHO => read groups_of_topic,
+        Observer(get_topic), EachNode(merge))
+    .expensive(),
 ];
-
-const fn route(code: i32, rule: needs::Rule, read: Read<Node>) -> Endpoint<Node> {
-    Endpoint::read(
-        RequestKind::Admin(code),
-        Placement::EachNode(merge),
-        Audience::Observer(rule),
-        read,
-    )
-    .expensive()
-}
 
 fn reply(body: Value) -> Reply {
     Reply::new(response::SUCCESS).with_body(body.to_string())
@@ -64,64 +46,51 @@ fn connection(member: &Connected) -> Connection {
     }
 }
 
-fn consumers(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+fn consumers(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     let group = truncate_for_remark(request.frame().header.ext.required("consumerGroup")?);
-    let Some(data) = node.clients.consumer(group) else {
-        return Err((
-            response::CONSUMER_NOT_ONLINE,
-            format!("the consumer group[{group}] not online"),
-        )
-            .into());
+    let Some(data) = node.clients.registry().consumer(group) else {
+        let remark = format!("the consumer group[{group}] not online");
+        return Err((response::CONSUMER_NOT_ONLINE, remark).into());
     };
-    let members = Vec::from_iter(
-        node.clients
-            .connected_consumers(group)
-            .iter()
-            .map(connection),
-    );
+    let members = node.clients.registry().connected_consumers(group);
+    let members: Vec<_> = members.iter().map(connection).collect();
     Ok(reply(connections::of_consumers(&data, &members)))
 }
 
-fn producers(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+fn producers(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     let group = truncate_for_remark(request.frame().header.ext.required("producerGroup")?);
-    let members = Vec::from_iter(
-        node.clients
-            .connected_producers(group)
-            .iter()
-            .map(connection),
-    );
+    let members = node.clients.registry().connected_producers(group);
+    let members: Vec<_> = members.iter().map(connection).collect();
     if members.is_empty() {
-        Err((
-            response::SYSTEM_ERROR,
-            format!("the producer group[{group}] not exist"),
-        )
-            .into())
+        let remark = format!("the producer group[{group}] not exist");
+        Err((response::SYSTEM_ERROR, remark).into())
     } else {
         Ok(reply(json!({"connectionSet": members})))
     }
 }
 
-fn all_producers(node: &Node) -> Reply {
+fn all_producers(node: &Admin, _: &Request) -> Result<Reply, Refusal> {
     let ago = |time: Duration| node.wall_time_ms() - time.as_millis() as i64;
     let producer = |member: &Connected| {
         connections::producer(&connection(member), ago(member.renewed.elapsed()))
     };
-    let groups = node.clients.producer_groups().into_iter().map(|group| {
-        let members = Vec::from_iter(
-            node.clients
-                .connected_producers(&group)
-                .iter()
-                .map(producer),
-        );
-        (group, members)
-    });
-    reply(json!({"data": BTreeMap::from_iter(groups)}))
+    let groups = node
+        .clients
+        .registry()
+        .producer_groups()
+        .into_iter()
+        .map(|group| {
+            let members = node.clients.registry().connected_producers(&group);
+            let members: Vec<_> = members.iter().map(producer).collect();
+            (group, members)
+        });
+    Ok(reply(json!({"data": BTreeMap::from_iter(groups)})))
 }
 
-fn groups_of_topic(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+fn groups_of_topic(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     let topic = request.frame().header.ext.required("topic")?;
     let mut groups = node.store.groups_in(topic);
-    groups.extend(node.clients.subscribers(topic));
+    groups.extend(node.clients.registry().subscribers(topic));
     Ok(reply(json!({"groupList": groups})))
 }
 

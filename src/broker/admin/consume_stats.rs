@@ -8,16 +8,17 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde_json::json;
 
+use super::Admin;
 use super::rates::{own_rate, served_by_others};
-use crate::api::{Listener, Refusal, RequestKind};
+use crate::api::{Listener, Refusal};
 use crate::broker::context::errors::{truncate_for_remark, unreadable};
-use crate::broker::context::node::{Node, read_queue};
+use crate::broker::context::read_queue;
 use crate::broker::context::traffic::RateKey;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, Read, admin_read, needs};
+use crate::cluster::endpoint::{Endpoint, admin};
 use crate::cluster::request::Request;
 use crate::protocol::body::stats::{self, ConsumeStats, Progress, QueueEnds, TimeSpan};
 use crate::protocol::body::{MessageQueue, connections};
-use crate::protocol::codes::{request as code, response};
+use crate::protocol::codes::response;
 use crate::protocol::filter::Filter;
 use crate::protocol::frame::Reply;
 use crate::protocol::message::{Record, split_records, tags_code};
@@ -39,44 +40,23 @@ const INDEX_LIMITS: ReadLimits = ReadLimits {
     bytes_max: 16 * 1024 * 1024,
 };
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[
-    route(
-        code::GET_TOPIC_STATS_INFO,
-        needs::get_topic,
-        |node, request| admin_read(topic_stats(node, request)),
-    ),
-    route(code::GET_CONSUME_STATS, needs::get_lag, |node, request| {
-        admin_read(one_group(node, request))
-    }),
-    route(
-        code::GET_BROKER_CONSUME_STATS,
-        needs::get_cluster,
-        |node, request| admin_read(all_groups(node, request)),
-    ),
-    route(
-        code::QUERY_CONSUME_TIME_SPAN,
-        needs::get_progress,
-        |node, request| admin_read(time_spans(node, request)),
-    ),
-    route(
-        code::QUERY_CONSUME_QUEUE,
-        needs::get_queue_index,
-        |node, request| admin_read(queue_index(node, request)),
-    ),
+pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
+    slow(admin!(GET_TOPIC_STATS_INFO => read async topic_stats,
+        Observer(get_topic), FreshOrLastKnown)),
+    slow(admin!(GET_CONSUME_STATS => read async one_group, Observer(get_lag), FreshOrLastKnown)),
+    slow(admin!(GET_BROKER_CONSUME_STATS => read async all_groups,
+        Observer(get_cluster), FreshOrLastKnown)),
+    slow(admin!(QUERY_CONSUME_TIME_SPAN => read async time_spans,
+        Observer(get_progress), FreshOrLastKnown)),
+    slow(admin!(QUERY_CONSUME_QUEUE => read async queue_index,
+        Observer(get_queue_index), FreshOrLastKnown)),
 ];
 
-const fn route(code: i32, rule: needs::Rule, read: Read<Node>) -> Endpoint<Node> {
-    Endpoint::read(
-        RequestKind::Admin(code),
-        Placement::FreshOrLastKnown,
-        Audience::Observer(rule),
-        read,
-    )
-    .within(TIME_LIMIT)
-    .expensive()
+const fn slow(endpoint: Endpoint<Admin>) -> Endpoint<Admin> {
+    endpoint.within(TIME_LIMIT).expensive()
 }
 
-fn named(node: &Node, queue: &QueueLag) -> MessageQueue {
+fn named(node: &Admin, queue: &QueueLag) -> MessageQueue {
     MessageQueue {
         broker_name: node.config.broker_name.clone(),
         queue_id: queue.queue,
@@ -87,7 +67,7 @@ fn named(node: &Node, queue: &QueueLag) -> MessageQueue {
 /// For each queue and offset, returns the store time of the last message before that offset, or 0
 /// if there is no such message.
 async fn times_before(
-    node: &Node,
+    node: &Admin,
     request: &Request,
     places: Vec<(MessageQueue, i64)>,
 ) -> Result<Vec<i64>, Refusal> {
@@ -105,19 +85,16 @@ async fn times_before(
 }
 
 /// Returns the topic named in a request, if it exists.
-fn requested_topic<'a>(node: &Node, request: &'a Request) -> Result<&'a str, Refusal> {
+fn requested_topic<'a>(node: &Admin, request: &'a Request) -> Result<&'a str, Refusal> {
     let topic = truncate_for_remark(request.frame().header.ext.required("topic")?);
     if node.store.topic(topic).is_none() {
-        return Err((
-            response::TOPIC_NOT_EXIST,
-            format!("topic[{topic}] not exist"),
-        )
-            .into());
+        let remark = format!("topic[{topic}] not exist");
+        return Err((response::TOPIC_NOT_EXIST, remark).into());
     }
     Ok(topic)
 }
 
-async fn time_spans(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+async fn time_spans(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     let group = request.frame().header.ext.required("group")?;
     let topic = requested_topic(node, request)?;
     let queues = match request.caller.listener {
@@ -153,7 +130,7 @@ fn time_span(
     })
 }
 
-async fn topic_stats(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+async fn topic_stats(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     let topic = requested_topic(node, request)?;
     // The empty group name has no offsets, so its lag covers every message of each queue.
     let queues = node.store.lag("", topic);
@@ -180,7 +157,7 @@ async fn topic_stats(node: &Node, request: &Request) -> Result<Reply, Refusal> {
 /// Tools compute the lag as broker offset minus consumer offset. The reported broker offset
 /// therefore excludes the offset gaps that a change of master leaves. For a POP group, which
 /// acknowledges out of order, the reported consumer offset is the broker offset minus the lag.
-fn consume_stats(node: &Node, group: &str, queues: &[QueueLag]) -> ConsumeStats {
+fn consume_stats(node: &Admin, group: &str, queues: &[QueueLag]) -> ConsumeStats {
     let progress = |queue: &QueueLag| {
         let consumer_offset = queue.next + queue.consumed_ahead;
         Progress {
@@ -203,7 +180,7 @@ fn consume_stats(node: &Node, group: &str, queues: &[QueueLag]) -> ConsumeStats 
 }
 
 async fn add_times(
-    node: &Node,
+    node: &Admin,
     request: &Request,
     stats: &mut ConsumeStats,
 ) -> Result<(), Refusal> {
@@ -231,7 +208,7 @@ fn check_count(queues: usize) -> Result<(), Refusal> {
 /// Collects the queues for one reply. Fails as soon as there are more than [`QUEUES_MAX`], without
 /// consuming the rest of the iterator.
 fn for_one_reply<T>(queues: impl IntoIterator<Item = T>) -> Result<Vec<T>, Refusal> {
-    let queues = Vec::from_iter(queues.into_iter().take(QUEUES_MAX + 1));
+    let queues: Vec<_> = queues.into_iter().take(QUEUES_MAX + 1).collect();
     check_count(queues.len())?;
     Ok(queues)
 }
@@ -251,7 +228,7 @@ async fn sum_of_rates<'a, F: Future<Output = f64>>(
 /// Returns the group named in a `GET_CONSUME_STATS` request, and its progress in the requested
 /// topics, or in all its topics if the request names none.
 fn requested_stats<'a>(
-    node: &Node,
+    node: &Admin,
     request: &'a Request,
 ) -> Result<(&'a str, ConsumeStats), Refusal> {
     let ext = &request.frame().header.ext;
@@ -262,14 +239,18 @@ fn requested_stats<'a>(
             // The POP retries of a topic are part of its lag.
             let with_retries = |topic: &str| [topic.to_string(), pop_retry_topic(group, topic)];
             let topics = BTreeSet::from_iter(list.splitn(QUEUES_MAX, ';').flat_map(with_retries));
-            for_one_reply(topics.iter().flat_map(|topic| node.lag_in(group, topic)))?
+            for_one_reply(
+                topics
+                    .iter()
+                    .flat_map(|topic| node.clients.lag_in(group, topic)),
+            )?
         }
-        None => for_one_reply(node.lag_of(group))?,
+        None => for_one_reply(node.clients.lag_of(group))?,
     };
     Ok((group, consume_stats(node, group, &queues)))
 }
 
-async fn one_group(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+async fn one_group(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     let (group, mut stats) = requested_stats(node, request)?;
     add_times(node, request, &mut stats).await?;
     if request.caller.listener == Listener::WriteFront {
@@ -282,18 +263,13 @@ async fn one_group(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     Ok(Reply::new(response::SUCCESS).with_body(stats.encode()))
 }
 
-async fn all_groups(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+async fn all_groups(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     let only_ordered = request.frame().header.ext.bool("isOrder")?.unwrap_or(false);
     let (mut groups, mut count) = (Vec::new(), 0);
     for group in node.store.groups() {
-        let mut queues = node.lag_of(&group.name);
-        queues.retain(|queue| {
-            !only_ordered
-                || node
-                    .store
-                    .topic(&queue.topic)
-                    .is_some_and(|topic| topic.order)
-        });
+        let mut queues = node.clients.lag_of(&group.name);
+        let is_ordered = |name: &str| node.store.topic(name).is_some_and(|topic| topic.order);
+        queues.retain(|queue| !only_ordered || is_ordered(&queue.topic));
         count += queues.len().max(1);
         check_count(count)?;
         let mut stats = consume_stats(node, &group.name, &queues);
@@ -303,22 +279,15 @@ async fn all_groups(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     Ok(Reply::new(response::SUCCESS).with_body(stats::of_groups(&node.config.address(), &groups)))
 }
 
-async fn queue_index(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+async fn queue_index(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     let ext = &request.frame().header.ext;
-    let (topic, queue) = (
-        truncate_for_remark(ext.required("topic")?),
-        ext.required_i32("queueId")?,
-    );
-    let (from, count) = (
-        ext.required_i64("index")?,
-        ext.required_i32("count")?.max(0) as usize,
-    );
+    let topic = truncate_for_remark(ext.required("topic")?);
+    let queue = ext.required_i32("queueId")?;
+    let from = ext.required_i64("index")?;
+    let count = ext.required_i32("count")?.max(0) as usize;
     let Some((min, max)) = node.store.queue_bounds(topic, queue) else {
-        return Err((
-            response::SYSTEM_ERROR,
-            format!("{queue}@{topic} is not exist!"),
-        )
-            .into());
+        let remark = format!("{queue}@{topic} is not exist!");
+        return Err((response::SYSTEM_ERROR, remark).into());
     };
     let limits = ReadLimits {
         messages_max: count.min(INDEX_LIMITS.messages_max),
@@ -333,12 +302,13 @@ async fn queue_index(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let items = split_records(found).take(count).map(|message| {
         let record = Record::stored(&message);
         let tags = tags_code(record.properties().hot().tags);
-        json!({"eval": false, "physicOffset": record.physical_offset(), "physicSize": record.len(), "tagsCode": tags})
+        let (position, size) = (record.physical_offset(), record.len());
+        json!({"eval": false, "physicOffset": position, "physicSize": size, "tagsCode": tags})
     });
     let mut body =
         json!({"maxQueueIndex": max, "minQueueIndex": min, "queueData": Vec::from_iter(items)});
     if let Some(group) = ext.text("consumerGroup").map(truncate_for_remark) {
-        match node.clients.subscription(group, topic) {
+        match node.clients.registry().subscription(group, topic) {
             Some(data) => body["subscriptionData"] = connections::subscription(&data),
             None => body["filterData"] = format!("{group}@{topic} is not online!").into(),
         }

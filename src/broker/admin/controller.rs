@@ -8,53 +8,27 @@ use std::collections::BTreeMap;
 use quorumlog_raft::group::VoterError;
 use quorumlog_raft::{NodeId, NodeName, epoch_of};
 
+use super::Admin;
 use super::ha::addresses;
-use crate::api::{Refusal, RequestKind};
-use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, admin_read, needs};
+use crate::api::Refusal;
+use crate::cluster::endpoint::{Endpoint, admin};
 use crate::cluster::request::Request;
 use crate::config::node_id;
 use crate::protocol::body::json;
 use crate::protocol::body::replicas::{
     Epoch, EpochCache, MemberGroup, Replica, SyncState, SyncStates,
 };
-use crate::protocol::codes::{request as code, response};
+use crate::protocol::codes::response;
 use crate::protocol::frame::Reply;
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[
-    Endpoint::action(
-        RequestKind::Admin(code::SET_VOTER),
-        Audience::Admin(needs::update_cluster),
-        |node, request| admin_read(set_voter(node, request)),
-    ),
-    Endpoint::action(
-        RequestKind::Admin(code::CONTROLLER_ELECT_MASTER),
-        Audience::Admin(needs::update_cluster),
-        |node, request| admin_read(elect(node, request)),
-    ),
-    Endpoint::read(
-        RequestKind::Admin(code::CONTROLLER_GET_BROKER_EPOCH_CACHE),
-        Placement::ThisNode,
-        Audience::Observer(needs::get_cluster),
-        |node, _| admin_read(epochs(node)),
-    ),
-    Endpoint::action(
-        RequestKind::Admin(code::CONTROLLER_CLEAN_BROKER_DATA),
-        Audience::Admin(needs::update_cluster),
-        |node, request| admin_read(remove_slaves(node, request)),
-    ),
-    Endpoint::read(
-        RequestKind::Admin(code::CONTROLLER_GET_METADATA_INFO),
-        Placement::ThisNode,
-        Audience::Observer(needs::get_cluster),
-        |node, _| admin_read(async { Ok(metadata(node)) }),
-    ),
-    Endpoint::read(
-        RequestKind::Admin(code::CONTROLLER_GET_SYNC_STATE_DATA),
-        Placement::FreshRead,
-        Audience::Observer(needs::get_cluster),
-        |node, request| admin_read(async { sync_states(node, request) }),
-    ),
+pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
+    admin!(SET_VOTER => action set_voter, Admin(update_cluster)),
+    admin!(CONTROLLER_ELECT_MASTER => action elect, Admin(update_cluster)),
+    admin!(CONTROLLER_GET_BROKER_EPOCH_CACHE => read async epochs,
+        Observer(get_cluster), ThisNode),
+    admin!(CONTROLLER_CLEAN_BROKER_DATA => action remove_slaves, Admin(update_cluster)),
+    admin!(CONTROLLER_GET_METADATA_INFO => read metadata, Observer(get_cluster), ThisNode),
+    admin!(CONTROLLER_GET_SYNC_STATE_DATA => read sync_states, Observer(get_cluster), FreshRead),
 ];
 
 fn refuse(code: i32, why: impl Into<String>) -> Refusal {
@@ -71,13 +45,13 @@ fn rocketmq_epoch(term: u64, master_slave: bool) -> i32 {
     (epoch % (1 << 31)) as i32
 }
 
-fn current_epoch(node: &Node) -> i32 {
+fn current_epoch(node: &Admin) -> i32 {
     let term = node.cluster.group.view().borrow().term;
     rocketmq_epoch(term, node.config.is_master_slave())
 }
 
 /// Returns the member that has this `brokerId`.
-fn node_of(node: &Node, broker_id: u64) -> Option<NodeId> {
+fn node_of(node: &Admin, broker_id: u64) -> Option<NodeId> {
     let view = node.cluster.group.view().borrow().clone();
     if broker_id == 0 && node.config.is_master_slave() {
         return view.leader;
@@ -89,7 +63,7 @@ fn node_of(node: &Node, broker_id: u64) -> Option<NodeId> {
 }
 
 /// Transfers leadership to the broker that the request names (`mqadmin electMaster`).
-async fn elect(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+async fn elect(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     let asked = request.frame().header.ext.required_i64("brokerId");
     let asked = asked.map_err(|error| refuse(response::SYSTEM_ERROR, error.to_string()))?;
     let to = u64::try_from(asked).ok().and_then(|id| node_of(node, id));
@@ -123,7 +97,7 @@ async fn elect(node: &Node, request: &Request) -> Result<Reply, Refusal> {
 
 /// Performs the next step of adding or removing a voter. `SYSTEM_BUSY` means that the change is
 /// still in progress and that the caller should repeat the request.
-async fn set_voter(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+async fn set_voter(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     let ext = &request.frame().header.ext;
     let invalid = |why: &str| refuse(response::INVALID_PARAMETER, why);
     let (Some(id), Ok(Some(votes))) = (ext.text("node").and_then(node_id), ext.bool("votes"))
@@ -150,13 +124,13 @@ async fn set_voter(node: &Node, request: &Request) -> Result<Reply, Refusal> {
 }
 
 /// Lists the terms in this node's log with their position ranges (`mqadmin getBrokerEpoch`).
-async fn epochs(node: &Node) -> Result<Reply, Refusal> {
+async fn epochs(node: &Admin, _: &Request) -> Result<Reply, Refusal> {
     let group = &node.cluster.group;
     let terms = group.terms().await;
     let terms = terms.map_err(|error| refuse(response::SYSTEM_ERROR, error.to_string()))?;
     let master_slave = node.config.is_master_slave();
     let numbered = |(term, start)| (rocketmq_epoch(term, master_slave), start);
-    let mut terms = Vec::from_iter(terms.into_iter().map(numbered));
+    let mut terms: Vec<_> = terms.into_iter().map(numbered).collect();
     // A master that restarts begins a new term in the same epoch.
     terms.dedup_by_key(|(epoch, _)| *epoch);
     let ends = terms.iter().skip(1).map(|(_, start)| *start as i64);
@@ -182,7 +156,7 @@ async fn epochs(node: &Node) -> Result<Reply, Refusal> {
 
 /// Removes permanently lost slaves from the group (`mqadmin cleanBrokerMetadata`). A starting
 /// master otherwise waits for a response from each of them.
-async fn remove_slaves(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+async fn remove_slaves(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     let ext = &request.frame().header.ext;
     let invalid = |why: String| refuse(response::CONTROLLER_INVALID_CLEAN_BROKER_METADATA, why);
     let ids = ext.text("brokerControllerIdsToClean").unwrap_or_default();
@@ -208,7 +182,7 @@ async fn remove_slaves(node: &Node, request: &Request) -> Result<Reply, Refusal>
 }
 
 /// Describes the group as a controller cluster (`mqadmin getControllerMetaData`).
-fn metadata(node: &Node) -> Reply {
+fn metadata(node: &Admin, _: &Request) -> Result<Reply, Refusal> {
     let leader = node.cluster.leadership().leader();
     let addresses = addresses(node);
     let name = |id: &NodeId| node.config.group.names.get(id).cloned().unwrap_or_default();
@@ -217,7 +191,7 @@ fn metadata(node: &Node) -> Reply {
         .map(|(id, address)| format!("{}:{address}", name(id)))
         .collect();
     let address = leader.and_then(|leader| addresses.get(&leader).cloned());
-    Reply::new(response::SUCCESS)
+    Ok(Reply::new(response::SUCCESS)
         .with("group", &node.config.group.name)
         .with(
             "controllerLeaderId",
@@ -225,10 +199,10 @@ fn metadata(node: &Node) -> Reply {
         )
         .with("controllerLeaderAddress", address.unwrap_or_default())
         .with("isLeader", (leader == Some(node.id())).to_string())
-        .with("peers", peers.join(";"))
+        .with("peers", peers.join(";")))
 }
 
-fn sync_states(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+fn sync_states(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     let asked: Vec<String> = serde_json::from_slice(&request.frame().body).map_err(|error| {
         let remark = format!("the body is not a list of broker names: {error}");
         (response::SYSTEM_ERROR, remark)
@@ -245,7 +219,7 @@ fn sync_states(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     Ok(Reply::new(response::SUCCESS).with_body(json(&states)))
 }
 
-fn sync_state(node: &Node) -> SyncState {
+fn sync_state(node: &Admin) -> SyncState {
     let group = &node.cluster.group;
     let in_sync = node.cluster.acks.in_sync();
     let unreachable = group.disconnected_peers();
@@ -271,7 +245,8 @@ fn sync_state(node: &Node) -> SyncState {
             (in_sync.contains(id), replica)
         });
     let (there, others): (Vec<_>, Vec<_>) = replicas.partition(|(in_sync, _)| *in_sync);
-    let only = |replicas: Vec<(bool, Replica)>| replicas.into_iter().map(|(_, it)| it).collect();
+    let only =
+        |replicas: Vec<(bool, Replica)>| replicas.into_iter().map(|(_, replica)| replica).collect();
     let epoch = current_epoch(node);
     SyncState {
         in_sync_replicas: only(there),

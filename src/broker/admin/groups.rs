@@ -4,21 +4,20 @@
 
 use std::collections::BTreeMap;
 
-use quorumlog_raft::WriteKind;
 use serde_json::json;
 
+use super::Admin;
 use super::topics::requested_page;
-use crate::api::{Refusal, RequestKind};
+use crate::api::Refusal;
 use crate::broker::context::errors::truncate_for_remark;
-use crate::broker::context::node::Node;
 
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin_read, done, needs};
+use crate::cluster::endpoint::{Endpoint, Prepared, admin};
 use crate::cluster::request::Request;
 use crate::cluster::write::Write;
 use crate::protocol::body::from_json;
 use crate::protocol::body::groups::{GroupSettings, group_table};
 use crate::protocol::body::json;
-use crate::protocol::codes::{request as code, response};
+use crate::protocol::codes::response;
 use crate::protocol::frame::Reply;
 use crate::protocol::names;
 use crate::protocol::names::QUEUES_MAX;
@@ -29,51 +28,23 @@ use crate::store::{Command, SubscriptionGroupConfig};
 const SETTINGS_BYTES_MAX: usize = 4 * 1024;
 const DEFAULT_RETRY_POLICY: &str = r#"{"type":"CUSTOMIZED"}"#;
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[
-    Endpoint::write(
-        RequestKind::Admin(code::SET_MESSAGE_REQUEST_MODE),
-        WriteKind::State,
-        Audience::Admin(needs::set_request_mode),
-        set_request_mode,
-        done,
-    ),
-    Endpoint::write(
-        RequestKind::Admin(code::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP),
-        WriteKind::State,
-        Audience::Admin(needs::put_group),
-        update,
-        done,
-    ),
-    Endpoint::write(
-        RequestKind::Admin(code::DELETE_SUBSCRIPTIONGROUP),
-        WriteKind::State,
-        Audience::Admin(needs::delete_group),
-        delete,
-        done,
-    ),
-    Endpoint::read(
-        RequestKind::Admin(code::GET_ALL_SUBSCRIPTIONGROUP_CONFIG),
-        Placement::StaleRead,
-        Audience::Observer(needs::list_groups),
-        |node, request| admin_read(async { all_groups(node, request) }),
-    )
+pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
+    admin!(SET_MESSAGE_REQUEST_MODE => write set_request_mode, Admin(set_request_mode)),
+    admin!(UPDATE_AND_CREATE_SUBSCRIPTIONGROUP => write update, Admin(put_group)),
+    admin!(DELETE_SUBSCRIPTIONGROUP => write delete, Admin(delete_group)),
+    admin!(GET_ALL_SUBSCRIPTIONGROUP_CONFIG => read all_groups, Observer(list_groups), StaleRead)
+        .expensive(),
+    admin!(GET_ALL_MESSAGE_REQUEST_MODE => read all_request_modes,
+        Observer(list_topics_and_groups), FreshOrLastKnown)
     .expensive(),
-    Endpoint::read(
-        RequestKind::Admin(code::GET_ALL_MESSAGE_REQUEST_MODE),
-        Placement::FreshOrLastKnown,
-        Audience::Observer(needs::list_topics_and_groups),
-        |node, _| admin_read(async { Ok(all_request_modes(node)) }),
-    )
-    .expensive(),
-    Endpoint::read(
-        RequestKind::Admin(code::GET_SUBSCRIPTIONGROUP_CONFIG),
-        Placement::FreshRead,
-        Audience::Client(needs::read_group),
-        |node, request| admin_read(async { one_group(node, request) }),
-    ),
+    admin!(GET_SUBSCRIPTIONGROUP_CONFIG => read one_group, Client(read_group), FreshRead),
 ];
 
-fn update(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
+fn invalid(why: impl ToString) -> Refusal {
+    (response::INVALID_PARAMETER, why.to_string()).into()
+}
+
+fn update(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
     if request.frame().body.is_empty() {
         return Ok(Reply::new(response::SUCCESS).into());
     }
@@ -85,18 +56,16 @@ fn update(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
         .and_then(|name| node.store.group(name));
     let attributes = before.map(|group| group.attributes).unwrap_or_default();
     let changes = asked.attributes.clone().unwrap_or_default();
-    let mut group =
-        requested_group(asked, attributes).map_err(|why| (response::INVALID_PARAMETER, why))?;
+    let mut group = requested_group(asked, attributes)?;
     // An earlier update may be queued, so apply merges the attributes.
     group.attributes = changes;
     node.creation(request, Command::PutGroup(group))
 }
 
-fn delete(_: &Node, request: &Request) -> Result<Prepared, Refusal> {
+fn delete(_: &Admin, request: &Request) -> Result<Prepared, Refusal> {
     let ext = &request.frame().header.ext;
     let name = ext.required("groupName")?.to_string();
-    names::check_group(&name)
-        .map_err(|problem| (response::INVALID_PARAMETER, problem.to_string()))?;
+    names::check_group(&name).map_err(invalid)?;
     // RocketMQ 4 calls this field `removeOffset`.
     let with_offsets = ext
         .bool("cleanOffset")?
@@ -105,14 +74,14 @@ fn delete(_: &Node, request: &Request) -> Result<Prepared, Refusal> {
     Ok(Command::DeleteGroup { name, with_offsets }.into())
 }
 
-fn one_group(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+fn one_group(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     let name = request.frame().header.ext.required("group");
     let name = name.map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
     let group = node.group_or_new(name)?;
     Ok(Reply::new(response::SUCCESS).with_body(json(&settings(group))))
 }
 
-fn all_groups(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+fn all_groups(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     let (known, most) = requested_page(request, "groupSeq", "maxGroupNum")?;
     let all: Vec<_> = node.store.groups().into_iter().map(settings).collect();
     let reply = Reply::new(response::SUCCESS).with("totalGroupNum", all.len());
@@ -124,18 +93,17 @@ fn all_groups(node: &Node, request: &Request) -> Result<Reply, Refusal> {
 pub(crate) fn requested_group(
     asked: GroupSettings,
     mut attributes: BTreeMap<String, String>,
-) -> Result<SubscriptionGroupConfig, String> {
+) -> Result<SubscriptionGroupConfig, Refusal> {
     let name = asked.group_name.unwrap_or_default();
-    names::check_group(&name).map_err(|problem| problem.to_string())?;
+    names::check_group(&name).map_err(invalid)?;
     for (key, value) in asked.attributes.unwrap_or_default() {
         match key.split_at_checked(1) {
             Some(("+", key)) => attributes.insert(key.to_string(), value),
             Some(("-", key)) => attributes.remove(key),
             _ => {
-                return Err(format!(
-                    "attribute {} must begin with + (set) or - (delete)",
-                    truncate_for_remark(&key)
-                ));
+                let key = truncate_for_remark(&key);
+                let why = format!("attribute {key} must begin with + (set) or - (delete)");
+                return Err(invalid(why));
             }
         };
     }
@@ -169,17 +137,17 @@ pub(crate) fn requested_group(
     };
     match json(&group).len() {
         ..=SETTINGS_BYTES_MAX => Ok(group),
-        bytes => Err(format!(
+        bytes => Err(invalid(format!(
             "a group's settings may have at most {SETTINGS_BYTES_MAX} bytes, but have {bytes}: \
              shorten attributes or groupRetryPolicy"
-        )),
+        ))),
     }
 }
 
-fn in_range(name: &str, asked: Option<i64>, most: u32) -> Result<Option<u32>, String> {
+fn in_range(name: &str, asked: Option<i64>, most: u32) -> Result<Option<u32>, Refusal> {
     let checked = |asked: i64| {
         let fits = u32::try_from(asked).ok().filter(|asked| *asked <= most);
-        fits.ok_or_else(|| format!("{name} must be from 0 to {most}, but is {asked}"))
+        fits.ok_or_else(|| invalid(format!("{name} must be from 0 to {most}, but is {asked}")))
     };
     asked.map(checked).transpose()
 }
@@ -205,7 +173,7 @@ fn settings(group: SubscriptionGroupConfig) -> GroupSettings {
 }
 
 /// Lists the request modes that were set explicitly, by topic and group.
-fn all_request_modes(node: &Node) -> Reply {
+fn all_request_modes(node: &Admin, _: &Request) -> Result<Reply, Refusal> {
     let mut body = json!({"messageRequestModeMap": {}});
     for (topic, groups) in node.store.request_modes() {
         for (group, RequestMode { mode, share }) in groups {
@@ -214,10 +182,10 @@ fn all_request_modes(node: &Node) -> Reply {
             });
         }
     }
-    Reply::new(response::SUCCESS).with_body(body.to_string())
+    Ok(Reply::new(response::SUCCESS).with_body(body.to_string()))
 }
 
-fn set_request_mode(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
+fn set_request_mode(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
     let SetRequestMode {
         topic,
         consumer_group: group,
@@ -229,18 +197,12 @@ fn set_request_mode(node: &Node, request: &Request) -> Result<Prepared, Refusal>
         share: pop_share_queue_num.unwrap_or(0),
     };
     if names::is_retry_topic(&topic) {
-        return Err((
-            response::NO_PERMISSION,
-            "retry topic is not allowed to set mode".to_string(),
-        )
-            .into());
+        let remark = "retry topic is not allowed to set mode".to_string();
+        return Err((response::NO_PERMISSION, remark).into());
     }
     if node.store.topic(&topic).is_none() {
-        return Err((
-            response::TOPIC_NOT_EXIST,
-            format!("topic[{}] not exist", truncate_for_remark(&topic)),
-        )
-            .into());
+        let remark = format!("topic[{}] not exist", truncate_for_remark(&topic));
+        return Err((response::TOPIC_NOT_EXIST, remark).into());
     }
     let first = vec![Command::EnsureGroup(node.group_or_new(&group)?)];
     Ok(Prepared::Write(Write {

@@ -8,30 +8,19 @@ use std::collections::BTreeMap;
 use quorumlog_raft::log::supersedes;
 use quorumlog_raft::{NodeId, Role, candidate_of};
 
-use crate::api::{Refusal, RequestKind};
-use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, admin_read, needs};
+use super::Admin;
+use crate::api::Refusal;
+use crate::cluster::endpoint::{Endpoint, admin};
 use crate::cluster::request::Request;
 use crate::config::{BrokerRole, check_address};
 use crate::protocol::body::json;
 use crate::protocol::body::replicas::{HaConnection, HaStatus};
-use crate::protocol::codes::{request as code, response};
+use crate::protocol::codes::response;
 use crate::protocol::frame::Reply;
-use crate::store::NodeInfo;
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[
-    Endpoint::read(
-        RequestKind::Admin(code::EXCHANGE_BROKER_HA_INFO),
-        Placement::FreshRead,
-        Audience::Peer,
-        |node, request| admin_read(add_slave(node, request)),
-    ),
-    Endpoint::read(
-        RequestKind::Admin(code::GET_BROKER_HA_STATUS),
-        Placement::ThisNode,
-        Audience::Observer(needs::get_cluster),
-        |node, request| admin_read(ha_status(node, request)),
-    ),
+pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
+    admin!(EXCHANGE_BROKER_HA_INFO => read async add_slave, Peer, FreshRead),
+    admin!(GET_BROKER_HA_STATUS => read async ha_status, Observer(get_cluster), ThisNode),
 ];
 
 /// Extension field of `GET_BROKER_HA_STATUS` that requests only the identity of the process.
@@ -43,7 +32,7 @@ const SLAVES_MAX: usize = 32;
 
 /// Checks that a broker may join this node. A master accepts slaves. A leader in controller mode
 /// accepts brokers with the same `controllerAddr`, which the caller passes as `controllers`.
-fn check_mode(node: &Node, controllers: Option<&str>) -> Result<(), String> {
+fn check_mode(node: &Admin, controllers: Option<&str>) -> Result<(), String> {
     let why = match (node.config.controllers.as_deref(), controllers) {
         (Some(ours), Some(theirs)) if ours == theirs => return Ok(()),
         (None, None) if node.config.role == Some(BrokerRole::Master) => return Ok(()),
@@ -60,7 +49,7 @@ fn check_mode(node: &Node, controllers: Option<&str>) -> Result<(), String> {
 
 /// Adds a slave as a Raft learner, and assigns it a node id on its first request. A new slave
 /// replaces the unreachable members that had its `brokerId`.
-async fn add_slave(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+async fn add_slave(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     let refuse = |remark: String| (response::SYSTEM_ERROR, remark);
     let ext = &request.frame().header.ext;
     let own = &node.config.group;
@@ -103,9 +92,12 @@ async fn add_slave(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     group
         .add_learner(slave, address)
         .await
-        .map_err(Refusal::Busy)?;
+        .map_err(|error| Refusal::Busy(error.to_string()))?;
     for old in replaced {
-        group.remove_learner(old).await.map_err(Refusal::Busy)?;
+        group
+            .remove_learner(old)
+            .await
+            .map_err(|error| Refusal::Busy(error.to_string()))?;
     }
     Ok(Reply::new(response::SUCCESS)
         .with("group", group.name())
@@ -117,7 +109,7 @@ async fn add_slave(node: &Node, request: &Request) -> Result<Reply, Refusal> {
 
 /// Checks that a slave with the identity `slave` of the log `group` may replicate to `address`.
 async fn check_returning(
-    node: &Node,
+    node: &Admin,
     slave: NodeId,
     group: &str,
     address: &str,
@@ -155,21 +147,15 @@ async fn check_returning(
 
 /// Returns the slaves that have `broker_id`. Fails if one responds at another address than
 /// `address`, because clients would find only one of the two.
-async fn holders_of(node: &Node, broker_id: u64, address: &str) -> Result<Vec<NodeId>, String> {
+async fn holders_of(node: &Admin, broker_id: u64, address: &str) -> Result<Vec<NodeId>, String> {
     let group = &node.cluster.group;
     let view = group.view().borrow().clone();
     let mut holders = node.store.nodes();
-    holders.retain(
-        |NodeInfo {
-             node,
-             broker_id: id,
-             ..
-         }| {
-            *id == broker_id && view.members.contains(node) && !view.voters.contains(node)
-        },
-    );
+    let is_slave = |id| view.members.contains(&id) && !view.voters.contains(&id);
+    holders.retain(|holder| holder.broker_id == broker_id && is_slave(holder.node));
     for holder in &holders {
-        if (group.responding_at(holder.node).await).is_some_and(|at| at != address) {
+        let responding = group.responding_at(holder.node).await;
+        if responding.is_some_and(|at| at != address) {
             return Err(format!(
                 "the slave at {} has brokerId={broker_id} too: give each slave a unique brokerId, \
                  or stop that slave to replace it",
@@ -181,12 +167,12 @@ async fn holders_of(node: &Node, broker_id: u64, address: &str) -> Result<Vec<No
 }
 
 /// Returns the client address of each node that has announced one.
-pub(crate) fn addresses(node: &Node) -> BTreeMap<NodeId, String> {
+pub(crate) fn addresses(node: &Admin) -> BTreeMap<NodeId, String> {
     let nodes = node.store.nodes().into_iter();
     nodes.map(|node| (node.node, node.address)).collect()
 }
 
-async fn ha_status(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+async fn ha_status(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     let group = &node.cluster.group;
     if request.frame().header.ext.text(IDENTIFY).is_some() {
         return Ok(Reply::new(response::SUCCESS).with_body(json(&group.process())));

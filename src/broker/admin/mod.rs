@@ -1,16 +1,44 @@
 //! Handlers for the admin requests of mqadmin and the dashboard.
 
-pub(super) mod client_calls;
-pub(super) mod connections;
-pub(super) mod consume_stats;
-pub(super) mod controller;
+mod client_calls;
+mod connections;
+mod consume_stats;
+mod controller;
 pub(super) mod groups;
 pub(super) mod ha;
-pub(super) mod node_commands;
-pub(super) mod query_message;
+mod node_commands;
+mod query_message;
 pub(super) mod rates;
-pub(super) mod reset;
-pub(super) mod settings;
-pub(super) mod topics;
-pub(super) mod transactions;
-pub(super) mod users;
+mod reset;
+mod settings;
+mod state;
+mod topics;
+mod transactions;
+mod users;
+
+use quorumlog_raft::tasks::Tasks;
+
+pub(crate) use self::state::Admin;
+use super::context::Proposing;
+use crate::cluster::endpoint::Endpoint;
+
+pub(super) const ENDPOINTS: &[&[Endpoint<Admin>]] = &[
+    client_calls::ENDPOINTS,
+    connections::ENDPOINTS,
+    consume_stats::ENDPOINTS,
+    controller::ENDPOINTS,
+    groups::ENDPOINTS,
+    ha::ENDPOINTS,
+    node_commands::ENDPOINTS,
+    query_message::ENDPOINTS,
+    rates::ENDPOINTS,
+    reset::ENDPOINTS,
+    settings::ENDPOINTS,
+    topics::ENDPOINTS,
+    transactions::ENDPOINTS,
+    users::ENDPOINTS,
+];
+
+pub(super) fn start_tasks(node: Proposing<Admin>, tasks: &Tasks) {
+    tasks.spawn_finite("create initial users", users::initialize(node));
+}

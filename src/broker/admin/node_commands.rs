@@ -3,20 +3,20 @@
 
 use quorumlog_raft::{NodeId, WriteKind};
 
+use super::Admin;
 use crate::api::{Cause, ClientResponse, ProposeRequest, Refusal, RequestKind};
-use crate::broker::context::node::Node;
 use crate::cluster::endpoint::{Audience, Endpoint, Prepared};
 use crate::cluster::request::Request;
 use crate::protocol::names::is_retry_topic;
 use crate::store::Command;
 use crate::store::format::codec;
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::write(
+pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[Endpoint::write(
     RequestKind::Propose,
     WriteKind::State,
     Audience::Node,
-    |_, request| prepare(request),
-    |node, _, _| Ok(ClientResponse::Applied(node.store.applied_index())),
+    &|_, request| prepare(request),
+    &|node, _, _| Ok(ClientResponse::Applied(node.store.applied_index())),
 )];
 
 fn prepare(request: &Request) -> Result<Prepared, Refusal> {

@@ -10,12 +10,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::api::{Listener, Outcome, Refusal, RequestKind};
+use super::Admin;
+use crate::api::{Listener, Outcome, Refusal};
 use crate::broker::context::errors::unreadable;
-use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, admin_read, needs};
+use crate::cluster::endpoint::{Endpoint, admin, needs};
 use crate::cluster::request::Request;
-use crate::protocol::codes::{request as code, response};
+use crate::protocol::codes::response;
 use crate::protocol::frame::Reply;
 use crate::protocol::message::Record;
 use crate::protocol::names::is_pending_topic;
@@ -35,28 +35,18 @@ const MESSAGES_MAX: usize = 64;
 const SAME_ID_MAX: usize = 32;
 const BYTES_MAX: usize = 4 * 1024 * 1024;
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[
-    Endpoint::read(
-        RequestKind::Admin(code::QUERY_MESSAGE),
-        Placement::ThisNode,
-        Audience::Client(needs::read_topic),
-        |node, request| admin_read(query(node, request)),
-    )
-    .refusing(|_, _, refusal| Some(undecided(refusal)))
-    .within(QUERY_TIMEOUT),
-    Endpoint::read(
-        RequestKind::Admin(code::VIEW_MESSAGE_BY_ID),
-        Placement::ThisNode,
-        Audience::Client(needs::read_message),
-        |node, request| admin_read(view(node, request)),
-    )
-    .refusing(|_, _, refusal| Some(undecided(refusal)))
-    .within(VIEW_TIMEOUT),
+pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
+    admin!(QUERY_MESSAGE => read async query, Client(read_topic), ThisNode)
+        .refusing(&|_, _, refusal| Some(undecided(refusal)))
+        .within(QUERY_TIMEOUT),
+    admin!(VIEW_MESSAGE_BY_ID => read async view, Client(read_message), ThisNode)
+        .refusing(&|_, _, refusal| Some(undecided(refusal)))
+        .within(VIEW_TIMEOUT),
 ];
 
 /// Returns the messages with a given key. A write front returns no messages, because the Java
 /// client queries every broker name of a route and concatenates the results.
-async fn query(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+async fn query(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     let asked = QueryMessage::read(&request.frame().header.ext)
         .map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
     let messages_max = if asked.unique {
@@ -112,7 +102,7 @@ async fn query(node: &Node, request: &Request) -> Result<Reply, Refusal> {
 /// A group address leads the query to any node. RocketMQ's tools report a message as consumed only
 /// if its store host is the address of broker 0 (`DefaultMQAdminExtImpl.consumed`), so the results
 /// name the leader, provided that it has announced an IPv4 address.
-fn store_host(node: &Node) -> SocketAddrV4 {
+fn store_host(node: &Admin) -> SocketAddrV4 {
     if node.config.group_address.is_some()
         && let Some(leader) = node.cluster.leadership().leader()
         && let Some(leader) = node.cluster.names.announced(leader)
@@ -124,7 +114,7 @@ fn store_host(node: &Node) -> SocketAddrV4 {
 }
 
 /// Replies with the message at a log position.
-async fn view(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+async fn view(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     let offset = request.frame().header.ext.required_i64("offset")?;
     let message = message_at(node, request, offset).await?;
     node.check_record(&request.caller, &Record::stored(&message), needs::READ)?;
@@ -133,7 +123,7 @@ async fn view(node: &Node, request: &Request) -> Result<Reply, Refusal> {
 
 /// Reads the message at log position `offset`. Fails if no message starts there, or if no majority
 /// is available to confirm that.
-pub async fn message_at(node: &Node, request: &Request, offset: i64) -> Result<Bytes, Refusal> {
+pub async fn message_at(node: &Admin, request: &Request, offset: i64) -> Result<Bytes, Refusal> {
     let host = node.address();
     let search = move |store: &Store| match u64::try_from(offset) {
         Ok(position) => Ok(Vec::from_iter(store.message_at(position, host)?)),
@@ -152,7 +142,7 @@ pub async fn message_at(node: &Node, request: &Request, offset: i64) -> Result<B
 /// Runs `search`, and repeats it after a read barrier if it found nothing or if this node may lack
 /// newer matches. `one` means that at most one message can match.
 async fn look_up(
-    node: &Node,
+    node: &Admin,
     request: &Request,
     one: bool,
     search: impl Fn(&Store) -> Result<Vec<Bytes>, StoreError> + Clone + Send + 'static,

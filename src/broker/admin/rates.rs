@@ -3,42 +3,36 @@
 
 use std::time::Duration;
 
+use super::Admin;
 use crate::api::{
     ClientRequest, ClientResponse, DeliveryRateRequest, Listener, Outcome, Refusal, RequestKind,
 };
+use crate::broker::context::Context;
 use crate::broker::context::errors::truncate_for_remark;
-use crate::broker::context::node::Node;
 use crate::broker::context::traffic::RateKey;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, admin_read, needs};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, admin};
 use crate::cluster::request::Request;
 use crate::protocol::body::json;
 use crate::protocol::body::stats::{Rate, Rates};
-use crate::protocol::codes::{request as code, response};
+use crate::protocol::codes::response;
 use crate::protocol::frame::Reply;
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[
+pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
     Endpoint::read(
         RequestKind::DeliveryRate,
         Placement::ThisNode,
         Audience::Node,
-        |node, request| Box::pin(delivery_rate(node, request.payload())),
+        &|node, request| Box::pin(delivery_rate(node, request.payload())),
     ),
-    Endpoint::read(
-        RequestKind::Admin(code::VIEW_BROKER_STATS_DATA),
-        Placement::EachNode(merge),
-        Audience::Observer(needs::get_cluster),
-        |node, request| admin_read(async { rates(node, request) }),
-    ),
+    admin!(VIEW_BROKER_STATS_DATA => read rates, Observer(get_cluster), EachNode(merge)),
 ];
 
 pub const MINUTE: Duration = Duration::from_secs(60);
 
-fn rates(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+fn rates(node: &Context, request: &Request) -> Result<Reply, Refusal> {
     let ext = &request.frame().header.ext;
-    let (name, key) = (
-        truncate_for_remark(ext.required("statsName")?),
-        truncate_for_remark(ext.required("statsKey")?),
-    );
+    let name = truncate_for_remark(ext.required("statsName")?);
+    let key = truncate_for_remark(ext.required("statsKey")?);
     let has = |topic| node.store.topic(topic).is_some();
     let of = match (name, key.split_once('@')) {
         ("TOPIC_PUT_NUMS" | "TOPIC_PUT_SIZE", _) if has(key) => RateKey::Topic(key),
@@ -49,11 +43,8 @@ fn rates(node: &Node, request: &Request) -> Result<Reply, Refusal> {
         ("BROKER_PUT_NUMS", _) => RateKey::Stored,
         ("BROKER_GET_NUMS", _) => RateKey::Served,
         _ => {
-            return Err((
-                response::SYSTEM_ERROR,
-                format!("The stats <{name}> <{key}> not exist"),
-            )
-                .into());
+            let remark = format!("The stats <{name}> <{key}> not exist");
+            return Err((response::SYSTEM_ERROR, remark).into());
         }
     };
     let rate = |window| {
@@ -86,13 +77,13 @@ pub fn per_second(count: u64, time: Duration) -> f64 {
 }
 
 /// Returns this node's rate for the counter `of`, in messages per second over the last minute.
-pub fn own_rate(node: &Node, of: RateKey<'_>) -> f64 {
+pub fn own_rate(node: &Context, of: RateKey<'_>) -> f64 {
     let (count, time) = node.traffic.during(&node.store, MINUTE, of);
     per_second(count.messages, time)
 }
 
 /// Returns the messages per second that the other nodes delivered to a group in the last minute.
-pub async fn served_by_others(node: &Node, group: &str, topic: &str) -> f64 {
+pub async fn served_by_others(node: &Context, group: &str, topic: &str) -> f64 {
     let (group, topic) = (group.to_string(), topic.to_string());
     let request = ClientRequest::DeliveryRate(DeliveryRateRequest { group, topic });
     let responses = node.cluster.ask_peers(request).await.into_iter();
@@ -103,7 +94,7 @@ pub async fn served_by_others(node: &Node, group: &str, topic: &str) -> f64 {
 }
 
 async fn delivery_rate(
-    node: &Node,
+    node: &Context,
     DeliveryRateRequest { group, topic }: &DeliveryRateRequest,
 ) -> Outcome {
     Ok(ClientResponse::DeliveryRate(own_rate(

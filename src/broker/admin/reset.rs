@@ -5,9 +5,9 @@
 
 use quorumlog_raft::WriteKind;
 
+use super::Admin;
 use crate::api::{Language, Listener, Outcome, Refusal, RequestKind, ServerCommand};
 use crate::broker::context::errors::{truncate_for_remark, unreadable};
-use crate::broker::context::node::Node;
 use crate::cluster::endpoint::{Audience, Endpoint, Prepared, needs};
 use crate::cluster::request::Request;
 use crate::protocol::body::{MessageQueue, offsets};
@@ -18,19 +18,19 @@ use crate::protocol::names::QUEUES_MAX;
 use crate::protocol::request::ResetOffset;
 use crate::store::{Command, CommandOutcome, StoreError, WriteOutcome};
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint {
+pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[Endpoint {
     outcome_bytes: QUEUES_MAX as usize * size_of::<(i32, i64)>(),
-    effect: announce,
+    effect: &announce,
     ..Endpoint::read_then_write(
         RequestKind::Admin(code::INVOKE_BROKER_TO_RESET_OFFSET),
         WriteKind::State,
         Audience::Admin(needs::reset_offsets),
-        |node, request| Box::pin(prepare(node, request)),
-        answer,
+        &|node, request| Box::pin(prepare(node, request)),
+        &answer,
     )
 }];
 
-async fn prepare(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
+async fn prepare(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
     let asked = ResetOffset::read(&request.frame().header.ext)?;
     // Tools send the request to every broker name of a route, and the reset must happen only once.
     if request.caller.listener == Listener::WriteFront {
@@ -73,7 +73,7 @@ async fn prepare(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
 }
 
 /// Returns the ids of the queues to reset. Fails if the topic, group or queue does not exist.
-fn queues(node: &Node, asked: &ResetOffset<'_>) -> Result<Vec<i32>, (i32, String)> {
+fn queues(node: &Admin, asked: &ResetOffset<'_>) -> Result<Vec<i32>, (i32, String)> {
     let Some(topic) = node.store.topic(asked.topic) else {
         let remark = format!("Topic {} does not exist", truncate_for_remark(asked.topic));
         return Err((response::TOPIC_NOT_EXIST, remark));
@@ -98,7 +98,7 @@ fn queues(node: &Node, asked: &ResetOffset<'_>) -> Result<Vec<i32>, (i32, String
 }
 
 async fn offsets_by_time(
-    node: &Node,
+    node: &Admin,
     asked: &ResetOffset<'_>,
     queues: Vec<i32>,
 ) -> Result<Vec<(i32, i64)>, Refusal> {
@@ -115,8 +115,8 @@ async fn offsets_by_time(
     found.await?.map_err(unreadable)
 }
 
-fn answer(node: &Node, request: &Request, outcome: WriteOutcome) -> Outcome {
-    let WriteOutcome::Command(CommandOutcome::Reset(offsets, _)) = outcome else {
+fn answer(node: &Admin, request: &Request, outcome: WriteOutcome) -> Outcome {
+    let WriteOutcome::Command(CommandOutcome::Reset { offsets, .. }) = outcome else {
         let remark = "the topic, one of its queues or the group was deleted during the reset";
         return Err((response::TOPIC_NOT_EXIST, remark.to_string()).into());
     };
@@ -125,8 +125,8 @@ fn answer(node: &Node, request: &Request, outcome: WriteOutcome) -> Outcome {
 }
 
 /// Ends the long polls of the queues, and calls the consumers unless their pulls redirect them.
-fn announce(node: &Node, request: &Request, outcome: &WriteOutcome) {
-    if let WriteOutcome::Command(CommandOutcome::Reset(offsets, by_pull)) = outcome
+fn announce(node: &Admin, request: &Request, outcome: &WriteOutcome) {
+    if let WriteOutcome::Command(CommandOutcome::Reset { offsets, by_pull }) = outcome
         && let Ok(asked) = ResetOffset::read(&request.frame().header.ext)
     {
         for (queue, _) in offsets {
@@ -138,7 +138,11 @@ fn announce(node: &Node, request: &Request, outcome: &WriteOutcome) {
     }
 }
 
-fn table(node: &Node, asked: &ResetOffset<'_>, offsets: &[(i32, i64)]) -> Vec<(MessageQueue, i64)> {
+fn table(
+    node: &Admin,
+    asked: &ResetOffset<'_>,
+    offsets: &[(i32, i64)],
+) -> Vec<(MessageQueue, i64)> {
     let queue = |queue_id| MessageQueue {
         broker_name: node.config.broker_name.clone(),
         queue_id,
@@ -154,25 +158,23 @@ fn reply(table: &[(MessageQueue, i64)]) -> Reply {
     Reply::new(response::SUCCESS).with_body(offsets::of_reset(table))
 }
 
-fn notify_members(node: &Node, asked: &ResetOffset<'_>, table: &[(MessageQueue, i64)]) {
+fn notify_members(node: &Admin, asked: &ResetOffset<'_>, table: &[(MessageQueue, i64)]) {
     let mut ext = SentExt::new();
     ext.push("topic", asked.topic);
     ext.push("group", asked.group);
     ext.push("timestamp", asked.timestamp);
     ext.push("isForce", asked.force);
     let (map, list) = (offsets::of_reset(table), offsets::of_reset_as_list(table));
-    for id in node.clients.members(asked.group) {
-        if let Some((member, version)) = node.clients.member(asked.group, &id) {
-            let body = if version.language == Language::CPP {
-                &list
-            } else {
-                &map
-            };
-            member.push(ServerCommand::Admin {
-                code: code::RESET_CONSUMER_CLIENT_OFFSET,
-                ext: ext.clone(),
-                body: body.clone().into(),
-            });
-        }
+    for member in node.clients.registry().connected_consumers(asked.group) {
+        let body = if member.caller.sdk.language == Language::CPP {
+            &list
+        } else {
+            &map
+        };
+        member.channel.push(ServerCommand::Admin {
+            code: code::RESET_CONSUMER_CLIENT_OFFSET,
+            ext: ext.clone(),
+            body: body.clone().into(),
+        });
     }
 }

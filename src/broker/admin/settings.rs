@@ -2,42 +2,30 @@
 //!
 //! Changes are stored in the log, so they apply to every node and override its configuration file.
 
-use quorumlog_raft::WriteKind;
 use serde_json::json;
 
-use crate::api::{Refusal, RequestKind};
-use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin_read, done, needs};
+use super::Admin;
+use crate::api::Refusal;
+use crate::cluster::endpoint::{Endpoint, Prepared, admin};
 use crate::cluster::request::Request;
 use crate::config::live::{as_properties, read_changes};
-use crate::protocol::codes::{request as code, response};
+use crate::protocol::codes::response;
 use crate::protocol::frame::Reply;
 use crate::store::Command;
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[
-    Endpoint::write(
-        RequestKind::Admin(code::UPDATE_BROKER_CONFIG),
-        WriteKind::State,
-        Audience::Admin(needs::update_cluster),
-        update_config,
-        done,
-    ),
-    Endpoint::read(
-        RequestKind::Admin(code::GET_BROKER_CONFIG),
-        Placement::ThisNode,
-        Audience::Observer(needs::get_cluster),
-        |node, _| admin_read(async { Ok(config(node)) }),
-    ),
+pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
+    admin!(UPDATE_BROKER_CONFIG => write update_config, Admin(update_cluster)),
+    admin!(GET_BROKER_CONFIG => read config, Observer(get_cluster), ThisNode),
 ];
 
-fn update_config(_: &Node, request: &Request) -> Result<Prepared, Refusal> {
+fn update_config(_: &Admin, request: &Request) -> Result<Prepared, Refusal> {
     let changes = read_changes(&String::from_utf8_lossy(&request.frame().body));
-    let changes = changes.map_err(|why| (response::NO_PERMISSION, why))?;
+    let changes = changes.map_err(|why| (response::NO_PERMISSION, why.to_string()))?;
     let caller = request.caller.address.ip().to_canonical().to_string();
     Ok(Command::SetConfig { changes, caller }.into())
 }
 
-fn config(node: &Node) -> Reply {
+fn config(node: &Admin, _: &Request) -> Result<Reply, Refusal> {
     let mut values = node.live().values();
     let leads = node.cluster.group.view().borrow().leader == Some(node.id());
     values.insert("brokerRole".into(), node.config.role(leads).into());
@@ -45,8 +33,9 @@ fn config(node: &Node) -> Reply {
         values.insert("brokerId".into(), "0".into());
     }
     let text = as_properties(&values);
-    let version = json!({"counter": crc32c::crc32c(text.as_bytes()), "stateVersion": 0, "timestamp": node.boot_ms});
-    Reply::new(response::SUCCESS)
+    let counter = crc32c::crc32c(text.as_bytes());
+    let version = json!({"counter": counter, "stateVersion": 0, "timestamp": node.boot_ms});
+    Ok(Reply::new(response::SUCCESS)
         .with("version", version)
-        .with_body(text)
+        .with_body(text))
 }

@@ -5,12 +5,14 @@
 use quorumlog_raft::WriteKind;
 use serde::Deserialize;
 
+use super::Admin;
 use crate::api::{Cause, Refusal, RequestKind};
 use crate::broker::context::attributes;
-use crate::broker::context::node::Node;
 use crate::broker::context::topic_settings::settings;
 use crate::broker::retention::deletion::delete_expired;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin_read, done, needs};
+use crate::cluster::endpoint::{
+    Audience, Endpoint, Placement, Prepared, admin, admin_read, done, needs,
+};
 use crate::cluster::request::Request;
 use crate::config::Config;
 use crate::protocol::body::{TopicSettings, from_json, json, topic_list, topic_table};
@@ -26,65 +28,32 @@ const PERM_BITS: u32 = 7;
 /// Maximum size in bytes of a topic's attributes. Every lookup of the topic copies them.
 const ATTRIBUTES_BYTES_MAX: usize = 4 * 1024;
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[
+pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
     Endpoint::read_then_write(
         RequestKind::Admin(code::DELETE_EXPIRED_COMMITLOG),
         WriteKind::Reclaim,
         Audience::Admin(needs::update_cluster),
-        |node, _| Box::pin(delete_expired(node)),
-        done,
+        &|node, _| Box::pin(delete_expired(&node.retention)),
+        &done,
     ),
-    Endpoint::write(
-        RequestKind::Admin(code::UPDATE_AND_CREATE_TOPIC),
-        WriteKind::State,
-        Audience::Admin(needs::create_topic),
-        create,
-        done,
-    ),
-    Endpoint::write(
-        RequestKind::Admin(code::DELETE_TOPIC_IN_BROKER),
-        WriteKind::State,
-        Audience::Admin(needs::delete_topic),
-        delete,
-        done,
-    ),
-    Endpoint::write(
-        RequestKind::Admin(code::UPDATE_AND_CREATE_TOPIC_LIST),
-        WriteKind::State,
-        Audience::Admin(needs::create_topics),
-        create_all,
-        done,
-    ),
+    admin!(UPDATE_AND_CREATE_TOPIC => write create, Admin(create_topic)),
+    admin!(DELETE_TOPIC_IN_BROKER => write delete, Admin(delete_topic)),
+    admin!(UPDATE_AND_CREATE_TOPIC_LIST => write create_all, Admin(create_topics)),
     // This is a no-op: queues are deleted with their topic, so there are never unused queues.
     Endpoint::read(
         RequestKind::Admin(code::CLEAN_UNUSED_TOPIC),
         Placement::ThisNode,
         Audience::Admin(needs::update_cluster),
-        |_, _| admin_read(async { Ok(Reply::new(response::SUCCESS)) }),
+        &|_, _| admin_read(async { Ok(Reply::new(response::SUCCESS)) }),
     ),
-    Endpoint::read(
-        RequestKind::Admin(code::GET_SYSTEM_TOPIC_LIST_FROM_BROKER),
-        Placement::StaleRead,
-        Audience::Observer(needs::list_topics),
-        |node, _| admin_read(async { Ok(system_topics(node)) }),
-    )
+    admin!(GET_SYSTEM_TOPIC_LIST_FROM_BROKER => read system_topics,
+        Observer(list_topics), StaleRead)
     .expensive(),
-    Endpoint::read(
-        RequestKind::Admin(code::GET_ALL_TOPIC_CONFIG),
-        Placement::StaleRead,
-        Audience::Observer(needs::list_topics),
-        |node, request| admin_read(async { all_topics(node, request) }),
-    )
-    .expensive(),
-    Endpoint::read(
-        RequestKind::Admin(code::GET_TOPIC_CONFIG),
-        Placement::FreshOrLastKnown,
-        Audience::Client(needs::use_topic),
-        |node, request| admin_read(async { one_topic(node, request) }),
-    ),
+    admin!(GET_ALL_TOPIC_CONFIG => read all_topics, Observer(list_topics), StaleRead).expensive(),
+    admin!(GET_TOPIC_CONFIG => read one_topic, Client(use_topic), FreshOrLastKnown),
 ];
 
-fn create(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
+fn create(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
     let asked = CreateTopic::read(&request.frame().header.ext)
         .map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
     let topic = requested_topic(&asked, node.store.topic(asked.topic), &node.config)?;
@@ -92,7 +61,7 @@ fn create(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
 }
 
 /// Creates or updates all topics of a list atomically.
-fn create_all(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
+fn create_all(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
     struct List {
@@ -125,13 +94,13 @@ fn create_all(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
     )
 }
 
-fn system_topics(node: &Node) -> Reply {
+fn system_topics(node: &Admin, _: &Request) -> Result<Reply, Refusal> {
     let mut names = node.store.topic_names();
     names.retain(|name| is_system_topic(name, &node.config));
-    Reply::new(response::SUCCESS).with_body(topic_list(&names))
+    Ok(Reply::new(response::SUCCESS).with_body(topic_list(&names)))
 }
 
-fn delete(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
+fn delete(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
     let name = request.frame().header.ext.text("topic").unwrap_or_default();
     deletable(name, &node.config)?;
     let name = name.to_string();
@@ -139,7 +108,7 @@ fn delete(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
 }
 
 /// Returns one topic's configuration. RocketMQ's proxy reads the topic's message type from it.
-fn one_topic(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+fn one_topic(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     let name = request.frame().header.ext.required("topic");
     let name = name.map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
     let topic = node.store.topic(name).ok_or_else(|| {
@@ -150,7 +119,7 @@ fn one_topic(node: &Node, request: &Request) -> Result<Reply, Refusal> {
 }
 
 /// Returns a page of topic configurations. `topicSeq` is the number of topics to skip.
-fn all_topics(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+fn all_topics(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     let (known, most) = requested_page(request, "topicSeq", "maxTopicNum")?;
     let topics = node.store.topics();
     // A client restarts from the first page if the version changes between two pages.
@@ -233,8 +202,7 @@ fn attribute_changes(before: Option<TopicConfig>, attributes: &str) -> Result<St
         return Err(Cause::InvalidParameter.refusal(remark));
     }
     let before = before.map(|topic| topic.attributes);
-    let checked = attributes::check_changes(before.as_deref(), attributes);
-    checked.map_err(|why| Cause::Malformed.refusal(why))?;
+    attributes::check_changes(before.as_deref(), attributes)?;
     Ok(attributes.to_string())
 }
 

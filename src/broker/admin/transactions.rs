@@ -7,15 +7,16 @@ use bytes::Bytes;
 use quorumlog_raft::WriteKind;
 use serde_json::{Value, json};
 
+use super::Admin;
 use super::query_message::message_at;
 use crate::access::Actions;
 use crate::api::{ClientResponse, Outcome, Refusal, RequestKind};
+use crate::broker::context::Proposing;
 use crate::broker::context::errors::{truncate_for_remark, unreadable};
-use crate::broker::context::node::{Node, Proposing};
 use crate::broker::pending::capacity;
-use crate::broker::pending::delivery::PIPELINE;
+use crate::broker::pending::delivery::{self, PIPELINE};
 use crate::broker::pending::transactions::{self, Resolution};
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin_read, needs};
+use crate::cluster::endpoint::{Audience, Endpoint, Prepared, admin, needs};
 use crate::cluster::request::Request;
 use crate::cluster::write::{Change, Messages, Write};
 use crate::protocol::codes::{request as code, response};
@@ -29,24 +30,15 @@ const GROUPS_MAX: usize = 1_000;
 /// Maximum number of transactions in a listing.
 const LISTED_MAX: usize = 100;
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[
-    Endpoint::read(
-        RequestKind::Admin(code::LIST_TRANSACTIONS),
-        Placement::FreshRead,
-        Audience::Observer(needs::get_cluster),
-        |node, request| admin_read(list(node, request)),
-    ),
-    Endpoint::action(
-        RequestKind::Admin(code::RESOLVE_TRANSACTIONS),
-        Audience::Admin(needs::update_cluster),
-        |node, request| admin_read(resolve(node, request)),
-    ),
+pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
+    admin!(LIST_TRANSACTIONS => read async list, Observer(get_cluster), FreshRead),
+    admin!(RESOLVE_TRANSACTIONS => action resolve, Admin(update_cluster)),
     Endpoint::read_then_write(
         RequestKind::Admin(code::RESUME_CHECK_HALF_MESSAGE),
         WriteKind::Messages,
         Audience::Admin(needs::update_message),
-        |node, request| Box::pin(resume(node, request)),
-        resumed,
+        &|node, request| Box::pin(resume(node, request)),
+        &resumed,
     ),
 ];
 
@@ -60,23 +52,19 @@ fn requested_ids(request: &Request) -> Result<Range<i64>, Refusal> {
 /// Returns the first `limit` selected transactions of the request's producer group, and the number
 /// of all selected transactions.
 async fn select(
-    node: &Node,
+    node: &Admin,
     request: &Request,
     limit: usize,
 ) -> Result<(Vec<Half>, usize), Refusal> {
-    let group = request
-        .frame()
-        .header
-        .ext
-        .required("producerGroup")?
-        .to_string();
+    let ext = &request.frame().header.ext;
+    let group = ext.required("producerGroup")?.to_string();
     let ids = requested_ids(request)?;
     node.blocking(move |store| store.transactions_of(&group, ids, limit))
         .await
 }
 
 /// Lists the oldest transactions of a producer group, or the largest groups if none is named.
-async fn list(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+async fn list(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     let body = if request.frame().header.ext.text("producerGroup").is_some() {
         let end_id = node
             .store
@@ -114,7 +102,7 @@ fn describe(half: &Half, message: &Bytes) -> Value {
 }
 
 /// Ends one batch of the selected transactions, and reports how many remain.
-async fn resolve(node: &Proposing, request: &Request) -> Result<Reply, Refusal> {
+async fn resolve(node: &Proposing<Admin>, request: &Request) -> Result<Reply, Refusal> {
     let resolution = match request.frame().header.ext.required("outcome")? {
         "commit" => Resolution::Commit,
         "rollback" => Resolution::Rollback,
@@ -143,13 +131,11 @@ async fn resolve(node: &Proposing, request: &Request) -> Result<Reply, Refusal> 
 }
 
 /// Opens an abandoned transaction again, with a check count of 0.
-async fn resume(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
+async fn resume(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
     let ext = &request.frame().header.ext;
     let failed = |why: &str| {
-        Refusal::from((
-            response::SYSTEM_ERROR,
-            format!("cannot resume the transaction: {why}"),
-        ))
+        let remark = format!("cannot resume the transaction: {why}");
+        Refusal::from((response::SYSTEM_ERROR, remark))
     };
     let (_, position) = parse_offset_message_id(ext.required("msgId")?)
         .ok_or_else(|| failed("msgId is not an offset message id"))?;
@@ -188,31 +174,26 @@ async fn resume(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
         )
     };
     Ok(Prepared::Write(Write {
-        guards: capacity::admit(node, request, &half)?,
+        guards: capacity::admit(&node.pending, request, &half)?,
         ..Change::Messages(half).into()
     }))
 }
 
 /// Returns whether an abandoned transaction has been resumed and is still open.
-async fn is_open(node: &Node, topic: &str, abandoned: &Record<'_>) -> Result<bool, Refusal> {
+async fn is_open(node: &Admin, topic: &str, abandoned: &Record<'_>) -> Result<bool, Refusal> {
     let key = abandoned.properties().hot().unique_key;
-    let (topic, key) = (topic.to_string(), key.unwrap_or_default().to_string());
-    let (sent, host) = ((abandoned.born_ms(), abandoned.body_crc()), node.address());
+    let sent = (abandoned.born_ms(), abandoned.body_crc());
     let is_same = move |half: &Record<'_>| {
         half.topic() == TRANSACTION_HALF_TOPIC && (half.born_ms(), half.body_crc()) == sent
     };
-    let found =
-        node.blocking(move |store| store.pending_by_unique_key(&topic, &key, is_same, host));
+    let found = delivery::find(node, topic, key.unwrap_or_default(), is_same);
     Ok(!found.await?.map_err(unreadable)?.is_empty())
 }
 
-fn resumed(_: &Node, _: &Request, outcome: WriteOutcome) -> Outcome {
-    match outcome {
-        stored if stored.is_stored() => Ok(ClientResponse::Done),
-        other => Err((
-            response::SYSTEM_ERROR,
-            format!("the half message was not stored: {other:?}"),
-        )
-            .into()),
+fn resumed(_: &Admin, _: &Request, outcome: WriteOutcome) -> Outcome {
+    if outcome.is_stored() {
+        return Ok(ClientResponse::Done);
     }
+    let remark = format!("the half message was not stored: {outcome:?}");
+    Err((response::SYSTEM_ERROR, remark).into())
 }

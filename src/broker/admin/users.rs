@@ -1,16 +1,16 @@
 //! The requests that manage users and their policies (3001 to 3010), and the initial users.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorumlog_raft::WriteKind;
 use serde::Serialize;
 use tokio::time::Instant;
 
+use super::Admin;
 use crate::access::wire::{self, AclInfo, UserInfo};
 use crate::access::{Change, Credentials, PolicyError, User, Users, password};
 use crate::api::{Cause, Refusal, RequestKind};
-use crate::broker::context::node::{Node, Proposing};
+use crate::broker::context::Proposing;
 use crate::cluster::endpoint::authorizer::Knowledge;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin_read, done, needs};
 use crate::cluster::request::{REPLY_WITHIN, Request};
@@ -27,7 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const WEAK_PASSWORD_FIX: &str = "Let `quorumlog user` generate a password, or keep the password \
                                  of existing applications with its option --allow-weak-password";
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[
+pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
     changing(code::AUTH_CREATE_USER),
     changing(code::AUTH_UPDATE_USER),
     changing(code::AUTH_DELETE_USER),
@@ -40,26 +40,24 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
     showing(code::AUTH_LIST_ACL),
 ];
 
-const fn changing(code: i32) -> Endpoint<Node> {
-    let (kind, audience) = (
-        RequestKind::Admin(code),
-        Audience::Admin(needs::update_cluster),
-    );
+const fn changing(code: i32) -> Endpoint<Admin> {
+    let kind = RequestKind::Admin(code);
+    let audience = Audience::Admin(needs::update_cluster);
     Endpoint {
         // RocketMQ rejects a change with this code.
         rejection: Cause::Forbidden,
         // The reachable nodes enforce the change before its response.
         waits_for_peers: true,
-        ..Endpoint::write(kind, WriteKind::State, audience, change, done)
+        ..Endpoint::write(kind, WriteKind::State, audience, &change, &done)
     }
 }
 
-const fn showing(code: i32) -> Endpoint<Node> {
+const fn showing(code: i32) -> Endpoint<Admin> {
     Endpoint::read(
         RequestKind::Admin(code),
         Placement::FreshOrLastKnown,
         Audience::Admin(needs::get_cluster),
-        |node, request| admin_read(async { show(node, request) }),
+        &|node, request| admin_read(async { show(node, request) }),
     )
     .expensive()
 }
@@ -68,7 +66,7 @@ fn invalid(error: impl ToString) -> Refusal {
     Cause::InvalidParameter.refusal(error.to_string())
 }
 
-fn change(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
+fn change(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
     let (name, change) = requested_change(request)?;
     Users::check_name(&name).map_err(invalid)?;
     let (cluster, login) = (&node.cluster, request.caller.login);
@@ -133,18 +131,18 @@ fn requested_change(request: &Request) -> Result<(String, Change), Refusal> {
 
 /// Returns a success with `found` as its body. RocketMQ sends no body if it finds nothing.
 fn reply(found: Option<impl Serialize>) -> Reply {
-    Reply::new(response::SUCCESS).with_body(found.map(|it| json(&it)).unwrap_or_default())
+    Reply::new(response::SUCCESS).with_body(found.map(|value| json(&value)).unwrap_or_default())
 }
 
 fn list<T: Serialize>(found: impl Iterator<Item = T>) -> Reply {
     reply(Some(Vec::from_iter(found)).filter(|all| !all.is_empty()))
 }
 
-fn show(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+fn show(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     let (header, users) = (&request.frame().header, node.cluster.authorizer.users());
     let field = |name| header.ext.text(name).unwrap_or_default();
     let acl = |user: &User, filter| {
-        Some(AclInfo::of(&user.name, &user.policies, filter)).filter(|it| !it.policies.is_empty())
+        Some(AclInfo::of(&user.name, &user.policies, filter)).filter(|acl| !acl.policies.is_empty())
     };
     Ok(match header.code {
         code::AUTH_GET_USER => {
@@ -152,7 +150,9 @@ fn show(node: &Node, request: &Request) -> Result<Reply, Refusal> {
             reply(users.get(field("username")).map(UserInfo::of))
         }
         code::AUTH_LIST_USER => {
-            let matching = users.iter().filter(|it| it.name.contains(field("filter")));
+            let matching = users
+                .iter()
+                .filter(|user| user.name.contains(field("filter")));
             list(matching.map(UserInfo::of))
         }
         code::AUTH_GET_ACL => {
@@ -162,7 +162,7 @@ fn show(node: &Node, request: &Request) -> Result<Reply, Refusal> {
         _ => {
             let all = users
                 .iter()
-                .filter_map(|it| acl(it, field("resourceFilter")));
+                .filter_map(|user| acl(user, field("resourceFilter")));
             list(all.filter(|acl| acl.subject.contains(field("subjectFilter"))))
         }
     })
@@ -170,7 +170,7 @@ fn show(node: &Node, request: &Request) -> Result<Reply, Refusal> {
 
 /// Tracks what this node knows about the users, and creates the initial users of its configuration
 /// once it is the leader. The log records each name, so a deleted user stays deleted.
-pub(crate) async fn initialize(node: Arc<Proposing>) {
+pub(crate) async fn initialize(node: Proposing<Admin>) {
     let (cluster, authorizer) = (&node.cluster, &node.cluster.authorizer);
     let mut missing = authorizer.config.initial_users.clone();
     if !authorizer.config.authenticates && missing.is_empty() {
@@ -197,7 +197,7 @@ pub(crate) async fn initialize(node: Arc<Proposing>) {
     }
 }
 
-async fn create_super(node: &Proposing, user: &Credentials) {
+async fn create_super(node: &Proposing<Admin>, user: &Credentials) {
     let command = Command::ChangeUser {
         name: user.username.clone(),
         change: Change::Initialize(Some(user.password.clone())),
@@ -216,7 +216,8 @@ async fn create_super(node: &Proposing, user: &Credentials) {
             user.username
         ),
         Ok(_) => {
-            tracing::info!(target: "audit", user = user.username, "audit: created a Super user from the configuration file");
+            tracing::info!(target: "audit", user = user.username,
+                "audit: created a Super user from the configuration file");
         }
         Err(error) => {
             tracing::warn!(%error, "cannot create the initial user {}; retrying", user.username);

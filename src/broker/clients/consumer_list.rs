@@ -6,23 +6,23 @@
 
 use tokio::time::Instant;
 
+use super::Clients;
 use crate::api::{
     Caller, Cause, ClientRequest, ClientResponse, ConsumerListRequest, Outcome, RequestKind,
 };
 use crate::broker::context::errors::truncate_for_remark;
-use crate::broker::context::node::Node;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, needs};
 use crate::cluster::request::Request;
 
-pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
+pub(super) const ENDPOINTS: &[Endpoint<Clients>] = &[Endpoint::read(
     RequestKind::ConsumerList,
     Placement::EachNode(|responses| ClientResponse::Consumers(union(responses))),
     Audience::Client(needs::client),
-    |node, request| Box::pin(async { local_members(node, request.payload()) }),
+    &|node, request| Box::pin(async { local_members(node, request.payload()) }),
 )];
 
-fn local_members(node: &Node, ConsumerListRequest { group }: &ConsumerListRequest) -> Outcome {
-    let members = node.clients.members(group);
+fn local_members(node: &Clients, ConsumerListRequest { group }: &ConsumerListRequest) -> Outcome {
+    let members = node.registry.members(group);
     if members.is_empty() {
         let remark = format!("no consumer for this group, {}", truncate_for_remark(group));
         return Err(Cause::ClientNotFound.refusal(remark));
@@ -43,12 +43,12 @@ fn union(responses: Vec<ClientResponse>) -> Vec<String> {
 
 /// Returns the sorted client ids of a group's members on all reachable nodes. The calls to the
 /// peers count against the forwarding limit on behalf of `caller`.
-pub(crate) async fn all_members(node: &Node, caller: Caller, group: &str) -> Vec<String> {
+pub(crate) async fn all_members(node: &Clients, caller: Caller, group: &str) -> Vec<String> {
     let body = ClientRequest::ConsumerList(ConsumerListRequest {
         group: truncate_for_remark(group).to_string(),
     });
     let list = Request::new(body, caller, Instant::now());
     let mut responses = node.cluster.ask_others(&list).await;
-    responses.push(ClientResponse::Consumers(node.clients.members(group)));
+    responses.push(ClientResponse::Consumers(node.registry.members(group)));
     union(responses)
 }

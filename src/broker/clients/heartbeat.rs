@@ -7,57 +7,38 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
+use super::Clients;
 use super::membership;
 use super::notifications::{notify_again, notify_members_changed};
-use super::registry::ClientsError;
-use super::registry::check_name;
+use super::registry::{ClientsError, Location, check_name};
 use super::subscription::compile;
 use crate::access::{Actions, Grant};
 use crate::api::{
-    Caller, Cause, ClientResponse, HeartbeatResponse, Outcome, Refusal, RequestKind,
-    UnregisterRequest,
+    Caller, Cause, ClientResponse, HeartbeatResponse, Outcome, Refusal, UnregisterRequest,
 };
-use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, needs};
+use crate::cluster::endpoint::{Endpoint, client};
 use crate::cluster::request::Request;
 use crate::limits::Pacer;
 use crate::protocol::body::{CheckClientConfig, EXPRESSION_TAG, Heartbeat};
 use crate::protocol::names;
 use crate::store::Command;
 
-pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[
-    Endpoint::read(
-        RequestKind::Heartbeat,
-        Placement::ThisNode,
-        Audience::Client(needs::client),
-        |node, request| Box::pin(heartbeat(node, request, request.payload())),
-    ),
-    Endpoint::read(
-        RequestKind::Unregister,
-        Placement::ThisNode,
-        Audience::Client(needs::client),
-        |node, request| Box::pin(unregister(node, request, request.payload())),
-    )
-    .with_effects(),
-    Endpoint::read(
-        RequestKind::CheckSubscription,
-        Placement::ThisNode,
-        Audience::Client(needs::client),
-        |node, request| Box::pin(async { check_client_config(node, request.payload()) }),
-    ),
+pub(super) const ENDPOINTS: &[Endpoint<Clients>] = &[
+    client!(Heartbeat => read async heartbeat, ThisNode),
+    client!(Unregister => read async unregister, ThisNode).with_effects(),
+    client!(CheckSubscription => read async check_client_config, ThisNode),
 ];
 
 /// The interval between scans for expired clients. RocketMQ uses the same value.
 const SCAN_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Registers the client, notifies the consumer groups that changed, and creates missing groups.
-async fn heartbeat(node: &Node, request: &Request, heartbeat: &Heartbeat) -> Outcome {
+async fn heartbeat(node: &Clients, request: &Request, heartbeat: &Heartbeat) -> Outcome {
     // Behind a group address, the next heartbeat may reach a node that has just started.
     let needs_subscriptions =
-        node.config.group_address.is_some() || node.clients.needs_subscriptions(heartbeat);
+        node.config.group_address.is_some() || node.registry.needs_subscriptions(heartbeat);
     let mut heartbeat = heartbeat.clone();
     heartbeat
         .consumers
@@ -67,7 +48,7 @@ async fn heartbeat(node: &Node, request: &Request, heartbeat: &Heartbeat) -> Out
         && !heartbeat.client_id.is_empty()
     {
         let version = request.caller.sdk;
-        let registered = node.clients.heartbeat(client, &request.caller, &heartbeat);
+        let registered = node.registry.heartbeat(client, &request.caller, &heartbeat);
         let changed = registered.map_err(|error| match error {
             ClientsError::Full(exceeded) => exceeded.into(),
             _ => Cause::Malformed.refusal(error.to_string()),
@@ -84,7 +65,8 @@ async fn heartbeat(node: &Node, request: &Request, heartbeat: &Heartbeat) -> Out
     let missing: Vec<String> = groups.filter(|group| is_incomplete(node, group)).collect();
     if let Err(error) = node.create_groups(&missing, request).await {
         // The client is registered anyway. Its next heartbeat retries the creation.
-        tracing::debug!(%error, ?missing, "cannot create consumer groups; the next heartbeat will retry");
+        tracing::debug!(%error, ?missing,
+            "cannot create consumer groups; the next heartbeat will retry");
     }
     Ok(ClientResponse::Heartbeat(HeartbeatResponse {
         needs_subscriptions,
@@ -92,40 +74,45 @@ async fn heartbeat(node: &Node, request: &Request, heartbeat: &Heartbeat) -> Out
 }
 
 /// Removes the registrations of the clients whose user has lost the right to them. Never returns.
-pub(crate) async fn remove_revoked_clients(node: Arc<Node>) {
+pub(crate) async fn remove_revoked_clients(node: Arc<Clients>) {
     let authorizer = &node.cluster.authorizer;
     let mut changes = authorizer.changes();
     while changes.changed().await.is_ok() {
         let is_allowed = |caller: &Caller, group: Option<&str>, topics: &BTreeSet<String>| {
             let rule = |grant: &Grant<'_>| {
-                group.map_or(Ok(()), |it| grant.group(it, Actions::SUB))?;
+                group.map_or(Ok(()), |group| grant.group(group, Actions::SUB))?;
                 topics
                     .iter()
-                    .try_for_each(|it| grant.topic(it, Actions::SUB))
+                    .try_for_each(|topic| grant.topic(topic, Actions::SUB))
             };
             authorizer.check(caller, rule).is_ok()
         };
-        for connection in Pacer::unblocking(|| node.clients.disallowed(is_allowed)) {
-            unregister_connection(&node, connection);
+        for location in Pacer::unblocking(|| node.registry.disallowed(is_allowed)) {
+            match location {
+                Location::Local(connection) => unregister_connection(&node, connection),
+                remote => notify_members_changed(&node, &node.registry.closed(remote)),
+            }
         }
     }
 }
 
 /// Returns whether the consumer group exists or may be created automatically.
-fn may_consume(node: &Node, group: &str) -> bool {
+fn may_consume(node: &Clients, group: &str) -> bool {
     node.may_create_group(group) || node.store.group(group).is_some()
 }
 
-fn is_incomplete(node: &Node, group: &str) -> bool {
+fn is_incomplete(node: &Clients, group: &str) -> bool {
     node.store.group(group).is_none() || node.store.topic(&names::retry_topic(group)).is_none()
 }
 
-async fn unregister(node: &Node, request: &Request, leaving: &UnregisterRequest) -> Outcome {
+async fn unregister(node: &Clients, request: &Request, leaving: &UnregisterRequest) -> Outcome {
     let Some(channel) = &request.channel else {
         return Ok(ClientResponse::Done);
     };
+    let (location, client) = (Location::Local(channel.id()), &leaving.client_id);
     let leave = |group, is_consumer| {
-        (node.clients).unregister(channel.id(), &leaving.client_id, group, is_consumer)
+        node.registry
+            .unregister(location, client, group, is_consumer)
     };
     if let Some(group) = &leaving.producer_group {
         leave(group, false);
@@ -148,7 +135,7 @@ async fn unregister(node: &Node, request: &Request, leaving: &UnregisterRequest)
 ///
 /// This node's state may lack the latest locks, so apply selects them.
 fn unlock_all(
-    node: &Node,
+    node: &Clients,
     request: &Request,
     group: &str,
     client: &str,
@@ -191,17 +178,17 @@ fn unlock_all(
 }
 
 /// Removes the registrations of a closed connection and notifies the affected consumer groups.
-pub(crate) fn unregister_connection(node: &Node, connection_id: u64) {
-    let consumers = node.clients.consumers_on(connection_id);
-    let changed = node.clients.closed(connection_id);
+pub(crate) fn unregister_connection(node: &Clients, connection_id: u64) {
+    let consumers = node.registry.consumers_on(connection_id);
+    let changed = node.registry.closed(Location::Local(connection_id));
     notify_members_changed(node, &changed);
     // The clients of a node that stops are about to reconnect to another node.
-    if node.stopping().now_or_never().is_none() {
+    if !node.cluster.is_stopping() {
         membership::update(node, |shared| shared.closed(connection_id, consumers));
     }
 }
 
-fn check_client_config(node: &Node, check: &CheckClientConfig) -> Outcome {
+async fn check_client_config(node: &Clients, _: &Request, check: &CheckClientConfig) -> Outcome {
     if let Some(data) = &check.subscription
         && data.expression_type != EXPRESSION_TAG
     {
@@ -212,12 +199,12 @@ fn check_client_config(node: &Node, check: &CheckClientConfig) -> Outcome {
 }
 
 /// Periodically removes the clients whose heartbeats have stopped. Never returns.
-pub(crate) async fn expire_clients(node: Arc<Node>) {
+pub(crate) async fn expire_clients(node: Arc<Clients>) {
     let mut scan = interval(SCAN_INTERVAL);
     scan.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         scan.tick().await;
-        let changed = node.clients.expire_clients(Instant::now());
+        let changed = node.registry.expire_clients(Instant::now());
         notify_members_changed(&node, &changed);
     }
 }

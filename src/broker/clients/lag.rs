@@ -1,16 +1,16 @@
 //! Consumer lag, computed from the committed offsets and the pulls that this node has served.
 
-use crate::broker::context::node::Node;
+use super::Clients;
 use crate::protocol::body::MessageModel;
 use crate::store::QueueLag;
 
-impl Node {
+impl Clients {
     /// Returns a group's lag in every queue of the topics in which it has an offset or a
     /// subscription, sorted by topic and queue.
     pub(crate) fn lag_of(&self, group: &str) -> Vec<QueueLag> {
         let mut topics = self.store.topics_of(group);
         // Broadcasting consumers store their offsets locally, so their lag is unknown.
-        let connected = self.clients.consumer(group);
+        let connected = self.registry.consumer(group);
         if let Some(connected) =
             connected.filter(|data| data.message_model != MessageModel::Broadcasting)
         {
@@ -28,7 +28,7 @@ impl Node {
         let mut queues = self.store.lag(group, topic);
         // Without a connected consumer, pulled messages are not in flight: they will be
         // redelivered.
-        if !self.clients.registered(group, topic).group {
+        if !self.registry.registered(group, topic).group {
             return queues;
         }
         let pulled = self.traffic.pulled(group, topic);

@@ -1,5 +1,5 @@
 //! Shares consumers between the nodes behind a group address, and identifies clients that have
-//! reconnected without a heartbeat. `clients::shared` describes the protocol.
+//! reconnected without a heartbeat. `registry::shared` describes the protocol.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,24 +8,24 @@ use futures_util::future::join_all;
 use quorumlog_raft::NodeId;
 use tokio::time::{Instant, sleep};
 
+use super::Clients;
 use super::notifications::notify_members_changed;
 use super::registry::shared::SharedMembers;
 use crate::api::{
     Cause, ClientChannel, ClientRequest, ClientResponse, Listener, MemberRecord, MembersRequest,
     Outcome, RequestKind, SendRequest,
 };
-use crate::broker::context::node::Node;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement};
 use crate::cluster::request::Request;
 use crate::protocol::body::Heartbeat;
 use crate::protocol::message::{Properties, property};
 use crate::protocol::names;
 
-pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
+pub(super) const ENDPOINTS: &[Endpoint<Clients>] = &[Endpoint::read(
     RequestKind::Members,
     Placement::ThisNode,
     Audience::Node,
-    |node, request| Box::pin(async { exchange(node, request.payload()) }),
+    &|node, request| Box::pin(async { exchange(node, request.payload()) }),
 )];
 
 /// The interval between polls of the peers.
@@ -34,7 +34,7 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Changes the shared records, and notifies the groups that this affects. Returns `None` without a
 /// group address.
-pub(super) fn update<T>(node: &Node, change: impl FnOnce(&mut SharedMembers) -> T) -> Option<T> {
+pub(super) fn update<T>(node: &Clients, change: impl FnOnce(&mut SharedMembers) -> T) -> Option<T> {
     node.config.group_address.as_ref()?;
     let mut shared = node.shared_members.lock();
     let (result, groups) = (change(&mut shared), shared.take_changed());
@@ -44,7 +44,7 @@ pub(super) fn update<T>(node: &Node, change: impl FnOnce(&mut SharedMembers) -> 
 }
 
 /// Sends changed records to the peers, so that they know them before the client's next request.
-pub(super) async fn push(node: &Node, records: Vec<MemberRecord>) {
+pub(super) async fn push(node: &Clients, records: Vec<MemberRecord>) {
     if !records.is_empty() {
         node.cluster
             .ask_peers(ClientRequest::Members(MembersRequest::Push(records)))
@@ -52,7 +52,7 @@ pub(super) async fn push(node: &Node, records: Vec<MemberRecord>) {
     }
 }
 
-fn exchange(node: &Node, request: &MembersRequest) -> Outcome {
+fn exchange(node: &Clients, request: &MembersRequest) -> Outcome {
     let response = update(node, |shared| match request {
         MembersRequest::Push(records) => {
             shared.merge(records.iter().cloned());
@@ -64,7 +64,7 @@ fn exchange(node: &Node, request: &MembersRequest) -> Outcome {
 }
 
 /// Fetches the changes of the peers, and expires records. Never returns.
-pub(crate) async fn run(node: Arc<Node>) {
+pub(crate) async fn run(node: Arc<Clients>) {
     let mut next_expiry = Instant::now();
     loop {
         let peers = node.cluster.group.others().into_iter();
@@ -77,7 +77,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     }
 }
 
-async fn poll(node: &Node, peer: NodeId) {
+async fn poll(node: &Clients, peer: NodeId) {
     let cursor = node.shared_members.lock().cursor(peer);
     let request = ClientRequest::Members(MembersRequest::Poll(cursor));
     let response = match node.cluster.ask_peer(peer, request).await {
@@ -89,7 +89,7 @@ async fn poll(node: &Node, peer: NodeId) {
 
 /// Registers the connection of a request in the group that the request names, if no heartbeat has
 /// done so. Does nothing without a group address.
-pub(crate) fn identify(node: &Node, request: &Request) {
+pub(crate) fn identify(node: &Clients, request: &Request) {
     let (Some(_), Some(channel)) = (&node.config.group_address, &request.channel) else {
         return;
     };
@@ -107,7 +107,7 @@ pub(crate) fn identify(node: &Node, request: &Request) {
         ClientRequest::QueryAssignment(query) => (&query.consumer_group, Some(&*query.client_id)),
         _ => return,
     };
-    if !node.clients.is_registered(channel.id(), group, true) {
+    if !node.registry.is_registered(channel.id(), group, true) {
         update(node, |shared| {
             shared.reconnected(channel, &request.caller, group, client_id)
         });
@@ -116,7 +116,7 @@ pub(crate) fn identify(node: &Node, request: &Request) {
 
 /// Registers a producer that expects a reply or a transaction check.
 fn identify_producer(
-    node: &Node,
+    node: &Clients,
     request: &Request,
     channel: &Arc<dyn ClientChannel>,
     send: &SendRequest,
@@ -131,13 +131,13 @@ fn identify_producer(
         properties.value(property::PGROUP),
     ) {
         (Some(id), _) => {
-            let known = node.clients.producer(id, |_| true);
-            if known.is_some_and(|it| it.id() == channel.id()) {
+            let known = node.registry.producer(id, |_| true);
+            if known.is_some_and(|known| known.id() == channel.id()) {
                 return;
             }
             (id.to_string(), &*send.producer_group)
         }
-        (None, Some(group)) if !node.clients.is_registered(channel.id(), group, false) => {
+        (None, Some(group)) if !node.registry.is_registered(channel.id(), group, false) => {
             (channel.address().to_string(), group)
         }
         _ => return,
@@ -147,7 +147,10 @@ fn identify_producer(
         producer_groups: vec![group.to_string()],
         ..Heartbeat::default()
     };
-    if let Err(error) = node.clients.heartbeat(channel, &request.caller, &heartbeat) {
+    if let Err(error) = node
+        .registry
+        .heartbeat(channel, &request.caller, &heartbeat)
+    {
         tracing::debug!(%error, "cannot register a producer before its heartbeat");
     }
 }

@@ -2,8 +2,30 @@
 
 pub(super) mod consumer_list;
 pub(super) mod heartbeat;
-pub(super) mod lag;
+mod lag;
 pub(super) mod membership;
-pub(super) mod notifications;
+mod notifications;
 pub(super) mod registry;
+mod state;
 pub(super) mod subscription;
+
+use std::sync::Arc;
+
+use quorumlog_raft::tasks::Tasks;
+
+pub(crate) use self::state::Clients;
+use crate::cluster::endpoint::Endpoint;
+
+pub(super) const ENDPOINTS: &[&[Endpoint<Clients>]] = &[
+    consumer_list::ENDPOINTS,
+    heartbeat::ENDPOINTS,
+    membership::ENDPOINTS,
+];
+
+pub(super) fn start_tasks(node: Arc<Clients>, tasks: &Tasks) {
+    if node.config.group_address.is_some() {
+        tasks.spawn("share members", membership::run(node.clone()));
+    }
+    tasks.spawn("expire clients", heartbeat::expire_clients(node.clone()));
+    tasks.spawn("revoke clients", heartbeat::remove_revoked_clients(node));
+}

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_raft::tasks::detach;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::Clients;
 use crate::api::{ClientChannel, Language, Sdk, ServerCommand};
-use crate::broker::context::node::Node;
 use crate::protocol::body::MessageModel;
 
 /// The delay of the second rebalance notification to a new C++ consumer. See [`notify_again`].
@@ -15,16 +16,16 @@ const NOTIFY_AGAIN_AFTER: Duration = Duration::from_secs(1);
 const SHARED_WITHIN: Duration = Duration::from_millis(500);
 
 /// Asks the members of each group to rebalance. Notifications to a large group are coalesced.
-pub(super) fn notify_members_changed(node: &Node, groups: &[String]) {
+pub(super) fn notify_members_changed(node: &Clients, groups: &[String]) {
     for group in groups {
-        let due = node.clients.plan_notification(group);
+        let due = node.registry.plan_notification(group);
         let Some(due) = due.filter(|_| wants_notifications(node, group)) else {
             continue;
         };
-        let (clients, group) = (node.clients.clone(), group.clone());
+        let (clients, group) = (node.registry.clone(), group.clone());
         let notify_all = move || {
-            for client in clients.connections(&group) {
-                notify(&*client, &group);
+            for client in clients.connected_consumers(&group) {
+                notify(&*client.channel, &group);
             }
         };
         let is_due = due <= Instant::now();
@@ -34,7 +35,7 @@ pub(super) fn notify_members_changed(node: &Node, groups: &[String]) {
         // A member's first rebalance may still have received the old members from another node.
         let repeats = node.config.group_address.is_some();
         if !is_due || repeats {
-            tokio::spawn(async move {
+            detach(async move {
                 sleep_until(if repeats { due + SHARED_WITHIN } else { due }).await;
                 notify_all();
             });
@@ -48,7 +49,7 @@ pub(super) fn notify_members_changed(node: &Node, groups: &[String]) {
 /// and write fronts. If both need the same connection, the rebalance fails and the client consumes
 /// nothing for 10 s.
 pub(super) fn notify_again(
-    node: &Node,
+    node: &Clients,
     joined: &Arc<dyn ClientChannel>,
     version: Sdk,
     mut groups: Vec<String>,
@@ -58,15 +59,15 @@ pub(super) fn notify_again(
         return;
     }
     let joined = joined.clone();
-    tokio::spawn(async move {
+    detach(async move {
         sleep(NOTIFY_AGAIN_AFTER).await;
         groups.iter().for_each(|group| notify(&*joined, group));
     });
 }
 
 /// Returns whether the group consumes in clustering mode and has rebalance notifications enabled.
-fn wants_notifications(node: &Node, group: &str) -> bool {
-    let consumer = node.clients.consumer(group);
+fn wants_notifications(node: &Clients, group: &str) -> bool {
+    let consumer = node.registry.consumer(group);
     let shares = consumer.is_some_and(|data| data.message_model != MessageModel::Broadcasting);
     let config = node.store.group(group);
     shares && config.is_none_or(|config| config.notify_changes)

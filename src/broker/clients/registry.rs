@@ -14,15 +14,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::RwLock;
 use tokio::time::{Instant, timeout_at};
 
 pub(crate) use self::bounds::{ClientsError, check_name};
 use self::bounds::{GROUPS_PER_CLIENT_MAX, check_bounds};
 use self::group::{Channel, Member, MemberConnection};
+pub(crate) use self::group::{Connected, Location};
 use self::state::{Kind, Registration, State, registrations_of};
 use super::subscription::{Registered, is_by_tag};
-use crate::api::{Caller, ClientChannel, Outcome, Sdk, ServerCommand};
+use crate::api::{Caller, ClientChannel, Outcome, ServerCommand};
 use crate::limits::Quota;
 use crate::protocol::body::{ConsumerData, Heartbeat, MessageModel, Subscription};
 
@@ -30,86 +31,60 @@ use crate::protocol::body::{ConsumerData, Heartbeat, MessageModel, Subscription}
 /// `CHANNEL_EXPIRED_TIMEOUT`).
 pub(crate) const EXPIRE_AFTER: Duration = Duration::from_secs(120);
 
-/// A group member with the open connection that carried its latest heartbeat.
-pub(crate) struct Connected<C = Arc<dyn ClientChannel>> {
-    pub id: String,
-    pub channel: C,
-    pub caller: Caller,
-    pub renewed: Instant,
-}
-
-impl<C: Channel> Connected<C> {
-    fn new(id: &str, connection: &MemberConnection<C>) -> Self {
-        Connected {
-            id: id.to_string(),
-            channel: connection.channel.clone(),
-            caller: connection.caller,
-            renewed: connection.renewed,
-        }
-    }
-}
-
-fn connected<C: Channel>(members: Option<&BTreeMap<String, Member<C>>>) -> Vec<Connected<C>> {
-    let one = |(id, member): (&String, &Member<C>)| Some(Connected::new(id, member.newest()?));
-    members.into_iter().flatten().filter_map(one).collect()
+fn connected(members: Option<&BTreeMap<String, Member>>) -> Vec<Connected> {
+    let all = members.into_iter().flatten();
+    all.filter_map(|(id, member)| member.newest(id)).collect()
 }
 
 /// The connected clients of this node.
-pub(crate) struct Clients<C = Arc<dyn ClientChannel>> {
-    state: RwLock<State<C>>,
+pub(crate) struct Registry {
+    state: RwLock<State>,
     quota: Arc<Quota>,
 }
 
-impl<C> Clients<C> {
+impl Registry {
     /// Creates an empty registry whose memory counts against `quota`.
     pub fn new(quota: Arc<Quota>) -> Self {
-        Clients {
-            quota,
-            state: RwLock::new(State {
-                consumers: BTreeMap::new(),
-                producers: BTreeMap::new(),
-                producer_groups: BTreeMap::new(),
-                registrations: BTreeMap::new(),
-                permits: BTreeMap::new(),
-            }),
-        }
-    }
-}
-
-impl<C: Channel> Clients<C> {
-    fn read(&self) -> RwLockReadGuard<'_, State<C>> {
-        self.state.read()
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, State<C>> {
-        self.state.write()
+        let state = RwLock::default();
+        Registry { state, quota }
     }
 
     /// Registers the groups and subscriptions of a heartbeat.
     ///
     /// Returns the sorted names of the consumer groups whose members or topics changed. A new
     /// subscription version or expression does not count as a change.
-    pub fn heartbeat(
+    pub(super) fn heartbeat(
         &self,
-        channel: &C,
+        channel: &Channel,
+        caller: &Caller,
+        heartbeat: &Heartbeat,
+    ) -> Result<Vec<String>, ClientsError> {
+        let location = Location::Local(channel.id());
+        self.register(location, Some(channel), caller, heartbeat)
+    }
+
+    fn register(
+        &self,
+        location: Location,
+        channel: Option<&Channel>,
         caller: &Caller,
         heartbeat: &Heartbeat,
     ) -> Result<Vec<String>, ClientsError> {
         check_bounds(heartbeat)?;
         let now = Instant::now();
         let client = &heartbeat.client_id;
-        let mut state = self.write();
+        let mut state = self.state.write();
         // Subscriptions can outlive their connection, so each holds a permit of its own.
         drop(
             self.quota
                 .acquire(caller.owner(), state.growth(heartbeat))?,
         );
-        state.register(channel.id(), registrations_of(heartbeat), |bytes| {
+        state.register(location, registrations_of(heartbeat), |bytes| {
             self.quota.acquire(caller.owner(), bytes)
         })?;
         let connection = || {
             Box::new(MemberConnection {
-                channel: channel.clone(),
+                channel: channel.cloned(),
                 caller: *caller,
                 renewed: now,
             })
@@ -118,13 +93,13 @@ impl<C: Channel> Clients<C> {
         for group in &heartbeat.producer_groups {
             let members = state.producers.entry(group.clone()).or_default();
             let member = members.entry(client.clone()).or_default();
-            member.connections.insert(channel.id(), connection());
+            member.connections.insert(location, connection());
             let groups = state.producer_groups.entry(client.clone()).or_default();
             groups.insert(group.clone());
         }
         let mut changed = BTreeSet::new();
         for data in &heartbeat.consumers {
-            if state.consume(data, heartbeat, connection(), charge) {
+            if state.consume(data, heartbeat, location, connection(), charge) {
                 changed.insert(data.group.clone());
             }
         }
@@ -138,11 +113,14 @@ impl<C: Channel> Clients<C> {
     /// client sends one heartbeat and then none for 30 s. Pulls by tag are served unfiltered during
     /// that time, but only the broker can evaluate an SQL92 filter.
     pub fn needs_subscriptions(&self, heartbeat: &Heartbeat) -> bool {
-        let mut subscriptions = heartbeat.consumers.iter().flat_map(|it| &it.subscriptions);
+        let mut subscriptions = heartbeat
+            .consumers
+            .iter()
+            .flat_map(|data| &data.subscriptions);
         if subscriptions.any(|data| !is_by_tag(&data.expression_type)) {
             return true;
         }
-        let state = self.read();
+        let state = self.state.read();
         let is_outdated = |data: &ConsumerData| {
             let group = state.consumers.get(&data.group)?;
             let known = group.members.get(&heartbeat.client_id)?.fingerprint?;
@@ -159,8 +137,9 @@ impl<C: Channel> Clients<C> {
 
     /// Schedules a rebalance notification for a group and returns its due time. Returns `None` if a
     /// notification is already scheduled or the group has no members.
-    pub fn plan_notification(&self, group: &str) -> Option<Instant> {
-        self.write()
+    pub(super) fn plan_notification(&self, group: &str) -> Option<Instant> {
+        self.state
+            .write()
             .consumers
             .get_mut(group)?
             .plan_notification(Instant::now())
@@ -168,9 +147,9 @@ impl<C: Channel> Clients<C> {
 
     /// Removes a client's consumer or producer registration on one connection. Returns whether a
     /// consumer group lost a member.
-    pub fn unregister(
+    pub(super) fn unregister(
         &self,
-        connection_id: u64,
+        location: Location,
         client_id: &str,
         group: &str,
         consumer: bool,
@@ -184,78 +163,72 @@ impl<C: Channel> Clients<C> {
             group: group.to_string(),
             client: client_id.to_string(),
         };
-        self.write().leave(connection_id, &registration)
+        self.state.write().leave(location, &registration)
     }
 
     /// Removes all registrations of a closed connection. Returns the sorted names of the consumer
     /// groups that lost a member.
-    pub fn closed(&self, connection_id: u64) -> Vec<String> {
-        let mut state = self.write();
-        let registrations = state.registrations.get(&connection_id).cloned();
+    pub(super) fn closed(&self, location: Location) -> Vec<String> {
+        let mut state = self.state.write();
+        let registrations = state.registrations.get(&location).cloned();
         state.leave_all(
-            connection_id,
+            location,
             registrations.into_iter().flatten().map(|(p, _)| p),
         )
     }
 
     /// Removes the registrations that no heartbeat has renewed for [`EXPIRE_AFTER`]. Returns the
     /// sorted names of the consumer groups that lost a member.
-    pub fn expire_clients(&self, now: Instant) -> Vec<String> {
-        let mut state = self.write();
+    pub(super) fn expire_clients(&self, now: Instant) -> Vec<String> {
+        let mut state = self.state.write();
         let mut expired = Vec::new();
-        for (&connection_id, registrations) in &state.registrations {
+        for (&location, registrations) in &state.registrations {
             for registration in registrations.keys() {
                 let connection = state
                     .member(registration)
-                    .and_then(|m| m.connections.get(&connection_id));
+                    .and_then(|m| m.connections.get(&location));
                 if connection
                     .is_none_or(|connection| now.duration_since(connection.renewed) >= EXPIRE_AFTER)
                 {
-                    expired.push((connection_id, registration.clone()));
+                    expired.push((location, registration.clone()));
                 }
             }
         }
         let mut changed = BTreeSet::new();
-        for (connection_id, registration) in expired {
-            changed.extend(state.leave_all(connection_id, [registration]));
+        for (location, registration) in expired {
+            changed.extend(state.leave_all(location, [registration]));
         }
         changed.into_iter().collect()
     }
 
     /// Returns whether a connection is registered in a consumer group, or else in a producer group.
-    pub fn is_registered(&self, connection_id: u64, group: &str, consumer: bool) -> bool {
-        let state = self.read();
-        let mut own = state
-            .registrations
-            .get(&connection_id)
-            .into_iter()
-            .flat_map(BTreeMap::keys);
-        own.any(|it| it.group == group && (it.kind == Kind::Consumer) == consumer)
+    pub fn is_registered(&self, connection: u64, group: &str, consumer: bool) -> bool {
+        let state = self.state.read();
+        let own = state.registrations.get(&Location::Local(connection));
+        let mut own = own.into_iter().flat_map(BTreeMap::keys);
+        own.any(|entry| entry.group == group && (entry.kind == Kind::Consumer) == consumer)
     }
 
     /// Returns the group and the client id of each consumer that is registered on a connection.
-    pub fn consumers_on(&self, connection_id: u64) -> Vec<(String, String)> {
-        let state = self.read();
-        let own = state
-            .registrations
-            .get(&connection_id)
-            .into_iter()
-            .flat_map(BTreeMap::keys);
-        own.filter(|it| it.kind == Kind::Consumer)
-            .map(|it| (it.group.clone(), it.client.clone()))
+    pub fn consumers_on(&self, connection: u64) -> Vec<(String, String)> {
+        let state = self.state.read();
+        let own = state.registrations.get(&Location::Local(connection));
+        let own = own.into_iter().flat_map(BTreeMap::keys);
+        own.filter(|entry| entry.kind == Kind::Consumer)
+            .map(|entry| (entry.group.clone(), entry.client.clone()))
             .collect()
     }
 
     /// Returns the sorted client ids of a consumer group.
     pub fn members(&self, group: &str) -> Vec<String> {
-        let state = self.read();
+        let state = self.state.read();
         let group = state.consumers.get(group);
         group.map_or_else(Vec::new, |group| group.members.keys().cloned().collect())
     }
 
     /// Returns this node's registration of a group's subscription to a topic.
     pub fn registered(&self, group: &str, topic: &str) -> Registered {
-        let state = self.read();
+        let state = self.state.read();
         let Some(group) = state.consumers.get(group) else {
             return Registered::default();
         };
@@ -268,9 +241,14 @@ impl<C: Channel> Clients<C> {
 
     /// Returns whether a member of the group has sent only heartbeats without subscriptions.
     pub fn awaits_subscriptions(&self, group: &str) -> bool {
-        let state = self.read();
+        let state = self.state.read();
         let group = state.consumers.get(group);
-        group.is_some_and(|group| group.members.values().any(|it| it.fingerprint.is_none()))
+        group.is_some_and(|group| {
+            group
+                .members
+                .values()
+                .any(|member| member.fingerprint.is_none())
+        })
     }
 
     /// Returns the newest version of a group's subscription to a topic.
@@ -281,7 +259,7 @@ impl<C: Channel> Clients<C> {
 
     /// Returns the settings and subscriptions of a consumer group, or `None` if it has no members.
     pub fn consumer(&self, group: &str) -> Option<ConsumerData> {
-        let state = self.read();
+        let state = self.state.read();
         let known = state.consumers.get(group)?;
         Some(ConsumerData {
             group: group.to_string(),
@@ -297,50 +275,37 @@ impl<C: Channel> Clients<C> {
     }
 
     /// Returns the most recently renewed open connection of each member of a consumer group.
-    pub fn connections(&self, group: &str) -> Vec<C> {
-        let state = self.read();
-        let members = state
-            .consumers
-            .get(group)
-            .map(|group| group.members.values());
-        let members = members.into_iter().flatten();
-        members.filter_map(Member::connection).collect()
+    pub fn connected_consumers(&self, group: &str) -> Vec<Connected> {
+        let state = self.state.read();
+        connected(state.consumers.get(group).map(|group| &group.members))
     }
 
-    pub fn connected_consumers(&self, group: &str) -> Vec<Connected<C>> {
-        connected(self.read().consumers.get(group).map(|group| &group.members))
+    pub fn connected_producers(&self, group: &str) -> Vec<Connected> {
+        connected(self.state.read().producers.get(group))
     }
 
-    pub fn connected_producers(&self, group: &str) -> Vec<Connected<C>> {
-        connected(self.read().producers.get(group))
-    }
-
-    /// Like [`Clients::connected_producers`], with one connection for each login of a member. A
+    /// Like [`Registry::connected_producers`], with one connection for each login of a member. A
     /// user thus cannot hide another user's producer by using its client id.
-    pub fn producers_by_login(&self, group: &str) -> Vec<Connected<C>> {
-        let state = self.read();
+    pub fn producers_by_login(&self, group: &str) -> Vec<Connected> {
+        let state = self.state.read();
         let mut all = Vec::new();
         for (id, member) in state.producers.get(group).into_iter().flatten() {
-            let mut open: Vec<_> = member.connections.values().collect();
-            open.retain(|connection| !connection.channel.is_closed());
+            let mut open: Vec<_> = member.open(id).collect();
             open.sort_by_key(|connection| (connection.caller.login.id(), connection.renewed));
             open.reverse();
             open.dedup_by_key(|connection| connection.caller.login.id());
-            all.extend(
-                open.into_iter()
-                    .map(|connection| Connected::new(id, connection)),
-            );
+            all.extend(open);
         }
         all
     }
 
     pub fn producer_groups(&self) -> Vec<String> {
-        self.read().producers.keys().cloned().collect()
+        self.state.read().producers.keys().cloned().collect()
     }
 
     /// Returns the consumer groups that subscribe to a topic.
     pub fn subscribers(&self, topic: &str) -> Vec<String> {
-        let state = self.read();
+        let state = self.state.read();
         let groups = state
             .consumers
             .iter()
@@ -349,44 +314,43 @@ impl<C: Channel> Clients<C> {
     }
 
     /// Returns an open connection of the producer with this client id, in any producer group.
-    pub fn producer(&self, client_id: &str, is_allowed: impl Fn(&Caller) -> bool) -> Option<C> {
-        let state = self.read();
+    pub fn producer(
+        &self,
+        client_id: &str,
+        is_allowed: impl Fn(&Caller) -> bool,
+    ) -> Option<Channel> {
+        let state = self.state.read();
         let groups = state.producer_groups.get(client_id)?.iter();
         let members = groups.filter_map(|group| state.producers.get(group)?.get(client_id));
-        let connections = members.flat_map(|member| member.connections.values());
-        let usable = connections.filter(|it| !it.channel.is_closed() && is_allowed(&it.caller));
-        Some(usable.max_by_key(|it| it.renewed)?.channel.clone())
+        let connections = members.flat_map(|member| member.open(client_id));
+        let usable = connections.filter(|open| is_allowed(&open.caller));
+        Some(usable.max_by_key(|open| open.renewed)?.channel)
     }
 
-    /// Returns the connections with a registration that `is_allowed` rejects. Its arguments are the
+    /// Returns the locations with a registration that `is_allowed` rejects. Its arguments are the
     /// caller and, for a consumer, the group and the subscribed topics.
     pub fn disallowed(
         &self,
         is_allowed: impl Fn(&Caller, Option<&str>, &BTreeSet<String>) -> bool,
-    ) -> Vec<u64> {
-        let state = self.read();
-        let is_valid = |id: &u64, registration: &Registration| {
+    ) -> Vec<Location> {
+        let state = self.state.read();
+        let is_valid = |id: &Location, registration: &Registration| {
             let group = (registration.kind == Kind::Consumer).then_some(&*registration.group);
             state.member(registration).is_none_or(|member| {
                 let connection = member.connections.get(id);
-                connection.is_none_or(|it| is_allowed(&it.caller, group, &member.topics))
+                connection.is_none_or(|known| is_allowed(&known.caller, group, &member.topics))
             })
         };
         let all = state.registrations.iter();
-        let invalid = all.filter(|(id, own)| !own.keys().all(|it| is_valid(id, it)));
+        let invalid = all.filter(|(id, own)| !own.keys().all(|entry| is_valid(id, entry)));
         invalid.map(|(id, _)| *id).collect()
     }
 
-    /// Returns an open connection and the client library of one member of a consumer group.
-    pub fn member(&self, group: &str, client_id: &str) -> Option<(C, Sdk)> {
-        let state = self.read();
-        let connection = state
-            .consumers
-            .get(group)?
-            .members
-            .get(client_id)?
-            .newest()?;
-        Some((connection.channel.clone(), connection.caller.sdk))
+    /// Returns the newest open connection of one member of a consumer group.
+    pub fn member(&self, group: &str, client_id: &str) -> Option<Connected> {
+        let state = self.state.read();
+        let member = state.consumers.get(group)?.members.get(client_id)?;
+        member.newest(client_id)
     }
 }
 

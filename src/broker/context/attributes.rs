@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::api::MessageType;
+use crate::api::{Cause, MessageType, Refusal};
 
 const MESSAGE_TYPES: &[&str] = &[
     "UNSPECIFIED",
@@ -31,7 +31,7 @@ pub(crate) fn read(kept: &str) -> BTreeMap<&str, &str> {
 pub(crate) fn message_types(kept: &str) -> Vec<MessageType> {
     let wanted = read(kept).get("message.type").copied();
     let wanted = wanted.filter(|name| !matches!(*name, "MIXED" | "UNSPECIFIED"));
-    let is_accepted = |it: &MessageType| wanted.is_none_or(|name| name == it.name());
+    let is_accepted = |kind: &MessageType| wanted.is_none_or(|name| name == kind.name());
     MessageType::ALL.into_iter().filter(is_accepted).collect()
 }
 
@@ -40,8 +40,9 @@ pub(crate) fn message_types(kept: &str) -> Vec<MessageType> {
 ///
 /// # Errors
 ///
-/// Returns the remark for the client if a change is malformed, repeated or not allowed.
-pub(crate) fn check_changes(before: Option<&str>, requested: &str) -> Result<(), String> {
+/// Returns [`Cause::Malformed`] if a change is malformed, repeated or not allowed.
+pub(crate) fn check_changes(before: Option<&str>, requested: &str) -> Result<(), Refusal> {
+    let malformed = |why: String| Err(Cause::Malformed.refusal(why));
     let (mut kept, mut named) = (read(before.unwrap_or_default()), BTreeSet::new());
     for part in requested
         .split(',')
@@ -51,21 +52,23 @@ pub(crate) fn check_changes(before: Option<&str>, requested: &str) -> Result<(),
         let added = part.strip_prefix('+').and_then(|rest| rest.split_once('='));
         let key = match (added, part.strip_prefix('-')) {
             (Some((key, value)), _) => {
-                check(key, value)?;
+                check(key, value).or_else(malformed)?;
                 kept.insert(key, value);
                 key
             }
             (None, Some(key)) if kept.remove(key).is_some() => key,
-            (None, Some(key)) => return Err(format!("attempt to delete a nonexistent key: {key}")),
+            (None, Some(key)) => {
+                return malformed(format!("attempt to delete a nonexistent key: {key}"));
+            }
             (None, None) => {
-                return Err(format!("attribute {part:?} is neither +key=value nor -key"));
+                return malformed(format!("attribute {part:?} is neither +key=value nor -key"));
             }
         };
         if !named.insert(key) {
-            return Err(format!("attribute {key} is specified twice"));
+            return malformed(format!("attribute {key} is specified twice"));
         }
         if before.is_some() && FIXED.contains(&key) {
-            return Err(format!(
+            return malformed(format!(
                 "attempt to update an unchangeable attribute. key: {key}"
             ));
         }
@@ -101,7 +104,7 @@ mod tests {
     use crate::store::format::command::merge_topic_attributes;
 
     fn changed(before: Option<&str>, requested: &str) -> Result<String, String> {
-        check_changes(before, requested)?;
+        check_changes(before, requested).map_err(|refusal| refusal.to_string())?;
         Ok(merge_topic_attributes(
             before.unwrap_or_default(),
             requested,

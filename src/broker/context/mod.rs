@@ -1,10 +1,15 @@
-//! State and helpers that all handlers share: the node, its clients, long polls and disk reads.
+//! State and helpers that all handlers share: the context, long polls and disk reads.
 
 pub(super) mod attributes;
 pub(super) mod disk_reads;
 pub(super) mod errors;
 pub(crate) mod long_poll;
-pub mod node;
+mod node;
+pub(super) mod schedule;
 pub(super) mod system_properties;
 pub(super) mod topic_settings;
 pub(crate) mod traffic;
+
+pub use self::node::Context;
+pub(super) use self::node::{Feature, impl_feature, read_queue};
+pub(super) use crate::cluster::proposer::Proposing;

@@ -1,13 +1,11 @@
-//! The context of all handlers: configuration, replicated state, cluster access and clients.
+//! The context of all handlers: configuration, replicated state, cluster access and reads.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::RwLock;
 use quorumlog_raft::{NodeId, Role};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -17,12 +15,7 @@ use super::errors::unreadable;
 use super::long_poll::LongPolls;
 use super::traffic::Traffic;
 use crate::access::Actions;
-use crate::api::{Caller, Cause, GroupLayout, GrpcAddresses, Process, Refusal};
-use crate::broker::clients::registry::Clients;
-use crate::broker::clients::registry::shared::SharedMembers;
-use crate::broker::naming::registry::Registry;
-use crate::broker::pop::claims::PopClaims;
-use crate::broker::pull::offset_commits::PullOffsets;
+use crate::api::{Caller, Cause, Refusal};
 use crate::cluster::Cluster;
 use crate::cluster::endpoint::Prepared;
 use crate::cluster::request::{REPLY_WITHIN, Request};
@@ -40,20 +33,34 @@ use crate::store::{
 /// The time after a start or a partition until every client has sent this node a heartbeat. Clients
 /// refresh routes every 30 s and send heartbeats every 30 s.
 const CLIENTS_KNOWN_AFTER: Duration = Duration::from_secs(65);
-/// The time until every client has refreshed its routes, which clients do every 30 s.
-const ROUTES_KNOWN_AFTER: Duration = Duration::from_secs(35);
 /// The maximum number of commands that one request proposes concurrently.
 const CONCURRENT_COMMANDS_MAX: usize = 64;
 
-/// The maximum number of concurrent calls of [`Node::blocking`]. Each may hold a large message.
+/// The maximum number of concurrent calls of [`Context::blocking`]. Each may hold a large message.
 const BLOCKING_THREADS_MAX: usize = 8;
 
-/// The context of the background tasks and handlers that propose their own commands.
-pub(crate) type Proposing = crate::cluster::proposer::Proposing<Node>;
+/// The state of one feature. It dereferences to the [`Context`], so a handler gets both as `node`.
+pub(crate) trait Feature: std::ops::Deref<Target = Context> + Send + Sync + 'static {}
 
-/// The state of one broker node, shared by all handlers and background tasks.
-pub struct Node {
-    /// The configuration from the file, without run-time changes. `Node::live` includes them.
+/// Implements [`Feature`] for a struct with the field `context`.
+macro_rules! impl_feature {
+    ($state:ty) => {
+        impl $crate::broker::context::Feature for $state {}
+
+        impl std::ops::Deref for $state {
+            type Target = Context;
+
+            fn deref(&self) -> &Context {
+                &self.context
+            }
+        }
+    };
+}
+pub(crate) use impl_feature;
+
+/// The part of a node that all features share.
+pub struct Context {
+    /// The configuration from the file, without run-time changes. `Context::live` includes them.
     pub config: Config,
     /// A cache of the run-time changes and the configuration that results from them.
     live: RwLock<(Values, Arc<Config>)>,
@@ -61,71 +68,28 @@ pub struct Node {
     pub cluster: Cluster,
     /// The replicated state.
     pub(crate) store: Store,
-    pub(crate) clients: Arc<Clients>,
-    /// The consumers of all nodes. It is used only with a group address.
-    pub(crate) shared_members: Mutex<SharedMembers>,
-    /// The other broker groups that have registered with the built-in name server.
-    pub(crate) brokers: Mutex<Registry>,
-    /// The gRPC addresses of other broker groups by name, each with the time of the last query.
-    pub(crate) grpc_addresses: Mutex<BTreeMap<String, (Instant, GrpcAddresses)>>,
-    /// The other broker groups of recently requested topics, each with the time of the lookup.
-    pub(crate) remote_layouts: Mutex<BTreeMap<String, (Instant, Vec<GroupLayout>)>>,
     pub(crate) long_polls: Arc<LongPolls>,
-    pub(crate) pop_claims: PopClaims,
-    pub(crate) pull_offsets: Arc<PullOffsets>,
     pub(crate) disk_reads: DiskReads,
     pub(crate) traffic: Arc<Traffic>,
     blocking_threads: Semaphore,
-    /// Locked while a runtime info request reads message ages, so a hung disk blocks at most one
-    /// thread.
-    pub(crate) age_read_lock: Arc<tokio::sync::Mutex<()>>,
-    /// The limit that the disk sets for the size of all pending messages, in bytes. Each retention
-    /// round updates it.
-    pub(crate) pending_disk_limit: AtomicU64,
-    /// The size in bytes of the pending messages that are admitted but not applied yet.
-    pub(crate) pending_in_flight: Arc<AtomicU64>,
-    /// Whether an admin has requested the deletion of expired segments, and it is incomplete.
-    pub(crate) expiry_requested: AtomicBool,
     /// The start time of this node, in ms since the Unix epoch.
     pub(crate) boot_ms: i64,
     pub(crate) started: Instant,
-
-    /// The round-robin counter for sends that let the broker choose the queue.
-    round_robin: AtomicU32,
 }
 
-impl Node {
-    pub(crate) fn new(config: Config, cluster: Cluster, long_polls: Arc<LongPolls>) -> Node {
+impl Context {
+    pub(crate) fn new(config: Config, cluster: Cluster, long_polls: Arc<LongPolls>) -> Context {
         let boot_ms = cluster.group.env().clock.wall_ms();
-        let (group, quota) = (&cluster.group, &cluster.limits.registrations);
-        let clients = Arc::new(Clients::new(quota.clone()));
-        let process = Process {
-            node: group.node(),
-            incarnation: group.incarnation(),
-        };
-        Node {
+        Context {
             live: RwLock::new((Values::new(), Arc::new(config.clone()))),
-            shared_members: Mutex::new(SharedMembers::new(process, clients.clone())),
-            clients,
-            brokers: Mutex::default(),
-            grpc_addresses: Mutex::default(),
-            remote_layouts: Mutex::default(),
-            started: Instant::now(),
             blocking_threads: Semaphore::new(BLOCKING_THREADS_MAX),
             disk_reads: DiskReads::new(
                 cluster.group.env().writer,
                 cluster.limits.queued_reads.clone(),
             ),
-            pop_claims: PopClaims::default(),
-            pull_offsets: PullOffsets::new(cluster.clone()),
             traffic: Arc::default(),
-            age_read_lock: Arc::default(),
-            pending_disk_limit: AtomicU64::new(u64::MAX),
-            pending_in_flight: Arc::default(),
-            expiry_requested: AtomicBool::new(false),
             boot_ms,
-
-            round_robin: AtomicU32::new(0),
+            started: Instant::now(),
             store: cluster.store.clone(),
             long_polls,
             config,
@@ -154,37 +118,6 @@ impl Node {
         config
     }
 
-    /// Begins shutdown: long polls end, connections close and the listeners stop accepting.
-    pub(crate) fn stop_serving(&self) {
-        self.cluster.stops.send_replace(true);
-    }
-
-    /// Resolves when shutdown has begun.
-    pub(crate) async fn stopping(&self) {
-        self.cluster.stopping().await;
-    }
-
-    /// Returns the `suggestWhichBrokerId` that directs a consumer's next pull to the leader.
-    ///
-    /// The id is normally 0. Shortly after a leader change, clients may have stale routes in which
-    /// 0 is the old leader. With `slaveReadEnable`, the result is then this node's own broker id,
-    /// or the new leader's id if this node is stopping.
-    pub(crate) fn suggested_broker(&self) -> u64 {
-        let view = self.cluster.group.view();
-        let view = view.borrow();
-        if !self.config.slave_read
-            || !view.leader_changed
-            || view.led_since.elapsed() > ROUTES_KNOWN_AFTER
-        {
-            return 0;
-        }
-        if *self.cluster.stops.borrow() {
-            view.leader.unwrap_or_default()
-        } else {
-            self.config.broker_id()
-        }
-    }
-
     /// Returns the advertised broker address, which is the store host in messages and message ids.
     pub(crate) fn address(&self) -> SocketAddrV4 {
         SocketAddrV4::new(self.config.broker_ip, self.config.listen_port)
@@ -210,12 +143,6 @@ impl Node {
     /// Returns this machine's system time in ms since the Unix epoch, for display only.
     pub(crate) fn system_time_ms(&self) -> i64 {
         self.cluster.group.env().clock.wall_ms()
-    }
-
-    /// Returns the next queue id below `queues`, in round-robin order.
-    pub(crate) fn next_queue(&self, queues: u32) -> i32 {
-        let count = self.round_robin.fetch_add(1, Ordering::Relaxed);
-        (count % queues.max(1)) as i32
     }
 
     /// Runs `work` on a blocking thread. Returns [`Refusal::Busy`] if the task panics or is
@@ -246,10 +173,12 @@ impl Node {
         topic: &str,
         actions: Actions,
     ) -> Result<(), Refusal> {
-        (self.cluster.authorizer).check(caller, |grant| grant.message(topic, actions))
+        self.cluster
+            .authorizer
+            .check(caller, |grant| grant.message(topic, actions))
     }
 
-    /// Like [`Node::check_message`], for a request that reveals or copies a stored record.
+    /// Like [`Context::check_message`], for a request that reveals or copies a stored record.
     pub(crate) fn check_record(
         &self,
         caller: &Caller,
@@ -307,7 +236,7 @@ impl Node {
         Ok(charge.transpose()?)
     }
 
-    /// Like [`Node::charge`], for a write that stores a group's offsets in `queues`.
+    /// Like [`Context::charge`], for a write that stores a group's offsets in `queues`.
     pub(crate) fn charge_offsets(
         &self,
         request: &Request,
@@ -319,7 +248,7 @@ impl Node {
         self.charge(Resource::ConsumerOffsets, request, group, weight)
     }
 
-    /// Like [`Node::charge`], for the topics and groups that `commands` create. The retry and
+    /// Like [`Context::charge`], for the topics and groups that `commands` create. The retry and
     /// dead-letter topics of a group are free, because each group has few.
     pub(crate) fn charge_creations(
         &self,
@@ -332,12 +261,12 @@ impl Node {
             Ok::<_, Refusal>(())
         };
         let is_known = |topic: &str| {
-            let belongs = names::group_of(topic).is_some_and(|it| self.store.has_group(it));
+            let belongs = names::group_of(topic).is_some_and(|group| self.store.has_group(group));
             belongs || names::is_pending_topic(topic) || self.store.has_topic(topic)
         };
         let creates_group = commands
             .iter()
-            .any(|it| matches!(it, Command::EnsureGroup(_)));
+            .any(|command| matches!(command, Command::EnsureGroup(_)));
         for command in commands {
             match command {
                 Command::EnsureTopic(TopicConfig { name, .. }) if !creates_group => {
@@ -450,12 +379,14 @@ impl Node {
 
 /// Runs a queue read on the current task if the data is cached, and otherwise on a blocking thread.
 pub(crate) async fn read_queue(
-    node: &Node,
+    node: &Context,
     request: &Request,
     read: impl Fn(Wait) -> Result<ReadOutcome, StoreError> + Send + 'static,
 ) -> Result<ReadOutcome, Refusal> {
     // A forwarded read has no connection whose backlog would delay it.
-    let backlog = request.forwarded_by.map(|_| &node.cluster.peer_backlog);
+    let backlog = request
+        .forwarded_by
+        .map(|_| &node.cluster.limits.peer_backlog);
     if let Some(backlog) = backlog {
         backlog.drained().await;
     }

@@ -124,7 +124,8 @@ mod tests {
     use crate::protocol::message::push_property;
 
     /// The names in `MessageConst` of RocketMQ 5.5.0.
-    const ALL: &str = "KEYS TAGS WAIT DELAY RETRY_TOPIC ORIGIN_GROUP REAL_TOPIC REAL_QID TRAN_MSG PGROUP \
+    const ALL: &str = "KEYS TAGS WAIT DELAY RETRY_TOPIC ORIGIN_GROUP REAL_TOPIC REAL_QID TRAN_MSG \
+         PGROUP \
          MIN_OFFSET MAX_OFFSET BUYER_ID ORIGIN_MESSAGE_ID TRANSFER_FLAG CORRECTION_FLAG MQ2_FLAG \
          RECONSUME_TIME MSG_REGION TRACE_ON UNIQ_KEY TRANS_OFFSET EXTEND_UNIQ_INFO \
          MAX_RECONSUME_TIMES CONSUME_START_TIME _SYS_MSG_PRIORITY_ INNER_NUM INNER_BASE DUP_INFO \
@@ -143,7 +144,7 @@ mod tests {
         let page = include_str!("../../../docs/protocol.md");
         let (_, table) = page.split_once("### System properties").unwrap();
         let rows = table.lines().take_while(|line| !line.starts_with('#'));
-        let rows = Vec::from_iter(rows.filter_map(|row| row.split_once(" | ")));
+        let rows: Vec<_> = rows.filter_map(|row| row.split_once(" | ")).collect();
         for name in ALL.split(' ') {
             let quoted = format!("`{name}`");
             let row = rows.iter().find(|(names, _)| names.contains(&quoted));

@@ -8,13 +8,13 @@ use quorumlog_raft::WriteKind;
 use serde_json::json;
 use tokio::time::Instant;
 
+use super::Naming;
 use super::registry::{Registrant, TopicRange, group_of};
 use super::server::NameServer;
 use super::{key_values, local_group};
 use crate::api::{Cause, ClientResponse, Listener, Outcome, Refusal, RequestKind, RouteRequest};
 use crate::broker::context::errors::truncate_for_remark;
-use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin_read, needs};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin, needs};
 use crate::cluster::request::Request;
 use crate::config::live::Values;
 use crate::protocol::body::{RegisteredTopics, cluster_info, topic_list, with_bare_ids};
@@ -49,64 +49,58 @@ pub(super) const GRPC_REACHABLE: &str = "grpcReachable";
 /// Extension field of the cluster table that lists the lost broker groups, separated by commas.
 const LOST_BROKERS: &str = "lostBrokers";
 
-/// Builds the row of a request that does not write to the log.
-macro_rules! read {
-    ($code:ident, $need:ident, $audience:ident $(($rule:ident))?, $handler:path) => {
-        Endpoint::read(
-            RequestKind::Admin(code::$code),
-            Placement::$need,
-            Audience::$audience $((needs::$rule))?,
-            |server, request| admin_read(async move { $handler(server, request) }),
-        )
-    };
-}
-
-/// Builds the row of an admin request that may write to the local group's log.
-macro_rules! change {
-    ($code:ident, $prepare:path, $reply:expr) => {
-        Endpoint::write(
-            RequestKind::Admin(code::$code),
-            WriteKind::State,
-            Audience::Admin(needs::update_cluster),
-            $prepare,
-            |server, request, _| Ok($reply(server, request).into()),
-        )
-    };
-}
-
 /// Returns the requests that every name server answers.
-#[rustfmt::skip]
 pub(crate) fn common_endpoints<N: NameServer>() -> &'static [Endpoint<N>] {
-    const { &[
-        Endpoint::read(RequestKind::QueryRoute, Placement::ThisNode, Audience::Client(needs::client), |server, request| {
-            Box::pin(async move { topic_route(server, request.payload()) })
-        })
-        .refusing(fail_over),
-        read!(GET_BROKER_CLUSTER_INFO, ThisNode, Client(login), cluster_table).refusing(fail_over),
-        read!(GET_ALL_TOPIC_LIST_FROM_NAMESERVER, FreshOrLastKnown, Observer(list_topics), all_topics)
-            .expensive().refusing(fail_over),
-        read!(GET_NAMESRV_CONFIG, ThisNode, Observer(get_cluster), config),
-        read!(DELETE_TOPIC_IN_NAMESRV, ThisNode, Admin(delete_topic), delete_topic),
-        change!(WIPE_WRITE_PERM_OF_BROKER, set_permission, local_permission_set),
-        change!(ADD_WRITE_PERM_OF_BROKER, set_permission, local_permission_set),
-    read!(GET_TOPICS_BY_CLUSTER, ThisNode, Observer(list_topics), topics_of_cluster)
-            .expensive().refusing(fail_over),
-        read!(GET_SYSTEM_TOPIC_LIST_FROM_NS, ThisNode, Observer(list_topics), system_topics),
-        read!(REGISTER_BROKER, ThisNode, Peer, register),
-        read!(UNREGISTER_BROKER, ThisNode, Peer, unregister),
-        read!(BROKER_HEARTBEAT, ThisNode, Peer, heartbeat),
-        read!(QUERY_DATA_VERSION, ThisNode, Peer, data_version),
-    ] }
+    const {
+        &[
+            Endpoint::read(
+                RequestKind::QueryRoute,
+                Placement::ThisNode,
+                Audience::Client(needs::client),
+                &|server, request| Box::pin(async move { topic_route(server, request.payload()) }),
+            )
+            .refusing(&fail_over),
+            admin!(GET_BROKER_CLUSTER_INFO => read cluster_table, Client(login), ThisNode)
+                .refusing(&fail_over),
+            admin!(GET_ALL_TOPIC_LIST_FROM_NAMESERVER => read all_topics,
+                Observer(list_topics), FreshOrLastKnown)
+            .expensive()
+            .refusing(&fail_over),
+            admin!(GET_NAMESRV_CONFIG => read config, Observer(get_cluster), ThisNode),
+            admin!(DELETE_TOPIC_IN_NAMESRV => read delete_topic, Admin(delete_topic), ThisNode),
+            permission_endpoint(code::WIPE_WRITE_PERM_OF_BROKER),
+            permission_endpoint(code::ADD_WRITE_PERM_OF_BROKER),
+            admin!(GET_TOPICS_BY_CLUSTER => read topics_of_cluster,
+                Observer(list_topics), ThisNode)
+            .expensive()
+            .refusing(&fail_over),
+            admin!(GET_SYSTEM_TOPIC_LIST_FROM_NS => read system_topics,
+                Observer(list_topics), ThisNode),
+            admin!(REGISTER_BROKER => read register, Peer, ThisNode),
+            admin!(UNREGISTER_BROKER => read unregister, Peer, ThisNode),
+            admin!(BROKER_HEARTBEAT => read heartbeat, Peer, ThisNode),
+            admin!(QUERY_DATA_VERSION => read data_version, Peer, ThisNode),
+        ]
+    }
 }
 
 /// The requests that only a host with a local group answers.
-#[rustfmt::skip]
-pub(crate) const LOCAL_GROUP_ENDPOINTS: &[Endpoint<Node>] = &[
-    read!(GET_KV_CONFIG, FreshRead, Observer(get_cluster), key_values::get),
-    read!(GET_KVLIST_BY_NAMESPACE, FreshRead, Observer(get_cluster), key_values::list),
-    change!(PUT_KV_CONFIG, key_values::set, |_, _| success()),
-    change!(DELETE_KV_CONFIG, key_values::set, |_, _| success()),
+pub(crate) const LOCAL_GROUP_ENDPOINTS: &[Endpoint<Naming>] = &[
+    admin!(GET_KV_CONFIG => read key_values::get, Observer(get_cluster), FreshRead),
+    admin!(GET_KVLIST_BY_NAMESPACE => read key_values::list, Observer(get_cluster), FreshRead),
+    admin!(PUT_KV_CONFIG => write key_values::set, Admin(update_cluster)),
+    admin!(DELETE_KV_CONFIG => write key_values::set, Admin(update_cluster)),
 ];
+
+const fn permission_endpoint<N: NameServer>(code: i32) -> Endpoint<N> {
+    Endpoint::write(
+        RequestKind::Admin(code),
+        WriteKind::State,
+        Audience::Admin(needs::update_cluster),
+        &set_permission,
+        &|server, request, _| Ok(local_permission_set(server, request).into()),
+    )
+}
 
 fn success() -> Reply {
     Reply::new(response::SUCCESS)
@@ -216,16 +210,15 @@ fn topics(server: &impl NameServer, cluster: Option<&str>) -> Result<Reply, Refu
 /// topics.
 fn system_topics(server: &impl NameServer, _: &Request) -> Result<Reply, Refusal> {
     let mut brokers = server.brokers();
-    brokers.retain(|it| group_of(&it.name) == it.name);
-    let topics = BTreeSet::from_iter(brokers.iter().flat_map(|it| [&it.cluster, &it.name]));
-    let own = server.local_group().map(|node| node.config.address());
-    let address = own.or_else(|| {
+    brokers.retain(|broker| group_of(&broker.name) == broker.name);
+    let topics = BTreeSet::from_iter(
         brokers
             .iter()
-            .flat_map(|it| it.addresses.values())
-            .next()
-            .cloned()
-    });
+            .flat_map(|broker| [&broker.cluster, &broker.name]),
+    );
+    let own = server.local_group().map(|node| node.config.address());
+    let mut remote = brokers.iter().flat_map(|broker| broker.addresses.values());
+    let address = own.or_else(|| remote.next().cloned());
     let body = json!({"brokerAddr": address, "topicList": topics});
     Ok(success().with_body(body.to_string()))
 }
@@ -256,7 +249,7 @@ fn set_permission(server: &impl NameServer, request: &Request) -> Result<Prepare
         return Ok(permission_set(request, topics).into());
     };
     if node.config.broker_name != name {
-        if !server.brokers().iter().any(|it| it.name == name) {
+        if !server.brokers().iter().any(|broker| broker.name == name) {
             return Ok(permission_set(request, 0).into());
         }
         let remark = format!(
@@ -293,16 +286,13 @@ fn permission_set(request: &Request, topic_count: usize) -> Reply {
     success().with(field, topic_count)
 }
 
-fn register(server: &impl NameServer, request: &Request) -> Result<Reply, Refusal> {
-    let reject = |why: String| Refusal::from((response::SYSTEM_ERROR, why));
+fn registrant(request: &Request) -> Result<Registrant, Refusal> {
     let ext = &request.frame().header.ext;
     let text = |name| ext.required(name).map(str::to_string);
-    let (cluster, name) = (text("clusterName")?, text("brokerName")?);
-    let id = ext.required_i64("brokerId")?;
-    let broker = Registrant {
-        cluster,
-        name,
-        id: id.unsigned_abs(),
+    Ok(Registrant {
+        cluster: text("clusterName")?,
+        name: text("brokerName")?,
+        id: ext.required_i64("brokerId")?.unsigned_abs(),
         address: text("brokerAddr")?,
         ha_address: text("haServerAddr").unwrap_or_default(),
         lists_all_topics: ext.bool(ALL_TOPICS)?.unwrap_or(false),
@@ -312,7 +302,13 @@ fn register(server: &impl NameServer, request: &Request) -> Result<Reply, Refusa
         },
         lost_majority: ext.bool(LOST_MAJORITY)?.unwrap_or(false),
         group_address: text(GROUP_ADDRESS).ok(),
-    };
+    })
+}
+
+fn register(server: &impl NameServer, request: &Request) -> Result<Reply, Refusal> {
+    let reject = |why: String| Refusal::from((response::SYSTEM_ERROR, why));
+    let ext = &request.frame().header.ext;
+    let (broker, id) = (registrant(request)?, ext.required_i64("brokerId")?);
     if let Ok(Some(true)) = ext.bool("compressed") {
         let why = "compressed registrations are not supported: set compressedRegister=false";
         return Err(reject(why.to_string()));
@@ -352,7 +348,7 @@ fn register(server: &impl NameServer, request: &Request) -> Result<Reply, Refusa
             .with("haServerAddr", ha_address)),
         Err(why) => {
             tracing::warn!("rejected the registration of broker {label}: {why}");
-            Err(reject(why))
+            Err(reject(why.to_string()))
         }
     }
 }

@@ -5,8 +5,8 @@
 use serde_json::json;
 
 use crate::api::Refusal;
+use crate::broker::context::Context;
 use crate::broker::context::errors::truncate_for_remark;
-use crate::broker::context::node::Node;
 use crate::cluster::endpoint::Prepared;
 use crate::cluster::request::Request;
 use crate::protocol::codes::{request as code, response};
@@ -20,15 +20,9 @@ const KEY_VALUE_BYTES_MAX: usize = 16 * 1024;
 const KEY_VALUES_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// Prepares the write that stores an entry (`PUT_KV_CONFIG`) or deletes it (`DELETE_KV_CONFIG`).
-pub(super) fn set(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
-    let text = |name| {
-        request
-            .frame()
-            .header
-            .ext
-            .required(name)
-            .map(str::to_string)
-    };
+pub(super) fn set(node: &Context, request: &Request) -> Result<Prepared, Refusal> {
+    let ext = &request.frame().header.ext;
+    let text = |name| ext.required(name).map(str::to_string);
     let (namespace, key) = (text("namespace")?, text("key")?);
     let value = (request.frame().header.code == code::PUT_KV_CONFIG)
         .then(|| text("value"))
@@ -60,37 +54,26 @@ pub(super) fn set(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
 }
 
 /// Returns the value of one key in the name server's key-value table.
-pub(super) fn get(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+pub(super) fn get(node: &Context, request: &Request) -> Result<Reply, Refusal> {
     let ext = &request.frame().header.ext;
     let (namespace, key) = (ext.required("namespace")?, ext.required("key")?);
     let value = node
         .store
         .settings(|settings| settings.key_values.get(namespace)?.get(key).cloned());
-    let remark = || {
-        format!(
-            "No config item, Namespace: {} Key: {}",
-            truncate_for_remark(namespace),
-            truncate_for_remark(key)
-        )
-    };
-    Ok(Reply::new(response::SUCCESS).with(
-        "value",
-        value.ok_or_else(|| (response::QUERY_NOT_FOUND, remark()))?,
-    ))
+    let [namespace, key] = [namespace, key].map(truncate_for_remark);
+    let remark = || format!("No config item, Namespace: {namespace} Key: {key}");
+    let value = value.ok_or_else(|| (response::QUERY_NOT_FOUND, remark()))?;
+    Ok(Reply::new(response::SUCCESS).with("value", value))
 }
 
 /// Returns all key-value entries of a namespace.
-pub(super) fn list(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+pub(super) fn list(node: &Context, request: &Request) -> Result<Reply, Refusal> {
     let namespace = request.frame().header.ext.required("namespace")?;
     let table = node
         .store
         .settings(|settings| settings.key_values.get(namespace).cloned());
-    let remark = || {
-        format!(
-            "No config item, Namespace: {}",
-            truncate_for_remark(namespace)
-        )
-    };
+    let namespace = truncate_for_remark(namespace);
+    let remark = || format!("No config item, Namespace: {namespace}");
     let table = table.ok_or_else(|| (response::QUERY_NOT_FOUND, remark()))?;
     Ok(Reply::new(response::SUCCESS).with_body(json!({"table": table}).to_string()))
 }

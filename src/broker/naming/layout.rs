@@ -9,34 +9,30 @@ use std::time::Duration;
 use futures_util::future::{join_all, select_ok};
 use tokio::time::{Instant, timeout};
 
+use super::Naming;
 use super::endpoints::{ALLOWS_PARTIAL, GRPC_ADDRESSES, GRPC_REACHABLE};
 use super::local_group;
 use super::queues::{ANSWER_WITHIN, connector, other_groups};
 use crate::api::{
     Cause, ClientResponse, GroupLayout, GrpcAddresses, LayoutRequest, LayoutResponse, Outcome,
-    RecallRequest, Refusal, RequestKind,
+    RecallRequest, Refusal,
 };
 use crate::broker::context::attributes::message_types;
-use crate::broker::context::node::Node;
 use crate::client::{ClientError, Request as Remote};
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, needs};
+use crate::cluster::endpoint::{Endpoint, client};
 use crate::cluster::request::Request;
 use crate::protocol::body::RouteBroker;
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::names::QUEUES_MAX;
 use crate::protocol::permission::{PERM_READ, PERM_WRITE};
 
-pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
-    RequestKind::Layout,
-    Placement::StaleRead,
-    Audience::Client(needs::client),
-    |node, request| Box::pin(layout(node, request, request.payload())),
-)];
+pub(super) const ENDPOINTS: &[Endpoint<Naming>] =
+    &[client!(Layout => read async layout, StaleRead)];
 
 /// The time for which the layout and the addresses of other groups are used without a new query.
 const CACHE_TIME: Duration = Duration::from_secs(2);
 
-async fn layout(node: &Node, request: &Request, asked: &LayoutRequest) -> Outcome {
+async fn layout(node: &Naming, request: &Request, asked: &LayoutRequest) -> Outcome {
     let mut groups = remote_layouts(node, request, &asked.topic).await?;
     let topic = node.store.topic(&asked.topic);
     if let Some(topic) = &topic {
@@ -61,8 +57,8 @@ async fn layout(node: &Node, request: &Request, asked: &LayoutRequest) -> Outcom
         .and_then(|name| node.store.group(name));
     Ok(ClientResponse::Layout(LayoutResponse {
         groups,
-        message_types: message_types(topic.as_ref().map_or("", |it| &it.attributes)),
-        orderly: group.is_some_and(|it| it.orderly),
+        message_types: message_types(topic.as_ref().map_or("", |topic| &topic.attributes)),
+        orderly: group.is_some_and(|group| group.orderly),
     }))
 }
 
@@ -88,7 +84,7 @@ fn group_layout(
 }
 
 async fn remote_layouts(
-    node: &Node,
+    node: &Naming,
     request: &Request,
     topic: &str,
 ) -> Result<Vec<GroupLayout>, Refusal> {
@@ -99,19 +95,17 @@ async fn remote_layouts(
     }
     // A lookup opens a connection to each name server.
     let weight = 1 + 4 * node.config.name_servers.len() as u64;
-    let _waits = (node.cluster.limits.queued_reads).acquire(request.caller.owner(), weight)?;
+    let quota = &node.cluster.limits.queued_reads;
+    let _waits = quota.acquire(request.caller.owner(), weight)?;
     let others = other_groups(node, topic).await.ok_or_else(no_name_server)?;
     let layouts = others.iter().map(async |group| {
-        let queues = [group.read_queue_nums, group.write_queue_nums].map(|it| it.max(0) as u32);
-        group_layout(
-            &group.name,
-            addresses_of(node, group).await,
-            group.perm as u32,
-            queues,
-        )
+        let queues =
+            [group.read_queue_nums, group.write_queue_nums].map(|count| count.max(0) as u32);
+        let addresses = addresses_of(node, group).await;
+        group_layout(&group.name, addresses, group.perm as u32, queues)
     });
     let mut layouts = join_all(layouts).await;
-    layouts.retain(|it| !it.addresses.all.is_empty());
+    layouts.retain(|layout| !layout.addresses.all.is_empty());
     // Only topics that exist are cached, which bounds the cache.
     if !node.config.name_servers.is_empty() && (!layouts.is_empty() || node.store.has_topic(topic))
     {
@@ -126,7 +120,7 @@ fn no_name_server() -> Refusal {
     Refusal::Unavailable("no name server in namesrvAddr has responded".to_string())
 }
 
-async fn addresses_of(node: &Node, group: &RouteBroker) -> GrpcAddresses {
+async fn addresses_of(node: &Naming, group: &RouteBroker) -> GrpcAddresses {
     let known = node.grpc_addresses.lock().get(&group.name).cloned();
     if let Some((_, addresses)) = known.as_ref().filter(|(at, _)| at.elapsed() < CACHE_TIME) {
         return addresses.clone();
@@ -141,7 +135,7 @@ async fn addresses_of(node: &Node, group: &RouteBroker) -> GrpcAddresses {
 }
 
 /// Asks all nodes of a group for its gRPC addresses, and returns the first answer.
-async fn query_addresses(node: &Node, group: &RouteBroker) -> Option<GrpcAddresses> {
+async fn query_addresses(node: &Naming, group: &RouteBroker) -> Option<GrpcAddresses> {
     let query = Remote::new(code::GET_BROKER_CLUSTER_INFO)
         .with(ALLOWS_PARTIAL, true)
         .with(GRPC_ADDRESSES, true);
@@ -156,17 +150,17 @@ async fn query_addresses(node: &Node, group: &RouteBroker) -> Option<GrpcAddress
             reachable: list(GRPC_REACHABLE),
         })
     };
-    let queries = Vec::from_iter(group.addresses.values().map(|it| Box::pin(ask(it))));
+    let queries = Vec::from_iter(
+        group
+            .addresses
+            .values()
+            .map(|address| Box::pin(ask(address))),
+    );
     if queries.is_empty() {
         return None;
     }
-    Some(
-        timeout(ANSWER_WITHIN, select_ok(queries))
-            .await
-            .ok()?
-            .ok()?
-            .0,
-    )
+    let first = timeout(ANSWER_WITHIN, select_ok(queries)).await.ok()?;
+    first.ok().map(|(addresses, _)| addresses)
 }
 
 /// Sends a recall to the broker group `name`, on behalf of a client that this node has authorized.
@@ -175,14 +169,14 @@ async fn query_addresses(node: &Node, group: &RouteBroker) -> Option<GrpcAddress
 ///
 /// Returns [`Refusal::Unknown`] if the group does not respond, or the group's own error.
 pub(crate) async fn relay_recall(
-    node: &Node,
+    node: &Naming,
     name: &str,
     recall: &RecallRequest,
 ) -> Result<(), Refusal> {
     let others = other_groups(node, &recall.topic)
         .await
         .ok_or_else(no_name_server)?;
-    let Some(group) = others.into_iter().find(|it| it.name == name) else {
+    let Some(group) = others.into_iter().find(|group| group.name == name) else {
         let remark =
             format!("recall_handle names the broker {name}, which is not in the topic's route");
         return Err(Cause::IllegalOperation.refusal(remark));

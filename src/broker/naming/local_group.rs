@@ -12,14 +12,14 @@ use super::registry::UNREACHABLE_AFTER;
 use super::route::RouteInputs;
 use super::system_topics::node_info;
 use crate::api::GrpcAddresses;
-use crate::broker::context::node::Node;
+use crate::broker::context::Context;
 use crate::config::Config;
 use crate::protocol::body::{RouteBroker, TopicRoute};
 use crate::protocol::names;
 use crate::store::NodeInfo;
 
 /// Returns the group's route for a topic, or `None` if this node does not know the topic.
-pub(super) fn route(node: &Node, name: &str) -> Option<TopicRoute> {
+pub(super) fn route(node: &Context, name: &str) -> Option<TopicRoute> {
     let snapshot = ClusterSnapshot::of(node);
     let cached = || {
         let mut cached = node.store.cached_topics().iter();
@@ -33,17 +33,17 @@ pub(super) fn route(node: &Node, name: &str) -> Option<TopicRoute> {
 }
 
 /// Returns the group's entries in the cluster table, with all reachable followers.
-pub(super) fn brokers(node: &Node) -> Vec<RouteBroker> {
+pub(super) fn brokers(node: &Context) -> Vec<RouteBroker> {
     ClusterSnapshot::of(node).route_inputs().cluster_entries()
 }
 
 /// Returns the gRPC addresses of the group.
-pub(super) fn grpc_addresses(node: &Node) -> GrpcAddresses {
+pub(super) fn grpc_addresses(node: &Context) -> GrpcAddresses {
     ClusterSnapshot::of(node).route_inputs().grpc_addresses()
 }
 
 /// Returns whether this node has the other nodes' addresses, or knows that the log holds none.
-pub(super) fn knows_addresses(node: &Node) -> bool {
+pub(super) fn knows_addresses(node: &Context) -> bool {
     let snapshot = ClusterSnapshot::of(node);
     snapshot.view.replayed || snapshot.nodes.len() > 1
 }
@@ -51,19 +51,19 @@ pub(super) fn knows_addresses(node: &Node) -> bool {
 /// Returns whether this node knows the addresses of all members, and `address` is not among them.
 ///
 /// In master/slave mode the result is `false`, because a slave can register before it is a member.
-pub(super) fn excludes(node: &Node, address: &str) -> bool {
+pub(super) fn excludes(node: &Context, address: &str) -> bool {
     let ClusterSnapshot { view, nodes, .. } = ClusterSnapshot::of(node);
-    let is_elsewhere = |id: &NodeId| nodes.get(id).is_some_and(|it| it.address != address);
+    let is_elsewhere = |id: &NodeId| nodes.get(id).is_some_and(|node| node.address != address);
     view.ready && !node.config.is_master_slave() && view.members.iter().all(is_elsewhere)
 }
 
 /// Returns whether this node has any topic, from its log or from the route cache.
-pub(super) fn knows_topics(node: &Node) -> bool {
+pub(super) fn knows_topics(node: &Context) -> bool {
     node.store.has_topic(&node.config.broker_name) || !topics(node).is_empty()
 }
 
 /// Returns the group's topic names, possibly unsorted and with duplicates.
-pub(super) fn topics(node: &Node) -> Vec<String> {
+pub(super) fn topics(node: &Context) -> Vec<String> {
     let mut names = node.store.topic_names();
     if !node.cluster.group.view().borrow().ready {
         let cached = node.store.cached_topics().iter();
@@ -84,7 +84,7 @@ pub(super) struct ClusterSnapshot {
 }
 
 impl ClusterSnapshot {
-    pub fn of(node: &Node) -> ClusterSnapshot {
+    pub fn of(node: &Context) -> ClusterSnapshot {
         let announced = node.store.nodes();
         let cached = if announced.len() < node.config.group.peers.len() {
             node.store.cached_nodes()

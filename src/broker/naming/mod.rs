@@ -18,18 +18,34 @@ mod layout;
 mod local_group;
 mod queues;
 mod registration;
-pub(super) mod registry;
+mod registry;
 mod route;
 mod server;
+mod state;
 pub(super) mod system_topics;
+
+use std::sync::Arc;
+
+use quorumlog_raft::tasks::Tasks;
 
 pub(crate) use self::endpoints::{
     ALL_TOPICS, ALLOWS_PARTIAL, GROUP_ADDRESS, IS_QUORUMLOG, LOCAL_GROUP_ENDPOINTS, LOST_MAJORITY,
     TOPICS_BEFORE, TOPICS_FROM, WAS_REPLICATED, common_endpoints,
 };
-pub(crate) use self::layout::{ENDPOINTS as LAYOUT_ENDPOINTS, relay_recall};
+pub(crate) use self::layout::relay_recall;
 pub(crate) use self::queues::read_queues;
 pub use self::registration::BrokerName;
 pub(crate) use self::registration::{Registration, ServerKind, registration};
-
 pub(crate) use self::server::{NameServer, Standalone, expire_brokers};
+pub(crate) use self::state::Naming;
+use crate::cluster::endpoint::Endpoint;
+
+pub(super) const ENDPOINTS: &[&[Endpoint<Naming>]] = &[layout::ENDPOINTS];
+
+pub(super) fn start_tasks(node: Arc<Naming>, tasks: &Tasks) {
+    tasks.spawn("keep system topics", system_topics::run(node.clone()));
+    if node.config.namesrv_port != 0 {
+        let expiry = async move { match expire_brokers(&*node).await {} };
+        tasks.spawn("expire brokers", expiry);
+    }
+}

@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures_util::future::select_ok;
 use tokio::time::timeout;
 
+use super::Naming;
 use super::registry::group_of;
-use crate::broker::context::node::Node;
 use crate::client::{ClientError, Connector, TopicRoute};
 use crate::protocol::body::{MessageQueue, RouteBroker};
 use crate::protocol::codes::response;
@@ -19,7 +19,7 @@ pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
 /// Returns the readable queues of a topic on all brokers, or `None` if this node does not know the
 /// topic or no external name server responds in time.
-pub(crate) async fn read_queues(node: &Node, topic: &str) -> Option<BTreeSet<MessageQueue>> {
+pub(crate) async fn read_queues(node: &Naming, topic: &str) -> Option<BTreeSet<MessageQueue>> {
     let own = node.store.topic(topic)?;
     let own = (
         node.config.broker_name.clone(),
@@ -28,7 +28,7 @@ pub(crate) async fn read_queues(node: &Node, topic: &str) -> Option<BTreeSet<Mes
     );
     let others = other_groups(node, topic).await?.into_iter();
     let brokers = others
-        .map(|it| (it.name, it.perm as u32, it.read_queue_nums))
+        .map(|broker| (broker.name, broker.perm as u32, broker.read_queue_nums))
         .chain([own]);
     let readable = brokers.filter(|(_, perm, _)| perm & PERM_READ != 0);
     let queues = readable.flat_map(|(name, _, count)| {
@@ -45,7 +45,7 @@ pub(crate) async fn read_queues(node: &Node, topic: &str) -> Option<BTreeSet<Mes
 
 /// Returns the other broker groups that serve a topic, or `None` if no external name server
 /// responds in time.
-pub(super) async fn other_groups(node: &Node, topic: &str) -> Option<Vec<RouteBroker>> {
+pub(super) async fn other_groups(node: &Naming, topic: &str) -> Option<Vec<RouteBroker>> {
     let mut brokers = if node.config.name_servers.is_empty() {
         node.brokers.lock().route(topic)
     } else {
@@ -53,16 +53,18 @@ pub(super) async fn other_groups(node: &Node, topic: &str) -> Option<Vec<RouteBr
         let first = select_ok(servers.map(|server| Box::pin(route(node, server, topic))));
         timeout(ANSWER_WITHIN, first).await.ok()?.ok()?.0
     };
-    brokers.retain(|it| group_of(&it.name) == it.name && it.name != node.config.broker_name);
+    brokers.retain(|broker| {
+        group_of(&broker.name) == broker.name && broker.name != node.config.broker_name
+    });
     Some(brokers)
 }
 
 /// Returns a connector for requests to name servers and other broker groups.
-pub(super) fn connector(node: &Node) -> Connector {
+pub(super) fn connector(node: &Naming) -> Connector {
     Connector::new(node.cluster.group.env().net.clone(), ANSWER_WITHIN)
 }
 
-async fn route(node: &Node, server: &str, topic: &str) -> Result<Vec<RouteBroker>, ClientError> {
+async fn route(node: &Naming, server: &str, topic: &str) -> Result<Vec<RouteBroker>, ClientError> {
     match connector(node).connect(server).await?.route(topic).await {
         Err(error) if error.code() == Some(response::TOPIC_NOT_EXIST) => Ok(Vec::new()),
         route => route.map(brokers_of),
@@ -73,7 +75,7 @@ fn brokers_of(route: TopicRoute) -> Vec<RouteBroker> {
     let by_name = route
         .broker_datas
         .into_iter()
-        .map(|it| (it.broker_name.clone(), it));
+        .map(|broker| (broker.broker_name.clone(), broker));
     let mut by_name = BTreeMap::from_iter(by_name);
     let brokers = route.queue_datas.into_iter().map(|queues| {
         let broker = by_name.remove(&queues.broker_name).unwrap_or_default();

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::local_group::ClusterSnapshot;
-use crate::broker::context::node::Node;
-use crate::broker::context::topic_settings::settings;
-
 use super::registry::{TopicRange, UNREACHABLE_AFTER};
+use super::route::RouteInputs;
+use crate::broker::context::Context;
+use crate::broker::context::topic_settings::settings;
 use crate::limits::Pacer;
 use crate::protocol::body::{self, TopicSettings};
 use crate::protocol::permission::PERM_WRITE;
@@ -21,6 +21,13 @@ use crate::store::TopicConfig;
 
 /// The maximum number of topics in one request, which keeps its body far below 4 MiB.
 const PART_TOPICS_MAX: usize = 2_000;
+/// The times after the loss of a peer at which a group address is registered again. The later
+/// repetitions cover a name server that notices the loss after this node.
+const REPEAT_AFTER: [Duration; 3] = [
+    Duration::from_nanos(1),
+    Duration::from_secs(1),
+    UNREACHABLE_AFTER,
+];
 
 /// The content of a registration, which takes one or more `REGISTER_BROKER` requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,6 +51,35 @@ pub(crate) struct Registration {
 }
 
 impl Registration {
+    fn new(
+        node: &Context,
+        inputs: &RouteInputs<'_>,
+        name: BrokerName,
+        id: u64,
+        address: &str,
+        previous: Option<&Registration>,
+    ) -> Registration {
+        let version = node.store.topics_version();
+        let source = (version, node.live().permission, inputs.voters().len());
+        Registration {
+            broker: match name {
+                BrokerName::Group => node.config.broker_name.clone(),
+                BrokerName::Front => inputs.front_name(node.id()),
+            },
+            id,
+            address: address.to_string(),
+            lost_majority: false,
+            lost_peers: [0; 3],
+            term: inputs.view.term,
+            // Listing 100,000 topics takes too long to repeat it, or to do it on the runtime.
+            topics: match previous {
+                Some(previous) if previous.source == source => previous.topics.clone(),
+                _ => Pacer::unblocking(|| topics_of(node, inputs, name)),
+            },
+            source,
+        }
+    }
+
     /// Splits the topics into parts that each fit one request. There is always a first part.
     pub fn parts(&self) -> impl Iterator<Item = (TopicRange, &[TopicSettings])> {
         // Parts of equal size avoid a last part with one topic, which has a special meaning.
@@ -88,7 +124,7 @@ pub(crate) enum ServerKind {
 /// missing topics from its routes. A write front without topics is sent only if it has a `previous`
 /// registration, so that its old topics are removed.
 pub(crate) fn registration(
-    node: &Node,
+    node: &Context,
     name: BrokerName,
     server: ServerKind,
     previous: Option<&Registration>,
@@ -104,94 +140,56 @@ pub(crate) fn registration(
         return None;
     }
     let inputs = snapshot.route_inputs();
-    let source = (
-        node.store.topics_version(),
-        node.live().permission,
-        inputs.voters().len(),
-    );
-    // Listing 100,000 topics takes too long to repeat it, or to do it on the runtime.
-    let list = |build: &dyn Fn(&[TopicConfig]) -> Vec<TopicSettings>| match previous {
-        Some(previous) if previous.source == source => previous.topics.clone(),
-        _ => Pacer::unblocking(|| build(&node.store.topics()).into()),
-    };
+    let build = |id, address: &str| Registration::new(node, &inputs, name, id, address, previous);
+    if name == BrokerName::Front {
+        // RocketMQ's name server keeps the fronts of a topic that several groups serve.
+        if server == ServerKind::RocketMq && !node.config.requests_write_fronts {
+            return None;
+        }
+        let front = Registration {
+            lost_majority: inputs.is_cut_off(),
+            ..build(0, &own.front_address)
+        };
+        return (front.topics.len() > 1 || previous.is_some()).then_some(front);
+    }
+    let has_majority = inputs.reaches_majority();
+    if let (ServerKind::RocketMq, Some(address)) = (server, &node.config.group_address) {
+        // A partitioned node could restore the settings that the majority has changed since.
+        let is_current = has_majority || node.cluster.leadership().is_certainly_lost();
+        return is_current.then(|| Registration {
+            lost_peers: REPEAT_AFTER.map(|time| group.unreachable_peers(time).len()),
+            ..build(0, address)
+        });
+    }
+    // During an election, the previous leader's registration stays in place. Without a majority,
+    // no node claims broker 0.
+    if !is_replica && view.leader.is_none() && has_majority {
+        return None;
+    }
+    let led = view.last_leader == Some(own.node) && !node.config.is_master_slave();
+    let leads = view.leader == Some(own.node) && has_majority;
+    // The leader's topics replace the name server's list, so they must be up to date.
+    (!leads || view.ready).then(|| Registration {
+        lost_majority: led && !has_majority,
+        ..build(if leads { 0 } else { own.broker_id }, &own.address)
+    })
+}
 
-    let term = view.term;
-    let settings = |topic: &TopicConfig| TopicSettings {
+/// Returns the topics to register under a broker name, sorted by name.
+fn topics_of(node: &Context, inputs: &RouteInputs<'_>, name: BrokerName) -> Arc<[TopicSettings]> {
+    let mut topics = node.store.topics();
+    if name == BrokerName::Front {
+        topics.retain(|topic| inputs.has_fronts(topic));
+        topics.iter_mut().for_each(|topic| topic.perm = PERM_WRITE);
+        // RocketMQ's proxy finds the front through a topic with the front's name. This topic also
+        // ensures that there are two topics: a name server rejects a new broker that has only one.
+        let front = inputs.front_name(node.id());
+        topics.push(TopicConfig::plain(&front, 1, PERM_WRITE));
+        topics.sort_by(|a, b| a.name.cmp(&b.name));
+    }
+    let permitted = |topic: &TopicConfig| TopicSettings {
         perm: inputs.permitted(topic.perm),
         ..settings(topic)
     };
-    let of_group = |id, address: &String| Registration {
-        broker: node.config.broker_name.clone(),
-        id,
-        address: address.clone(),
-        lost_majority: false,
-        lost_peers: [0; 3],
-        term,
-        topics: list(&|topics| topics.iter().map(settings).collect()),
-        source,
-    };
-    if let (BrokerName::Group, ServerKind::RocketMq, Some(address)) =
-        (name, server, &node.config.group_address)
-    {
-        // A partitioned node could restore the settings that the majority has changed since.
-        let is_current = inputs.reaches_majority() || node.cluster.leadership().is_certainly_lost();
-        // The later repetitions cover a name server that notices the loss after this node.
-        let times = [
-            Duration::from_nanos(1),
-            Duration::from_secs(1),
-            UNREACHABLE_AFTER,
-        ];
-        return is_current.then(|| Registration {
-            lost_peers: times.map(|time| group.unreachable_peers(time).len()),
-            ..of_group(0, address)
-        });
-    }
-    if name == BrokerName::Group {
-        // During an election, the previous leader's registration stays in place. Without a
-        // majority, no node claims broker 0.
-        let has_majority = inputs.reaches_majority();
-        if !is_replica && view.leader.is_none() && has_majority {
-            return None;
-        }
-        let led = view.last_leader == Some(own.node) && !node.config.is_master_slave();
-        let leads = view.leader == Some(own.node) && has_majority;
-        // The leader's topics replace the name server's list, so they must be up to date.
-        if leads && !view.ready {
-            return None;
-        }
-        return Some(Registration {
-            lost_majority: led && !has_majority,
-            ..of_group(if leads { 0 } else { own.broker_id }, &own.address)
-        });
-    }
-    // RocketMQ's name server keeps the fronts of a topic that several groups serve.
-    if server == ServerKind::RocketMq && !node.config.requests_write_fronts {
-        return None;
-    }
-    let broker = inputs.front_name(own.node);
-    // RocketMQ's proxy finds the front through a topic with the front's name. This topic also
-    // ensures that there are two topics: a name server rejects a new broker that has only one.
-    let namesake = TopicConfig::plain(&broker, 1, PERM_WRITE);
-    let of_front = |topic: &TopicConfig| {
-        settings(&TopicConfig {
-            perm: PERM_WRITE,
-            ..topic.clone()
-        })
-    };
-    let topics = list(&|topics| {
-        let written = topics.iter().filter(|topic| inputs.has_fronts(topic));
-        let mut topics: Vec<_> = written.chain([&namesake]).map(of_front).collect();
-        topics.sort_by(|a, b| a.topic_name.cmp(&b.topic_name));
-        topics
-    });
-    (topics.len() > 1 || previous.is_some()).then(|| Registration {
-        source,
-        broker,
-        id: 0,
-        address: own.front_address.clone(),
-        lost_majority: inputs.is_cut_off(),
-        lost_peers: [0; 3],
-        term,
-        topics,
-    })
+    topics.iter().map(permitted).collect()
 }

@@ -56,6 +56,22 @@ pub(crate) struct Registrant {
     pub group_address: Option<String>,
 }
 
+/// The reason for the rejection of a registration.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Rejection {
+    #[error("the first registration of a broker must list all its topics")]
+    Incremental,
+    #[error("the name server's limit of {TOPICS_MAX} topics would be exceeded")]
+    TooManyTopics,
+    #[error("{holder} holds brokerId {id} of {name} in a later term ({term})")]
+    Superseded {
+        holder: String,
+        id: u64,
+        name: String,
+        term: i64,
+    },
+}
+
 /// One master or slave of a broker name.
 struct Member {
     address: String,
@@ -103,41 +119,16 @@ pub(crate) struct Registry {
 impl Registry {
     /// Records a registration that arrived on `connection`. If a slave registers and its master is
     /// known, returns the master's client address and replication address.
-    ///
-    /// # Errors
-    ///
-    /// Returns the remark for the broker if the registration is incremental but the broker is
-    /// unknown, exceeds the topic limit, or claims a broker id that is held in a later term.
     pub fn register(
         &mut self,
         registrant: Registrant,
         topics: RegisteredTopics,
         connection: u64,
         now: Instant,
-    ) -> Result<Option<(String, String)>, String> {
+    ) -> Result<Option<(String, String)>, Rejection> {
+        self.check(&registrant, &topics)?;
         let is_known = self.brokers.contains_key(&registrant.name);
-        // As in RocketMQ, a single topic means an incremental registration, which must not be
-        // mistaken for the broker's full list.
-        if !is_known && topics.topics.len() == 1 && !registrant.lists_all_topics {
-            return Err("the first registration of a broker must list all its topics".to_string());
-        }
-        let listed = topics.topics.iter();
-        let new = listed.filter(|topic| !self.topics.contains_key(&topic.name));
-        if self.topics.len() + new.count() > TOPICS_MAX {
-            return Err(format!(
-                "the name server's limit of {TOPICS_MAX} topics would be exceeded"
-            ));
-        }
         let broker = self.brokers.entry(registrant.name.clone()).or_default();
-        if let Some(other) = broker.members.get(&registrant.id)
-            && other.address != registrant.address
-            && other.term > topics.term
-        {
-            return Err(format!(
-                "{} holds brokerId {} of {} in a later term ({})",
-                other.address, registrant.id, registrant.name, other.term
-            ));
-        }
         self.lost.remove(&registrant.name);
         broker.cluster = registrant.cluster;
         // Remove the address's old entry if a master became a slave, or a slave became the master.
@@ -186,6 +177,32 @@ impl Registry {
             .get(&MASTER)
             .filter(|_| registrant.id != MASTER);
         Ok(master.map(|master| (master.address.clone(), master.ha_address.clone())))
+    }
+
+    fn check(&self, registrant: &Registrant, topics: &RegisteredTopics) -> Result<(), Rejection> {
+        let known = self.brokers.get(&registrant.name);
+        // As in RocketMQ, a single topic means an incremental registration, which must not be
+        // mistaken for the broker's full list.
+        if known.is_none() && topics.topics.len() == 1 && !registrant.lists_all_topics {
+            return Err(Rejection::Incremental);
+        }
+        let listed = topics.topics.iter();
+        let new = listed.filter(|topic| !self.topics.contains_key(&topic.name));
+        if self.topics.len() + new.count() > TOPICS_MAX {
+            return Err(Rejection::TooManyTopics);
+        }
+        if let Some(other) = known.and_then(|broker| broker.members.get(&registrant.id))
+            && other.address != registrant.address
+            && other.term > topics.term
+        {
+            return Err(Rejection::Superseded {
+                holder: other.address.clone(),
+                id: registrant.id,
+                name: registrant.name.clone(),
+                term: other.term,
+            });
+        }
+        Ok(())
     }
 
     /// Returns the term with which the broker at `address` last registered under `name`.
@@ -271,7 +288,8 @@ impl Registry {
         let Some(brokers) = self.topics.get_mut(topic) else {
             return;
         };
-        brokers.retain(|name, _| cluster.is_some_and(|it| self.brokers[name].cluster != it));
+        brokers
+            .retain(|name, _| cluster.is_some_and(|wanted| self.brokers[name].cluster != wanted));
         if brokers.is_empty() {
             self.topics.remove(topic);
         }
@@ -291,7 +309,8 @@ impl Registry {
 
     /// Returns the sorted names of the topics that have a route in one cluster, or in any.
     pub fn topics(&self, cluster: Option<&str>) -> Vec<String> {
-        let is_wanted = |name: &&String| cluster.is_none_or(|it| self.brokers[*name].cluster == it);
+        let is_wanted =
+            |name: &&String| cluster.is_none_or(|wanted| self.brokers[*name].cluster == wanted);
         let has_route = |topic: &&String| self.settings_by_broker(topic).keys().any(is_wanted);
         self.topics.keys().filter(has_route).cloned().collect()
     }
@@ -313,7 +332,8 @@ impl Registry {
             let group = group_of(name);
             if name == group || name == topic || !self.brokers.contains_key(group) {
                 settings_by_broker.insert(name, settings);
-            } else if let Some(settings) = brokers.get(group).filter(|it| accepts_writes(it)) {
+            } else if let Some(settings) = brokers.get(group).filter(|topic| accepts_writes(topic))
+            {
                 settings_by_broker
                     .extend(self.fronts_of(group).map(|(front, _)| (front, settings)));
             }
@@ -342,7 +362,10 @@ impl Registry {
                     master.or_insert_with(|| latest.address.clone());
                 }
                 let mut members = self.serving(name)?.members.values();
-                if let Some(address) = members.next().and_then(|it| it.group_address.clone()) {
+                if let Some(address) = members
+                    .next()
+                    .and_then(|member| member.group_address.clone())
+                {
                     broker.addresses = BTreeMap::from([(MASTER, address)]);
                 }
                 broker.read_queue_nums = topic.read_queues;
@@ -395,7 +418,7 @@ impl Registry {
             .min_by_key(|broker| {
                 let members = broker.members.values();
                 members
-                    .map(|it| (it.is_unreachable, it.lost_majority))
+                    .map(|member| (member.is_unreachable, member.lost_majority))
                     .min()
             })
     }
@@ -571,7 +594,8 @@ mod tests {
                 );
             }
             let route = registry.route("A");
-            let fronts = Vec::from_iter(route[1..].iter().map(|it| &*it.addresses[&MASTER]));
+            let fronts =
+                Vec::from_iter(route[1..].iter().map(|broker| &*broker.addresses[&MASTER]));
             assert_eq!(fronts.join(" "), wanted);
         }
     }
@@ -671,7 +695,7 @@ mod tests {
             registry.register(registrant, topics, connection, now)
         };
         let partly = register(&mut registry, broker(0, 1), topics(1, &["A"]));
-        assert!(partly.unwrap_err().contains("all its topics"));
+        assert_eq!(partly, Err(Rejection::Incremental));
         assert_eq!(register(&mut registry, broker(0, 1), both()), Ok(None));
         let master = Some(("h:1".to_string(), "h:2".to_string()));
         assert_eq!(
@@ -696,7 +720,7 @@ mod tests {
         register(&mut registry, broker(0, 11), topics(2, &["A", "B"])).unwrap();
         assert_eq!(members(&registry), "0=h:11");
         let late = register(&mut registry, broker(0, 1), both());
-        assert!(late.unwrap_err().contains("later term"));
+        assert!(late.unwrap_err().to_string().contains("later term"));
         register(&mut registry, broker(7, 1), both()).unwrap();
         assert_eq!(members(&registry), "0=h:11 7=h:1");
 

@@ -173,12 +173,12 @@ impl RouteInputs<'_> {
         let nodes = members.iter().filter_map(|id| self.nodes.get(id));
         let addresses = nodes
             .map(|node| node.grpc_address.clone())
-            .filter(|it| !it.is_empty());
+            .filter(|address| !address.is_empty());
         let group_host = self
             .config
             .group_address
             .as_ref()
-            .and_then(|it| it.rsplit_once(':'));
+            .and_then(|address| address.rsplit_once(':'));
         match (group_host, self.config.grpc.port) {
             (None, _) => addresses.collect(),
             (Some(_), 0) => Vec::new(),

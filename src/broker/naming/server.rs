@@ -9,9 +9,10 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
 
+use super::Naming;
 use super::local_group;
 use super::registry::{Registry, group_of};
-use crate::broker::context::node::Node;
+use crate::broker::context::Context;
 use crate::protocol::body::{RouteBroker, TopicRoute};
 
 /// Time after a start in which running brokers are still registering. Clients would cache a partial
@@ -26,7 +27,7 @@ pub(crate) trait NameServer: Send + Sync + 'static {
     fn port(&self) -> u16;
 
     /// Returns the node whose Raft group is served without a registration, if there is such a node.
-    fn local_group(&self) -> Option<&Node> {
+    fn local_group(&self) -> Option<&Context> {
         None
     }
 
@@ -46,8 +47,11 @@ pub(crate) trait NameServer: Send + Sync + 'static {
         let mut route = local.unwrap_or_default();
         route.brokers.extend(self.registry().route(topic));
         // A producer retries under another broker name, which must then belong to another group.
-        if BTreeSet::from_iter(route.brokers.iter().map(|it| group_of(&it.name))).len() > 1 {
-            route.brokers.retain(|it| group_of(&it.name) == it.name);
+        if BTreeSet::from_iter(route.brokers.iter().map(|broker| group_of(&broker.name))).len() > 1
+        {
+            route
+                .brokers
+                .retain(|broker| group_of(&broker.name) == broker.name);
         }
         (!route.brokers.is_empty()).then_some(route)
     }
@@ -64,7 +68,8 @@ pub(crate) trait NameServer: Send + Sync + 'static {
 
     /// Returns the names of the topics of one cluster or of all, sorted and without duplicates.
     fn topics(&self, cluster: Option<&str>) -> Vec<String> {
-        let is_wanted = |node: &&Node| cluster.is_none_or(|it| it == node.config.cluster);
+        let is_wanted =
+            |node: &&Context| cluster.is_none_or(|wanted| wanted == node.config.cluster);
         let local = self
             .local_group()
             .filter(is_wanted)
@@ -77,12 +82,12 @@ pub(crate) trait NameServer: Send + Sync + 'static {
     }
 }
 
-impl NameServer for Node {
+impl NameServer for Naming {
     fn port(&self) -> u16 {
         self.config.namesrv_port
     }
 
-    fn local_group(&self) -> Option<&Node> {
+    fn local_group(&self) -> Option<&Context> {
         Some(self)
     }
 

@@ -10,7 +10,8 @@ use std::time::Duration;
 use quorumlog_raft::WriteKind;
 use tokio::time::Instant;
 
-use crate::broker::context::node::Node;
+use super::Naming;
+use crate::broker::context::topic_settings;
 use crate::cluster::request::REPLY_WITHIN;
 use crate::cluster::wait_for_change;
 use crate::config::Config;
@@ -27,14 +28,15 @@ const CLUSTER_TOPIC_QUEUES: u32 = 16;
 const BENCHMARK_QUEUES: u32 = 1024;
 
 /// Keeps this node's addresses and the system topics in the replicated state. Never returns.
-pub(crate) async fn run(node: Arc<Node>) {
+pub(crate) async fn run(node: Arc<Naming>) {
     let mut view = node.cluster.group.view();
     let own_info = node_info(&node.config);
+    let announcement = Command::AnnounceNode(own_info.clone());
     node.cluster.clock.becomes_known().await;
     let mut warned = Vec::new();
     loop {
         view.borrow_and_update();
-        let announced = node.store.nodes().contains(&own_info) || announce(&node, &own_info).await;
+        let announced = node.store.nodes().contains(&own_info) || write(&node, &announcement).await;
         let done =
             announced && (!node.cluster.accepts(WriteKind::State) || ensure_topics(&node).await);
         let warnings = [shared_broker_ids(&node), overridden_keys(&node)].concat();
@@ -48,7 +50,7 @@ pub(crate) async fn run(node: Arc<Node>) {
 }
 
 /// Returns a warning for each key whose run-time value differs from this node's configuration file.
-fn overridden_keys(node: &Node) -> Vec<String> {
+fn overridden_keys(node: &Naming) -> Vec<String> {
     let changes = node.store.settings(|settings| settings.config.clone());
     let differs = changes
         .iter()
@@ -63,7 +65,7 @@ fn overridden_keys(node: &Node) -> Vec<String> {
 }
 
 /// Returns a warning for each pair of reachable slaves with the same `brokerId`.
-fn shared_broker_ids(node: &Node) -> Vec<String> {
+fn shared_broker_ids(node: &Naming) -> Vec<String> {
     let group = &node.cluster.group;
     let view = group.view().borrow().clone();
     let unreachable = group.disconnected_peers();
@@ -88,19 +90,13 @@ fn shared_broker_ids(node: &Node) -> Vec<String> {
     same.map(warning).collect()
 }
 
-/// Writes this node's addresses and settings to the log. Returns `false` if the write failed.
-async fn announce(node: &Node, own_info: &NodeInfo) -> bool {
-    let command = Command::AnnounceNode(own_info.clone());
-    write(node, &command).await
-}
-
-async fn write(node: &Node, command: &Command) -> bool {
+async fn write(node: &Naming, command: &Command) -> bool {
     let deadline = Instant::now() + REPLY_WITHIN;
     node.cluster.write(command, deadline).await.is_ok()
 }
 
 /// Creates missing system topics and adds missing queues. Returns `false` if a write failed.
-async fn ensure_topics(node: &Node) -> bool {
+async fn ensure_topics(node: &Naming) -> bool {
     for topic in system_topics(&node.live()) {
         let existing = node.store.topic(&topic.name);
         let Some(command) = create_or_grow(topic, existing.as_ref()) else {
@@ -153,10 +149,7 @@ fn system_topics(config: &Config) -> Vec<TopicConfig> {
     }
     let trace = config.trace_topic.iter();
     topics.extend(trace.map(|name| TopicConfig::plain(name, 1, PERM_READ_WRITE)));
-    topics.extend(crate::broker::context::topic_settings::template(
-        names::AUTO_CREATE_TOPIC,
-        config,
-    ));
+    topics.extend(topic_settings::template(names::AUTO_CREATE_TOPIC, config));
     topics
 }
 
@@ -169,7 +162,7 @@ pub(crate) fn node_info(config: &Config) -> NodeInfo {
         address: at(config.listen_port),
         front_address: at(config.front_port),
         namesrv_address: at(config.namesrv_port),
-        grpc_address: grpc_address(config).map_or_else(String::new, |it| it.to_string()),
+        grpc_address: grpc_address(config).map_or_else(String::new, |address| address.to_string()),
         slave_read: config.slave_read,
         settings: config.durability_settings.clone(),
         settings_source: SettingsSource {

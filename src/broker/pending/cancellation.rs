@@ -5,16 +5,15 @@
 //! then the cancellation itself. A new leader repeats both steps. A timer is not delivered while an
 //! unprocessed cancellation could match it.
 
-use std::sync::Arc;
-
 use quorumlog_raft::WriteKind;
-use tokio::time::sleep;
 
+use super::Pending;
 use super::copy_forward::first_offset;
-use super::delivery::{self, POLL_INTERVAL, RETRY_DELAY};
+use super::delivery::{self, POLL_INTERVAL};
 use crate::api::Refusal;
+use crate::broker::context::Proposing;
 use crate::broker::context::errors::unreadable;
-use crate::broker::context::node::{Node, Proposing};
+use crate::broker::context::schedule::Schedule;
 use crate::cluster::write::Write;
 use crate::protocol::message::{Record, property};
 use crate::protocol::names::TIMER_TOPIC;
@@ -26,22 +25,16 @@ const TOLERANCE_MS: i64 = 1_000;
 /// Maximum number of cancellations in one batch. Each needs a lookup by key.
 const BATCH_MAX: usize = 64;
 
-/// Processes cancellations while this node is the leader. Never returns.
+/// Processes cancellations while this node is the leader.
 ///
 /// This is a task of its own, because a recall waits for the replicas that the acknowledgement
 /// policy requires, and must not delay unrelated timers.
-pub(crate) async fn run(node: Arc<Proposing>) {
-    loop {
-        match process_batch(&node).await {
-            Ok(true) => {}
-            Ok(false) => sleep(POLL_INTERVAL).await,
-            Err(why) => {
-                tracing::warn!(%why, "cannot cancel timer messages, retrying");
-                sleep(RETRY_DELAY).await;
-            }
-        }
-    }
-}
+pub(super) const SCHEDULE: Schedule<Pending> = Schedule {
+    work: "cancel timer messages",
+    needs: None,
+    interval: POLL_INTERVAL,
+    step: |node, ()| Box::pin(process_batch(node)),
+};
 
 /// Returns the group wall time before which no pending cancellation can match a timer. May block on
 /// disk I/O.
@@ -51,7 +44,7 @@ pub(super) fn unaffected_before_ms(store: &Store) -> Result<i64, StoreError> {
 }
 
 /// Processes one batch of cancellations, the most urgent first. Returns `true` if there were any.
-async fn process_batch(node: &Proposing) -> Result<bool, Refusal> {
+async fn process_batch(node: &Proposing<Pending>) -> Result<bool, Refusal> {
     if node.store.pending_timers() == 0 || !node.cluster.accepts(WriteKind::State) {
         return Ok(false);
     }
@@ -76,7 +69,7 @@ async fn process_batch(node: &Proposing) -> Result<bool, Refusal> {
 }
 
 /// Builds the recalls of the pending timers that a cancellation matches.
-async fn recall_matches(node: &Node, cancellation: &Record<'_>) -> Result<Vec<Write>, Refusal> {
+async fn recall_matches(node: &Pending, cancellation: &Record<'_>) -> Result<Vec<Write>, Refusal> {
     let topic = cancellation.real_topic();
     let named = cancellation.properties().value(property::TIMER_DEL_UNIQKEY);
     let key = unique_key(topic, named.unwrap_or_default());
@@ -87,13 +80,11 @@ async fn recall_matches(node: &Node, cancellation: &Record<'_>) -> Result<Vec<Wr
             && first_offset(timer) < sent_at
             && due_ms.abs_diff(wanted_ms) < TOLERANCE_MS as u64
     };
-    let (of, named, host) = (topic.to_string(), key.to_string(), node.address());
-    let found =
-        node.blocking(move |store| store.pending_by_unique_key(&of, &named, is_match, host));
-    let found = match found.await? {
+    let found = match delivery::find(node, topic, key, is_match).await? {
         // A repeated lookup would fail in the same way, and hold back all later timers.
         Err(error @ StoreError::TooManyKeys) => {
-            tracing::warn!(topic, key, %error, "cannot find the timer that TIMER_DEL_UNIQKEY names; it is not cancelled");
+            tracing::warn!(topic, key, %error,
+                "cannot find the timer that TIMER_DEL_UNIQKEY names; it is not cancelled");
             Vec::new()
         }
         found => found.map_err(unreadable)?,
@@ -112,5 +103,9 @@ fn unique_key<'a>(topic: &str, named: &'a str) -> &'a str {
 }
 
 fn recall(timer: &Record<'_>) -> Write {
-    Command::Recall(timer.queue_offset(), timer.len() as u32).into()
+    Command::Recall {
+        offset: timer.queue_offset(),
+        bytes: timer.len() as u32,
+    }
+    .into()
 }

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use super::Pending;
 use crate::api::Refusal;
-use crate::broker::context::node::Node;
 use crate::cluster::request::Request;
 use crate::cluster::write::{Guard, Messages};
 use crate::limits::Resource;
@@ -48,7 +48,7 @@ impl Drop for InFlight {
 ///
 /// Returns [`Refusal::Busy`] if a limit is reached.
 pub(crate) fn admit(
-    node: &Node,
+    node: &Pending,
     request: &Request,
     messages: &Messages,
 ) -> Result<Vec<Guard>, Refusal> {
@@ -72,16 +72,13 @@ pub(crate) fn admit(
         }
         counted = node.charge(Resource::OpenTransactions, request, group, 1)?;
     }
-    let (total, bytes) = (node.pending_in_flight.clone(), record.encoded_len() as u64);
+    let (total, bytes) = (node.in_flight.clone(), record.encoded_len() as u64);
     let in_flight = total.fetch_add(bytes, Relaxed);
     let guard = InFlight { total, bytes };
     let stored = node.store.pending_bytes_by_topic();
-    let by_size = node
-        .config
-        .retention
-        .bytes
-        .map_or(u64::MAX, |bytes| bytes / 2);
-    let limit = by_size.min(node.pending_disk_limit.load(Relaxed));
+    let retained = node.config.retention.bytes;
+    let by_size = retained.map_or(u64::MAX, |bytes| bytes / 2);
+    let limit = by_size.min(node.disk_limit.load(Relaxed));
     // A cancellation frees space, so it may use the space that timers cannot.
     let is_cancellation = properties.value(property::TIMER_DEL_UNIQKEY).is_some();
     let quota = node.cluster.limits.stored(Resource::PendingBytes);
@@ -95,20 +92,18 @@ pub(crate) fn admit(
     Ok(vec![Box::new((guard, counted, charge))])
 }
 
-/// Returns the limit that the disk sets for the size of pending messages: a third of the space that
+/// Updates the limit that the disk sets for the size of pending messages: a third of the space that
 /// the log can use. They then fill less than half of the log when disk usage forces deletions.
-pub(crate) fn disk_limit(log_bytes: u64, available_bytes: u64) -> u64 {
-    log_bytes.saturating_add(available_bytes) / 3
+pub(crate) fn set_disk_limit(node: &Pending, log_bytes: u64, available_bytes: u64) {
+    let limit = log_bytes.saturating_add(available_bytes) / 3;
+    node.disk_limit.store(limit, Relaxed);
 }
 
 /// Checks the size of a client's pending messages of one kind, and of all pending messages,
 /// against `limit`.
 fn check_bytes(of_kind: u64, of_all: u64, limit: u64) -> Result<(), Refusal> {
-    if of_kind
-        < limit
-            .saturating_sub(of_all)
-            .saturating_mul(BYTES_PER_FREE_BYTE)
-    {
+    let free = limit.saturating_sub(of_all);
+    if of_kind < free.saturating_mul(BYTES_PER_FREE_BYTE) {
         return Ok(());
     }
     Err(Refusal::Busy(format!(

@@ -19,7 +19,7 @@ use super::delay;
 use super::delivery::{self, PIPELINE};
 use crate::api::Refusal;
 use crate::broker::context::errors::unreadable;
-use crate::broker::context::node::{Node, Proposing};
+use crate::broker::context::{Context, Feature, Proposing};
 use crate::cluster::write::{Change, Messages, Write};
 use crate::protocol::message::Record;
 use crate::protocol::names::TIMER_TOPIC;
@@ -59,7 +59,7 @@ impl Planner {
     /// Returns the position before which pending messages are to be copied now, if any.
     pub async fn plan(
         &mut self,
-        node: &Node,
+        node: &Context,
         candidates: Candidates,
     ) -> Result<Option<Position>, Refusal> {
         if sabotage::on(Sabotage::PendingNotCopied) {
@@ -118,7 +118,10 @@ fn segments_to_copy(candidates: &Candidates, pending: &[u64], budget: u64) -> us
 }
 
 /// Copies the pending messages that are located before position `before`.
-pub(crate) async fn copy_before(node: &Proposing, before: Position) -> Result<(), Refusal> {
+pub(crate) async fn copy_before(
+    node: &Proposing<impl Feature>,
+    before: Position,
+) -> Result<(), Refusal> {
     loop {
         let (mut copies, host) = (Vec::new(), node.address());
         for pending in node.store.pending_queues(PIPELINE.messages_max) {
@@ -139,7 +142,7 @@ pub(crate) async fn copy_before(node: &Proposing, before: Position) -> Result<()
 }
 
 /// Builds the log write that replaces a pending message with a copy at the end of the log.
-fn copy(node: &Node, message: &Bytes) -> Option<Write> {
+fn copy(node: &Context, message: &Bytes) -> Option<Write> {
     let record = Record::stored(message);
     let pending = PendingMessage::of(&record)?;
     let (topic, origin) = match pending {
@@ -153,7 +156,11 @@ fn copy(node: &Node, message: &Bytes) -> Option<Write> {
     let properties = record.properties().0.to_vec();
     let mut copy = Messages::copy_of(message, topic, 0, properties, record.store_ms());
     copy.common.prepared_transaction_offset = origin;
-    let mut write = Write::from(Change::Delivery(pending, message.len() as u32, copy));
+    let mut write = Write::from(Change::Delivery {
+        pending,
+        bytes: message.len() as u32,
+        copy,
+    });
     if node.store.topic(topic).is_none() {
         let config = TopicConfig::plain(topic, 1, PERM_READ_WRITE);
         write.first.push(Command::EnsureTopic(config));

@@ -3,18 +3,17 @@
 //! Only the leader delivers. Each level is one queue of the schedule topic, and its messages become
 //! due in queue order, so only the first undelivered message of a level needs to be checked.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorumlog_raft::WriteKind;
-use tokio::time::sleep;
 
-use super::delivery::{self, PIPELINE, POLL_INTERVAL, RETRY_DELAY};
-use crate::api::Refusal;
+use super::Pending;
+use super::delivery::{self, PIPELINE, POLL_INTERVAL};
+use crate::api::{Cause, Refusal};
 use crate::broker::context::errors::unreadable;
-use crate::broker::context::node::{Node, Proposing};
-use crate::cluster::wait_for_change;
+use crate::broker::context::schedule::Schedule;
+use crate::broker::context::{Context, Proposing};
 use crate::protocol::filter::Filter;
 use crate::protocol::message::{Record, property, split_records};
 use crate::protocol::names::SCHEDULE_TOPIC;
@@ -22,7 +21,7 @@ use crate::store::{ReadOutcome, Wait};
 
 /// The first undelivered message of a level. It is cached to avoid disk reads until it is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Next {
+pub(super) struct Next {
     offset: i64,
     /// The due time in log time.
     due_ms: i64,
@@ -34,34 +33,31 @@ fn is_to_be_read(next: Option<Next>, progress: i64, end: i64, now_ms: i64) -> bo
     progress < end && known.is_none_or(|next| next.due_ms <= now_ms)
 }
 
-/// Delivers the due messages of all delay levels. Never returns.
-pub(crate) async fn run(node: Arc<Proposing>) {
-    let mut view = node.cluster.group.view();
-    loop {
-        if !node.cluster.accepts(WriteKind::Messages) {
-            wait_for_change(&mut view, RETRY_DELAY).await;
-            continue;
-        }
-        let mut levels = Vec::new();
-        while node.cluster.accepts(WriteKind::Messages) {
-            levels.resize(node.delay_queues() as usize, None);
-            let mut more = false;
-            for (index, level) in levels.iter_mut().enumerate() {
-                match deliver_level(&node, index, level).await {
-                    Ok(left) => more |= left,
-                    Err(why) => {
-                        let number = index + 1;
-                        tracing::warn!(level = number, %why, "cannot deliver delayed messages, retrying");
-                        *level = None;
-                        sleep(RETRY_DELAY).await;
-                    }
-                }
-            }
-            if !more {
-                sleep(POLL_INTERVAL).await;
+/// Delivers the due messages of all delay levels.
+pub(super) const SCHEDULE: Schedule<Pending, Vec<Option<Next>>> = Schedule {
+    work: "deliver delayed messages",
+    needs: Some(WriteKind::Messages),
+    interval: POLL_INTERVAL,
+    step: |node, levels| Box::pin(deliver_levels(node, levels)),
+};
+
+/// Delivers one batch of each level. A level that fails does not stop the others.
+async fn deliver_levels(
+    node: &Proposing<Pending>,
+    levels: &mut Vec<Option<Next>>,
+) -> Result<bool, Refusal> {
+    levels.resize(node.delay_queues() as usize, None);
+    let mut result = Ok(false);
+    for (index, level) in levels.iter_mut().enumerate() {
+        match deliver_level(node, index, level).await {
+            Ok(left) => result = result.map(|more| more || left),
+            Err(why) => {
+                *level = None;
+                result = Err(Cause::Failed.refusal(format!("level {}: {why}", index + 1)));
             }
         }
     }
+    result
 }
 
 /// Returns the delay of a level. A level beyond the configured levels uses the last delay.
@@ -71,7 +67,7 @@ fn delay_of(levels: &[Duration], index: usize) -> Duration {
 }
 
 /// Returns the log time at which a record of the schedule topic is due.
-pub(super) fn due_ms(node: &Node, record: &Record<'_>) -> i64 {
+pub(super) fn due_ms(node: &Context, record: &Record<'_>) -> i64 {
     let delay = delay_of(&node.config.delay_levels, record.queue_id() as usize);
     let start_ms: Option<i64> = record.properties().number(property::DELAY_START_MS);
     start_ms
@@ -81,7 +77,7 @@ pub(super) fn due_ms(node: &Node, record: &Record<'_>) -> i64 {
 
 /// Delivers one batch of a level's due messages. Returns `true` if more messages may be due.
 async fn deliver_level(
-    node: &Proposing,
+    node: &Proposing<Pending>,
     index: usize,
     next: &mut Option<Next>,
 ) -> Result<bool, Refusal> {
@@ -114,7 +110,7 @@ async fn deliver_level(
     Ok(now > progress && is_to_be_read(*next, now, end, now_ms))
 }
 
-async fn read(node: &Node, queue: i32, from: i64) -> Result<Option<Bytes>, Refusal> {
+async fn read(node: &Pending, queue: i32, from: i64) -> Result<Option<Bytes>, Refusal> {
     let host = node.address();
     let read = node.blocking(move |store| {
         store.read(

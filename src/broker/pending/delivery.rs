@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use crate::api::Refusal;
 use crate::broker::context::errors::unreadable;
-use crate::broker::context::node::{Node, Proposing};
+use crate::broker::context::{Context, Feature, Proposing};
 use crate::cluster::request::REPLY_WITHIN;
 use crate::cluster::write::{Change, Messages, Write};
 use crate::protocol::message::{Properties, Record, property, push_property};
@@ -25,8 +25,6 @@ use crate::store::{
 
 /// Interval at which the leader checks for due messages. RocketMQ delivers 50 to 300 ms late.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Delay before the delivery of due messages is retried after an error.
-pub const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Limits of one batch of deliveries, which are proposed without waiting for each other.
 ///
 /// A batch is large enough that a backlog drains at the log's throughput rather than at its
@@ -102,7 +100,7 @@ impl<'a> Delivery<'a> {
 
     /// Builds the log write that delivers `message` and ends `pending`, creating the destination
     /// topic if necessary.
-    pub fn write(mut self, node: &Node, pending: PendingMessage, message: &Bytes) -> Write {
+    pub fn write(mut self, node: &Context, pending: PendingMessage, message: &Bytes) -> Write {
         let mut first = Vec::new();
         // Fault injection: skipping this step can lose an acknowledged message when it is due.
         if !sabotage::on(Sabotage::DueDropped) {
@@ -123,7 +121,12 @@ impl<'a> Delivery<'a> {
         copy.common.prepared_transaction_offset = self.prepared_transaction_offset;
         Write {
             first,
-            ..Change::Delivery(pending, message.len() as u32, copy).into()
+            ..Change::Delivery {
+                pending,
+                bytes: message.len() as u32,
+                copy,
+            }
+            .into()
         }
     }
 }
@@ -133,7 +136,7 @@ impl<'a> Delivery<'a> {
 /// # Panics
 ///
 /// Panics if `message` is not in a topic of pending messages.
-pub fn when_due(node: &Node, message: &Bytes) -> Write {
+pub fn when_due(node: &Context, message: &Bytes) -> Write {
     let record = Record::stored(message);
     let pending = PendingMessage::of(&record).expect("only pending messages are delivered");
     Delivery::of(&record).write(node, pending, message)
@@ -142,13 +145,16 @@ pub fn when_due(node: &Node, message: &Bytes) -> Write {
 /// Proposes the deliveries in order and waits for their outcomes. Returns the number that took
 /// effect, or the first error. A message whose destination topic changed in the meantime stays
 /// pending.
-pub async fn deliver(node: &Proposing, deliveries: Vec<Write>) -> Result<usize, Refusal> {
+pub async fn deliver(
+    node: &Proposing<impl Feature>,
+    deliveries: Vec<Write>,
+) -> Result<usize, Refusal> {
     deliver_by(node, deliveries, Instant::now() + REPLY_WITHIN).await
 }
 
 /// Like [`deliver`], but proposes nothing after `deadline`.
 pub async fn deliver_by(
-    node: &Proposing,
+    node: &Proposing<impl Feature>,
     deliveries: Vec<Write>,
     deadline: Instant,
 ) -> Result<usize, Refusal> {
@@ -180,14 +186,14 @@ pub async fn deliver_by(
 }
 
 /// Returns whether retention has deleted the timer or half message at this queue offset.
-pub fn is_trimmed(node: &Node, topic: &str, offset: i64) -> bool {
+pub fn is_trimmed(node: &Context, topic: &str, offset: i64) -> bool {
     let bounds = node.store.queue_bounds(topic, 0);
     bounds.is_some_and(|(min, _)| (0..min).contains(&offset))
 }
 
 /// Reads the timer or half messages at these queue offsets, up to the byte limit of [`PIPELINE`].
 pub async fn read(
-    node: &Node,
+    node: &Context,
     topic: &'static str,
     offsets: Vec<i64>,
 ) -> Result<Vec<Bytes>, Refusal> {
@@ -196,6 +202,18 @@ pub async fn read(
         store.messages_at_offsets(topic, 0, &offsets, PIPELINE.bytes_max, host)
     });
     read.await?.map_err(unreadable)
+}
+
+/// Returns the pending messages of `topic` that have the unique key `key` and satisfy `is_wanted`.
+pub async fn find(
+    node: &Context,
+    topic: &str,
+    key: &str,
+    is_wanted: impl Fn(&Record<'_>) -> bool + Send + 'static,
+) -> Result<Result<Vec<Bytes>, StoreError>, Refusal> {
+    let (topic, key, host) = (topic.to_string(), key.to_string(), node.address());
+    node.blocking(move |store| store.pending_by_unique_key(&topic, &key, is_wanted, host))
+        .await
 }
 
 #[cfg(test)]

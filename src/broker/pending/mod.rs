@@ -1,10 +1,26 @@
 //! Pending messages, which consumers see only later: delayed, timer and transactional messages.
 
-pub(super) mod cancellation;
+mod cancellation;
 pub(super) mod capacity;
 pub(super) mod copy_forward;
-pub(super) mod delay;
+mod delay;
 pub(super) mod delivery;
-pub(super) mod timers;
-pub(super) mod transaction_checks;
+mod state;
+mod timers;
+mod transaction_checks;
 pub(super) mod transactions;
+
+use quorumlog_raft::tasks::Tasks;
+
+pub(crate) use self::state::Pending;
+use super::context::Proposing;
+use crate::cluster::endpoint::Endpoint;
+
+pub(super) const ENDPOINTS: &[&[Endpoint<Pending>]] = &[timers::ENDPOINTS, transactions::ENDPOINTS];
+
+pub(super) fn start_tasks(node: Proposing<Pending>, tasks: &Tasks) {
+    cancellation::SCHEDULE.start(node.clone(), tasks);
+    delay::SCHEDULE.start(node.clone(), tasks);
+    timers::SCHEDULE.start(node.clone(), tasks);
+    transaction_checks::SCHEDULE.start(node, tasks);
+}

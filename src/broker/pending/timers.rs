@@ -4,53 +4,41 @@
 //! Delivery and recall are both log entries, and only the first of them to be applied takes effect.
 //! The timer topic also holds cancellations, and delayed messages that retention has moved.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use quorumlog_raft::WriteKind;
-use tokio::time::sleep;
 
-use super::delivery::{self, PIPELINE, POLL_INTERVAL, RETRY_DELAY};
+use super::Pending;
+use super::delivery::{self, PIPELINE, POLL_INTERVAL};
 use super::{cancellation, copy_forward};
 use crate::api::{
-    AckStatus, Cause, ClientResponse, Outcome, RecallRequest, RecallResponse, Refusal, RequestKind,
+    AckStatus, Cause, ClientResponse, Outcome, RecallRequest, RecallResponse, Refusal,
 };
+use crate::broker::context::Proposing;
 use crate::broker::context::errors::{truncate_for_remark, unreadable};
-use crate::broker::context::node::{Node, Proposing};
-use crate::cluster::endpoint::{Audience, Endpoint, Prepared, needs};
+use crate::broker::context::schedule::Schedule;
+use crate::cluster::endpoint::{Endpoint, Prepared, client};
 use crate::cluster::request::Request;
 use crate::protocol::message::Record;
 use crate::protocol::names::TIMER_TOPIC;
 use crate::protocol::recall::RecallHandle;
 use crate::store::{Command, CommandOutcome, PendingMessage, StoreError, TimerKind, WriteOutcome};
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
-    RequestKind::Recall,
-    WriteKind::State,
-    Audience::Client(needs::client),
-    |node, request| Box::pin(recall(node, request.payload())),
-    recalled,
-)];
+pub(super) const ENDPOINTS: &[Endpoint<Pending>] =
+    &[client!(Recall => write async recall, State, recalled)];
 
 /// Upper bound in milliseconds on the difference between two leaders' estimates of log time.
 const CLOCK_SKEW_MAX_MS: i64 = 3_000;
 
-/// Delivers timer messages when they are due. Never returns.
-pub(crate) async fn run(node: Arc<Proposing>) {
-    loop {
-        match deliver_due(&node).await {
-            Ok(true) => {}
-            Ok(false) => sleep(POLL_INTERVAL).await,
-            Err(why) => {
-                tracing::warn!(%why, "cannot deliver timer messages, retrying");
-                sleep(RETRY_DELAY).await;
-            }
-        }
-    }
-}
+/// Delivers timer messages when they are due.
+pub(super) const SCHEDULE: Schedule<Pending> = Schedule {
+    work: "deliver timer messages",
+    needs: None,
+    interval: POLL_INTERVAL,
+    step: |node, ()| Box::pin(deliver_due(node)),
+};
 
 /// Delivers one batch of due timer messages. Returns `true` if more messages may be due.
-async fn deliver_due(node: &Proposing) -> Result<bool, Refusal> {
+async fn deliver_due(node: &Proposing<Pending>) -> Result<bool, Refusal> {
     if node.store.pending_timers() == 0 {
         return Ok(false);
     }
@@ -112,7 +100,7 @@ fn handle_of(request: &RecallRequest) -> Result<RecallHandle, Refusal> {
 }
 
 /// Validates a recall, and prepares its log entry if the timer message is still pending.
-async fn recall(node: &Node, request: &RecallRequest) -> Result<Prepared, Refusal> {
+async fn recall(node: &Pending, _: &Request, request: &RecallRequest) -> Result<Prepared, Refusal> {
     if !node.live().timers.recall {
         let why = "operation is forbidden: set recallMessageEnable=true on all nodes";
         return Err(failed(Cause::Forbidden, why));
@@ -131,11 +119,19 @@ async fn recall(node: &Node, request: &RecallRequest) -> Result<Prepared, Refusa
         let message = original(node, &handle)
             .await?
             .ok_or_else(concurrent_change)?;
-        return Ok(Command::Recall(handle.offset, message.len() as u32).into());
+        return Ok(Command::Recall {
+            offset: handle.offset,
+            bytes: message.len() as u32,
+        }
+        .into());
     }
     if let Some(message) = moved(node, &handle).await? {
         let offset = Record::stored(&message).queue_offset();
-        return Ok(Command::Recall(offset, message.len() as u32).into());
+        return Ok(Command::Recall {
+            offset,
+            bytes: message.len() as u32,
+        }
+        .into());
     }
     let due_ms = match original(node, &handle).await? {
         Some(message) => TimerKind::of(&Record::stored(&message)).1,
@@ -153,7 +149,7 @@ async fn recall(node: &Node, request: &RecallRequest) -> Result<Prepared, Refusa
 }
 
 /// Reads the timer message at the offset in `handle`, if the offset exists.
-async fn original(node: &Node, handle: &RecallHandle) -> Result<Option<Bytes>, Refusal> {
+async fn original(node: &Pending, handle: &RecallHandle) -> Result<Option<Bytes>, Refusal> {
     let mut found = delivery::read(node, TIMER_TOPIC, vec![handle.offset]).await?;
     let is_foreign = found.first().is_some_and(|message| {
         let record = Record::stored(message);
@@ -167,16 +163,14 @@ async fn original(node: &Node, handle: &RecallHandle) -> Result<Option<Bytes>, R
 }
 
 /// Returns the pending copy of a timer message that retention has moved.
-async fn moved(node: &Node, handle: &RecallHandle) -> Result<Option<Bytes>, Refusal> {
-    let (topic, key) = (handle.topic.clone(), handle.unique_key.clone());
-    let (offset, host) = (handle.offset, node.address());
+async fn moved(node: &Pending, handle: &RecallHandle) -> Result<Option<Bytes>, Refusal> {
+    let offset = handle.offset;
     let is_copy = move |record: &Record<'_>| copy_forward::first_offset(record) == Some(offset);
-    let found =
-        node.blocking(move |store| store.pending_by_unique_key(&topic, &key, is_copy, host));
+    let found = delivery::find(node, &handle.topic, &handle.unique_key, is_copy);
     Ok(found.await?.map_err(unreadable)?.pop())
 }
 
-fn recalled(_: &Node, request: &Request, outcome: WriteOutcome) -> Outcome {
+fn recalled(_: &Pending, request: &Request, outcome: WriteOutcome) -> Outcome {
     if outcome != WriteOutcome::Command(CommandOutcome::Done) {
         return Err(concurrent_change());
     }

@@ -13,14 +13,16 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use quorumlog_raft::WriteKind;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
+use super::Pending;
 use super::delivery::PIPELINE;
 use super::transactions::{self, Resolution, push_checks};
 use crate::access::Actions;
 use crate::api::{ClientChannel, Refusal, ServerCommand};
 use crate::broker::clients::registry::Connected;
-use crate::broker::context::node::{Node, Proposing};
+use crate::broker::context::Proposing;
+use crate::broker::context::schedule::Schedule;
 use crate::cluster::request::REPLY_WITHIN;
 use crate::config::TransactionConfig;
 use crate::limits::Pacer;
@@ -70,24 +72,18 @@ fn abandon_cutoff_ms(
     Some(now_ms - wait_ms(stage, keys) - overdue_ms)
 }
 
-/// Periodically checks and abandons the transactions that are due. Never returns.
-pub(crate) async fn run(node: Arc<Proposing>) {
-    node.cluster.clock.becomes_known().await;
-    loop {
-        match step(&node).await {
-            Ok(true) => tokio::task::yield_now().await,
-            Ok(false) => sleep(POLL_INTERVAL).await,
-            Err(why) => {
-                tracing::warn!(%why, "cannot check open transactions, retrying");
-                sleep(POLL_INTERVAL).await;
-            }
-        }
-    }
-}
+/// Periodically checks and abandons the transactions that are due.
+pub(super) const SCHEDULE: Schedule<Pending> = Schedule {
+    work: "check open transactions",
+    needs: None,
+    interval: POLL_INTERVAL,
+    step: |node, ()| Box::pin(step(node)),
+};
 
 /// Processes at most one batch of each producer group, so that no group delays the others for long.
 /// Returns `true` if more transactions may be due.
-async fn step(node: &Proposing) -> Result<bool, Refusal> {
+async fn step(node: &Proposing<Pending>) -> Result<bool, Refusal> {
+    node.cluster.clock.becomes_known().await;
     if node.store.open_transactions(TransactionScope::All) == 0
         || node.cluster.leadership().is_lost()
     {
@@ -96,32 +92,25 @@ async fn step(node: &Proposing) -> Result<bool, Refusal> {
     let leads = node.cluster.accepts(WriteKind::Messages);
     let now_ms = node.log_time_ms() - if leads { 0 } else { FOLLOWER_DELAY_MS };
     let (config, limit) = (node.live(), PIPELINE.messages_max);
-    let mut more = leads && abandon_due(node, &config.transactions, now_ms).await?;
+    let (store, keys) = (&node.store, &config.transactions);
+    let mut more = leads && abandon_due(node, keys, now_ms).await?;
     let mut due = Vec::new();
-    for group in node.clients.producer_groups() {
-        let cutoff_ms = |stage| check_cutoff_ms(stage, &config.transactions, now_ms);
+    for group in node.clients.registry().producer_groups() {
+        let cutoff_ms = |stage| check_cutoff_ms(stage, keys, now_ms);
         let scope = TransactionScope::Group(&group);
-        if node
-            .store
-            .due_transactions(scope, 1, cutoff_ms, |_, _| true)
-            .is_empty()
-        {
+        let first = store.due_transactions(scope, 1, cutoff_ms, |_, _| true);
+        if first.is_empty() {
             continue;
         }
         for producers in node.store.producers_with_transactions(&group) {
-            due.push(due_with_producer(
-                node,
-                &producers,
-                &config.transactions,
-                now_ms,
-            ));
+            due.push(due_with_producer(node, &producers, keys, now_ms));
         }
     }
     // Interleave the groups, because a batch of large messages covers only its first transactions.
     let longest = due.iter().map(Vec::len).max().unwrap_or(0);
     let turns =
         (0..longest).flat_map(|turn| due.iter().filter_map(move |of_group| of_group.get(turn)));
-    let interleaved = Vec::from_iter(turns.cloned());
+    let interleaved: Vec<_> = turns.cloned().collect();
     for batch in interleaved.chunks(limit) {
         let sent = check(node, batch.to_vec()).await?;
         more |= sent > 0 && (sent < batch.len() || longest == limit);
@@ -131,7 +120,7 @@ async fn step(node: &Proposing) -> Result<bool, Refusal> {
 
 /// Abandons one batch of due transactions. Returns `true` if there were any.
 async fn abandon_due(
-    node: &Proposing,
+    node: &Proposing<Pending>,
     keys: &TransactionConfig,
     now_ms: i64,
 ) -> Result<bool, Refusal> {
@@ -185,9 +174,10 @@ async fn abandon_due(
 ///
 /// Any user can join a producer group. A check contains the message, and a foreign checker would
 /// roll the transaction back, so not even a Super user gets the checks of another user.
-fn ready_producers(node: &Node, Producers { group, owner }: &Producers) -> Vec<Connected> {
-    let mut producers = node.clients.producers_by_login(group);
-    producers.retain(|it| !it.channel.is_backlogged() && it.channel.answers_checks(group));
+fn ready_producers(node: &Pending, Producers { group, owner }: &Producers) -> Vec<Connected> {
+    let mut producers = node.clients.registry().producers_by_login(group);
+    producers
+        .retain(|client| !client.channel.is_backlogged() && client.channel.answers_checks(group));
     if owner.is_some() && node.cluster.authorizer.config.authenticates {
         producers.retain(|producer| node.user_name(&producer.caller).as_ref() == Ok(owner));
     }
@@ -196,24 +186,26 @@ fn ready_producers(node: &Node, Producers { group, owner }: &Producers) -> Vec<C
 
 /// Selects a connected producer of the transaction's group. Successive checks rotate through the
 /// producers, skipping any with a send backlog.
-fn producer_for(node: &Node, half: &Half) -> Option<Arc<dyn ClientChannel>> {
+fn producer_for(node: &Pending, half: &Half) -> Option<Arc<dyn ClientChannel>> {
     let mut producers = ready_producers(node, &half.producers());
-    producers.retain(|it| {
-        node.check_message(&it.caller, &half.topic, Actions::PUB)
-            .is_ok()
-    });
+    producers.retain(|producer| may_check(node, producer, half));
     let turn = (half.id as usize + half.stage.checks as usize).checked_rem(producers.len())?;
     Some(producers.swap_remove(turn).channel)
 }
 
-fn has_producer(node: &Node, half: &Half) -> bool {
+fn may_check(node: &Pending, producer: &Connected, half: &Half) -> bool {
+    let checked = node.check_message(&producer.caller, &half.topic, Actions::PUB);
+    checked.is_ok()
+}
+
+fn has_producer(node: &Pending, half: &Half) -> bool {
     producer_for(node, half).is_some()
 }
 
 /// Returns one batch of due transactions whose checks fit into the window of their producers.
 /// Transactions in a topic that no connected producer may use are skipped.
 fn due_with_producer(
-    node: &Node,
+    node: &Pending,
     of: &Producers,
     keys: &TransactionConfig,
     now_ms: i64,
@@ -229,12 +221,9 @@ fn due_with_producer(
     }
     let mut by_topic = BTreeMap::new();
     let mut is_receivable = |half: &Half| {
-        *by_topic.entry(half.topic.clone()).or_insert_with(|| {
-            (producers.iter()).any(|it| {
-                node.check_message(&it.caller, &half.topic, Actions::PUB)
-                    .is_ok()
-            })
-        })
+        let may_check = |producer| may_check(node, producer, half);
+        let known = by_topic.entry(half.topic.clone());
+        *known.or_insert_with(|| producers.iter().any(may_check))
     };
     let is_wanted = |half: &Half, checks: &CheckQueue| {
         !checks.awaits(half.id, interval_ms, now_ms) && is_receivable(half)
@@ -249,7 +238,7 @@ fn due_with_producer(
 
 /// Records a check of the leading transactions in the log, and then sends the checks that this node
 /// won. Returns their number.
-async fn check(node: &Node, mut halves: Vec<Half>) -> Result<usize, Refusal> {
+async fn check(node: &Pending, mut halves: Vec<Half>) -> Result<usize, Refusal> {
     // An earlier batch may have left a producer backlogged.
     halves.retain(|half| has_producer(node, half));
     let found = transactions::read(node, halves).await?;
@@ -285,7 +274,7 @@ async fn check(node: &Node, mut halves: Vec<Half>) -> Result<usize, Refusal> {
 }
 
 /// Sends a one-way status check. The producer responds with a separate `END_TRANSACTION` request.
-fn send_check(node: &Node, producer: &dyn ClientChannel, half: &Half, message: &Bytes) {
+fn send_check(node: &Pending, producer: &dyn ClientChannel, half: &Half, message: &Bytes) {
     let record = Record::stored(message);
     let mut properties = Vec::new();
     for (name, value) in record.properties().iter() {

@@ -6,18 +6,17 @@
 //! transaction has the requested outcome, whichever request caused it.
 
 use bytes::Bytes;
-use quorumlog_raft::WriteKind;
 use quorumlog_raft::sabotage::{self, Sabotage};
 use tokio::time::Instant;
 
+use super::Pending;
 use super::delivery::{self, Delivery};
 use crate::access::Actions;
 use crate::api::{
     Caller, Cause, ClientResponse, EndTransactionRequest, HalfMessageRef, Outcome, Refusal,
-    RequestKind,
 };
-use crate::broker::context::node::{Node, Proposing};
-use crate::cluster::endpoint::{Audience, Endpoint, Prepared, needs};
+use crate::broker::context::{Context, Feature, Proposing};
+use crate::cluster::endpoint::{Endpoint, Prepared, client};
 use crate::cluster::request::Request;
 use crate::cluster::write::{TransactionEnd, Write};
 use crate::protocol::message::{Record, SYS_FLAG_COMMIT, property, push_property};
@@ -26,13 +25,8 @@ use crate::protocol::names::{
 };
 use crate::store::{Command, CommandOutcome, Ending, Half, PendingMessage, WriteOutcome};
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
-    RequestKind::EndTransaction,
-    WriteKind::Messages,
-    Audience::Client(needs::client),
-    |node, request| Box::pin(end(node, &request.caller, request.payload())),
-    ended,
-)];
+pub(super) const ENDPOINTS: &[Endpoint<Pending>] =
+    &[client!(EndTransaction => write async end, Messages, ended)];
 
 /// A way to end a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,8 +40,8 @@ pub(crate) enum Resolution {
 }
 
 async fn end(
-    node: &Node,
-    caller: &Caller,
+    node: &Context,
+    Request { caller, .. }: &Request,
     request: &EndTransactionRequest,
 ) -> Result<Prepared, Refusal> {
     let (resolution, named) = match request {
@@ -83,7 +77,7 @@ async fn end(
 }
 
 /// Records the outcome "unknown" if it answers a check, because it shows the producer's progress.
-fn undecided(node: &Node, caller: &Caller, named: &HalfMessageRef) -> Result<Prepared, Refusal> {
+fn undecided(node: &Context, caller: &Caller, named: &HalfMessageRef) -> Result<Prepared, Refusal> {
     if let Some(half) = node.store.half(named.offset)
         && node
             .store
@@ -99,7 +93,7 @@ fn undecided(node: &Node, caller: &Caller, named: &HalfMessageRef) -> Result<Pre
 
 /// Checks that the caller may end a transaction that `owner` began in `topic`.
 fn check_owner(
-    node: &Node,
+    node: &Context,
     caller: &Caller,
     topic: &str,
     owner: Option<&str>,
@@ -130,7 +124,7 @@ fn wrong(field: &str) -> Refusal {
     Cause::MessageNotFound.refusal(remark)
 }
 
-fn ended(node: &Node, request: &Request, outcome: WriteOutcome) -> Outcome {
+fn ended(node: &Pending, request: &Request, outcome: WriteOutcome) -> Outcome {
     let (resolution, named) = match request.payload() {
         EndTransactionRequest::Commit(named) => (Resolution::Commit, named),
         EndTransactionRequest::Rollback(named) => (Resolution::Rollback, named),
@@ -178,7 +172,7 @@ fn no_longer_known() -> Refusal {
 }
 
 /// Reads the half messages of the leading transactions, up to the byte limit of one batch.
-pub(crate) async fn read(node: &Node, halves: Vec<Half>) -> Result<Vec<(Half, Bytes)>, Refusal> {
+pub(crate) async fn read(node: &Context, halves: Vec<Half>) -> Result<Vec<(Half, Bytes)>, Refusal> {
     let offsets = halves.iter().map(|half| half.offset).collect();
     let messages = delivery::read(node, TRANSACTION_HALF_TOPIC, offsets).await?;
     Ok(halves.into_iter().zip(messages).collect())
@@ -187,7 +181,7 @@ pub(crate) async fn read(node: &Node, halves: Vec<Half>) -> Result<Vec<(Half, By
 /// Ends the leading transactions, up to the byte limit of one batch. Returns the number of
 /// transactions that this call ended.
 pub(crate) async fn resolve(
-    node: &Proposing,
+    node: &Proposing<impl Feature>,
     halves: Vec<Half>,
     resolution: Resolution,
     deadline: Instant,
@@ -200,10 +194,14 @@ pub(crate) async fn resolve(
 }
 
 /// Builds the log write that ends a transaction. `message` is its half message.
-fn ending(node: &Node, half: &Half, message: &Bytes, resolution: Resolution) -> Write {
+fn ending(node: &Context, half: &Half, message: &Bytes, resolution: Resolution) -> Write {
     let record = Record::stored(message);
     let mut write = if resolution == Resolution::Rollback {
-        Command::RollBack(half.id, record.len() as u32).into()
+        Command::RollBack {
+            id: half.id,
+            bytes: record.len() as u32,
+        }
+        .into()
     } else {
         let mut delivery = Delivery::of(&record);
         push_checks(&mut delivery.properties, half.stage.checks);

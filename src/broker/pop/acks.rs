@@ -1,54 +1,36 @@
 //! Acknowledgements of popped messages and changes of their invisible time. Both are replicated
 //! commands, so they survive a leader change.
 
-use quorumlog_raft::WriteKind;
-
+use super::Pops;
 use super::rules::invisible_ms;
 use crate::api::{
     AckRequest, BatchAckRequest, Cause, ChangeInvisibleRequest, ChangeInvisibleResponse,
-    ClientRequest, ClientResponse, MessageReceipt, Outcome, QueueAck, Refusal, RequestKind,
+    ClientRequest, ClientResponse, MessageReceipt, Outcome, QueueAck, Refusal,
 };
 use crate::broker::context::errors::truncate_for_remark;
-use crate::broker::context::node::Node;
 use crate::broker::pull::rules::check_queue;
-use crate::cluster::endpoint::{Audience, Endpoint, Prepare, Prepared, needs};
+use crate::cluster::endpoint::{Endpoint, Prepared, client};
 use crate::cluster::request::Request;
 use crate::store::format::pop::Receipt;
 use crate::store::{Command, CommandOutcome, WriteOutcome};
 
-pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[
-    endpoint(RequestKind::Ack, |node, request| {
-        acknowledge(node, request, request.payload())
-    }),
-    endpoint(RequestKind::BatchAck, |node, request| {
-        acknowledge_batch(node, request, request.payload())
-    }),
-    endpoint(RequestKind::ChangeInvisible, |node, request| {
-        change_invisible_time(node, request, request.payload())
-    }),
+pub(super) const ENDPOINTS: &[Endpoint<Pops>] = &[
+    client!(Ack => write acknowledge, State, finish),
+    client!(BatchAck => write acknowledge_batch, State, finish),
+    client!(ChangeInvisible => write change_invisible_time, State, finish),
 ];
 
-const fn endpoint(kind: RequestKind, prepare: Prepare<Node>) -> Endpoint<Node> {
-    Endpoint::write(
-        kind,
-        WriteKind::State,
-        Audience::Client(needs::client),
-        prepare,
-        finish,
-    )
-}
-
-fn acknowledge(node: &Node, request: &Request, ack: &AckRequest) -> Result<Prepared, Refusal> {
+fn acknowledge(node: &Pops, request: &Request, ack: &AckRequest) -> Result<Prepared, Refusal> {
     Ok(Command::Acknowledge(vec![receipt_of(node, request, ack)?]).into())
 }
 
 /// Proposes the batch if at least one receipt is valid. Apply ignores the invalid receipts.
 fn acknowledge_batch(
-    node: &Node,
+    node: &Pops,
     request: &Request,
     batch: &BatchAckRequest,
 ) -> Result<Prepared, Refusal> {
-    let receipts = Vec::from_iter(batch.0.iter().cloned().map(Receipt::from));
+    let receipts: Vec<_> = batch.0.iter().cloned().map(Receipt::from).collect();
     let mut refusal =
         Cause::InvalidReceipt.refusal("the batch of acknowledgements (acks) is empty");
     for receipt in &receipts {
@@ -61,7 +43,7 @@ fn acknowledge_batch(
 }
 
 fn change_invisible_time(
-    node: &Node,
+    node: &Pops,
     request: &Request,
     change: &ChangeInvisibleRequest,
 ) -> Result<Prepared, Refusal> {
@@ -73,7 +55,7 @@ fn change_invisible_time(
     Ok(command.into())
 }
 
-fn receipt_of(node: &Node, request: &Request, ack: &AckRequest) -> Result<Receipt, Refusal> {
+fn receipt_of(node: &Pops, request: &Request, ack: &AckRequest) -> Result<Receipt, Refusal> {
     let mut receipt = Receipt {
         group: ack.group.clone(),
         topic: ack.topic.clone(),
@@ -86,11 +68,13 @@ fn receipt_of(node: &Node, request: &Request, ack: &AckRequest) -> Result<Receip
     Ok(receipt)
 }
 
-fn decoded_receipt(ack: &AckRequest) -> Result<MessageReceipt, Refusal> {
-    (ack.receipt.clone()).map_err(|reason| Cause::Malformed.refusal(reason))
+pub(super) fn decoded_receipt(ack: &AckRequest) -> Result<MessageReceipt, Refusal> {
+    ack.receipt
+        .clone()
+        .map_err(|reason| Cause::Malformed.refusal(reason))
 }
 
-fn check(node: &Node, request: &Request, receipt: &Receipt) -> Result<(), Refusal> {
+fn check(node: &Pops, request: &Request, receipt: &Receipt) -> Result<(), Refusal> {
     let (name, queue) = (truncate_for_remark(&receipt.topic), receipt.queue);
     let Some(topic) = node.store.topic(&receipt.topic) else {
         return Err(
@@ -120,11 +104,14 @@ fn check(node: &Node, request: &Request, receipt: &Receipt) -> Result<(), Refusa
     Err(Cause::InvalidReceipt.refusal(remark))
 }
 
-fn finish(node: &Node, request: &Request, outcome: WriteOutcome) -> Outcome {
+fn finish(node: &Pops, request: &Request, outcome: WriteOutcome) -> Outcome {
     // Wake waiting pops: an orderly queue may be unblocked, or a message visible earlier.
     match &request.body {
         ClientRequest::BatchAck(batch) => {
-            (batch.0.iter()).for_each(|ack| node.long_polls.wake(&ack.topic, ack.queue));
+            batch
+                .0
+                .iter()
+                .for_each(|ack| node.long_polls.wake(&ack.topic, ack.queue));
         }
         ClientRequest::Ack(ack)
         | ClientRequest::ChangeInvisible(ChangeInvisibleRequest { message: ack, .. }) => {

@@ -14,6 +14,10 @@ use crate::protocol::names::pop_retry_topic;
 use crate::store::format::pop::PopQueue;
 use crate::store::state::popped::Available;
 
+/// The log time in ms before which no message becomes available, unless a queue changes.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct NotBefore(pub i64);
+
 /// The consumer group and the topic that a claim belongs to.
 type Key = (String, String);
 /// A FIFO queue of equivalent long polls. Only the poll that holds the lock checks for messages.
@@ -77,7 +81,7 @@ impl Claim<'_> {
         &mut self,
         mut wanted: usize,
         available: impl FnOnce() -> Vec<(PopQueue, Available)>,
-    ) -> Result<Vec<(PopQueue, Available)>, i64> {
+    ) -> Result<Vec<(PopQueue, Available)>, NotBefore> {
         let mut all = self.registry.lock();
         let busy = &mut all
             .get_mut(&self.key)
@@ -105,7 +109,7 @@ impl Claim<'_> {
             }
         }
         if claims.is_empty() {
-            Err(visible_ms)
+            Err(NotBefore(visible_ms))
         } else {
             Ok(claims)
         }
@@ -169,7 +173,7 @@ mod tests {
             [0; 3].map(|_| registry.enter(&long_polls, &source));
         assert_eq!(first.claim(5, available), Ok(vec![new(of_topic)]));
         assert_eq!(second.claim(32, available), Ok(vec![new(retry)]));
-        assert_eq!(third.claim(32, available), Err(7));
+        assert_eq!(third.claim(32, available), Err(NotBefore(7)));
         drop(first);
         assert_eq!(third.claim(32, available), Ok(vec![new(of_topic)]));
         drop((second, third));

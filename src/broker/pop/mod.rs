@@ -1,8 +1,29 @@
 //! POP consumption: receiving, acknowledgements, renewal and retries.
+//!
+//! `retries` decides whether an unacknowledged message is retried or becomes a dead letter.
 
-pub(super) mod acks;
-pub(super) mod claims;
-pub(super) mod receive;
-pub(super) mod renewal;
-pub(super) mod retries;
-pub(super) mod rules;
+mod acks;
+mod claims;
+mod receive;
+mod renewal;
+mod retries;
+mod rules;
+mod state;
+
+use quorumlog_raft::tasks::Tasks;
+
+pub(crate) use self::state::Pops;
+use super::context::Proposing;
+use crate::cluster::endpoint::Endpoint;
+
+pub(super) const ENDPOINTS: &[&[Endpoint<Pops>]] = &[
+    acks::ENDPOINTS,
+    receive::ENDPOINTS,
+    renewal::ENDPOINTS,
+    retries::ENDPOINTS,
+];
+
+pub(super) fn start_tasks(node: Proposing<Pops>, tasks: &Tasks) {
+    retries::SCHEDULE.start(node.clone(), tasks);
+    tasks.spawn("release failed holders", renewal::run(node));
+}

@@ -11,24 +11,25 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::claims::{Claim, WaitQueue};
+use super::Pops;
+use super::claims::{Claim, NotBefore, WaitQueue};
 use super::renewal::holder_of;
 use super::rules::{self, PoppedMessage};
 use crate::api::{
     ClientRequest, ClientResponse, NotificationRequest, NotificationResponse, Outcome, PeekRequest,
-    PeekResponse, PopRequest, PopSource, Refusal, RequestKind,
+    PeekResponse, PopRequest, PopSource, Refusal,
 };
 use crate::broker::clients::subscription::compile;
 use crate::broker::context::errors::unreadable;
 use crate::broker::context::long_poll::{ANY_QUEUE, LongPoll};
-use crate::broker::context::node::{Node, Proposing, read_queue};
+use crate::broker::context::{Proposing, read_queue};
 use crate::broker::pull::read::TIME_LIMIT;
+use crate::broker::pull::read_replica::recent_bytes;
 use crate::broker::pull::rules::{check_access, check_queue};
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, needs};
+use crate::cluster::endpoint::{Audience, Endpoint, client, needs};
 use crate::cluster::proposer::Proposer;
 use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::limits::Resource;
@@ -38,24 +39,13 @@ use crate::store::format::pop::{Pop, PopQueue, PopSelection};
 use crate::store::state::popped::Available;
 use crate::store::{Command, CommandOutcome, ReadLimits, ReadOutcome, Wait};
 
-pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[
-    Endpoint::pop(Audience::Client(needs::client), |node, request| {
+pub(super) const ENDPOINTS: &[Endpoint<Pops>] = &[
+    Endpoint::pop(Audience::Client(needs::client), &|node, request| {
         Box::pin(pop(node, request, request.payload()))
     })
     .within(TIME_LIMIT),
-    Endpoint::read(
-        RequestKind::Peek,
-        Placement::FreshRead,
-        Audience::Client(needs::client),
-        |node, request| Box::pin(peek(node, request, request.payload())),
-    ),
-    Endpoint::read(
-        RequestKind::Notification,
-        Placement::Leader,
-        Audience::Client(needs::client),
-        |node, request| Box::pin(notification(node, request, request.payload())),
-    )
-    .within(TIME_LIMIT),
+    client!(Peek => read async peek, FreshRead),
+    client!(Notification => read async notification, Leader).within(TIME_LIMIT),
 ];
 
 /// Interval at which a waiting orderly pop checks whether it repeats an attempt.
@@ -63,7 +53,7 @@ const REPETITION_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A pop, peek or notification request whose group, topic and queue are valid.
 struct Plan<'a> {
-    node: &'a Node,
+    node: &'a Pops,
     request: &'a Request,
     source: &'a PopSource,
     queues: Range<i32>,
@@ -77,12 +67,11 @@ struct Plan<'a> {
 /// The long polls of a request: one on its topic, and one on its retry queue.
 type LongPolls = [LongPoll; 2];
 
-async fn pop(node: &Proposing, request: &Request, args: &PopRequest) -> Outcome {
+async fn pop(node: &Proposing<Pops>, request: &Request, args: &PopRequest) -> Outcome {
     let limits = rules::limits(args.max_messages)?;
     let is_orderly_group = || {
-        node.store
-            .group(&args.source.group)
-            .is_some_and(|it| it.orderly)
+        let group = node.store.group(&args.source.group);
+        group.is_some_and(|group| group.orderly)
     };
     let source = PopSource {
         orderly: args.source.orderly || (args.follows_group_order && is_orderly_group()),
@@ -94,7 +83,7 @@ async fn pop(node: &Proposing, request: &Request, args: &PopRequest) -> Outcome 
     plan.ensure_offsets(&node.proposer, args.start_at_first)
         .await?;
     let poll = plan.register_long_poll();
-    let mut claim = node.pop_claims.enter(&node.long_polls, plan.source);
+    let mut claim = node.claims.enter(&node.long_polls, plan.source);
     while let Some(claims) = plan.claim(&mut claim, &poll, limits.messages_max).await {
         // The read has a timeout because other pops wait for the claimed queues.
         let Ok(read) = timeout(REPLY_WITHIN, plan.read(claims, limits, &filter)).await else {
@@ -128,27 +117,21 @@ async fn pop(node: &Proposing, request: &Request, args: &PopRequest) -> Outcome 
             return Ok(rules::response(&pop, &popped, plan.remaining()));
         }
     }
-    Ok(rules::response(
-        &plan.pop_now(invisible_ms),
-        &[],
-        plan.remaining(),
-    ))
+    let pop = plan.pop_now(invisible_ms);
+    Ok(rules::response(&pop, &[], plan.remaining()))
 }
 
-fn filter_of(node: &Node, args: &PopRequest) -> Result<Filter, Refusal> {
+fn filter_of(node: &Pops, args: &PopRequest) -> Result<Filter, Refusal> {
     if args.expression.is_empty() {
         return Ok(Filter::All);
     }
-    compile(
-        &args.expression_type,
-        &args.expression,
-        node.live().property_filter,
-    )
+    let sql = node.live().property_filter;
+    compile(&args.expression_type, &args.expression, sql)
 }
 
 /// Proposes the `Pop` command and returns the messages that it granted.
 async fn propose_pop(
-    node: &Proposing,
+    node: &Proposing<Pops>,
     request: &Request,
     pop: &Pop,
     selections: Vec<PopSelection>,
@@ -173,18 +156,13 @@ async fn propose_pop(
         "each message of a pop has an outcome"
     );
     let popped = messages.into_iter().zip(retries);
-    Ok(popped
-        .filter_map(|(message, retries)| {
-            Some(PoppedMessage {
-                message,
-                retries: retries?,
-            })
-        })
-        .collect())
+    let granted = popped
+        .filter_map(|(message, retries)| retries.map(|retries| PoppedMessage { message, retries }));
+    Ok(granted.collect())
 }
 
 /// Returns messages that the group has not popped yet, without making them invisible.
-async fn peek(node: &Node, request: &Request, args: &PeekRequest) -> Outcome {
+async fn peek(node: &Pops, request: &Request, args: &PeekRequest) -> Outcome {
     let limits = rules::limits(args.max_messages)?;
     let plan = Plan::check(node, request, &args.source).await?;
     let unread = |queue| {
@@ -200,17 +178,13 @@ async fn peek(node: &Node, request: &Request, args: &PeekRequest) -> Outcome {
 }
 
 /// Waits until a pop would return a message, or until the long poll ends.
-async fn notification(node: &Node, request: &Request, args: &NotificationRequest) -> Outcome {
+async fn notification(node: &Pops, request: &Request, args: &NotificationRequest) -> Outcome {
     let plan = Plan::check(node, request, &args.0).await?;
     let PopSource { group, topic, .. } = plan.source;
     let check_available = || {
         let is_new = |queue: &i32| node.store.pop_offset(group, topic, *queue).is_none();
-        if plan
-            .queues
-            .clone()
-            .filter(is_new)
-            .any(|queue| node.store.messages_from(topic, queue, 0) > 0)
-        {
+        let mut new = plan.queues.clone().filter(is_new);
+        if new.any(|queue| node.store.messages_from(topic, queue, 0) > 0) {
             return Ok(());
         }
         let mut visible_ms = i64::MAX;
@@ -220,9 +194,9 @@ async fn notification(node: &Node, request: &Request, args: &NotificationRequest
             };
             visible_ms = visible_ms.min(ms);
         }
-        Err(visible_ms)
+        Err(NotBefore(visible_ms))
     };
-    let claim = node.pop_claims.enter(&node.long_polls, plan.source);
+    let claim = node.claims.enter(&node.long_polls, plan.source);
     let poll = plan.register_long_poll();
     let found = plan.wait_for(&claim.wait_queue, &poll, check_available);
     Ok(ClientResponse::Notification(NotificationResponse {
@@ -234,14 +208,12 @@ async fn notification(node: &Node, request: &Request, args: &NotificationRequest
 /// Returns the queue ids that a request covers and the group's retry limit, after checking that the
 /// group may consume the queues.
 fn queues_of(
-    node: &Node,
+    node: &Pops,
     request: &Request,
     source: &PopSource,
 ) -> Result<(Range<i32>, i32), Refusal> {
-    let (group, topic) = (
-        node.store.group(&source.group),
-        node.store.topic(&source.topic),
-    );
+    let group = node.store.group(&source.group);
+    let topic = node.store.topic(&source.topic);
     let (group, topic) = check_access(&source.group, &source.topic, group, topic)?;
     let queues = match source.queue {
         ..0 => 0..topic.read_queues as i32,
@@ -255,7 +227,7 @@ fn queues_of(
 
 impl<'a> Plan<'a> {
     async fn check(
-        node: &'a Node,
+        node: &'a Pops,
         request: &'a Request,
         source: &'a PopSource,
     ) -> Result<Plan<'a>, Refusal> {
@@ -282,6 +254,7 @@ impl<'a> Plan<'a> {
 
     fn pop_now(&self, invisible_ms: i64) -> Pop {
         let source = self.source;
+        let attempt = source.attempt.as_ref().map(|id| xxh3_64(id.as_bytes()));
         Pop {
             group: source.group.to_string(),
             topic: source.topic.to_string(),
@@ -291,8 +264,7 @@ impl<'a> Plan<'a> {
             invisible_ms,
             orderly: source.orderly.then_some(self.retries_max),
             // A pop that is forwarded again gets the messages of its earlier copy.
-            attempt: (source.attempt.as_ref().map(|id| xxh3_64(id.as_bytes())))
-                .or(self.request.forwarded_id.map(|id| id.request)),
+            attempt: attempt.or(self.request.forwarded_id.map(|id| id.request)),
             holder: None,
         }
     }
@@ -350,20 +322,17 @@ impl<'a> Plan<'a> {
         let first_offset = |queue| {
             let (min, end) = store.queue_bounds(topic, queue).unwrap_or((0, 0));
             let behind = store.bytes_behind(topic, queue, min).unwrap_or(0);
-            let is_young = store.is_untrimmed(topic, queue) && behind <= self.node.recent_bytes();
-            (
-                queue,
-                if start_at_first || is_young {
-                    min
-                } else {
-                    min.max(end - 1)
-                },
-            )
+            let is_young =
+                store.is_untrimmed(topic, queue) && behind <= recent_bytes(&self.node.config);
+            let takes_all = start_at_first || is_young;
+            (queue, if takes_all { min } else { min.max(end - 1) })
         };
         let offsets: Vec<_> = new.map(first_offset).collect();
         if !offsets.is_empty() || !store.is_popping(group, topic) {
-            let queues = Vec::from_iter(offsets.iter().map(|(queue, _)| *queue));
-            let _counted = (self.node).charge_offsets(self.request, group, topic, &queues)?;
+            let queues: Vec<_> = offsets.iter().map(|(queue, _)| *queue).collect();
+            let _counted = self
+                .node
+                .charge_offsets(self.request, group, topic, &queues)?;
             let command = Command::EnsureOffsets {
                 group: group.to_string(),
                 topic: topic.to_string(),
@@ -385,13 +354,9 @@ impl<'a> Plan<'a> {
         let wait_queue = claim.wait_queue.clone();
         self.wait_for(&wait_queue, poll, || {
             // The group has no offsets if the topic was deleted and recreated during the wait.
-            let has_offset = self.queues.clone().take(1).all(|queue| {
-                self.node
-                    .store
-                    .pop_offset(&self.source.group, &self.source.topic, queue)
-                    .is_some()
-            });
-            if has_offset {
+            let PopSource { group, topic, .. } = self.source;
+            let has_offset = |queue| self.node.store.pop_offset(group, topic, queue).is_some();
+            if self.queues.clone().take(1).all(has_offset) {
                 claim.claim(wanted, || self.available()).map(Some)
             } else {
                 Ok(None)
@@ -417,7 +382,7 @@ impl<'a> Plan<'a> {
         &self,
         wait_queue: &WaitQueue,
         poll: &LongPolls,
-        mut check_available: impl FnMut() -> Result<T, i64>,
+        mut check_available: impl FnMut() -> Result<T, NotBefore>,
     ) -> Option<T> {
         let waiting = async {
             self.request.wait_drained().await;
@@ -433,12 +398,13 @@ impl<'a> Plan<'a> {
                 let [changed, retried] = poll.each_ref().map(LongPoll::grown);
                 let wait_ms = match check_available() {
                     Ok(found) => return Some(found),
-                    Err(visible_ms) => visible_ms.saturating_sub(self.node.log_time_ms()).max(1),
+                    Err(NotBefore(ms)) => ms.saturating_sub(self.node.log_time_ms()).max(1),
                 };
+                let wait = Duration::from_millis(wait_ms as u64);
                 tokio::select! {
                     () = changed => {}
                     () = retried => {}
-                    () = sleep(Duration::from_millis(wait_ms as u64).min(ClientRequest::LONG_POLL_MAX)) => {}
+                    () = sleep(wait.min(ClientRequest::LONG_POLL_MAX)) => {}
                 }
             }
             None
@@ -450,7 +416,7 @@ impl<'a> Plan<'a> {
     /// client has given up, and no request ahead of this one in the wait queue can get them.
     async fn wait_for_repetition<T>(
         &self,
-        mut check_available: impl FnMut() -> Result<T, i64>,
+        mut check_available: impl FnMut() -> Result<T, NotBefore>,
     ) -> T {
         if !self.source.orderly || self.source.attempt.is_none() {
             return std::future::pending().await;
@@ -471,14 +437,14 @@ impl<'a> Plan<'a> {
     async fn during_long_poll<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         // A request that arrives during shutdown waits until its connection closes. An immediate
         // empty response would make the client poll in a tight loop.
-        let stopping = self.node.stopping().now_or_never().is_some();
+        let stopping = self.node.cluster.is_stopping();
         let mut view = self.node.cluster.group.view();
         let deposed = async { drop(view.wait_for(|view| view.leader != Some(view.node)).await) };
         tokio::select! {
             biased;
             done = work => Some(done),
             () = sleep_until(self.until) => None,
-            () = self.node.stopping(), if !stopping => None,
+            () = self.node.cluster.stopping(), if !stopping => None,
             () = deposed => None,
             () = self.node.cluster.becomes_outdated() => None,
         }

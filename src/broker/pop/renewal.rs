@@ -10,7 +10,6 @@
 //! leader change. A wrong decision can only cause an early redelivery.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorumlog_raft::WriteKind;
@@ -18,31 +17,18 @@ use quorumlog_raft::sabotage::{self, Sabotage};
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::api::{
-    Caller, ClientResponse, Outcome, Refusal, ReleaseRequest, RenewRequest, RequestKind,
-};
+use super::Pops;
+use crate::api::{Caller, ClientResponse, Outcome, Refusal, ReleaseRequest, RenewRequest};
 use crate::broker::clients::consumer_list::all_members;
-use crate::broker::context::node::{Node, Proposing};
-use crate::cluster::endpoint::{Audience, Endpoint, Prepared, done, needs};
+use crate::broker::context::Proposing;
+use crate::cluster::endpoint::{Endpoint, Prepared, client};
 use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::store::format::pop::Receipt;
 use crate::store::{Command, WriteOutcome};
 
-pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[
-    Endpoint::write(
-        RequestKind::Renew,
-        WriteKind::State,
-        Audience::Client(needs::client),
-        |node, request| renew(node, request.payload()),
-        done,
-    ),
-    Endpoint::write(
-        RequestKind::Release,
-        WriteKind::State,
-        Audience::Client(needs::client),
-        |node, request| release(node, request.payload()),
-        released,
-    ),
+pub(super) const ENDPOINTS: &[Endpoint<Pops>] = &[
+    client!(Renew => write renew, State, done),
+    client!(Release => write release, State, released),
 ];
 
 /// The time in ms that a leaving consumer has for its last acknowledgements.
@@ -57,14 +43,14 @@ pub(super) fn holder_of(client_id: &str) -> u64 {
 }
 
 /// Proposes the renewal of the messages that are still in flight. Usually there are none.
-fn renew(node: &Node, request: &RenewRequest) -> Result<Prepared, Refusal> {
+fn renew(node: &Pops, _: &Request, request: &RenewRequest) -> Result<Prepared, Refusal> {
     let mut receipts = Vec::from_iter(request.messages.iter().cloned().map(Receipt::from));
-    receipts.retain(|it| {
+    receipts.retain(|receipt| {
         let find = |offset: &i64| {
             node.store
-                .in_flight(&it.group, &it.topic, it.queue, *offset)
+                .in_flight(&receipt.group, &receipt.topic, receipt.queue, *offset)
         };
-        it.offsets.iter().find_map(find).is_some()
+        receipt.offsets.iter().find_map(find).is_some()
     });
     if receipts.is_empty() {
         return Ok(ClientResponse::Done.into());
@@ -73,7 +59,7 @@ fn renew(node: &Node, request: &RenewRequest) -> Result<Prepared, Refusal> {
     Ok(Command::Renew { receipts, until_ms }.into())
 }
 
-fn release(node: &Node, request: &ReleaseRequest) -> Result<Prepared, Refusal> {
+fn release(node: &Pops, _: &Request, request: &ReleaseRequest) -> Result<Prepared, Refusal> {
     let holder = holder_of(&request.client_id);
     if !node.store.is_holder(&request.group, holder) {
         return Ok(ClientResponse::Done.into());
@@ -81,7 +67,7 @@ fn release(node: &Node, request: &ReleaseRequest) -> Result<Prepared, Refusal> {
     Ok(release_command(node, &request.group, holder, true).into())
 }
 
-fn release_command(node: &Node, group: &str, holder: u64, suspend: bool) -> Command {
+fn release_command(node: &Pops, group: &str, holder: u64, suspend: bool) -> Command {
     Command::Release {
         group: group.to_string(),
         holder,
@@ -90,20 +76,20 @@ fn release_command(node: &Node, group: &str, holder: u64, suspend: bool) -> Comm
     }
 }
 
-fn released(node: &Node, request: &Request, _: WriteOutcome) -> Outcome {
+fn released(node: &Pops, request: &Request, _: WriteOutcome) -> Outcome {
     wake_polls(node, &request.payload::<ReleaseRequest>().group);
     Ok(ClientResponse::Done)
 }
 
 /// Wakes the orderly pops that wait for the previous end of an invisible time.
-fn wake_polls(node: &Node, group: &str) {
+fn wake_polls(node: &Pops, group: &str) {
     for (topic, queue) in node.store.queues_in_flight(group) {
         node.long_polls.wake(&topic, queue);
     }
 }
 
 /// Releases the messages of failed holders while this node is the leader. Never returns.
-pub(crate) async fn run(node: Arc<Proposing>) {
+pub(crate) async fn run(node: Proposing<Pops>) {
     let mut absent_since = BTreeMap::new();
     loop {
         sleep(SCAN_INTERVAL).await;
@@ -129,7 +115,7 @@ pub(crate) async fn run(node: Arc<Proposing>) {
 
 /// Returns the holders that are not members of their groups. Only the leader finds any, so a new
 /// leader starts every absence anew.
-async fn absent_holders(node: &Node) -> BTreeSet<(String, u64)> {
+async fn absent_holders(node: &Pops) -> BTreeSet<(String, u64)> {
     if !node.cluster.accepts(WriteKind::State) {
         return BTreeSet::new();
     }
@@ -139,7 +125,7 @@ async fn absent_holders(node: &Node) -> BTreeSet<(String, u64)> {
         return holders;
     }
     for group in BTreeSet::from_iter(holders.iter().map(|(group, _)| group.clone())) {
-        for member in all_members(node, Caller::NODE, &group).await {
+        for member in all_members(&node.clients, Caller::NODE, &group).await {
             holders.remove(&(group.clone(), holder_of(&member)));
         }
     }

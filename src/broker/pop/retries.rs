@@ -4,23 +4,22 @@
 //! which takes effect only if the message is still in the state in which the leader found it. A
 //! message is therefore requeued once, and never after it was acknowledged or hidden again.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorumlog_raft::WriteKind;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use crate::api::{
-    AckRequest, Cause, ClientResponse, DeadLetterRequest, Outcome, Refusal, RequestKind,
-};
+use super::Pops;
+use super::acks::decoded_receipt;
+use crate::api::{AckRequest, Cause, ClientResponse, DeadLetterRequest, Outcome, Refusal};
+use crate::broker::context::Proposing;
 use crate::broker::context::errors::unreadable;
-use crate::broker::context::node::{Node, Proposing};
+use crate::broker::context::schedule::Schedule;
 use crate::broker::context::system_properties::reserved_value;
-use crate::broker::pending::delivery::{self, PIPELINE, POLL_INTERVAL, RETRY_DELAY};
-use crate::cluster::endpoint::{Audience, Endpoint, Prepared, needs};
+use crate::broker::pending::delivery::{self, PIPELINE, POLL_INTERVAL};
+use crate::cluster::endpoint::{Endpoint, Prepared, client};
 use crate::cluster::request::{REPLY_WITHIN, Request};
-use crate::cluster::wait_for_change;
 use crate::cluster::write::{Change, Messages, Write};
 use crate::protocol::message::{Record, offset_message_id, property, push_property};
 use crate::protocol::names;
@@ -31,13 +30,8 @@ use crate::store::{
     Command, DueRetries, KeyKind, KeyQuery, SubscriptionGroupConfig, TopicConfig, WriteOutcome,
 };
 
-pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
-    RequestKind::DeadLetter,
-    WriteKind::Messages,
-    Audience::Client(needs::client),
-    |node, request| Box::pin(dead_letter(node, request.payload())),
-    dead_lettered,
-)];
+pub(super) const ENDPOINTS: &[Endpoint<Pops>] =
+    &[client!(DeadLetter => write async dead_letter, Messages, dead_lettered)];
 
 /// Minimum time between two warnings about groups that have too many messages in flight.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -64,37 +58,29 @@ fn targets(failures: Option<i32>, retries_max: i32, pops: bool) -> &'static [Tar
     }
 }
 
-/// Requeues due messages while this node is the leader. Never returns.
-pub(crate) async fn run(node: Arc<Proposing>) {
-    let mut view = node.cluster.group.view();
-    let mut next_warning = Instant::now();
-    loop {
-        if !node.cluster.accepts(WriteKind::Reclaim) {
-            wait_for_change(&mut view, RETRY_DELAY).await;
-            continue;
+/// Requeues due messages while this node is the leader.
+pub(super) const SCHEDULE: Schedule<Pops, Option<Instant>> = Schedule {
+    work: "move popped messages to their retry queues",
+    needs: Some(WriteKind::Reclaim),
+    interval: POLL_INTERVAL,
+    step: |node, warned| {
+        if warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            *warned = warn_about_full_groups(node).then(Instant::now);
         }
-        if Instant::now() >= next_warning && warn_about_full_groups(&node) {
-            next_warning = Instant::now() + WARNING_INTERVAL;
-        }
-        match round(&node).await {
-            Ok(true) => {}
-            Ok(false) => sleep(POLL_INTERVAL).await,
-            Err(why) => {
-                tracing::warn!(%why, "cannot move popped messages to their retry queues, retrying");
-                sleep(RETRY_DELAY).await;
-            }
-        }
-    }
-}
+        Box::pin(round(node))
+    },
+};
 
 /// Logs the groups that have too many messages in flight. Returns whether there are any.
-fn warn_about_full_groups(node: &Node) -> bool {
+fn warn_about_full_groups(node: &Pops) -> bool {
     let groups = node.store.groups_at_in_flight_limit();
     if let Some(group) = groups.first() {
         tracing::warn!(
             %group,
             groups = groups.len(),
-            "a consumer group has used its share of the {IN_FLIGHT_MAX} POP messages that can be in flight, so its pops return nothing: acknowledge messages, or use shorter invisible times"
+            "a consumer group has used its share of the {IN_FLIGHT_MAX} POP messages that can be \
+             in flight, so its pops return nothing: acknowledge messages, or use shorter \
+             invisible times"
         );
     }
     !groups.is_empty()
@@ -102,17 +88,21 @@ fn warn_about_full_groups(node: &Node) -> bool {
 
 /// Requeues some due messages of every queue, and then proposes the trim that waited for them.
 /// Returns `true` if more messages may be due. A queue that cannot be read does not stop the rest.
-async fn round(node: &Proposing) -> Result<bool, Refusal> {
+async fn round(node: &Proposing<Pops>) -> Result<bool, Refusal> {
     let has_space = node.cluster.accepts(WriteKind::Messages);
     let (mut batch, mut more, mut evicts, mut failed) = (Batch::default(), false, false, None);
     let now_ms = node.log_time_ms();
     for mut due in node.store.due_retries(now_ms, PIPELINE.messages_max) {
         // On a full disk, only the copies that let retention free space are written.
-        due.messages.retain(|(_, it)| has_space || is_evicted(*it));
+        due.messages
+            .retain(|(_, delivery)| has_space || is_evicted(*delivery));
         if due.messages.is_empty() {
             continue;
         }
-        evicts |= due.messages.iter().any(|(_, it)| is_evicted(*it));
+        evicts |= due
+            .messages
+            .iter()
+            .any(|(_, delivery)| is_evicted(*delivery));
         match read(node, &due).await {
             Ok(None) => failed = discard_purged(node, &due).await.err().or(failed),
             Ok(Some(messages)) => {
@@ -137,9 +127,9 @@ fn is_evicted(delivery: Option<InFlight>) -> bool {
 }
 
 /// Reads a prefix of the due messages of a queue. Returns `None` if their segment no longer exists.
-async fn read(node: &Node, due: &DueRetries) -> Result<Option<Vec<Bytes>>, Refusal> {
+async fn read(node: &Pops, due: &DueRetries) -> Result<Option<Vec<Bytes>>, Refusal> {
     let (topic, queue, host) = (due.topic.clone(), due.queue, node.address());
-    let offsets = Vec::from_iter(due.messages.iter().map(|(offset, _)| *offset));
+    let offsets: Vec<_> = due.messages.iter().map(|(offset, _)| *offset).collect();
     let read = node.blocking(move |store| {
         store.messages_at_offsets(&topic, queue, &offsets, PIPELINE.bytes_max, host)
     });
@@ -153,12 +143,13 @@ async fn read(node: &Node, due: &DueRetries) -> Result<Option<Vec<Bytes>>, Refus
 
 /// Ends the delivery of the first due message, whose segment no longer exists. This happens only if
 /// a master purged the segment and then lost the end of its log, including the copy and the trim.
-async fn discard_purged(node: &Proposing, due: &DueRetries) -> Result<(), Refusal> {
+async fn discard_purged(node: &Proposing<Pops>, due: &DueRetries) -> Result<(), Refusal> {
     let Some(&(offset, Some(delivery))) = due.messages.first() else {
         return Ok(());
     };
     let (group, topic, queue) = (due.group.clone(), due.topic.clone(), due.queue);
-    tracing::warn!(%group, %topic, queue, offset, "a popped message cannot be retried, because its copy was lost with the end of the log");
+    tracing::warn!(%group, %topic, queue, offset,
+        "a popped message cannot be retried, because its copy was lost with the end of the log");
     let command = Command::Acknowledge(vec![Receipt {
         group,
         topic,
@@ -173,26 +164,21 @@ async fn discard_purged(node: &Proposing, due: &DueRetries) -> Result<(), Refusa
 
 /// Requeues a message whose consumer has used up all attempts in its own memory.
 async fn dead_letter(
-    node: &Node,
+    node: &Pops,
+    _: &Request,
     DeadLetterRequest(popped): &DeadLetterRequest,
 ) -> Result<Prepared, Refusal> {
-    let receipt = popped
-        .receipt
-        .clone()
-        .map_err(|why| Cause::Malformed.refusal(why))?;
+    let receipt = decoded_receipt(popped)?;
     let dlq = names::dlq_topic(&popped.group);
-    if node
-        .store
-        .topic(&dlq)
-        .is_some_and(|topic| topic.read_queues == 0)
-    {
+    let existing = node.store.topic(&dlq);
+    if existing.is_some_and(|topic| topic.read_queues == 0) {
         let remark = format!("{dlq} has no queues: give it a queue, or delete it");
         return Err(Cause::Forbidden.refusal(remark));
     }
     let delivery = node
         .store
         .in_flight(&popped.group, &popped.topic, popped.queue, popped.offset);
-    let Some(delivery) = delivery.filter(|it| it.pop_ms == receipt.pop_ms) else {
+    let Some(delivery) = delivery.filter(|delivery| delivery.pop_ms == receipt.pop_ms) else {
         return late_dead_letter(node, popped).await;
     };
     let due = DueRetries {
@@ -217,7 +203,7 @@ async fn dead_letter(
 /// Copies a message whose delivery has already ended to the dead-letter topic, unless it is there.
 /// A later delivery of the message continues. A refusal would block an orderly Java consumer, which
 /// repeats the request until it succeeds.
-async fn late_dead_letter(node: &Node, popped: &AckRequest) -> Result<Prepared, Refusal> {
+async fn late_dead_letter(node: &Pops, popped: &AckRequest) -> Result<Prepared, Refusal> {
     let (group, topic, queue) = (popped.group.clone(), popped.topic.clone(), popped.queue);
     let (min, _) = node.store.queue_bounds(&topic, queue).unwrap_or_default();
     let end = node.store.pop_offset(&group, &topic, queue).unwrap_or(min);
@@ -226,16 +212,13 @@ async fn late_dead_letter(node: &Node, popped: &AckRequest) -> Result<Prepared, 
         return Err(gone());
     }
     let (dlq, messages) = (names::dlq_topic(&group), vec![(popped.offset, None)]);
-    let found = read(
-        node,
-        &DueRetries {
-            group,
-            topic,
-            queue,
-            messages,
-        },
-    )
-    .await?;
+    let due = DueRetries {
+        group,
+        topic,
+        queue,
+        messages,
+    };
+    let found = read(node, &due).await?;
     let message = found.unwrap_or_default().pop().ok_or_else(gone)?;
     let record = Record::stored(&message);
     if has_copy(node, &dlq, &record).await? {
@@ -245,27 +228,20 @@ async fn late_dead_letter(node: &Node, popped: &AckRequest) -> Result<Prepared, 
     let properties = properties_of_copy(&record, origin, &dlq, None);
     let mut copy = Messages::copy_of(&message, &dlq, 0, properties, node.wall_time_ms());
     copy.common.prepared_transaction_offset = 0;
+    let topic = TopicConfig::plain(&dlq, 1, PERM_READ_WRITE);
     Ok(Prepared::Write(Write {
-        first: vec![Command::EnsureTopic(TopicConfig::plain(
-            &dlq,
-            1,
-            PERM_READ_WRITE,
-        ))],
+        first: vec![Command::EnsureTopic(topic)],
         ..Change::Messages(copy).into()
     }))
 }
 
 /// Returns whether a query finds a copy of `record` in `topic`. A failed query costs a duplicate.
-async fn has_copy(node: &Node, topic: &str, record: &Record<'_>) -> Result<bool, Refusal> {
+async fn has_copy(node: &Pops, topic: &str, record: &Record<'_>) -> Result<bool, Refusal> {
+    let key = record.properties().hot().unique_key;
     let query = KeyQuery {
         topic: Some(topic.to_string()),
         kind: KeyKind::Key,
-        key: record
-            .properties()
-            .hot()
-            .unique_key
-            .unwrap_or_default()
-            .to_string(),
+        key: key.unwrap_or_default().to_string(),
         stored_ms: 0..=i64::MAX,
         limits: PIPELINE,
     };
@@ -277,7 +253,7 @@ async fn has_copy(node: &Node, topic: &str, record: &Record<'_>) -> Result<bool,
     Ok(copies.any(|copy| (copy.born_ms(), copy.body()) == (record.born_ms(), record.body())))
 }
 
-fn dead_lettered(node: &Node, request: &Request, outcome: WriteOutcome) -> Outcome {
+fn dead_lettered(node: &Pops, request: &Request, outcome: WriteOutcome) -> Outcome {
     let DeadLetterRequest(popped) = request.payload();
     node.long_polls.wake(&popped.topic, popped.queue);
     match outcome {
@@ -301,7 +277,7 @@ struct Batch {
 
 impl Batch {
     /// Adds the operations for `messages`, a prefix of the `due` messages. Returns their number.
-    fn add(&mut self, node: &Node, due: &DueRetries, messages: &[Bytes]) -> usize {
+    fn add(&mut self, node: &Pops, due: &DueRetries, messages: &[Bytes]) -> usize {
         let group = node.store.group(&due.group);
         let group = group.unwrap_or_else(|| SubscriptionGroupConfig::new(&due.group));
         let before = self.writes.len();
@@ -314,7 +290,7 @@ impl Batch {
         self.writes.len() - before
     }
 
-    async fn propose(self, node: &Proposing) -> Result<(), Refusal> {
+    async fn propose(self, node: &Proposing<Pops>) -> Result<(), Refusal> {
         let proposed = delivery::deliver(node, self.writes).await;
         // An orderly pop may be waiting for these messages to leave their queues.
         for (topic, queue) in &self.sources {
@@ -327,7 +303,7 @@ impl Batch {
 /// Builds the operation that requeues a message. Returns `None` if the message must keep waiting in
 /// its POP retry queue, because no other topic can receive it.
 fn requeue(
-    node: &Node,
+    node: &Pops,
     group: &SubscriptionGroupConfig,
     message: &Bytes,
     delivery: Option<InFlight>,
@@ -343,7 +319,9 @@ fn requeue(
         record.reconsume_times()
     };
     let reconsume_times = earlier.saturating_add(retries);
-    let failures = delivery.filter(|it| !it.suspended).map(|_| reconsume_times);
+    let failures = delivery
+        .filter(|delivery| !delivery.suspended)
+        .map(|_| reconsume_times);
     let pops = !node.store.pulls_retries(&group.name, origin);
     let name = |target: &Target| match target {
         Target::PopRetry => names::pop_retry_topic(&group.name, origin),
@@ -351,7 +329,11 @@ fn requeue(
         Target::DeadLetter => names::dlq_topic(&group.name),
     };
     // Apply creates a missing topic, but an operator can leave a topic without queues.
-    let has_queue = |name: &String| node.store.topic(name).is_none_or(|it| it.read_queues > 0);
+    let has_queue = |name: &String| {
+        node.store
+            .topic(name)
+            .is_none_or(|topic| topic.read_queues > 0)
+    };
     let mut names = targets(failures, group.retry_max_times, pops)
         .iter()
         .map(name);
@@ -369,9 +351,9 @@ fn requeue(
         topic: record.topic().to_string(),
         queue: record.queue_id(),
         offset: record.queue_offset(),
-        expected: delivery.map_or(Expected::Waiting, |it| Expected::InFlight {
-            pop_ms: it.pop_ms,
-            until_ms: it.until_ms,
+        expected: delivery.map_or(Expected::Waiting, |delivery| Expected::InFlight {
+            pop_ms: delivery.pop_ms,
+            until_ms: delivery.until_ms,
         }),
     };
     Some(Change::Requeue(Box::new(from), copy).into())
@@ -403,7 +385,7 @@ fn properties_of_copy(
     let mut properties = Vec::with_capacity(old.0.len() + 128);
     let kept = old
         .iter()
-        .filter(|(name, _)| added.iter().all(|(it, _)| it != name));
+        .filter(|(name, _)| added.iter().all(|(new, _)| new != name));
     for (name, value) in kept.chain(added.iter().copied()) {
         push_property(&mut properties, name, value);
     }

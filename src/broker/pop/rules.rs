@@ -74,7 +74,7 @@ pub(crate) fn select(
         .map(|message| Record::stored(message).queue_offset())
         .collect();
     let near = offsets.partition_point(|offset| offset - offsets[0] < OFFSET_SPAN_MAX);
-    let scanned = scanned.map(|it| it.start..offsets.get(near).copied().unwrap_or(it.end));
+    let scanned = scanned.map(|range| range.start..offsets.get(near).copied().unwrap_or(range.end));
     offsets.truncate(near);
     messages.truncate(near);
     PopSelection {

@@ -1,6 +1,13 @@
 //! Handlers that store messages.
 
-pub(super) mod reply;
-pub(super) mod send;
-pub(super) mod send_back;
-pub(super) mod send_rules;
+mod reply;
+mod send;
+mod send_back;
+mod send_rules;
+mod state;
+
+pub(crate) use self::state::Produce;
+use crate::cluster::endpoint::Endpoint;
+
+pub(super) const ENDPOINTS: &[&[Endpoint<Produce>]] =
+    &[reply::ENDPOINTS, send::ENDPOINTS, send_back::ENDPOINTS];

@@ -3,26 +3,22 @@
 //! The reply is not stored, because only that producer can use it. Success means that the producer
 //! has received the reply.
 
+use super::Produce;
 use super::send_rules as rules;
 use crate::api::{
-    Caller, Cause, ClientResponse, Outcome, ReplyRequest, RequestKind, SendRequest, ServerCommand,
+    Caller, Cause, ClientResponse, Outcome, ReplyRequest, SendRequest, ServerCommand,
 };
 use crate::broker::clients::registry::call;
 use crate::broker::context::errors::truncate_for_remark;
-use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, needs};
+use crate::cluster::endpoint::{Endpoint, client, needs};
 use crate::cluster::request::Request;
 use crate::protocol::message::{Properties, property, push_property};
 use crate::protocol::names::{REGION, reply_topic};
 
-pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
-    RequestKind::Reply,
-    Placement::NodeOfClient,
-    Audience::Client(needs::client),
-    |node, request| Box::pin(deliver(node, request, request.payload())),
-)];
+pub(super) const ENDPOINTS: &[Endpoint<Produce>] =
+    &[client!(Reply => read async deliver, NodeOfClient)];
 
-async fn deliver(node: &Node, request: &Request, ReplyRequest(reply): &ReplyRequest) -> Outcome {
+async fn deliver(node: &Produce, request: &Request, ReplyRequest(reply): &ReplyRequest) -> Outcome {
     rules::check_topic(&reply.topic)?;
     rules::check_properties(reply.properties.as_bytes())?;
     // The Go client sends replies without a body.
@@ -36,7 +32,7 @@ async fn deliver(node: &Node, request: &Request, ReplyRequest(reply): &ReplyRequ
     // Any client can claim any client id, so the receiver needs the right to read replies.
     let topic = reply_topic(&node.config.cluster);
     let may_read = |caller: &Caller| node.check_message(caller, &topic, needs::READ).is_ok();
-    let Some(producer) = node.clients.producer(id, may_read) else {
+    let Some(producer) = node.clients.registry().producer(id, may_read) else {
         let mut remark = format!("push reply message fail, channel of <{id}> not found.");
         if node.cluster.authorizer.config.authorizes {
             remark += &format!(" The requester needs Sub on Topic:{topic}.");
@@ -51,7 +47,7 @@ async fn deliver(node: &Node, request: &Request, ReplyRequest(reply): &ReplyRequ
     Err(Cause::Failed.refusal(format!("push reply message to <{id}> fail: {reason}")))
 }
 
-fn command(node: &Node, request: &Request, reply: &SendRequest) -> ServerCommand {
+fn command(node: &Produce, request: &Request, reply: &SendRequest) -> ServerCommand {
     let now = node.wall_time_ms();
     let mut properties = reply.properties.as_bytes().to_vec();
     push_property(&mut properties, property::MSG_REGION, REGION);

@@ -6,20 +6,16 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use quorumlog_raft::WriteKind;
 use smallvec::SmallVec;
 
+use super::Produce;
 use super::send_rules::{self as rules, Destination, Hold, QueueChoice};
-use crate::api::{
-    AckStatus, Cause, ClientResponse, Outcome, Refusal, RequestKind, SendRequest, SendResponse,
-};
-use crate::broker::context::node::Node;
+use crate::api::{AckStatus, Cause, ClientResponse, Outcome, Refusal, SendRequest, SendResponse};
 use crate::broker::context::system_properties::{check_reserve, check_supported};
 use crate::broker::context::topic_settings::template;
-
 use crate::broker::naming::system_topics::delay_topic;
 use crate::broker::pending::capacity;
-use crate::cluster::endpoint::{Audience, Endpoint, Prepared, needs, unexpected};
+use crate::cluster::endpoint::{Endpoint, Prepared, client, unexpected};
 use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::cluster::write::{Change, Message, Messages, Write};
 use crate::protocol::message::{
@@ -32,13 +28,8 @@ use crate::protocol::recall::RecallHandle;
 use crate::store::format::entry::RECORD_PREFIX_BYTES;
 use crate::store::{Command, Deduplication, SubscriptionGroupConfig, TopicConfig, WriteOutcome};
 
-pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::write(
-    RequestKind::Send,
-    WriteKind::Messages,
-    Audience::Client(needs::client),
-    |node, request| prepare(node, request, request.payload()),
-    finish,
-)];
+pub(super) const ENDPOINTS: &[Endpoint<Produce>] =
+    &[client!(Send => write prepare, Messages, finish)];
 
 /// The topic and queue that a send resolves to.
 struct Target<'a> {
@@ -53,7 +44,7 @@ struct Target<'a> {
 
 /// Adds a command that creates the system topic for delayed, timer or half messages if `messages`
 /// needs that topic and it is missing.
-fn ensure_pending_topic(node: &Node, messages: &Messages, ensure: &mut Vec<Command>) {
+fn ensure_pending_topic(node: &Produce, messages: &Messages, ensure: &mut Vec<Command>) {
     if names::is_pending_topic(&messages.topic) && node.store.topic(&messages.topic).is_none() {
         ensure.push(Command::EnsureTopic(match messages.topic.as_str() {
             names::SCHEDULE_TOPIC => delay_topic(&node.config),
@@ -65,7 +56,7 @@ fn ensure_pending_topic(node: &Node, messages: &Messages, ensure: &mut Vec<Comma
 /// Checks `messages` and the topics and groups that `ensure` creates against the limits, and
 /// returns their write.
 pub(crate) fn admit(
-    node: &Node,
+    node: &Produce,
     request: &Request,
     mut ensure: Vec<Command>,
     messages: Messages,
@@ -76,7 +67,7 @@ pub(crate) fn admit(
     if !request.is_retry {
         let rate = &node.cluster.limits.send_rate;
         rate.admit(request.caller.owner(), || messages.body_bytes())?;
-        guards = capacity::admit(node, request, &messages)?;
+        guards = capacity::admit(&node.pending, request, &messages)?;
         if !ensure.is_empty() {
             guards.push(Box::new(node.charge_creations(request, &ensure)?));
         }
@@ -88,7 +79,7 @@ pub(crate) fn admit(
     })
 }
 
-fn prepare(node: &Node, request: &Request, send: &SendRequest) -> Result<Prepared, Refusal> {
+fn prepare(node: &Produce, request: &Request, send: &SendRequest) -> Result<Prepared, Refusal> {
     let target = target(node, send, request)?;
     let messages = if send.batch {
         batch(node, send, request, &target)?
@@ -100,7 +91,7 @@ fn prepare(node: &Node, request: &Request, send: &SendRequest) -> Result<Prepare
 
 /// Resolves the topic and the queue of a send, in RocketMQ's order of checks.
 fn target<'a>(
-    node: &Node,
+    node: &Produce,
     send: &'a SendRequest,
     request: &Request,
 ) -> Result<Target<'a>, Refusal> {
@@ -139,7 +130,8 @@ fn target<'a>(
     };
     if let Some(group) = group
         // An orderly consumer sends to its retry topic only after its last local retry.
-&& (node.store.holds_locks(&group.name, node.log_time_ms()) || rules::is_exhausted(send, request.caller.sdk.version, &group))
+        && (node.store.holds_locks(&group.name, node.log_time_ms())
+            || rules::is_exhausted(send, request.caller.sdk.version, &group))
     {
         return Ok(Target {
             topic: Cow::Owned(ensure_dlq(node, &group, &mut ensure)),
@@ -159,7 +151,7 @@ fn target<'a>(
 /// Returns the consumer group if the send targets its retry topic. Adds a command to `ensure` if
 /// the group is missing.
 fn group_of_retry(
-    node: &Node,
+    node: &Produce,
     send: &SendRequest,
     ensure: &mut Vec<Command>,
 ) -> Result<Option<SubscriptionGroupConfig>, Refusal> {
@@ -177,7 +169,7 @@ fn group_of_retry(
 /// Returns the name of a group's dead-letter topic. Adds a command to `ensure` if the topic is
 /// missing.
 pub(crate) fn ensure_dlq(
-    node: &Node,
+    node: &Produce,
     group: &SubscriptionGroupConfig,
     ensure: &mut Vec<Command>,
 ) -> String {
@@ -203,7 +195,7 @@ fn illegal_queue(requested: i32, topic: &TopicConfig, request: &Request) -> Refu
 }
 
 fn single(
-    node: &Node,
+    node: &Produce,
     send: &SendRequest,
     request: &Request,
     target: &Target<'_>,
@@ -264,7 +256,7 @@ fn single(
 }
 
 fn batch(
-    node: &Node,
+    node: &Produce,
     send: &SendRequest,
     request: &Request,
     target: &Target<'_>,
@@ -328,14 +320,16 @@ fn generated_key(send: &SendRequest, request: &Request) -> String {
 /// identifies it, because its client may reuse a message id.
 fn deduplication(send: &SendRequest, by_content: bool) -> Deduplication {
     match &send.typed {
-        Some(typed) => (typed.idempotency_key).map_or(Deduplication::Off, Deduplication::ByKey),
+        Some(typed) => typed
+            .idempotency_key
+            .map_or(Deduplication::Off, Deduplication::ByKey),
         None if by_content => Deduplication::ByContent,
         None => Deduplication::Off,
     }
 }
 
 /// Returns the record fields that all messages of a send share.
-fn common(node: &Node, send: &SendRequest, request: &Request) -> NewRecord<'static> {
+fn common(node: &Produce, send: &SendRequest, request: &Request) -> NewRecord<'static> {
     NewRecord {
         topic: "",
         queue_id: 0,
@@ -352,7 +346,7 @@ fn common(node: &Node, send: &SendRequest, request: &Request) -> NewRecord<'stat
     }
 }
 
-fn finish(node: &Node, request: &Request, outcome: WriteOutcome) -> Outcome {
+fn finish(node: &Produce, request: &Request, outcome: WriteOutcome) -> Outcome {
     let send: &SendRequest = request.payload();
     // A deduplicated retry reports the queue of the stored copy.
     let (queue, queue_offset, position, due_ms) = match outcome {
@@ -382,10 +376,10 @@ fn finish(node: &Node, request: &Request, outcome: WriteOutcome) -> Outcome {
         }
         other => return Err(unexpected(&other)),
     };
-    let unique_key = (rules::scan(send.properties.as_bytes())
-        .unique_key
-        .map(str::to_string))
-    .or_else(|| (!send.batch).then(|| generated_key(send, request)));
+    let sent_key = rules::scan(send.properties.as_bytes()).unique_key;
+    let unique_key = sent_key
+        .map(str::to_string)
+        .or_else(|| (!send.batch).then(|| generated_key(send, request)));
     let recall_handle = due_ms.map(|due_ms| RecallHandle {
         topic: send.topic.to_string(),
         broker_name: node.config.broker_name.clone(),
@@ -405,7 +399,7 @@ fn finish(node: &Node, request: &Request, outcome: WriteOutcome) -> Outcome {
 }
 
 /// Returns the log position of each message. The records of one send are contiguous.
-fn positions(node: &Node, send: &SendRequest, request: &Request, first: u64) -> Vec<u64> {
+fn positions(node: &Produce, send: &SendRequest, request: &Request, first: u64) -> Vec<u64> {
     let Some(Ok(items)) = send.batch.then(|| split_batch(&send.body)) else {
         return vec![first];
     };

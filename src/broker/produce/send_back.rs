@@ -2,15 +2,14 @@
 //! group's retry topic, or to the dead-letter topic once its retries are exhausted.
 
 use bytes::Bytes;
-use quorumlog_raft::WriteKind;
 
+use super::Produce;
 use super::send::{admit, ensure_dlq};
 use super::send_rules::{self as rules, Destination, Hold};
 use crate::access::Actions;
-use crate::api::{Cause, ClientResponse, Outcome, Refusal, RequestKind, SendBackRequest};
-use crate::broker::context::node::Node;
+use crate::api::{Cause, ClientResponse, Outcome, Refusal, SendBackRequest};
 use crate::broker::context::system_properties::reserved_value;
-use crate::cluster::endpoint::{Audience, Endpoint, Prepared, needs};
+use crate::cluster::endpoint::{Endpoint, Prepared, client};
 use crate::cluster::request::Request;
 use crate::cluster::write::{Messages, Write};
 use crate::protocol::message::{Properties, Record, offset_message_id, property, push_property};
@@ -18,13 +17,8 @@ use crate::protocol::names;
 use crate::protocol::permission::PERM_READ_WRITE;
 use crate::store::{Command, SubscriptionGroupConfig, TopicConfig, WriteOutcome};
 
-pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
-    RequestKind::SendBack,
-    WriteKind::Messages,
-    Audience::Client(needs::client),
-    |node, request| Box::pin(prepare(node, request, request.payload())),
-    finish,
-)];
+pub(super) const ENDPOINTS: &[Endpoint<Produce>] =
+    &[client!(SendBack => write async prepare, Messages, finish)];
 
 /// The default delay level of the first retry. Each further retry uses the next level.
 const FIRST_RETRY_LEVEL: i32 = 3;
@@ -62,7 +56,7 @@ fn is_named([unique, origin]: [Option<&str>; 2], back: &SendBackRequest) -> bool
 }
 
 async fn prepare(
-    node: &Node,
+    node: &Produce,
     request: &Request,
     back: &SendBackRequest,
 ) -> Result<Prepared, Refusal> {
@@ -114,7 +108,7 @@ async fn prepare(
     }))
 }
 
-async fn look_up(node: &Node, request: &Request, offset: i64) -> Result<Bytes, Refusal> {
+async fn look_up(node: &Produce, request: &Request, offset: i64) -> Result<Bytes, Refusal> {
     let (store, host) = (node.store.clone(), node.address());
     let read = node.disk_reads.run(request, move || {
         let position = u64::try_from(offset).ok()?;
@@ -129,7 +123,7 @@ async fn look_up(node: &Node, request: &Request, offset: i64) -> Result<Bytes, R
 }
 
 fn destination_of(
-    node: &Node,
+    node: &Produce,
     group: &SubscriptionGroupConfig,
     decision: RetryDecision,
     ensure: &mut Vec<Command>,
@@ -152,7 +146,7 @@ fn destination_of(
     }
 }
 
-fn finish(_: &Node, _: &Request, outcome: WriteOutcome) -> Outcome {
+fn finish(_: &Produce, _: &Request, outcome: WriteOutcome) -> Outcome {
     if outcome.is_stored() {
         return Ok(ClientResponse::Done);
     }
@@ -161,7 +155,7 @@ fn finish(_: &Node, _: &Request, outcome: WriteOutcome) -> Outcome {
 
 /// Returns the function that counts a stored send-back under its original topic. A client can forge
 /// that name, so only existing topics are counted.
-fn counter(node: &Node, group: &str, properties: &[u8]) -> Option<Box<dyn FnOnce() + Send>> {
+fn counter(node: &Produce, group: &str, properties: &[u8]) -> Option<Box<dyn FnOnce() + Send>> {
     let topic = Properties(properties).value(property::RETRY_TOPIC)?;
     let topic = node.store.has_topic(topic).then(|| topic.to_string())?;
     let (traffic, group) = (node.traffic.clone(), group.to_string());

@@ -2,25 +2,21 @@
 
 use std::collections::BTreeSet;
 
-use crate::api::{AssignmentResponse, ClientResponse, Outcome, RequestKind};
+use super::Pulls;
+use crate::api::{AssignmentResponse, ClientResponse, Outcome};
 use crate::broker::clients::consumer_list::all_members;
 use crate::broker::context::long_poll::ANY_QUEUE;
-use crate::broker::context::node::Node;
 use crate::broker::naming::read_queues;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, needs};
+use crate::cluster::endpoint::{Endpoint, client};
 use crate::cluster::request::Request;
 use crate::protocol::body::{MessageModel, MessageQueue};
 use crate::protocol::names;
 use crate::protocol::pop::{Mode, QueryAssignment, RequestMode};
 
-pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
-    RequestKind::QueryAssignment,
-    Placement::FreshOrSlave,
-    Audience::Client(needs::client),
-    |node, request| Box::pin(query(node, request, request.payload())),
-)];
+pub(super) const ENDPOINTS: &[Endpoint<Pulls>] =
+    &[client!(QueryAssignment => read async query, FreshOrSlave)];
 
-async fn query(node: &Node, request: &Request, query: &QueryAssignment) -> Outcome {
+async fn query(node: &Pulls, request: &Request, query: &QueryAssignment) -> Outcome {
     let mode = if names::is_retry_topic(&query.topic) {
         RequestMode::default()
     } else {
@@ -37,12 +33,12 @@ async fn query(node: &Node, request: &Request, query: &QueryAssignment) -> Outco
 
 /// Returns the queues of the requesting member. On an error the client keeps its current queues.
 async fn queues_of(
-    node: &Node,
+    node: &Pulls,
     request: &Request,
     query: &QueryAssignment,
     mode: RequestMode,
 ) -> Result<BTreeSet<MessageQueue>, &'static str> {
-    let queues = read_queues(node, &query.topic)
+    let queues = read_queues(&node.naming, &query.topic)
         .await
         .ok_or("the topic has no route")?;
     if query.message_model == MessageModel::Broadcasting {
@@ -53,7 +49,7 @@ async fn queues_of(
         "AVG_BY_CIRCLE" => Strategy::Circle,
         _ => return Err("strategyName must be AVG or AVG_BY_CIRCLE"),
     };
-    let members = all_members(node, request.caller, &query.consumer_group).await;
+    let members = all_members(&node.clients, request.caller, &query.consumer_group).await;
     if members.is_empty() {
         return Err("no member of the group has sent a heartbeat");
     }

@@ -2,14 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use quorumlog_raft::WriteKind;
-
-use crate::api::{
-    Cause, ClientResponse, LockRequest, Outcome, Refusal, RequestKind, UnlockRequest,
-};
+use super::Pulls;
+use crate::api::{Cause, ClientResponse, LockRequest, Outcome, Refusal, UnlockRequest};
 use crate::broker::clients::registry::check_name;
-use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Prepared, done, needs, unexpected};
+use crate::cluster::endpoint::{Endpoint, Prepared, client, unexpected};
 use crate::cluster::request::Request;
 use crate::cluster::write::Write;
 use crate::limits::Resource;
@@ -17,25 +13,13 @@ use crate::protocol::body::{LockBatch, MessageQueue};
 use crate::store::format::command::QueueId;
 use crate::store::{Command, CommandOutcome, Store, WriteOutcome};
 
-pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[
-    Endpoint::write(
-        RequestKind::Lock,
-        WriteKind::State,
-        Audience::Client(needs::client),
-        |node, request| lock(node, request, request.payload()),
-        locked,
-    ),
-    Endpoint::write(
-        RequestKind::Unlock,
-        WriteKind::State,
-        Audience::Client(needs::client),
-        |node, request| unlock(node, request.payload()),
-        done,
-    ),
+pub(super) const ENDPOINTS: &[Endpoint<Pulls>] = &[
+    client!(Lock => write lock, State, locked),
+    client!(Unlock => write unlock, State, done),
 ];
 
 fn lock(
-    node: &Node,
+    node: &Pulls,
     request: &Request,
     LockRequest(batch): &LockRequest,
 ) -> Result<Prepared, Refusal> {
@@ -67,7 +51,7 @@ fn lock(
     }))
 }
 
-fn locked(_: &Node, request: &Request, outcome: WriteOutcome) -> Outcome {
+fn locked(_: &Pulls, request: &Request, outcome: WriteOutcome) -> Outcome {
     let WriteOutcome::Command(CommandOutcome::Locked(granted)) = outcome else {
         return Err(unexpected(&outcome));
     };
@@ -76,7 +60,11 @@ fn locked(_: &Node, request: &Request, outcome: WriteOutcome) -> Outcome {
     Ok(ClientResponse::Locked(granted))
 }
 
-fn unlock(node: &Node, UnlockRequest(batch): &UnlockRequest) -> Result<Prepared, Refusal> {
+fn unlock(
+    node: &Pulls,
+    _: &Request,
+    UnlockRequest(batch): &UnlockRequest,
+) -> Result<Prepared, Refusal> {
     check_client_id(batch)?;
     let queues = lockable(node, batch);
     if queues.is_empty() {
@@ -99,7 +87,7 @@ fn check_client_id(batch: &LockBatch) -> Result<(), Refusal> {
 ///
 /// Without this filter a client could fill the replicated state with locks on invented names. A
 /// consumer's heartbeat creates its group before the first lock request.
-fn lockable(node: &Node, batch: &LockBatch) -> BTreeSet<QueueId> {
+fn lockable(node: &Pulls, batch: &LockBatch) -> BTreeSet<QueueId> {
     let mut known = BTreeSet::new();
     if node.store.group(&batch.consumer_group).is_none() {
         return known;

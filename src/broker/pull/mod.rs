@@ -1,9 +1,20 @@
 //! Pull consumption: reads, consumer offsets, queue locks and queue assignment.
 
-pub(super) mod assignment;
-pub(super) mod locks;
-pub(super) mod offset_commits;
-pub(super) mod offsets;
+mod assignment;
+mod locks;
+mod offset_commits;
+mod offsets;
 pub(super) mod read;
 pub(super) mod read_replica;
 pub(super) mod rules;
+mod state;
+
+pub(crate) use self::state::Pulls;
+use crate::cluster::endpoint::Endpoint;
+
+pub(super) const ENDPOINTS: &[&[Endpoint<Pulls>]] = &[
+    assignment::ENDPOINTS,
+    locks::ENDPOINTS,
+    offsets::ENDPOINTS,
+    read::ENDPOINTS,
+];

@@ -110,7 +110,9 @@ impl PullOffsets {
     }
 
     fn stored(&self, key: &Key) -> Option<i64> {
-        (self.cluster.store).consumer_offset(&key.group, &key.topic, key.queue)
+        self.cluster
+            .store
+            .consumer_offset(&key.group, &key.topic, key.queue)
     }
 
     /// Notes an explicit commit, which the caller then appends to the write stream.
@@ -147,16 +149,10 @@ impl PullOffsets {
 
     /// Returns whether a commit may have overtaken `pull`, which writes the offset of a pull.
     pub fn may_be_superseded(&self, pull: &Request, pulled_after: LogPoint) -> bool {
-        let commits = self
-            .table
-            .lock()
-            .validated
-            .get(&Key::of(pull.payload()))
-            .copied();
-        let is_overtaken = commits
-            .iter()
-            .flatten()
-            .any(|commit| commit.may_overtake(pull, pulled_after));
+        let key = Key::of(pull.payload());
+        let commits = self.table.lock().validated.get(&key).copied();
+        let may_overtake = |commit: &Commit| commit.may_overtake(pull, pulled_after);
+        let is_overtaken = commits.iter().flatten().any(may_overtake);
         (is_overtaken || pulled_after.term != self.cluster.applied_point().term)
             && !sabotage::on(Sabotage::LatePullOffset)
     }
@@ -164,7 +160,10 @@ impl PullOffsets {
     /// Commits the offset of a valid pull, unless the offset is unchanged.
     pub fn commit(self: &Arc<Self>, commit: CommitOffsetRequest, caller: Caller) {
         let (key, offset, mut table) = (Key::of(&commit), commit.offset, self.table.lock());
-        let recent = (table.recent.get(&key)).filter(|(_, until)| Instant::now() < *until);
+        let recent = table
+            .recent
+            .get(&key)
+            .filter(|(_, until)| Instant::now() < *until);
         if offset == recent.map_or_else(|| self.stored(&key), |(latest, _)| *latest) {
             return;
         }
@@ -173,10 +172,9 @@ impl PullOffsets {
             *successor = Some(request);
         } else if table.open.len() < OPEN_MAX {
             table.open.insert(key.clone(), None);
-            tokio::spawn(
-                self.clone()
-                    .write_successors(key.clone(), self.submit(request)),
-            );
+            let written = self.submit(request);
+            let writes = self.clone().write_successors(key.clone(), written);
+            self.cluster.tasks.spawn_finite("commit offsets", writes);
         } else {
             return;
         }

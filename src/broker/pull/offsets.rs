@@ -1,43 +1,26 @@
 //! Consumer offsets (query and commit), queue bounds, and offset lookup by time.
 
-use quorumlog_raft::WriteKind;
 #[cfg(feature = "sabotage")]
 use quorumlog_raft::sabotage::{self, Sabotage};
 
+use super::Pulls;
+use super::read_replica::recent_bytes;
 use crate::api::{
     Cause, ClientResponse, CommitOffsetRequest, Language, OffsetResponse, Outcome,
-    QueryOffsetRequest, QueuePosition, QueuePositionRequest, Refusal, RequestKind,
+    QueryOffsetRequest, QueuePosition, QueuePositionRequest, Refusal,
 };
 use crate::broker::context::errors::{truncate_for_remark, unreadable};
-use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, needs};
+use crate::cluster::endpoint::{Endpoint, Prepared, client};
 use crate::cluster::request::Request;
 use crate::cluster::write::Write;
 use crate::protocol::names;
 use crate::store::format::command::QueueId;
 use crate::store::{Command, CommandOutcome, Store, WriteOutcome};
 
-pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[
-    Endpoint::read(
-        RequestKind::QueryOffset,
-        Placement::FreshRead,
-        Audience::Client(needs::client),
-        |node, request| Box::pin(async { consumer_offset(node, request.payload()) }),
-    )
-    .refusing(refuse_consumer_offset),
-    Endpoint::write(
-        RequestKind::CommitOffset,
-        WriteKind::State,
-        Audience::Client(needs::client),
-        |node, request| commit(node, request, request.payload()),
-        committed,
-    ),
-    Endpoint::read(
-        RequestKind::QueuePosition,
-        Placement::FreshOrSlave,
-        Audience::Client(needs::client),
-        |node, request| Box::pin(queue_position(node, request.payload())),
-    ),
+pub(super) const ENDPOINTS: &[Endpoint<Pulls>] = &[
+    client!(QueryOffset => read async consumer_offset, FreshRead).refusing(&refuse_consumer_offset),
+    client!(CommitOffset => write commit, State, committed),
+    client!(QueuePosition => read async queue_position, FreshOrSlave),
 ];
 
 /// The result of a consumer offset query.
@@ -128,7 +111,7 @@ fn contents(store: &Store, topic: &str, queue: i32) -> Contents {
     }
 }
 
-fn local_offset(node: &Node, args: &QueryOffsetRequest) -> KnownOffset {
+fn local_offset(node: &Pulls, args: &QueryOffsetRequest) -> KnownOffset {
     let (store, topic, queue) = (&node.store, &args.topic, args.queue);
     let stored = store.consumer_offset(&args.group, topic, queue);
     let contents = contents(store, topic, queue);
@@ -136,11 +119,11 @@ fn local_offset(node: &Node, args: &QueryOffsetRequest) -> KnownOffset {
         stored,
         args.may_start_at_first,
         contents,
-        node.recent_bytes(),
+        recent_bytes(&node.config),
     )
 }
 
-fn consumer_offset(node: &Node, args: &QueryOffsetRequest) -> Outcome {
+async fn consumer_offset(node: &Pulls, _: &Request, args: &QueryOffsetRequest) -> Outcome {
     let remark = match local_offset(node, args) {
         KnownOffset::Offset(offset) => return Ok(offset_response(offset, true)),
         KnownOffset::Unknown => "Not found, V3_0_6_SNAPSHOT maybe this group consumer boot first",
@@ -155,7 +138,7 @@ fn consumer_offset(node: &Node, args: &QueryOffsetRequest) -> Outcome {
 /// found": the client could then skip to the end of the queue. A group without a stored offset
 /// starts at the first offset if the master would start a new group there too. Any other group
 /// waits for a master.
-fn offset_without_master(node: &Node, args: &QueryOffsetRequest) -> Option<i64> {
+fn offset_without_master(node: &Pulls, args: &QueryOffsetRequest) -> Option<i64> {
     match local_offset(node, args) {
         KnownOffset::Offset(offset) => Some(offset),
         KnownOffset::Unknown | KnownOffset::UnknownNotZero => None,
@@ -168,7 +151,7 @@ fn offset_without_master(node: &Node, args: &QueryOffsetRequest) -> Option<i64> 
 /// A stale offset causes only redelivery. This node therefore returns its local offset to clients
 /// that would not retry, and to all clients while no majority or no master is running. A client
 /// that misreads errors but retries after a timeout gets no response.
-fn refuse_consumer_offset(node: &Node, request: &Request, refusal: Refusal) -> Option<Outcome> {
+fn refuse_consumer_offset(node: &Pulls, request: &Request, refusal: Refusal) -> Option<Outcome> {
     if refusal.cause().is_some() {
         return Some(Err(refusal));
     }
@@ -194,7 +177,11 @@ fn offset_response(offset: i64, confirmed: bool) -> ClientResponse {
     ClientResponse::Offset(OffsetResponse { offset, confirmed })
 }
 
-fn commit(node: &Node, request: &Request, args: &CommitOffsetRequest) -> Result<Prepared, Refusal> {
+fn commit(
+    node: &Pulls,
+    request: &Request,
+    args: &CommitOffsetRequest,
+) -> Result<Prepared, Refusal> {
     let offset = check_commit(node, args)?;
     // The Go client commits -1 for queues that it never consumed.
     if offset < 0 {
@@ -204,7 +191,7 @@ fn commit(node: &Node, request: &Request, args: &CommitOffsetRequest) -> Result<
     // Idle consumers repeat their offsets every 5 s.
     let is_redundant = node.store.consumer_offset(&group, &topic, queue) == Some(offset);
     let command = match args.pulled_after {
-        Some(point) if node.pull_offsets.may_be_superseded(request, point) => {
+        Some(point) if node.offsets.may_be_superseded(request, point) => {
             return Err(superseded());
         }
         Some(point) => Command::CommitPulled {
@@ -214,7 +201,7 @@ fn commit(node: &Node, request: &Request, args: &CommitOffsetRequest) -> Result<
             since: point.position,
         },
         None => {
-            node.pull_offsets.note_validated(request);
+            node.offsets.note_validated(request);
             Command::CommitOffset {
                 group,
                 topic,
@@ -242,11 +229,9 @@ fn superseded() -> Refusal {
 }
 
 /// Validates an offset commit, and returns its offset.
-fn check_commit(node: &Node, args: &CommitOffsetRequest) -> Result<i64, Refusal> {
-    let (group, topic) = (
-        truncate_for_remark(&args.group),
-        truncate_for_remark(&args.topic),
-    );
+fn check_commit(node: &Pulls, args: &CommitOffsetRequest) -> Result<i64, Refusal> {
+    let group = truncate_for_remark(&args.group);
+    let topic = truncate_for_remark(&args.topic);
     if node.store.group(&args.group).is_none() {
         let remark = format!("Group {group} not exist!");
         return Err(Cause::GroupNotFound.refusal(remark));
@@ -264,7 +249,7 @@ fn check_commit(node: &Node, args: &CommitOffsetRequest) -> Result<i64, Refusal>
     args.offset.ok_or_else(missing)
 }
 
-fn committed(_: &Node, _: &Request, outcome: WriteOutcome) -> Outcome {
+fn committed(_: &Pulls, _: &Request, outcome: WriteOutcome) -> Outcome {
     let (cause, what) = match outcome {
         WriteOutcome::Command(CommandOutcome::NoSuchTopic) => (Cause::TopicNotFound, "topic"),
         WriteOutcome::Command(CommandOutcome::NoSuchGroup) => (Cause::GroupNotFound, "group"),
@@ -276,7 +261,7 @@ fn committed(_: &Node, _: &Request, outcome: WriteOutcome) -> Outcome {
     )))
 }
 
-async fn queue_position(node: &Node, args: &QueuePositionRequest) -> Outcome {
+async fn queue_position(node: &Pulls, _: &Request, args: &QueuePositionRequest) -> Outcome {
     let (topic, queue) = (args.topic.clone(), args.queue);
     let offset = match (args.position, node.store.queue_bounds(&topic, queue)) {
         (QueuePosition::FirstStoreTime, None) => return Ok(ClientResponse::StoreTime(None)),

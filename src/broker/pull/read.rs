@@ -8,18 +8,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use tokio::time::{Instant, sleep_until};
 
+use super::Pulls;
 use super::rules::{check, limits, response as to_response};
 use crate::api::{
     ClientRequest, ClientResponse, CommitOffsetRequest, Outcome, PullRequest, PullResponse,
-    PullStatus, Refusal, RequestKind,
+    PullStatus, Refusal,
 };
 use crate::broker::clients::subscription::{filter_of, may_serve_unfiltered};
-use crate::broker::context::node::{Node, read_queue};
+use crate::broker::context::read_queue;
 use crate::cluster::Freshness;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, needs};
+use crate::cluster::endpoint::{Endpoint, client};
 use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::protocol::filter::Filter;
 use crate::store::format::command::QueueId;
@@ -31,13 +31,8 @@ pub(crate) const TIME_LIMIT: Duration = Duration::from_secs(5);
 /// is usually renewed within this time.
 const FRESHNESS_WAIT: Duration = Duration::from_millis(300);
 
-pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
-    RequestKind::Pull,
-    Placement::SlaveRead,
-    Audience::Client(needs::client),
-    |node, request| Box::pin(pull(node, request, request.payload())),
-)
-.within(TIME_LIMIT)];
+pub(super) const ENDPOINTS: &[Endpoint<Pulls>] =
+    &[client!(Pull => read async pull, SlaveRead).within(TIME_LIMIT)];
 
 /// A validated pull.
 struct Plan {
@@ -51,10 +46,10 @@ struct Plan {
 
 /// Commits the consumer offset that a local client's pull carries. This is best effort: the pull
 /// does not wait for it, and clients also send explicit commits.
-pub(crate) fn commit_offset(node: &Node, request: &Request) {
+pub(crate) fn commit_offset(node: &Pulls, request: &Request) {
     let pull = match &request.body {
         ClientRequest::Pull(pull) if pull.commit_offset.is_some_and(|offset| offset >= 0) => pull,
-        ClientRequest::CommitOffset(commit) => return node.pull_offsets.note_commit(commit),
+        ClientRequest::CommitOffset(commit) => return node.offsets.note_commit(commit),
         _ => return,
     };
     let (store, group, topic, queue) = (&node.store, &pull.group, &pull.topic, pull.queue);
@@ -68,11 +63,11 @@ pub(crate) fn commit_offset(node: &Node, request: &Request) {
             offset: pull.commit_offset,
             pulled_after: Some(node.cluster.applied_point()),
         };
-        node.pull_offsets.commit(commit, request.caller);
+        node.offsets.commit(commit, request.caller);
     }
 }
 
-async fn pull(node: &Node, request: &Request, pull: &PullRequest) -> Outcome {
+async fn pull(node: &Pulls, request: &Request, pull: &PullRequest) -> Outcome {
     if !node.cluster.has_no_master() {
         node.ensure_group(&pull.group, request).await?;
     }
@@ -103,7 +98,9 @@ async fn pull(node: &Node, request: &Request, pull: &PullRequest) -> Outcome {
     {
         found.next = offset.clamp(found.min, found.max.max(found.min));
     }
-    let resumed = (node.store).resume_offset(&pull.group, &pull.topic, pull.queue, pull.offset);
+    let resumed = node
+        .store
+        .resume_offset(&pull.group, &pull.topic, pull.queue, pull.offset);
     found.next = resumed.unwrap_or(found.next);
     // The first offset of a queue never decreases, so the master has deleted these messages too. An
     // offset beyond the end may be valid at the master.
@@ -115,7 +112,7 @@ async fn pull(node: &Node, request: &Request, pull: &PullRequest) -> Outcome {
 
 /// Records that a group pulls a topic that it has popped, so that its retries reach the puller. A
 /// failure does not fail the pull, because the next pull tries again.
-async fn switch_to_pull(node: &Node, request: &Request, pull: &PullRequest) {
+async fn switch_to_pull(node: &Pulls, request: &Request, pull: &PullRequest) {
     let command = Command::SwitchToPull {
         group: pull.group.to_string(),
         topic: pull.topic.to_string(),
@@ -127,7 +124,7 @@ async fn switch_to_pull(node: &Node, request: &Request, pull: &PullRequest) {
 }
 
 /// Completes a response, suggesting the replica that should serve the next offset.
-fn respond(node: &Node, plan: &Plan, found: PullResponse) -> ClientResponse {
+fn respond(node: &Pulls, plan: &Plan, found: PullResponse) -> ClientResponse {
     ClientResponse::Pull(PullResponse {
         topic_sys_flag: plan.topic_sys_flag,
         suggested_broker: node.broker_for(&plan.group, &plan.topic, plan.queue, found.next),
@@ -136,7 +133,7 @@ fn respond(node: &Node, plan: &Plan, found: PullResponse) -> ClientResponse {
 }
 
 /// Completes a response that sends the consumer's next pull to the leader.
-fn redirect(node: &Node, plan: &Plan, found: PullResponse) -> ClientResponse {
+fn redirect(node: &Pulls, plan: &Plan, found: PullResponse) -> ClientResponse {
     ClientResponse::Pull(PullResponse {
         topic_sys_flag: plan.topic_sys_flag,
         suggested_broker: node.suggested_broker(),
@@ -145,7 +142,7 @@ fn redirect(node: &Node, plan: &Plan, found: PullResponse) -> ClientResponse {
 }
 
 /// Validates a pull in RocketMQ's order of checks and selects its filter.
-fn plan(node: &Node, pull: &PullRequest, request: &Request) -> Result<Plan, Refusal> {
+fn plan(node: &Pulls, pull: &PullRequest, request: &Request) -> Result<Plan, Refusal> {
     let group = if node.cluster.has_no_master() {
         node.group_or_new(&pull.group).ok()
     } else {
@@ -153,13 +150,14 @@ fn plan(node: &Node, pull: &PullRequest, request: &Request) -> Result<Plan, Refu
     };
     let topic = node.store.topic(&pull.topic);
     let (group, topic) = check(pull, group, topic, request.caller.address)?;
-    let registered = node.clients.registered(&pull.group, &pull.topic);
+    let registered = node.clients.registry().registered(&pull.group, &pull.topic);
     let live = node.live();
     let sql = live.property_filter;
     let filter = filter_of(pull, &registered, group.broadcast_enable, sql).or_else(|refusal| {
         let language = request.caller.sdk.language;
-        let heartbeat_outstanding =
-            || !node.knows_all_clients() || node.clients.awaits_subscriptions(&pull.group);
+        let heartbeat_outstanding = || {
+            !node.knows_all_clients() || node.clients.registry().awaits_subscriptions(&pull.group)
+        };
         if may_serve_unfiltered(&refusal, pull, language) && heartbeat_outstanding() {
             Ok(Filter::All)
         } else {
@@ -182,7 +180,7 @@ fn plan(node: &Node, pull: &PullRequest, request: &Request) -> Result<Plan, Refu
 /// until the client pulls from the new offset, because a response can be lost. Both steps are
 /// writes, so a reset stays pending while there is no master.
 async fn follow_reset(
-    node: &Node,
+    node: &Pulls,
     pull: &PullRequest,
     plan: &Plan,
 ) -> Result<Option<ClientResponse>, Refusal> {
@@ -216,7 +214,7 @@ async fn follow_reset(
 }
 
 async fn read(
-    node: &Node,
+    node: &Pulls,
     request: &Request,
     plan: &Plan,
     from: i64,
@@ -248,7 +246,7 @@ async fn read(
 /// Waits until a matching message arrives, the long poll expires, or this node's state stops being
 /// current.
 async fn long_poll(
-    node: &Node,
+    node: &Pulls,
     request: &Request,
     pull: &PullRequest,
     plan: &Plan,
@@ -261,7 +259,7 @@ async fn long_poll(
     let poll = node.long_polls.register(&plan.topic, plan.queue);
     // A pull that arrives during shutdown waits until its connection closes. An immediate empty
     // response would make the client poll in a tight loop.
-    let stopping = node.stopping().now_or_never().is_some();
+    let stopping = node.cluster.is_stopping();
     while Instant::now() < until {
         let grown = poll.grown();
         // Apply backpressure first. A client may have thousands of long polls, and one large
@@ -283,11 +281,15 @@ async fn long_poll(
         tokio::select! {
             () = grown => {}
             () = sleep_until(until) => break,
-            () = node.stopping(), if !stopping => return Ok(retry_immediately(node, plan, from)),
+            () = node.cluster.stopping(), if !stopping => {
+                return Ok(retry_immediately(node, plan, from));
+            }
             () = node.cluster.becomes_outdated() => {
                 return match node.cluster.freshness() {
                     // The client's next pull is forwarded to the leader.
-                    Freshness::NotServing if request.channel.is_some() => Ok(retry_immediately(node, plan, from)),
+                    Freshness::NotServing if request.channel.is_some() => {
+                        Ok(retry_immediately(node, plan, from))
+                    }
                     // This node has just lost its master, and serves the next pull itself.
                     _ if node.cluster.has_no_master() => Ok(retry_immediately(node, plan, from)),
                     _ => Err(outdated()),
@@ -300,7 +302,7 @@ async fn long_poll(
 
 /// Ends a pull with a final read. Messages are always returned, but an empty result is returned
 /// only if this node's state is current.
-async fn final_read(node: &Node, request: &Request, plan: &Plan, from: i64) -> Outcome {
+async fn final_read(node: &Pulls, request: &Request, plan: &Plan, from: i64) -> Outcome {
     let is_current = node.cluster.becomes_current(FRESHNESS_WAIT).await;
     let found = read(node, request, plan, from).await?;
     if found.status == PullStatus::Found || is_current {
@@ -312,7 +314,7 @@ async fn final_read(node: &Node, request: &Request, plan: &Plan, from: i64) -> O
 
 /// Returns a response that makes the client pull again immediately, possibly from another node. An
 /// error would pause the client for 3 s.
-fn retry_immediately(node: &Node, plan: &Plan, from: i64) -> ClientResponse {
+fn retry_immediately(node: &Pulls, plan: &Plan, from: i64) -> ClientResponse {
     let (min, max) = node
         .store
         .queue_bounds(&plan.topic, plan.queue)

@@ -2,23 +2,48 @@
 //! than `accessMessageInMemoryMaxRatio` of the memory is sent to a follower.
 
 use std::sync::LazyLock;
+use std::time::Duration;
 
-use futures_util::FutureExt;
 use procfs::{Current, Meminfo};
 use quorumlog_raft::Role;
 
-use crate::broker::context::node::Node;
+use super::Pulls;
 use crate::cluster::Freshness;
+use crate::config::Config;
 use crate::store::SubscriptionGroupConfig;
 
 /// The machine's total memory in bytes, or 0 if it is unknown.
 static MEMORY_BYTES: LazyLock<u64> =
     LazyLock::new(|| Meminfo::current().map_or(0, |info| info.mem_total));
 
-impl Node {
-    /// Returns the number of bytes at the end of the log within which a consumer is not slow.
-    pub(crate) fn recent_bytes(&self) -> u64 {
-        *MEMORY_BYTES / 100 * self.config.in_memory_percent
+/// The time until every client has refreshed its routes, which clients do every 30 s.
+const ROUTES_KNOWN_AFTER: Duration = Duration::from_secs(35);
+
+/// Returns the number of bytes at the end of the log within which a consumer is not slow.
+pub(crate) fn recent_bytes(config: &Config) -> u64 {
+    *MEMORY_BYTES / 100 * config.in_memory_percent
+}
+
+impl Pulls {
+    /// Returns the `suggestWhichBrokerId` that directs a consumer's next pull to the leader.
+    ///
+    /// The id is normally 0. Shortly after a leader change, clients may have stale routes in which
+    /// 0 is the old leader. With `slaveReadEnable`, the result is then this node's own broker id,
+    /// or the new leader's id if this node is stopping.
+    pub(crate) fn suggested_broker(&self) -> u64 {
+        let view = self.cluster.group.view();
+        let view = view.borrow();
+        if !self.config.slave_read
+            || !view.leader_changed
+            || view.led_since.elapsed() > ROUTES_KNOWN_AFTER
+        {
+            return 0;
+        }
+        if self.cluster.is_stopping() {
+            view.leader.unwrap_or_default()
+        } else {
+            self.config.broker_id()
+        }
     }
 
     /// Returns the broker id for the next pull of a consumer at `offset`: the group's `brokerId`,
@@ -43,7 +68,7 @@ impl Node {
             return self.suggested_broker();
         }
         let behind = self.store.bytes_behind(topic, queue, offset);
-        let is_slow = behind.is_some_and(|behind| behind > self.recent_bytes());
+        let is_slow = behind.is_some_and(|behind| behind > recent_bytes(&self.config));
         let wanted = if is_slow {
             group.broker_id_when_slow
         } else {
@@ -64,7 +89,7 @@ impl Node {
     /// itself.
     fn serving_followers(&self) -> Vec<u64> {
         if self.cluster.group.view().borrow().role != Role::Leader {
-            let stays = self.stopping().now_or_never().is_none();
+            let stays = !self.cluster.is_stopping();
             let serves = stays && matches!(self.cluster.freshness(), Freshness::Current);
             return Vec::from_iter(serves.then(|| self.config.broker_id()));
         }

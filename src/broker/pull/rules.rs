@@ -72,10 +72,8 @@ pub(crate) fn check_access(
     group: Option<SubscriptionGroupConfig>,
     topic: Option<TopicConfig>,
 ) -> Result<(SubscriptionGroupConfig, TopicConfig), Refusal> {
-    let (group_name, topic_name) = (
-        truncate_for_remark(group_name),
-        truncate_for_remark(topic_name),
-    );
+    let group_name = truncate_for_remark(group_name);
+    let topic_name = truncate_for_remark(topic_name);
     let Some(group) = group else {
         let remark = format!("subscription group [{group_name}] does not exist");
         return Err(Cause::GroupNotFound.refusal(remark));

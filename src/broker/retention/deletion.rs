@@ -4,16 +4,16 @@
 //! The store applies the entry, and each node then deletes its own segment files. Pending messages
 //! are never deleted: `copy_forward` first copies them to the end of the log.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use chrono::{Local, TimeZone, Timelike};
 use quorumlog_raft::{Position, Refusal as LogRefusal, WriteKind};
 use tokio::time::sleep;
 
+use super::Retention;
 use crate::api::Refusal;
+use crate::broker::context::Proposing;
 use crate::broker::context::errors::unreadable;
-use crate::broker::context::node::{Node, Proposing};
 use crate::broker::pending::copy_forward::{self, Candidates, Planner};
 use crate::broker::pending::{capacity, delivery};
 use crate::cluster::endpoint::Prepared;
@@ -56,7 +56,7 @@ fn deletes_expired(keys: &RetentionConfig, disk_percent: u8, hour: u32) -> bool 
 }
 
 /// Runs a retention round on the leader at the configured interval. Never returns.
-pub(crate) async fn run(node: Arc<Proposing>) {
+pub(crate) async fn run(node: Proposing<Retention>) {
     let (mut planner, mut last_error) = (Planner::default(), None);
     loop {
         sleep(node.config.retention.interval).await;
@@ -75,8 +75,8 @@ pub(crate) async fn run(node: Arc<Proposing>) {
             tracing::warn!("retention cannot delete old messages: {why}");
         }
         last_error = why;
-        let limit = capacity::disk_limit(log_bytes(&node), node.cluster.group.disk_available());
-        node.pending_disk_limit.store(limit, Ordering::Relaxed);
+        let available = node.cluster.group.disk_available();
+        capacity::set_disk_limit(&node.pending, log_bytes(&node), available);
     }
 }
 
@@ -92,19 +92,19 @@ enum Progress {
 }
 
 /// Returns the size of the retained log in bytes.
-fn log_bytes(node: &Node) -> u64 {
+fn log_bytes(node: &Retention) -> u64 {
     let trimmed = node.store.trimmed();
     node.store.segment_ends().1.saturating_sub(trimmed)
 }
 
 /// Returns whether this node has deleted the files of all trimmed segments.
-fn is_purged(node: &Node) -> bool {
+fn is_purged(node: &Retention) -> bool {
     let reader = node.cluster.group.reader();
     let oldest = reader.segment_at(reader.first_position());
     oldest.is_some_and(|(_, end)| end > node.store.trimmed())
 }
 
-async fn round(node: &Proposing, planner: &mut Planner) -> Result<Progress, Refusal> {
+async fn round(node: &Proposing<Retention>, planner: &mut Planner) -> Result<Progress, Refusal> {
     if node.cluster.group.reader().first_position() > node.store.trimmed()
         && let Some(command) = node
             .blocking(Store::trim_purged)
@@ -152,7 +152,7 @@ async fn round(node: &Proposing, planner: &mut Planner) -> Result<Progress, Refu
 /// Deletes segments up to position `wanted`, as far as one round of copies permits. The segments up
 /// to position `forced` are deleted even if that frees little space.
 async fn delete_up_to(
-    node: &Proposing,
+    node: &Proposing<Retention>,
     planner: &mut Planner,
     forced: Position,
     wanted: Position,
@@ -196,7 +196,7 @@ async fn delete_up_to(
 }
 
 /// Returns the end of the newest expired segment, or 0 if there is none.
-async fn expired(node: &Node) -> Result<Position, Refusal> {
+async fn expired(node: &Retention) -> Result<Position, Refusal> {
     let age_ms = i64::from(node.live().retention.hours) * 3_600_000;
     let now_ms = node.log_time_ms();
     let end = node.blocking(move |store| store.older_than(age_ms, now_ms));
@@ -207,7 +207,7 @@ async fn expired(node: &Node) -> Result<Position, Refusal> {
 /// all pending messages and their POP messages in flight fit into `room`. Also returns whether
 /// `room` holds back a segment.
 async fn trim_command(
-    node: &Node,
+    node: &Retention,
     wanted: Position,
     room: Room,
 ) -> Result<(Option<Command>, bool), Refusal> {
@@ -232,7 +232,7 @@ async fn trim_command(
 }
 
 /// Proposes the trim of [`trim_command`]. Returns whether `room` holds back a segment.
-async fn trim(node: &Proposing, wanted: Position, room: Room) -> Result<bool, Refusal> {
+async fn trim(node: &Proposing<Retention>, wanted: Position, room: Room) -> Result<bool, Refusal> {
     let (command, is_held) = trim_command(node, wanted, room).await?;
     delivery::deliver(node, Vec::from_iter(command.map(Into::into))).await?;
     Ok(is_held)
@@ -257,7 +257,7 @@ impl Room {
     };
 
     /// Takes only a part of the free space, because clients keep writing and popping.
-    fn of(node: &Node) -> Room {
+    fn of(node: &Retention) -> Room {
         let (group, reserve) = (&node.cluster.group, node.config.disk_reserve);
         Room {
             spare: group.disk_available() / 4,
@@ -281,7 +281,7 @@ impl Room {
 
 /// Prepares the deletion of the expired segments that need no copies. The following rounds copy
 /// pending and popped messages, and delete the other expired segments.
-pub(crate) async fn delete_expired(node: &Node) -> Result<Prepared, Refusal> {
+pub(crate) async fn delete_expired(node: &Retention) -> Result<Prepared, Refusal> {
     let (command, _) = trim_command(node, expired(node).await?, Room::NONE).await?;
     node.expiry_requested.store(true, Ordering::Relaxed);
     Ok(command.unwrap_or(NO_TRIM).into())

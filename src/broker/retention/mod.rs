@@ -1,4 +1,15 @@
 //! Retention of the log, and the recount of the limited parts of the state.
 
 pub(super) mod deletion;
-pub(super) mod recount;
+mod recount;
+mod state;
+
+use quorumlog_raft::tasks::Tasks;
+
+pub(crate) use self::state::Retention;
+use super::context::Proposing;
+
+pub(super) fn start_tasks(node: Proposing<Retention>, tasks: &Tasks) {
+    tasks.spawn("recount quotas", recount::run(node.clone()));
+    tasks.spawn("delete old messages", deletion::run(node));
+}

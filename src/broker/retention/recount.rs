@@ -1,12 +1,12 @@
 //! Background task that recounts the limited parts of the replicated state.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::select_all;
 use tokio::time::{Instant, timeout};
 
-use crate::broker::context::node::Node;
+use super::Retention;
+use crate::broker::context::Proposing;
 use crate::limits::Resource;
 use crate::store::{Store, TransactionScope};
 
@@ -41,7 +41,7 @@ fn usage(store: &Store, resource: Resource, name: Option<&str>, now_ms: i64) -> 
 }
 
 /// Recounts all quotas every second, and a single quota after many writes. Never returns.
-pub(crate) async fn run(node: Arc<Node>) {
+pub(crate) async fn run(node: Proposing<Retention>) {
     let limits = &node.cluster.limits;
     let mut resources = Resource::STORED.to_vec();
     let mut next_round = Instant::now();
@@ -56,7 +56,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         });
         // This fails only while the runtime shuts down.
         let _ = recounted.await;
-        let due = Resource::STORED.map(|it| Box::pin(limits.stored(it).recount_due()));
+        let due = Resource::STORED.map(|kind| Box::pin(limits.stored(kind).recount_due()));
         let left = next_round.saturating_duration_since(Instant::now());
         resources = match timeout(left, select_all(due)).await {
             Ok((_, at, _)) if !left.is_zero() => vec![Resource::STORED[at]],

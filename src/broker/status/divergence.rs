@@ -10,14 +10,15 @@ use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{Branch, Fork, NodeName, Role};
 use tokio::time::{sleep, timeout};
 
-use crate::broker::context::node::Node;
+use super::Reporting;
+use crate::broker::context::Context;
 
 /// Longest time for which one attempt to begin an epoch delays the writes.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Describes both histories for each member that this node refuses, by that member's name.
-pub(super) fn forks(node: &Node) -> BTreeMap<String, String> {
+pub(super) fn forks(node: &Context) -> BTreeMap<String, String> {
     let names = &node.cluster.names;
     let forks = node.cluster.group.forks().borrow().clone();
     let entry = |fork: &Fork| {
@@ -63,7 +64,7 @@ fn audit_text(fork: &Fork) -> String {
 
 /// Begins one offset epoch for each other history that this node meets, unless another leader has
 /// done so. Consumers may remember offsets of that history, and would skip new messages.
-pub(crate) async fn run(node: Arc<Node>) {
+pub(crate) async fn run(node: Arc<Reporting>) {
     let group = &node.cluster.group;
     let mut forks = group.forks();
     let (mut met, mut due) = (BTreeSet::new(), Vec::new());

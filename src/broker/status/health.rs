@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use quorumlog_raft::Role;
 use quorumlog_raft::sabotage::{self, Sabotage};
 use serde::{Deserialize, Serialize};
 
@@ -40,7 +41,7 @@ pub struct NodeReport {
     /// The node's system time minus group wall time in ms, if the node has learned the latter.
     pub clock_skew_ms: Option<i64>,
     /// The Raft role: `leader`, `follower`, `candidate`, `learner` or `stopped`.
-    pub role: String,
+    pub role: Role,
     /// The current Raft term.
     pub term: u64,
     /// The number of promotions in the group's history, as far as the node knows.
@@ -134,6 +135,13 @@ pub struct NodeReport {
     pub forks: BTreeMap<String, String>,
     /// Recent checksums of the applied state, by the index of the last applied entry.
     pub digests: BTreeMap<u64, u32>,
+}
+
+impl NodeReport {
+    /// Returns whether the node considers itself the leader.
+    pub fn leads(&self) -> bool {
+        self.role == Role::Leader
+    }
 }
 
 /// The state of a broker's promotion to master, or the state that a promotion would reach now.
@@ -284,7 +292,7 @@ fn reports(members: &[Member]) -> impl Iterator<Item = &NodeReport> {
 /// the leader.
 pub(crate) fn leader(members: &[Member]) -> Option<&NodeReport> {
     reports(members)
-        .filter(|report| report.role == "leader")
+        .filter(|report| report.leads())
         .max_by_key(|report| report.term)
 }
 
@@ -460,29 +468,7 @@ fn writes(
     let voters = voters.count();
     let needed = voters / 2 + 1;
     let (why, advice) = match (leader, leader.and_then(|leader| leader.refuses.as_ref())) {
-        (Some(leader), None) => {
-            let in_sync = 1 + leader
-                .replicas
-                .iter()
-                .filter(|replica| replica.in_sync)
-                .count();
-            let leads = if leader.master_slave {
-                "accepts writes"
-            } else {
-                "leads"
-            };
-            let text = format!(
-                "{} {leads}, {in_sync} of {} in sync",
-                leader.label,
-                members.len()
-            );
-            if leader.lacks_slaves {
-                let text = format!("{text}; sends return SLAVE_NOT_AVAILABLE");
-                let advice = "Sends return SEND_OK again when enough replicas are in sync.";
-                return (State::Degraded, text, Some(advice));
-            }
-            return (State::Healthy, text, None);
-        }
+        (Some(leader), None) => return accepted_writes(leader, members.len()),
         (None, _) if active_leader(members).is_some() => (
             format!(
                 "this node cannot connect to {}, which leads",
@@ -522,6 +508,24 @@ fn writes(
     )
 }
 
+/// Returns the result of [`writes`] for a group whose leader accepts writes.
+fn accepted_writes(leader: &NodeReport, members: usize) -> (State, String, Option<&'static str>) {
+    let replicas = leader.replicas.iter();
+    let in_sync = 1 + replicas.filter(|replica| replica.in_sync).count();
+    let leads = if leader.master_slave {
+        "accepts writes"
+    } else {
+        "leads"
+    };
+    let text = format!("{} {leads}, {in_sync} of {members} in sync", leader.label);
+    if leader.lacks_slaves {
+        let text = format!("{text}; sends return SLAVE_NOT_AVAILABLE");
+        let advice = "Sends return SEND_OK again when enough replicas are in sync.";
+        return (State::Degraded, text, Some(advice));
+    }
+    (State::Healthy, text, None)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -550,11 +554,10 @@ mod tests {
                 reaches: running.clone(),
                 lacks_slaves: letter == 'M',
                 role: if letter.is_uppercase() {
-                    "leader"
+                    Role::Leader
                 } else {
-                    "follower"
-                }
-                .to_string(),
+                    Role::Follower
+                },
                 term: u64::from(letter != 'O'),
                 disk_full: letter == 'd',
                 clock_skew_ms: Some(if letter == 'c' { -5_001 } else { 5_000 }),

@@ -4,5 +4,21 @@ pub(crate) mod divergence;
 pub mod health;
 pub mod remedy;
 pub mod report;
-pub(super) mod runtime_info;
-pub(super) mod runtime_keys;
+mod runtime_info;
+mod runtime_keys;
+mod state;
+
+use std::sync::Arc;
+
+use quorumlog_raft::tasks::Tasks;
+
+pub(crate) use self::state::Reporting;
+use crate::cluster::endpoint::Endpoint;
+
+pub(super) const ENDPOINTS: &[&[Endpoint<Reporting>]] =
+    &[report::ENDPOINTS, runtime_info::ENDPOINTS];
+
+pub(super) fn start_tasks(node: Arc<Reporting>, tasks: &Tasks) {
+    tasks.spawn_finite("record forks", divergence::run(node.clone()));
+    tasks.spawn("sample rates", runtime_keys::run(node));
+}

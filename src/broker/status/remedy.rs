@@ -29,7 +29,7 @@ pub fn of(reports: &[NodeReport]) -> Option<Remedy> {
 /// Returns the broker whose promotion risks the least, unless a broker is the master.
 fn best<'a>(reports: impl Iterator<Item = &'a NodeReport>) -> Option<(&'a str, &'a Promotion)> {
     let reports = Vec::from_iter(reports);
-    if reports.iter().any(|report| report.role == "leader") {
+    if reports.iter().any(|report| report.leads()) {
         return None;
     }
     let candidates = reports.into_iter().filter_map(|report| {
@@ -88,13 +88,14 @@ fn advice<'a>(reports: impl Iterator<Item = &'a NodeReport>) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorumlog_raft::Role::{Leader, Learner};
 
     /// Builds one report per letter: `L` master, `s` slave that can be promoted, `c` candidate,
     /// `b` slave that needs `--alone`, `B` candidate that needs it, `E` the same without a log,
     /// `x` slave that cannot lead.
     fn reports(letters: &str) -> Vec<NodeReport> {
         let report = |(at, letter): (usize, char)| NodeReport {
-            role: if letter == 'L' { "leader" } else { "learner" }.to_string(),
+            role: if letter == 'L' { Leader } else { Learner },
             appended: (letter != 'E').then_some(at as u64),
             address: at.to_string(),
             promotion: (letter != 'L').then(|| Promotion {
@@ -124,7 +125,7 @@ mod tests {
             let remedy = of(&reports(letters));
             let found = remedy
                 .as_ref()
-                .map(|it| (it.address.as_str(), it.accepts_loss));
+                .map(|remedy| (remedy.address.as_str(), remedy.accepts_loss));
             assert_eq!(found, expected, "{letters}");
         }
     }

@@ -3,27 +3,27 @@
 //! A report is requested with `GET_BROKER_RUNTIME_INFO` and the extension field `report`.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
 
 use quorumlog_raft::group::{Blocker, Standing};
-use quorumlog_raft::{NodeId, NodeName, ReplicaStatus, Role, epoch_of};
+use quorumlog_raft::{NodeId, NodeName, ReplicaStatus, Role, Status, epoch_of};
 use tokio::sync::Semaphore;
 
+use super::Reporting;
 use super::health::{self, GroupReport, Member, NodeReport, Promotion, Replica};
 use super::{divergence, remedy};
 use crate::api::{ClientRequest, ClientResponse, NodeReportRequest, Refusal, RequestKind};
-use crate::broker::context::node::Node;
+use crate::broker::context::Context;
 use crate::cluster::Freshness;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement};
 use crate::protocol::codes::response;
 use crate::protocol::frame::Reply;
 use crate::protocol::permission::PERM_READ_WRITE;
 
-pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
+pub(super) const ENDPOINTS: &[Endpoint<Reporting>] = &[Endpoint::read(
     RequestKind::NodeReport,
     Placement::ThisNode,
     Audience::Node,
-    |node, _| {
+    &|node, _| {
         Box::pin(async {
             let json = serde_json::to_string(&of_node(node).await);
             Ok(ClientResponse::NodeReport(
@@ -40,7 +40,7 @@ pub const FIELD: &str = "report";
 static GROUP_REPORTS: Semaphore = Semaphore::const_new(8);
 
 /// Replies with the JSON report that `of` selects: `node` or `group`.
-pub(crate) async fn answer(node: &Node, of: &str) -> Result<Reply, Refusal> {
+pub(crate) async fn answer(node: &Context, of: &str) -> Result<Reply, Refusal> {
     let body = match of {
         "node" => serde_json::to_vec(&of_node(node).await),
         "group" => {
@@ -65,36 +65,18 @@ fn name(node: NodeId) -> String {
 }
 
 /// Builds this node's report.
-pub async fn of_node(node: &Node) -> NodeReport {
+pub async fn of_node(node: &Context) -> NodeReport {
     let cluster = &node.cluster;
     let status = cluster.group.status().await;
     let metrics = cluster.stats.metrics.get();
     if let Some(metrics) = metrics {
         metrics.record_log_end(status.end_position);
     }
-    let in_sync = cluster.acks.in_sync();
-    let replica = |replica: &ReplicaStatus| {
-        let lag_bytes = replica.matched.map(|_| cluster.group.lag(replica.node));
-        let has = lag_bytes.map(|lag| status.end_position.saturating_sub(lag));
-        Replica {
-            name: name(replica.node),
-            label: cluster.names.of(replica.node),
-            address: cluster.names.announced(replica.node).map(|it| it.address),
-            in_sync: in_sync.contains(&replica.node),
-            lag_bytes,
-            lag_seconds: metrics
-                .zip(has)
-                .map(|(metrics, has)| metrics.lag_at(has).as_secs_f64()),
-            last_answer_ms: replica.last_answer.map(|age| age.as_millis() as u64),
-            matched: replica.matched,
-        }
-    };
     let standing = cluster.group.standing().map(|now| now.borrow().clone());
     let send_results = cluster.stats.send_results.by_status().into_iter();
     let leads = status.role == Role::Leader;
     let connectivity = cluster.group.connectivity();
     NodeReport {
-        name: name(status.node),
         label: cluster.names.of(status.node),
         address: node.config.address(),
         broker_id: if leads { 0 } else { node.config.broker_id() },
@@ -105,18 +87,8 @@ pub async fn of_node(node: &Node) -> NodeReport {
         started_ms: node.boot_ms,
         now_ms: node.system_time_ms(),
         clock_skew_ms: cluster.clock.skew_ms(),
-        role: format!("{:?}", status.role).to_lowercase(),
-        term: status.term,
-        epoch: epoch_of(status.term),
-        leader: status.leader.map(name),
         serves_reads: cluster.freshness() == Freshness::Current
-            || (status.role == Role::Leader && cluster.follower_serves()),
-        first_position: status.first_position,
-        applied_position: status.applied_position,
-        durable_position: status.durable_position,
-        end_position: status.end_position,
-        disk_free: status.disk_free,
-        disk_bytes: (status.disk_bytes > 0).then_some(status.disk_bytes),
+            || (leads && cluster.follower_serves()),
         // A leader that has just been killed is still active for one lease, but has no connection.
         active_leader: connectivity
             .bypassing_leader()
@@ -125,23 +97,58 @@ pub async fn of_node(node: &Node) -> NodeReport {
                 .filter(|leader| connectivity.callers().contains(leader)))
             .map(|leader| cluster.names.of(leader)),
         is_left_behind: cluster.group.is_left_behind(),
-        has_write_stream: cluster.has_pass.load(Ordering::Relaxed),
+        has_write_stream: cluster.has_pass(),
         reaches: connectivity.reached_peers().into_iter().map(name).collect(),
         callers: connectivity.callers().into_iter().map(name).collect(),
-        disk_full: status.disk_full,
         damaged_segments: cluster.group.reader().damaged_segments() as u64,
         damage: cluster.group.reader().damage(),
         refuses: refusal(node).filter(|_| leads),
         lacks_slaves: cluster.acks.lacks_slaves(),
-        lease_left_ms: status
-            .since_quorum
-            .map(|since| status.lease.saturating_sub(since).as_millis() as u64),
-        replicas: status.replicas.iter().map(replica).collect(),
+        replicas: replicas(node, &status),
         messages_in: node.store.stored_total().count.messages,
         messages_out: node.traffic.served_total().messages,
         refused: cluster.stats.send_results.failures(),
         outages: cluster.downtime.outages(),
         master_slave: node.config.is_master_slave(),
+        in_sync: leads.then(|| cluster.acks.in_sync().len()),
+        send_results: send_results
+            .map(|(name, count)| (name.into(), count))
+            .collect(),
+        send_latency_us: metrics
+            .map(|metrics| metrics.send_latencies())
+            .unwrap_or_default(),
+        setting_changes: node.store.setting_changes(),
+        in_sync_changes: cluster.acks.changes(),
+        addresses: Vec::from_iter(node.store.nodes().into_iter().map(|node| node.address)),
+        promotion: standing
+            .as_ref()
+            .filter(|_| !leads)
+            .map(|now| promotion(node, now)),
+        forks: divergence::forks(node),
+        digests: node.store.recent_digests(),
+        conflicts: standing.map(|now| now.conflicts).unwrap_or_default(),
+        ..of_raft(&status)
+    }
+}
+
+/// Returns a report with only the fields that come from Raft's status.
+fn of_raft(status: &Status) -> NodeReport {
+    NodeReport {
+        name: name(status.node),
+        role: status.role,
+        term: status.term,
+        epoch: epoch_of(status.term),
+        leader: status.leader.map(name),
+        first_position: status.first_position,
+        applied_position: status.applied_position,
+        durable_position: status.durable_position,
+        end_position: status.end_position,
+        disk_free: status.disk_free,
+        disk_bytes: (status.disk_bytes > 0).then_some(status.disk_bytes),
+        disk_full: status.disk_full,
+        lease_left_ms: status
+            .since_quorum
+            .map(|since| status.lease.saturating_sub(since).as_millis() as u64),
         group: status.group.clone(),
         ready: status.ready,
         appended: status.appended,
@@ -150,27 +157,41 @@ pub async fn of_node(node: &Node) -> NodeReport {
         applied: status.applied,
         lease_ms: status.lease.as_millis() as u64,
         since_quorum_ms: status.since_quorum.map(|since| since.as_millis() as u64),
-        in_sync: leads.then_some(in_sync.len()),
-        send_results: send_results
-            .map(|(name, count)| (name.into(), count))
-            .collect(),
-        send_latency_us: metrics.map(|it| it.send_latencies()).unwrap_or_default(),
-        setting_changes: node.store.setting_changes(),
-        in_sync_changes: cluster.acks.changes(),
-        addresses: Vec::from_iter(node.store.nodes().into_iter().map(|node| node.address)),
-        promotion: standing
-            .as_ref()
-            .filter(|_| status.role != Role::Leader)
-            .map(|now| promotion(node, now)),
-        forks: divergence::forks(node),
-        digests: node.store.recent_digests(),
-        conflicts: standing.map(|now| now.conflicts).unwrap_or_default(),
+        ..NodeReport::default()
     }
 }
 
-fn promotion(node: &Node, standing: &Standing) -> Promotion {
+fn replicas(node: &Context, status: &Status) -> Vec<Replica> {
+    let cluster = &node.cluster;
+    let (metrics, in_sync) = (cluster.stats.metrics.get(), cluster.acks.in_sync());
+    let replica = |replica: &ReplicaStatus| {
+        let lag_bytes = replica.matched.map(|_| cluster.group.lag(replica.node));
+        let has = lag_bytes.map(|lag| status.end_position.saturating_sub(lag));
+        Replica {
+            name: name(replica.node),
+            label: cluster.names.of(replica.node),
+            address: cluster
+                .names
+                .announced(replica.node)
+                .map(|info| info.address),
+            in_sync: in_sync.contains(&replica.node),
+            lag_bytes,
+            lag_seconds: metrics
+                .zip(has)
+                .map(|(metrics, has)| metrics.lag_at(has).as_secs_f64()),
+            last_answer_ms: replica.last_answer.map(|age| age.as_millis() as u64),
+            matched: replica.matched,
+        }
+    };
+    status.replicas.iter().map(replica).collect()
+}
+
+fn promotion(node: &Context, standing: &Standing) -> Promotion {
     Promotion {
-        config_file: (node.config.file.as_ref())
+        config_file: node
+            .config
+            .file
+            .as_ref()
             .map_or("FILE".into(), |file| file.display().to_string()),
         is_running: standing.is_candidate,
         blocker: standing.blocker.as_ref().map(ToString::to_string),
@@ -182,7 +203,7 @@ fn promotion(node: &Node, standing: &Standing) -> Promotion {
 }
 
 /// Returns the reason why this node, as the leader, currently rejects sends.
-fn refusal(node: &Node) -> Option<String> {
+fn refusal(node: &Context) -> Option<String> {
     match node.cluster.check_accepts_sends() {
         Err(Refusal::NotLeader { .. }) => {
             let title = node.cluster.names.leader_title();
@@ -197,7 +218,7 @@ fn refusal(node: &Node) -> Option<String> {
 }
 
 /// Collects the reports of all members. Waits at most 500 ms for the other nodes.
-pub(crate) async fn of_group(node: &Node) -> GroupReport {
+pub(crate) async fn of_group(node: &Context) -> GroupReport {
     let request = ClientRequest::NodeReport(NodeReportRequest);
     let responses = node.cluster.ask_peers(request).await.into_iter();
     let others = responses.filter_map(|response| match response {
@@ -229,7 +250,8 @@ pub(crate) async fn of_group(node: &Node) -> GroupReport {
         Member {
             name: name(id),
             label: names.of(id),
-            broker_id: (report.map(|report| report.broker_id))
+            broker_id: report
+                .map(|report| report.broker_id)
                 .or(is_master.then_some(0))
                 .or(announced_id),
             address: info.map(|info| info.address),

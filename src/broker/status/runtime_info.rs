@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use quorumlog_raft::{NodeName, ReplicaStatus, Role, Status, WriteKind};
 
+use super::Reporting;
 use super::report;
 use super::runtime_keys;
 use crate::api::{Refusal, RequestKind};
-use crate::broker::context::node::Node;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, admin_read, needs};
 use crate::cluster::request::Request;
 use crate::protocol::body::runtime_info;
@@ -20,17 +20,17 @@ use crate::protocol::frame::Reply;
 use crate::protocol::names::SCHEDULE_TOPIC;
 use crate::store::TransactionScope;
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
+pub(super) const ENDPOINTS: &[Endpoint<Reporting>] = &[Endpoint::read(
     RequestKind::Admin(code::GET_BROKER_RUNTIME_INFO),
     Placement::ThisNode,
     Audience::Observer(needs::get_cluster),
-    |node, request| match request.frame().header.ext.text(report::FIELD) {
+    &|node, request| match request.frame().header.ext.text(report::FIELD) {
         Some(of) => admin_read(report::answer(node, of)),
         None => admin_read(runtime_info_of(node, request)),
     },
 )];
 
-async fn runtime_info_of(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+async fn runtime_info_of(node: &Reporting, request: &Request) -> Result<Reply, Refusal> {
     let status = node.cluster.group.status().await;
     let mut table = raft_table(&status);
     add_node_keys(node, &mut table);
@@ -41,7 +41,7 @@ async fn runtime_info_of(node: &Node, request: &Request) -> Result<Reply, Refusa
     Ok(Reply::new(response::SUCCESS).with_body(runtime_info(&table)))
 }
 
-fn add_node_keys(node: &Node, table: &mut BTreeMap<String, String>) {
+fn add_node_keys(node: &Reporting, table: &mut BTreeMap<String, String>) {
     let mut put = |name: &str, value: String| table.insert(name.to_string(), value);
     put("brokerVersionDesc", "V5_3_3".to_string());
     put("bootTimestamp", node.boot_ms.to_string());
@@ -80,8 +80,7 @@ fn add_node_keys(node: &Node, table: &mut BTreeMap<String, String>) {
         );
     }
     put("inSyncChanges", node.cluster.acks.changes().join("; "));
-    let changes = node.store.setting_changes().into_iter();
-    put("settingChanges", changes.collect::<Vec<_>>().join("; "));
+    put("settingChanges", node.store.setting_changes().join("; "));
     let nodes = node.store.nodes().into_iter();
     let nodes = nodes.map(|node| format!("{}={}", NodeName(node.node), node.address));
     put("raftAddresses", nodes.collect::<Vec<_>>().join(";"));
@@ -125,7 +124,7 @@ fn raft_table(status: &Status) -> BTreeMap<String, String> {
     let table = [
         ("raftGroup", status.group.clone()),
         ("raftNode", name(Some(status.node))),
-        ("raftRole", role_name(status.role).to_string()),
+        ("raftRole", status.role.name().to_string()),
         ("raftTerm", status.term.to_string()),
         ("raftVotedFor", name(status.voted_for)),
         ("raftLeader", name(status.leader)),
@@ -148,16 +147,6 @@ fn raft_table(status: &Status) -> BTreeMap<String, String> {
         .into_iter()
         .map(|(name, value)| (name.to_string(), value))
         .collect()
-}
-
-fn role_name(role: Role) -> &'static str {
-    match role {
-        Role::Leader => "leader",
-        Role::Follower => "follower",
-        Role::Candidate => "candidate",
-        Role::Learner => "learner",
-        Role::Stopped => "stopped",
-    }
 }
 
 /// Formats the replicas as `name:matched:lastAnswerMs;...`. An unknown value is left empty.

@@ -11,8 +11,8 @@ use quorumlog_raft::Status;
 use quorumlog_raft::env::Space;
 use tokio::time::{sleep, timeout};
 
+use super::Reporting;
 use crate::broker::admin::rates::{own_rate, per_second};
-use crate::broker::context::node::Node;
 use crate::broker::context::traffic::{RateKey, SAMPLE_EVERY};
 use crate::config::live::{Values, values};
 use crate::protocol::frame::VERSION;
@@ -48,7 +48,7 @@ const LATENCY_BUCKETS: [(&str, u64); 13] = [
 ];
 
 /// Samples the traffic counters periodically, for computing rates. Never returns.
-pub(crate) async fn run(node: Arc<Node>) {
+pub(crate) async fn run(node: Arc<Reporting>) {
     for number in 1.. {
         sleep(SAMPLE_EVERY).await;
         let now = Local.timestamp_millis_opt(node.system_time_ms()).earliest();
@@ -64,7 +64,7 @@ pub(crate) async fn run(node: Arc<Node>) {
 }
 
 /// Returns the keys of RocketMQ's runtime info with this node's values.
-pub(crate) async fn of(node: &Node, status: &Status) -> Values {
+pub(crate) async fn of(node: &Reporting, status: &Status) -> Values {
     let mut all = values(&[
         ("brokerVersion", &VERSION),
         (
@@ -100,7 +100,7 @@ pub(crate) async fn of(node: &Node, status: &Status) -> Values {
     all
 }
 
-fn totals(node: &Node) -> Values {
+fn totals(node: &Reporting) -> Values {
     let (stored, served) = (node.store.stored_total().count, node.traffic.served_total());
     let [yesterday, today] = node.traffic.day_starts();
     let results = node.cluster.stats.send_results.by_status();
@@ -124,7 +124,7 @@ fn totals(node: &Node) -> Values {
     ])
 }
 
-fn rates(node: &Node) -> Values {
+fn rates(node: &Reporting) -> Values {
     let rates = |of: &[RateKey<'_>], part: fn(Count) -> u64| {
         let over = |seconds| {
             let counts = of.iter().map(|of| {
@@ -166,7 +166,7 @@ fn rates(node: &Node) -> Values {
     ])
 }
 
-fn times(node: &Node) -> Values {
+fn times(node: &Reporting) -> Values {
     let sends = &node.cluster.stats.send_times;
     let counted = sends.last_minute();
     values(&[
@@ -206,7 +206,7 @@ fn quantile(counted: &[(u64, u32)], part: f64) -> u64 {
     reached.map_or(0, |(ms, _)| *ms)
 }
 
-fn disk(node: &Node) -> Values {
+fn disk(node: &Reporting) -> Values {
     let Ok(disk) = Space::of(&*node.cluster.group.env().files, &node.config.dir) else {
         return Values::new();
     };
@@ -239,7 +239,7 @@ fn size(bytes: u64) -> String {
 
 /// Returns the keys that require reading messages from disk. A value is -1 if the read fails or
 /// takes longer than [`DISK_TIMEOUT`].
-async fn ages(node: &Node) -> Values {
+async fn ages(node: &Reporting) -> Values {
     let now_ms = node.wall_time_ms();
     let read = async {
         let turn = node.age_read_lock.clone().lock_owned().await;

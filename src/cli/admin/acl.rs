@@ -195,7 +195,7 @@ fn import(file: &Path, dry_run: bool, common: &Common) -> Result<(), CliError> {
     let acls = Vec::from_iter(
         accounts
             .iter()
-            .map(|it| AclInfo::of(&it.name, &it.policies, "")),
+            .map(|user| AclInfo::of(&user.name, &user.policies, "")),
     );
     if !dry_run {
         let create_all = |broker: &Broker| {
@@ -207,8 +207,8 @@ fn import(file: &Path, dry_run: bool, common: &Common) -> Result<(), CliError> {
         };
         common.change(|cluster| cluster.apply(create_all).map(drop))?;
     }
-    let (rows, supers) = (rows(&acls), accounts.iter().filter(|it| it.is_super));
-    let supers = json!(Vec::from_iter(supers.map(|it| &it.name)));
+    let (rows, supers) = (rows(&acls), accounts.iter().filter(|user| user.is_super));
+    let supers = json!(Vec::from_iter(supers.map(|user| &user.name)));
     let text = format!(
         "{}{} {}; Super users: {}",
         output::table(&COLUMNS[1..], &rows, "no policy entries"),

@@ -44,7 +44,8 @@ pub(in crate::cli) struct Which {
     /// The brokerName of the group
     name: String,
     /// Name server addresses; NAMESRV_ADDR sets the default
-    #[arg(long, value_name = "HOST:PORT[;HOST:PORT]", default_value_t = client::default_name_servers())]
+    #[arg(long, value_name = "HOST:PORT[;HOST:PORT]")]
+    #[arg(default_value_t = client::default_name_servers())]
     namesrv: String,
     /// Print JSON instead of text
     #[arg(long)]
@@ -69,8 +70,13 @@ pub(in crate::cli) fn run(command: BrokerGroupCommand) -> Result<(), CliError> {
         BrokerGroupCommand::Resume(which) => permit(&which, PERM_READ_WRITE, "send to it again"),
         BrokerGroupCommand::Backlog(which) => {
             // The selection rejects a misspelt name. The consumer groups come from all groups.
-            (which.select(Some(&which.name)).servers).groups(CONNECT_TIMEOUT)?;
-            (which.select(None)).run(|cluster| show_backlog(cluster, &which.name))
+            which
+                .select(Some(&which.name))
+                .servers
+                .groups(CONNECT_TIMEOUT)?;
+            which
+                .select(None)
+                .run(|cluster| show_backlog(cluster, &which.name))
         }
         BrokerGroupCommand::Forget { which, config } => forget(&which, config.as_deref()),
     }
@@ -153,7 +159,7 @@ fn backlog(broker: &Broker, subscriptions: &group::Subscriptions) -> Result<Back
         }
     }
     let holds_user_messages =
-        |it: &String| !is_system_topic(it) || it == TRANSACTION_GIVEN_UP_TOPIC;
+        |name: &String| !is_system_topic(name) || name == TRANSACTION_GIVEN_UP_TOPIC;
     for topic in broker.topics()?.into_iter().filter(holds_user_messages) {
         let queues = broker.queues(&topic)?;
         let times = queues.iter().map(|(_, ends)| ends.last_update_timestamp);

@@ -51,7 +51,8 @@ impl Common {
         };
         let opened = concurrently(&cluster.groups, Broker::connect);
         let opened = cluster.groups.iter().zip(opened);
-        let brokers = Vec::from_iter(opened.filter_map(|(group, it)| cluster.record(group, it)));
+        let brokers =
+            Vec::from_iter(opened.filter_map(|(group, result)| cluster.record(group, result)));
         cluster.brokers = brokers;
         let outcome = cluster.require_any().and_then(|()| command(&cluster));
         let failures = cluster.failures.take().into_values();
@@ -65,7 +66,8 @@ impl Common {
         command: impl FnOnce(&Cluster) -> Result<(), CliError>,
     ) -> Result<(), CliError> {
         self.run(|cluster| {
-            let names = BTreeSet::from_iter(cluster.groups.iter().map(|it| it.cluster.as_str()));
+            let names =
+                BTreeSet::from_iter(cluster.groups.iter().map(|group| group.cluster.as_str()));
             if names.len() > 1 {
                 return Err(CliError::new(format!(
                     "the name servers list several clusters. Select one with --cluster {}",
@@ -116,7 +118,8 @@ impl Cluster {
         found: &mut PerGroup<'_, T>,
         request: impl Fn(&Broker, &T) -> Result<(), CliError> + Sync,
     ) -> Result<(), CliError> {
-        let mut results = concurrently(&*found, |(broker, it)| request(broker, it)).into_iter();
+        let mut results =
+            concurrently(&*found, |(broker, value)| request(broker, value)).into_iter();
         found.retain(|(broker, _)| {
             let result = results.next();
             result.is_some_and(|result| self.record(&broker.group, result).is_some())
@@ -135,7 +138,7 @@ impl Cluster {
         absent: String,
     ) -> Result<PerGroup<'_, T>, CliError> {
         let results = self.ask(request)?.into_iter();
-        let found = Vec::from_iter(results.filter_map(|(broker, it)| Some((broker, it?))));
+        let found = Vec::from_iter(results.filter_map(|(broker, value)| Some((broker, value?))));
         if found.is_empty() {
             return Err(self.absent(absent));
         }
@@ -227,7 +230,7 @@ impl Cluster {
         if !self.names_groups {
             return String::new();
         }
-        let names = Vec::from_iter(results.iter().map(|(it, _)| it.group.name.as_str()));
+        let names = Vec::from_iter(results.iter().map(|(broker, _)| broker.group.name.as_str()));
         object["brokers"] = json!(names);
         format!(" on {}", names.join(", "))
     }

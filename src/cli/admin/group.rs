@@ -31,10 +31,14 @@ pub(in crate::cli) enum GroupCommand {
     Lag(Which),
     /// Reset a group's offsets to replay or skip messages; its consumers can keep running
     Reset {
-        #[arg(long, value_name = "WHEN", required_unless_present = "to_offsets", value_parser = when::parse, help = format!("The position to reset to: {}", when::HELP))]
+        #[arg(long, value_name = "WHEN", required_unless_present = "to_offsets")]
+        #[arg(value_parser = when::parse)]
+        #[arg(help = format!("The position to reset to: {}", when::HELP))]
         to: Option<i64>,
         /// Reset to these offsets instead, one per queue
-        #[arg(long, value_name = "N,N", value_delimiter = ',', requires = "topic", conflicts_with = "to", value_parser = clap::value_parser!(i64).range(0..))]
+        #[arg(long, value_name = "N,N", value_delimiter = ',', requires = "topic")]
+        #[arg(conflicts_with = "to")]
+        #[arg(value_parser = clap::value_parser!(i64).range(0..))]
         to_offsets: Vec<i64>,
         #[command(flatten)]
         which: Which,
@@ -60,7 +64,9 @@ pub(in crate::cli) fn run(command: GroupCommand) -> Result<(), CliError> {
             to,
             to_offsets,
             which,
-        } => (which.common).change(|cluster| reset(cluster, &which, to, &to_offsets)),
+        } => which
+            .common
+            .change(|cluster| reset(cluster, &which, to, &to_offsets)),
     }
 }
 
@@ -72,11 +78,16 @@ pub(super) fn subscriptions(
     let in_group = |broker: &Broker| {
         let groups = broker.groups()?.into_iter();
         let groups = groups.filter(|group| only.is_none_or(|only| only == group));
-        let offsets = groups.map(|group| broker.progress(&group, None).map(|it| (group, it)));
+        let offsets =
+            groups.map(|group| broker.progress(&group, None).map(|queues| (group, queues)));
         offsets.collect::<Result<Vec<_>, _>>()
     };
     let mut all = Subscriptions::new();
-    for (group, queues) in cluster.ask(in_group)?.into_iter().flat_map(|(_, it)| it) {
+    for (group, queues) in cluster
+        .ask(in_group)?
+        .into_iter()
+        .flat_map(|(_, lags)| lags)
+    {
         let topics = queues.into_iter().map(|(queue, _)| queue.topic);
         let topics = topics.filter(|topic| !is_retry_topic(topic));
         all.entry(group).or_default().extend(topics);

@@ -48,7 +48,10 @@ pub(in crate::cli) fn run(args: &QueryArgs) -> ExitCode {
         search = self::search(args);
     }
     search.found.iter().for_each(|line| println!("{line}"));
-    (search.unknown.iter()).for_each(|why| println!("unknown: {why}"));
+    search
+        .unknown
+        .iter()
+        .for_each(|why| println!("unknown: {why}"));
     if !search.found.is_empty() {
         ExitCode::SUCCESS
     } else if search.unknown.is_empty() {
@@ -93,14 +96,14 @@ fn search(args: &QueryArgs) -> Search {
     };
     let ask = |group: &BrokerGroup| match group.reachable_at() {
         Ok(nodes) => search_group(nodes, args),
-        Err(why) => Ok(Answer::Unknown(why)),
+        Err(lost) => Ok(Answer::Unknown(lost.to_string())),
     };
     let mut issuers = Vec::new();
     for (group, answer) in groups.iter().zip(concurrently(&groups, ask)) {
         match answer {
-            Ok(Answer::Messages(messages)) => search.found.extend(messages.iter().map(|it| {
+            Ok(Answer::Messages(messages)) => search.found.extend(messages.iter().map(|message| {
                 let name = (groups.len() > 1).then(|| format!(", broker group {}", group.name));
-                describe(&it.record()) + &name.unwrap_or_default()
+                describe(&message.record()) + &name.unwrap_or_default()
             })),
             Ok(Answer::ForeignId(host)) => issuers.push(host),
             Ok(Answer::Unknown(why)) => search.unknown.push(group.label(why)),
@@ -122,13 +125,15 @@ fn search(args: &QueryArgs) -> Search {
 /// Searches one group, starting at the first responsive node. Without the probe, each paused or
 /// powered-off node would delay the search by [`TIMEOUT`]. Blocks.
 fn search_group(nodes: &[String], args: &QueryArgs) -> Result<Answer, RequestError> {
-    let responsive = client::call_first(&nodes.join(";"), PROBE_TIMEOUT, async |it| {
-        it.runtime_info().await.map(|_| it.address().to_string())
+    let responsive = client::call_first(&nodes.join(";"), PROBE_TIMEOUT, async |node| {
+        node.runtime_info()
+            .await
+            .map(|_| node.address().to_string())
     })?;
     let mut nodes = nodes.to_vec();
     nodes.sort_by_key(|address| *address != responsive);
-    client::call_first(&nodes.join(";"), TIMEOUT, async |it| {
-        look_up(it, args).await
+    client::call_first(&nodes.join(";"), TIMEOUT, async |node| {
+        look_up(node, args).await
     })
 }
 

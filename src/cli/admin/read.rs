@@ -27,7 +27,8 @@ pub(in crate::cli) struct ReadArgs {
     /// exist is created and starts at the first message
     #[arg(short, long, conflicts_with = "from")]
     group: Option<String>,
-    #[arg(long, value_name = "WHEN", value_parser = when::parse, help = format!("The position to start at: {} [default: earliest]", when::HELP))]
+    #[arg(long, value_name = "WHEN", value_parser = when::parse)]
+    #[arg(help = format!("The position to start at: {} [default: earliest]", when::HELP))]
     from: Option<i64>,
     /// Stop after this number of messages
     #[arg(short = 'n', long)]
@@ -90,7 +91,9 @@ fn read(cluster: &Cluster, args: &ReadArgs) -> Result<(), CliError> {
         }
         if args.group.is_some() {
             advance(cluster, &mut readers, |broker, cursors| {
-                cursors.values_mut().try_for_each(|it| it.commit(broker))
+                cursors
+                    .values_mut()
+                    .try_for_each(|cursor| cursor.commit(broker))
             });
         }
         if !args.follow || Some(printed) == args.count || readers.is_empty() {
@@ -106,7 +109,8 @@ fn read(cluster: &Cluster, args: &ReadArgs) -> Result<(), CliError> {
     match &args.group {
         _ if cluster.json => {}
         Some(group) => {
-            let lags = cluster.ask(|it| Ok(lag(&it.progress(group, Some(&args.topic))?)))?;
+            let lags =
+                cluster.ask(|broker| Ok(lag(&broker.progress(group, Some(&args.topic))?)))?;
             let lag = cell(&cluster.total(lags.iter().map(|(_, lag)| lag).sum()));
             eprintln!("{read} read; the lag of group {group} is {lag}");
         }
@@ -218,7 +222,7 @@ fn oldest<'a>(readers: &mut PerGroup<'a, Cursors>) -> Option<(&'a Broker, Stored
         let waiting = waiting.filter(|records| !records.is_empty());
         Some((
             *broker,
-            waiting.min_by_key(|it| it[0].record().physical_offset())?,
+            waiting.min_by_key(|queue| queue[0].record().physical_offset())?,
         ))
     });
     let (broker, records) = heads.min_by_key(|(_, records)| records[0].record().store_ms())?;

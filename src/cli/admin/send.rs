@@ -12,7 +12,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 
 use quorumlog_raft::env::Env;
 
-use self::destination::{Destination, PRODUCER_GROUP, not_stored};
+use self::destination::{Destination, PRODUCER_GROUP};
 pub(in crate::cli) use self::input::SendArgs;
 use self::input::lines;
 use super::broker::{Broker, CONNECT_TIMEOUT, no_such_topic};
@@ -35,7 +35,7 @@ pub(in crate::cli) fn run(args: &SendArgs) -> Result<(), CliError> {
     for body in bodies {
         let body = body?;
         to.refresh(args)?;
-        send(&mut to, args, topic, body)?.map_err(not_stored)?;
+        send(&mut to, args, topic, body)??;
     }
     Ok(())
 }
@@ -70,7 +70,7 @@ fn open(
                 let mut to = Destination::new(broker, args, names_group);
                 let sent = first.map(|body| send(&mut to, args, topic, body.to_vec()));
                 match sent.transpose()? {
-                    Some(Err(remark)) => not_stored(remark),
+                    Some(Err(not_stored)) => not_stored,
                     _ => return Ok(to),
                 }
             }
@@ -94,13 +94,15 @@ fn order_by_route(args: &SendArgs, topic: &str, groups: &mut Vec<BrokerGroup>) -
     let route = call_first(&args.common.servers.namesrv, CONNECT_TIMEOUT, route);
     let listed = route.map(|route| route.queue_datas).unwrap_or_default();
     let is_writable = |group: &BrokerGroup| {
-        let queues = listed.iter().find(|it| it.broker_name == group.name)?;
+        let queues = listed.iter().find(|data| data.broker_name == group.name)?;
         Some(queues.perm & PERM_WRITE != 0 && queues.write_queue_nums > 0)
     };
     let start = std::process::id() as usize % groups.len();
     groups.rotate_left(start);
     groups.sort_by_key(|group| (!group.has_leader, is_writable(group).is_none()));
-    let closed = groups.extract_if(.., |it| it.has_leader && is_writable(it) == Some(false));
+    let closed = groups.extract_if(.., |group| {
+        group.has_leader && is_writable(group) == Some(false)
+    });
     let why = "the route has no writable queue. Check the permissions of the topic and of the \
                broker group";
     closed
@@ -114,7 +116,7 @@ fn send(
     args: &SendArgs,
     topic: &str,
     body: Vec<u8>,
-) -> Result<Result<(), String>, CliError> {
+) -> Result<Result<(), CliError>, CliError> {
     // With port 0, `quorumlog query` does not mistake this unique id for an offset message id.
     let born_ms = Env::real().clock.wall_ms();
     let id = new_unique_key(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0), born_ms);

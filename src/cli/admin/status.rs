@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use quorumlog_raft::Role;
 use serde_json::{Value, json};
 
 use super::output;
@@ -60,7 +61,8 @@ impl NodeStatus {
             "applied_position": node.applied_position, "lease_ms": node.lease_ms,
             "since_quorum_ms": node.since_quorum_ms, "in_sync": node.in_sync,
             "replicas": Value::from_iter(node.replicas.iter().map(replica)),
-            "role_name": role_name(node), "mode": node.mode, "broker_id": node.broker_id, "epoch": node.epoch,
+            "role_name": role_name(node), "mode": node.mode, "broker_id": node.broker_id,
+            "epoch": node.epoch,
             "seconds_without_writes": node.outages.map(|outages| outages.seconds()),
             "send_results": node.send_results, "setting_changes": node.setting_changes,
             "in_sync_changes": node.in_sync_changes, "addresses": node.addresses,
@@ -115,7 +117,7 @@ impl GroupStatus {
 
     /// Returns one object per node. A lost group has one object without an address.
     fn json(&self) -> Vec<Value> {
-        let mut objects = Vec::from_iter(self.nodes.iter().map(NodeStatus::json));
+        let mut objects: Vec<_> = self.nodes.iter().map(NodeStatus::json).collect();
         if objects.is_empty() {
             objects.push(json!({"address": null, "unreachable": self.summary}));
         }
@@ -143,7 +145,7 @@ pub(in crate::cli) fn run(args: &StatusArgs) -> CliResult {
     let text = match &groups[..] {
         [only] => only.text(),
         several => {
-            let section = |it: &GroupStatus| format!("\n== {} ==\n{}", it.name, it.text());
+            let section = |group: &GroupStatus| format!("\n== {} ==\n{}", group.name, group.text());
             cluster_summary(several) + &String::from_iter(several.iter().map(section))
         }
     };
@@ -161,12 +163,23 @@ pub(in crate::cli) fn run(args: &StatusArgs) -> CliResult {
 
 /// Returns the first line for several groups. It starts with the worst state of any group.
 fn cluster_summary(groups: &[GroupStatus]) -> String {
-    let mut ill = Vec::from_iter(groups.iter().filter(|it| it.state != Some(State::Healthy)));
-    ill.sort_by_key(|it| (it.state.is_some(), it.state != Some(State::Unavailable)));
-    let worst = ill.first().map_or("healthy".into(), |it| it.state_name());
+    let mut ill = Vec::from_iter(
+        groups
+            .iter()
+            .filter(|group| group.state != Some(State::Healthy)),
+    );
+    ill.sort_by_key(|group| {
+        (
+            group.state.is_some(),
+            group.state != Some(State::Unavailable),
+        )
+    });
+    let worst = ill
+        .first()
+        .map_or("healthy".into(), |group| group.state_name());
     let problems = ill
         .iter()
-        .map(|it| format!("; {} is {}", it.name, it.state_name()));
+        .map(|group| format!("; {} is {}", group.name, group.state_name()));
     let (healthy, all) = (groups.len() - ill.len(), groups.len());
     let problems = String::from_iter(problems);
     format!("{worst}: {healthy} of {all} broker groups are healthy{problems}\n")
@@ -203,7 +216,7 @@ fn best_informed(nodes: &[NodeStatus]) -> Option<(&str, &NodeReport)> {
     let answering = nodes
         .iter()
         .filter_map(|node| Some((node.address.as_str(), node.report.as_ref().ok()?)));
-    answering.max_by_key(|(_, report)| (report.role == "leader", report.term))
+    answering.max_by_key(|(_, report)| (report.leads(), report.term))
 }
 
 /// Fetches the group's report from the best-informed node. The error has the state and the summary
@@ -214,7 +227,9 @@ fn fetch_group_report(
 ) -> Result<GroupReport, (Option<State>, String)> {
     const NO_RESPONSE: &str = "no node responds. Start the nodes, or check the addresses";
     let unknown = |why: String| (None, format!("unknown: {why}."));
-    group.reachable_at().map_err(unknown)?;
+    group
+        .reachable_at()
+        .map_err(|lost| unknown(lost.to_string()))?;
     match best_informed(nodes) {
         Some((address, _)) => client::group_report(&connector(TIMEOUT), address)
             .map_err(|error| unknown(format!("{error}. Run the command again"))),
@@ -274,7 +289,7 @@ fn has_majority(leader: &NodeReport) -> bool {
 /// Returns the leader with the highest term. An isolated former leader may still report that role.
 fn leader(nodes: &[NodeStatus]) -> Option<&NodeReport> {
     reports(nodes)
-        .filter(|node| node.role == "leader")
+        .filter(|node| node.leads())
         .max_by_key(|node| node.term)
 }
 
@@ -339,10 +354,10 @@ fn skew_line(node: &NodeReport) -> Option<String> {
 
 /// Returns the node's role in the terms of its replication mode.
 fn role_name(node: &NodeReport) -> &str {
-    match node.role.as_str() {
-        "leader" if node.master_slave => "master",
-        "learner" | "follower" | "candidate" if node.master_slave => "slave",
-        role => role,
+    match node.role {
+        Role::Leader if node.master_slave => "master",
+        Role::Learner | Role::Follower | Role::Candidate if node.master_slave => "slave",
+        role => role.name(),
     }
 }
 
@@ -386,7 +401,9 @@ fn row(address: &str, own: &NodeReport, leader: Option<&NodeReport>) -> Vec<Stri
     let cells = [&id, address, role_name(own), state(own, leader)];
     let indexes = [own.appended, own.durable, own.committed, own.applied];
     let lag = leader.map(|leader| leader.end_position.saturating_sub(own.end_position));
-    (cells.into_iter().map(String::from))
+    cells
+        .into_iter()
+        .map(String::from)
         .chain(term)
         .chain(indexes.map(|index| index.map_or("-".to_string(), |index| index.to_string())))
         .chain([own.end_position.to_string()])
@@ -629,7 +646,7 @@ unreachable: h:2 cannot be reached: connection refused
         ];
         assert_eq!(complete(&mut nodes, &members).len(), 1);
         assert_eq!(
-            Vec::from_iter(nodes.iter().map(|it| &*it.address)),
+            Vec::from_iter(nodes.iter().map(|node| &*node.address)),
             ["h:1", "h:2"]
         );
         assert!(leader(&nodes).is_some());

@@ -158,7 +158,12 @@ fn consumer_groups(cluster: &Cluster, topic: &str) -> Result<Vec<Value>, CliErro
     let mut rows = Vec::new();
     for group in BTreeSet::from_iter(named.into_iter().flat_map(|(_, groups)| groups)) {
         let (mut consumers, mut broadcast, mut sum) = (0, false, 0);
-        let state = |it: &Broker| Ok((it.consumers(&group)?, it.progress(&group, Some(topic))?));
+        let state = |broker: &Broker| {
+            Ok((
+                broker.consumers(&group)?,
+                broker.progress(&group, Some(topic))?,
+            ))
+        };
         for (_, ((connected, broadcasts), queues)) in cluster.ask(state)? {
             consumers = consumers.max(connected);
             broadcast |= broadcasts;

@@ -46,7 +46,8 @@ pub(in crate::cli) struct Selection {
     /// The producer group
     group: String,
     /// The transaction ids that `quorumlog transaction list GROUP` shows
-    #[arg(required_unless_present = "all", value_parser = clap::value_parser!(i64).range(0..i64::MAX))]
+    #[arg(required_unless_present = "all")]
+    #[arg(value_parser = clap::value_parser!(i64).range(0..i64::MAX))]
     ids: Vec<i64>,
     /// Select all transactions of the group that are open when the command starts
     #[arg(long, conflicts_with = "ids")]
@@ -103,7 +104,9 @@ fn of_group(code: i32, group: &str, ids: Range<i64>) -> Request {
 
 fn list_groups(cluster: &Cluster) -> Result<(), CliError> {
     let (mut open, mut rows) = (0, Vec::new());
-    for (broker, listed) in cluster.ask(|it| listing(it, Request::new(code::LIST_TRANSACTIONS)))? {
+    for (broker, listed) in
+        cluster.ask(|broker| listing(broker, Request::new(code::LIST_TRANSACTIONS)))?
+    {
         open += listed.open;
         rows.extend(
             listed

@@ -123,8 +123,9 @@ fn list(cluster: &Cluster) -> Result<(), CliError> {
     let request = Request::new(code::AUTH_LIST_USER);
     let mut rows = Vec::new();
     for (broker, users) in cluster.ask(|broker| fetch::<Vec<UserInfo>>(broker, &request))? {
-        rows.extend(users.into_iter().flatten().map(|it| {
-            let row = json!({"user": it.username, "type": it.user_type, "status": it.user_status});
+        rows.extend(users.into_iter().flatten().map(|user| {
+            let row =
+                json!({"user": user.username, "type": user.user_type, "status": user.user_status});
             cluster.row(broker, row)
         }));
     }

@@ -7,9 +7,13 @@ use chrono::DateTime;
 pub(super) const HELP: &str =
     "earliest, latest, a duration before now (10m, 2h), or a timestamp (2026-03-01T12:00:00Z)";
 
+#[derive(Debug, PartialEq, thiserror::Error)]
+#[error("expected {HELP}")]
+pub(super) struct InvalidWhen;
+
 /// Parses one of the forms in [`HELP`] into milliseconds since the Unix epoch. `earliest` is 0 and
 /// `latest` is `i64::MAX`.
-pub(super) fn parse(text: &str) -> Result<i64, String> {
+pub(super) fn parse(text: &str) -> Result<i64, InvalidWhen> {
     let now = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
@@ -21,7 +25,7 @@ pub(super) fn parse(text: &str) -> Result<i64, String> {
         (_, Ok(ago)) if !ago.is_zero() => Ok(now.saturating_sub(ago).as_millis() as i64),
         _ => match DateTime::parse_from_rfc3339(text) {
             Ok(time) => Ok(time.timestamp_millis().max(0)),
-            Err(_) => Err(format!("expected {HELP}")),
+            Err(_) => Err(InvalidWhen),
         },
     }
 }

@@ -25,7 +25,8 @@ pub(super) struct Common {
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub(super) queues: u32,
     /// Number of connections; each broker group gets at least one
-    #[arg(long, short = 'c', default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=4096))]
+    #[arg(long, short = 'c', default_value_t = 1)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=4096))]
     pub(super) connections: u32,
     /// Process ids of the brokers, to report their CPU time and memory
     #[arg(long, value_delimiter = ',', value_name = "PID,PID")]
@@ -40,13 +41,16 @@ pub(in crate::cli) struct ProduceArgs {
     #[command(flatten)]
     pub(super) common: Common,
     /// Requests in flight on each connection
-    #[arg(long, short = 'i', default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1024))]
+    #[arg(long, short = 'i', default_value_t = 1)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub(super) in_flight: u32,
     /// Size of a message body, in bytes
-    #[arg(long, short = 's', default_value_t = 1024, value_parser = clap::value_parser!(u32).range(1..=4_194_304))]
+    #[arg(long, short = 's', default_value_t = 1024)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=4_194_304))]
     pub(super) size: u32,
     /// Messages per request; more than 1 uses batch sends (SEND_BATCH_MESSAGE)
-    #[arg(long, short = 'b', default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1024))]
+    #[arg(long, short = 'b', default_value_t = 1)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub(super) batch: u32,
     /// Send timer messages with delays between one hour and three days
     #[arg(long, conflicts_with = "batch")]
@@ -75,7 +79,8 @@ pub(in crate::cli) struct ConsumeArgs {
     #[command(flatten)]
     pub(super) common: Common,
     /// Maximum number of messages per pull
-    #[arg(long, short = 'n', default_value_t = 32, value_parser = clap::value_parser!(u32).range(1..=1024))]
+    #[arg(long, short = 'n', default_value_t = 32)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub(super) messages: u32,
     /// Time limit in seconds; the run ends earlier when the backlog is consumed
     #[arg(long, short = 'd', default_value_t = 60.0, value_parser = seconds)]
@@ -110,23 +115,9 @@ pub(in crate::cli) struct LatencyArgs {
     /// Time limit for outstanding responses and messages after each measurement, in seconds
     #[arg(long, default_value_t = 5.0, value_parser = seconds)]
     pub(super) drain: f64,
-    /// Name of the measured system in `bench report` [default: the broker addresses]
+    /// Name of the measured system in the results [default: the broker addresses]
     #[arg(long)]
     pub(super) name: Option<String>,
-}
-
-#[derive(Args, Debug)]
-#[command(group = clap::ArgGroup::new("output").required(true).multiple(true))]
-pub(in crate::cli) struct ReportArgs {
-    /// Files with the output of `bench latency --json`; results with the same name form a series
-    #[arg(required = true, value_name = "FILE")]
-    pub(super) results: Vec<PathBuf>,
-    /// Write a self-contained page with all plots and a table
-    #[arg(long, value_name = "FILE", group = "output")]
-    pub(super) html: Option<PathBuf>,
-    /// Write the plot of latency against throughput
-    #[arg(long, value_name = "FILE", group = "output")]
-    pub(super) svg: Option<PathBuf>,
 }
 
 #[derive(Args, Debug)]

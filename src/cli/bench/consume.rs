@@ -2,7 +2,6 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::process::ExitCode;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -14,7 +13,9 @@ use super::args::ConsumeArgs;
 use super::procs;
 use super::report::{Latency, Report, progress};
 use super::target::{Finder, Target};
+use super::window::Window;
 use crate::cli::client::Identity;
+use crate::cli::error::exit_status;
 use crate::cli::{CliError, CliResult};
 use quorumlog::access::signature;
 use quorumlog::protocol::codes::{request, response};
@@ -62,20 +63,11 @@ pub(super) fn run(args: &ConsumeArgs) -> CliResult {
         codes: BTreeMap::new(),
         errors: BTreeMap::new(),
     }));
-    let mut pids = common.pids.clone();
-    pids.push(std::process::id());
-    let before = procs::sample(&pids).map_err(CliError::new)?;
-    let start = Instant::now();
-    read_all(args, lanes, &tally)?;
-    let seconds = start.elapsed().as_secs_f64().max(1e-9);
-    let after = procs::sample(&pids).map_err(CliError::new)?;
-    let tally = tally.borrow();
-    let mut usage = procs::usage(&before, &after, tally.messages);
-    let own = usage.pop().map_or(0.0, |own| own.cpu_us_per_message);
+    let window = Window::around(&common.pids, || read_all(args, lanes, &tally))?;
+    let (tally, seconds) = (tally.borrow(), window.seconds);
+    let (usage, own) = window.usage(tally.messages);
     let mut errors = tally.errors.clone();
-    for gap in &tally.gaps {
-        errors.insert(gap.clone(), 1);
-    }
+    errors.extend(tally.gaps.iter().map(|gap| (gap.clone(), 1)));
     let report = Report {
         what: "consume",
         profiles: super::target::profiles(&targets),
@@ -107,11 +99,7 @@ pub(super) fn run(args: &ConsumeArgs) -> CliResult {
     }
     finder.check_complete()?;
     // A connection error fails the run, because the connection's queues were not fully read.
-    Ok(if report.messages > 0 && report.errors.is_empty() {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    })
+    Ok(exit_status(report.messages > 0 && report.errors.is_empty()))
 }
 
 /// Distributes the queues of all brokers over the connections. Returns the broker address and the

@@ -152,7 +152,9 @@ async fn one_connection(
 ) -> std::io::Result<()> {
     let identity = Identity::get();
     let stream = identity.net().connect(&target.address).await?;
-    let templates: Vec<Template> = (plan.destinations(number, target.queues.max(1)).into_iter())
+    let templates: Vec<Template> = plan
+        .destinations(number, target.queues.max(1))
+        .into_iter()
         .map(|(topic, queue)| {
             let shape = Shape {
                 topic: &topic,

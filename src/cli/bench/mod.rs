@@ -5,7 +5,6 @@
 //! are only scanned for their request id (`opaque`) and code.
 
 mod args;
-mod comparison;
 mod consume;
 mod disk;
 mod latency;
@@ -20,7 +19,7 @@ mod window;
 
 use clap::Subcommand;
 
-use self::args::{ConsumeArgs, DiskArgs, LatencyArgs, ProduceArgs, ReportArgs};
+use self::args::{ConsumeArgs, DiskArgs, LatencyArgs, ProduceArgs};
 pub(super) use self::disk::sync_p99;
 use super::CliResult;
 
@@ -32,8 +31,6 @@ pub(super) enum BenchCommand {
     Consume(ConsumeArgs),
     /// Send at fixed rates, and measure the acknowledgement and end-to-end latency
     Latency(LatencyArgs),
-    /// Plot the results of `bench latency --json` as an HTML page or an SVG image
-    Report(ReportArgs),
     /// Measure the fsync latency and synchronous write throughput of a disk
     Disk(DiskArgs),
 }
@@ -43,7 +40,6 @@ pub(super) fn run(command: BenchCommand) -> CliResult {
         BenchCommand::Produce(args) => produce::run(&args),
         BenchCommand::Consume(args) => consume::run(&args),
         BenchCommand::Latency(args) => latency::run(&args),
-        BenchCommand::Report(args) => comparison::run(&args),
         BenchCommand::Disk(args) => disk::run(&args),
     }
 }

@@ -2,8 +2,9 @@
 
 use procfs::ProcResult;
 use procfs::process::Process;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
+use crate::cli::CliError;
 use crate::cli::table::thousands;
 
 /// A process's total CPU time (user and system) and current resident memory.
@@ -17,7 +18,7 @@ pub(super) struct Sample {
 }
 
 /// A process's CPU time per message during a run, and its resident memory at the end.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
 pub(super) struct Usage {
     pub pid: u32,
     pub cpu_us_per_message: f64,
@@ -53,9 +54,10 @@ pub(super) fn total_cpu(processes: &[Usage]) -> Option<f64> {
 }
 
 /// Samples each process. The error names the first process that cannot be read.
-pub(super) fn sample(pids: &[u32]) -> Result<Vec<Sample>, String> {
+pub(super) fn sample(pids: &[u32]) -> Result<Vec<Sample>, CliError> {
     let sample = |&pid: &u32| {
-        sample_one(pid).map_err(|error| format!("cannot read process {pid} (--pids): {error}"))
+        sample_one(pid)
+            .map_err(|error| CliError::new(format!("cannot read process {pid} (--pids): {error}")))
     };
     pids.iter().map(sample).collect()
 }
@@ -80,7 +82,9 @@ pub(super) fn usage(before: &[Sample], after: &[Sample], messages: u64) -> Vec<U
             pid: after.pid,
             cpu_us_per_message: per_message(after.cpu_us.saturating_sub(before.cpu_us), messages),
             rss_bytes: after.rss_bytes,
-            disk_read_bytes: (after.disk_read_bytes.zip(before.disk_read_bytes))
+            disk_read_bytes: after
+                .disk_read_bytes
+                .zip(before.disk_read_bytes)
                 .map(|(after, before)| after.saturating_sub(before)),
         })
         .collect()
@@ -98,7 +102,7 @@ mod tests {
     fn sampling_reads_this_process_and_names_a_missing_process() {
         let own = sample(&[std::process::id()]).unwrap();
         assert!(own[0].rss_bytes > 0);
-        let error = sample(&[u32::MAX]).unwrap_err();
+        let error = sample(&[u32::MAX]).unwrap_err().to_string();
         assert!(error.contains("4294967295"), "{error}");
     }
 

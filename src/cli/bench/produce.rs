@@ -1,7 +1,6 @@
 //! `quorumlog bench produce`: runs producer connections through a warm-up and a measured interval.
 
 use std::cell::RefCell;
-use std::process::ExitCode;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -14,6 +13,7 @@ use super::report::{Latency, Report};
 use super::target::{Finder, Target};
 use super::template::run_id;
 use super::window::{self, Window};
+use crate::cli::error::exit_status;
 use crate::cli::{CliError, CliResult};
 
 /// The time to wait for outstanding responses after the last request.
@@ -63,10 +63,7 @@ pub(super) fn run(args: &ProduceArgs) -> CliResult {
     let report = report(args, &targets, &tally, &window);
     report.print(common.json);
     plan.finder.check_complete()?;
-    Ok(match report.messages {
-        0 => ExitCode::FAILURE,
-        _ => ExitCode::SUCCESS,
-    })
+    Ok(exit_status(report.messages > 0))
 }
 
 /// Returns the number of connections. A connection sends to one target, so each target needs one.
@@ -111,7 +108,7 @@ fn connections(
 fn report(args: &ProduceArgs, targets: &[Target], tally: &Tally, window: &Window) -> Report {
     let messages = tally.acknowledged * u64::from(args.batch);
     let (usage, own) = window.usage(messages);
-    let seconds = window.seconds.max(1e-9);
+    let seconds = window.seconds;
     Report {
         what: "produce",
         profiles: super::target::profiles(targets),

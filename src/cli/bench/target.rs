@@ -8,6 +8,7 @@ use crate::cli::client::{BrokerGroup, RequestError, ServerArgs, call_first, conc
 use quorumlog::client::{QueueData, Request, TopicRoute};
 use quorumlog::config::PROFILE;
 use quorumlog::protocol::codes::{request, response};
+use quorumlog::protocol::permission::PERM_READ_WRITE;
 
 /// A master or leader that accepts writes for the topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -153,7 +154,11 @@ impl Finder {
                 queues.map_or_else(Vec::new, |queues| self.named_broker(queues)),
             ));
         }
-        let led = |name| (self.groups.iter()).any(|it| it.has_leader && it.name == name);
+        let led = |name| {
+            self.groups
+                .iter()
+                .any(|group| group.has_leader && group.name == name)
+        };
         targets.retain(|target| led(target.broker.clone()));
         Ok(Some(targets))
     }
@@ -219,19 +224,19 @@ fn targets(route: TopicRoute) -> Vec<Target> {
         })
     };
     let usable = |queues: &&QueueData| {
-        queues.perm & READ_WRITE == READ_WRITE
+        queues.perm & PERM_READ_WRITE == PERM_READ_WRITE
             && queues.read_queue_nums > 0
             && queues.write_queue_nums > 0
     };
-    let mut targets: Vec<Target> = (route.queue_datas.iter().filter(usable))
+    let mut targets: Vec<Target> = route
+        .queue_datas
+        .iter()
+        .filter(usable)
         .filter_map(target)
         .collect();
     targets.sort_by(|a, b| a.broker.cmp(&b.broker));
     targets
 }
-
-/// RocketMQ's permission bits for a readable and writable queue.
-const READ_WRITE: u32 = 4 | 2;
 
 fn not_a_name_server(error: &RequestError) -> bool {
     error.code() == Some(response::REQUEST_CODE_NOT_SUPPORTED)

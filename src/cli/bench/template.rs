@@ -145,7 +145,7 @@ impl Template {
             - 10;
         let keys_at = memchr::memmem::find_iter(&frame, KEY_PLACEHOLDER.as_bytes()).collect();
         Template {
-            signing: credentials.map(|it| Signing::new(&it.password, &ext, &frame, body.len())),
+            signing: credentials.map(|user| Signing::new(&user.password, &ext, &frame, body.len())),
             delay_at: memchr::memmem::find(&frame, DELAY_PLACEHOLDER.as_bytes()),
             frame,
             opaque_at,

@@ -15,6 +15,22 @@ pub(super) struct Window {
 }
 
 impl Window {
+    /// Runs `work`, and samples the processes `pids` before and after it. The last sample in each
+    /// list is of this process.
+    pub fn around(
+        pids: &[u32],
+        work: impl FnOnce() -> Result<(), CliError>,
+    ) -> Result<Window, CliError> {
+        let pids = [pids, &[std::process::id()]].concat();
+        let (before, start) = (procs::sample(&pids)?, Instant::now());
+        work()?;
+        Ok(Window {
+            seconds: start.elapsed().as_secs_f64().max(1e-9),
+            before,
+            after: procs::sample(&pids)?,
+        })
+    }
+
     /// Returns the usage of the watched processes, and the load generator's CPU time per message.
     pub fn usage(&self, messages: u64) -> (Vec<Usage>, f64) {
         let mut usage = procs::usage(&self.before, &self.after, messages);
@@ -24,14 +40,12 @@ impl Window {
 }
 
 /// Blocks until the end of `measured`, showing a progress bar, and samples the processes `pids` at
-/// both ends of that interval. The last sample in each list is of this process.
+/// both ends of that interval.
 pub(super) fn watch(
     measured: Range<Instant>,
     pids: &[u32],
     json: bool,
 ) -> Result<Window, CliError> {
-    let mut pids = pids.to_vec();
-    pids.push(std::process::id());
     let total = measured.end.saturating_duration_since(Instant::now());
     let bar = if json {
         indicatif::ProgressBar::hidden()
@@ -48,16 +62,10 @@ pub(super) fn watch(
         }
     };
     sleep_until(measured.start);
-    let before = procs::sample(&pids).map_err(CliError::new)?;
-    let from = Instant::now();
-    bar.set_message("measuring");
-    sleep_until(measured.end);
-    let seconds = from.elapsed().as_secs_f64();
-    let after = procs::sample(&pids).map_err(CliError::new)?;
-    bar.finish_and_clear();
-    Ok(Window {
-        seconds,
-        before,
-        after,
+    Window::around(pids, || {
+        bar.set_message("measuring");
+        sleep_until(measured.end);
+        bar.finish_and_clear();
+        Ok(())
     })
 }

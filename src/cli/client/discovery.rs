@@ -21,7 +21,8 @@ pub(in crate::cli) struct ServerArgs {
     #[arg(long, value_name = "HOST:PORT[;HOST:PORT]", default_value_t = default_name_servers())]
     pub namesrv: String,
     /// Addresses (listenPort) of one broker group, to use instead of a name server
-    #[arg(long, value_name = "HOST:PORT,HOST:PORT", value_delimiter = ',', conflicts_with_all = ["namesrv", "broker_name", "cluster"])]
+    #[arg(long, value_name = "HOST:PORT,HOST:PORT", value_delimiter = ',')]
+    #[arg(conflicts_with_all = ["namesrv", "broker_name", "cluster"])]
     pub broker: Vec<String>,
     /// Select the broker group with this brokerName [default: all broker groups]
     #[arg(long, value_name = "NAME")]
@@ -44,15 +45,19 @@ pub(in crate::cli) struct BrokerGroup {
     pub has_leader: bool,
 }
 
+/// The broker group with this name has no address.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the name servers have lost all nodes of this broker group. Start the nodes, or run \
+     `quorumlog broker-group forget {0}` if the group was removed"
+)]
+pub(in crate::cli) struct LostGroup(String);
+
 impl BrokerGroup {
     /// Returns the addresses, or the reason why a lost group has none.
-    pub fn reachable_at(&self) -> Result<&[String], String> {
+    pub fn reachable_at(&self) -> Result<&[String], LostGroup> {
         if self.addresses.is_empty() {
-            return Err(format!(
-                "the name servers have lost all nodes of this broker group. Start the nodes, or \
-                 run `quorumlog broker-group forget {}` if the group was removed",
-                self.name
-            ));
+            return Err(LostGroup(self.name.clone()));
         }
         Ok(&self.addresses)
     }
@@ -92,13 +97,16 @@ impl ServerArgs {
             }]);
         }
         let all = self.ask_name_servers(timeout)?;
-        let allows = |wanted: &Option<String>, name| wanted.as_ref().is_none_or(|it| it == name);
-        let selected = all
-            .iter()
-            .filter(|it| allows(&self.broker_name, &it.name) && allows(&self.cluster, &it.cluster));
+        let allows =
+            |wanted: &Option<String>, name| wanted.as_ref().is_none_or(|only| only == name);
+        let selected = all.iter().filter(|group| {
+            allows(&self.broker_name, &group.name) && allows(&self.cluster, &group.cluster)
+        });
         let selected = Vec::from_iter(selected.cloned());
         if selected.is_empty() {
-            let known = all.iter().map(|it| format!("{} ({})", it.name, it.cluster));
+            let known = all
+                .iter()
+                .map(|group| format!("{} ({})", group.name, group.cluster));
             return Err(CliError::new(format!(
                 "the name servers list no such broker group or cluster. Select one of {}",
                 Vec::from_iter(known).join(", ")
@@ -124,7 +132,7 @@ impl ServerArgs {
             let (sender, server) = (sender.clone(), server.to_string());
             // The thread is detached, so that a paused name server does not delay the command.
             std::thread::spawn(move || {
-                let listed = call_first(&server, timeout, async |it| it.cluster_info().await);
+                let listed = call_first(&server, timeout, async |node| node.cluster_info().await);
                 let _ = sender.send((at, listed.map(groups_of)));
             });
         }
@@ -176,7 +184,7 @@ pub(in crate::cli) fn only_group<'a>(
     what: &str,
 ) -> Result<&'a BrokerGroup, CliError> {
     let [group] = groups else {
-        let names = Vec::from_iter(groups.iter().map(|group| group.name.as_str()));
+        let names: Vec<_> = groups.iter().map(|group| group.name.as_str()).collect();
         return Err(CliError::new(format!(
             "{what} applies to one broker group, and the name servers list several. Select one \
              with --broker-name {}",
@@ -188,12 +196,15 @@ pub(in crate::cli) fn only_group<'a>(
 
 /// Returns the registered and the lost groups of one name server. Write fronts are skipped.
 pub(in crate::cli) fn groups_of(info: ClusterInfo) -> Vec<BrokerGroup> {
-    let registered = info.broker_addr_table.into_values().map(|it| BrokerGroup {
-        name: it.broker_name,
-        cluster: it.cluster,
-        has_leader: it.broker_addrs.contains_key(&0),
-        addresses: it.broker_addrs.into_values().collect(),
-    });
+    let registered = info
+        .broker_addr_table
+        .into_values()
+        .map(|data| BrokerGroup {
+            name: data.broker_name,
+            cluster: data.cluster,
+            has_leader: data.broker_addrs.contains_key(&0),
+            addresses: data.broker_addrs.into_values().collect(),
+        });
     let lost = info.lost_brokers.into_iter();
     let lost = lost.map(|(cluster, name)| BrokerGroup {
         name,
@@ -228,9 +239,14 @@ pub(in crate::cli) fn concurrently<I: Send, T: Send>(
 ) -> Vec<T> {
     let work = &work;
     std::thread::scope(|scope| {
-        let threads = items.into_iter().map(|it| scope.spawn(move || work(it)));
-        let results = Vec::from_iter(threads).into_iter().map(|it| it.join());
-        let results = results.map(|it| it.unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+        let threads = items
+            .into_iter()
+            .map(|item| scope.spawn(move || work(item)));
+        let results = Vec::from_iter(threads)
+            .into_iter()
+            .map(|thread| thread.join());
+        let results =
+            results.map(|result| result.unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
         results.collect()
     })
 }

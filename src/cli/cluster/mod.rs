@@ -29,10 +29,12 @@ pub(super) struct ClusterArgs {
     #[arg(long)]
     dir: Option<PathBuf>,
     /// Client port of the first node. All other ports are derived from it
-    #[arg(long, value_name = "P", default_value_t = plan::BASE_PORT, value_parser = clap::value_parser!(u16).range(1024..))]
+    #[arg(long, value_name = "P", default_value_t = plan::BASE_PORT)]
+    #[arg(value_parser = clap::value_parser!(u16).range(1024..))]
     base_port: u16,
     /// Number of broker groups. They find each other through their built-in name servers
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=16))]
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=16))]
     groups: u16,
     /// Number of nodes in each broker group
     #[arg(long, default_value = "3", value_parser = ["1", "3", "5"])]
@@ -170,7 +172,7 @@ fn render(nodes: &[Node], checked: &[Checked]) -> String {
     };
     let results = checked
         .iter()
-        .flat_map(|group| group.nodes.iter().map(|it| (group.sent, it)));
+        .flat_map(|group| group.nodes.iter().map(|node| (group.sent, node)));
     let rows: Vec<Vec<String>> = nodes.iter().zip(results).map(row).collect();
     let heading = [
         "BROKER GROUP",
@@ -215,7 +217,12 @@ fn how_to_connect(nodes: &[Node]) -> String {
          benchmark:     quorumlog bench produce{option} -c 64 -i 16\n\
          Press Ctrl-C to stop the cluster.",
         quoted.join(", "),
-        Vec::from_iter(nodes.iter().map(|it| format!("127.0.0.1:{}", it.grpc_port))).join(";"),
+        Vec::from_iter(
+            nodes
+                .iter()
+                .map(|node| format!("127.0.0.1:{}", node.grpc_port))
+        )
+        .join(";"),
     )
 }
 

@@ -105,7 +105,8 @@ pub(super) fn plan(groups: u16, count: u16, base: u16, dir: &Path) -> Result<Vec
     let port = |number: u32| {
         u16::try_from(number).map_err(|_| {
             CliError::new(format!(
-                "--base-port {base} requires port {number}, which exceeds 65535 (peer ports are {PEER_DISTANCE} above the base port). Choose a base port below 55000"
+                "--base-port {base} requires port {number}, which exceeds 65535 (peer ports are \
+                 {PEER_DISTANCE} above the base port). Choose a base port below 55000"
             ))
         })
     };

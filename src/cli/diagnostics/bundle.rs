@@ -84,78 +84,41 @@ pub(in crate::cli) fn run(args: &BundleArgs) -> CliResult {
 }
 
 fn parts(args: &BundleArgs, examined: &Examined) -> Vec<Part> {
-    let group = || {
-        examined
-            .group
-            .as_ref()
-            .ok_or_else(|| io::Error::other("the node does not respond"))
-    };
-    let web = || {
-        group()?
-            .own()
-            .and_then(|own| own.web.as_ref())
-            .ok_or_else(|| io::Error::other("the node has no HTTP port"))
-    };
-    let findings = examined
-        .findings
-        .iter()
-        .map(|finding| format!("{finding}\n"));
-    let mut parts = vec![
-        ("doctor.txt".into(), Ok(findings.collect())),
-        (
-            "status.json".into(),
-            group().and_then(|group| Ok(serde_json::to_string_pretty(group)?)),
-        ),
-        (
-            "metrics.txt".into(),
-            web().and_then(|address| metrics(examined, address)),
-        ),
-    ];
+    let group = examined.group.as_ref();
+    let group = || group.ok_or_else(|| io::Error::other("the node does not respond"));
+    let web = group().and_then(|group| {
+        let address = group.own().and_then(|own| own.web.as_ref());
+        address.ok_or_else(|| io::Error::other("the node has no HTTP port"))
+    });
+    let mut parts = Vec::new();
+    let mut add = |name: &str, content| parts.push((name.to_string(), content));
+    let findings = examined.findings.iter();
+    let findings = findings.map(|finding| format!("{finding}\n"));
+    add("doctor.txt", Ok(findings.collect()));
+    let status = group().and_then(|group| Ok(serde_json::to_string_pretty(group)?));
+    add("status.json", status);
+    add("metrics.txt", web.and_then(|web| metrics(examined, web)));
     let config = examined.config.as_ref();
-    match args
-        .log
-        .as_ref()
-        .or(config.and_then(|config| config.log.file.as_ref()))
-    {
-        Some(path) => {
-            parts.push(("broker.log".into(), tail(path)));
-            let before = logging::numbered(path, 1);
-            parts.extend(
-                before
-                    .exists()
-                    .then(|| ("broker.log.1".into(), tail(&before))),
-            );
+    let configured_log = config.and_then(|config| config.log.file.as_ref());
+    if let Some(path) = args.log.as_ref().or(configured_log) {
+        add("broker.log", tail(path));
+        let before = logging::numbered(path, 1);
+        if before.exists() {
+            add("broker.log.1", tail(&before));
         }
-        None => {
-            let journal = output(Command::new("journalctl").args([
-                "--unit=quorumlog",
-                "--lines=20000",
-                "--quiet",
-            ]));
-            parts.push((
-                "broker.log".into(),
-                journal.map_err(|error| {
-                    io::Error::other(format!("{error}. Specify the log file with --log"))
-                }),
-            ));
-        }
+    } else {
+        let options = ["--unit=quorumlog", "--lines=20000", "--quiet"];
+        let journal = output(Command::new("journalctl").args(options));
+        let advise = |error| io::Error::other(format!("{error}. Specify the log file with --log"));
+        add("broker.log", journal.map_err(advise));
     }
-    if let Some(config) = config {
-        parts.push((
-            "disk.txt".into(),
-            output(Command::new("df").arg("-PTk").arg(&config.dir)),
-        ));
-        parts.push((
-            "files.txt".into(),
-            output(Command::new("ls").arg("-lR").arg(&config.dir)),
-        ));
+    if let Some(dir) = config.map(|config| &config.dir) {
+        add("disk.txt", output(Command::new("df").arg("-PTk").arg(dir)));
+        add("files.txt", output(Command::new("ls").arg("-lR").arg(dir)));
     }
-    parts.extend(PROC_FILES.map(|name| {
-        (
-            format!("proc/{name}"),
-            std::fs::read_to_string(format!("/proc/{name}")),
-        )
-    }));
+    for name in PROC_FILES.map(|name| format!("proc/{name}")) {
+        add(&name, std::fs::read_to_string(format!("/{name}")));
+    }
     parts
 }
 

@@ -40,31 +40,37 @@ pub(in crate::cli) fn run(command: &ConfigCommand) -> CliResult {
     Ok(ExitCode::SUCCESS)
 }
 
+/// A subject and its explanation.
+type Row = (&'static str, String);
+
+fn row(subject: &'static str, meaning: impl Into<String>) -> Row {
+    (subject, meaning.into())
+}
+
 /// Returns the rows of the explanation: the mode, the acknowledgement rule, and each failure case.
-fn explain(config: &Config) -> Vec<(String, String)> {
+fn explain(config: &Config) -> Vec<Row> {
     let nodes = config.group.peers.len();
-    let row = |what: &str, meaning: String| (what.to_string(), meaning);
     let (here, place) = if config.sync_flush {
         ("on this node's disk", "on the disks of")
     } else {
         ("in this node's memory", "in the memory of")
     };
     if config.role == Some(BrokerRole::Learner) {
-        let fails = "writes continue; a learner counts towards inSyncReplicas, but not towards the majority";
+        let fails = "writes continue; a learner counts towards inSyncReplicas, but not \
+                     towards the majority";
         return vec![
             row(
                 "mode",
-                "a learner of the group in controllerAddr; it never becomes the leader".to_string(),
+                "a learner of the group in controllerAddr; it never becomes the leader",
             ),
-            row(
-                "acknowledged",
-                "by the leader; this node forwards writes".to_string(),
-            ),
-            row("the node fails", fails.to_string()),
+            row("acknowledged", "by the leader; this node forwards writes"),
+            row("the node fails", fails),
         ];
     }
-    if let Some(part) = config.role {
-        return explain_pair(config, part, here);
+    match config.role {
+        Some(BrokerRole::Slave { broker_id }) => return explain_slave(config, broker_id),
+        Some(_) => return explain_master(config, here),
+        None => {}
     }
     if nodes == 1 {
         let reads = if config.sync_flush {
@@ -73,11 +79,17 @@ fn explain(config: &Config) -> Vec<(String, String)> {
             "unavailable until the node returns; a power failure loses the newest messages"
         };
         return vec![
-            row("mode", "a single broker".to_string()),
+            row("mode", "a single broker"),
             row("acknowledged", format!("when the message is {here}")),
-            row("the node fails", reads.to_string()),
+            row("the node fails", reads),
         ];
     }
+    explain_group(config, place)
+}
+
+/// Explains a group that elects its leader.
+fn explain_group(config: &Config, place: &str) -> Vec<Row> {
+    let nodes = config.group.peers.len();
     let majority = nodes / 2 + 1;
     let policy = config.acks;
     let at_least = |copies: usize| copies.max(majority);
@@ -93,13 +105,16 @@ fn explain(config: &Config) -> Vec<(String, String)> {
     let after = |failed: usize| {
         let left = nodes - failed;
         if left < majority && !config.sync_flush {
-            return "writes are rejected until more nodes return; a power failure on both nodes loses the newest messages";
+            return "writes are rejected until more nodes return; a power failure on both \
+                    nodes loses the newest messages";
         }
         if left < majority {
-            return "writes are rejected until more nodes return; an acknowledged message survives if one of the disks that store it survives";
+            return "writes are rejected until more nodes return; an acknowledged message \
+                    survives if one of the disks that store it survives";
         }
         if left < policy.in_sync_min {
-            "writes are rejected until enough nodes are in sync (inSyncReplicas, minInSyncReplicas); nothing is lost"
+            "writes are rejected until enough nodes are in sync (inSyncReplicas, \
+             minInSyncReplicas); nothing is lost"
         } else {
             "no acknowledged message is lost; writes continue within about half a second"
         }
@@ -107,33 +122,35 @@ fn explain(config: &Config) -> Vec<(String, String)> {
     vec![
         row("mode", format!("a group of {nodes} that elects its leader")),
         row("acknowledged", format!("when the message is {copies}")),
-        row("one node fails", after(1).to_string()),
-        row("two nodes fail", after(2).to_string()),
+        row("one node fails", after(1)),
+        row("two nodes fail", after(2)),
     ]
 }
 
-/// Explains a master or a slave. The master is the only Raft voter, so any further copy of a
+fn explain_slave(config: &Config, broker_id: u64) -> Vec<Row> {
+    let reads = if config.slave_read {
+        "serves reads, even while its master is down"
+    } else {
+        "serves reads only while its master is down (slaveReadEnable)"
+    };
+    vec![
+        row(
+            "mode",
+            format!("a slave (brokerId {broker_id}): it {reads}"),
+        ),
+        row("acknowledged", "by its master; this node forwards writes"),
+        row(
+            "the master fails",
+            "writes fail until a slave is promoted: run `quorumlog promote`, or set \
+             brokerId=0 and brokerRole=SYNC_MASTER and restart the slave",
+        ),
+    ]
+}
+
+/// Explains a master. The master is the only Raft voter, so any further copy of a
 /// message is guaranteed only by the acknowledgement settings.
-fn explain_pair(config: &Config, part: BrokerRole, here: &str) -> Vec<(String, String)> {
-    let row = |what: &str, meaning: String| (what.to_string(), meaning);
+fn explain_master(config: &Config, here: &str) -> Vec<Row> {
     let policy = config.acks;
-    if let BrokerRole::Slave { broker_id } = part {
-        let reads = if config.slave_read {
-            "serves reads, even while its master is down"
-        } else {
-            "serves reads only while its master is down (slaveReadEnable)"
-        };
-        return vec![
-            row("mode", format!("a slave (brokerId {broker_id}): it {reads}")),
-            row("acknowledged", "by its master; this node forwards writes".to_string()),
-            row(
-                "the master fails",
-                "writes fail until a slave is promoted: run `quorumlog promote`, or set brokerId=0 and \
-                 brokerRole=SYNC_MASTER and restart the slave"
-                    .to_string(),
-            ),
-        ];
-    }
     let slaves = |copies: usize| match copies {
         0 | 1 => String::new(),
         2 => " and on a slave".to_string(),
@@ -166,12 +183,12 @@ fn explain_pair(config: &Config, part: BrokerRole, here: &str) -> Vec<(String, S
         (false, _) => "every message acknowledged with SEND_OK is on a slave",
     };
     vec![
-        row("mode", "a master; slaves may follow it".to_string()),
+        row("mode", "a master; slaves may follow it"),
         row(
             "acknowledged",
             format!("when the message is {here}{copies}"),
         ),
-        row("slaves fail", fewer.to_string()),
+        row("slaves fail", fewer),
         row(
             "the master fails",
             format!("writes fail until the master returns or a slave is promoted; {loss}"),
@@ -209,7 +226,8 @@ mod tests {
             ),
             (
                 &format!("{THREE}inSyncReplicas=3\nenableAutoInSyncReplicas=true\n"),
-                "when the message is on the disks of 3 of 3 nodes, or of all in-sync nodes if fewer, at least 2",
+                "when the message is on the disks of 3 of 3 nodes, or of all in-sync nodes if \
+                 fewer, at least 2",
                 continues,
                 "writes are rejected until more nodes",
             ),

@@ -186,7 +186,7 @@ fn security(config: &Config) -> Vec<Finding> {
     let mut findings = Vec::from_iter(
         exposures
             .iter()
-            .map(|it| Level::Warn.finding("security", it, "")),
+            .map(|exposure| Level::Warn.finding("security", exposure, "")),
     );
     let unusable = Acceptor::new(keys)
         .err()
@@ -194,17 +194,17 @@ fn security(config: &Config) -> Vec<Finding> {
     findings.extend(unusable.map(|error| Level::Fail.finding("security", error, "")));
     let identity = keys.server_tls.identity.as_ref();
     let private = [
-        keys.secret.as_ref().map(|it| &it.file),
-        identity.map(|it| &it.key),
+        keys.secret.as_ref().map(|secret| &secret.file),
+        identity.map(|identity| &identity.key),
     ];
     for file in private.into_iter().flatten() {
-        if file.metadata().is_ok_and(|it| it.mode() & 0o007 != 0) {
+        if file.metadata().is_ok_and(|meta| meta.mode() & 0o007 != 0) {
             let fact = format!("every user of this machine can access {}", file.display());
             findings.push(Level::Warn.finding("security", fact, "Set its mode to 600"));
         }
     }
     let certificates = [
-        identity.map(|it| &it.certificate),
+        identity.map(|identity| &identity.certificate),
         keys.server_tls.client_authorities.as_ref(),
     ];
     for file in certificates.into_iter().flatten() {

@@ -3,18 +3,16 @@
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Write};
 use std::path::Path;
-use std::process::ExitCode;
 
-use quorumlog_raft::NodeName;
 use quorumlog_raft::env::Env;
 use quorumlog_raft::log::inspect::{Inspected, Report, inspect};
 use quorumlog_raft::offline::read_intact;
 
+use crate::cli::error::exit_status;
 use crate::cli::table;
 use crate::cli::{CliError, CliResult};
 use quorumlog::protocol::message::{Record, record_json};
-use quorumlog::store::Command;
-use quorumlog::store::format::describe::{Described, describe};
+use quorumlog::store::format::describe::{Described, command_text, describe};
 
 /// Prints one line per entry from the index `first` on, followed by any damage found. With
 /// `messages`, prints one JSON line per message instead, and reports damage on standard error.
@@ -59,7 +57,7 @@ pub(in crate::cli) fn dump(dir: &Path, force: bool, messages: bool, first: u64) 
         Err(error) if error.kind() == ErrorKind::BrokenPipe => {}
         Err(error) => return Err(CliError::new(format!("cannot write the output: {error}"))),
     }
-    Ok(exit(report.sound() && damaged == 0))
+    Ok(exit_status(report.sound() && damaged == 0))
 }
 
 /// Verifies all entries and messages, and prints the segments, the totals and any damage found.
@@ -67,15 +65,7 @@ pub(in crate::cli) fn verify(dir: &Path, force: bool) -> CliResult {
     let mut counts = Counts::default();
     let report = read(dir, force, &mut |entry| counts.take(entry))?;
     print!("{}", verdict(&report, &counts));
-    Ok(exit(report.sound() && counts.damaged.is_empty()))
-}
-
-fn exit(sound: bool) -> ExitCode {
-    if sound {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    Ok(exit_status(report.sound() && counts.damaged.is_empty()))
 }
 
 /// Calls `visit` for each log entry. Unless `force` is set, fails if a node holds the directory.
@@ -120,7 +110,7 @@ fn read(
 /// Decodes the operations in an entry. Raft's internal entries contain none.
 fn units<'a>(entry: &'a Inspected<'_>) -> Result<Vec<Described<'a>>, String> {
     match entry.kind {
-        "normal" => describe(&entry.payload),
+        "normal" => describe(&entry.payload).map_err(|error| error.to_string()),
         _ => Ok(Vec::new()),
     }
 }
@@ -173,77 +163,6 @@ fn units_text(units: &[Described<'_>]) -> String {
         parts.insert(0, format!("sends {sends} (messages {messages})"));
     }
     format!(": {}", parts.join(", "))
-}
-
-fn command_text(command: &Command) -> String {
-    match command {
-        Command::Noop => "read barrier".to_string(),
-        Command::ChangeUser { name, .. } => format!("change user {name}"),
-        Command::BeginQueues { topic, .. } => format!("begin queues of {topic}"),
-        Command::PutTopic(topic) => format!("put topic {}", topic.name),
-        Command::EnsureTopic(topic) => format!("ensure topic {}", topic.name),
-        Command::DeleteTopic { name } => format!("delete topic {name}"),
-        Command::PutGroup(group) => format!("put group {}", group.name),
-        Command::EnsureGroup(group) => format!("ensure group {}", group.name),
-        Command::CommitOffset {
-            group,
-            topic,
-            queue,
-            offset,
-        } => format!("commit {group} {topic}/{queue} at {offset}"),
-        Command::OpenSession { node, .. } => format!("session of node {}", NodeName(*node)),
-        Command::BeginEpoch { record, .. } => record.clone(),
-        Command::Recall(offset, _) => format!("recall timer {offset}"),
-        Command::RollBack(offset, _) => format!("roll back half message {offset}"),
-        Command::Undecided(id) => format!("transaction {id} is undecided"),
-        Command::CheckHalves { halves, .. } => format!("check {} transactions", halves.len()),
-        Command::EnsureOffsets { group, topic, .. } => {
-            format!("initialise offsets {group} {topic}")
-        }
-        Command::Pop(pop, _) | Command::ForwardedPop(_, pop, _) => {
-            format!("pop {} {}", pop.group, pop.topic)
-        }
-        Command::Acknowledge(receipts) => format!("acknowledge {} receipts", receipts.len()),
-        Command::ChangeInvisibleTime { receipt, .. } => {
-            format!("change invisible time {} {}", receipt.group, receipt.topic)
-        }
-        Command::Renew { receipts, .. } => format!("renew {} receipts", receipts.len()),
-        Command::Release { group, .. } => format!("release the messages of a member of {group}"),
-        Command::SwitchToPull { group, topic } => format!("switch to pull {group} {topic}"),
-        Command::SetRequestMode { group, topic, .. } => format!("request mode {group} {topic}"),
-        Command::Trim { position, mins } => {
-            format!("trim before position {position}, {} queues", mins.len())
-        }
-        Command::ResumeClock { wall_offset_ms } => {
-            format!("resume log time, wall time offset {wall_offset_ms} ms")
-        }
-        Command::StepClock { wall_offset_ms } => {
-            format!("step wall time to offset {wall_offset_ms} ms")
-        }
-        Command::Lock { group, queues, .. } => format!("lock {} queues for {group}", queues.len()),
-        Command::UnlockAll { group, .. } => format!("unlock the queues of a member of {group}"),
-        Command::CommitPulled {
-            group,
-            queue,
-            offset,
-            ..
-        } => format!(
-            "commit {group} {}/{} at {offset}, from a pull",
-            queue.topic, queue.queue
-        ),
-        Command::Unlock { group, queues, .. } => {
-            format!("unlock {} queues for {group}", queues.len())
-        }
-        Command::ResetOffsets { group, topic, .. } => format!("reset of {group} in {topic}"),
-        Command::FollowReset { group, offset, .. } => {
-            format!("{group} follows a reset to {offset}")
-        }
-        Command::PutTopics(topics) => format!("put {} topics", topics.len()),
-        Command::DeleteGroup { name, .. } => format!("delete group {name}"),
-        Command::SetConfig { changes, caller } => format!("set {changes:?} for {caller}"),
-        Command::SetKeyValue { namespace, key, .. } => format!("set {key:?} of {namespace:?}"),
-        Command::AnnounceNode(node) => format!("node {} at {}", NodeName(node.node), node.address),
-    }
 }
 
 fn record_line(entry: &Inspected<'_>, record: &Record<'_>) -> String {

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use quorumlog_chaos::drill::{ExternalCluster, Kind};
+use quorumlog_chaos::drill::{ExternalCluster, Kind, Named};
 
 use super::terminal::print_line;
 use crate::cli::CliError;
@@ -37,7 +37,7 @@ fn text(given: &ExternalCluster, kinds: &[Kind]) -> String {
          topics are not deleted.\n",
     );
     for kind in kinds {
-        let _ = write!(text, "\n{kind}: {}\n", kind.what());
+        let _ = write!(text, "\n{}: {}\n", kind.name(), kind.what());
         for verb in kind.needs() {
             for (at, node) in given.nodes.iter().enumerate() {
                 let _ = match given.command(at, verb) {

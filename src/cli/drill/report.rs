@@ -4,10 +4,10 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use quorumlog_chaos::drill::Group;
 use quorumlog_chaos::drill::report::{
     Drill, Place, Report, Target, VERSION, Verdict, focus, overall,
 };
+use quorumlog_chaos::workload::Node;
 
 use super::terminal::{self, print_line};
 use crate::cli::{CliError, CliResult};
@@ -58,19 +58,12 @@ pub(super) fn create_output_dir(out: &Path) -> Result<(), CliError> {
     })
 }
 
-pub(super) fn places<'a>(
-    nodes: impl Iterator<Item = (&'a String, std::net::SocketAddr)>,
-) -> Vec<Place> {
-    nodes
-        .map(|(name, address)| Place {
-            name: name.clone(),
-            address: address.to_string(),
-        })
-        .collect()
-}
-
-pub(super) fn places_of(group: &Group) -> Vec<Place> {
-    places(group.nodes().iter().map(|node| (&node.name, node.address)))
+pub(super) fn places(nodes: &[Node]) -> Vec<Place> {
+    let place = |node: &Node| Place {
+        name: node.name.clone(),
+        address: node.address.to_string(),
+    };
+    nodes.iter().map(place).collect()
 }
 
 /// The start time of a command on the monotonic clock and on the wall clock.

@@ -3,32 +3,29 @@
 //! As root, a temporary cluster gets network namespaces and a dedicated file system per node.
 
 use std::io::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorumlog_chaos::cluster::{Placement, Site, interruption, remove_leftovers};
-use quorumlog_chaos::drill::report::{Drill, Place, Run};
+use quorumlog_chaos::drill::report::{Drill, Place, Run, Target, Verdict};
 use quorumlog_chaos::drill::{
-    DrillError, Drilled, ExternalCluster, Group, Kind, Outage, Procedure, Settings, aborted, drill,
-    skipped,
+    DrillError, Drilled, ExternalCluster, Group, Kind, Named, Settings, drill,
 };
 use tokio::runtime::Builder;
 
-use super::report::places_of;
+use super::report::places;
 use super::terminal::{self, print_line};
 use crate::cli::{CliError, runtime};
 
 const NODES: usize = 3;
 
-/// The drill results, a description of the cluster, and the cluster's nodes.
-type Staged = (Vec<Drill>, String, Vec<Place>);
-
-/// Runs the drills on temporary clusters on this machine.
+/// Runs the drills on temporary clusters on this machine, and describes them in `target`.
 pub(super) fn on_temporary_cluster(
     kinds: &[Kind],
     settings: &Settings,
     loopback: bool,
-) -> Result<Staged, CliError> {
+    target: &mut Target,
+) -> Result<Vec<Drill>, CliError> {
     let root = rustix::process::geteuid().is_root() && !loopback;
     if root {
         clean_up();
@@ -47,7 +44,8 @@ pub(super) fn on_temporary_cluster(
         .block_on(async || interruptible(async { Ok(stage.all(kinds, settings).await) }).await)
         .map_err(CliError::of)?;
     let (drills, nodes) = outcome?;
-    Ok((drills, what.to_owned(), nodes))
+    (target.what, target.nodes) = (what.to_owned(), nodes);
+    Ok(drills)
 }
 
 /// Returns the path of this program, which also runs the temporary brokers.
@@ -56,36 +54,19 @@ pub(super) fn server() -> Result<PathBuf, CliError> {
         .map_err(|error| CliError::new(format!("cannot find the quorumlog executable: {error}")))
 }
 
-/// Runs the drills of operator procedures, each on its own temporary brokers.
-pub(super) fn procedures(
-    procedures: &[Procedure],
+/// Runs the `chosen` drills with `run`, which starts temporary brokers for each.
+pub(super) fn on_own_brokers<D: Named>(
+    chosen: &[D],
+    run: impl AsyncFn(D, &Path, &Settings, &dyn Fn(&Run)) -> Drill,
     settings: &Settings,
 ) -> Result<Vec<Drill>, CliError> {
     let server = server()?;
     let work = async {
         let mut drills = Vec::new();
-        for procedure in procedures {
-            print_line(format_args!("\n{procedure}: {}", procedure.what()));
-            let drill = procedure.drill(&server, settings, |run| print_run(run, settings));
-            drills.push(print_verdict(drill.await));
-        }
-        Ok(drills)
-    };
-    runtime(&mut Builder::new_multi_thread())?.block_on(interruptible(work))
-}
-
-/// Runs the drills with applications, each on its own temporary brokers.
-pub(super) fn applications(
-    outages: &[Outage],
-    settings: &Settings,
-) -> Result<Vec<Drill>, CliError> {
-    let server = server()?;
-    let work = async {
-        let mut drills = Vec::new();
-        for outage in outages {
-            print_line(format_args!("\n{outage}: {}", outage.what()));
-            let drill = outage.drill(&server, settings, |run| print_run(run, settings));
-            drills.push(print_verdict(drill.await));
+        for drill in chosen {
+            print_heading(*drill);
+            let drill = run(*drill, &server, settings, &|run| print_run(run, settings)).await;
+            drills.push(print_verdict(drill));
         }
         Ok(drills)
     };
@@ -105,8 +86,8 @@ pub(super) fn on_external_cluster(
         let mut group = Some(Group::external(given));
         for kind in kinds {
             let Some(now) = group.take() else {
-                let reason = "the cluster did not recover from the previous drill".to_owned();
-                drills.push(print_verdict(skipped(*kind, reason)));
+                let reason = "the cluster did not recover from the previous drill";
+                drills.push(print_verdict(kind.not_run(Verdict::Skipped, reason)));
                 continue;
             };
             let drilled = run_drill(*kind, now, settings).await;
@@ -207,14 +188,14 @@ impl Stage {
                     match self.group(disks).await {
                         Ok(started) => started,
                         Err(error) => {
-                            print_line(format_args!("\n{kind}: {}", kind.what()));
-                            drills.push(print_verdict(aborted(*kind, &error)));
+                            print_heading(*kind);
+                            drills.push(print_verdict(kind.not_run(Verdict::Unjudged, error)));
                             continue;
                         }
                     }
                 }
             };
-            nodes = places_of(&now.group);
+            nodes = places(now.group.nodes());
             let drilled = run_drill(*kind, now.group, settings).await;
             drills.push(drilled.drill);
             running = drilled.group.map(|group| TemporaryCluster {
@@ -244,12 +225,16 @@ fn needs_disks(kind: Kind) -> bool {
 }
 
 async fn run_drill(kind: Kind, group: Group, settings: &Settings) -> Drilled {
-    print_line(format_args!("\n{kind}: {}", kind.what()));
-    let drilled = drill(kind, group, settings, |run| print_run(run, settings)).await;
+    print_heading(kind);
+    let drilled = drill(kind, group, settings, &|run| print_run(run, settings)).await;
     Drilled {
         drill: print_verdict(drilled.drill),
         ..drilled
     }
+}
+
+fn print_heading(drill: impl Named) {
+    print_line(format_args!("\n{}: {}", drill.name(), drill.what()));
 }
 
 fn print_run(run: &Run, settings: &Settings) {

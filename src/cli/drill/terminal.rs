@@ -95,9 +95,7 @@ pub(super) fn summary(report: &Report) -> String {
         });
         let mut name = drill.name.clone();
         let mut verdict = word(drill.verdict).to_owned();
-        let mut any = false;
         for figure in figures {
-            any = true;
             let goal = figure.goal.as_ref().map_or(String::new(), |goal| {
                 let met = if goal.met { "met" } else { "missed" };
                 format!("p99 <= {}: {met}", time(goal.p99_ms))
@@ -119,7 +117,8 @@ pub(super) fn summary(report: &Report) -> String {
             let row = ["", "", text, &count, "", "", &most.to_string()];
             rows.push(row.map(str::to_owned).to_vec());
         }
-        if !any {
+        // The first figure has taken the name, if there is any figure.
+        if !name.is_empty() {
             rows.push(vec![
                 name,
                 verdict,
@@ -137,11 +136,8 @@ pub(super) fn summary(report: &Report) -> String {
         "MAX",
         "GOAL",
     ];
-    format!(
-        "\n{}\noverall: {}",
-        table::render(&heading, &rows),
-        word(report.verdict)
-    )
+    let table = table::render(&heading, &rows);
+    format!("\n{table}\noverall: {}", word(report.verdict))
 }
 
 /// Returns at most 70 characters of the first line of `text`.

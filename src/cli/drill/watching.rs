@@ -37,7 +37,8 @@ pub(in crate::cli) struct WatchArgs {
     #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u32).range(200..=5000))]
     rate: u32,
     /// Lowest timeout of each probe request, in milliseconds; raised if the cluster is slow
-    #[arg(long, value_name = "MS", default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..=10_000))]
+    #[arg(long, value_name = "MS", default_value_t = 50)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=10_000))]
     probe_timeout: u64,
     /// Random seed for the message contents
     #[arg(long, default_value_t = 1)]
@@ -94,7 +95,7 @@ pub(super) fn run(args: &WatchArgs) -> CliResult {
             watched.brokers.join(", "),
             args.namesrv
         ),
-        nodes: places(watched.nodes.iter().map(|node| (&node.name, node.address))),
+        nodes: places(&watched.nodes),
         rate: args.rate,
         seed: args.seed,
     };

@@ -58,7 +58,9 @@ pub(in crate::cli) fn run(args: &ImportArgs) -> CliResult {
     }
     serve::keep_new_files_private();
     let mut display = ProgressDisplay::new();
-    let (report, findings) = import.run(&config, &Env::real(), &mut |it| display.show(it));
+    let (report, findings) = import.run(&config, &Env::real(), &mut |progress| {
+        display.show(progress)
+    });
     display.clear();
     let outcome = match (findings.obstacles.len(), args.dry_run) {
         (0, true) => Ok("The store can be imported. Nothing was written.".to_string()),
@@ -76,7 +78,11 @@ pub(in crate::cli) fn run(args: &ImportArgs) -> CliResult {
     let mut json = serde_json::to_value(&report).map_err(CliError::of)?;
     json["imported"] = json!(outcome.is_ok() && !args.dry_run);
     json["warnings"] = json!(findings.warnings);
-    json["obstacles"] = findings.obstacles.iter().map(|it| it.to_string()).collect();
+    json["obstacles"] = findings
+        .obstacles
+        .iter()
+        .map(|obstacle| obstacle.to_string())
+        .collect();
     output::print(args.json, &json, &text)?;
     outcome.map(|_| ExitCode::SUCCESS)
 }
@@ -88,8 +94,8 @@ fn check_unregistered(conf: &BrokerConf) -> Result<(), CliError> {
         return Ok(());
     };
     let listings = concurrently(split_addresses(servers), |server| {
-        call_first(server, NAME_SERVER_TIMEOUT, async |it| {
-            it.cluster_info().await
+        call_first(server, NAME_SERVER_TIMEOUT, async |connection| {
+            connection.cluster_info().await
         })
     });
     for listing in listings {
@@ -124,9 +130,9 @@ fn text(report: &Report, findings: &Findings) -> String {
     // The counts are incomplete after an obstacle.
     if findings.obstacles.is_empty() {
         let range = |(first, end): (i64, i64)| format!("{first}..{end}");
-        let rows = report.queues.iter().map(|it| {
-            let (old, new) = (range(it.old), it.new.map(range));
-            json!({"topic": it.topic, "queue": it.queue, "old": old, "new": new})
+        let rows = report.queues.iter().map(|queue| {
+            let (old, new) = (range(queue.old), queue.new.map(range));
+            json!({"topic": queue.topic, "queue": queue.queue, "old": old, "new": new})
         });
         let columns = ["topic", "queue", "old", "new"];
         lines.push(output::table(
@@ -158,13 +164,13 @@ fn text(report: &Report, findings: &Findings) -> String {
         findings
             .warnings
             .iter()
-            .map(|it| line(format!("warning: {it}"))),
+            .map(|warning| line(format!("warning: {warning}"))),
     );
     lines.extend(
         findings
             .obstacles
             .iter()
-            .map(|it| line(format!("obstacle: {it}"))),
+            .map(|obstacle| line(format!("obstacle: {obstacle}"))),
     );
     lines.join("\n") + "\n"
 }

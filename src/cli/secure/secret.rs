@@ -38,7 +38,9 @@ pub(in crate::cli) fn run(args: &SecretArgs) -> CliResult {
     let new = generate_secret().map_err(failed)?;
     if !args.rotate {
         let created = draft(&args.file, &format!("{new}\n")).map_err(failed)?;
-        (created.persist_noclobber(&args.file)).map_err(|it| failed(it.error))?;
+        created
+            .persist_noclobber(&args.file)
+            .map_err(|failure| failed(failure.error))?;
         println!(
             "created {file}. Copy it to every node and name server, and set clusterSecretFile"
         );
@@ -66,7 +68,7 @@ pub(in crate::cli) fn run(args: &SecretArgs) -> CliResult {
 /// Returns the number of the next step of a rotation, and the file's text after that step.
 fn next_step(current: &str, new: &str) -> Option<(u8, String)> {
     let lines = || current.lines().map(str::trim);
-    let secrets = Vec::from_iter(lines().filter(|it| !it.is_empty() && !it.starts_with('#')));
+    let secrets = Vec::from_iter(lines().filter(|line| !line.is_empty() && !line.starts_with('#')));
     let is_at = |step| lines().any(|line| line == step);
     match secrets[..] {
         [old] => Some((1, format!("{STEP_1}\n{old}\n{new}\n"))),

@@ -74,7 +74,7 @@ impl Authorizer {
         if self.config.authenticates {
             let mut knowledge = self.knowledge.subscribe();
             // The wait cannot fail, because `self` owns the sender.
-            let _ = knowledge.wait_for(|it| *it != Knowledge::Loading).await;
+            let _ = knowledge.wait_for(|now| *now != Knowledge::Loading).await;
         }
     }
 
@@ -132,7 +132,8 @@ impl Authorizer {
         };
         match caller.login {
             Login::Exempt => Ok(()),
-            login => (self.user(login, check))
+            login => self
+                .user(login, check)
                 .unwrap_or_else(|| Err(Cause::Denied.refusal(LOGIN_FAILED))),
         }
     }

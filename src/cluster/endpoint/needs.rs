@@ -52,27 +52,31 @@ pub(crate) fn client(request: &Request, grant: &Grant<'_>) -> Verdict {
         ClientRequest::BatchAck(BatchAckRequest(acks))
         | ClientRequest::Renew(RenewRequest { messages: acks, .. }) => {
             grant.some_topic(Actions::SUB)?;
-            (acks.iter()).try_for_each(|ack| consumes(&ack.group, &ack.topic))
+            acks.iter()
+                .try_for_each(|ack| consumes(&ack.group, &ack.topic))
         }
-        ClientRequest::ChangeInvisible(it) => consumes(&it.message.group, &it.message.topic),
-        ClientRequest::CommitOffset(it) => both(grant, &it.group, &it.topic, COMMIT),
-        ClientRequest::QueryOffset(it) => both(grant, &it.group, &it.topic, READ),
-        ClientRequest::QueuePosition(it) => grant.topic(&it.topic, READ),
+        ClientRequest::ChangeInvisible(asked) => {
+            consumes(&asked.message.group, &asked.message.topic)
+        }
+        ClientRequest::CommitOffset(asked) => both(grant, &asked.group, &asked.topic, COMMIT),
+        ClientRequest::QueryOffset(asked) => both(grant, &asked.group, &asked.topic, READ),
+        ClientRequest::QueuePosition(asked) => grant.topic(&asked.topic, READ),
         ClientRequest::QueryRoute(route) => self::route(route, grant),
-        ClientRequest::Layout(it) => match &it.consumer_group {
-            Some(group) => consumes(group, &it.topic),
-            None => grant.topic(&it.topic, USE),
+        ClientRequest::Layout(asked) => match &asked.consumer_group {
+            Some(group) => consumes(group, &asked.topic),
+            None => grant.topic(&asked.topic, USE),
         },
         ClientRequest::Release(release) => grant.group(&release.group, Actions::SUB),
-        ClientRequest::QueryAssignment(it) => consumes(&it.consumer_group, &it.topic),
+        ClientRequest::QueryAssignment(asked) => consumes(&asked.consumer_group, &asked.topic),
         ClientRequest::Heartbeat(heartbeat) => heartbeat.consumers.iter().try_for_each(|data| {
             grant.group(&data.group, Actions::SUB)?;
             let mut subscriptions = data.subscriptions.iter();
-            subscriptions.try_for_each(|it| grant.topic(&it.topic, Actions::SUB))
+            subscriptions.try_for_each(|wanted| grant.topic(&wanted.topic, Actions::SUB))
         }),
-        ClientRequest::Unregister(leaving) => {
-            (leaving.consumer_group.iter()).try_for_each(|group| grant.group(group, Actions::SUB))
-        }
+        ClientRequest::Unregister(leaving) => leaving
+            .consumer_group
+            .iter()
+            .try_for_each(|group| grant.group(group, Actions::SUB)),
         ClientRequest::CheckSubscription(check) => match &check.subscription {
             Some(subscription) => grant.topic(&subscription.topic, Actions::SUB),
             None => grant.group(&check.group, Actions::SUB),
@@ -101,7 +105,10 @@ fn route(request: &RouteRequest, grant: &Grant<'_>) -> Verdict {
 
 fn locks(batch: &LockBatch, grant: &Grant<'_>) -> Verdict {
     grant.group(&batch.consumer_group, Actions::SUB)?;
-    (batch.queues.iter()).try_for_each(|queue| grant.topic(&queue.topic, Actions::SUB))
+    batch
+        .queues
+        .iter()
+        .try_for_each(|queue| grant.topic(&queue.topic, Actions::SUB))
 }
 
 /// The addresses of the brokers, which every user needs to send any other request.
@@ -148,7 +155,7 @@ pub(crate) fn get_lag(request: &Request, grant: &Grant<'_>) -> Verdict {
     let lists = lists.into_iter().filter(|list| !list.trim().is_empty());
     let mut topics = lists
         .flat_map(|list| list.split(';'))
-        .filter(|it| !it.is_empty());
+        .filter(|topic| !topic.is_empty());
     topics.try_for_each(|topic| grant.topic(topic, Actions::GET))
 }
 
@@ -178,7 +185,9 @@ pub(crate) fn create_topics(request: &Request, grant: &Grant<'_>) -> Verdict {
     if topics.is_empty() {
         return grant.all(Kind::Topic, Actions::CREATE);
     }
-    (topics.iter()).try_for_each(|topic| grant.topic(&topic.topic_name, Actions::CREATE))
+    topics
+        .iter()
+        .try_for_each(|topic| grant.topic(&topic.topic_name, Actions::CREATE))
 }
 
 pub(crate) fn put_group(request: &Request, grant: &Grant<'_>) -> Verdict {

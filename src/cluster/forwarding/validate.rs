@@ -1,24 +1,24 @@
 //! Checks of the requests that a peer sends to this node.
 
-use super::wire::{BATCH_WRITES_MAX, PeerRequest};
+use super::wire::{BATCH_WRITES_MAX, PeerRequest, WireError};
 use crate::store::{Deadline, OPEN_NUMBERS_MAX, WriteId};
 
 /// The highest deadline in ms, and the highest number of a write. Arithmetic on it cannot overflow.
 const NUMBER_MAX: u64 = 1 << 53;
 
 /// Checks a request of a peer, and returns the reason if no correct node sends it.
-pub(in crate::cluster) fn check(request: &PeerRequest) -> Result<(), &'static str> {
+pub(in crate::cluster) fn check(request: &PeerRequest) -> Result<(), WireError> {
     match request {
         PeerRequest::Forward(_, forwarded)
             if forwarded.id.is_some_and(|id| !is_plausible(id.deadline)) =>
         {
-            Err("the deadline of a request is out of range")
+            Err(WireError::Deadline)
         }
         PeerRequest::Batch(batch) if batch.writes.len() > BATCH_WRITES_MAX => {
-            Err("a batch has too many writes")
+            Err(WireError::LongBatch)
         }
         PeerRequest::Batch(batch) if !batch.writes.iter().all(|write| is_valid(write.id)) => {
-            Err("the number or the deadline of a write is out of range")
+            Err(WireError::WriteId)
         }
         _ => Ok(()),
     }

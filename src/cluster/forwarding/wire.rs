@@ -109,7 +109,7 @@ pub(crate) enum PeerAnswer {
     Downtime(Option<Ledger>),
 }
 
-/// A peer's message cannot be decoded, usually because the nodes run different versions.
+/// A peer's message is invalid, usually because the nodes run different versions.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum WireError {
     #[error("the peer's message is truncated after {0} bytes")]
@@ -118,6 +118,14 @@ pub(crate) enum WireError {
     Version(u8),
     #[error("the header of the peer's message cannot be decoded: {0}")]
     Header(String),
+    #[error("the deadline of a request is out of range")]
+    Deadline,
+    #[error("a batch has too many writes")]
+    LongBatch,
+    #[error("the number or the deadline of a write is out of range")]
+    WriteId,
+    #[error("a write was forwarded as a read, or a read as a write")]
+    Misplaced,
 }
 
 /// Encodes a message of any size. The caller checks the result against the limit of a call.

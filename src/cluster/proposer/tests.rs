@@ -20,7 +20,7 @@ struct Proposed {
     complete: oneshot::Sender<Result<Bytes, ProposeError>>,
 }
 
-impl Log for FakeLog {
+impl Log for Arc<FakeLog> {
     fn propose(
         &self,
         payload: Bytes,
@@ -47,6 +47,7 @@ impl Log for FakeLog {
 struct Rig {
     log: Arc<FakeLog>,
     proposer: Proposer,
+    _tasks: Tasks,
     proposed: mpsc::UnboundedReceiver<Proposed>,
 }
 
@@ -57,8 +58,10 @@ fn rig() -> Rig {
         stuck: Mutex::new(false),
         proposed: sender,
     });
+    let tasks = Tasks::new(|reason| panic!("{reason}"));
     Rig {
-        proposer: Proposer::over(log.clone(), Box::new(|| 0), None),
+        proposer: Proposer::new(log.clone(), Box::new(|| 0), None, &tasks),
+        _tasks: tasks,
         log,
         proposed,
     }
@@ -82,6 +85,16 @@ impl Rig {
 
     fn submit(&self, name: &str) -> PendingOutcome {
         self.submit_until(Instant::now() + Duration::from_secs(60), name)
+    }
+
+    /// Takes all slots in flight, so that further writes wait.
+    async fn fill(&mut self) -> Vec<Proposed> {
+        let mut taken = Vec::new();
+        for _ in 0..IN_FLIGHT_MAX {
+            drop(self.submit("f"));
+            taken.push(self.next().await);
+        }
+        taken
     }
 
     async fn next(&mut self) -> Proposed {
@@ -146,16 +159,10 @@ async fn writes_are_batched_only_while_the_in_flight_limit_is_reached() {
 #[tokio::test(start_paused = true)]
 async fn a_batch_is_sealed_at_its_write_limit() {
     let mut rig = rig();
-    let mut first = Vec::new();
-    for n in 0..IN_FLIGHT_MAX {
-        drop(rig.submit(&format!("f{n}")));
-        first.push(rig.next().await);
-    }
+    let first = rig.fill().await;
     let receiver: Vec<PendingOutcome> = (0..BATCH_WRITES + 1).map(|_| rig.submit("t")).collect();
-    for entry in first {
-        // Dropping an entry fails it as unknown and frees its slot in flight.
-        drop(entry);
-    }
+    // Dropping an entry fails it as unknown and frees its slot in flight.
+    drop(first);
     let entry = rig.next().await;
     entry
         .complete
@@ -241,11 +248,7 @@ async fn writes_to_a_stuck_log_are_refused_at_their_deadline() {
 #[tokio::test(start_paused = true)]
 async fn writes_are_refused_as_busy_beyond_the_waiting_bytes() {
     let mut rig = rig();
-    let mut taken = Vec::new();
-    for _ in 0..IN_FLIGHT_MAX {
-        drop(rig.submit("f"));
-        taken.push(rig.next().await);
-    }
+    let _taken = rig.fill().await;
     let big = "x".repeat(1024 * 1024);
     let mut waiting: Vec<PendingOutcome> = (0..66).map(|_| rig.submit(&big)).collect();
     let refused: Vec<_> = waiting
@@ -261,11 +264,7 @@ async fn writes_are_refused_as_busy_beyond_the_waiting_bytes() {
 #[tokio::test(start_paused = true)]
 async fn an_oversized_write_is_refused_without_its_batch() {
     let mut rig = rig();
-    let mut taken = Vec::new();
-    for _ in 0..IN_FLIGHT_MAX {
-        drop(rig.submit("f"));
-        taken.push(rig.next().await);
-    }
+    let taken = rig.fill().await;
     let before = rig.submit("before");
     let larger = rig.submit(&"x".repeat(MAX_PAYLOAD_BYTES));
     let after = rig.submit("after");

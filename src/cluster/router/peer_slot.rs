@@ -39,7 +39,7 @@ impl<N: Send + Sync> PeerService for PeerSlot<N> {
                 return PeerAnswer::NotServed.encode();
             };
             let answer = router.serve_peer(from, request).await;
-            router.cluster.peer_backlog.count(answer.encode())
+            router.cluster.limits.peer_backlog.count(answer.encode())
         })
     }
 }

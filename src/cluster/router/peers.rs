@@ -16,7 +16,9 @@ use super::writes::Origin;
 use crate::api::{Caller, ClientRequest, Outcome, Refusal};
 use crate::cluster::endpoint::Handler;
 use crate::cluster::forwarding::validate;
-use crate::cluster::forwarding::wire::{Batch, BatchedWrite, Forwarded, PeerAnswer, PeerRequest};
+use crate::cluster::forwarding::wire::{
+    Batch, BatchedWrite, Forwarded, PeerAnswer, PeerRequest, WireError,
+};
 use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::cluster::stream::CopyResult;
 use crate::limits::{Pacer, Priority};
@@ -33,7 +35,6 @@ impl<N: Send + Sync> Router<N> {
     ) -> PeerAnswer {
         let header_bytes = PeerRequest::header_bytes(&call);
         let decoded = sized(header_bytes, || PeerRequest::decode(call));
-        let decoded = decoded.map_err(|error| error.to_string());
         let checked = decoded.and_then(|request| {
             validate::check(&request)?;
             self.check_placement(&request)?;
@@ -57,7 +58,11 @@ impl<N: Send + Sync> Router<N> {
                 PeerAnswer::NotServed
             }
             Err(error) => {
-                tracing::warn!(from = %NodeName(from), %error, "rejected an invalid request from a peer; check that all nodes run the same version");
+                tracing::warn!(
+                    from = %NodeName(from), %error,
+                    "rejected an invalid request from a peer; check that all nodes run the same \
+                     version"
+                );
                 PeerAnswer::NotServed
             }
         }
@@ -65,20 +70,21 @@ impl<N: Send + Sync> Router<N> {
 
     /// Checks that writes arrive in a batch and reads arrive alone. The response to a batch cannot
     /// carry records, and the response to a read cannot report an unknown outcome.
-    fn check_placement(&self, request: &PeerRequest) -> Result<(), &'static str> {
+    fn check_placement(&self, request: &PeerRequest) -> Result<(), WireError> {
         let is_write = |body: &ClientRequest, caller: &Caller| {
             let endpoint = self.endpoints.find(caller.listener, body.kind());
             endpoint.is_some_and(|endpoint| endpoint.is_write())
         };
         let is_misplaced = match request {
             PeerRequest::Forward(body, forwarded) => is_write(body, &forwarded.caller),
-            PeerRequest::Batch(batch) => {
-                !(batch.writes.iter()).all(|write| is_write(&write.request, &write.caller))
-            }
+            PeerRequest::Batch(batch) => !batch
+                .writes
+                .iter()
+                .all(|write| is_write(&write.request, &write.caller)),
             _ => false,
         };
         match is_misplaced {
-            true => Err("a write was forwarded as a read, or a read as a write"),
+            true => Err(WireError::Misplaced),
             false => Ok(()),
         }
     }
@@ -100,7 +106,9 @@ impl<N: Send + Sync> Router<N> {
         };
         let ((peer, replied), user_changes) = (oneshot::channel(), self.user_changes(&request));
         // The time that the request has spent in the network counts against its budget.
-        let left = (forwarded.id).and_then(|id| self.cluster.clock.time_until(id.deadline));
+        let left = forwarded
+            .id
+            .and_then(|id| self.cluster.clock.time_until(id.deadline));
         let budget = Duration::from_millis(forwarded.budget_ms.into());
         let budget = left.map_or(budget, |left| left.min(budget));
         let is_timely = left.is_some_and(|left| !left.is_zero());
@@ -178,7 +186,8 @@ impl<N: Send + Sync> Router<N> {
         drop(pass);
         let mut results = Vec::with_capacity(started.len());
         for result in started {
-            results.push((result.await).unwrap_or_else(|_| CopyResult::Lost(UNANSWERED.into())));
+            let lost = |_| CopyResult::Lost(UNANSWERED.into());
+            results.push(result.await.unwrap_or_else(lost));
         }
         PeerAnswer::Batch(results, self.cluster.applied_point())
     }

@@ -34,6 +34,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_raft::tasks::detach;
 use quorumlog_raft::{CallError, NodeId, Refusal as LogRefusal, View, WriteKind, poll_once};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep};
@@ -145,7 +146,7 @@ impl<N: Send + Sync> Router<N> {
         if is_forwarded {
             begin(paced);
         } else {
-            tokio::spawn(paced);
+            detach(paced);
         }
     }
 
@@ -184,8 +185,8 @@ impl<N: Send + Sync> Router<N> {
             leadership: cluster.leadership(),
             has_replayed: cluster.has_replayed() && !is_left_behind,
             is_behind: !cluster.forwarding.has_reached_monotonic_read_index(),
-            slave_read: cluster.slave_read && !is_left_behind,
-            registers: cluster.registers,
+            slave_read: cluster.reads.slave_read && !is_left_behind,
+            registers: cluster.reads.registers,
         }
     }
 }
@@ -268,10 +269,8 @@ impl<N: Send + Sync> Pending<N> {
 
     /// Returns the reason why no leader has served the request.
     fn refusal(&self, gate: LogRefusal) -> Refusal {
-        match (
-            gate,
-            self.failure.clone().filter(|_| self.attempt.has_failed),
-        ) {
+        let failure = self.failure.clone().filter(|_| self.attempt.has_failed);
+        match (gate, failure) {
             (_, Some(why)) => Refusal::NoQuorum(why),
             (LogRefusal::NotLeader { .. } | LogRefusal::NotReady, _) => self.router.no_leader(),
             (gate, _) => gate.into(),
@@ -513,10 +512,9 @@ async fn run<N>(router: &Router<N>, endpoint: &Endpoint<N>, request: &Request) -
     if !endpoint.is_expensive {
         return handler.await;
     }
-    let cluster = &router.cluster;
-    let _waits =
-        (cluster.limits.queued_reads).acquire(request.caller.owner(), request.read_weight())?;
-    Box::pin(cluster.limits.pacer.large_response(handler)).await
+    let (limits, owner) = (&router.cluster.limits, request.caller.owner());
+    let _waits = limits.queued_reads.acquire(owner, request.read_weight())?;
+    Box::pin(limits.pacer.large_response(handler)).await
 }
 
 /// Resolves when a change of the users has taken away the right to a request.

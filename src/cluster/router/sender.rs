@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_raft::tasks::detach;
 use quorumlog_raft::{CallError, NodeId, View};
 use tokio::task::{coop, yield_now};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -36,7 +37,7 @@ pub(super) struct Sender<N: 'static> {
 }
 
 impl<N: Send + Sync> Sender<N> {
-    /// Runs passes until the runtime ends.
+    /// Runs passes until the task is stopped.
     pub async fn run(router: Arc<Router<N>>) {
         let cluster = router.cluster.clone();
         let replaces = cluster.store.session_of(cluster.node());
@@ -71,7 +72,8 @@ impl<N: Send + Sync> Sender<N> {
     /// Opens a pass at `leader`, and sends writes until a doubt ends the pass.
     async fn pass(&mut self, leader: NodeId) {
         let router = self.router.clone();
-        let id = router.cluster.stream.next_pass();
+        let stream = &router.cluster.stream;
+        let id = stream.next_pass();
         let stall_while_opening = async {
             sleep(OPENS_WITHIN).await;
             let why = format!("{} does not respond", router.cluster.names.of(leader));
@@ -85,10 +87,7 @@ impl<N: Send + Sync> Sender<N> {
             opened = self.open(leader, id) => opened,
             never = stall_while_opening => never,
         };
-        router
-            .cluster
-            .has_pass
-            .store(opened.is_ok(), Ordering::Relaxed);
+        stream.has_pass.store(opened.is_ok(), Ordering::Relaxed);
         match opened {
             Ok(()) => self.send_all(leader, id).await,
             Err(stall) => router.expire_writes(stall),
@@ -98,10 +97,8 @@ impl<N: Send + Sync> Sender<N> {
     /// Asks `leader` to open a pass, and this node's session if that is necessary.
     async fn open(&mut self, leader: NodeId, pass: PassId) -> Result<(), Stall> {
         let (cluster, replaces) = (&self.router.cluster, self.replaces);
-        let (open, asked_ms) = (
-            OpenPass { pass, replaces },
-            cluster.group.env().clock.boot_ms(),
-        );
+        let open = OpenPass { pass, replaces };
+        let asked_ms = cluster.group.env().clock.boot_ms();
         let is_local = leader == cluster.node();
         let opened = if is_local {
             self.router.open_pass(leader, open).await?
@@ -112,7 +109,7 @@ impl<N: Send + Sync> Sender<N> {
         self.replaces = opened.session;
         if replaces == Some(pass.session) && opened.session != replaces {
             for write in cluster.stream.replace_session() {
-                tokio::spawn(async move {
+                detach(async move {
                     sleep_until(write.deadline()).await;
                     let why = "the group no longer has this node's session";
                     write.respond(Err(Refusal::Unknown(why.into())));
@@ -120,8 +117,9 @@ impl<N: Send + Sync> Sender<N> {
             }
         }
         // The deadlines of the pass must be in the leader's log time.
-        let has_time =
-            (opened.log_time).is_some_and(|time| is_local || cluster.clock.adopt(time, asked_ms));
+        let has_time = opened
+            .log_time
+            .is_some_and(|time| is_local || cluster.clock.adopt(time, asked_ms));
         if opened.session == Some(pass.session) && has_time {
             Ok(())
         } else {
@@ -176,15 +174,11 @@ impl<N: Send + Sync> Sender<N> {
                     pass.batches += 1;
                     router.cluster.stream.count_call(batch[0].body.kind(), 1);
                     begin(async move {
-                        let results = router
-                            .cluster
-                            .forwarding
-                            .ask_batch(leader, call, &batch)
-                            .await;
-                        router.cluster.stream.count_call(batch[0].body.kind(), -1);
-                        let failed = |error| {
-                            vec![failure(&router.cluster.names.of(leader), &error); batch.len()]
-                        };
+                        let cluster = &router.cluster;
+                        let results = cluster.forwarding.ask_batch(leader, call, &batch).await;
+                        cluster.stream.count_call(batch[0].body.kind(), -1);
+                        let failed =
+                            |error| vec![failure(&cluster.names.of(leader), &error); batch.len()];
                         router.record_all(id, &batch, results.unwrap_or_else(failed));
                     });
                 }
@@ -204,7 +198,9 @@ impl<N: Send + Sync> Router<N> {
             results.rotate_left(1);
         }
         for (request, result) in batch.iter().zip(results) {
-            (self.cluster.stream).record(pass, request.write_id().number, result);
+            self.cluster
+                .stream
+                .record(pass, request.write_id().number, result);
         }
     }
 

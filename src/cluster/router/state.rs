@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorumlog_raft::tasks::detach;
 use quorumlog_raft::{NodeId, poll_once};
 
 use super::pass::Pass;
@@ -26,8 +26,6 @@ pub struct Router<N: 'static> {
     pub(super) endpoints: Endpoints<N>,
     /// Called with each admitted request of a local client, before the request is routed.
     pub(super) observe: fn(&N, &Request),
-    /// The longest time that a write waits for a leader or a lease (`writeHoldTimeout`).
-    pub(super) write_hold: Duration,
     /// The latest pass that each peer has opened at this node.
     pub(super) passes: Mutex<BTreeMap<NodeId, Arc<tokio::sync::Mutex<Pass>>>>,
     /// The time at which the handlers of large writes are back within their share of the time.
@@ -62,7 +60,8 @@ impl<N: Send + Sync> Router<N> {
 
     /// Returns the endpoint of a request that has been admitted or validated.
     pub(super) fn endpoint_of(&self, request: &Request) -> &'static Endpoint<N> {
-        let endpoint = (self.endpoints).find(request.caller.listener, request.body.kind());
+        let (listener, kind) = (request.caller.listener, request.body.kind());
+        let endpoint = self.endpoints.find(listener, kind);
         endpoint.expect("an admitted request has an endpoint")
     }
 
@@ -77,6 +76,6 @@ impl<N: Send + Sync> Router<N> {
 pub(super) fn begin(work: impl Future<Output = ()> + Send + 'static) {
     let mut work = Box::pin(work);
     if poll_once(&mut work).is_pending() {
-        tokio::spawn(work);
+        detach(work);
     }
 }

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_raft::tasks::detach;
 use quorumlog_raft::{NodeId, WriteKind};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
@@ -26,6 +27,7 @@ use super::decision::{Admission, admit_write};
 use super::pass::Pass;
 use super::state::{Router, begin};
 use crate::api::{AckStatus, ClientRequest, Outcome, Refusal, RequestKind};
+use crate::cluster::PEER_QUERY_TIMEOUT;
 use crate::cluster::endpoint::{Endpoint, Finish, Handler, Prepared};
 use crate::cluster::forwarding::wire::{OpenPass, OpenedPass};
 use crate::cluster::proposer::Written;
@@ -90,11 +92,8 @@ impl<N: Send + Sync> Router<N> {
                 refusal => Stall::new(refusal),
             })?;
         }
-        while cluster
-            .acks
-            .check()
-            .is_err_and(|(_, since)| since < REPLICAS_GRACE)
-        {
+        let is_new_shortage = |(_, since)| since < REPLICAS_GRACE;
+        while cluster.acks.check().is_err_and(is_new_shortage) {
             sleep(REPLICAS_GRACE / 10).await;
         }
         Ok(OpenedPass {
@@ -105,7 +104,7 @@ impl<N: Send + Sync> Router<N> {
 
     fn admission(&self, write_kind: WriteKind, is_local: bool) -> Admission {
         let gate = self.cluster.gate(write_kind);
-        admit_write(gate, is_local, self.write_hold, || self.no_leader())
+        admit_write(gate, is_local, self.cluster.write_hold, || self.no_leader())
     }
 
     /// Runs the handler of the next copy of `pass`, and proposes its write.
@@ -116,7 +115,7 @@ impl<N: Send + Sync> Router<N> {
         origin: Origin,
     ) {
         let endpoint = self.endpoint_of(&request);
-        let (Handler::Write(write_kind, _, finish) | Handler::ReadThenWrite(write_kind, _, finish)) =
+        let (Handler::Write(kind, _, finish) | Handler::ReadThenWrite(kind, _, finish)) =
             endpoint.handler
         else {
             unreachable!("{:?} is not a write", endpoint.kind);
@@ -135,12 +134,12 @@ impl<N: Send + Sync> Router<N> {
             fallback: None,
             rests_until: None,
         };
-        let admitted = match self.admission(write_kind, is_local) {
+        let admitted = match self.admission(kind, is_local) {
             Admission::Wait(stall) => return attempt.give_back(Some(stall), Some(pass)),
             _ if pass.is_broken => return attempt.give_back(None, None),
             Admission::Refuse(refusal) => Err(refusal),
             Admission::Open if is_local => Ok(()),
-            Admission::Open => (endpoint.audience).admit(&attempt.request, self.authorizer()),
+            Admission::Open => endpoint.audience.admit(&attempt.request, self.authorizer()),
         };
         match endpoint.handler {
             Handler::Write(_, prepare, _) => attempt.prepare_and_propose(pass, |request| {
@@ -153,15 +152,9 @@ impl<N: Send + Sync> Router<N> {
                     admitted?;
                     prepare(node, request).await
                 };
-                let late = |_| {
-                    Err(Refusal::Busy(
-                        "the request timed out while it read the disk".into(),
-                    ))
-                };
-                let prepared = timeout_at(request.deadline, prepared)
-                    .await
-                    .unwrap_or_else(late);
-                attempt.propose(prepared, None);
+                let late = |_| Refusal::Busy("the request timed out while it read the disk".into());
+                let prepared = timeout_at(request.deadline, prepared).await;
+                attempt.propose(prepared.map_err(late).flatten(), None);
             }),
             _ => unreachable!("the handler was matched above"),
         }
@@ -319,8 +312,10 @@ impl<N: Send + Sync> Attempt<N> {
         };
         let outcome = outcome.map(|response| response.with_status(acknowledged));
         if self.endpoint.waits_for_peers && outcome.is_ok() {
-            tokio::spawn(async move {
-                let applied = self.router.cluster.wait_applied_by_peers();
+            detach(async move {
+                let cluster = &self.router.cluster;
+                let index = cluster.store.applied_index();
+                let applied = cluster.forwarding.wait_applied(index, PEER_QUERY_TIMEOUT);
                 let _ = timeout_at(self.request.deadline, applied).await;
                 self.end(CopyResult::Applied(outcome));
             });
@@ -342,7 +337,7 @@ impl<N: Send + Sync> Attempt<N> {
         if matches!(result, CopyResult::Applied(_) | CopyResult::NotProposed(_))
             && let Some(until) = self.rests_until.take().filter(rests)
         {
-            tokio::spawn(sleep_until(until).map(|()| self.end(result)));
+            detach(sleep_until(until).map(|()| self.end(result)));
             return;
         }
         let (cluster, request) = (&self.router.cluster, &self.request);
@@ -354,12 +349,9 @@ impl<N: Send + Sync> Attempt<N> {
                 metrics.served(request, outcome.is_ok());
             }
         }
+        let number = request.write_id().number;
         match self.origin {
-            Origin::ThisNode(pass) => {
-                cluster
-                    .stream
-                    .record(pass, request.write_id().number, result)
-            }
+            Origin::ThisNode(pass) => cluster.stream.record(pass, number, result),
             // A peer that stopped waiting counts the copy as lost.
             Origin::Peer(peer) => drop(peer.send(result)),
         }

@@ -222,6 +222,11 @@ impl<W> Lanes<W> {
         self.turns.is_empty()
     }
 
+    /// Returns the number of slots that all lanes hold.
+    pub fn slots(&self) -> usize {
+        self.total.slots
+    }
+
     /// Adds a write to the lane of `client`. `push` selects the end.
     pub fn add(&mut self, client: SocketAddr, write: W, push: fn(&mut VecDeque<W>, W)) {
         let lane = self.by_client.entry(client).or_insert_with(|| Lane {
@@ -282,13 +287,21 @@ impl<W> Lanes<W> {
         });
         self.by_client
             .retain(|_, lane| lane.holds.slots > 0 || !lane.waiting.is_empty());
+        if cfg!(debug_assertions) {
+            let mut sum = Usage::default();
+            for lane in self.by_client.values() {
+                sum.update(lane.holds, |held, more| held + more);
+            }
+            assert_eq!(sum, self.total, "the lanes add up to the total");
+        }
     }
 
     /// Returns resources of `client`. The slot of a write must be returned last.
     pub fn release(&mut self, client: SocketAddr, usage: Usage) {
         let lane = self.by_client.get_mut(&client).expect("a slot has a lane");
-        lane.holds.update(usage, |held, less| held - less);
-        self.total.update(usage, |held, less| held - less);
+        let subtract = |held: usize, less| held.checked_sub(less).expect("the amount is held");
+        lane.holds.update(usage, subtract);
+        self.total.update(usage, subtract);
         if lane.holds.command_bytes == 0 && lane.waiting.is_empty() {
             lane.holds.burst_bytes = 0;
         }

@@ -73,7 +73,7 @@ impl ClientConfig {
         let source = Source::parse(&read_file(path)?, &file, &mut Vec::new())?;
         let is_known = |key: &str| KEYS.contains(&key) || is_read(key);
         // The key is not quoted, because a password on a line of its own is parsed as a key.
-        for property in source.properties().filter(|it| !is_known(&it.key)) {
+        for property in source.properties().filter(|found| !is_known(&found.key)) {
             warnings.push(format!("{file}:{}: the key is unknown", property.line));
         }
         let credentials = match KEYS.map(|key| source.value(key)) {
@@ -126,7 +126,7 @@ pub(in crate::config) fn read(
     };
     warnings.extend(note.map(|text| source.warn("clusterSecretMode", text)));
     let auth = auth(source)?;
-    if auth.authenticates && !secret.as_ref().is_some_and(|it| it.is_enforced) {
+    if auth.authenticates && !secret.as_ref().is_some_and(|secret| secret.is_enforced) {
         return Err(source.error(
             "authenticationEnabled",
             "authentication needs an enforced cluster secret, because the peer port would bypass \
@@ -163,7 +163,7 @@ fn auth(source: &Source<'_>) -> Result<AuthConfig, ConfigError> {
     for key in ACCESS_CLASSES {
         if source
             .value(key)
-            .is_some_and(|it| !it.starts_with("org.apache.rocketmq.auth."))
+            .is_some_and(|class| !class.starts_with("org.apache.rocketmq.auth."))
         {
             let problem = format!("{key} names a custom Java class, which cannot be loaded");
             return Err(source.error(key, &problem, "Remove the key to use the built-in rules"));
@@ -193,7 +193,7 @@ fn auth(source: &Source<'_>) -> Result<AuthConfig, ConfigError> {
 /// Parses credentials. The error does not quote the value.
 fn user(source: &Source<'_>, key: &str, json: &str) -> Result<Credentials, ConfigError> {
     let parsed = serde_json::from_str::<Credentials>(json).ok();
-    let valid = parsed.filter(|it| Users::check_credentials(it).is_ok());
+    let valid = parsed.filter(|user| Users::check_credentials(user).is_ok());
     let user = valid.ok_or_else(|| {
         let fix = r#"Use the form {"username":"NAME","password":"PASSWORD"}"#;
         source.error(key, &format!("{key} is not a valid user"), fix)
@@ -222,7 +222,9 @@ fn codes(source: &Source<'_>, key: &str) -> Result<BTreeSet<i32>, ConfigError> {
 impl SecurityConfig {
     /// Returns whether links without the cluster secret are rejected.
     pub fn enforces_secret(&self) -> bool {
-        self.secret.as_ref().is_some_and(|it| it.is_enforced)
+        self.secret
+            .as_ref()
+            .is_some_and(|secret| secret.is_enforced)
     }
 
     /// Rejects the settings of a slave or a learner that could not reach its master's client port.

@@ -65,7 +65,7 @@ pub(super) fn read(
         return Ok((server(source, warnings)?, client(source)?));
     };
     let is_tls = |key: &str| key.starts_with("tls.") && key != FILE;
-    if let Some(other) = source.properties().find(|it| is_tls(&it.key)) {
+    if let Some(other) = source.properties().find(|found| is_tls(&found.key)) {
         let problem = format!("{} is set together with {FILE}", other.key);
         return Err(source.error(&other.key, &problem, "Move the key to that file"));
     }
@@ -73,7 +73,7 @@ pub(super) fn read(
     let included = Source::parse(&read_file(Path::new(file))?, file, &mut Vec::new())?;
     for unknown in included
         .properties()
-        .filter(|it| !is_tls(&it.key) || !keys::is_read(&it.key))
+        .filter(|found| !is_tls(&found.key) || !keys::is_read(&found.key))
     {
         warnings.push(format!(
             "{file}:{}: the line has no TLS key and no effect",

@@ -48,21 +48,21 @@ impl Variables {
                 variable: Some(name.into_owned()),
             })
         };
-        let mut properties = Vec::from_iter(all.into_iter().filter_map(property));
+        let mut properties: Vec<_> = all.into_iter().filter_map(property).collect();
         properties.sort_by(|a, b| a.variable.cmp(&b.variable));
         Variables(properties)
     }
 
     /// Returns the names of the variables, separated by commas, or `None` if there are none.
     pub fn names(&self) -> Option<String> {
-        let names = Vec::from_iter(self.0.iter().filter_map(|it| it.variable.as_deref()));
+        let names = Vec::from_iter(self.0.iter().filter_map(|set| set.variable.as_deref()));
         (!names.is_empty()).then(|| names.join(", "))
     }
 
     /// Returns the name of the variable that overrides `key`.
     pub fn overriding(&self, key: &str) -> Option<&str> {
-        let mut set = self.0.iter().filter(|it| !it.value.is_empty());
-        set.find(|it| it.key == key)?.variable.as_deref()
+        let mut set = self.0.iter().filter(|set| !set.value.is_empty());
+        set.find(|set| set.key == key)?.variable.as_deref()
     }
 }
 
@@ -73,10 +73,14 @@ fn letters(name: &str) -> String {
 /// Returns whether Kubernetes injected the variable for a Service whose name starts with
 /// `quorumlog`. A Service named `quorumlog-listen` causes `QUORUMLOG_LISTEN_PORT=tcp://IP:PORT`.
 fn is_service_link(name: &str, value: &str) -> bool {
-    let words = Vec::from_iter(name.split('_'));
+    let words: Vec<_> = name.split('_').collect();
     let is_protocol = |word: &str| matches!(word, "TCP" | "UDP" | "SCTP");
     let scheme = value.split_once("://").map_or("", |(scheme, _)| scheme);
     (name.ends_with("_PORT") && is_protocol(&scheme.to_ascii_uppercase()))
-        || (words.windows(2)).any(|it| matches!(it, ["SERVICE", "HOST" | "PORT"]))
-        || (words.windows(3)).any(|it| it[0] == "PORT" && is_protocol(it[2]))
+        || words
+            .windows(2)
+            .any(|pair| matches!(pair, ["SERVICE", "HOST" | "PORT"]))
+        || words
+            .windows(3)
+            .any(|triple| triple[0] == "PORT" && is_protocol(triple[2]))
 }

@@ -18,6 +18,16 @@ dLegerSelfId=n0
 ";
 const SINGLE: &str = "brokerIP1=10.0.0.5\n";
 
+fn parse(text: &str) -> Config {
+    Config::parse(text, "b.conf").unwrap()
+}
+
+/// Iterates over the paragraphs that follow the heading of a file. Each has `N` lines.
+fn cases<const N: usize>(text: &str) -> impl Iterator<Item = [&str; N]> {
+    let paragraphs = text.split_once("\n\n").unwrap().1.split("\n\n");
+    paragraphs.map(|case| Vec::from_iter(case.lines()).try_into().unwrap())
+}
+
 fn error(base: &str, line: &str) -> String {
     let text = format!("{base}{line}\n");
     Config::parse(&text, "b.conf").unwrap_err().to_string()
@@ -43,7 +53,7 @@ fn a_broker_name_that_looks_like_a_write_front_is_rejected() {
 
 #[test]
 fn a_minimal_file_gets_the_expected_defaults() {
-    let config = Config::parse(SINGLE, "b.conf").unwrap();
+    let config = parse(SINGLE);
     assert_eq!(config.cluster, "DefaultCluster");
     assert_eq!(config.broker_name, "broker-a");
     let ports = (config.listen_port, config.front_port, config.namesrv_port);
@@ -65,13 +75,13 @@ fn a_minimal_file_gets_the_expected_defaults() {
 #[test]
 fn a_delay_may_be_written_in_any_unit() {
     let text = format!("{SINGLE}messageDelayLevel=1800s 1440m 30m 1d");
-    let levels = Config::parse(&text, "b.conf").unwrap().delay_levels;
+    let levels = parse(&text).delay_levels;
     assert_eq!((levels[0], levels[1]), (levels[2], levels[3]));
 }
 
 #[test]
 fn a_single_broker_forms_a_group_named_after_its_broker_name() {
-    let config = Config::parse("brokerIP1=10.0.0.5\nbrokerName=b", "b.conf").unwrap();
+    let config = parse("brokerIP1=10.0.0.5\nbrokerName=b");
     assert_eq!(config.group.name, "b");
     assert_eq!(config.group.node, 1);
     assert_eq!(config.group.peers.len(), 1);
@@ -80,22 +90,19 @@ fn a_single_broker_forms_a_group_named_after_its_broker_name() {
 
 #[test]
 fn a_group_is_read_and_ids_do_not_depend_on_the_order_of_the_peers() {
-    let config = Config::parse(GROUP, "b.conf").unwrap();
+    let config = parse(GROUP);
     assert_eq!(config.broker_name, "G");
     assert_eq!((config.group.node, config.node_name()), (1, "n0"));
     assert_eq!(config.peer_listen(), "0.0.0.0:40911");
     let sixth = GROUP.replace("10.0.0.5:40911", "[2001:db8::1]:40911");
-    let sixth = Config::parse(&sixth, "b.conf").unwrap();
+    let sixth = parse(&sixth);
     assert_eq!(sixth.peer_listen(), "[::]:40911");
     assert_eq!(config.warnings, Vec::<String>::new());
     let turned = group_with(
         "dLegerPeers",
         "dLegerPeers=n2-10.0.0.7:40911;n0-10.0.0.5:40911; n1-10.0.0.6:40911;",
     );
-    assert_eq!(
-        Config::parse(&turned, "b.conf").unwrap().group,
-        config.group
-    );
+    assert_eq!(parse(&turned).group, config.group);
 }
 
 #[test]
@@ -104,104 +111,22 @@ fn a_host_name_with_hyphens_is_a_peer_address() {
         "dLegerPeers",
         "dLegerPeers=n0-mq-0.mq-svc.ns:40911;n1-mq-1.mq-svc.ns:40911;n2-[::1]:40911",
     );
-    let config = Config::parse(&text, "b.conf").unwrap();
+    let config = parse(&text);
     assert_eq!(config.group.peers[&1], "mq-0.mq-svc.ns:40911");
     assert_eq!(config.group.peers[&3], "[::1]:40911");
 }
 
 #[test]
 fn invalid_values_are_reported_with_file_line_and_fix() {
-    let port = "Set listenPort to a number in this range, or remove it to use the default";
-    let own = "Give each its own port (writeFrontPort is listenPort + 1 unless set); change";
-    let cases: &[(&str, String)] = &[
-        ("listenPort=0", format!("b.conf:2: listenPort=0 is not an integer from 1 to 65535. {port}")),
-        ("listenPort=70000", format!("b.conf:2: listenPort=70000 is not an integer from 1 to 65535. {port}")),
-        ("listenPort=ten", format!("b.conf:2: listenPort=ten is not an integer from 1 to 65535. {port}")),
-        (
-            "listenPort=65535",
-            "b.conf:2: listenPort=65535 leaves no port above it for the write front. Use a smaller listenPort, or set writeFrontPort".into(),
-        ),
-        (
-            "writeFrontPort=10911",
-            format!("b.conf:2: writeFrontPort and listenPort both use port 10911. {own} writeFrontPort or listenPort"),
-        ),
-        (
-            "namesrvListenPort=10912",
-            format!("b.conf:2: namesrvListenPort and writeFrontPort both use port 10912. {own} namesrvListenPort or writeFrontPort"),
-        ),
-        (
-            "brokerIP1=0.0.0.0",
-            "b.conf:2: brokerIP1=0.0.0.0 is not an address or host name that clients can connect to. Use the address at which clients reach this node, for example brokerIP1=10.0.0.5".into(),
-        ),
-        (
-            "flushDiskType=SYNC",
-            "b.conf:2: flushDiskType=SYNC is not a valid flush type. Use SYNC_FLUSH (the default) or ASYNC_FLUSH".into(),
-        ),
-        (
-            "slaveReadEnable=yes",
-            "b.conf:2: slaveReadEnable=yes is neither true nor false. Use true or false".into(),
-        ),
-        (
-            "raftElectionTimeoutMin=300",
-            "b.conf: raftElectionTimeoutMin (300 ms) is not below raftElectionTimeoutMax (300 ms). Make the maximum about twice the minimum, so that two nodes rarely start an election at the same time".into(),
-        ),
-        (
-            "raftHeartbeatInterval=76",
-            "b.conf:2: raftHeartbeatInterval (76 ms) is more than half of raftElectionTimeoutMin (150 ms). Set the interval to a third of the election timeout, so that one lost heartbeat does not cause an election".into(),
-        ),
-        (
-            "maxMessageSize=0",
-            "b.conf:2: maxMessageSize=0 is not an integer from 1 to 2147483647. Set maxMessageSize to a number in this range, or remove it to use the default".into(),
-        ),
-        (
-            "messageDelayLevel=1s 5x",
-            "b.conf:2: messageDelayLevel=1s 5x is not a list of 1 to 64 delays. Use numbers with the unit s, m, h or d, separated by spaces, for example 1s 5s 1m 2h".into(),
-        ),
-        (
-            "brokerName=a b",
-            "b.conf:2: brokerName=a b is not a valid name. Use at most 127 letters, digits, '-', '_' and '.'".into(),
-        ),
-        (
-            "dLegerPeers=n0-h:1",
-            "b.conf:2: dLegerPeers is set, but enableDLegerCommitLog=true is not: messages would not be replicated. Add enableDLegerCommitLog=true, or remove the dLeger keys for a single broker".into(),
-        ),
-        (
-            "x=\\u12",
-            "b.conf:2: \\u is not followed by four hexadecimal digits. Write the character itself (the file is UTF-8), or \\\\ for a backslash".into(),
-        ),
-    ];
-    for (line, expected) in cases {
-        assert_eq!(error(SINGLE, line), *expected);
+    for [line, expected] in cases(include_str!("invalid_values.txt")) {
+        assert_eq!(error(SINGLE, line), expected);
     }
 }
 
 #[test]
 fn invalid_dledger_keys_are_reported_with_a_fix() {
-    let form =
-        "Set dLegerPeers=n0-host:port;n1-host:port;n2-host:port, with the same value on every node";
-    let self_form =
-        "Set dLegerSelfId to this node's id in dLegerPeers, for example dLegerSelfId=n0";
-    let cases: &[(&str, &str, String)] = &[
-        ("dLegerGroup", "", "b.conf: enableDLegerCommitLog=true needs dLegerGroup, which is missing. Set a group name, for example dLegerGroup=RaftNode00".into()),
-        ("dLegerPeers", "", format!("b.conf: enableDLegerCommitLog=true needs dLegerPeers, which is missing. {form}")),
-        ("dLegerSelfId", "", format!("b.conf: enableDLegerCommitLog=true needs dLegerSelfId, which is missing. {self_form}")),
-        ("dLegerSelfId", "dLedgerSelfId = n0", "b.conf:5: enableDLegerCommitLog=true needs dLegerSelfId, which is missing; dLedgerSelfId is unknown. Did you mean dLegerSelfId?".into()),
-        ("dLegerPeers", "dLedgerPeers=n0-h:1", "b.conf:4: enableDLegerCommitLog=true needs dLegerPeers, which is missing; dLedgerPeers is unknown. Did you mean dLegerPeers?".into()),
-        ("enableDLegerCommitLog", "enableDLedgerCommitLog=true", "b.conf:2: enableDLedgerCommitLog is unknown: messages would not be replicated. Did you mean enableDLegerCommitLog?".into()),
-        ("dLegerSelfId", "dLegerSelfId=n3", format!("b.conf:5: dLegerSelfId=n3 is not in dLegerPeers (n0, n1, n2). {self_form}")),
-        ("dLegerPeers", "dLegerPeers=n0", format!("b.conf:4: dLegerPeers: n0 has no '-' between id and address. {form}")),
-        ("dLegerPeers", "dLegerPeers=0-h:1", format!("b.conf:4: dLegerPeers: id 0 is not a letter followed by a number, such as n0. {form}")),
-        ("dLegerPeers", "dLegerPeers=n0-h", format!("b.conf:4: dLegerPeers: n0-h: the address has no port. {form}")),
-        ("dLegerPeers", "dLegerPeers=n0-h:0", format!("b.conf:4: dLegerPeers: n0-h:0: port 0 is not from 1 to 65535. {form}")),
-        ("dLegerPeers", "dLegerPeers=n0-:1", format!("b.conf:4: dLegerPeers: n0-:1: host \"\" is not a valid host name or IP address. {form}")),
-        ("dLegerPeers", "dLegerPeers=n0-h:1;n0-h:2", format!("b.conf:4: dLegerPeers: n0 and n0 are the same id. {form}")),
-        ("dLegerPeers", "dLegerPeers=n0-h:1;n1-h:1", format!("b.conf:4: dLegerPeers: h:1 is assigned to two nodes. {form}")),
-        ("dLegerPeers", "dLegerPeers=;", format!("b.conf:4: dLegerPeers names 0 nodes, but must name 1 to 9. {form}")),
-    ];
-    for (key, line, expected) in cases {
-        let text = group_with(key, line);
-        let found = Config::parse(&text, "b.conf").unwrap_err().to_string();
-        assert_eq!(found, *expected);
+    for [key, line, expected] in cases(include_str!("invalid_dledger_keys.txt")) {
+        assert_eq!(error(&group_with(key, line), ""), expected);
     }
 }
 
@@ -265,7 +190,8 @@ fn unsupported_guarantees_are_rejected() {
         (
             GROUP,
             "enableControllerMode=true",
-            "b.conf:6: enableControllerMode=true and enableDLegerCommitLog=true are mutually exclusive",
+            "b.conf:6: enableControllerMode=true and enableDLegerCommitLog=true are mutually \
+             exclusive",
         ),
         (
             SINGLE,
@@ -295,17 +221,20 @@ fn redundant_and_risky_settings_cause_warnings() {
         (
             GROUP,
             "brokerRole=SLAVE",
-            "b.conf:6: brokerRole=SLAVE has no effect: the group elects its leader, and a majority stores every acknowledged message",
+            "b.conf:6: brokerRole=SLAVE has no effect: the group elects its leader, and a \
+             majority stores every acknowledged message",
         ),
         (
             GROUP,
             "haListenPort=10912",
-            "b.conf:6: haListenPort=10912 has no effect: replication uses the addresses in dLegerPeers or controllerAddr",
+            "b.conf:6: haListenPort=10912 has no effect: replication uses the addresses in \
+             dLegerPeers or controllerAddr",
         ),
         (
             GROUP,
             "inSyncReplicas=2",
-            "b.conf:6: inSyncReplicas=2 has no effect: every acknowledged message is already stored on 2 of 3 nodes",
+            "b.conf:6: inSyncReplicas=2 has no effect: every acknowledged message is already \
+             stored on 2 of 3 nodes",
         ),
         (
             GROUP,
@@ -315,11 +244,12 @@ fn redundant_and_risky_settings_cause_warnings() {
         (
             SINGLE,
             "flushDiskType=ASYNC_FLUSH",
-            "b.conf:2: flushDiskType=ASYNC_FLUSH acknowledges messages before fsync: a power failure can lose acknowledged messages",
+            "b.conf:2: flushDiskType=ASYNC_FLUSH acknowledges messages before fsync: a power \
+             failure can lose acknowledged messages",
         ),
     ];
     for (base, line, expected) in cases {
-        let config = Config::parse(&format!("{base}{line}\n"), "b.conf").unwrap();
+        let config = parse(&format!("{base}{line}\n"));
         assert_eq!(config.warnings, [expected]);
     }
 }
@@ -338,7 +268,7 @@ fn a_policy_can_require_more_replicas_than_a_majority() {
         ("allAckInSyncStateSet=true", true, Copies::AllInSync, 1),
     ] {
         let text = format!("{GROUP}{lines}\nhaMaxGapNotInSync=9000000\n");
-        let config = Config::parse(&text, "b.conf").unwrap();
+        let config = parse(&text);
         let expected = AckPolicy {
             is_enabled,
             copies,
@@ -361,7 +291,8 @@ fn a_master_waits_for_the_configured_number_of_slaves() {
         ("brokerRole=SYNC_MASTER", master, Copies::Exactly(2), 1),
         ("inSyncReplicas=2", master, Copies::Exactly(2), 2),
         (
-            "brokerRole=SYNC_MASTER\ntotalReplicas=3\ninSyncReplicas=2\nenableAutoInSyncReplicas=true",
+            "brokerRole=SYNC_MASTER\ntotalReplicas=3\ninSyncReplicas=2\n\
+             enableAutoInSyncReplicas=true",
             master,
             Copies::AtMost(2),
             1,
@@ -374,7 +305,7 @@ fn a_master_waits_for_the_configured_number_of_slaves() {
         ),
         ("brokerRole=SLAVE\nbrokerId=1", slave, Copies::Exactly(1), 1),
     ] {
-        let config = Config::parse(&format!("{SINGLE}{lines}\n"), "b.conf").unwrap();
+        let config = parse(&format!("{SINGLE}{lines}\n"));
         assert_eq!((config.role, config.acks.copies), (role, copies), "{lines}");
         assert_eq!(config.acks.in_sync_min, in_sync_min, "{lines}");
         let peers = match role {
@@ -403,9 +334,7 @@ fn a_role_that_contradicts_the_replica_counts_causes_a_warning() {
             "inSyncReplicas=2 has no effect: with brokerRole=ASYNC_MASTER",
         ),
     ] {
-        let warnings = Config::parse(&format!("{SINGLE}{lines}\n"), "b.conf")
-            .unwrap()
-            .warnings;
+        let warnings = parse(&format!("{SINGLE}{lines}\n")).warnings;
         assert!(
             warnings.len() == 1 && warnings[0].contains(text),
             "{warnings:?}"
@@ -423,7 +352,7 @@ fn an_async_master_ignores_every_key_that_would_make_it_wait() {
         "slaveTimeout=3000",
     ] {
         let text = format!("{SINGLE}brokerRole=ASYNC_MASTER\n{lines}\n");
-        let config = Config::parse(&text, "b.conf").unwrap();
+        let config = parse(&text);
         assert_eq!(config.acks, AckPolicy::default(), "{lines}");
         assert_eq!(config.role(true), "ASYNC_MASTER");
         assert_eq!(config.warnings.len(), lines.lines().count(), "{lines}");
@@ -461,7 +390,7 @@ fn a_replication_key_that_changes_nothing_causes_one_warning() {
         ("", "flushIntervalCommitLog=100"),
     ] {
         let text = format!("bindAddress=10.0.0.5\n{base}{line}\n");
-        let warnings = Config::parse(&text, "b.conf").unwrap().warnings;
+        let warnings = parse(&text).warnings;
         let (key, _) = line.split_once('=').unwrap();
         assert!(
             warnings.len() == 1 && warnings[0].contains(&format!(": {key}")),
@@ -481,14 +410,9 @@ fn standalone_name_servers_disable_the_built_in_server() {
             9876,
         ),
     ] {
-        let config = Config::parse(&format!("{SINGLE}{lines}\n"), "b.conf").unwrap();
-        assert_eq!(
-            (&config.name_servers[..], config.namesrv_port),
-            (
-                &servers.iter().map(|s| s.to_string()).collect::<Vec<_>>()[..],
-                port
-            )
-        );
+        let config = parse(&format!("{SINGLE}{lines}\n"));
+        assert_eq!(config.name_servers, servers);
+        assert_eq!(config.namesrv_port, port);
     }
     let wrong = error(SINGLE, "namesrvAddr=h");
     assert!(
@@ -504,7 +428,7 @@ fn a_broker_finds_its_node_id_in_controller_addr() {
     let text = |ip, addresses| {
         format!("brokerIP1={ip}\nenableControllerMode=true\ncontrollerAddr={addresses}\n")
     };
-    let config = Config::parse(&text("10.0.0.6", addresses), "b.conf").unwrap();
+    let config = parse(&text("10.0.0.6", addresses));
     assert_eq!((config.group.node, config.node_name()), (2, "n1"));
     assert_eq!(config.group.peers[&3], "10.0.0.7:9878");
     assert_eq!(config.warnings, Vec::<String>::new());
@@ -543,22 +467,23 @@ fn a_broker_finds_its_node_id_in_controller_addr() {
     // A voter never becomes a learner because its address is missing.
     let unlisted = read(&in_dir.replace("IP1=10.0.0.6", "IP1=10.0.0.9")).unwrap_err();
     assert!(unlisted.problem.contains("last ran at 10.0.0.8:9878"));
-    let outside = Config::parse(&text("10.0.0.9", addresses), "b.conf").unwrap();
+    let outside = parse(&text("10.0.0.9", addresses));
     assert_eq!(outside.role, Some(BrokerRole::Learner));
     // On one machine, each broker takes the first free address.
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port();
     let addresses = format!("127.0.0.1:{port};127.0.0.2:{port};127.0.0.3:{port}");
-    let config = Config::parse(&text("10.0.0.9", &addresses), "b.conf").unwrap();
+    let config = parse(&text("10.0.0.9", &addresses));
     assert_eq!(config.group.node, 2);
 }
 
 #[test]
 fn unused_keys_cause_a_warning_with_a_reason_or_a_suggestion() {
     let text = format!(
-        "{SINGLE}listenport=1\nsendMessageThreadPoolNums=16\nfoo=bar\nhaMasterAddress=h:9876\nlistenPort=11000\nlistenPort=12000\nslaveReadEnable=\n"
+        "{SINGLE}listenport=1\nsendMessageThreadPoolNums=16\nfoo=bar\nhaMasterAddress=h:9876\n\
+         listenPort=11000\nlistenPort=12000\nslaveReadEnable=\n"
     );
-    let config = Config::parse(&text, "b.conf").unwrap();
+    let config = parse(&text);
     assert_eq!(config.listen_port, 12000);
     assert_eq!(
         config.warnings,
@@ -566,9 +491,11 @@ fn unused_keys_cause_a_warning_with_a_reason_or_a_suggestion() {
             "b.conf:7: listenPort is set a second time; the value of line 6 is ignored",
             "b.conf:8: slaveReadEnable has an empty value and is treated as not set",
             "b.conf:4: foo is unknown and has no effect",
-            "b.conf:5: haMasterAddress has no effect: Raft replicates the log, and there is no separate HA service",
+            "b.conf:5: haMasterAddress has no effect: Raft replicates the log, and there is no \
+             separate HA service",
             "b.conf:2: listenport is unknown and has no effect; did you mean listenPort?",
-            "b.conf:3: sendMessageThreadPoolNums has no effect: there are no thread pools, because all requests share one asynchronous runtime",
+            "b.conf:3: sendMessageThreadPoolNums has no effect: there are no thread pools, \
+             because all requests share one asynchronous runtime",
         ]
     );
 }
@@ -579,11 +506,12 @@ fn an_even_number_of_voters_causes_a_warning() {
         "dLegerPeers",
         "dLegerPeers=n0-10.0.0.5:40911;n1-10.0.0.6:40911",
     );
-    let config = Config::parse(&text, "b.conf").unwrap();
+    let config = parse(&text);
     assert_eq!(
         config.warnings,
         [
-            "b.conf:4: dLegerPeers=n0-10.0.0.5:40911;n1-10.0.0.6:40911 names 2 nodes: a group with one node fewer would tolerate the same number of failures"
+            "b.conf:4: dLegerPeers=n0-10.0.0.5:40911;n1-10.0.0.6:40911 names 2 nodes: a group \
+             with one node fewer would tolerate the same number of failures"
         ]
     );
 }
@@ -691,7 +619,7 @@ fn the_peer_port_listens_on_a_separate_local_replication_address() {
         ("127.0.0.1", true, "127.0.0.1:40911"),
         ("0.0.0.0", true, "0.0.0.0:40911"),
     ] {
-        let config = Config::parse(&format!("{GROUP}\nbindAddress={bind}"), "b.conf").unwrap();
+        let config = parse(&format!("{GROUP}\nbindAddress={bind}"));
         assert_eq!(config.peer_listen_given(|_| is_local), expected);
     }
 }

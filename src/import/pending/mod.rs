@@ -19,6 +19,7 @@ use self::transactions::Transactions;
 use super::source::Source;
 use super::source::consume_queue::Place;
 use super::tables::{REVIVE_GROUP, TRANSACTION_GROUP, is_revive_topic};
+use crate::import::error::InvalidRecord;
 use crate::protocol::message::Record;
 use crate::protocol::names::{
     SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC, TRANSACTION_OP_TOPIC, is_pending_topic,
@@ -48,7 +49,7 @@ impl Pending {
         record: &Record<'_>,
         place: Option<Place>,
         source: &Source,
-    ) -> Result<(), String> {
+    ) -> Result<(), InvalidRecord> {
         let (topic, queue) = (record.topic(), record.queue_id());
         // No checksum covers `sysFlag`, so a half message must not pass for its own commit.
         if topic != TRANSACTION_HALF_TOPIC {
@@ -66,7 +67,7 @@ impl Pending {
             TRANSACTION_OP_TOPIC => return self.transactions.observe_operation(record),
             SCHEDULE_TOPIC => place.offset < source.tables.delay_offset(queue),
             TIMER_TOPIC => {
-                let slot_ms = scheduled::slot_ms(record).ok_or("the timer has no due time")?;
+                let slot_ms = scheduled::slot_ms(record).ok_or(InvalidRecord::Timer)?;
                 slot_ms < source.timers.delivered_ms && place.offset < source.timers.enqueued
             }
             _ => {
@@ -88,7 +89,9 @@ impl Pending {
 
     /// Returns the ascending positions of the half messages of all open transactions.
     pub fn open_transactions(&self, source: &Source) -> Vec<u64> {
-        let checked = (source.tables).offset(TRANSACTION_HALF_TOPIC, TRANSACTION_GROUP, 0);
+        let checked = source
+            .tables
+            .offset(TRANSACTION_HALF_TOPIC, TRANSACTION_GROUP, 0);
         self.transactions.open(checked.unwrap_or(0))
     }
 }

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Deserialize;
 
 use super::identity::digest;
+use crate::import::error::InvalidRecord;
 use crate::protocol::message::Record;
 
 /// The distance in the revive queue by which an acknowledgement may precede the processed offset
@@ -45,9 +46,8 @@ struct Body {
 }
 
 impl Body {
-    fn of(record: &Record<'_>) -> Result<Body, String> {
-        let body = serde_json::from_slice(record.body());
-        body.map_err(|error| format!("the POP record is invalid: {error}"))
+    fn of(record: &Record<'_>) -> Result<Body, InvalidRecord> {
+        serde_json::from_slice(record.body()).map_err(InvalidRecord::Pop)
     }
 
     /// Identifies the pop.
@@ -63,7 +63,7 @@ impl Body {
 
     /// Returns the offsets of a checkpoint that its own bits do not mark as acknowledged.
     fn popped(&self) -> impl Iterator<Item = i64> {
-        let listed = self.distances.clone().filter(|it| !it.is_empty());
+        let listed = self.distances.clone().filter(|list| !list.is_empty());
         let distances = listed.unwrap_or_else(|| (0..self.count.into()).collect());
         let is_open = |bit: &u32| self.acknowledged.unbounded_shr(*bit) & 1 == 0;
         let open = (0..)
@@ -94,20 +94,25 @@ pub(in crate::import) struct Pops {
 
 impl Pops {
     /// Processes a checkpoint or an acknowledgement that RocketMQ has not processed.
-    pub(super) fn observe(&mut self, record: &Record<'_>) -> Result<(), String> {
+    pub(super) fn observe(&mut self, record: &Record<'_>) -> Result<(), InvalidRecord> {
         let body = Body::of(record)?;
         let id = body.id();
         if is_checkpoint(record) {
             self.checkpoints.insert(id, body);
         } else {
             let offsets = body.offsets.into_iter().chain(body.offset);
-            self.acknowledged.extend(offsets.map(|it| digest((id, it))));
+            self.acknowledged
+                .extend(offsets.map(|offset| digest((id, offset))));
         }
         Ok(())
     }
 
     /// Processes a record of the revive topic that is `ahead` of the last processed offset.
-    pub(super) fn observe_due(&mut self, record: &Record<'_>, ahead: i64) -> Result<(), String> {
+    pub(super) fn observe_due(
+        &mut self,
+        record: &Record<'_>,
+        ahead: i64,
+    ) -> Result<(), InvalidRecord> {
         match is_checkpoint(record) {
             true if ahead > 0 => self.observe(record)?,
             true if !self.checkpoints.is_empty() => {

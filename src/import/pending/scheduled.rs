@@ -98,7 +98,8 @@ impl Scheduled {
     pub fn take(&mut self) -> Vec<(u64, Undelivered)> {
         let all = std::mem::take(&mut self.undelivered).into_iter();
         let pending = all.filter(|(_, message)| !message.is_done);
-        let mut pending = Vec::from_iter(pending.map(|((_, position), it)| (position, it)));
+        let mut pending =
+            Vec::from_iter(pending.map(|((_, position), message)| (position, message)));
         pending.sort_unstable_by_key(|(position, _)| *position);
         pending
     }

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::identity::identity;
+use crate::import::error::InvalidRecord;
 use crate::protocol::message::{Record, SYS_FLAG_COMMIT, SYS_FLAG_TRANSACTION_MASK, property};
 use crate::protocol::names::TRANSACTION_GIVEN_UP_TOPIC;
 
@@ -51,14 +52,12 @@ impl Transactions {
     }
 
     /// Processes a record of the operation topic, whose body lists offsets of the half topic.
-    pub fn observe_operation(&mut self, record: &Record<'_>) -> Result<(), String> {
+    pub fn observe_operation(&mut self, record: &Record<'_>) -> Result<(), InvalidRecord> {
         if record.properties().hot().tags != Some("d") {
             return Ok(());
         }
         for offset in String::from_utf8_lossy(record.body()).split_terminator(',') {
-            let offset = offset
-                .parse()
-                .or(Err("the transaction outcome is invalid"))?;
+            let offset = offset.parse().or(Err(InvalidRecord::Outcome))?;
             if let Some(&id) = self.by_offset.get(&offset) {
                 self.end(id);
             }
@@ -86,7 +85,7 @@ impl Transactions {
     /// Removes a transaction, and returns whether it was open.
     fn remove(&mut self, id: u128) -> bool {
         let removed = self.open.remove(&id);
-        for offset in removed.iter().flat_map(|it| &it.offsets) {
+        for offset in removed.iter().flat_map(|open| &open.offsets) {
             self.by_offset.remove(offset);
         }
         removed.is_some()
@@ -104,7 +103,7 @@ impl Transactions {
     pub fn open(&self, checked: i64) -> Vec<u64> {
         let newest = self.open.values().map(|transaction| transaction.newest);
         let open = newest.filter(|(_, offset)| *offset >= checked);
-        let mut positions = Vec::from_iter(open.map(|(position, _)| position));
+        let mut positions: Vec<_> = open.map(|(position, _)| position).collect();
         positions.sort_unstable();
         positions
     }

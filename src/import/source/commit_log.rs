@@ -53,7 +53,7 @@ impl CommitLog {
         let dledger = files::mapped_files(dledger.map_or(&[], std::slice::from_ref))?;
         // The plain broker may have preallocated a file where the DLedger log starts.
         if let Some(start) = dledger.first() {
-            let unused = files.split_off(files.partition_point(|it| it.first < start.first));
+            let unused = files.split_off(files.partition_point(|file| file.first < start.first));
             if let Some(used) = first_used(&unused)? {
                 let what = "the plain log overlaps the DLedger log";
                 return Err(ImportError::damaged(&used.path, 0, what));
@@ -158,7 +158,9 @@ impl Lookup<'_> {
             _ => Window::open(file, LOOKUP_BYTES)?,
         };
         let window = self.window.insert(window);
-        let size = window.get(position, 4)?.map_or(0, |mut it| it.get_u32());
+        let size = window
+            .get(position, 4)?
+            .map_or(0, |mut size| size.get_u32());
         let bytes = window.get(position, size as usize)?;
         Ok(bytes.and_then(|bytes| decode(bytes, position, &mut self.scratch).ok()))
     }
@@ -168,7 +170,10 @@ impl Lookup<'_> {
 fn first_used(files: &[MappedFile]) -> Result<Option<&MappedFile>, ImportError> {
     for file in files {
         let mut window = Window::open(file, 0)?;
-        if window.get(file.first, 8)?.is_some_and(|it| it != [0; 8]) {
+        if window
+            .get(file.first, 8)?
+            .is_some_and(|head| head != [0; 8])
+        {
             return Ok(Some(file));
         }
     }
@@ -320,7 +325,9 @@ impl<'a> Window<'a> {
             let wanted = (self.of.end() - position).min(len.max(self.read_bytes) as u64);
             self.buffer.resize(wanted as usize, 0);
             self.first = position;
-            let read = (self.file).read_exact_at(&mut self.buffer, position - self.of.first);
+            let read = self
+                .file
+                .read_exact_at(&mut self.buffer, position - self.of.first);
             read.map_err(ImportError::read(&self.of.path))?;
         }
         let start = (position - self.first) as usize;

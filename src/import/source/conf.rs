@@ -39,13 +39,13 @@ impl BrokerConf {
         self.0
             .get(key)
             .map(String::as_str)
-            .filter(|it| !it.is_empty())
+            .filter(|value| !value.is_empty())
     }
 
     /// Returns whether a key is set to `true`.
     pub fn is_on(&self, key: &str) -> bool {
         self.value(key)
-            .is_some_and(|it| it.eq_ignore_ascii_case("true"))
+            .is_some_and(|value| value.eq_ignore_ascii_case("true"))
     }
 
     pub(in crate::import) fn number(&self, key: &str) -> Option<i64> {

@@ -85,13 +85,13 @@ struct Evidence {
     is_first_retained: bool,
 }
 
-fn judge(it: Evidence) -> Verdict {
-    match it.slot {
-        Some(slot) if slot == it.position => Verdict::InSlot,
-        Some(slot) if slot < it.position => Verdict::RecordMissing,
-        None if it.field.is_eq() && (it.exists || it.is_in_tail) => Verdict::Continues,
-        None if it.field.is_gt() && it.exists => Verdict::SlotMissing,
-        _ if it.is_first_retained => Verdict::SlotMissing,
+fn judge(seen: Evidence) -> Verdict {
+    match seen.slot {
+        Some(slot) if slot == seen.position => Verdict::InSlot,
+        Some(slot) if slot < seen.position => Verdict::RecordMissing,
+        None if seen.field.is_eq() && (seen.exists || seen.is_in_tail) => Verdict::Continues,
+        None if seen.field.is_gt() && seen.exists => Verdict::SlotMissing,
+        _ if seen.is_first_retained => Verdict::SlotMissing,
         _ => Verdict::Unreachable,
     }
 }
@@ -182,7 +182,7 @@ impl ConsumeQueue {
         let (file, byte) = self.locate(first);
         let count = count.min((file.len - byte) / SLOT_BYTES).max(1);
         let mut bytes = vec![0; (count * SLOT_BYTES) as usize];
-        let read = files::open(&file.path).and_then(|it| it.read_exact_at(&mut bytes, byte));
+        let read = files::open(&file.path).and_then(|open| open.read_exact_at(&mut bytes, byte));
         read.map_err(ImportError::read(&file.path))?;
         let slots = bytes.chunks(SLOT_BYTES as usize).map(|mut slot| Slot {
             position: slot.get_u64(),

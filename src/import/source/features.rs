@@ -92,6 +92,6 @@ pub(super) fn static_topics(root: &Path) -> Result<Vec<String>, ImportError> {
     let topics = file["topicQueueMappingInfoMap"].as_object();
     Ok(topics
         .into_iter()
-        .flat_map(|it| it.keys().cloned())
+        .flat_map(|table| table.keys().cloned())
         .collect())
 }

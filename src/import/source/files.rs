@@ -98,5 +98,8 @@ pub(super) fn check_contiguous(files: &[MappedFile]) -> Result<(), ImportError> 
 /// Returns the index of the file that holds `position`.
 pub(super) fn file_at(files: &[MappedFile], position: u64) -> Option<usize> {
     let at = files.partition_point(|file| file.end() <= position);
-    files.get(at).filter(|it| it.first <= position).map(|_| at)
+    files
+        .get(at)
+        .filter(|file| file.first <= position)
+        .map(|_| at)
 }

@@ -76,7 +76,8 @@ pub(super) fn check_group(root: &Path, conf: &BrokerConf) -> Result<(), ImportEr
 /// Returns the sum of all consumer offsets of the store in `root`, or 0 if they are unreadable.
 pub(super) fn consumed(root: &Path) -> i128 {
     let table: OffsetTable = optional_table(root, "consumerOffset", &mut Findings::default());
-    let offsets = table.offset_table.values().flat_map(|it| it.values());
+    let rows = table.offset_table.values();
+    let offsets = rows.flat_map(|queues| queues.values());
     offsets.map(|offset| i128::from(*offset)).sum()
 }
 

@@ -44,10 +44,11 @@ impl Replica {
         if !root.join("config").exists() {
             return Err(ImportError::Missing(root.join("config")));
         }
-        let paths = |list: &str| Vec::from_iter(list.split(',').map(|it| PathBuf::from(it.trim())));
+        let paths =
+            |list: &str| Vec::from_iter(list.split(',').map(|path| PathBuf::from(path.trim())));
         let mut plain =
             configured("storePathCommitLog").map_or(vec![root.join("commitlog")], paths);
-        let read_only = configured("readOnlyCommitLogStorePaths").filter(|it| !it.is_empty());
+        let read_only = configured("readOnlyCommitLogStorePaths").filter(|list| !list.is_empty());
         for dir in read_only.map(paths).unwrap_or_default() {
             if !dir.exists() {
                 return Err(ImportError::Missing(dir));
@@ -59,7 +60,9 @@ impl Replica {
         let dledger = DLedger::read(&root, configured("dLegerSelfId"))?;
         let data = match configured("storePathDLedgerCommitLog") {
             Some(path) => Some(PathBuf::from(path)),
-            None => (dledger.as_ref()).map(|it| root.join(format!("dledger-{}/data", it.id))),
+            None => dledger
+                .as_ref()
+                .map(|node| root.join(format!("dledger-{}/data", node.id))),
         };
         let log = CommitLog::open(&plain, data.as_ref())?;
         let queues = root.join("consumequeue");
@@ -102,7 +105,7 @@ impl Replica {
         // The number of epochs and a checksum precede the lines `epoch-firstPosition`.
         let epochs = text.lines().skip(2);
         Ok(epochs
-            .filter_map(|it| it.split_once('-')?.0.parse().ok())
+            .filter_map(|line| line.split_once('-')?.0.parse().ok())
             .max())
     }
 
@@ -135,10 +138,12 @@ impl DLedger {
     /// Reads the directory `dledger-<id>` in `root`, or without `id` the only such directory.
     fn read(root: &Path, id: Option<&str>) -> Result<Option<DLedger>, ImportError> {
         let names = list(root)?;
-        let found = names.iter().filter_map(|it| it.strip_prefix("dledger-"));
-        let mut found = Vec::from_iter(found);
+        let found = names
+            .iter()
+            .filter_map(|name| name.strip_prefix("dledger-"));
+        let mut found: Vec<_> = found.collect();
         if found.len() > 1 {
-            found.retain(|it| Some(*it) == id);
+            found.retain(|name| Some(*name) == id);
             if found.is_empty() {
                 return Err(ImportError::Replicas("a store has several DLedger logs"));
             }
@@ -195,7 +200,11 @@ pub(super) fn choose(
     conf: &BrokerConf,
     findings: &mut Findings,
 ) -> Result<Choice, ImportError> {
-    let nodes = Vec::from_iter(replicas.iter().filter_map(|it| it.dledger.as_ref()));
+    let nodes = Vec::from_iter(
+        replicas
+            .iter()
+            .filter_map(|replica| replica.dledger.as_ref()),
+    );
     let ids = BTreeSet::from_iter(nodes.iter().map(|node| &node.id));
     if !nodes.is_empty() && ids.len() != replicas.len() {
         let why = "the stores do not belong to different DLedger nodes";
@@ -205,7 +214,7 @@ pub(super) fn choose(
         let id = nodes.get(at).map(|node| &node.id);
         nodes
             .iter()
-            .filter(|it| it.voted_for.as_ref() == id)
+            .filter(|node| node.voted_for.as_ref() == id)
             .count()
     };
     let mut choice = Choice {
@@ -223,7 +232,7 @@ pub(super) fn choose(
     }
     let peers = conf
         .value("dLegerPeers")
-        .map_or(0, |it| it.split(';').count());
+        .map_or(0, |peers| peers.split(';').count());
     let is_minority = !nodes.is_empty() && replicas.len() <= peers / 2;
     if is_minority || (replicas.len() == 1 && replicas[0].epoch()?.is_some()) {
         findings.warn(

@@ -23,7 +23,7 @@ async fn walk(connect: impl AsyncFn(&Server, Listener) -> Client) {
     })
     .await;
     until("the setup client has left", || {
-        server.node.clients.members("g").is_empty()
+        server.node.clients.registry().members("g").is_empty()
     })
     .await;
     let (applied, topics, groups) = (store.applied_index(), store.topics(), store.groups());
@@ -136,37 +136,24 @@ async fn a_proxy_header_sets_the_client_address_only_from_a_trusted_load_balance
             let peer = server
                 .node
                 .clients
+                .registry()
                 .member("g", "c1")
                 .unwrap()
-                .0
+                .channel
                 .address()
                 .to_string();
-            assert!(
-                peer.starts_with(if from == "127.0.0.1" {
-                    address
-                } else {
-                    "127.0.0.1:"
-                }),
-                "{peer}"
-            );
+            let is_trusted = from == "127.0.0.1";
+            let expected = if is_trusted { address } else { "127.0.0.1:" };
+            assert!(peer.starts_with(expected), "{peer}");
             let reply = client
                 .call(code::DELETE_TOPIC_IN_BROKER, &[("topic", "t")], "")
                 .await;
             assert_eq!(reply.header.code, *wanted, "{address}");
         }
-        let mut garbled = behind(
-            &server,
-            LOCAL_CALLER,
-            Listener::Broker,
-            b"PROXY TCP4 me you\r\n",
-        )
-        .await;
-        assert!(
-            timeout(TIMEOUT, garbled.stream.read_u8())
-                .await
-                .unwrap()
-                .is_err()
-        );
+        let header = b"PROXY TCP4 me you\r\n";
+        let mut garbled = behind(&server, LOCAL_CALLER, Listener::Broker, header).await;
+        let read = timeout(TIMEOUT, garbled.stream.read_u8()).await;
+        assert!(read.unwrap().is_err());
         server.node.cluster.group.shutdown().await;
     }
 }

@@ -163,7 +163,10 @@ fn state_of(store: &Store) -> String {
         let offsets = ["g", "pops"].map(|group| store.consumer_offset(group, topic, 0));
         let in_flight = [0, 1].map(|offset| store.in_flight("pops", topic, 0, offset));
         let left = |until_ms| (until_ms - store.clock().log_time_ms + 20_000) / 100_000;
-        add(&(offsets, in_flight.map(|it| Some(left(it?.until_ms)))));
+        add(&(
+            offsets,
+            in_flight.map(|popped| Some(left(popped?.until_ms))),
+        ));
     }
     add(&["g", "h"].map(|group| store.group(group)));
     add(&(store.locked_by("g", "c1"), store.request_modes()));
@@ -248,6 +251,7 @@ fn client_case(kind: RequestKind, variant: usize, pop_ms: i64) -> (Call, Vec<Cal
         group: group.clone(),
         client_id: "c1".into(),
     }));
+    let delete_topic = vec![with(215, &[("topic", "t")])];
     let lock = || vec![plain(code::LOCK_BATCH_MQ)];
     let (request, conflict) = match kind {
         RequestKind::Send => {
@@ -264,10 +268,7 @@ fn client_case(kind: RequestKind, variant: usize, pop_ms: i64) -> (Call, Vec<Cal
             (plain(code::CONSUMER_SEND_MSG_BACK), vec![no_retries])
         }
         RequestKind::EndTransaction => (plain(code::END_TRANSACTION), vec![]),
-        RequestKind::Recall => (
-            plain(code::RECALL_MESSAGE),
-            vec![with(215, &[("topic", "t")])],
-        ),
+        RequestKind::Recall => (plain(code::RECALL_MESSAGE), delete_topic),
         RequestKind::CommitOffset => (plain(15), vec![with(15, &[("commitOffset", "2")])]),
         RequestKind::Lock => (plain(41), vec![plain(code::UNLOCK_BATCH_MQ)]),
         RequestKind::Unlock => return (plain(code::UNLOCK_BATCH_MQ), lock(), lock()),
@@ -280,18 +281,12 @@ fn client_case(kind: RequestKind, variant: usize, pop_ms: i64) -> (Call, Vec<Cal
             ),
             vec![],
         ),
-        RequestKind::Ack => (
-            popped(code::ACK_MESSAGE, ""),
-            vec![with(215, &[("topic", "t")])],
-        ),
+        RequestKind::Ack => (popped(code::ACK_MESSAGE, ""), delete_topic),
         RequestKind::BatchAck => {
             let acks = format!(
                 r#"{{"acks":[{{"c":"pops","t":"t","q":0,"pt":{pop_ms},"so":0,"b":"AQ=="}}]}}"#
             );
-            (
-                plain(200_151).body(&acks),
-                vec![with(215, &[("topic", "t")])],
-            )
+            (plain(200_151).body(&acks), delete_topic)
         }
         RequestKind::ChangeInvisible => {
             (popped(200_053, "650000"), vec![popped(200_053, "350000")])
@@ -436,12 +431,7 @@ async fn expected(kind: RequestKind, variant: usize, executes: bool) -> (String,
 
 /// Executes a case under `fault`, and returns the response to its request.
 async fn execute(case: &Case, group: &Group, fault: Fault) -> String {
-    let Group {
-        leader,
-        follower,
-        links,
-        ..
-    } = group;
+    let (leader, follower, links) = (&group.leader, &group.follower, &group.links);
     sleep(ms(200)).await;
     match fault {
         Fault::LostResponse | Fault::LeaderChange => {
@@ -449,13 +439,8 @@ async fn execute(case: &Case, group: &Group, fault: Fault) -> String {
             let end_fault = async || {
                 if fault == Fault::LeaderChange {
                     let successor = group.others[0].node.id();
-                    leader
-                        .node
-                        .cluster
-                        .group
-                        .transfer_to(successor)
-                        .await
-                        .unwrap();
+                    let raft = &leader.node.cluster.group;
+                    raft.transfer_to(successor).await.unwrap();
                 }
                 links.reset();
             };
@@ -522,11 +507,7 @@ fn check_all(mode: Mode, fault: Fault) {
             let may_be_skipped = fault == Fault::LateRequest && response == UNKNOWN;
             let is_skipped = || may_be_skipped && state == run(expected(kind, variant, false)).0;
             if response != wanted {
-                writeln!(
-                    failures,
-                    "{kind:?} {variant}: {response}, expected {wanted}"
-                )
-                .unwrap();
+                failures += &format!("{kind:?} {variant}: {response}, expected {wanted}\n");
             }
             if state != executed && !is_skipped() {
                 let lines = state.lines().zip(executed.lines());
@@ -534,11 +515,7 @@ fn check_all(mode: Mode, fault: Fault) {
                     .into_iter()
                     .find(|(is, wanted)| is != wanted)
                     .unwrap_or(("other users", ""));
-                writeln!(
-                    failures,
-                    "{kind:?} {variant}: state {is}, expected {wanted}"
-                )
-                .unwrap();
+                failures += &format!("{kind:?} {variant}: state {is}, expected {wanted}\n");
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn lock(client: &str, group: &str) -> String {
+pub(super) fn lock(client: &str, group: &str) -> String {
     format!(
         "{{\"clientId\":\"{client}\",\"consumerGroup\":\"{group}\",\"mqSet\":[\
          {{\"brokerName\":\"b\",\"queueId\":0,\"topic\":\"t\"}}]}}"
@@ -11,10 +11,7 @@ fn lock(client: &str, group: &str) -> String {
 
 #[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_lock_needs_a_short_client_id_and_an_existing_group() {
-    let server = Server::start().await;
-    let mut client = server.client();
-    client.topic("t").await;
-    client.heartbeat("c1", "t", "*").await;
+    let (server, mut client) = Server::with_consumer().await;
 
     for code in [code::LOCK_BATCH_MQ, code::UNLOCK_BATCH_MQ] {
         let long = lock(&"c".repeat(1024 * 1024), "g");
@@ -37,9 +34,7 @@ async fn a_lock_needs_a_short_client_id_and_an_existing_group() {
 
 #[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn oversized_fields_are_rejected_without_affecting_other_requests() {
-    let server = Server::start().await;
-    let mut client = server.client();
-    client.topic("t").await;
+    let (server, mut client) = Server::with_topic().await;
     let long = "x".repeat(7 * 1024 * 1024);
     let attributes = format!("+message.type={long}");
     let topic = [

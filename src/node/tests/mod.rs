@@ -82,7 +82,7 @@ struct Server {
     router: Arc<Router<Node>>,
     files: FaultyFiles,
     net: MemoryNet,
-    _running: RunningNode,
+    running: RunningNode,
 }
 
 impl Server {
@@ -102,6 +102,21 @@ impl Server {
         server
     }
 
+    /// Starts a node with the topic `t`, and connects a client.
+    async fn with_topic() -> (Server, Client) {
+        let server = Server::start().await;
+        let mut client = server.client();
+        client.topic("t").await;
+        (server, client)
+    }
+
+    /// Like [`Server::with_topic`], but the client has joined the group `g` as `c1`.
+    async fn with_consumer() -> (Server, Client) {
+        let (server, mut client) = Server::with_topic().await;
+        client.heartbeat("c1", "t", "*").await;
+        (server, client)
+    }
+
     async fn launch(config: Config, env: Env, files: FaultyFiles, net: &MemoryNet) -> Server {
         let running = node::start(config, env, options()).await.unwrap();
         let router = running.router().clone();
@@ -110,7 +125,7 @@ impl Server {
             router,
             files,
             net: net.clone(),
-            _running: running,
+            running,
         }
     }
 
@@ -147,7 +162,7 @@ impl Server {
     }
 }
 
-async fn until(what: &str, mut condition: impl FnMut() -> bool) {
+pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let wait = async {
         while !condition() {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -236,6 +251,16 @@ impl Client {
         self.answer(opaque).await
     }
 
+    async fn call_ok(&mut self, code: i32, fields: &[(&str, &str)], body: &str) {
+        let header = self.call(code, fields, body).await.header;
+        assert_eq!(header.code, 0, "{code}: {:?}", header.remark);
+    }
+
+    async fn pull(&mut self, offset: &str, sys_flag: &str, version: &str) -> Frame {
+        let fields = pull(offset, sys_flag, version);
+        self.call(code::PULL_MESSAGE, &fields, "").await
+    }
+
     async fn heartbeat(&mut self, client: &str, topic: &str, tags: &str) {
         let body = format!(
             "{{\"clientID\":\"{client}\",\"consumerDataSet\":[{{\"groupName\":\"g\",\
@@ -243,8 +268,7 @@ impl Client {
              \"subscriptionDataSet\":[{{\"topic\":\"{topic}\",\"subString\":\"{tags}\",\
              \"subVersion\":\"5\"}}]}}]}}"
         );
-        let reply = self.call(code::HEART_BEAT, &[], &body).await;
-        assert_eq!(reply.header.code, 0, "{:?}", reply.header.remark);
+        self.call_ok(code::HEART_BEAT, &[], &body).await;
     }
 
     async fn send(&mut self, topic: &str, tag: &str) {
@@ -253,27 +277,20 @@ impl Client {
     }
 
     async fn send_to(&mut self, topic: &str, queue: &str, properties: &str) {
-        let fields = [
-            ("producerGroup", "pg"),
+        let changes = [
             ("topic", topic),
-            ("defaultTopic", "TBW102"),
-            ("defaultTopicQueueNums", "4"),
             ("queueId", queue),
-            ("sysFlag", "0"),
-            ("bornTimestamp", "1700000000000"),
-            ("flag", "0"),
             ("properties", properties),
-            ("reconsumeTimes", "0"),
         ];
-        let reply = self.call(code::SEND_MESSAGE, &fields, "body").await;
-        assert_eq!(reply.header.code, 0, "{:?}", reply.header.remark);
+        let (mut fields, _) = routes::valid(code::SEND_MESSAGE).unwrap();
+        fields.retain(|(name, _)| changes.iter().all(|(changed, _)| changed != name));
+        let fields = [&fields[..], &changes].concat();
+        self.call_ok(code::SEND_MESSAGE, &fields, "body").await;
     }
 
     /// Returns the log position of the first message in queue 0 of topic `t`.
     async fn pull_one(&mut self) -> u64 {
-        let reply = self
-            .call(code::PULL_MESSAGE, &pull("0", "0", "5"), "")
-            .await;
+        let reply = self.pull("0", "0", "5").await;
         let records = records(&reply.body);
         records[0].as_ref().unwrap().physical_offset() as u64
     }
@@ -286,8 +303,8 @@ impl Client {
             ("perm", "6"),
             ("topicFilterType", "SINGLE_TAG"),
         ];
-        let reply = self.call(code::UPDATE_AND_CREATE_TOPIC, &fields, "").await;
-        assert_eq!(reply.header.code, 0, "{:?}", reply.header.remark);
+        self.call_ok(code::UPDATE_AND_CREATE_TOPIC, &fields, "")
+            .await;
     }
 
     async fn offset(&mut self, code: i32, fields: &[(&str, &str)]) -> (i32, Option<i64>) {
@@ -327,15 +344,11 @@ fn pulled(frame: &Frame) -> (i32, i64, Vec<i64>) {
 
 #[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_consumer_joins_pulls_waits_commits_and_leaves() {
-    let server = Server::start().await;
+    let (server, mut producer) = Server::with_topic().await;
     let mut consumer = server.client();
-    let mut producer = server.client();
-    producer.topic("t").await;
 
     // The first heartbeat creates the group and its retry topic before the response is sent.
-    let fresh = consumer
-        .call(code::PULL_MESSAGE, &pull("0", "0", "0"), "")
-        .await;
+    let fresh = consumer.pull("0", "0", "0").await;
     assert_eq!(fresh.header.code, 24, "{:?}", fresh.header.remark);
     consumer.heartbeat("c1", "t", "A").await;
     assert_eq!(consumer.notifications, ["g"]);
@@ -349,42 +362,33 @@ async fn a_consumer_joins_pulls_waits_commits_and_leaves() {
     assert_eq!(&members.body[..], b"{\"consumerIdList\":[\"c1\"]}");
 
     // A pull without the subscription flag uses the subscription from the heartbeat.
-    assert_eq!(
-        consumer.offset(code::QUERY_CONSUMER_OFFSET, &[]).await,
-        (0, Some(0))
-    );
+    let query = code::QUERY_CONSUMER_OFFSET;
+    assert_eq!(consumer.offset(query, &[]).await, (0, Some(0)));
     for tag in ["A", "B", "A", "B"] {
         producer.send("t", tag).await;
     }
-    assert_eq!(
-        consumer.offset(code::QUERY_CONSUMER_OFFSET, &[]).await,
-        (0, Some(0))
-    );
-    let found = consumer
-        .call(code::PULL_MESSAGE, &pull("0", "0", "5"), "")
-        .await;
+    assert_eq!(consumer.offset(query, &[]).await, (0, Some(0)));
+    let found = consumer.pull("0", "0", "5").await;
     assert_eq!(pulled(&found), (0, 4, vec![0, 2]));
-    let none = consumer
-        .call(code::PULL_MESSAGE, &pull("3", "0", "5"), "")
-        .await;
+    let none = consumer.pull("3", "0", "5").await;
     assert_eq!(pulled(&none), (20, 4, Vec::new()));
-    let newer = consumer
-        .call(code::PULL_MESSAGE, &pull("0", "0", "6"), "")
-        .await;
+    let newer = consumer.pull("0", "0", "6").await;
     assert_eq!(newer.header.code, 25);
-    let behind = consumer
-        .call(code::PULL_MESSAGE, &pull("9", "2", "5"), "")
-        .await;
+    let behind = consumer.pull("9", "2", "5").await;
     assert_eq!(pulled(&behind), (21, 4, Vec::new()));
 
+    wait_commit_and_leave(server, consumer, producer).await;
+}
+
+/// Continues with a consumer of the tag `A` that has reached the end of its queue, at offset 4.
+async fn wait_commit_and_leave(server: Server, mut consumer: Client, mut producer: Client) {
+    let (query, list) = (code::QUERY_CONSUMER_OFFSET, [("consumerGroup", "g")]);
     // Only a matching message completes a long poll.
+    let polls = &server.node.long_polls;
     let held = consumer
         .ask(code::PULL_MESSAGE, &pull("4", "2", "5"), "")
         .await;
-    until("the pull is suspended", || {
-        server.node.long_polls.len() == 1
-    })
-    .await;
+    until("the pull is suspended", || polls.len() == 1).await;
     producer.send("t", "B").await;
     producer.send("t", "A").await;
     let woken = consumer.answer(held).await;
@@ -396,13 +400,8 @@ async fn a_consumer_joins_pulls_waits_commits_and_leaves() {
         consumer.offset(code::UPDATE_CONSUMER_OFFSET, &commit).await,
         (0, None)
     );
-    assert_eq!(
-        consumer.offset(code::QUERY_CONSUMER_OFFSET, &[]).await,
-        (0, Some(2))
-    );
-    let again = consumer
-        .call(code::PULL_MESSAGE, &pull("4", "1", "5"), "")
-        .await;
+    assert_eq!(consumer.offset(query, &[]).await, (0, Some(2)));
+    let again = consumer.pull("4", "1", "5").await;
     assert_eq!(pulled(&again), (0, 6, vec![5]));
     until("the pull's offset is stored", || {
         server.node.store.consumer_offset("g", "t", 0) == Some(4)
@@ -413,17 +412,11 @@ async fn a_consumer_joins_pulls_waits_commits_and_leaves() {
     consumer
         .ask(code::PULL_MESSAGE, &pull("6", "2", "5"), "")
         .await;
-    until("the pull is suspended", || {
-        server.node.long_polls.len() == 1
-    })
-    .await;
+    until("the pull is suspended", || polls.len() == 1).await;
     drop(consumer);
-    until("the pull is cancelled", || {
-        server.node.long_polls.is_empty()
-    })
-    .await;
+    until("the pull is cancelled", || polls.is_empty()).await;
     until("the consumer has left", || {
-        server.node.clients.members("g").is_empty()
+        server.node.clients.registry().members("g").is_empty()
     })
     .await;
     let empty = producer
@@ -437,9 +430,7 @@ async fn a_consumer_joins_pulls_waits_commits_and_leaves() {
 /// have the same `UNIQ_KEY`.
 #[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_message_that_is_sent_again_is_stored_again() {
-    let server = Server::start().await;
-    let mut producer = server.client();
-    producer.topic("t").await;
+    let (server, mut producer) = Server::with_topic().await;
     let key = "UNIQ_KEY\u{1}7F000001000118B4AAC20000000000\u{2}";
     for _ in 0..10 {
         producer.send_to("t", "0", key).await;
@@ -454,9 +445,7 @@ async fn a_message_that_is_sent_again_is_stored_again() {
 
 #[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn topic_configurations_are_returned_in_pages() {
-    let server = Server::start().await;
-    let mut client = server.client();
-    client.topic("t").await;
+    let (server, mut client) = Server::with_topic().await;
     // TBW102 is the last system topic that the node creates.
     let store = &server.node.store;
     until("the system topics exist", || {
@@ -522,13 +511,7 @@ async fn consumers_are_notified_of_group_changes_and_lock_queues_exclusively() {
         ("producerGroup", ""),
         ("consumerGroup", "g"),
     ];
-    assert_eq!(
-        two.call(code::UNREGISTER_CLIENT, &leave, "")
-            .await
-            .header
-            .code,
-        0
-    );
+    two.call_ok(code::UNREGISTER_CLIENT, &leave, "").await;
     let push = one.frame().await;
     one.note(&push);
     two.heartbeat("c2", "t", "*").await;
@@ -538,15 +521,13 @@ async fn consumers_are_notified_of_group_changes_and_lock_queues_exclusively() {
     let push = one.frame().await;
     one.note(&push);
     assert_eq!(one.notifications.len(), 5);
-    assert_eq!(server.node.clients.members("g"), ["c1"]);
+    assert_eq!(server.node.clients.registry().members("g"), ["c1"]);
     server.node.cluster.group.shutdown().await;
 }
 
 #[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn queue_offsets_timestamps_and_routes_can_be_queried() {
-    let server = Server::start().await;
-    let mut client = server.client();
-    client.topic("t").await;
+    let (server, mut client) = Server::with_topic().await;
     for code in [code::GET_MAX_OFFSET, code::GET_MIN_OFFSET] {
         assert_eq!(
             client.offset(code, &[]).await,
@@ -608,7 +589,7 @@ static SLOW_READ: [Endpoint<Node>; 1] = [Endpoint::read(
     RequestKind::Admin(code::GET_TOPIC_CONFIG),
     Placement::FreshRead,
     Audience::Client(needs::login),
-    |_, _| {
+    &|_, _| {
         Box::pin(async {
             READ_STARTED.notify_one();
             READ_RELEASED.notified().await;
@@ -623,7 +604,8 @@ async fn a_slow_read_is_rejected_if_the_node_is_no_longer_leader() {
     let server = Server::start().await;
     let cluster = server.node.cluster.clone();
     let routes = Endpoints::new(&[&SLOW_READ], &[]);
-    let router = Router::start(server.node.clone(), cluster, routes, |_, _| {});
+    let tasks = &server.running.tasks;
+    let router = Router::start(server.node.clone(), cluster, routes, |_, _| {}, tasks);
     let address = "127.0.0.1:2";
     let port = server.net.bind(address.parse().unwrap()).unwrap();
     let (access, limits) = (&server.node.config.access, &server.node.cluster.limits);
@@ -650,8 +632,7 @@ async fn a_blank_setting_restores_the_value_from_the_file() {
     for blank in ["", " ", r"\u0020", r"\t"] {
         for (value, hours) in [("600", 600), (blank, 500)] {
             let text = format!("fileReservedTime={value}");
-            let reply = client.call(code::UPDATE_BROKER_CONFIG, &[], &text).await;
-            assert_eq!(reply.header.code, 0, "{:?}", reply.header.remark);
+            client.call_ok(code::UPDATE_BROKER_CONFIG, &[], &text).await;
             assert_eq!(server.node.live().retention.hours, hours, "{text}");
         }
     }

@@ -9,24 +9,14 @@ const ROUNDS: i64 = 200;
 
 fn commit(opaque: i32, offset: i64, out: &mut BytesMut) {
     let offset = offset.to_string();
-    let mut ext = SentExt::new();
-    for (name, value) in [
-        ("consumerGroup", "g"),
-        ("topic", "t"),
-        ("queueId", "0"),
-        ("commitOffset", &offset),
-    ] {
-        ext.push(name, value);
-    }
-    encode_request(code::UPDATE_CONSUMER_OFFSET, opaque, 0, &ext, b"", out);
+    let queue = [("consumerGroup", "g"), ("topic", "t"), ("queueId", "0")];
+    let fields = [&queue[..], &[("commitOffset", &offset)]].concat();
+    out.extend(encoded(code::UPDATE_CONSUMER_OFFSET, opaque, &fields, ""));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn the_second_of_two_pipelined_offset_commits_wins() {
-    let server = Server::start().await;
-    let mut client = server.client();
-    client.topic("t").await;
-    client.heartbeat("c1", "t", "*").await;
+    let (server, mut client) = Server::with_consumer().await;
     for round in 0..ROUNDS {
         // The second offset alternates, so it sometimes equals the stored offset. It must still
         // override the first.
@@ -51,24 +41,15 @@ async fn the_second_of_two_pipelined_offset_commits_wins() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_commit_is_not_undone_by_those_of_earlier_pulls() {
-    let server = Server::start().await;
-    let mut client = server.client();
-    client.topic("t").await;
-    client.heartbeat("c1", "t", "*").await;
+    let (server, mut client) = Server::with_consumer().await;
     client.send("t", "A").await;
     for round in 1..ROUNDS {
         let offset = |n: i64| (round * 10 + n).to_string();
         let pulls = [offset(1), offset(2), offset(3)];
         for commit_offset in &pulls {
-            let mut fields = pull("0", "1", "5");
-            fields.retain(|(name, _)| *name != "commitOffset");
-            fields.push(("commitOffset", commit_offset));
-            client.ask(code::PULL_MESSAGE, &fields, "").await;
+            client.ask_pull_with_offset(commit_offset).await;
         }
-        let last = offset(4);
-        let mut fields = vec![("topic", "t"), ("queueId", "0"), ("consumerGroup", "g")];
-        fields.push(("commitOffset", &last));
-        client.ask(code::UPDATE_CONSUMER_OFFSET, &fields, "").await;
+        client.ask_commit(&offset(4)).await;
         for _ in 0..=pulls.len() {
             assert_eq!(client.frame().await.header.code, 0);
         }
@@ -81,20 +62,14 @@ async fn a_commit_is_not_undone_by_those_of_earlier_pulls() {
 }
 
 fn lock(code: i32, client: &str, flag: i32, out: &mut BytesMut) {
-    let body = format!(
-        "{{\"clientId\":\"{client}\",\"consumerGroup\":\"g\",\"mqSet\":[\
-         {{\"brokerName\":\"b\",\"queueId\":0,\"topic\":\"t\"}}]}}"
-    );
+    let body = limits::lock(client, "g");
     encode_request(code, -1, flag, &SentExt::new(), body.as_bytes(), out);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_pipelined_unlock_and_lock_leave_the_queue_locked() {
     const ONE_WAY: i32 = 2;
-    let server = Server::start().await;
-    let mut client = server.client();
-    client.topic("t").await;
-    client.heartbeat("c1", "t", "*").await;
+    let (server, mut client) = Server::with_consumer().await;
     for round in 0..ROUNDS {
         let mut frames = BytesMut::new();
         lock(code::UNLOCK_BATCH_MQ, "c1", ONE_WAY, &mut frames);
@@ -113,10 +88,7 @@ async fn a_pipelined_unlock_and_lock_leave_the_queue_locked() {
 
 #[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn unregistering_a_consumer_releases_its_locks() {
-    let server = Server::start().await;
-    let mut client = server.client();
-    client.topic("t").await;
-    client.heartbeat("c1", "t", "*").await;
+    let (server, mut client) = Server::with_consumer().await;
     let mut frames = BytesMut::new();
     lock(code::LOCK_BATCH_MQ, "c1", 0, &mut frames);
     client.stream.write_all(&frames).await.unwrap();
@@ -134,35 +106,15 @@ async fn a_pipelined_create_and_delete_leave_no_topic() {
     let server = Server::start().await;
     let mut client = server.client();
     for round in 0..ROUNDS {
-        let mut made = SentExt::new();
-        for (name, value) in [
+        let made = [
             ("topic", "brief"),
             ("readQueueNums", "1"),
             ("writeQueueNums", "1"),
             ("perm", "6"),
             ("topicFilterType", "SINGLE_TAG"),
-        ] {
-            made.push(name, value);
-        }
-        let mut deleted = SentExt::new();
-        deleted.push("topic", "brief");
-        let mut frames = BytesMut::new();
-        encode_request(
-            code::UPDATE_AND_CREATE_TOPIC,
-            -1,
-            0,
-            &made,
-            b"",
-            &mut frames,
-        );
-        encode_request(
-            code::DELETE_TOPIC_IN_BROKER,
-            -2,
-            0,
-            &deleted,
-            b"",
-            &mut frames,
-        );
+        ];
+        let mut frames = encoded(code::UPDATE_AND_CREATE_TOPIC, -1, &made, "");
+        frames.extend(encoded(code::DELETE_TOPIC_IN_BROKER, -2, &made[..1], ""));
         client.stream.write_all(&frames).await.unwrap();
         for _ in 0..2 {
             let reply = client.frame().await;

@@ -15,7 +15,7 @@ impl Client {
         self.ask(code::UPDATE_CONSUMER_OFFSET, &fields, "").await
     }
 
-    async fn ask_pull_with_offset(&mut self, offset: &str) {
+    pub(super) async fn ask_pull_with_offset(&mut self, offset: &str) {
         let mut fields = pull("0", "1", "5");
         fields.retain(|(name, _)| *name != "commitOffset");
         fields.push(("commitOffset", offset));

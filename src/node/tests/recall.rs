@@ -22,10 +22,8 @@ async fn a_recall_of_a_message_moved_by_retention_is_busy_and_succeeds_on_retry(
 
     let frame = Frame::decode_whole(encoded(RECALL, 0, &fields, "").freeze()).unwrap();
     let request = server.request(frame);
-    let route = server
-        .router
-        .endpoints()
-        .find(Listener::Broker, kind_of(RECALL));
+    let endpoints = server.router.endpoints();
+    let route = endpoints.find(Listener::Broker, kind_of(RECALL));
     let Handler::ReadThenWrite(_, prepare, answer) = route.unwrap().handler else {
         panic!("a recall reads first");
     };
@@ -44,10 +42,9 @@ async fn a_recall_of_a_message_moved_by_retention_is_busy_and_succeeds_on_retry(
     // Each message fills a segment, so retention must delete the first segment.
     let (send, _) = valid(code::SEND_MESSAGE).unwrap();
     for _ in 0..3 {
-        let reply = client
-            .call(code::SEND_MESSAGE, &send, &"x".repeat(600_000))
+        client
+            .call_ok(code::SEND_MESSAGE, &send, &"x".repeat(600_000))
             .await;
-        assert_eq!(reply.header.code, 0, "{:?}", reply.header.remark);
     }
     until("the message is moved and its old copy is trimmed", || {
         node.store.queue_bounds(TIMER_TOPIC, 0) == Some((1, 2))

@@ -207,19 +207,11 @@ fn valid_of_tools(code: i32) -> Option<(Vec<(&'static str, &'static str)>, Strin
 
 /// Starts a node with topic `t`, one message and consumer group `g`, and connects a client.
 pub(super) async fn prepared() -> (Server, Client) {
-    let server = Server::start().await;
-    let mut client = server.client();
-    client.topic("t").await;
-    client.heartbeat("c1", "t", "*").await;
+    let (server, mut client) = Server::with_consumer().await;
     client.send("t", "A").await;
     let user = [("username", "ann")];
-    client
-        .call(
-            code::AUTH_CREATE_USER,
-            &user,
-            r#"{"password":"password-of-ann"}"#,
-        )
-        .await;
+    let password = r#"{"password":"password-of-ann"}"#;
+    client.call(code::AUTH_CREATE_USER, &user, password).await;
     (server, client)
 }
 
@@ -285,7 +277,7 @@ fn all() -> Vec<(i32, &'static str, &'static Endpoint<Node>)> {
     ];
     for endpoint in endpoints
         .all()
-        .filter(|it| !matches!(it.audience, Audience::Node) && !of_grpc.contains(&it.kind))
+        .filter(|row| !matches!(row.audience, Audience::Node) && !of_grpc.contains(&row.kind))
     {
         let has_code = rows
             .iter()

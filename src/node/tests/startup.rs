@@ -1,7 +1,9 @@
 //! Start and shutdown of a node.
 
+use futures_util::future::join_all;
 use quorumlog_raft::env::{Files, Net};
 
+use super::group::{Mode, member};
 use super::*;
 use crate::client::Connector;
 use crate::node::StartError;
@@ -58,4 +60,38 @@ async fn no_connection_is_opened_for_a_write_front_that_does_not_exist() {
         request.expect("a request on every connection").unwrap();
     }
     running.shutdown().await;
+}
+
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
+async fn no_task_survives_a_shutdown_and_no_exit_is_fatal() {
+    for mode in [Mode::DLedger, Mode::MasterSlave] {
+        let (net, (fatal, reasons)) = (MemoryNet::default(), std::sync::mpsc::channel());
+        let start = |node| {
+            let (mut config, fatal) = (member(mode, node, ""), fatal.clone());
+            config.web = Config::parse("", "test").unwrap().web;
+            config.web.as_mut().unwrap().port = Some(0);
+            let mut options = options();
+            options.on_fatal = Box::new(move |reason| fatal.send(reason).unwrap());
+            node::start(config, Env::in_memory(FaultyFiles::new(1), &net), options)
+        };
+        let nodes = join_all((0..3).map(start)).await;
+        tokio::time::sleep(TIMEOUT).await;
+        let dial = |address| net.dial(LOCAL_CALLER, address).unwrap();
+        let mut client = Client::new(dial("127.0.0.1:10100"));
+        let _grpc = dial("127.0.0.1:10102");
+        client.topic("t").await;
+        client.heartbeat("c1", "t", "*").await;
+        let long_poll = pull("0", "2", "5");
+        client.ask(code::PULL_MESSAGE, &long_poll, "").await;
+        tokio::time::sleep(ms(100)).await;
+
+        for node in nodes {
+            node.unwrap().shutdown().await;
+        }
+        // The runtime must run once more to drop the aborted tasks.
+        tokio::time::sleep(ms(1)).await;
+        let runtime = tokio::runtime::Handle::current();
+        assert_eq!(runtime.metrics().num_alive_tasks(), 0, "{mode:?}");
+        assert_eq!(reasons.try_recv().ok(), None, "{mode:?}");
+    }
 }

@@ -14,6 +14,11 @@ pub(super) enum Scalar {
     Text(String),
 }
 
+/// The text that was found in place of an integer.
+#[derive(Debug, thiserror::Error)]
+#[error("not a number: {}", quoted(.0))]
+pub(super) struct NotANumber(String);
+
 impl Scalar {
     /// Converts the value to a string. Null becomes the empty string.
     pub(super) fn into_text(self) -> String {
@@ -29,14 +34,12 @@ impl Scalar {
     /// # Errors
     ///
     /// Fails if the value is a string that is not an integer.
-    pub(super) fn into_number(self) -> Result<i64, String> {
+    pub(super) fn into_number(self) -> Result<i64, NotANumber> {
         match self {
             Scalar::Null => Ok(0),
             Scalar::Number(number) => Ok(number),
             Scalar::Text(text) if text.is_empty() => Ok(0),
-            Scalar::Text(text) => text
-                .parse()
-                .map_err(|_| format!("not a number: {}", quoted(&text))),
+            Scalar::Text(text) => text.parse().map_err(|_| NotANumber(text)),
         }
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::lenient::{List, Scalar};
+use super::lenient::{List, NotANumber, Scalar};
 use super::{
     BodyError, CheckClientConfig, ConsumeType, ConsumerData, EXPRESSION_TAG, Heartbeat,
     JSON_BYTES_MAX, LockBatch, MessageModel, MessageQueue, RegisteredTopic, RegisteredTopics,
@@ -161,6 +161,7 @@ impl Heartbeat {
     pub fn parse(body: &[u8]) -> Result<Heartbeat, BodyError> {
         const WHAT: &str = "a heartbeat";
         let wire: WireHeartbeat = json(WHAT, body)?;
+        let producers = wire.producers.0.into_iter();
         let consumers = wire.consumers.0.into_iter().map(WireConsumer::checked);
         let fingerprint = wire.fingerprint.into_number().map_err(|why| BodyError {
             what: WHAT,
@@ -170,8 +171,8 @@ impl Heartbeat {
             fingerprint,
             without_subscriptions: fingerprint != 0 && wire.without_subscriptions == Some(true),
             client_id: wire.client_id.into_text(),
-            producer_groups: (wire.producers.0.into_iter())
-                .map(|producer| producer.group_name.into_text())
+            producer_groups: producers
+                .map(|group| group.group_name.into_text())
                 .collect(),
             consumers: consumers
                 .collect::<Result<_, _>>()
@@ -200,9 +201,13 @@ impl RegisteredTopics {
                 sys_flag: number(topic.topic_sys_flag)?,
             })
         });
-        let error = |why| BodyError { what: WHAT, why };
+        let error = |why: NotANumber| BodyError {
+            what: WHAT,
+            why: why.to_string(),
+        };
+        let term = table.data_version.state_version.into_number();
         Ok(RegisteredTopics {
-            term: (table.data_version.state_version.into_number()).map_err(error)?,
+            term: term.map_err(error)?,
             topics: topics.collect::<Result<_, _>>().map_err(error)?,
         })
     }
@@ -278,18 +283,19 @@ impl WireSubscription {
         if expression_type.is_empty() {
             expression_type.push_str(EXPRESSION_TAG);
         }
+        let version = self.sub_version.into_number();
         Ok(Subscription {
             topic: self.topic.into_text(),
             expression: self.sub_string.into_text(),
             expression_type,
-            version: self.sub_version.into_number()?,
+            version: version.map_err(|why| why.to_string())?,
         })
     }
 }
 
 impl WireQueue {
     fn checked(self) -> Result<MessageQueue, String> {
-        let queue_id = self.queue_id.into_number()?;
+        let queue_id = self.queue_id.into_number().map_err(|why| why.to_string())?;
         Ok(MessageQueue {
             broker_name: self.broker_name.into_text(),
             queue_id: i32::try_from(queue_id).map_err(|_| format!("not a queue id: {queue_id}"))?,

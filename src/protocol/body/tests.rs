@@ -124,7 +124,8 @@ fn broker(name: &str, addresses: &[(u64, &str)]) -> RouteBroker {
     RouteBroker {
         name: name.into(),
         cluster: "DefaultCluster".into(),
-        addresses: (addresses.iter())
+        addresses: addresses
+            .iter()
             .map(|(id, address)| (*id, address.to_string()))
             .collect(),
         read_queue_nums: 4,

@@ -6,7 +6,8 @@ use super::*;
 
 /// One route request, as encoded by RocketMQ's JSON and binary encoders.
 const JSON: &str = r#"{"code":105,"extFields":{"topic":"TBW102"},"flag":0,"language":"JAVA","opaque":7,"serializeTypeCurrentRPC":"JSON","version":477}"#;
-const BINARY: &[u8] = b"\x00\x69\x00\x01\xdd\x00\x00\x00\x07\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x11\x00\x05topic\x00\x00\x00\x06TBW102";
+const BINARY: &[u8] = b"\x00\x69\x00\x01\xdd\x00\x00\x00\x07\
+    \x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x11\x00\x05topic\x00\x00\x00\x06TBW102";
 
 fn framed(serialize_type: u8, header: &[u8], body: &[u8]) -> BytesMut {
     let mut out = BytesMut::new();
@@ -14,6 +15,12 @@ fn framed(serialize_type: u8, header: &[u8], body: &[u8]) -> BytesMut {
     out.put_u32(u32::from(serialize_type) << 24 | header.len() as u32);
     out.put_slice(header);
     out.put_slice(body);
+    out
+}
+
+fn encoded(reply: &Reply) -> BytesMut {
+    let mut out = BytesMut::new();
+    reply.encode(&mut out);
     out
 }
 
@@ -41,11 +48,7 @@ fn json_and_binary_headers_decode_alike() {
 
 #[test]
 fn a_reply_matches_rocketmq_except_for_version_and_ext_fields() {
-    let mut out = BytesMut::new();
-    Reply::new(0)
-        .answering(7)
-        .with_body(&b"x"[..])
-        .encode(&mut out);
+    let out = encoded(&Reply::new(0).answering(7).with_body(&b"x"[..]));
     let header = r#"{"code":0,"extFields":{},"flag":1,"language":"JAVA","opaque":7,"serializeTypeCurrentRPC":"JSON","version":479}"#;
     assert_eq!(out, framed(0, header.as_bytes(), b"x"));
 }
@@ -69,20 +72,15 @@ fn the_head_of_a_reply_counts_the_body_that_follows_it() {
     let reply = Reply::new(0).answering(7).with_body(vec![1; 1000]);
     let mut head = BytesMut::new();
     reply.encode_head(&mut head);
-    let mut whole = BytesMut::new();
-    reply.encode(&mut whole);
+    let whole = encoded(&reply);
     assert_eq!(head, whole[..whole.len() - 1000]);
     assert_eq!(decoded(whole).body.len(), 1000);
 }
 
 #[test]
 fn a_long_remark_is_truncated_at_a_character_boundary() {
-    let mut out = BytesMut::new();
     let remark = format!("a{}", "ü".repeat(5000));
-    Reply::new(1)
-        .answering(1)
-        .with_remark(remark)
-        .encode(&mut out);
+    let out = encoded(&Reply::new(1).answering(1).with_remark(remark));
     let remark = decoded(out).header.remark.unwrap();
     assert_eq!(remark.as_str().len(), 4095);
 }
@@ -167,15 +165,10 @@ fn decode_whole_rejects_trailing_and_missing_bytes() {
     let frame = framed(0, JSON.as_bytes(), b"x").freeze();
     assert!(Frame::decode_whole(frame.clone()).is_ok());
     let cut = frame.slice(..frame.len() - 1);
-    assert!(matches!(
-        Frame::decode_whole(cut),
-        Err(FrameError::NotWhole { .. })
-    ));
-    let more = [&frame[..], b"y"].concat();
-    assert!(matches!(
-        Frame::decode_whole(more.into()),
-        Err(FrameError::NotWhole { .. })
-    ));
+    for bytes in [cut, [&frame[..], b"y"].concat().into()] {
+        let decoded = Frame::decode_whole(bytes);
+        assert!(matches!(decoded, Err(FrameError::NotWhole { .. })));
+    }
     assert!(Frame::decode_whole(Bytes::new()).is_err());
 }
 
@@ -232,8 +225,7 @@ fn decode_in_pieces(stream: &[u8], sizes: &[usize]) -> Result<Vec<Frame>, FrameE
 proptest! {
     #[test]
     fn frames_round_trip((reply, body) in any_frames()) {
-        let mut out = BytesMut::new();
-        reply.encode(&mut out);
+        let mut out = encoded(&reply);
         encode_request(reply.code, reply.opaque, 2, &reply.ext, &body, &mut out);
         let frames = decode_in_pieces(&out, &[out.len()]).unwrap();
         prop_assert_eq!(frames.len(), 2);
@@ -273,8 +265,7 @@ proptest! {
         at in any::<prop::sample::Index>(),
         byte: u8,
     ) {
-        let mut out = BytesMut::new();
-        reply.encode(&mut out);
+        let mut out = encoded(&reply);
         let at = at.index(out.len());
         out[at] = byte;
         let stream = out.freeze();
@@ -287,9 +278,10 @@ proptest! {
     }
 
     #[test]
-    fn a_partial_frame_needs_more_bytes((reply, _) in any_frames(), cut in any::<prop::sample::Index>()) {
-        let mut out = BytesMut::new();
-        reply.encode(&mut out);
+    fn a_partial_frame_needs_more_bytes(
+        (reply, _) in any_frames(), cut in any::<prop::sample::Index>(),
+    ) {
+        let mut out = encoded(&reply);
         out.truncate(cut.index(out.len()));
         let len = out.len();
         prop_assert!(matches!(Frame::decode(&mut out), Ok(None)));
@@ -297,7 +289,9 @@ proptest! {
     }
 
     #[test]
-    fn random_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..300), length in 0u8..200) {
+    fn random_bytes_never_panic(
+        bytes in prop::collection::vec(any::<u8>(), 0..300), length in 0u8..200,
+    ) {
         // Use a valid prefix, so that decoding gets past the length.
         let mut stream = vec![0, 0, 0, length, bytes.first().copied().unwrap_or(0) & 1, 0, 0];
         stream.extend(&bytes);

@@ -4,18 +4,15 @@
 use bytes::Bytes;
 
 use super::ext::Span;
-use super::{Ext, Header, Text};
-
-/// Maximum number of ext fields in a binary header, the same as in a JSON header.
-const FIELDS_MAX: usize = 1024;
+use super::{Ext, FIELDS_MAX, Header, HeaderError, Text};
 
 /// Decodes a ROCKETMQ header. `code` has 16 bits in this format, so the POP codes arrive truncated.
 /// Empty strings count as absent, and bytes after the ext fields are ignored.
 ///
 /// # Errors
 ///
-/// Returns a message with the malformed field and its byte offset.
-pub(in crate::protocol) fn read(bytes: Bytes) -> Result<Header, String> {
+/// Returns the malformed field and its byte offset.
+pub(in crate::protocol) fn read(bytes: Bytes) -> Result<Header, HeaderError> {
     let mut cursor = Cursor {
         bytes: &bytes,
         at: 0,
@@ -37,7 +34,7 @@ pub(in crate::protocol) fn read(bytes: Bytes) -> Result<Header, String> {
         let name = fields.short_text("an ext field's name")?;
         let value = fields.long_text("an ext field's value")?;
         if ext.len() == FIELDS_MAX {
-            return Err(format!("more than {FIELDS_MAX} ext fields"));
+            return Err(HeaderError::TooManyFields);
         }
         if name.0 < name.1 && value.0 < value.1 {
             let name = span(&mut ext, &bytes, name);
@@ -74,7 +71,7 @@ struct Cursor<'a> {
 }
 
 impl Cursor<'_> {
-    fn array<const N: usize>(&mut self, what: &str) -> Result<[u8; N], String> {
+    fn array<const N: usize>(&mut self, what: &'static str) -> Result<[u8; N], HeaderError> {
         let (start, end) = self.range(Some(N), what)?;
         let mut field = [0; N];
         field.copy_from_slice(&self.bytes[start..end]);
@@ -82,19 +79,23 @@ impl Cursor<'_> {
     }
 
     /// Returns the range of a string with a 32-bit length prefix.
-    fn long_text(&mut self, what: &str) -> Result<(usize, usize), String> {
+    fn long_text(&mut self, what: &'static str) -> Result<(usize, usize), HeaderError> {
         let len = i32::from_be_bytes(self.array(what)?);
         self.range(usize::try_from(len).ok(), what)
     }
 
     /// Returns the range of a string with a 16-bit length prefix.
-    fn short_text(&mut self, what: &str) -> Result<(usize, usize), String> {
+    fn short_text(&mut self, what: &'static str) -> Result<(usize, usize), HeaderError> {
         let len = i16::from_be_bytes(self.array(what)?);
         self.range(usize::try_from(len).ok(), what)
     }
 
     /// Returns the range of the next `len` bytes. `None` stands for a negative length, which fails.
-    fn range(&mut self, len: Option<usize>, what: &str) -> Result<(usize, usize), String> {
+    fn range(
+        &mut self,
+        len: Option<usize>,
+        what: &'static str,
+    ) -> Result<(usize, usize), HeaderError> {
         let start = self.at;
         let end = len.and_then(|len| start.checked_add(len));
         match end.filter(|end| *end <= self.bytes.len()) {
@@ -102,7 +103,7 @@ impl Cursor<'_> {
                 self.at = end;
                 Ok((start, end))
             }
-            None => Err(format!("at byte {start}: {what} does not fit")),
+            None => Err(HeaderError::Truncated(start, what)),
         }
     }
 }

@@ -5,18 +5,15 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use super::ext::{Span, plain_number};
-use super::scan::{ScanError, Scanner, Token, Value, unescape};
-use super::{Ext, Header, LANGUAGE_OTHER, SentExt, Text, language_number};
-
-/// Maximum number of ext fields in a JSON header. A typical request has about 20.
-const FIELDS_MAX: usize = 1024;
+use super::scan::{Scanner, Token, Value, unescape};
+use super::{Ext, FIELDS_MAX, Header, HeaderError, LANGUAGE_OTHER, SentExt, Text, language_number};
 
 /// Decodes a JSON header. Invalid UTF-8 is replaced, as in RocketMQ.
 ///
 /// # Errors
 ///
-/// Returns a message with the expected token and its byte offset.
-pub(in crate::protocol) fn read(bytes: Bytes) -> Result<Header, String> {
+/// Returns the expected token and its byte offset.
+pub(in crate::protocol) fn read(bytes: Bytes) -> Result<Header, HeaderError> {
     let source = if std::str::from_utf8(&bytes).is_ok() {
         bytes
     } else {
@@ -27,10 +24,8 @@ pub(in crate::protocol) fn read(bytes: Bytes) -> Result<Header, String> {
         source: &source,
         header: Header::default(),
     };
-    match reader.header() {
-        Ok(()) => Ok(reader.header),
-        Err(ScanError { at, wanted }) => Err(format!("at byte {at}: {wanted} expected")),
-    }
+    reader.header()?;
+    Ok(reader.header)
 }
 
 struct Reader<'a> {
@@ -40,7 +35,7 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    fn header(&mut self) -> Result<(), ScanError> {
+    fn header(&mut self) -> Result<(), HeaderError> {
         self.scanner.expect(b'{', "an object")?;
         self.members(Self::member)?;
         self.scanner.end()
@@ -49,8 +44,8 @@ impl<'a> Reader<'a> {
     /// Parses the members of an object whose opening brace has been consumed.
     fn members(
         &mut self,
-        mut member: impl FnMut(&mut Self, (Token, bool)) -> Result<(), ScanError>,
-    ) -> Result<(), ScanError> {
+        mut member: impl FnMut(&mut Self, (Token, bool)) -> Result<(), HeaderError>,
+    ) -> Result<(), HeaderError> {
         if self.scanner.take(b'}') {
             return Ok(());
         }
@@ -64,7 +59,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Parses one member of the header. If a name is repeated, the last value wins.
-    fn member(&mut self, name: (Token, bool)) -> Result<(), ScanError> {
+    fn member(&mut self, name: (Token, bool)) -> Result<(), HeaderError> {
         let (token, escaped) = name;
         let source: &'a Bytes = self.source;
         let name = if escaped {
@@ -88,7 +83,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Parses a 32-bit integer, which may be quoted. Null is 0.
-    fn number(&mut self) -> Result<i32, ScanError> {
+    fn number(&mut self) -> Result<i32, HeaderError> {
         let token = match self.scanner.value()? {
             Value::Null => return Ok(0),
             Value::Literal(token) | Value::String { token, .. } => token,
@@ -99,7 +94,7 @@ impl<'a> Reader<'a> {
             .ok_or_else(|| self.scanner.error("a 32-bit integer before this byte"))
     }
 
-    fn language(&mut self) -> Result<u8, ScanError> {
+    fn language(&mut self) -> Result<u8, HeaderError> {
         let token = match self.scanner.value()? {
             Value::Null => return Ok(0),
             Value::Literal(token) | Value::String { token, .. } => token,
@@ -112,7 +107,7 @@ impl<'a> Reader<'a> {
         Ok(language_number(text))
     }
 
-    fn remark(&mut self) -> Result<Option<Text>, ScanError> {
+    fn remark(&mut self) -> Result<Option<Text>, HeaderError> {
         Ok(match self.scanner.value()? {
             Value::Null => None,
             Value::String {
@@ -126,7 +121,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    fn ext(&mut self) -> Result<(), ScanError> {
+    fn ext(&mut self) -> Result<(), HeaderError> {
         self.header.ext = Ext::new();
         if !self.scanner.take(b'{') {
             return match self.scanner.value()? {
@@ -140,7 +135,7 @@ impl<'a> Reader<'a> {
         self.members(Self::field)
     }
 
-    fn field(&mut self, (name, name_escaped): (Token, bool)) -> Result<(), ScanError> {
+    fn field(&mut self, (name, name_escaped): (Token, bool)) -> Result<(), HeaderError> {
         let (value, value_escaped) = match self.scanner.value()? {
             Value::Null => return Ok(()),
             Value::String { token, escaped } => (token, escaped),
@@ -155,7 +150,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    fn span(&mut self, token: Token, escaped: bool) -> Result<Span, ScanError> {
+    fn span(&mut self, token: Token, escaped: bool) -> Result<Span, HeaderError> {
         if !escaped {
             return Ok(Span::Source {
                 start: token.start as u32,
@@ -181,7 +176,7 @@ impl<'a> Reader<'a> {
         source_str(self.source, token)
     }
 
-    fn unescaped(&self, token: Token) -> Result<String, ScanError> {
+    fn unescaped(&self, token: Token) -> Result<String, HeaderError> {
         let mut text = String::new();
         if unescape(self.str_of(token), &mut text) {
             Ok(text)

@@ -1,15 +1,10 @@
 //! A minimal JSON scanner for headers. It builds no tree, does not recurse, and allocates only for
 //! strings that contain escapes.
 
+use super::HeaderError;
+
 /// Maximum nesting depth of a skipped value. RocketMQ's headers are flat.
 const DEPTH_MAX: usize = 128;
-
-/// A syntax error: the byte offset, and a description of the expected token.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct ScanError {
-    pub at: usize,
-    pub wanted: &'static str,
-}
 
 /// A cursor over valid UTF-8 text.
 pub(super) struct Scanner<'a> {
@@ -42,11 +37,8 @@ impl<'a> Scanner<'a> {
         Scanner { text, at: 0 }
     }
 
-    pub(super) fn error(&self, wanted: &'static str) -> ScanError {
-        ScanError {
-            at: self.at,
-            wanted,
-        }
+    pub(super) fn error(&self, wanted: &'static str) -> HeaderError {
+        HeaderError::Expected(self.at, wanted)
     }
 
     fn peek(&self) -> Option<u8> {
@@ -67,7 +59,7 @@ impl<'a> Scanner<'a> {
         found
     }
 
-    pub(super) fn expect(&mut self, wanted: u8, name: &'static str) -> Result<(), ScanError> {
+    pub(super) fn expect(&mut self, wanted: u8, name: &'static str) -> Result<(), HeaderError> {
         if self.take(wanted) {
             Ok(())
         } else {
@@ -76,7 +68,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Fails unless only white space remains.
-    pub(super) fn end(&mut self) -> Result<(), ScanError> {
+    pub(super) fn end(&mut self) -> Result<(), HeaderError> {
         self.skip_space();
         if self.at == self.text.len() {
             Ok(())
@@ -86,7 +78,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Consumes a member's name and the following colon.
-    pub(super) fn name(&mut self) -> Result<(Token, bool), ScanError> {
+    pub(super) fn name(&mut self) -> Result<(Token, bool), HeaderError> {
         self.expect(b'"', "a name")?;
         let name = self.string_tail()?;
         self.expect(b':', "a colon")?;
@@ -94,7 +86,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Consumes a string after its opening quote. Control characters are accepted, as in RocketMQ.
-    fn string_tail(&mut self) -> Result<(Token, bool), ScanError> {
+    fn string_tail(&mut self) -> Result<(Token, bool), HeaderError> {
         let start = self.at;
         let mut escaped = false;
         loop {
@@ -119,7 +111,7 @@ impl<'a> Scanner<'a> {
     /// Consumes the next JSON value, and returns its type and its byte range in the text. An object
     /// or array is validated but not parsed: it is returned as one [`Value::Literal`] that spans
     /// its brackets.
-    pub(super) fn value(&mut self) -> Result<Value, ScanError> {
+    pub(super) fn value(&mut self) -> Result<Value, HeaderError> {
         self.skip_space();
         let start = self.at;
         match self.peek() {
@@ -158,7 +150,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    fn word(&mut self, word: &'static [u8]) -> Result<(), ScanError> {
+    fn word(&mut self, word: &'static [u8]) -> Result<(), HeaderError> {
         if self.text[self.at..].starts_with(word) {
             self.at += word.len();
             Ok(())
@@ -168,7 +160,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Consumes a JSON number.
-    fn number(&mut self) -> Result<(), ScanError> {
+    fn number(&mut self) -> Result<(), HeaderError> {
         if self.peek() == Some(b'-') {
             self.at += 1;
         }
@@ -192,7 +184,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Consumes at least one digit.
-    fn digits(&mut self) -> Result<(), ScanError> {
+    fn digits(&mut self) -> Result<(), HeaderError> {
         let start = self.at;
         while let Some(b'0'..=b'9') = self.peek() {
             self.at += 1;
@@ -204,7 +196,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Skips an object or array and validates its structure, using a fixed-size stack of brackets.
-    fn skip_nested(&mut self) -> Result<(), ScanError> {
+    fn skip_nested(&mut self) -> Result<(), HeaderError> {
         let mut open = [0u8; DEPTH_MAX];
         let mut depth = 0;
         loop {
@@ -244,7 +236,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    fn scalar(&mut self) -> Result<(), ScanError> {
+    fn scalar(&mut self) -> Result<(), HeaderError> {
         match self.peek() {
             Some(b'"') => {
                 self.at += 1;

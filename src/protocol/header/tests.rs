@@ -5,11 +5,11 @@ use serde_json::{Map, Value, json};
 
 use super::*;
 
-fn read(text: &str) -> Result<Header, String> {
+fn read(text: &str) -> Result<Header, HeaderError> {
     read_json(Bytes::from(text.to_owned()))
 }
 
-fn read_bytes(bytes: &[u8]) -> Result<Header, String> {
+fn read_bytes(bytes: &[u8]) -> Result<Header, HeaderError> {
     read_json(Bytes::copy_from_slice(bytes))
 }
 
@@ -24,10 +24,8 @@ fn languages_have_rocketmqs_numbers() {
 
 #[test]
 fn a_cpp_header_with_numbers_and_a_trailing_newline_is_read() {
-    let header = read(
-        "{\"code\":10,\"extFields\":{\"batch\":\"0\",\"bornTimestamp\":\"1795980212540\",\"queueId\":3,\"unitMode\":false},\"flag\":0,\"language\":\"CPP\",\"opaque\":4,\"remark\":\"\",\"version\":63}\n",
-    )
-    .unwrap();
+    let json = r#"{"code":10,"extFields":{"batch":"0","bornTimestamp":"1795980212540","queueId":3,"unitMode":false},"flag":0,"language":"CPP","opaque":4,"remark":"","version":63}"#;
+    let header = read(&format!("{json}\n")).unwrap();
     assert_eq!(header.language, LANGUAGE_CPP);
     assert_eq!(header.remark.as_ref().map(Text::as_str), Some(""));
     assert_eq!(header.ext.required_i32("queueId"), Ok(3));
@@ -193,7 +191,7 @@ fn broken_json_is_an_error() {
         "{\"extFields\":{\"a\":\"\\q\"}}",
         "{\"extFields\":{\"a\":}}",
     ] {
-        let error = read(text).expect_err(text);
+        let error = read(text).expect_err(text).to_string();
         assert!(error.starts_with("at byte "), "{text}: {error}");
     }
 }

@@ -31,7 +31,7 @@ fn host(text: &str) -> SocketAddrV4 {
     text.parse().unwrap()
 }
 
-fn sample() -> NewRecord<'static> {
+pub(crate) fn sample() -> NewRecord<'static> {
     NewRecord {
         topic: "T",
         queue_id: 3,
@@ -420,14 +420,16 @@ proptest! {
             }
             let _ = records(&Bytes::copy_from_slice(bytes));
             let properties = Properties(bytes);
-            prop_assert!(properties.iter().all(|(name, value)| !name.is_empty() && !value.is_empty()));
+            let mut pairs = properties.iter();
+            prop_assert!(pairs.all(|(name, value)| !name.is_empty() && !value.is_empty()));
         }
     }
 
     #[test]
     fn batches_round_trip(
         items in prop::collection::vec(
-            (any::<i32>(), prop::collection::vec(any::<u8>(), 0..50), prop::collection::vec(any::<u8>(), 0..50)),
+            (any::<i32>(), prop::collection::vec(any::<u8>(), 0..50),
+             prop::collection::vec(any::<u8>(), 0..50)),
             1..10,
         ),
     ) {
@@ -443,14 +445,17 @@ proptest! {
     }
 
     #[test]
-    fn pushed_properties_are_found(pairs in prop::collection::vec((any_word(), any_word()), 0..10)) {
+    fn pushed_properties_are_found(
+        pairs in prop::collection::vec((any_word(), any_word()), 0..10),
+    ) {
         let mut text = Vec::new();
         for (name, value) in &pairs {
             push_property(&mut text, name, value);
         }
         let properties = Properties(&text);
         let found: Vec<_> = properties.iter().collect();
-        let wanted: Vec<_> = pairs.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+        let wanted: Vec<_> =
+            pairs.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         prop_assert_eq!(&found, &wanted);
         let last: BTreeMap<_, _> = wanted.into_iter().collect();
         for (name, value) in last {

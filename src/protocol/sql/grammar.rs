@@ -51,26 +51,32 @@ peg::parser! {
                 { Condition::Compare(left.clone(), EQUAL, right).negated_if(not) }
             / ways:order() _ right:operand() {? ordered(left, ways, right) }
             / key("IS") not:not() key("NULL") { Condition::IsNull(left.clone()).negated_if(not) }
-            / not:not() key("BETWEEN") low:operand() key("AND") high:operand() {? between(left, not, low, high) }
+            / not:not() key("BETWEEN") low:operand() key("AND") high:operand()
+                {? between(left, not, low, high) }
             / not:not() key("IN") "(" _ texts:(text() ++ ("," _)) ")" _
                 { Condition::In(left.clone(), texts.into_iter().collect()).negated_if(not) }
-            / not:not() place:place() part:text() { Condition::Has(left.clone(), place, part, !not) }
+            / not:not() place:place() part:text()
+                { Condition::Has(left.clone(), place, part, !not) }
 
         rule not() -> bool = key("NOT") { true } / { false }
 
         rule order() -> &'static [Ordering]
-            = ">=" { &[Greater, Equal][..] } / ">" { &[Greater][..] } / "<=" { &[Less, Equal][..] } / "<" { &[Less][..] }
+            = ">=" { &[Greater, Equal][..] } / ">" { &[Greater][..] }
+            / "<=" { &[Less, Equal][..] } / "<" { &[Less][..] }
 
         rule place() -> Place
-            = key("STARTSWITH") { Place::Start } / key("ENDSWITH") { Place::End } / key("CONTAINS") { Place::Anywhere }
+            = key("STARTSWITH") { Place::Start } / key("ENDSWITH") { Place::End }
+            / key("CONTAINS") { Place::Anywhere }
 
         rule operand() -> Operand = bare() / "(" _ inner:bare() ")" _ { inner }
 
         rule bare() -> Operand
-            = text:text() { Operand::Text(text) } / number:number() { Operand::Constant(number) } / boolean() / property()
+            = text:text() { Operand::Text(text) } / number:number() { Operand::Constant(number) }
+            / boolean() / property()
 
         rule boolean() -> Operand
-            = truth:(key("TRUE") { true } / key("FALSE") { false }) { Operand::Constant(Value::Boolean(truth)) }
+            = truth:(key("TRUE") { true } / key("FALSE") { false })
+                { Operand::Constant(Value::Boolean(truth)) }
 
         rule property() -> Operand
             = quiet! { name:word() {? property(name, names) } } / expected!("a property")
@@ -80,18 +86,22 @@ peg::parser! {
 
         rule number() -> Value<'static>
             = quiet! {
-                sign:$(['+' | '-']?) _ digits:$(['0'..='9' | '.']+ (['e' | 'E'] ['+' | '-']? ['0'..='9']+)?) ['l' | 'L']? _
+                sign:$(['+' | '-']?) _
+                digits:$(['0'..='9' | '.']+ (['e' | 'E'] ['+' | '-']? ['0'..='9']+)?) ['l' | 'L']? _
                     {? number(&[sign, digits].concat()) }
             } / expected!("a 64-bit number")
 
         rule key(key: &'static str)
-            = quiet! { word:word() {? word.eq_ignore_ascii_case(key).then_some(()).ok_or(key) } } / expected!(key)
+            = quiet! { word:word() {? word.eq_ignore_ascii_case(key).then_some(()).ok_or(key) } }
+            / expected!(key)
 
         rule word() -> &'input str = word:$(letter() (letter() / ['0'..='9'])*) _ { word }
 
         rule letter() = ['a'..='z' | 'A'..='Z' | '_' | '$']
 
-        rule _ = quiet! { ([' ' | '\t' | '\n' | '\r' | '\x0c'] / "--" [^ '\n' | '\r']* / "/*" (!"*/" [_])* "*/")* }
+        rule _
+            = quiet! { ([' ' | '\t' | '\n' | '\r' | '\x0c'] / "--" [^ '\n' | '\r']*
+                / "/*" (!"*/" [_])* "*/")* }
     }
 }
 

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 pub(super) use self::bodies::PlainBodies;
 use super::connection::Connection;
-use super::framing::{Charge, Memory, Use};
+use super::framing::{Charge, Input, Memory, Use};
 use super::libraries::{self, Library};
 use super::session::{Registration, Session};
 use super::status::require;
@@ -26,7 +26,6 @@ use crate::api::{
 };
 use crate::broker::Node;
 use crate::cluster::request::Request;
-use crate::limits::Turn;
 use crate::protocol::grpc::{Code, Status};
 use crate::server::audit::{self, DENIALS};
 
@@ -49,14 +48,14 @@ pub(super) struct Call {
     pub headers: HeaderMap,
     pub arrived: Instant,
     /// The memory of the request. Typed requests keep it, because they can outlive the call.
-    pub input: Arc<(Charge, Option<Turn>)>,
+    pub input: Arc<Input>,
 }
 
 /// Returns the value of a header, or an empty string.
 pub(super) fn header<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
     headers
         .get(name)
-        .and_then(|it| it.to_str().ok())
+        .and_then(|value| value.to_str().ok())
         .unwrap_or_default()
 }
 
@@ -67,7 +66,7 @@ impl Call {
         method: &'static str,
         headers: HeaderMap,
         login: Login,
-        input: (Charge, Option<Turn>),
+        input: Input,
     ) -> Result<Call, Status> {
         let client_id = header(&headers, "x-mq-client-id").to_string();
         require(
@@ -109,6 +108,11 @@ impl Call {
         self.library
     }
 
+    /// Counts `bytes` for the call's connection until the result is dropped.
+    pub fn charge(&self, kind: Use, bytes: usize) -> Charge {
+        self.connection.memory.charge(kind, bytes)
+    }
+
     pub fn session(&self) -> Arc<Session> {
         self.connection.session(&self.client_id)
     }
@@ -139,10 +143,8 @@ impl Call {
 
     /// Checks that the client may send a typed request, without starting it.
     pub fn authorize(&self, body: ClientRequest) -> Result<(), Refusal> {
-        let (router, request) = (
-            &self.connection.service.router,
-            Request::new(body, self.caller, Instant::now()),
-        );
+        let router = &self.connection.service.router;
+        let request = Request::new(body, self.caller, Instant::now());
         let admitted = router
             .endpoints()
             .admit(&request, router.authorizer())
@@ -175,28 +177,24 @@ impl Call {
         let (kind, mut request) = (body.kind(), Request::new(body, self.caller, Instant::now()));
         (request.channel, request.wire_bytes) = (channel, request.memory_bytes());
         let (sender, outcome) = oneshot::channel();
-        let memory = &self.connection.memory;
+        let purpose = if kind.is_write() {
+            Use::Write
+        } else {
+            Use::Request
+        };
         let responder = CallResponder {
             sender,
             client: self.caller.address,
             method: self.method,
             _input: self.input.clone(),
-            _charge: memory.charge(
-                if kind.is_write() {
-                    Use::Write
-                } else {
-                    Use::Request
-                },
-                REQUEST_BYTES + request.wire_bytes,
-            ),
+            _charge: self.charge(purpose, REQUEST_BYTES + request.wire_bytes),
         };
-        (self.connection.service.router).handle(request, Box::new(responder));
-        let dropped = |_| {
-            Err(Refusal::Unknown(
-                "the request ended without a result".into(),
-            ))
-        };
-        outcome.map(move |it| it.unwrap_or_else(dropped)).boxed()
+        self.connection
+            .service
+            .router
+            .handle(request, Box::new(responder));
+        let dropped = |_| Refusal::Unknown("the request ended without a result".into());
+        Box::pin(async move { outcome.await.map_err(dropped)? })
     }
 
     /// Renews the client's registration with the result of `change`, and then keeps that result.
@@ -246,11 +244,14 @@ pub(super) async fn authenticate(
              clock",
         ))
     };
-    if login.as_ref().is_err_and(|it| !it.is_retryable()) {
+    if login.as_ref().is_err_and(|refusal| !refusal.is_retryable()) {
         audit::failed_login(authorizer, connection.identity.peer, method, name);
     }
     attempt.finish(login.is_ok());
-    (connection.memory.account).set_stranger(admission.is_stranger());
+    connection
+        .memory
+        .account
+        .set_stranger(admission.is_stranger());
     login
 }
 
@@ -260,10 +261,10 @@ fn credentials(authorization: &str) -> (&str, &str) {
     let field = |name| {
         fields
             .split(',')
-            .find_map(|it| it.trim().strip_prefix(name))
+            .find_map(|field| field.trim().strip_prefix(name))
     };
     // The Go client appends a region and a service to the user.
-    let user = field("Credential=").and_then(|it| it.split('/').next());
+    let user = field("Credential=").and_then(|text| text.split('/').next());
     (
         user.unwrap_or_default(),
         field("Signature=").unwrap_or_default(),
@@ -273,16 +274,16 @@ fn credentials(authorization: &str) -> (&str, &str) {
 /// Returns whether the signed text is a date near `now_ms`. Without this check, the signature of
 /// any remoting request would also be valid here.
 fn is_recent(date: &str, now_ms: i64) -> bool {
-    let compact = NaiveDateTime::parse_from_str(date, "%Y%m%dT%H%M%SZ").map(|it| it.and_utc());
-    let parsed = compact.or_else(|_| DateTime::parse_from_rfc3339(date).map(|it| it.to_utc()));
-    parsed.is_ok_and(|it| it.timestamp_millis().abs_diff(now_ms) <= DATE_SKEW_MAX_MS)
+    let compact = NaiveDateTime::parse_from_str(date, "%Y%m%dT%H%M%SZ").map(|time| time.and_utc());
+    let parsed = compact.or_else(|_| DateTime::parse_from_rfc3339(date).map(|time| time.to_utc()));
+    parsed.is_ok_and(|time| time.timestamp_millis().abs_diff(now_ms) <= DATE_SKEW_MAX_MS)
 }
 
 struct CallResponder {
     sender: oneshot::Sender<Outcome>,
     client: SocketAddr,
     method: &'static str,
-    _input: Arc<(Charge, Option<Turn>)>,
+    _input: Arc<Input>,
     _charge: Charge,
 }
 
@@ -330,14 +331,7 @@ impl ClientChannel for PollChannel {
     }
 
     fn drained(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async {
-            _ = self
-                .memory
-                .is_backlogged
-                .subscribe()
-                .wait_for(|it| !it)
-                .await
-        })
+        Box::pin(self.memory.drained())
     }
 
     fn push(&self, _: ServerCommand) {}

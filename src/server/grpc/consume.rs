@@ -15,16 +15,15 @@ use self::renewal::{Renewal, UNRENEWED};
 use super::call::{Call, PlainBodies};
 use super::framing::Use;
 use super::handles::ReceiptHandle;
-use super::message::{from_record, is_compressed, is_expensive};
+use super::message::{from_record, is_compressed};
 use super::session::Session;
 use super::status::{self, combined, require};
 use super::telemetry::{POLL_MAX, subscription};
 use crate::api::{
     AckRequest, BatchAckRequest, Cause, ChangeInvisibleRequest, ClientChannel, ClientRequest,
-    ClientResponse, DeadLetterRequest, Outcome, PopRequest, PopResponse, PopSource, QueueAck,
-    Refusal, next_id,
+    ClientResponse, DeadLetterRequest, PopRequest, PopResponse, PopSource, QueueAck, Refusal,
+    next_id,
 };
-use crate::limits::Pacer;
 use crate::protocol::body::{EXPRESSION_TAG, Subscription};
 use crate::protocol::filter::lists_tag;
 use crate::protocol::grpc::{self, Code, Content, Resource, Status, Timestamp};
@@ -78,10 +77,11 @@ pub(super) async fn receive(
             Delivery::new(call, &pop.source.topic, record, popped.pop_ms, expires_ms)
         };
         let deliveries = split_records(popped.records.clone()).map(delivery);
-        let (wanted, colliding): (Vec<_>, Vec<_>) = deliveries.partition(|it| it.matches(&filter));
+        let (wanted, colliding): (Vec<_>, Vec<_>) =
+            deliveries.partition(|delivery| delivery.matches(&filter));
         if !colliding.is_empty() {
             let acks = BatchAckRequest(by_queue(&pop.source, &colliding));
-            acknowledged(call.request(ClientRequest::BatchAck(acks)).await)?;
+            acknowledged(call, ClientRequest::BatchAck(acks)).await?;
         }
         if !wanted.is_empty() {
             let batch = Box::pin(Batch::of(call, &pop, wanted, deadline)).await?;
@@ -112,12 +112,8 @@ fn pop_request(
     request: &grpc::ReceiveMessageRequest,
     is_stuck: bool,
 ) -> Result<(PopRequest, Subscription), Status> {
-    let topic = status::topic(
-        request
-            .message_queue
-            .as_ref()
-            .and_then(|it| it.topic.as_ref()),
-    )?;
+    let queue = request.message_queue.as_ref();
+    let topic = status::topic(queue.and_then(|queue| queue.topic.as_ref()))?;
     let group = status::group(request.group.as_ref())?;
     require(
         request.batch_size > 0,
@@ -138,7 +134,7 @@ fn pop_request(
     let attempt = request
         .attempt_id
         .clone()
-        .filter(|it| !it.is_empty() && !is_stuck)
+        .filter(|id| !id.is_empty() && !is_stuck)
         .unwrap_or_else(own_attempt);
     let messages_max = if session.has_failed_batch(is_stuck) {
         1
@@ -182,7 +178,9 @@ fn poll_time(
     requested: Option<&grpc::Duration>,
     timeout: Option<Duration>,
 ) -> Result<Duration, Status> {
-    let requested = requested.map_or(POLL_MAX, |it| Duration::from_millis(it.ms().max(0) as u64));
+    let requested = requested.map_or(POLL_MAX, |time| {
+        Duration::from_millis(time.ms().max(0) as u64)
+    });
     let timeout = timeout.unwrap_or(Duration::MAX);
     require(
         timeout >= POLL_MIN - POLL_MARGIN,
@@ -196,18 +194,20 @@ fn poll_time(
 
 /// Registers a consumer that has not sent its settings to this node, or has changed its filter.
 async fn join(call: &Call, group: &str, is_push: bool, filter: &Subscription) {
-    let is_same =
-        |it: &Subscription| (&it.topic, &it.expression) == (&filter.topic, &filter.expression);
-    if !call.session().has(|it| {
-        it.consumer
+    let is_same = |known: &Subscription| {
+        (&known.topic, &known.expression) == (&filter.topic, &filter.expression)
+    };
+    if !call.session().has(|client| {
+        client
+            .consumer
             .as_ref()
-            .is_some_and(|it| it.subscriptions.iter().any(is_same))
+            .is_some_and(|consumer| consumer.subscriptions.iter().any(is_same))
     }) {
         // The pop reports a missing right, and needs no registration.
         let _ = call
             .register(|registration| {
                 let subscriptions = registration.join(group, is_push);
-                subscriptions.retain(|it| it.topic != filter.topic);
+                subscriptions.retain(|known| known.topic != filter.topic);
                 subscriptions.push(filter.clone());
             })
             .await;
@@ -275,12 +275,7 @@ impl Delivery {
     }
 
     fn to_message(&self, topic: &str, invisible_ms: i64) -> grpc::Message {
-        let convert = || from_record(&self.record, topic);
-        let mut message = if is_expensive(&Record::stored(&self.record)) {
-            Pacer::unblocking(convert)
-        } else {
-            convert()
-        };
+        let mut message = from_record(&self.record, topic);
         let system = message.system_properties.get_or_insert_default();
         system.receipt_handle = Some(self.handle.to_string());
         system.invisible_duration = Some(grpc::Duration::from_ms(invisible_ms));
@@ -322,10 +317,7 @@ impl Batch {
         deadline: Instant,
     ) -> Result<Batch, Status> {
         let PopSource { group, topic, .. } = &pop.source;
-        let _waiting = call
-            .connection
-            .memory
-            .charge(Use::Request, stored_bytes(&deliveries));
+        let _waiting = call.charge(Use::Request, stored_bytes(&deliveries));
         let convert = |delivery: &Delivery| delivery.to_message(topic, pop.invisible_ms);
         let mut messages: Vec<_> = deliveries.iter().map(convert).collect();
         let mut plain_bodies = None;
@@ -360,16 +352,15 @@ fn stored_bytes(deliveries: &[Delivery]) -> usize {
 
 /// Returns the items of a response. A response that the client cancels starts no renewal.
 fn deliver(call: Arc<Call>, batch: Batch, renewal: Option<Renewal>) -> BoxStream<'static, Content> {
-    let charge = call
-        .connection
-        .memory
-        .charge(Use::Response, stored_bytes(&batch.deliveries));
+    let charge = call.charge(Use::Response, stored_bytes(&batch.deliveries));
     let messages = stream::iter(batch.messages).map(|message| Content::Message(Box::new(message)));
     let end = stream::once(async move {
         drop((charge, batch.plain_bodies));
         let now = Timestamp::from_ms(call.node().wall_time_ms());
         if let Some(renewal) = renewal {
-            tokio::spawn(renewal.run(call, Instant::now()));
+            let renewal = renewal.run(call.clone(), Instant::now());
+            let tasks = &call.node().cluster.tasks;
+            tasks.spawn_finite("gRPC renewal", renewal);
         }
         Content::DeliveryTimestamp(now)
     });
@@ -380,30 +371,34 @@ fn deliver(call: Arc<Call>, batch: Batch, renewal: Option<Renewal>) -> BoxStream
 }
 
 /// The group and the topic of a call about popped messages.
-struct Names(String, String);
+struct Names {
+    group: String,
+    topic: String,
+}
 
 impl Names {
     fn of(group: Option<&Resource>, topic: Option<&Resource>) -> Result<Names, Status> {
-        Ok(Names(status::group(group)?, status::topic(topic)?))
+        let (group, topic) = (status::group(group)?, status::topic(topic)?);
+        Ok(Names { group, topic })
     }
 
     fn message(&self, handle: &ReceiptHandle) -> AckRequest {
-        handle.message(&self.0, &self.1)
+        handle.message(&self.group, &self.topic)
     }
 }
 
 fn parse_handle(call: &Call, text: &str) -> Result<ReceiptHandle, Status> {
-    let handle =
-        ReceiptHandle::parse(text).filter(|it| it.broker_name == call.node().config.broker_name);
+    let handle = ReceiptHandle::parse(text)
+        .filter(|handle| handle.broker_name == call.node().config.broker_name);
     handle.ok_or_else(|| {
         Code::InvalidReceiptHandle.because("receipt_handle is not a handle of this broker")
     })
 }
 
-/// Converts the outcome of a request with a receipt. The Java client repeats such a call forever
-/// after any error but INVALID_RECEIPT_HANDLE, so every permanent error about the message has that
-/// code.
-fn acknowledged(outcome: Outcome) -> Result<(), Status> {
+/// Sends a request with a receipt. The Java client repeats such a call forever after any error but
+/// INVALID_RECEIPT_HANDLE, so every permanent error about the message has that code.
+async fn acknowledged(call: &Call, request: ClientRequest) -> Result<(), Status> {
+    let outcome = call.request(request).await;
     outcome.map(drop).map_err(|refusal| match refusal.cause() {
         Some(Cause::TopicNotFound | Cause::IllegalQueue | Cause::InvalidReceipt) => {
             Code::InvalidReceiptHandle.because(format!(
@@ -435,7 +430,9 @@ pub(super) async fn acknowledge(
     });
     let entries = join_all(entries).await;
     Ok(grpc::AckMessageResponse {
-        status: Some(combined(entries.iter().filter_map(|it| it.status.as_ref()))),
+        status: Some(combined(
+            entries.iter().filter_map(|entry| entry.status.as_ref()),
+        )),
         entries,
     })
 }
@@ -447,10 +444,7 @@ async fn acknowledge_one(call: &Call, names: &Names, handle: &str) -> Result<(),
     if handle.expires_ms < call.node().log_time_ms() {
         hide(call, names.message(&handle), INVISIBLE_MIN_MS, false).await?;
     }
-    acknowledged(
-        call.request(ClientRequest::Ack(names.message(&handle)))
-            .await,
-    )
+    acknowledged(call, ClientRequest::Ack(names.message(&handle))).await
 }
 
 async fn hide(
@@ -464,11 +458,11 @@ async fn hide(
         invisible_ms,
         suspend,
     };
-    acknowledged(call.request(ClientRequest::ChangeInvisible(change)).await)
+    acknowledged(call, ClientRequest::ChangeInvisible(change)).await
 }
 
 /// Returns a handle even after an error, because the Java client always replaces its own.
-pub(super) async fn change_invisible_duration(
+pub(super) async fn change_invisible(
     call: &Call,
     request: grpc::ChangeInvisibleDurationRequest,
 ) -> Result<grpc::ChangeInvisibleDurationResponse, Status> {
@@ -498,13 +492,8 @@ pub(super) async fn dead_letter(
     let names = Names::of(request.group.as_ref(), request.topic.as_ref())?;
     let message = names.message(&parse_handle(call, &request.receipt_handle)?);
     call.write_turn(0).await;
-    acknowledged(
-        call.request(ClientRequest::DeadLetter(DeadLetterRequest(message)))
-            .await,
-    )?;
-    Ok(grpc::ForwardMessageToDeadLetterQueueResponse {
-        status: Some(Status::ok()),
-    })
+    acknowledged(call, ClientRequest::DeadLetter(DeadLetterRequest(message))).await?;
+    Ok(grpc::ForwardMessageToDeadLetterQueueResponse::default())
 }
 
 #[cfg(test)]
@@ -520,10 +509,8 @@ mod tests {
             (-1, 30_000, Some(5_000)),
             (1_000, 4_000, None),
         ] {
-            let (requested, timeout) = (
-                grpc::Duration::from_ms(requested_ms),
-                Duration::from_millis(timeout_ms),
-            );
+            let requested = grpc::Duration::from_ms(requested_ms);
+            let timeout = Duration::from_millis(timeout_ms);
             let time = poll_time(Some(&requested), Some(timeout)).ok();
             assert_eq!(
                 time,

@@ -65,6 +65,12 @@ impl Memory {
         }
     }
 
+    /// Waits until the connection has few unwritten responses.
+    pub async fn drained(&self) {
+        let mut backlog = self.is_backlogged.subscribe();
+        let _ = backlog.wait_for(|is_backlogged| !is_backlogged).await;
+    }
+
     /// Counts `bytes` until the result is dropped.
     pub fn charge(self: &Arc<Self>, kind: Use, bytes: usize) -> Charge {
         let charge = Charge {
@@ -98,7 +104,7 @@ impl Charge {
         }
         let is_backlogged = responses > BACKLOG_BYTES;
         (self.memory.is_backlogged)
-            .send_if_modified(|it| std::mem::replace(it, is_backlogged) != is_backlogged);
+            .send_if_modified(|old| std::mem::replace(old, is_backlogged) != is_backlogged);
     }
 }
 
@@ -173,9 +179,16 @@ impl Reader {
     }
 
     /// Discards the rest of the request. Returns the charge and the turn of the latest message.
-    pub fn finish(self) -> (Charge, Option<Turn>) {
-        (self.charge, self.turn)
+    pub fn finish(self) -> Input {
+        let (charge, _turn) = (self.charge, self.turn);
+        Input { charge, _turn }
     }
+}
+
+/// The resources that a request holds after it has been read.
+pub(super) struct Input {
+    pub charge: Charge,
+    pub _turn: Option<Turn>,
 }
 
 /// A part of a response, which counts until it is written.

@@ -52,17 +52,10 @@ impl ReceiptHandle {
 
 impl fmt::Display for ReceiptHandle {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ReceiptHandle {
-            is_retry,
-            queue,
-            offset,
-            pop_ms,
-            expires_ms,
-            broker_name,
-        } = self;
         write!(
             out,
-            "{is_retry} {queue} {offset} {pop_ms} {expires_ms} {broker_name}"
+            "{} {} {} {} {} {}",
+            self.is_retry, self.queue, self.offset, self.pop_ms, self.expires_ms, self.broker_name
         )
     }
 }

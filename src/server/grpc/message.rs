@@ -1,4 +1,4 @@
-//! Conversion between gRPC messages and stored records. Pure functions, without I/O.
+//! Conversion between gRPC messages and stored records. No function performs I/O.
 //!
 //! The checks and the property names are those of `SendMessageActivity` and `GrpcConverter` in
 //! RocketMQ's proxy, so remoting clients see the same messages as with that proxy.
@@ -8,6 +8,7 @@ use md5::{Digest as _, Md5};
 
 use super::status::{self, require};
 use crate::api::{MessageType, SendRequest, TypedSend};
+use crate::limits::Pacer;
 use crate::protocol::grpc::{
     self, Code, Encoding, Message, Resource, Status, SystemProperties, Timestamp,
 };
@@ -67,7 +68,10 @@ pub(super) fn to_send(message: &Message, context: &SendContext) -> Result<SendRe
     check_body(&body, context.body_bytes_max)?;
     check_user_fields(message, system)?;
     check_system_fields(system, context)?;
-    let born_ms = (system.born_timestamp.as_ref()).map_or(context.now_ms, Timestamp::ms);
+    let born_ms = system
+        .born_timestamp
+        .as_ref()
+        .map_or(context.now_ms, Timestamp::ms);
     let properties = properties(message, system, &topic, born_ms, context);
     let stored = Properties(properties.as_bytes());
     let message_type = type_of(stored);
@@ -85,7 +89,7 @@ pub(super) fn to_send(message: &Message, context: &SendContext) -> Result<SendRe
             message_type,
             group_hash: stored
                 .value(MESSAGE_GROUP)
-                .map(|it| tags_code(Some(it)) as i32),
+                .map(|group| tags_code(Some(group)) as i32),
             idempotency_key: None,
         })),
         properties,
@@ -167,7 +171,9 @@ fn check_system_fields(system: &SystemProperties, context: &SendContext) -> Resu
         Code::IllegalMessageId,
         "message_id is blank or has a control character",
     )?;
-    if (system.delivery_timestamp.as_ref())
+    if system
+        .delivery_timestamp
+        .as_ref()
         .is_some_and(|at| at.ms() > context.now_ms + context.delay_max_ms)
     {
         return Err(Code::IllegalDeliveryTime.because(format!(
@@ -177,7 +183,7 @@ fn check_system_fields(system: &SystemProperties, context: &SendContext) -> Resu
     }
     let recovery = system.orphaned_transaction_recovery_duration.as_ref();
     require(
-        recovery.is_none_or(|it| (0..=RECOVERY_MAX_MS).contains(&it.ms())),
+        recovery.is_none_or(|time| (0..=RECOVERY_MAX_MS).contains(&time.ms())),
         Code::BadRequest,
         "orphaned_transaction_recovery_duration must be from 0 to 1 hour",
     )?;
@@ -264,10 +270,8 @@ impl From<MessageType> for grpc::MessageType {
     }
 }
 
-/// Returns whether [`from_record`] takes too long for a thread of the runtime.
-pub(super) fn is_expensive(record: &Record<'_>) -> bool {
-    record.len() > 256 * 1024
-}
+/// The size in bytes above which the digest of a record is computed outside the runtime.
+const INLINE_BYTES_MAX: usize = 256 * 1024;
 
 /// Converts a stored record to a message of `topic`, without a receipt handle.
 ///
@@ -275,8 +279,10 @@ pub(super) fn is_expensive(record: &Record<'_>) -> bool {
 pub(super) fn from_record(stored: &Bytes, topic: &str) -> Message {
     let record = Record::stored(stored);
     let (properties, body) = (record.properties(), stored.slice_ref(record.body()));
+    let compute = || Some(digest(Some(&body)));
     let (encoding, body_digest) = match record.sys_flag() & SYS_FLAG_COMPRESSED {
-        0 => (Encoding::Identity, Some(digest(Some(&body)))),
+        0 if record.len() > INLINE_BYTES_MAX => (Encoding::Identity, Pacer::unblocking(compute)),
+        0 => (Encoding::Identity, compute()),
         _ => (Encoding::Gzip, None),
     };
     let user = properties.iter().filter(|(name, _)| !is_reserved(name));
@@ -329,7 +335,8 @@ fn system_properties(record: &Record<'_>, topic: &str) -> SystemProperties {
         .value(property::KEYS)
         .unwrap_or_default()
         .split(' ');
-    let due_ms = (properties.number(property::TIMER_DELIVER_MS))
+    let due_ms = properties
+        .number(property::TIMER_DELIVER_MS)
         .or_else(|| properties.number(property::TIMER_OUT_MS));
     let origin = text(property::DLQ_ORIGIN_TOPIC).or_else(|| text(property::RETRY_TOPIC));
     SystemProperties {

@@ -12,7 +12,7 @@ use tonic::body::Body;
 
 use super::call::{Call, authenticate};
 use super::connection::Connection;
-use super::framing::{Reader, Use, count_fields, respond};
+use super::framing::{Input, Reader, Use, count_fields, respond};
 use super::{consume, produce, routes, telemetry};
 use crate::cluster::stats::metrics;
 use crate::protocol::codes::request as code;
@@ -71,96 +71,42 @@ pub fn serve_call(
 type Served = Result<Response<Body>, tonic::Status>;
 
 async fn dispatch(method: &str, incoming: Incoming) -> Served {
-    /// Serves a call with one response. The code is that of the corresponding remoting request.
+    /// Serves the calls with one response. A code is that of the corresponding remoting request.
+    /// A response without a status gets the status OK.
     macro_rules! unary {
-        ($name:literal, $code:ident, $handler:path, $response:ident) => {
-            Box::pin(async {
-                let (memory, timer) = (
-                    incoming.connection.memory.clone(),
-                    incoming.timer($name, code::$code),
-                );
-                let result = match incoming.read($name).await? {
-                    Ok((call, request)) => $handler(&call, request).await,
-                    Err(status) => Err(status),
-                };
-                let response = result.unwrap_or_else(|status| {
-                    let mut response = grpc::$response::default();
-                    response.status = Some(status);
-                    response
-                });
-                timer(response.status.as_ref().map_or(0, |it| it.code));
-                Ok(respond(&memory, stream::iter([Ok(response)]).boxed()))
-            })
-            .await
+        ($($name:literal, $code:ident => $handler:path;)*) => {
+            $(if method == $name {
+                return Box::pin(async {
+                    let memory = incoming.connection.memory.clone();
+                    let timer = incoming.timer($name, code::$code);
+                    let result = match incoming.read($name).await? {
+                        Ok((call, request)) => $handler(&call, request).await,
+                        Err(status) => Err(status),
+                    };
+                    let failure = result.as_ref().err().cloned();
+                    let mut response = result.unwrap_or_default();
+                    response.status = failure.or(response.status).or_else(|| Some(Status::ok()));
+                    timer(response.status.as_ref().map_or(0, |status| status.code));
+                    Ok(respond(&memory, stream::iter([Ok(response)]).boxed()))
+                })
+                .await;
+            })*
         };
     }
+    unary! {
+        "SendMessage", SEND_MESSAGE_V2 => produce::send;
+        "EndTransaction", END_TRANSACTION => produce::end_transaction;
+        "RecallMessage", RECALL_MESSAGE => produce::recall;
+        "QueryRoute", GET_ROUTEINFO_BY_TOPIC => routes::query_route;
+        "QueryAssignment", QUERY_ASSIGNMENT => routes::query_assignment;
+        "AckMessage", ACK_MESSAGE => consume::acknowledge;
+        "ChangeInvisibleDuration", CHANGE_MESSAGE_INVISIBLETIME => consume::change_invisible;
+        "ForwardMessageToDeadLetterQueue", CONSUMER_SEND_MSG_BACK => consume::dead_letter;
+        "Heartbeat", HEART_BEAT => telemetry::heartbeat;
+        "NotifyClientTermination", UNREGISTER_CLIENT => telemetry::terminate;
+        "SyncLiteSubscription", HEART_BEAT => refuse_lite_topics;
+    }
     match method {
-        "SendMessage" => unary!(
-            "SendMessage",
-            SEND_MESSAGE_V2,
-            produce::send,
-            SendMessageResponse
-        ),
-        "EndTransaction" => unary!(
-            "EndTransaction",
-            END_TRANSACTION,
-            produce::end_transaction,
-            EndTransactionResponse
-        ),
-        "RecallMessage" => unary!(
-            "RecallMessage",
-            RECALL_MESSAGE,
-            produce::recall,
-            RecallMessageResponse
-        ),
-        "QueryRoute" => unary!(
-            "QueryRoute",
-            GET_ROUTEINFO_BY_TOPIC,
-            routes::query_route,
-            QueryRouteResponse
-        ),
-        "QueryAssignment" => unary!(
-            "QueryAssignment",
-            QUERY_ASSIGNMENT,
-            routes::query_assignment,
-            QueryAssignmentResponse
-        ),
-        "AckMessage" => unary!(
-            "AckMessage",
-            ACK_MESSAGE,
-            consume::acknowledge,
-            AckMessageResponse
-        ),
-        "ChangeInvisibleDuration" => unary!(
-            "ChangeInvisibleDuration",
-            CHANGE_MESSAGE_INVISIBLETIME,
-            consume::change_invisible_duration,
-            ChangeInvisibleDurationResponse
-        ),
-        "ForwardMessageToDeadLetterQueue" => unary!(
-            "ForwardMessageToDeadLetterQueue",
-            CONSUMER_SEND_MSG_BACK,
-            consume::dead_letter,
-            ForwardMessageToDeadLetterQueueResponse
-        ),
-        "Heartbeat" => unary!(
-            "Heartbeat",
-            HEART_BEAT,
-            telemetry::heartbeat,
-            HeartbeatResponse
-        ),
-        "NotifyClientTermination" => unary!(
-            "NotifyClientTermination",
-            UNREGISTER_CLIENT,
-            telemetry::terminate,
-            NotifyClientTerminationResponse
-        ),
-        "SyncLiteSubscription" => unary!(
-            "SyncLiteSubscription",
-            HEART_BEAT,
-            refuse_lite_topics,
-            SyncLiteSubscriptionResponse
-        ),
         "ReceiveMessage" => Box::pin(receive(incoming)).await,
         "Telemetry" => Box::pin(open_telemetry(incoming)).await,
         _ => Err(tonic::Status::unimplemented(
@@ -177,19 +123,14 @@ async fn refuse_lite_topics(
 }
 
 async fn receive(incoming: Incoming) -> Served {
-    let (connection, timer) = (
-        incoming.connection.clone(),
-        incoming.timer("ReceiveMessage", code::POP_MESSAGE),
-    );
+    let connection = incoming.connection.clone();
+    let timer = incoming.timer("ReceiveMessage", code::POP_MESSAGE);
     let result = match incoming.read("ReceiveMessage").await? {
         Ok((call, request)) => consume::receive(&Arc::new(call), request).await,
         Err(status) => Err(status),
     };
-    timer(
-        result
-            .as_ref()
-            .map_or_else(|it| it.code, |_| Code::Ok.into()),
-    );
+    let failure = result.as_ref().err();
+    timer(failure.map_or(Code::Ok.into(), |status| status.code));
     let items = result.unwrap_or_else(|status| {
         let now = grpc::Timestamp::from_ms(connection.service.router.node.wall_time_ms());
         stream::iter([Content::Status(status), Content::DeliveryTimestamp(now)]).boxed()
@@ -202,18 +143,16 @@ async fn receive(incoming: Incoming) -> Served {
     Ok(respond(&connection.memory, items.boxed()))
 }
 
-async fn open_telemetry(
-    Incoming {
-        connection,
-        headers,
-        body,
-        ..
-    }: Incoming,
-) -> Served {
+async fn open_telemetry(incoming: Incoming) -> Served {
+    let (connection, headers, body) = (incoming.connection, incoming.headers, incoming.body);
     let memory = &connection.memory;
     let login = authenticate(&connection, "Telemetry", &headers).await;
-    let input = (memory.charge(Use::Request, 0), None);
-    let call = (login.map_err(Status::from))
+    let input = Input {
+        charge: memory.charge(Use::Request, 0),
+        _turn: None,
+    };
+    let call = login
+        .map_err(Status::from)
         .and_then(|login| Call::begin(&connection, "Telemetry", headers, login, input))
         .map_err(telemetry::stream_error)?;
     Ok(respond(
@@ -259,12 +198,8 @@ impl Incoming {
             Err(status) => return Ok(Err(status)),
         };
         let decoded = if bytes.len() > SMALL_REQUEST_BYTES_MAX {
-            call.node()
-                .cluster
-                .limits
-                .pacer
-                .large_request(|| decode(method, bytes))
-                .await
+            let pacer = &call.node().cluster.limits.pacer;
+            pacer.large_request(|| decode(method, bytes)).await
         } else {
             decode(method, bytes)
         };

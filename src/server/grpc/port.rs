@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use quorumlog_raft::env::{ClientListener, ClientSocket};
+use quorumlog_raft::tasks::Tasks;
 use tokio::sync::{oneshot, watch};
-use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::connection::{Connection, Service};
@@ -36,16 +36,17 @@ const START_TIME: Duration = Duration::from_secs(3);
 pub(crate) struct Port {
     /// Dropping the sender makes the task return the socket.
     is_starting: oneshot::Sender<()>,
-    rejecting: JoinHandle<Box<dyn ClientListener>>,
+    rejecting: oneshot::Receiver<Box<dyn ClientListener>>,
 }
 
 impl Port {
-    pub(crate) fn new(socket: Box<dyn ClientListener>) -> Port {
+    pub(crate) fn new(socket: Box<dyn ClientListener>, tasks: &Tasks) -> Port {
         let (is_starting, mut started) = oneshot::channel();
-        let rejecting = tokio::spawn(async move {
+        let (hand_over, rejecting) = oneshot::channel();
+        tasks.spawn_finite("starting gRPC port", async move {
             loop {
                 tokio::select! {
-                    _ = &mut started => return socket,
+                    _ = &mut started => return drop(hand_over.send(socket)),
                     accepted = socket.accept() => if accepted.is_err() {
                         sleep(ACCEPT_PAUSE).await;
                     },
@@ -73,7 +74,7 @@ impl Port {
         tokio::select! {
             biased;
             never = track_usefulness(&node, &is_open) => match never {},
-            () = accept(socket, &gateway, node.stopping().boxed(), run) => {}
+            () = accept(socket, &gateway, node.cluster.stopping().boxed(), run) => {}
         }
     }
 }
@@ -99,7 +100,7 @@ async fn track_usefulness(node: &Node, is_open: &watch::Sender<bool>) -> Infalli
         let is_replaying = !view.borrow_and_update().replayed
             && (has_leader || node.started.elapsed() < START_TIME);
         let is_useful = !is_replaying && !turns_clients_away(was_connected.elapsed());
-        is_open.send_if_modified(|it| std::mem::replace(it, is_useful) != is_useful);
+        is_open.send_if_modified(|open| std::mem::replace(open, is_useful) != is_useful);
         wait_for_change(&mut view, CHECK_INTERVAL).await;
     }
 }
@@ -122,8 +123,8 @@ async fn run_connection(
     let node = service.router.node.clone();
     let mut must_close = pin!(async {
         tokio::select! {
-            _ = is_open.wait_for(|it| !it) => {}
-            () = node.stopping() => {}
+            _ = is_open.wait_for(|open| !open) => {}
+            () = node.cluster.stopping() => {}
         }
     });
     let opening = open(socket, Protocol::Grpc, &gateway, &mut admission);

@@ -5,10 +5,11 @@ use futures_util::future::{BoxFuture, join_all};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::call::Call;
+use crate::access::LoginId;
 
 use super::handles::{parse_transaction_id, transaction_id};
 use super::message::{SendContext, is_compressed, to_send};
-use super::session::Sent;
+use super::session::{Registration, Sent};
 use super::status::{self, combined, of_replication, require, unexpected};
 use crate::api::{
     self, AckStatus, Cause, ClientRequest, ClientResponse, HalfMessageRef, MessageType, Outcome,
@@ -39,36 +40,29 @@ pub(super) async fn send(
         true => Some(Box::pin(call.decompress_sent(&mut messages)).await?),
         false => None,
     };
-    let is_large = messages.len() > INLINE_MESSAGES_MAX
-        || messages.iter().map(|it| it.body.len()).sum::<usize>() > INLINE_BYTES_MAX;
+    let body_bytes: usize = messages.iter().map(|message| message.body.len()).sum();
+    let is_large = messages.len() > INLINE_MESSAGES_MAX || body_bytes > INLINE_BYTES_MAX;
     let sends = if is_large {
         pacer.large_request(|| convert(call, &messages)).await?
     } else {
         convert(call, &messages)?
     };
-    let ids = Vec::from_iter(
-        messages
-            .into_iter()
-            .map(|it| it.system_properties.unwrap_or_default().message_id),
-    );
+    let id_of = |message: Message| message.system_properties.unwrap_or_default().message_id;
+    let ids: Vec<_> = messages.into_iter().map(id_of).collect();
     let topic = sends[0].topic.to_string();
     let sent = if sends.iter().any(is_half) {
         Sent::HalfMessages
     } else {
         Sent::Messages
     };
-    let bytes = sends
-        .iter()
-        .map(|it| it.body.len() + it.properties.len())
-        .sum();
+    let bytes_of = |send: &SendRequest| send.body.len() + send.properties.len();
+    let bytes = sends.iter().map(bytes_of).sum();
     call.write_turn(bytes).await;
     // The input now counts the decompressed bodies, which can be far larger than the request.
     drop(plain_bodies);
-    call.input.0.set(bytes);
-    let mut entries = if sends
-        .iter()
-        .any(|it| it.typed.as_ref().is_some_and(|it| it.group_hash.is_some()))
-    {
+    call.input.charge.set(bytes);
+    let mut typed = sends.iter().flat_map(|send| &send.typed);
+    let mut entries = if typed.any(|typed| typed.group_hash.is_some()) {
         store_in_order(call, sends).await
     } else {
         let start = || Vec::from_iter(sends.into_iter().map(|send| store(call, send)));
@@ -82,14 +76,11 @@ pub(super) async fn send(
     for (entry, id) in entries.iter_mut().zip(ids) {
         entry.message_id = id;
     }
-    let status = combined(entries.iter().filter_map(|it| it.status.as_ref()));
-    if status.code() == Code::Ok
-        && !call
-            .session()
-            .has(|it| it.topics.get(&topic) >= Some(&sent))
-    {
+    let status = combined(entries.iter().filter_map(|entry| entry.status.as_ref()));
+    let is_known = |client: &Registration| client.topics.get(&topic) >= Some(&sent);
+    if status.code() == Code::Ok && !call.session().has(is_known) {
         // The messages are stored, so the limit on registrations must not fail the call.
-        let _ = call.register(|it| it.produce(&topic, sent)).await;
+        let _ = call.register(|client| client.produce(&topic, sent)).await;
     }
     Ok(SendMessageResponse {
         status: Some(status),
@@ -113,15 +104,9 @@ fn admit(call: &Call, messages: &[Message]) -> Result<(), Status> {
         topic: status::topic(messages[0].topic.as_ref())?.into(),
         ..SendRequest::default()
     };
-    call.authorize(ClientRequest::Send(send))
-        .map_err(|refusal| {
-            call.node()
-                .cluster
-                .stats
-                .send_results
-                .count(&Err(refusal.clone()));
-            refusal.into()
-        })
+    let results = &call.node().cluster.stats.send_results;
+    let authorized = call.authorize(ClientRequest::Send(send));
+    Ok(authorized.inspect_err(|refusal| results.count(&Err(refusal.clone())))?)
 }
 
 /// Checks all messages of a call, and returns their sends.
@@ -166,7 +151,7 @@ fn idempotency_key(call: &Call, index: usize, message: &Message) -> [u8; 16] {
     if let Some(system) = &mut fields.system_properties {
         (system.born_timestamp, system.queue_id) = (None, 0);
     }
-    let user = call.caller.login.id().map(|id| format!("{id:?}"));
+    let user = call.caller.login.id().map(LoginId::stable_text);
     let mut hasher = Xxh3::new();
     for part in [
         user.unwrap_or_default().as_bytes(),
@@ -188,8 +173,8 @@ async fn store_in_order(call: &Call, sends: Vec<SendRequest>) -> Vec<SendResultE
     for send in sends {
         let failure = entries
             .last()
-            .and_then(|it| it.status.clone())
-            .filter(|it| it.code() != Code::Ok);
+            .and_then(|entry| entry.status.clone())
+            .filter(|status| status.code() != Code::Ok);
         entries.push(match failure {
             Some(status) => failed(status),
             None => store(call, send).await,
@@ -199,7 +184,9 @@ async fn store_in_order(call: &Call, sends: Vec<SendRequest>) -> Vec<SendResultE
 }
 
 fn is_half(send: &SendRequest) -> bool {
-    (send.typed.as_ref()).is_some_and(|it| it.message_type == MessageType::Transaction)
+    send.typed
+        .as_ref()
+        .is_some_and(|typed| typed.message_type == MessageType::Transaction)
 }
 
 fn failed(status: Status) -> SendResultEntry {
@@ -211,7 +198,7 @@ fn failed(status: Status) -> SendResultEntry {
 
 /// Starts a send immediately, and returns the future of its result.
 fn store(call: &Call, mut send: SendRequest) -> BoxFuture<'_, SendResultEntry> {
-    let key = send.typed.as_ref().and_then(|it| it.idempotency_key);
+    let key = send.typed.as_ref().and_then(|typed| typed.idempotency_key);
     // A key that two sends may share still serves the `Attempt`: "unknown" is never false.
     if let Some(typed) = &mut send.typed {
         typed.idempotency_key = key.filter(|_| call.library().is_deduplicated);
@@ -225,7 +212,7 @@ fn store(call: &Call, mut send: SendRequest) -> BoxFuture<'_, SendResultEntry> {
             Ok(ClientResponse::Send(sent)) => sent,
             other => return failed(other.map_or_else(Status::from, |_| unexpected())),
         };
-        let position = sent.positions.first().map_or(0, |it| *it as i64);
+        let position = sent.positions.first().map_or(0, |first| *first as i64);
         let half = |producer_group| HalfMessageRef {
             producer_group,
             offset: sent.queue_offset,
@@ -238,7 +225,10 @@ fn store(call: &Call, mut send: SendRequest) -> BoxFuture<'_, SendResultEntry> {
                 .map(|group| transaction_id(&half(group)))
                 .unwrap_or_default(),
             offset: sent.queue_offset,
-            recall_handle: sent.recall_handle.map(|it| it.encode()).unwrap_or_default(),
+            recall_handle: sent
+                .recall_handle
+                .map(|handle| handle.encode())
+                .unwrap_or_default(),
         }
     };
     call.request(ClientRequest::Send(send)).map(entry).boxed()
@@ -280,12 +270,8 @@ impl Attempt<'_> {
 impl Drop for Attempt<'_> {
     fn drop(&mut self) {
         if let Some(key) = self.key {
-            self.call
-                .connection
-                .service
-                .unknown_sends
-                .lock()
-                .insert(key);
+            let service = &self.call.connection.service;
+            service.unknown_sends.lock().insert(key);
         }
     }
 }
@@ -308,9 +294,7 @@ pub(super) async fn end_transaction(
     match call.request(ClientRequest::EndTransaction(end)).await {
         Err(refusal) if refusal.cause() == Some(Cause::MessageNotFound) => Err(invalid()),
         Err(refusal) => Err(refusal.into()),
-        Ok(_) => Ok(EndTransactionResponse {
-            status: Some(Status::ok()),
-        }),
+        Ok(_) => Ok(EndTransactionResponse::default()),
     }
 }
 
@@ -327,7 +311,7 @@ pub(super) async fn recall(
     let (node, handle) = (call.node(), RecallHandle::decode(&recall.handle));
     if let Some(handle) = handle.filter(|handle| handle.broker_name != node.config.broker_name) {
         call.authorize(ClientRequest::Recall(recall.clone()))?;
-        relay_recall(node, &handle.broker_name, &recall).await?;
+        relay_recall(&node.naming, &handle.broker_name, &recall).await?;
         return Ok(RecallMessageResponse {
             status: Some(of_replication(AckStatus::Replicated)),
             message_id: handle.unique_key,

@@ -47,7 +47,8 @@ pub(super) async fn query_route(
     for group in &layout.groups {
         let broker = broker(call, group, request.endpoints.as_ref())?;
         let queues = (0..).zip(permissions(group));
-        message_queues.extend(queues.map(|(id, it)| queue(&topic, id, it, &broker, &layout)));
+        message_queues
+            .extend(queues.map(|(id, access)| queue(&topic, id, access, &broker, &layout)));
     }
     Ok(QueryRouteResponse {
         status: Some(Status::ok()),
@@ -63,7 +64,7 @@ pub(super) async fn query_assignment(
     let topic = status::topic(request.topic.as_ref())?;
     let layout = layout(call, &topic, Some(status::group(request.group.as_ref())?)).await?;
     let mut assignments = Vec::new();
-    for group in layout.groups.iter().filter(|it| it.read_queues > 0) {
+    for group in layout.groups.iter().filter(|group| group.read_queues > 0) {
         let broker = broker(call, group, request.endpoints.as_ref())?;
         let ids = if layout.orderly {
             0..group.read_queues as i32
@@ -71,8 +72,8 @@ pub(super) async fn query_assignment(
             -1..0
         };
         let queues = ids.map(|id| queue(&topic, id, Permission::ReadWrite, &broker, &layout));
-        assignments.extend(queues.map(|it| Assignment {
-            message_queue: Some(it),
+        assignments.extend(queues.map(|queue| Assignment {
+            message_queue: Some(queue),
         }));
     }
     require(
@@ -126,7 +127,7 @@ fn queue(
         id,
         permission: permission.into(),
         broker: Some(broker.clone()),
-        accept_message_types: types.map(|it| MessageType::from(*it).into()).collect(),
+        accept_message_types: types.map(|kind| MessageType::from(*kind).into()).collect(),
     }
 }
 
@@ -140,7 +141,7 @@ fn broker(
     let GrpcAddresses { all, reachable } = &group.addresses;
     let mut endpoints = if all.is_empty() || (routes == Routes::AccessPoint && is_own) {
         // The route repeats the access point for each queue, so its size is limited.
-        let is_small = |it: &&Endpoints| !it.addresses.is_empty() && it.encoded_len() <= 1024;
+        let is_small = |list: &&Endpoints| !list.addresses.is_empty() && list.encoded_len() <= 1024;
         let missing = || {
             Code::IllegalAccessPoint
                 .because("endpoints must hold the client's access point, in at most 1 KiB")
@@ -173,10 +174,10 @@ fn endpoints(addresses: &[String], routes: Routes) -> Endpoints {
     };
     let scheme = addresses
         .first()
-        .map_or(AddressScheme::Ipv4, |it| scheme_of(it));
+        .map_or(AddressScheme::Ipv4, |first| scheme_of(first));
     let is_single = matches!(routes, Routes::AccessPoint | Routes::OneNode)
         || scheme == AddressScheme::DomainName;
-    let usable = addresses.iter().filter(|it| scheme_of(it) == scheme);
+    let usable = addresses.iter().filter(|text| scheme_of(text) == scheme);
     let address = |text: &String| {
         let (host, port) = text.rsplit_once(':')?;
         Some(Address {
@@ -184,21 +185,11 @@ fn endpoints(addresses: &[String], routes: Routes) -> Endpoints {
             port: port.parse().ok()?,
         })
     };
-    let mut addresses =
-        Vec::from_iter(
-            usable
-                .filter_map(address)
-                .take(if is_single { 1 } else { usize::MAX }),
-        );
+    let count = if is_single { 1 } else { usize::MAX };
+    let mut addresses: Vec<_> = usable.filter_map(address).take(count).collect();
     if let (Routes::AllNodesPrefixed, [first, _, ..]) = (routes, &mut addresses[..]) {
-        first.host.insert_str(
-            0,
-            if scheme == AddressScheme::Ipv4 {
-                "ipv4:"
-            } else {
-                "ipv6:"
-            },
-        );
+        let version = if scheme == AddressScheme::Ipv4 { 4 } else { 6 };
+        first.host = format!("ipv{version}:{}", first.host);
     }
     Endpoints {
         scheme: scheme.into(),
@@ -208,41 +199,31 @@ fn endpoints(addresses: &[String], routes: Routes) -> Endpoints {
 
 #[cfg(test)]
 mod tests {
+    use super::AddressScheme::{DomainName, Ipv4, Ipv6};
+    use super::Routes::{AccessPoint, AllNodes, AllNodesPrefixed};
     use super::*;
 
     #[test]
     fn a_list_has_the_form_that_its_client_can_use() {
-        let (v4, v6) = (
-            ["10.0.0.1:1", "[::1]:2", "10.0.0.3:3"],
-            ["[::1]:2", "[::2]:2"],
-        );
+        let v4 = ["10.0.0.1:1", "[::1]:2", "10.0.0.3:3"];
+        let v6 = ["[::1]:2", "[::2]:2"];
         for (addresses, routes, scheme, hosts) in [
-            (
-                &v4[..],
-                Routes::AllNodes,
-                AddressScheme::Ipv4,
-                "10.0.0.1 10.0.0.3",
-            ),
-            (
-                &v4,
-                Routes::AllNodesPrefixed,
-                AddressScheme::Ipv4,
-                "ipv4:10.0.0.1 10.0.0.3",
-            ),
-            (&v4, Routes::AccessPoint, AddressScheme::Ipv4, "10.0.0.1"),
-            (&v6, Routes::AllNodes, AddressScheme::Ipv6, "[::1] [::2]"),
+            (&v4[..], AllNodes, Ipv4, "10.0.0.1 10.0.0.3"),
+            (&v4, AllNodesPrefixed, Ipv4, "ipv4:10.0.0.1 10.0.0.3"),
+            (&v4, AccessPoint, Ipv4, "10.0.0.1"),
+            (&v6, AllNodes, Ipv6, "[::1] [::2]"),
             (
                 &["mq.example.com:1"],
-                Routes::AllNodesPrefixed,
-                AddressScheme::DomainName,
+                AllNodesPrefixed,
+                DomainName,
                 "mq.example.com",
             ),
         ] {
             let endpoints = endpoints(
-                &Vec::from_iter(addresses.iter().map(|it| it.to_string())),
+                &Vec::from_iter(addresses.iter().map(|text| text.to_string())),
                 routes,
             );
-            let found = Vec::from_iter(endpoints.addresses.iter().map(|it| &*it.host));
+            let found = Vec::from_iter(endpoints.addresses.iter().map(|address| &*address.host));
             assert_eq!((endpoints.scheme(), &*found.join(" ")), (scheme, hosts));
         }
     }

@@ -21,9 +21,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::framing::{Charge, Memory, Use};
 use super::handles::transaction_id;
-use super::message::{from_record, is_expensive};
+use super::message::from_record;
 use crate::api::{ClientChannel, HalfMessageRef, Outcome, ServerCommand, next_id};
-use crate::limits::Pacer;
 use crate::protocol::body::{ConsumeType, ConsumerData, Heartbeat, Subscription};
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
@@ -64,7 +63,7 @@ impl Registration {
 
     /// Makes the client a member of `group`, and returns its subscriptions there.
     pub fn join(&mut self, group: &str, is_push: bool) -> &mut Vec<Subscription> {
-        self.consumer.take_if(|it| it.group != group);
+        self.consumer.take_if(|consumer| consumer.group != group);
         let consumer = self.consumer.get_or_insert_default();
         consumer.group = group.to_string();
         consumer.consume_type = if is_push {
@@ -85,8 +84,11 @@ impl Registration {
     }
 
     fn memory_bytes(&self) -> usize {
-        let subscriptions = self.consumer.iter().flat_map(|it| &it.subscriptions);
-        let texts = subscriptions.map(|it| it.topic.len() + it.expression.len());
+        let subscriptions = self
+            .consumer
+            .iter()
+            .flat_map(|consumer| &consumer.subscriptions);
+        let texts = subscriptions.map(|filter| filter.topic.len() + filter.expression.len());
         let texts = texts.chain(self.topics.keys().map(String::len));
         SESSION_BYTES + texts.map(|bytes| TOPIC_BYTES + bytes).sum::<usize>()
     }
@@ -149,7 +151,7 @@ impl Session {
     /// Records that a poll with this attempt id has returned messages.
     pub fn note_delivery(&self, attempt: &str) {
         let (hash, mut attempts) = (xxh3_64(attempt.as_bytes()), self.attempts.lock());
-        if attempts.iter().all(|it| it.0 != hash) {
+        if attempts.iter().all(|known| known.0 != hash) {
             attempts.truncate(HISTORY_MAX - 1);
             attempts.push_front((hash, 0));
         }
@@ -160,7 +162,7 @@ impl Session {
         let (hash, mut attempts) = (xxh3_64(attempt.as_bytes()), self.attempts.lock());
         attempts
             .iter_mut()
-            .find(|it| it.0 == hash)
+            .find(|known| known.0 == hash)
             .map_or(0, |(_, count)| {
                 *count += 1;
                 *count
@@ -226,10 +228,19 @@ impl Session {
             return None;
         };
         let consumer = self.registration().consumer.unwrap_or_default();
-        let subscription = |it: &Subscription| json!({"topic": it.topic, "subString": it.expression, "expressionType": it.expression_type});
+        let subscription = |filter: &Subscription| {
+            json!({
+                "topic": filter.topic,
+                "subString": filter.expression,
+                "expressionType": filter.expression_type,
+            })
+        };
         // mqadmin expects the statistics of a push consumer, which gRPC clients do not report.
         Some(json!({
-            "properties": {"PROP_CONSUME_TYPE": "CONSUME_ACTIVELY", "PROP_CONSUMER_START_TIMESTAMP": "0"},
+            "properties": {
+                "PROP_CONSUME_TYPE": "CONSUME_ACTIVELY",
+                "PROP_CONSUMER_START_TIMESTAMP": "0",
+            },
             "subscriptionSet": Vec::from_iter(consumer.subscriptions.iter().map(subscription)),
             "jstack": trace.thread_stack_trace,
         }))
@@ -251,13 +262,7 @@ impl Session {
 }
 
 fn in_own_topic(stored: &Bytes) -> grpc::Message {
-    let record = Record::stored(stored);
-    let convert = || from_record(stored, record.real_topic());
-    if is_expensive(&record) {
-        Pacer::unblocking(convert)
-    } else {
-        convert()
-    }
+    from_record(stored, Record::stored(stored).real_topic())
 }
 
 impl ClientChannel for Session {
@@ -285,23 +290,20 @@ impl ClientChannel for Session {
     /// counted that cannot reach it.
     fn is_backlogged(&self) -> bool {
         *self.memory.is_backlogged.borrow()
-            || self.stream.lock().as_ref().is_none_or(|it| it.is_closed())
+            || self
+                .stream
+                .lock()
+                .as_ref()
+                .is_none_or(|sink| sink.is_closed())
     }
 
     fn drained(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async {
-            _ = self
-                .memory
-                .is_backlogged
-                .subscribe()
-                .wait_for(|it| !it)
-                .await
-        })
+        Box::pin(self.memory.drained())
     }
 
     /// All producers of a topic share one group, including those without a transaction checker.
     fn answers_checks(&self, producer_group: &str) -> bool {
-        self.has(|it| it.topics.get(producer_group) != Some(&Sent::Messages))
+        self.has(|client| client.topics.get(producer_group) != Some(&Sent::Messages))
     }
 
     /// Sends a transaction check. gRPC has no equivalent of the other commands.
@@ -329,21 +331,16 @@ impl ClientChannel for Session {
 
     fn call(&self, command: ServerCommand) -> BoxFuture<'_, Option<Outcome>> {
         Box::pin(async move {
-            let body = match command {
-                ServerCommand::Admin {
-                    code: code::GET_CONSUMER_RUNNING_INFO,
-                    ..
-                } => self.running_info().await?,
-                ServerCommand::Admin {
-                    code: code::CONSUME_MESSAGE_DIRECTLY,
-                    body,
-                    ..
-                } => self.consume_directly(&body).await?,
+            let ServerCommand::Admin { code, body, .. } = command else {
+                return None;
+            };
+            let body = match code {
+                code::GET_CONSUMER_RUNNING_INFO => self.running_info().await?,
+                code::CONSUME_MESSAGE_DIRECTLY => self.consume_directly(&body).await?,
                 _ => return None,
             };
-            Some(Ok(Reply::new(response::SUCCESS)
-                .with_body(body.to_string())
-                .into()))
+            let reply = Reply::new(response::SUCCESS).with_body(body.to_string());
+            Some(Ok(reply.into()))
         })
     }
 }

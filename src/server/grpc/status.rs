@@ -75,7 +75,7 @@ pub(super) fn of_replication(status: AckStatus) -> Status {
 /// Returns the status of a call from the statuses of its entries.
 pub(super) fn combined<'a>(mut entries: impl Iterator<Item = &'a Status>) -> Status {
     let first = entries.next().cloned().unwrap_or_else(Status::ok);
-    if entries.all(|it| it.code == first.code) {
+    if entries.all(|entry| entry.code == first.code) {
         first
     } else {
         Code::MultipleResults.because("the entries have different results")
@@ -93,7 +93,7 @@ pub(super) fn require(condition: bool, code: Code, why: &str) -> Result<(), Stat
 
 /// Returns the name in the field `topic`, if clients may use it.
 pub(super) fn topic(resource: Option<&Resource>) -> Result<String, Status> {
-    let name = resource.map_or("", |it| &it.name);
+    let name = resource.map_or("", |topic| &topic.name);
     names::check_topic(name).map_err(|why| Code::IllegalTopic.because(format!("topic: {why}")))?;
     require(
         !names::is_system_topic(name),
@@ -105,10 +105,8 @@ pub(super) fn topic(resource: Option<&Resource>) -> Result<String, Status> {
 
 /// Returns the name in the field `group`, if clients may use it.
 pub(super) fn group(resource: Option<&Resource>) -> Result<String, Status> {
-    let (name, code) = (
-        resource.map_or("", |it| &it.name),
-        Code::IllegalConsumerGroup,
-    );
+    let name = resource.map_or("", |group| &group.name);
+    let code = Code::IllegalConsumerGroup;
     names::check_group(name).map_err(|why| code.because(format!("group: {why}")))?;
     require(
         !name.starts_with("CID_RMQ_SYS_"),

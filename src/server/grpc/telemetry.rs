@@ -68,7 +68,9 @@ pub(super) fn open(
         // The client may have cancelled the stream.
         let _ = sender.send((Err(end), call.connection.memory.charge(Use::Response, 0)));
     };
-    tokio::spawn(async move { pacer.paced(Box::pin(reading)).await });
+    let tasks = &writer.node().cluster.tasks;
+    let paced = async move { pacer.paced(Box::pin(reading)).await };
+    tasks.spawn_finite("gRPC telemetry", paced);
     stream::poll_fn(move |task| receiver.poll_recv(task))
         .then(move |outgoing| with_plain_body(writer.clone(), outgoing))
         // The encoder keeps the buffer of the latest large body, so its memory stays charged.
@@ -115,8 +117,10 @@ async fn read(
                 let settings = complete(call, settings).await.map_err(stream_error)?;
                 let _ = replies.send(call.session().outgoing(Command::Settings(settings)));
             }
-            Some(Command::ThreadStackTrace(it)) => call.session().answered(&it.nonce, received),
-            Some(Command::VerifyMessageResult(it)) => call.session().answered(&it.nonce, received),
+            Some(
+                Command::ThreadStackTrace(grpc::ThreadStackTrace { nonce, .. })
+                | Command::VerifyMessageResult(grpc::VerifyMessageResult { nonce }),
+            ) => call.session().answered(&nonce, received),
             _ => {}
         }
     }
@@ -138,12 +142,15 @@ async fn complete(call: &Call, mut settings: Settings) -> Result<Settings, Statu
     let (node, client_type) = (call.node(), settings.client_type());
     settings.backoff_policy = Some(match &mut settings.pub_sub {
         Some(PubSub::Publishing(publishing)) => {
-            let topics = publishing.topics.iter().map(|it| status::topic(Some(it)));
+            let topics = publishing
+                .topics
+                .iter()
+                .map(|topic| status::topic(Some(topic)));
             let topics: Vec<_> = topics.collect::<Result<_, _>>()?;
-            call.register(|it| {
+            call.register(|client| {
                 topics
                     .iter()
-                    .for_each(|topic| it.produce(topic, Sent::Nothing))
+                    .for_each(|topic| client.produce(topic, Sent::Nothing))
             })
             .await?;
             publishing.max_body_size = node.config.message_bytes_max as i32;
@@ -192,13 +199,10 @@ async fn subscribe(
     let (node, group) = (call.node(), status::group(wanted.group.as_ref())?);
     let mut subscriptions = Vec::new();
     for entry in &wanted.subscriptions {
-        subscriptions.push(subscription(
-            status::topic(entry.topic.as_ref())?,
-            entry.expression.as_ref(),
-            node,
-        ));
+        let topic = status::topic(entry.topic.as_ref())?;
+        subscriptions.push(subscription(topic, entry.expression.as_ref(), node));
     }
-    call.register(|it| it.join(&group, is_push).clone_from(&subscriptions))
+    call.register(|client| client.join(&group, is_push).clone_from(&subscriptions))
         .await?;
     Ok(node.group_or_new(&group)?)
 }
@@ -209,10 +213,12 @@ pub(super) fn subscription(
     filter: Option<&FilterExpression>,
     node: &Node,
 ) -> Subscription {
-    let is_sql = filter.is_some_and(|it| it.r#type() == FilterType::Sql);
+    let is_sql = filter.is_some_and(|filter| filter.r#type() == FilterType::Sql);
     Subscription {
         topic,
-        expression: filter.map_or("*", |it| it.expression.trim()).to_string(),
+        expression: filter
+            .map_or("*", |filter| filter.expression.trim())
+            .to_string(),
         expression_type: if is_sql { "SQL92" } else { EXPRESSION_TAG }.to_string(),
         version: node.wall_time_ms(),
     }
@@ -274,22 +280,19 @@ pub(super) async fn heartbeat(
     if request.client_type() == ClientType::Producer {
         call.register(|_| {}).await?;
     } else {
-        let (is_push, group) = (
-            is_push(request.client_type())?,
-            status::group(request.group.as_ref())?,
-        );
-        call.register(|it| _ = it.join(&group, is_push)).await?;
+        let is_push = is_push(request.client_type())?;
+        let group = status::group(request.group.as_ref())?;
+        call.register(|client| _ = client.join(&group, is_push))
+            .await?;
     }
-    Ok(grpc::HeartbeatResponse {
-        status: Some(Status::ok()),
-    })
+    Ok(grpc::HeartbeatResponse::default())
 }
 
 pub(super) async fn terminate(
     call: &Call,
     request: grpc::NotifyClientTerminationRequest,
 ) -> Result<grpc::NotifyClientTerminationResponse, Status> {
-    if let Some(group) = request.group.filter(|it| !it.name.is_empty()) {
+    if let Some(group) = request.group.filter(|group| !group.name.is_empty()) {
         let (group, client_id) = (status::group(Some(&group))?, call.client_id.clone());
         let leaving = UnregisterRequest {
             client_id: client_id.clone(),
@@ -307,9 +310,7 @@ pub(super) async fn terminate(
     } else {
         call.connection.end_session(&call.client_id);
     }
-    Ok(grpc::NotifyClientTerminationResponse {
-        status: Some(Status::ok()),
-    })
+    Ok(grpc::NotifyClientTerminationResponse::default())
 }
 
 #[cfg(test)]

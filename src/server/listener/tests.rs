@@ -12,6 +12,7 @@ use tokio::time::{Instant, timeout};
 
 use super::*;
 use crate::limits::{Limits, Resource};
+use crate::node::tests::until;
 use crate::protocol::frame::{Reply, encode_request};
 use crate::protocol::header::SentExt;
 
@@ -74,7 +75,7 @@ fn request(code: i32, opaque: i32, flag: i32, body: &[u8]) -> BytesMut {
 }
 
 /// Reads `count` replies; the request encoder and the reply encoder agree on the frame format.
-async fn replies(stream: &mut TcpStream, count: usize) -> Vec<Frame> {
+async fn replies(stream: &mut (impl AsyncRead + Unpin), count: usize) -> Vec<Frame> {
     let mut buffer = BytesMut::new();
     let mut frames = Vec::new();
     while frames.len() < count {
@@ -84,17 +85,6 @@ async fn replies(stream: &mut TcpStream, count: usize) -> Vec<Frame> {
         }
     }
     frames
-}
-
-async fn wait_until(condition: impl Fn() -> bool) {
-    let wait = async {
-        while !condition() {
-            sleep(Duration::from_millis(2)).await;
-        }
-    };
-    timeout(Duration::from_secs(20), wait)
-        .await
-        .expect("the condition came true");
 }
 
 async fn assert_closed(stream: &mut TcpStream) {
@@ -119,18 +109,9 @@ async fn pipelined_requests_are_answered_however_the_stream_is_split() {
         }
         write.write_all(&bytes[200..]).await.unwrap();
     };
-    let receive = async {
-        let mut buffer = BytesMut::new();
-        let mut bodies = Vec::new();
-        while bodies.len() < 3 {
-            match Frame::decode(&mut buffer).unwrap() {
-                Some(frame) => bodies.push((frame.header.opaque, frame.body)),
-                None => assert_ne!(read.read_buf(&mut buffer).await.unwrap(), 0),
-            }
-        }
-        bodies
-    };
-    let ((), bodies) = tokio::join!(send, receive);
+    let ((), frames) = tokio::join!(send, replies(&mut read, 3));
+    let body = |frame: Frame| (frame.header.opaque, frame.body);
+    let bodies: Vec<_> = frames.into_iter().map(body).collect();
     assert_eq!(bodies[0], (1, Bytes::from_static(b"one")));
     assert_eq!(bodies[1], (2, Bytes::from(big)));
     assert_eq!(bodies[2], (3, Bytes::new()));
@@ -159,7 +140,7 @@ async fn a_slow_reader_receives_all_large_replies() {
         .flat_map(|opaque| request(778, opaque, 0, b""))
         .collect();
     stream.write_all(&requests).await.unwrap();
-    wait_until(|| echo.seen.load(Ordering::SeqCst) > 0).await;
+    until("a request", || echo.seen.load(Ordering::SeqCst) > 0).await;
     sleep(Duration::from_millis(100)).await;
     let opaques = replies(&mut stream, REQUESTS as usize).await;
     let opaques = opaques.iter().map(|frame| frame.header.opaque);
@@ -170,18 +151,10 @@ async fn a_slow_reader_receives_all_large_replies() {
 async fn one_way_requests_and_stray_responses_get_no_reply() {
     let (address, echo) = open_port(gateway(&[])).await;
     let mut stream = TcpStream::connect(address).await.unwrap();
-    stream
-        .write_all(&request(10, 1, 2, b"one-way"))
-        .await
-        .unwrap();
-    stream
-        .write_all(&request(10, 2, 1, b"response"))
-        .await
-        .unwrap();
-    stream
-        .write_all(&request(10, 3, 0, b"asked"))
-        .await
-        .unwrap();
+    for (opaque, flag, body) in [(1, 2, "one-way"), (2, 1, "response"), (3, 0, "asked")] {
+        let frame = request(10, opaque, flag, body.as_bytes());
+        stream.write_all(&frame).await.unwrap();
+    }
     let frames = replies(&mut stream, 1).await;
     assert_eq!(frames[0].header.opaque, 3);
     assert_eq!(echo.seen.load(Ordering::SeqCst), 2);
@@ -211,7 +184,8 @@ async fn an_invalid_frame_closes_only_its_own_connection() {
             .unwrap();
         assert_eq!(replies(&mut good, 1).await[0].header.opaque, n as i32);
     }
-    wait_until(|| echo.closed.load(Ordering::SeqCst) == bad.len()).await;
+    let closed = || echo.closed.load(Ordering::SeqCst);
+    until("all are closed", || closed() == bad.len()).await;
 }
 
 #[tokio::test]
@@ -223,7 +197,7 @@ async fn a_listener_enforces_its_connection_limit() {
     let mut second = TcpStream::connect(address).await.unwrap();
     assert_closed(&mut second).await;
     drop(first);
-    wait_until(|| echo.closed.load(Ordering::SeqCst) == 1).await;
+    until("the close", || echo.closed.load(Ordering::SeqCst) == 1).await;
     // The permit is released shortly after the handler is notified of the close.
     let mut answered = false;
     while !answered {
@@ -366,7 +340,7 @@ async fn a_client_that_does_not_read_stops_being_read() {
 async fn the_error_for_a_port_in_use_names_its_key() {
     let (_taken, address) = listen().await;
     let bound = bind(&*Env::real().ports, address, "listenPort");
-    let error = bound.err().expect("the port is in use");
+    let error = bound.err().expect("the port is in use").to_string();
     assert!(
         error.contains("listenPort") && error.contains("another process"),
         "{error}"

@@ -79,7 +79,7 @@ struct OpenCall<'a>(&'a Client, i32);
 
 impl Drop for OpenCall<'_> {
     fn drop(&mut self) {
-        self.0.calls().remove(&self.1);
+        self.0.calls.waiting.lock().remove(&self.1);
     }
 }
 
@@ -102,6 +102,13 @@ struct SendBuffer {
 }
 
 impl SendBuffer {
+    fn seal_tail(&mut self) {
+        if !self.tail.is_empty() {
+            let tail = std::mem::take(&mut self.tail).freeze();
+            self.chunks.push_back(tail);
+        }
+    }
+
     fn is_full(&self) -> bool {
         self.bytes > QUEUED_BYTES_PAUSE || self.in_flight >= IN_FLIGHT_MAX
     }
@@ -115,18 +122,14 @@ pub(crate) enum Outgoing {
 }
 
 impl Client {
-    pub(crate) fn new(
-        id: u64,
-        peer: SocketAddr,
-        principal: Principal,
-        buffers: &Arc<Buffers>,
-    ) -> Client {
+    /// Creates the state of a new connection.
+    pub(crate) fn of(identity: Identity, buffers: &Arc<Buffers>) -> Client {
         Client {
-            id,
-            peer,
-            principal,
-            is_peer: false,
-            account: buffers.open(id, Owner::of_address(peer.ip())),
+            id: identity.id,
+            peer: identity.peer,
+            principal: identity.principal,
+            is_peer: identity.is_peer,
+            account: buffers.open(identity.id, Owner::of_address(identity.peer.ip())),
             buffer: Mutex::new(SendBuffer::default()),
             closed: AtomicBool::new(false),
             writer: Notify::new(),
@@ -136,20 +139,17 @@ impl Client {
         }
     }
 
-    /// Creates the state of a new connection.
-    pub(crate) fn of(identity: Identity, buffers: &Arc<Buffers>) -> Client {
-        Client {
-            is_peer: identity.is_peer,
-            ..Client::new(identity.id, identity.peer, identity.principal, buffers)
-        }
-    }
-
     /// Returns a connection of an admin on loopback, without limits.
     #[cfg(test)]
     pub(crate) fn local(id: u64) -> Arc<Client> {
         let limits = crate::limits::Limits::new(&Default::default());
-        let peer = ([127, 0, 0, 1], 4000).into();
-        Arc::new(Client::new(id, peer, Principal::Admin, &limits.buffers))
+        let identity = Identity {
+            id,
+            peer: ([127, 0, 0, 1], 4000).into(),
+            principal: Principal::Admin,
+            is_peer: false,
+        };
+        Arc::new(Client::of(identity, &limits.buffers))
     }
 
     /// Records the size of the receive buffer.
@@ -166,15 +166,10 @@ impl Client {
 
     /// Delivers the client's response to the call that waits for it. Other responses are dropped.
     pub(crate) fn answered(&self, answer: Frame) {
-        let waiting = self.calls().remove(&answer.header.opaque);
+        let waiting = self.calls.waiting.lock().remove(&answer.header.opaque);
         if let Some(waiting) = waiting {
             let _ = waiting.send(answer);
         }
-    }
-
-    fn calls(&self) -> MutexGuard<'_, BTreeMap<i32, oneshot::Sender<Frame>>> {
-        let waiting = &self.calls.waiting;
-        waiting.lock()
     }
 
     /// Queues a reply without blocking. Closes the connection if the send buffer exceeds its limit.
@@ -255,10 +250,7 @@ impl Client {
             return Outgoing::Closed;
         }
         let mut buffer = self.lock();
-        if !buffer.tail.is_empty() {
-            let tail = std::mem::take(&mut buffer.tail).freeze();
-            buffer.chunks.push_back(tail);
-        }
+        buffer.seal_tail();
         buffer.writer_waits = buffer.chunks.is_empty();
         if buffer.writer_waits {
             return Outgoing::Nothing;
@@ -292,7 +284,10 @@ impl Client {
         if buffer.bytes > QUEUED_BYTES_MAX {
             let bytes = buffer.bytes;
             drop(buffer);
-            tracing::warn!(peer = %self.peer, bytes, "closing a connection whose client does not read its replies");
+            tracing::warn!(
+                peer = %self.peer, bytes,
+                "closing a connection whose client does not read its replies"
+            );
             self.close();
             return;
         }
@@ -386,7 +381,7 @@ impl ClientChannel for Client {
             let is_admin = matches!(command, ServerCommand::Admin { .. });
             let opaque = self.next_opaque();
             let (answer, answered) = oneshot::channel();
-            self.calls().insert(opaque, answer);
+            self.calls.waiting.lock().insert(opaque, answer);
             let _call = OpenCall(self, opaque);
             self.send_request(opaque, 0, command);
             let answer = tokio::select! {
@@ -472,10 +467,7 @@ fn push(buffer: &mut SendBuffer, bytes: Bytes) {
         buffer.tail.extend_from_slice(&bytes);
         return;
     }
-    if !buffer.tail.is_empty() {
-        let tail = std::mem::take(&mut buffer.tail).freeze();
-        buffer.chunks.push_back(tail);
-    }
+    buffer.seal_tail();
     buffer.chunks.push_back(bytes);
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorumlog_raft::env::ClientSocket;
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::activity::Activity;
@@ -43,7 +44,7 @@ pub(in crate::server) async fn run_connection(
     let activity = Arc::new(Activity::new(gateway.idle_max));
     let pacer = &gateway.limits.pacer;
     let writer = write_replies(write, connection.clone(), activity.clone(), pacer.clone());
-    let writer = tokio::spawn(writer);
+    let mut writer = JoinSet::from_iter([writer]);
     tokio::select! {
         biased;
         () = read_requests(read, &connection, &admission, handler.as_ref(), &activity, pacer) => {}
@@ -55,7 +56,6 @@ pub(in crate::server) async fn run_connection(
     // Unregister first, so a client that sees the socket close has already left its groups.
     handler.closed(&connection);
     // The writer may wait for a client that does not read, and holds half of the socket.
-    writer.abort();
-    let _ = writer.await;
+    writer.shutdown().await;
     drop(admission);
 }

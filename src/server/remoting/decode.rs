@@ -315,8 +315,9 @@ fn queue_position(request_code: i32, ext: &Ext) -> Result<QueuePositionRequest, 
             code::GET_EARLIEST_MSG_STORETIME => QueuePosition::FirstStoreTime,
             _ => QueuePosition::At {
                 time_ms: ext.required_i64("timestamp")?,
-                upper: (ext.text("boundaryType"))
-                    .is_some_and(|it| it.eq_ignore_ascii_case("upper")),
+                upper: ext
+                    .text("boundaryType")
+                    .is_some_and(|bound| bound.eq_ignore_ascii_case("upper")),
             },
         },
     })

@@ -136,12 +136,9 @@ pub fn dispatch<N: Send + Sync>(
     let login = match origin.authenticate(authorizer, &frame) {
         Ok(login) => login,
         Err(refusal) => {
-            let is_temporary = refusal.is_retryable();
+            let must_close = refusal.is_retryable() && origin.listener == Listener::NameServer;
             // A client moves to its next name server only if the connection closes.
-            match origin
-                .channel
-                .filter(|_| is_temporary && origin.listener == Listener::NameServer)
-            {
+            match origin.channel.filter(|_| must_close) {
                 Some(channel) => channel.close(),
                 None => respond(encoder.encode(Err(refusal))),
             }
@@ -166,7 +163,7 @@ pub fn dispatch<N: Send + Sync>(
         stats: stats.clone(),
         arrived,
         one_way,
-        long_polling: (request.as_ref()).is_ok_and(|request| !request.body.long_poll().is_zero()),
+        long_polling: matches!(&request, Ok(request) if !request.body.long_poll().is_zero()),
     });
     let responder = Box::new(FrameResponder {
         send_stats: (encoder.kind == RequestKind::Send).then(|| stats.clone()),

@@ -114,7 +114,10 @@ impl Encoder {
         let (code, prefix) = match refusal {
             Refusal::Invalid { cause, message } => return self.invalid(cause, message),
             Refusal::NotHere(outcome) => {
-                return outcome.map_or_else(|it| self.refusal(it), |it| self.response(it));
+                return outcome.map_or_else(
+                    |refusal| self.refusal(refusal),
+                    |found| self.response(found),
+                );
             }
             Refusal::NoQuorum(_) | Refusal::NotLeader { .. } => (
                 response::SYSTEM_ERROR,
@@ -291,10 +294,8 @@ fn pop(popped: PopResponse) -> Reply {
     };
     for of_queue in messages.chunk_by(same_queue) {
         let first = &of_queue[0].0;
-        let (flag, queue) = (
-            u8::from(names::is_retry_topic(first.topic())),
-            first.queue_id(),
-        );
+        let flag = u8::from(names::is_retry_topic(first.topic()));
+        let queue = first.queue_id();
         let (mut each, mut fewest) = (Vec::new(), i32::MAX);
         for (record, retries) in of_queue {
             let offset = record.queue_offset();

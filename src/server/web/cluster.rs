@@ -15,6 +15,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
+use quorumlog_raft::tasks::detach;
 use serde::Serialize;
 use tokio::sync::Mutex;
 use tokio::task::JoinError;
@@ -77,7 +78,7 @@ struct MemberSummary {
     address: Option<String>,
     leads: bool,
     /// The Raft role, or `None` if the member did not respond.
-    role: Option<String>,
+    role: Option<quorumlog_raft::Role>,
     /// The address of the HTTP port.
     web: Option<String>,
 }
@@ -94,7 +95,7 @@ impl OtherGroups {
                 _ => cache.refresh(&node).await,
             }
         };
-        tokio::spawn(work).await
+        detach(work).await
     }
 }
 
@@ -102,9 +103,14 @@ impl Cache {
     async fn refresh(&mut self, node: &Node) -> Listing {
         let connector = Connector::new(node.cluster.group.env().net.clone(), ANSWER_WITHIN);
         let (servers, cluster) = (&node.config.name_servers, &node.config.cluster);
-        let tables = servers.iter().map(|it| groups_at(&connector, it, cluster));
+        let tables = servers
+            .iter()
+            .map(|server| groups_at(&connector, server, cluster));
         let tables = join_all(tables).await;
-        let silent = servers.iter().zip(&tables).filter(|it| it.1.is_none());
+        let silent = servers
+            .iter()
+            .zip(&tables)
+            .filter(|asked| asked.1.is_none());
         let silent_name_servers = Vec::from_iter(silent.map(|(server, _)| server.clone()));
         if silent_name_servers.len() < servers.len() {
             self.addresses = merge(tables.into_iter().flatten());
@@ -127,7 +133,10 @@ impl Cache {
 async fn groups_at(connector: &Connector, server: &str, cluster: &str) -> Option<Addresses> {
     let exchange = async { connector.connect(server).await?.cluster_info().await };
     let table = timeout(ANSWER_WITHIN, exchange).await.ok()?.ok()?;
-    let lost = table.lost_brokers.into_iter().filter(|it| it.0 == cluster);
+    let lost = table
+        .lost_brokers
+        .into_iter()
+        .filter(|lost| lost.0 == cluster);
     let mut groups = Addresses::from_iter(lost.map(|(_, name)| (name, Vec::new())));
     for (name, brokers) in table.broker_addr_table {
         if brokers.cluster == cluster && !name.contains(FRONT) {
@@ -152,11 +161,9 @@ fn merge(tables: impl Iterator<Item = Addresses>) -> Addresses {
 
 async fn report_at(connector: &Connector, address: &str) -> Result<GroupReport, ClientError> {
     let request = Request::new(code::GET_BROKER_RUNTIME_INFO).with(report::FIELD, "group");
-    let exchange = async { connector.connect(address).await?.call(&request).await };
-    let response = timeout(ANSWER_WITHIN, exchange).await;
-    response
-        .map_err(|_| ClientError::Timeout(ANSWER_WITHIN))??
-        .json()
+    let response = timeout(ANSWER_WITHIN, connector.call(address, &request)).await;
+    let late = |_| ClientError::Timeout(ANSWER_WITHIN);
+    response.map_err(late)??.json()
 }
 
 /// Asks the nodes of a group, starting with the leader. A partitioned node reports `unavailable`
@@ -180,10 +187,7 @@ async fn summary(connector: &Connector, name: &str, addresses: &[String]) -> Sum
             Ok(report) if report.group != name => {}
             Ok(report) if report.health.state == State::Unavailable => found = Some(report),
             Ok(report) => return Summary::of(&report),
-            Err(ClientError::Code {
-                code: response::NO_PERMISSION,
-                ..
-            }) => {
+            Err(error) if error.code() == Some(response::NO_PERMISSION) => {
                 problem = "It rejects this node. Give both groups the same clusterSecretFile.";
             }
             Err(ClientError::Malformed(_)) => {
@@ -207,15 +211,15 @@ impl Summary {
             broker_id: member.broker_id,
             address: member.address.clone(),
             leads: report.leader.as_ref() == Some(&member.name),
-            role: member.report.as_ref().map(|it| it.role.clone()),
-            web: member.report.as_ref().and_then(|it| it.web.clone()),
+            role: member.report.as_ref().map(|node| node.role),
+            web: member.report.as_ref().and_then(|node| node.web.clone()),
         };
         Summary {
             group: report.group.clone(),
             state: Some(report.health.state),
             problem: None,
             mode: Some(report.mode.clone()),
-            master_slave: report.reports().any(|it| it.master_slave),
+            master_slave: report.reports().any(|node| node.master_slave),
             members: report.members.iter().map(member).collect(),
         }
     }

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::login::Rights;
 use super::query::{PAGE_ROWS, Query, QueryError};
-use super::tables;
+use super::tables::{self, age_ms};
 use crate::access::Actions;
 use crate::api::{ClientRequest, ClientResponse};
 use crate::broker::Node;
@@ -42,7 +42,7 @@ pub(super) fn topic(node: &Node, query: &Query, rights: &Rights<'_>) -> Result<V
         })
     };
     let mut groups = node.store.groups_in(name);
-    groups.extend(node.clients.subscribers(name));
+    groups.extend(node.clients.registry().subscribers(name));
     groups.retain(|group| rights.on_group(group, Actions::GET));
     let mut groups = Vec::from_iter(groups.iter().map(|group| (group, lag(node, group, name))));
     groups.sort_by_key(|(_, lag)| Reverse(*lag));
@@ -61,12 +61,12 @@ pub(super) fn topic(node: &Node, query: &Query, rights: &Rights<'_>) -> Result<V
 /// Returns the lag of a group in a topic, or `None` if its consumers store their own offsets.
 fn lag(node: &Node, group: &str, topic: &str) -> Option<i64> {
     let queues = node.store.lag(group, topic);
-    let is_known = !node.clients.registered(group, topic).broadcasting;
+    let is_known = !node
+        .clients
+        .registry()
+        .registered(group, topic)
+        .broadcasting;
     is_known.then(|| queues.iter().map(|queue| queue.lag).sum())
-}
-
-fn age_ms(node: &Node, stored_ms: Option<i64>) -> Option<i64> {
-    stored_ms.map(|ms| (node.wall_time_ms() - ms).max(0))
 }
 
 /// Returns a consumer group with its retries, its dead letters and a page of its queues, largest
@@ -80,7 +80,7 @@ pub(super) fn group(
     let name = query.text("group");
     let config = node.store.group(name);
     let config = config.ok_or_else(|| QueryError::NotFound(format!("consumer group {name}")))?;
-    let mut queues = node.lag_of(name);
+    let mut queues = node.clients.lag_of(name);
     queues.sort_by_key(|queue| Reverse(queue.lag));
     let queue = |queue: &QueueLag| {
         let oldest = node.store.store_time(&queue.topic, queue.queue, queue.next);
@@ -98,6 +98,7 @@ pub(super) fn group(
     // The dead-letter topic is an ordinary topic, which the right on the group does not cover.
     let dead = names::dlq_topic(name);
     let is_visible = rights.on_topic(&dead, Actions::GET);
+    let dead_letters = is_visible.then(|| tables::stored(node, &dead));
     Ok(json!({
         "members": members,
         "consume_enable": config.consume_enable,
@@ -105,7 +106,7 @@ pub(super) fn group(
         "lag": queues.iter().map(|queue| queue.lag).sum::<i64>(),
         "queues": query.page(&queues, queue)?,
         "retries": retries(node, name),
-        "dead_letters": {"topic": dead, "messages": is_visible.then(|| tables::stored(node, &dead))},
+        "dead_letters": {"topic": dead, "messages": dead_letters},
     }))
 }
 
@@ -127,14 +128,20 @@ pub(super) async fn members(node: &Node, group: &str) -> Value {
     let replies = responses.into_iter().filter_map(ClientResponse::into_reply);
     let others = replies.filter_map(|reply| serde_json::from_slice(&reply.body).ok());
     let lists: Vec<Value> = own_members(node, group).into_iter().chain(others).collect();
-    let clients = lists.iter().filter_map(|it| it["connectionSet"].as_array());
+    let clients = lists
+        .iter()
+        .filter_map(|list| list["connectionSet"].as_array());
     // A client can be connected to several nodes.
-    let by_id = clients.flatten().map(|it| (it["clientId"].as_str(), it));
+    let by_id = clients
+        .flatten()
+        .map(|client| (client["clientId"].as_str(), client));
     let by_id = BTreeMap::from_iter(by_id);
-    let topics = (lists.iter()).filter_map(|it| it["subscriptionTable"].as_object());
+    let topics = lists
+        .iter()
+        .filter_map(|list| list["subscriptionTable"].as_object());
     let topics = topics
         .flatten()
-        .map(|(topic, it)| (topic, &it["subString"]));
+        .map(|(topic, filter)| (topic, &filter["subString"]));
     json!({
         "count": by_id.len(),
         "rows": Vec::from_iter(by_id.values().take(MEMBERS_MAX)),
@@ -146,21 +153,19 @@ pub(super) async fn members(node: &Node, group: &str) -> Value {
 fn connection_list(group: &str) -> ClientRequest {
     let (mut ext, mut bytes) = (SentExt::new(), BytesMut::new());
     ext.push("consumerGroup", group);
-    encode_request(
-        code::GET_CONSUMER_CONNECTION_LIST,
-        0,
-        0,
-        &ext,
-        &[],
-        &mut bytes,
-    );
+    let code = code::GET_CONSUMER_CONNECTION_LIST;
+    encode_request(code, 0, 0, &ext, &[], &mut bytes);
     let frame = Frame::decode_whole(bytes.freeze()).expect("an encoded request can be decoded");
     ClientRequest::Admin(Box::new(frame))
 }
 
 /// Returns the members on this node, in the format of the other nodes' responses.
 fn own_members(node: &Node, group: &str) -> Option<Value> {
-    let members = node.clients.connected_consumers(group).into_iter();
+    let members = node
+        .clients
+        .registry()
+        .connected_consumers(group)
+        .into_iter();
     let members = Vec::from_iter(members.map(|member| Connection {
         client_addr: member.caller.address.to_string(),
         client_id: member.id,
@@ -168,7 +173,7 @@ fn own_members(node: &Node, group: &str) -> Option<Value> {
         version: member.caller.sdk.version,
     }));
     Some(connections::of_consumers(
-        &node.clients.consumer(group)?,
+        &node.clients.registry().consumer(group)?,
         &members,
     ))
 }

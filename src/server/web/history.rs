@@ -85,17 +85,16 @@ impl History {
     pub async fn with_group(&self, node: &Node) -> Value {
         let mut samples = self.0.lock().await;
         let (_, group) = samples.refresh(node).await;
-        json!({"now_ms": node.system_time_ms(), "group": *group, "samples": samples.recent, "changes": samples.changes})
+        let (now_ms, recent, changes) = (node.system_time_ms(), &samples.recent, &samples.changes);
+        json!({"now_ms": now_ms, "group": *group, "samples": recent, "changes": changes})
     }
 }
 
 impl Samples {
     /// Returns the cached group report or collects a new report, recording any change of health.
     async fn refresh(&mut self, node: &Node) -> (Instant, Arc<GroupReport>) {
-        if let Some(last) = self
-            .last
-            .as_ref()
-            .filter(|(at, _)| at.elapsed() < REPORT_MAX_AGE)
+        if let Some(last @ (at, _)) = &self.last
+            && at.elapsed() < REPORT_MAX_AGE
         {
             return last.clone();
         }
@@ -136,7 +135,7 @@ impl Samples {
         if is_first {
             return;
         }
-        let leader = reports.iter().filter(|it| Some(&it.name) == leader);
+        let leader = reports.iter().filter(|node| Some(&node.name) == leader);
         let replicas = leader.flat_map(|leader| &leader.replicas);
         if self.recent.len() == SAMPLES_MAX {
             self.recent.pop_front();
@@ -146,7 +145,7 @@ impl Samples {
             rates: rates.map(|rate| (rate * 10.0).round() / 10.0),
             latency_us: [50, 99].map(|percent| percentile(&latencies, percent)),
             lag_bytes: replicas
-                .map(|it| (it.label.clone(), it.lag_bytes))
+                .map(|replica| (replica.label.clone(), replica.lag_bytes))
                 .collect(),
         });
     }
@@ -208,7 +207,10 @@ mod tests {
             at += SAMPLE_EVERY;
             samples.sample(&Vec::from_iter(&reports), None, at, 0);
         }
-        let found = samples.recent.iter().map(|it| (it.rates[0], it.latency_us));
+        let found = samples
+            .recent
+            .iter()
+            .map(|sample| (sample.rates[0], sample.latency_us));
         let expected = [
             (10.0, [Some(100); 2]),
             (30.0, [Some(200); 2]),

@@ -49,24 +49,26 @@ pub(super) struct Rights<'a>(pub &'a Authorizer, pub &'a Caller);
 
 impl Rights<'_> {
     pub fn on_topic(&self, name: &str, actions: Actions) -> bool {
-        (self.0.check(self.1, |grant| grant.topic(name, actions))).is_ok()
+        self.0
+            .check(self.1, |grant| grant.topic(name, actions))
+            .is_ok()
     }
 
     pub fn on_group(&self, name: &str, actions: Actions) -> bool {
-        (self.0.check(self.1, |grant| grant.group(name, actions))).is_ok()
+        self.0
+            .check(self.1, |grant| grant.group(name, actions))
+            .is_ok()
     }
 }
 
 fn credentials(request: &Request<()>) -> Option<(String, Secret)> {
-    let value = request
-        .headers()
-        .get(header::AUTHORIZATION)?
-        .to_str()
-        .ok()?;
-    let (scheme, encoded) = value.split_once(' ')?;
+    let value = request.headers().get(header::AUTHORIZATION)?;
+    let (scheme, encoded) = value.to_str().ok()?.split_once(' ')?;
     let text = String::from_utf8(STANDARD.decode(encoded.trim()).ok()?).ok()?;
     let (name, password) = text.split_once(':')?;
-    (scheme.eq_ignore_ascii_case("Basic")).then(|| (name.to_string(), Secret::new(password)))
+    scheme
+        .eq_ignore_ascii_case("Basic")
+        .then(|| (name.to_string(), Secret::new(password)))
 }
 
 /// Checks that the visitor has logged in and may see the requested path, and returns its identity.

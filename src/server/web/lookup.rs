@@ -54,7 +54,7 @@ pub(super) fn queue(
 ) -> Result<Value, QueryError> {
     let (store, topic) = (&node.store, query.text("topic"));
     let id = query.number("queue")?.unwrap_or(0);
-    let queue = store.lag("", topic).into_iter().find(|it| it.queue == id);
+    let queue = store.lag("", topic).into_iter().find(|lag| lag.queue == id);
     let queue =
         queue.ok_or_else(|| QueryError::NotFound(format!("queue {id} of topic {topic}")))?;
     let from = match (query.number::<i64>("offset")?, query.number("time")?) {
@@ -197,6 +197,7 @@ fn describe(node: &Node, record: &Record<'_>, rights: &Rights<'_>) -> Value {
         Some(json!({"name": group, "passed": offset > record.queue_offset()}))
     });
     let (body, hot) = (record.body(), record.properties().hot());
+    let shown = &body[..body.len().min(BODY_BYTES_SHOWN)];
     let is_plain = record.sys_flag() & SYS_FLAG_COMPRESSED == 0;
     json!({
         "topic": record.real_topic(),
@@ -212,7 +213,7 @@ fn describe(node: &Node, record: &Record<'_>, rights: &Rights<'_>) -> Value {
         "tag": hot.tags,
         "groups": Value::from_iter(groups.take(GROUPS_SHOWN)),
         "body_bytes": body.len(),
-        "body": is_plain.then(|| String::from_utf8_lossy(&body[..body.len().min(BODY_BYTES_SHOWN)])),
+        "body": is_plain.then(|| String::from_utf8_lossy(shown)),
         "is_cut": body.len() > BODY_BYTES_SHOWN,
     })
 }

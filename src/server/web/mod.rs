@@ -26,6 +26,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quorumlog_raft::env::real::bound_socket;
+use quorumlog_raft::tasks::{Spawner, Tasks};
 use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::yield_now;
@@ -34,7 +35,7 @@ use tokio::time::{sleep, timeout};
 use self::login::Visitor;
 pub use self::paths::Site;
 use self::slots::{Slot, Slots};
-use super::listener::{ACCEPT_PAUSE, keeps_descriptor_reserve};
+use super::listener::{ACCEPT_PAUSE, ListenError, keeps_descriptor_reserve};
 use crate::config::WebConfig;
 use crate::tls::{Accepted, Acceptor, Transport};
 
@@ -54,21 +55,21 @@ const REQUEST_BYTES_MAX: usize = 32 * 1024;
 ///
 /// # Errors
 ///
-/// Returns a message for the operator if the configured port cannot be bound.
-pub async fn open(keys: &WebConfig, tls: &Arc<Acceptor>) -> Result<Option<Arc<Site>>, String> {
+/// Fails if the configured port cannot be bound.
+pub async fn open(
+    keys: &WebConfig,
+    tls: &Arc<Acceptor>,
+    tasks: &Tasks,
+) -> Result<Option<Arc<Site>>, ListenError> {
     match bind(keys).await {
         Ok((socket, address)) => {
             let site = Arc::new(Site::new(keys.clone(), address, tls.clone()));
-            tokio::spawn(accept(socket, site.clone()));
+            tasks.spawn("HTTP port", accept(socket, site.clone(), tasks.handle()));
             tracing::info!("serving the web page and /metrics at http://{address}/");
             Ok(Some(site))
         }
         Err(error) => {
-            let (host, port) = (&keys.host, *keys.ports().start());
-            let why = format!(
-                "cannot listen on {host}:{port} for the web page and /metrics: {error}. Change \
-                 metricsPromExporterPort or metricsPromExporterHost"
-            );
+            let why = ListenError::Http(keys.host.clone(), *keys.ports().start(), error);
             if keys.port.is_some() {
                 return Err(why);
             }
@@ -95,7 +96,7 @@ async fn bind(keys: &WebConfig) -> io::Result<(TcpListener, SocketAddr)> {
     Err(io::ErrorKind::AddrInUse.into())
 }
 
-async fn accept(socket: TcpListener, site: Arc<Site>) {
+async fn accept(socket: TcpListener, site: Arc<Site>, tasks: Spawner) {
     let slots = Arc::new(Slots::default());
     for position in (0..ACCEPT_BATCH).cycle() {
         if position == 0 {
@@ -107,7 +108,7 @@ async fn accept(socket: TcpListener, site: Arc<Site>) {
         };
         if keeps_descriptor_reserve(stream.as_raw_fd()) {
             let (slot, site) = (slots.take(client.ip()), site.clone());
-            tokio::spawn(async move {
+            tasks.spawn_finite("HTTP connection", async move {
                 tokio::select! {
                     () = slot.evicted() => {}
                     _ = timeout(CONNECTION_TIMEOUT, serve(stream, client, &slot, site)) => {}

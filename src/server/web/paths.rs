@@ -32,6 +32,7 @@ use crate::config::WebConfig;
 use crate::tls::{Accepted, Acceptor, Transport};
 
 const TEXT: &str = "text/plain; charset=utf-8";
+const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 const FILES: [(&str, &str, &str); 10] = [
     (
@@ -97,7 +98,8 @@ impl Site {
         let syncs = metrics.syncs.clone();
         quorumlog_raft::env::real::time_syncs(move |took| syncs.observe(took.as_secs_f64()));
         let node = self.node.get_or_init(|| node.clone());
-        tokio::spawn(self.history.clone().run(node.clone()));
+        let history = self.history.clone().run(node.clone());
+        node.cluster.tasks.spawn("web history", history);
     }
 
     /// Performs a TLS handshake, within the node's time budget for clients.
@@ -199,12 +201,8 @@ impl Site {
         match path {
             "/metrics" => {
                 let report = report::of_node(&node).await;
-                let scrape = move |scraper: &mut Scraper| {
-                    Ok((
-                        "text/plain; version=0.0.4; charset=utf-8",
-                        scraper.text(&node, &report),
-                    ))
-                };
+                let scrape =
+                    move |scraper: &mut Scraper| Ok((METRICS, scraper.text(&node, &report)));
                 run_exclusive(&self.scraper, scrape).await
             }
             "/readyz" => ready(&*self.history.group(&node).await, query.text("for")),
@@ -301,7 +299,9 @@ fn ready(group: &GroupReport, wanted: &str) -> Answer {
         "" | "write" => group
             .is_ready_for_writes()
             .then(|| group.health.summary.clone()),
-        "replica" => (group.own().filter(|own| own.ready))
+        "replica" => group
+            .own()
+            .filter(|own| own.ready)
             .map(|own| format!("{} has caught up since its start", own.name)),
         "read" => group
             .reader()
@@ -313,22 +313,15 @@ fn ready(group: &GroupReport, wanted: &str) -> Answer {
             ));
         }
     };
-    match why {
-        Some(why) => Ok((TEXT, format!("ready: {why}\n"))),
-        None if wanted == "read" => Err(unavailable(format!(
-            "not ready: neither this node nor a leader serves reads; {}",
-            group.health
-        ))),
-        None if wanted == "replica" => Err(unavailable(format!(
-            "not ready: this node has not caught up since its start; {}",
-            group.health
-        ))),
-        None if group.health.state == State::Unavailable => Err(unavailable(&group.health)),
-        None => Err(unavailable(format!(
-            "not ready: this node does not follow the leader; {}",
-            group.health
-        ))),
-    }
+    let problem = match why {
+        Some(why) => return Ok((TEXT, format!("ready: {why}\n"))),
+        None if wanted == "read" => "neither this node nor a leader serves reads",
+        None if wanted == "replica" => "this node has not caught up since its start",
+        None if group.health.state == State::Unavailable => return Err(unavailable(&group.health)),
+        None => "this node does not follow the leader",
+    };
+    let why = format!("not ready: {problem}; {}", group.health);
+    Err(unavailable(why))
 }
 
 /// Returns the report of the last drill. The report is omitted if the page already has it, that is,

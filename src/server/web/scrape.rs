@@ -10,7 +10,7 @@ use std::time::UNIX_EPOCH;
 
 use super::bounded::Bounded;
 use super::series::{Labels, Series};
-use super::tables::{self, Lag};
+use super::tables;
 use crate::broker::Node;
 use crate::broker::status::health::NodeReport;
 use crate::cluster::stats::metrics::{Event, Metrics, OTHER};
@@ -88,7 +88,7 @@ impl Scraper {
         self.messages_in(&mut out, node);
         self.messages_out(&mut out, node);
         // Only the leader exports group-wide values, so that a sum over all nodes is correct.
-        if report.role == "leader" {
+        if report.leads() {
             replicas(&mut out, report);
             lags(&mut out, node, self.keys.topics_max);
             waiting(&mut out, node);
@@ -213,20 +213,12 @@ impl Scraper {
                 "invocation_status",
                 if *is_done { "success" } else { "failure" },
             );
-            match *code {
-                request::UPDATE_AND_CREATE_TOPIC => {
-                    let labels = [status, ("is_system", "false")];
-                    out.put_histogram(
-                        "rocketmq_topic_create_execution_time_milliseconds",
-                        &labels,
-                        times,
-                    );
-                }
-                _ => out.put_histogram(
-                    "rocketmq_consumer_group_create_execution_time_milliseconds",
-                    &[status],
-                    times,
-                ),
+            if *code == request::UPDATE_AND_CREATE_TOPIC {
+                let name = "rocketmq_topic_create_execution_time_milliseconds";
+                out.put_histogram(name, &[status, ("is_system", "false")], times);
+            } else {
+                let name = "rocketmq_consumer_group_create_execution_time_milliseconds";
+                out.put_histogram(name, &[status], times);
             }
         }
     }
@@ -234,7 +226,7 @@ impl Scraper {
 
 fn raft(out: &mut Series, node: &Node, report: &NodeReport) {
     out.put("quorumlog_build_info", &[("version", &report.version)], 1.0);
-    let leads = report.role == "leader";
+    let leads = report.leads();
     let has_leader =
         report.lease_left_ms > Some(0) || (!leads && node.cluster.leadership().leader().is_some());
     for (name, value) in [
@@ -323,21 +315,11 @@ fn security(out: &mut Series, tls: &Acceptor) {
 
 fn replicas(out: &mut Series, report: &NodeReport) {
     let in_sync = report.replicas.iter().filter(|replica| replica.in_sync);
-    out.put(
-        "quorumlog_replicas",
-        &[],
-        (1 + report.replicas.len()) as f64,
-    );
-    out.put(
-        "quorumlog_replicas_in_sync",
-        &[],
-        (1 + in_sync.count()) as f64,
-    );
-    out.put(
-        "quorumlog_lease_left_seconds",
-        &[],
-        report.lease_left_ms.unwrap_or(0) as f64 / 1000.0,
-    );
+    let (all, in_sync) = (1 + report.replicas.len(), 1 + in_sync.count());
+    out.put("quorumlog_replicas", &[], all as f64);
+    out.put("quorumlog_replicas_in_sync", &[], in_sync as f64);
+    let lease_seconds = report.lease_left_ms.unwrap_or(0) as f64 / 1000.0;
+    out.put("quorumlog_lease_left_seconds", &[], lease_seconds);
     for replica in &report.replicas {
         let labels = &[(
             "replica",
@@ -369,32 +351,19 @@ fn storage(out: &mut Series, node: &Node, report: &NodeReport) {
     ] {
         out.put(name, &[], value as f64);
     }
-    let behind = |position| report.end_position.saturating_sub(position) as f64;
-    out.put(
-        "rocketmq_storage_flush_behind_bytes",
-        STORAGE,
-        behind(report.durable_position),
-    );
-    out.put(
-        "rocketmq_storage_dispatch_behind_bytes",
-        STORAGE,
-        behind(report.applied_position),
-    );
-    if let Ok(oldest) = node.store.earliest_store_time() {
-        let age_ms = oldest.map_or(0, |ms| (node.wall_time_ms() - ms).max(0));
-        out.put(
-            "rocketmq_storage_message_reserve_time_milliseconds",
-            STORAGE,
-            age_ms as f64,
-        );
-    }
     if let Some(size) = report.disk_bytes {
         out.put("quorumlog_disk_size_bytes", &[], size as f64);
-        out.put(
-            "rocketmq_storage_size_bytes",
-            STORAGE,
-            size.saturating_sub(report.disk_free) as f64,
-        );
+        let used = size.saturating_sub(report.disk_free);
+        out.put("rocketmq_storage_size_bytes", STORAGE, used as f64);
+    }
+    let mut put = out.with(STORAGE);
+    let behind = |position| report.end_position.saturating_sub(position) as i64;
+    let [unflushed, unapplied] = [report.durable_position, report.applied_position].map(behind);
+    put("rocketmq_storage_flush_behind_bytes", unflushed);
+    put("rocketmq_storage_dispatch_behind_bytes", unapplied);
+    if let Ok(oldest) = node.store.earliest_store_time() {
+        let age_ms = tables::age_ms(node, oldest).unwrap_or(0);
+        put("rocketmq_storage_message_reserve_time_milliseconds", age_ms);
     }
 }
 
@@ -403,41 +372,22 @@ fn lags(out: &mut Series, node: &Node, named_max: usize) {
     let limited = node.store.groups_at_in_flight_limit().len();
     out.put("quorumlog_pop_limited_groups", &[], limited as f64);
     for (rank, lag) in tables::lags(node).iter().enumerate() {
-        let Lag {
-            messages,
-            in_flight,
-            ..
-        } = *lag;
+        let (messages, in_flight) = (lag.messages, lag.in_flight);
         let labels = &if rank < named_max {
             consumed(&lag.group, &lag.topic)
         } else {
             consumed(OTHER, OTHER)
         };
-        out.put("rocketmq_consumer_lag_messages", labels, messages as f64);
-        out.put(
-            "rocketmq_consumer_inflight_messages",
-            labels,
-            in_flight as f64,
-        );
-        out.put(
-            "rocketmq_consumer_ready_messages",
-            labels,
-            (messages - in_flight) as f64,
-        );
+        let mut put = out.with(labels);
+        put("rocketmq_consumer_lag_messages", messages);
+        put("rocketmq_consumer_inflight_messages", in_flight);
+        put("rocketmq_consumer_ready_messages", messages - in_flight);
         if rank < named_max
             && let Some(unconsumed) = lag.age_ms(node, |queue| queue.next)
             && let Some(unread) = lag.age_ms(node, |queue| queue.pulled)
         {
-            out.put(
-                "rocketmq_consumer_lag_latency_milliseconds",
-                labels,
-                unconsumed as f64,
-            );
-            out.put(
-                "rocketmq_consumer_queueing_latency_milliseconds",
-                labels,
-                unread as f64,
-            );
+            put("rocketmq_consumer_lag_latency_milliseconds", unconsumed);
+            put("rocketmq_consumer_queueing_latency_milliseconds", unread);
         }
     }
 }
@@ -471,12 +421,9 @@ fn events(out: &mut Series, metrics: &Metrics) {
         let (count, of_topic) = (times.get_sample_count() as f64, ("topic", topic.as_str()));
         match event {
             Event::TimerSet => {
-                out.put("rocketmq_timer_enqueue_total", &in_storage(topic), count);
-                out.put_histogram(
-                    "rocketmq_delay_message_latency_seconds",
-                    &in_storage(topic),
-                    times,
-                );
+                let labels = &in_storage(topic);
+                out.put("rocketmq_timer_enqueue_total", labels, count);
+                out.put_histogram("rocketmq_delay_message_latency_seconds", labels, times);
             }
             Event::Commit => {
                 out.put("rocketmq_commit_messages_total", &[of_topic], count);

@@ -45,6 +45,11 @@ impl Series {
         self.value(name, labels).sum += value;
     }
 
+    /// Returns a function that adds whole numbers with the same labels.
+    pub fn with(&mut self, labels: Labels<'_>) -> impl FnMut(&'static str, i64) {
+        move |name, value| self.put(name, labels, value as f64)
+    }
+
     pub fn put_buckets(
         &mut self,
         name: &'static str,

@@ -49,7 +49,11 @@ impl Pool {
             *counts.entry(entry.owner).or_default() += 1;
         }
         let most = counts.values().max();
-        if let Some(at) = (self.0.iter()).position(|entry| counts.get(&entry.owner) == most) {
+        if let Some(at) = self
+            .0
+            .iter()
+            .position(|entry| counts.get(&entry.owner) == most)
+        {
             self.0.remove(at).evicted.notify_one();
         }
     }

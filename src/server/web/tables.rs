@@ -42,12 +42,8 @@ impl Lag {
             Reverse(store.bytes_behind(topic, queue.queue, offset(queue)))
         });
         let stored = |queue: &QueueLag| store.store_time(topic, queue.queue, offset(queue)).ok()?;
-        let oldest = queues
-            .into_iter()
-            .take(QUEUES_READ_MAX)
-            .filter_map(stored)
-            .min()?;
-        Some((node.wall_time_ms() - oldest).max(0))
+        let read = queues.into_iter().take(QUEUES_READ_MAX);
+        age_ms(node, read.filter_map(stored).min())
     }
 }
 
@@ -64,6 +60,7 @@ fn lags_of(node: &Node, group: &str) -> Vec<Lag> {
             .collect(),
     };
     let mut lags: Vec<Lag> = node
+        .clients
         .lag_of(group)
         .chunk_by(|a, b| a.topic == b.topic)
         .map(lag)
@@ -89,6 +86,11 @@ pub(super) fn stored(node: &Node, topic: &str) -> i64 {
     queues.iter().map(|queue| queue.lag).sum()
 }
 
+/// Returns the age of a message with the given store time.
+pub(super) fn age_ms(node: &Node, stored_ms: Option<i64>) -> Option<i64> {
+    stored_ms.map(|ms| (node.wall_time_ms() - ms).max(0))
+}
+
 fn matches(name: &str, filter: &str) -> bool {
     name.to_ascii_lowercase()
         .contains(&filter.to_ascii_lowercase())
@@ -111,16 +113,15 @@ pub(super) fn groups(node: &Node, query: &Query) -> Result<Value, QueryError> {
         groups.sort_by_cached_key(|(lags, _)| Reverse(total(lags)));
     }
     let row = |(lags, name): &(Vec<Lag>, String)| {
-        let worst = lags
-            .iter()
-            .find(|lag| lag.messages > 0 || !names::is_retry_topic(&lag.topic));
+        let is_shown = |lag: &&Lag| lag.messages > 0 || !names::is_retry_topic(&lag.topic);
+        let worst = lags.iter().find(is_shown);
         json!({
             "name": name,
             "lag": total(lags),
             "topic": worst.map(|lag| &*lag.topic),
-            "topics": lags.iter().filter(|lag| lag.messages > 0 || !names::is_retry_topic(&lag.topic)).count(),
+            "topics": lags.iter().filter(is_shown).count(),
             "age_ms": worst.and_then(|lag| lag.age_ms(node, |queue| queue.next)),
-            "consumers": node.clients.members(name).len(),
+            "consumers": node.clients.registry().members(name).len(),
             "dead_letters": stored(node, &names::dlq_topic(name)),
         })
     };
@@ -156,12 +157,9 @@ pub(super) fn topics(node: &Node, query: &Query) -> Result<Value, QueryError> {
                 .store_time(name, queue.queue, queue.end - 1)
                 .ok()?
         };
-        let newest = filled
-            .into_iter()
-            .take(QUEUES_READ_MAX)
-            .filter_map(stored)
-            .max();
-        json!({"name": **name, "queues": queues.len(), "messages": messages, "age_ms": newest.map(|ms| (node.wall_time_ms() - ms).max(0))})
+        let read = filled.into_iter().take(QUEUES_READ_MAX);
+        let age_ms = age_ms(node, read.filter_map(stored).max());
+        json!({"name": **name, "queues": queues.len(), "messages": messages, "age_ms": age_ms})
     };
     query.page(&topics, row)
 }

@@ -101,7 +101,7 @@ impl SubscriptionGroupConfig {
 
 /// A node's addresses and settings. They are replicated so that routes can list the node even while
 /// it is down.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeInfo {
     /// Raft node id.
     pub node: u64,
@@ -219,10 +219,20 @@ pub enum Command {
         /// The audit text: the operation, and the messages that it may have discarded.
         record: String,
     },
-    /// Discards the timer message with this queue offset and record length, if it is pending.
-    Recall(i64, u32),
-    /// Discards the half message with this transaction id and record length, if it is pending.
-    RollBack(i64, u32),
+    /// Discards a timer message, if it is pending.
+    Recall {
+        /// Queue offset in the timer topic.
+        offset: i64,
+        /// Record length of the message.
+        bytes: u32,
+    },
+    /// Discards a half message, if it is pending.
+    RollBack {
+        /// Transaction id.
+        id: i64,
+        /// Record length of the message.
+        bytes: u32,
+    },
     /// Assigns the next transaction check of some half messages to a node.
     CheckHalves {
         /// The node that will send the checks to producers.
@@ -418,8 +428,13 @@ pub enum CommandOutcome {
     Popped(Vec<Option<i32>>),
     /// The command violates a precondition and has changed nothing. Holds the reason.
     Rejected(String),
-    /// A numbered [`Command::ResetOffsets`] was applied with these `offsets` and `by_pull`.
-    Reset(Vec<(i32, i64)>, bool),
+    /// A numbered [`Command::ResetOffsets`] was applied.
+    Reset {
+        /// The queue id and the new consumer offset of each queue.
+        offsets: Vec<(i32, i64)>,
+        /// Whether pull responses redirect the consumer.
+        by_pull: bool,
+    },
     /// A numbered [`Command::ChangeInvisibleTime`] was applied with this `until_ms`.
     InvisibleUntil(i64),
 }

@@ -1,5 +1,7 @@
 //! Decodes and verifies entry payloads for offline log tools.
 
+use quorumlog_raft::NodeName;
+
 use super::command::Command;
 use super::entry::RECORD_PREFIX_BYTES;
 use super::pending::PendingMessage;
@@ -37,20 +39,105 @@ impl<'a> Described<'a> {
     }
 }
 
+/// Returns a one-line description of a command, without secrets.
+pub fn command_text(command: &Command) -> String {
+    match command {
+        Command::Noop => "read barrier".to_string(),
+        Command::ChangeUser { name, .. } => format!("change user {name}"),
+        Command::BeginQueues { topic, .. } => format!("begin queues of {topic}"),
+        Command::PutTopic(topic) => format!("put topic {}", topic.name),
+        Command::EnsureTopic(topic) => format!("ensure topic {}", topic.name),
+        Command::DeleteTopic { name } => format!("delete topic {name}"),
+        Command::PutGroup(group) => format!("put group {}", group.name),
+        Command::EnsureGroup(group) => format!("ensure group {}", group.name),
+        Command::CommitOffset {
+            group,
+            topic,
+            queue,
+            offset,
+        } => format!("commit {group} {topic}/{queue} at {offset}"),
+        Command::OpenSession { node, .. } => format!("session of node {}", NodeName(*node)),
+        Command::BeginEpoch { record, .. } => record.clone(),
+        Command::Recall { offset, .. } => format!("recall timer {offset}"),
+        Command::RollBack { id: offset, .. } => format!("roll back half message {offset}"),
+        Command::Undecided(id) => format!("transaction {id} is undecided"),
+        Command::CheckHalves { halves, .. } => format!("check {} transactions", halves.len()),
+        Command::EnsureOffsets { group, topic, .. } => {
+            format!("initialise offsets {group} {topic}")
+        }
+        Command::Pop(pop, _) | Command::ForwardedPop(_, pop, _) => {
+            format!("pop {} {}", pop.group, pop.topic)
+        }
+        Command::Acknowledge(receipts) => format!("acknowledge {} receipts", receipts.len()),
+        Command::ChangeInvisibleTime { receipt, .. } => {
+            format!("change invisible time {} {}", receipt.group, receipt.topic)
+        }
+        Command::Renew { receipts, .. } => format!("renew {} receipts", receipts.len()),
+        Command::Release { group, .. } => format!("release the messages of a member of {group}"),
+        Command::SwitchToPull { group, topic } => format!("switch to pull {group} {topic}"),
+        Command::SetRequestMode { group, topic, .. } => format!("request mode {group} {topic}"),
+        Command::Trim { position, mins } => {
+            format!("trim before position {position}, {} queues", mins.len())
+        }
+        Command::ResumeClock { wall_offset_ms } => {
+            format!("resume log time, wall time offset {wall_offset_ms} ms")
+        }
+        Command::StepClock { wall_offset_ms } => {
+            format!("step wall time to offset {wall_offset_ms} ms")
+        }
+        Command::Lock { group, queues, .. } => format!("lock {} queues for {group}", queues.len()),
+        Command::UnlockAll { group, .. } => format!("unlock the queues of a member of {group}"),
+        Command::CommitPulled {
+            group,
+            queue,
+            offset,
+            ..
+        } => format!(
+            "commit {group} {}/{} at {offset}, from a pull",
+            queue.topic, queue.queue
+        ),
+        Command::Unlock { group, queues, .. } => {
+            format!("unlock {} queues for {group}", queues.len())
+        }
+        Command::ResetOffsets { group, topic, .. } => format!("reset of {group} in {topic}"),
+        Command::FollowReset { group, offset, .. } => {
+            format!("{group} follows a reset to {offset}")
+        }
+        Command::PutTopics(topics) => format!("put {} topics", topics.len()),
+        Command::DeleteGroup { name, .. } => format!("delete group {name}"),
+        Command::SetConfig { changes, caller } => format!("set {changes:?} for {caller}"),
+        Command::SetKeyValue { namespace, key, .. } => format!("set {key:?} of {namespace:?}"),
+        Command::AnnounceNode(node) => format!("node {} at {}", NodeName(node.node), node.address),
+    }
+}
+
+/// The damage in a payload. Each variant has the byte offset of the damage.
+#[derive(Debug, thiserror::Error)]
+pub enum PayloadError {
+    /// An operation cannot be decoded.
+    #[error(transparent)]
+    Malformed(#[from] EntryOpError),
+    /// A record does not match its CRC32C.
+    #[error("payload byte {0}: the record's checksum is wrong")]
+    RecordChecksum(usize),
+    /// A body does not match its CRC32.
+    #[error("payload byte {0}: the body's checksum is wrong")]
+    BodyChecksum(usize),
+}
+
 /// Decodes all operations of a payload, and verifies the checksums of their records.
 ///
 /// # Errors
 ///
-/// Returns a description of the first damage, with its byte offset in the payload.
-pub fn describe(payload: &[u8]) -> Result<Vec<Described<'_>>, String> {
-    let text = |error: EntryOpError| error.to_string();
+/// Returns the first damage.
+pub fn describe(payload: &[u8]) -> Result<Vec<Described<'_>>, PayloadError> {
     let mut described = Vec::new();
-    for unit in EntryOps::new(payload).map_err(text)? {
-        let unit = unit.map_err(text)?;
+    for unit in EntryOps::new(payload)? {
+        let unit = unit?;
         described.extend(unit.first.into_iter().map(Described::Command));
         described.push(match unit.op {
             EntryOp::Send { records, .. } => records
-                .map(|placed| checked(payload, placed.map_err(text)?))
+                .map(|placed| checked(payload, placed?))
                 .collect::<Result<Vec<_>, _>>()
                 .map(Described::Send)?,
             EntryOp::Delivery {
@@ -68,84 +155,16 @@ pub fn describe(payload: &[u8]) -> Result<Vec<Described<'_>>, String> {
 }
 
 /// Returns the record if both its CRC32C and the CRC32 of its body match.
-fn checked<'a>(payload: &'a [u8], placed: PlacedRecord<'a>) -> Result<Record<'a>, String> {
+fn checked<'a>(payload: &'a [u8], placed: PlacedRecord<'a>) -> Result<Record<'a>, PayloadError> {
     let PlacedRecord { at, record } = placed;
-    let damaged = |what: &str| format!("payload byte {at}: {what}");
     let bytes = &payload[at..at + record.len()];
     let prefix = &payload[at - RECORD_PREFIX_BYTES..at];
     if prefix != crc32c::crc32c(bytes).to_le_bytes() {
-        return Err(damaged("the record's checksum is wrong"));
+        return Err(PayloadError::RecordChecksum(at));
     }
     // RocketMQ stores only the low 31 bits of the body CRC.
     if record.body_crc() != crc32fast::hash(record.body()) & 0x7fff_ffff {
-        return Err(damaged("the body's checksum is wrong"));
+        return Err(PayloadError::BodyChecksum(at));
     }
     Ok(record)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::protocol::message::NewRecord;
-    use crate::store::EntryBuilder;
-    use std::net::{Ipv4Addr, SocketAddrV4};
-
-    fn payload() -> Vec<u8> {
-        let host = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 1);
-        let record = NewRecord {
-            topic: "T",
-            queue_id: 1,
-            flag: 0,
-            sys_flag: 0,
-            born_ms: 1,
-            born_host: host,
-            store_ms: 2,
-            store_host: host,
-            reconsume_times: 0,
-            prepared_transaction_offset: 0,
-            body: b"body",
-            properties: b"",
-        };
-        let mut builder = EntryBuilder::new();
-        builder.push_send(
-            &[record.clone(), record.clone()],
-            crate::store::Deduplication::Off,
-        );
-        builder.push_delivery(
-            PendingMessage::Delayed {
-                level: 3,
-                offset: 7,
-            },
-            0,
-            &record,
-        );
-        builder.push_command(&Command::DeleteTopic { name: "X".into() });
-        builder.take().to_vec()
-    }
-
-    #[test]
-    fn all_operations_are_described() {
-        let payload = payload();
-        let units = describe(&payload).unwrap();
-        assert!(matches!(&units[0], Described::Send(records) if records.len() == 2));
-        assert!(matches!(
-            &units[1],
-            Described::Delivery { pending: PendingMessage::Delayed { level: 3, offset: 7 }, record } if record.topic() == "T"
-        ));
-        assert!(
-            matches!(&units[2], Described::Command(Command::DeleteTopic { name }) if name == "X")
-        );
-    }
-
-    #[test]
-    fn a_corrupted_record_body_is_detected() {
-        let good = payload();
-        let start = memchr::memmem::find(&good, b"body").unwrap();
-        for at in start..start + 4 {
-            let mut bad = good.clone();
-            bad[at] ^= 1;
-            let error = describe(&bad).unwrap_err();
-            assert!(error.contains("the record's checksum is wrong"), "{error}");
-        }
-    }
 }

@@ -60,6 +60,7 @@ pub enum Deduplication {
 }
 
 /// Builds the payload of one log entry from a sequence of operations.
+#[derive(Default)]
 pub struct EntryBuilder {
     buffer: BytesMut,
     units: usize,
@@ -139,14 +140,7 @@ pub const RECORD_PREFIX_BYTES: usize = 4;
 impl EntryBuilder {
     /// Creates an empty builder.
     pub fn new() -> EntryBuilder {
-        EntryBuilder {
-            buffer: BytesMut::new(),
-            units: 0,
-            time_ms: 0,
-            last_bytes: 0,
-            flags: 0,
-            prefix: Vec::new(),
-        }
+        EntryBuilder::default()
     }
 
     /// Sets the timestamp of the next entry, in log time.
@@ -361,12 +355,6 @@ pub fn begin_epoch_payload(wall_ms: i64, record: &str) -> Bytes {
     builder.take()
 }
 
-impl Default for EntryBuilder {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 const OUTCOMES_VERSION: u8 = 1;
 const OUTCOME_STORED: u8 = 1;
 const OUTCOME_DUPLICATE: u8 = 2;
@@ -431,7 +419,19 @@ pub(crate) fn encode_outcomes(outcomes: &[WriteOutcome]) -> Bytes {
 /// The result of an entry cannot be decoded. The cause is a bug or a different format version.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot decode the result of a log entry: {0}")]
-pub struct OutcomeError(pub String);
+pub struct OutcomeError(Defect);
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+enum Defect {
+    #[error("truncated at {0} bytes")]
+    Truncated(usize),
+    #[error("unsupported version {0}")]
+    Version(u8),
+    #[error("unknown tag {0}")]
+    Tag(u8),
+    #[error(transparent)]
+    Value(codec::CodecError),
+}
 
 /// Decodes the outcomes of an entry's operations, in order.
 ///
@@ -443,10 +443,10 @@ pub fn decode_outcomes(result: &Bytes) -> Result<Vec<WriteOutcome>, OutcomeError
     if rest.is_empty() {
         return Ok(Vec::new()); // The entry had no operations.
     }
-    let short = |_| OutcomeError(format!("truncated at {} bytes", result.len()));
+    let short = |_| OutcomeError(Defect::Truncated(result.len()));
     match rest.try_get_u8().map_err(short)? {
         OUTCOMES_VERSION => {}
-        other => return Err(OutcomeError(format!("unsupported version {other}"))),
+        other => return Err(OutcomeError(Defect::Version(other))),
     }
     let mut outcomes = Vec::new();
     while rest.has_remaining() {
@@ -461,12 +461,12 @@ pub fn decode_outcomes(result: &Bytes) -> Result<Vec<WriteOutcome>, OutcomeError
             OUTCOME_OTHER => {
                 let length = rest.try_get_u32_le().map_err(short)? as usize;
                 let Some((content, behind)) = rest.split_at_checked(length) else {
-                    return Err(OutcomeError(format!("truncated at {} bytes", result.len())));
+                    return Err(OutcomeError(Defect::Truncated(result.len())));
                 };
                 rest = behind;
-                codec::decode(content).map_err(|error| OutcomeError(error.to_string()))?
+                codec::decode(content).map_err(|error| OutcomeError(Defect::Value(error)))?
             }
-            other => return Err(OutcomeError(format!("unknown tag {other}"))),
+            other => return Err(OutcomeError(Defect::Tag(other))),
         });
     }
     Ok(outcomes)

@@ -20,9 +20,9 @@ use super::write_id::{Deadline, Numbered, WriteId};
 /// A payload decoding error, with its byte offset in the payload.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot decode the payload of a log entry at byte {at}: {what}")]
-pub(crate) struct EntryOpError {
-    pub at: usize,
-    pub what: EntryOpErrorKind,
+pub struct EntryOpError {
+    pub(crate) at: usize,
+    pub(crate) what: EntryOpErrorKind,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -88,9 +88,7 @@ pub(crate) struct PlacedRecord<'a> {
 pub(crate) struct EntryOps<'a> {
     /// Timestamp of the entry, in milliseconds of log time.
     pub time_ms: i64,
-    cursor: Cursor<'a>,
-    left: u32,
-    done: bool,
+    items: Items<'a>,
 }
 
 impl<'a> EntryOps<'a> {
@@ -106,51 +104,14 @@ impl<'a> EntryOps<'a> {
         let left = cursor.u32()?;
         let time_ms = cursor.u64()? as i64;
         debug_assert_eq!(cursor.at, PAYLOAD_HEADER_BYTES);
-        Ok(EntryOps {
-            time_ms,
-            cursor,
-            left,
-            done: false,
-        })
+        let items = Items { cursor, left };
+        Ok(EntryOps { time_ms, items })
     }
 
     /// Returns the declared number of remaining operations, capped by what the remaining bytes can
     /// hold.
     pub(crate) fn len(&self) -> usize {
-        (self.left as usize).min(self.cursor.rest() / UNIT_HEADER_BYTES)
-    }
-
-    fn read(&mut self) -> Result<Unit<'a>, EntryOpError> {
-        let start = self.cursor.at;
-        let kind = self.cursor.u8()?;
-        let length = self.cursor.u32()? as usize;
-        let at = self.cursor.at;
-        self.cursor.take(length)?;
-        let mut inner = Cursor {
-            bytes: &self.cursor.bytes[..at + length],
-            at,
-        };
-        let copy = (kind & NUMBERED != 0).then(|| inner.numbered(kind & ORDERED != 0));
-        let copy = copy.transpose()?;
-        let mut first = Vec::new();
-        if kind & WITH_COMMANDS != 0 {
-            let length = inner.u32()? as usize;
-            first = inner.value(length)?;
-        }
-        let op = match kind & !(NUMBERED | ORDERED | WITH_COMMANDS) {
-            KIND_SEND => inner.send()?,
-            KIND_DELIVERY => {
-                let level = inner.u32()?;
-                inner.delivery(|offset| PendingMessage::Delayed { level, offset })?
-            }
-            KIND_TIMER_DELIVERY => inner.delivery(PendingMessage::Timer)?,
-            KIND_HALF_DELIVERY => inner.delivery(PendingMessage::Half)?,
-            KIND_REQUEUE => inner.requeue()?,
-            KIND_COMMAND => EntryOp::Command(inner.value(inner.rest())?),
-            KIND_EMPTY => inner.expect_end().map(|()| EntryOp::Empty)?,
-            _ => return Err(inner.error_at(start, EntryOpErrorKind::Kind(kind))),
-        };
-        Ok(Unit { copy, first, op })
+        (self.items.left as usize).min(self.items.cursor.rest() / UNIT_HEADER_BYTES)
     }
 }
 
@@ -158,45 +119,44 @@ impl<'a> Iterator for EntryOps<'a> {
     type Item = Result<Unit<'a>, EntryOpError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.done {
-            return None;
-        }
-        let unit = if self.left == 0 {
-            self.done = true;
-            self.cursor.expect_end().err().map(Err)?
-        } else {
-            self.left -= 1;
-            self.read()
-        };
-        self.done |= unit.is_err();
-        Some(unit)
+        self.items.next(Cursor::unit)
     }
 }
 
 /// Iterator over the records of a send operation. It ends after the first error.
 #[derive(Clone)]
-pub(crate) struct Records<'a> {
-    cursor: Cursor<'a>,
-    left: u32,
-    done: bool,
-}
+pub(crate) struct Records<'a>(Items<'a>);
 
 impl<'a> Iterator for Records<'a> {
     type Item = Result<PlacedRecord<'a>, EntryOpError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.done {
-            return None;
-        }
-        let record = if self.left == 0 {
-            self.done = true;
-            self.cursor.expect_end().err().map(Err)?
+        self.0.next(Cursor::record)
+    }
+}
+
+/// A known number of items, which must end with the cursor's bytes.
+#[derive(Clone)]
+struct Items<'a> {
+    cursor: Cursor<'a>,
+    left: u32,
+}
+
+impl<'a> Items<'a> {
+    fn next<T>(
+        &mut self,
+        read: impl FnOnce(&mut Cursor<'a>) -> Result<T, EntryOpError>,
+    ) -> Option<Result<T, EntryOpError>> {
+        let item = if self.left == 0 {
+            Err(self.cursor.expect_end().err()?)
         } else {
             self.left -= 1;
-            self.cursor.record()
+            read(&mut self.cursor)
         };
-        self.done |= record.is_err();
-        Some(record)
+        if item.is_err() {
+            (self.left, self.cursor.at) = (0, self.cursor.bytes.len());
+        }
+        Some(item)
     }
 }
 
@@ -217,11 +177,7 @@ impl<'a> Cursor<'a> {
     }
 
     fn take(&mut self, length: usize) -> Result<&'a [u8], EntryOpError> {
-        let Some(taken) = self
-            .bytes
-            .get(self.at..)
-            .and_then(|rest| rest.get(..length))
-        else {
+        let Some(taken) = self.bytes[self.at..].get(..length) else {
             return Err(self.error_at(self.at, EntryOpErrorKind::Short));
         };
         self.at += length;
@@ -251,6 +207,39 @@ impl<'a> Cursor<'a> {
         let at = self.at;
         super::codec::decode(self.take(length)?)
             .map_err(|error| self.error_at(at, EntryOpErrorKind::Command(error)))
+    }
+
+    fn unit(&mut self) -> Result<Unit<'a>, EntryOpError> {
+        let start = self.at;
+        let kind = self.u8()?;
+        let length = self.u32()? as usize;
+        let at = self.at;
+        self.take(length)?;
+        let mut inner = Cursor {
+            bytes: &self.bytes[..at + length],
+            at,
+        };
+        let copy = (kind & NUMBERED != 0).then(|| inner.numbered(kind & ORDERED != 0));
+        let copy = copy.transpose()?;
+        let mut first = Vec::new();
+        if kind & WITH_COMMANDS != 0 {
+            let length = inner.u32()? as usize;
+            first = inner.value(length)?;
+        }
+        let op = match kind & !(NUMBERED | ORDERED | WITH_COMMANDS) {
+            KIND_SEND => inner.send()?,
+            KIND_DELIVERY => {
+                let level = inner.u32()?;
+                inner.delivery(|offset| PendingMessage::Delayed { level, offset })?
+            }
+            KIND_TIMER_DELIVERY => inner.delivery(PendingMessage::Timer)?,
+            KIND_HALF_DELIVERY => inner.delivery(PendingMessage::Half)?,
+            KIND_REQUEUE => inner.requeue()?,
+            KIND_COMMAND => EntryOp::Command(inner.value(inner.rest())?),
+            KIND_EMPTY => inner.expect_end().map(|()| EntryOp::Empty)?,
+            _ => return Err(inner.error_at(start, EntryOpErrorKind::Kind(kind))),
+        };
+        Ok(Unit { copy, first, op })
     }
 
     fn numbered(&mut self, is_ordered: bool) -> Result<Numbered, EntryOpError> {
@@ -284,11 +273,7 @@ impl<'a> Cursor<'a> {
         if left == 0 {
             return Err(self.error_at(at, EntryOpErrorKind::NoRecords));
         }
-        let records = Records {
-            cursor: self,
-            left,
-            done: false,
-        };
+        let records = Records(Items { cursor: self, left });
         Ok(EntryOp::Send {
             deduplicate,
             records,

@@ -308,11 +308,8 @@ impl IndexFile {
 
     /// Reads one block. A block beyond the end of the table is empty.
     fn block<T: Value>(&self, table: Table<T>, block: usize) -> io::Result<Vec<T>> {
-        Ok(self
-            .block_bytes(table, block)?
-            .chunks(T::BYTES)
-            .map(T::get)
-            .collect())
+        let bytes = self.block_bytes(table, block)?;
+        Ok(bytes.chunks(T::BYTES).map(T::get).collect())
     }
 
     /// Returns the last block whose first value satisfies `before`.

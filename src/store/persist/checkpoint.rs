@@ -124,7 +124,10 @@ pub(crate) fn read(
     {
         let [.., purged] = split(&snapshot.bytes)?;
         let purged = purged.as_chunks().0.iter().copied();
-        slots.splice(..0, purged.filter(|it| missing.contains(&position_of(it))));
+        slots.splice(
+            ..0,
+            purged.filter(|slot| missing.contains(&position_of(slot))),
+        );
     }
     if slots.len() != bounds.keys {
         return Err(damaged(

@@ -168,7 +168,8 @@ impl Worker {
         while let Some(next) = self.queued.front() {
             let (end, checkpoint) = (next.sealed.end, next.checkpoint.as_deref());
             self.shared.write_index(&next.sealed, &writing)?;
-            (self.shared).write_checkpoint(end, &next.keys, checkpoint, &writing)?;
+            self.shared
+                .write_checkpoint(end, &next.keys, checkpoint, &writing)?;
             self.queued.pop_front();
         }
         Ok(())
@@ -180,10 +181,11 @@ impl Worker {
         let shared = &self.shared;
         let needed = {
             let state = shared.read();
-            state
-                .sealed
-                .first()
-                .map_or(state.segment, |sealed| sealed.first)
+            let oldest = state.sealed.first();
+            let needed = oldest.map_or(state.segment, |sealed| sealed.first);
+            let order = [needed, state.segment];
+            assert!(order.is_sorted(), "purged, checkpoint: {order:?}");
+            needed
         };
         if needed > self.purged {
             shared.log.purge_before(shared.checkpoint_at(needed)?);

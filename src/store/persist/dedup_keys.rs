@@ -50,7 +50,7 @@ pub(crate) fn read(
     let ends = names
         .iter()
         .filter_map(|name| name.strip_suffix(SUFFIX)?.parse().ok());
-    let mut ends = Vec::from_iter(ends.filter(|it| (oldest + 1..=end).contains(it)));
+    let mut ends = Vec::from_iter(ends.filter(|at| (oldest + 1..=end).contains(at)));
     ends.sort_unstable();
     let mut found = Vec::new();
     for end in ends {

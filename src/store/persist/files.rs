@@ -2,7 +2,7 @@
 
 use std::io;
 use std::ops::RangeBounds;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use bytes::BytesMut;
 use quorumlog_raft::env::Files;
@@ -32,7 +32,8 @@ pub(crate) fn read_file(files: &dyn Files, path: &Path) -> io::Result<BytesMut> 
 ///
 /// Returns the first I/O error. The old file is then unchanged.
 pub fn replace_file(files: &dyn Files, path: &Path, parts: &[&[u8]]) -> io::Result<()> {
-    let beside = unfinished(path);
+    let mut beside = path.to_path_buf();
+    beside.as_mut_os_string().push(TEMPORARY_SUFFIX);
     let file = files.open(&beside, true)?;
     let length = parts.iter().map(|part| part.len() as u64).sum();
     file.set_len(length)?;
@@ -60,20 +61,12 @@ pub(crate) fn keep_only(
     Ok(())
 }
 
-fn unfinished(path: &Path) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(TEMPORARY_SUFFIX);
-    PathBuf::from(name)
-}
-
 /// Little-endian reader over a byte slice. Each method returns `None` if too few bytes remain.
 pub(crate) struct Fields<'a>(pub &'a [u8]);
 
 impl<'a> Fields<'a> {
     pub(crate) fn take(&mut self, length: usize) -> Option<&'a [u8]> {
-        let (taken, rest) = self.0.split_at_checked(length)?;
-        self.0 = rest;
-        Some(taken)
+        self.0.split_off(..length)
     }
 
     pub(crate) fn array<const N: usize>(&mut self) -> Option<[u8; N]> {

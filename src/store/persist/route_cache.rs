@@ -3,6 +3,7 @@
 //! The cache is never loaded into the replicated state. An error is logged once, and affects only
 //! these early route responses.
 
+use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -29,8 +30,7 @@ static KEPT_OPEN: Mutex<Option<sled::Db>> = Mutex::new(None);
 /// listed are removed too.
 struct TableRows {
     all: bool,
-    /// The keys and values of the table's rows, sorted by key.
-    rows: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+    rows: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
 }
 
 /// The rows that changed since the cache was last written.
@@ -42,62 +42,46 @@ pub(crate) struct ChangedRows {
 impl State {
     /// Returns the current values of the rows listed in `changes`.
     pub(crate) fn changed_rows(&self, changes: &Changes) -> ChangedRows {
+        let (topics, nodes) = (&self.topics, &self.metadata.nodes);
+        let names = topics.iter().map(|topic| &topic.config.name);
         ChangedRows {
-            topics: self.topic_rows(changes),
-            nodes: self.node_rows(changes),
-        }
-    }
-
-    fn topic_rows(&self, changes: &Changes) -> TableRows {
-        let value = |topic: &TopicConfig| codec::encode(topic);
-        match &changes.topics {
-            Rows::All => TableRows::all(
-                self.topics
-                    .sorted()
-                    .into_iter()
-                    .map(|topic| (topic.name.as_bytes().to_vec(), value(&topic.config))),
-            ),
-            Rows::Some(names) => TableRows::some(names.iter().map(|name| {
-                let topic = self.topics.by_name(name);
-                (
-                    name.as_bytes().to_vec(),
-                    topic.map(|topic| value(&topic.config)),
-                )
-            })),
-        }
-    }
-
-    fn node_rows(&self, changes: &Changes) -> TableRows {
-        let value = |node: &NodeInfo| codec::encode(node);
-        let nodes = &self.metadata.nodes;
-        match &changes.nodes {
-            Rows::All => TableRows::all(
-                nodes
-                    .iter()
-                    .map(|(id, node)| (id.to_be_bytes().to_vec(), value(node))),
-            ),
-            Rows::Some(ids) => TableRows::some(
-                ids.iter()
-                    .map(|id| (id.to_be_bytes().to_vec(), nodes.get(id).map(value))),
-            ),
+            topics: TableRows::of(&changes.topics, names, |name| {
+                let config = topics.by_name(name).map(|topic| &topic.config);
+                (name.as_bytes().to_vec(), config.map(codec::encode))
+            }),
+            nodes: TableRows::of(&changes.nodes, nodes.keys(), |id| {
+                (id.to_be_bytes().to_vec(), nodes.get(id).map(codec::encode))
+            }),
         }
     }
 }
 
 impl TableRows {
-    fn all(rows: impl Iterator<Item = (Vec<u8>, Vec<u8>)>) -> TableRows {
-        TableRows {
-            all: true,
-            rows: rows.map(|(key, value)| (key, Some(value))).collect(),
-        }
+    /// Encodes the `changed` rows of a table that has the given `keys`.
+    fn of<'a, K>(
+        changed: &'a Rows<K>,
+        keys: impl Iterator<Item = &'a K>,
+        encode: impl Fn(&K) -> (Vec<u8>, Option<Vec<u8>>),
+    ) -> TableRows {
+        let (all, rows) = match changed {
+            Rows::All => (true, keys.map(encode).collect()),
+            Rows::Some(keys) => (false, keys.iter().map(encode).collect()),
+        };
+        TableRows { all, rows }
     }
+}
 
-    fn some(rows: impl Iterator<Item = (Vec<u8>, Option<Vec<u8>>)>) -> TableRows {
-        TableRows {
-            all: false,
-            rows: rows.collect(),
-        }
-    }
+/// The reason why the route cache cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CacheError {
+    #[error("the previous process stopped or failed while using the cache")]
+    Interrupted,
+    #[error("sled panicked")]
+    Panicked,
+    #[error(transparent)]
+    Sled(#[from] sled::Error),
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
 }
 
 /// The contents of the route cache when it was opened.
@@ -122,23 +106,17 @@ impl RouteCache {
         let path = dir.join("tables");
         let mark = dir.join("tables.busy");
         let first = if mark.exists() {
-            Err("the previous process stopped or failed while using the cache".to_string())
+            Err(CacheError::Interrupted)
         } else {
             RouteCache::try_open(&path, &mark)
         };
-        let error = match first {
-            Ok((tables, cached_routes)) => return (Some(tables), cached_routes),
-            Err(error) => error,
-        };
-        tracing::warn!(
-            "{}: route cache unreadable, recreating it: {error}",
-            path.display()
-        );
-        if let Err(error) = remove(&path) {
-            tracing::warn!("{}: {error}; running without a route cache", path.display());
-            return (None, CachedRoutes::default());
-        }
-        match RouteCache::try_open(&path, &mark) {
+        let opened = first.or_else(|error| {
+            let shown = path.display();
+            tracing::warn!("{shown}: route cache unreadable, recreating it: {error}");
+            remove(&path)?;
+            RouteCache::try_open(&path, &mark)
+        });
+        match opened {
             Ok((tables, cached_routes)) => (Some(tables), cached_routes),
             Err(error) => {
                 tracing::warn!("{}: {error}; running without a route cache", path.display());
@@ -147,7 +125,7 @@ impl RouteCache {
         }
     }
 
-    fn try_open(path: &PathBuf, mark: &Path) -> Result<(RouteCache, CachedRoutes), String> {
+    fn try_open(path: &PathBuf, mark: &Path) -> Result<(RouteCache, CachedRoutes), CacheError> {
         marked(mark, || {
             let tables = RouteCache::open_at(path, mark)?;
             let cached_routes = CachedRoutes {
@@ -183,15 +161,12 @@ impl RouteCache {
     }
 
     /// Writes and flushes the rows. The cache must not be used after an error.
-    pub(crate) fn write(&self, rows: &ChangedRows) -> Result<(), String> {
-        marked(&self.mark, || self.try_write(rows))
-    }
-
-    fn try_write(&self, rows: &ChangedRows) -> Result<(), sled::Error> {
-        write_table(&self.topics, &rows.topics)?;
-        write_table(&self.nodes, &rows.nodes)?;
-        self.db.flush()?;
-        Ok(())
+    pub(crate) fn write(&self, rows: &ChangedRows) -> Result<(), CacheError> {
+        marked(&self.mark, || {
+            write_table(&self.topics, &rows.topics)?;
+            write_table(&self.nodes, &rows.nodes)?;
+            self.db.flush().map(drop)
+        })
     }
 }
 
@@ -204,13 +179,10 @@ fn is_locked(error: &sled::Error) -> bool {
 /// Runs a sled operation, and leaves the marker file behind unless the operation succeeds. sled
 /// panics on some corruption, which aborts a release build, so the next start must not open the
 /// same files again.
-fn marked<T>(mark: &Path, work: impl FnOnce() -> Result<T, sled::Error>) -> Result<T, String> {
-    std::fs::write(mark, b"").map_err(|error| error.to_string())?;
-    let done = match catch_unwind(AssertUnwindSafe(work)) {
-        Ok(done) => done.map_err(|error| error.to_string())?,
-        Err(_) => return Err("sled panicked".to_string()),
-    };
-    std::fs::remove_file(mark).map_err(|error| error.to_string())?;
+fn marked<T>(mark: &Path, work: impl FnOnce() -> Result<T, sled::Error>) -> Result<T, CacheError> {
+    std::fs::write(mark, b"")?;
+    let done = catch_unwind(AssertUnwindSafe(work)).or(Err(CacheError::Panicked))??;
+    std::fs::remove_file(mark)?;
     Ok(done)
 }
 
@@ -220,11 +192,7 @@ fn write_table(tree: &sled::Tree, table: &TableRows) -> Result<(), sled::Error> 
     if table.all {
         for key in tree.iter().keys() {
             let key = key?;
-            if table
-                .rows
-                .binary_search_by(|(kept, _)| kept[..].cmp(&key))
-                .is_err()
-            {
+            if !table.rows.contains_key(&*key) {
                 tree.remove(key)?;
             }
         }

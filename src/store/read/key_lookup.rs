@@ -9,9 +9,8 @@ use bytes::Bytes;
 use crate::protocol::message::Record;
 use crate::store::format::pending::PendingMessage;
 use crate::store::index::key_item::{KeyKind, WantedKeys};
-use crate::store::persist::shared::Shared;
 use crate::store::state::keys;
-use crate::store::{ReadLimits, StoreError};
+use crate::store::{ReadLimits, Store, StoreError};
 
 /// Maximum number of candidates that one search examines. Different keys may share a hash.
 const EXAMINED_MAX: usize = 1024;
@@ -49,10 +48,10 @@ impl KeyQuery {
     }
 }
 
-impl Shared {
+impl Store {
     /// Returns the newest records that match a key query and that `selects` accepts, in log order.
     /// May block on disk I/O.
-    pub(crate) fn messages_by_key(
+    pub(in crate::store) fn select_by_key(
         &self,
         query: &KeyQuery,
         selects: &dyn Fn(&Record<'_>) -> bool,
@@ -63,9 +62,9 @@ impl Shared {
         let (mut found, mut ended) = (Vec::new(), Vec::new());
         for _ in 0..SEARCHES_MAX {
             let ended_before = std::mem::take(&mut ended);
-            let trimmed = self.read().metadata.trimmed;
+            let trimmed = self.shared.read().metadata.trimmed;
             found = self.search(query, selects, store_host, &mut ended)?;
-            if ended == ended_before && trimmed == self.read().metadata.trimmed {
+            if ended == ended_before && trimmed == self.shared.read().metadata.trimmed {
                 break;
             }
         }
@@ -82,35 +81,26 @@ impl Shared {
     ) -> Result<Vec<Bytes>, StoreError> {
         let topic = query.topic.as_deref();
         let wanted = WantedKeys::new(topic, query.kind, &query.key, &query.stored_ms);
-        let (active, chunks, sealed) = {
-            let state = self.read();
-            (
-                state.segment,
-                state.keys.chunks(&wanted),
-                state.sealed.clone(),
-            )
-        };
-        let ReadLimits {
-            messages_max,
-            bytes_max,
-        } = query.limits;
+        let state = self.shared.read();
+        let (active, sealed) = (state.segment, state.sealed.clone());
+        let chunks = state.keys.chunks(&wanted);
+        drop(state);
         let mut found: Vec<Bytes> = Vec::new();
         let (mut bytes, mut left) = (0, EXAMINED_MAX);
         'segments: for segment in sealed.iter().map(Some).chain([None]).rev() {
             let keys = match segment {
                 None => keys::newest(&chunks, &wanted, left),
                 Some(sealed) => self
+                    .shared
                     .with_index(sealed, |index| index.newest_keys(&wanted, left))?
                     .unwrap_or_default(),
             };
-            let (first, all) = (
-                segment.map_or(active, |sealed| sealed.first),
-                keys.len() < left,
-            );
+            let first = segment.map_or(active, |sealed| sealed.first);
+            let all = keys.len() < left;
             let positions: BTreeSet<_> = keys.iter().map(|key| key.position_in(first)).collect();
             left -= positions.len();
             for position in positions.into_iter().rev() {
-                if found.len() >= messages_max {
+                if found.len() >= query.limits.messages_max {
                     break 'segments;
                 }
                 let Some(message) = self.message_at(position, store_host)? else {
@@ -121,13 +111,13 @@ impl Shared {
                     continue;
                 }
                 if let Some(pending) = PendingMessage::of(&record)
-                    && !self.read().is_pending(pending)
+                    && !self.shared.read().is_pending(pending)
                 {
                     ended.push(pending);
                     continue;
                 }
                 bytes += message.len();
-                if bytes > bytes_max && !found.is_empty() {
+                if bytes > query.limits.bytes_max && !found.is_empty() {
                     break 'segments;
                 }
                 found.push(message);

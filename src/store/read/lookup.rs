@@ -9,9 +9,9 @@ use quorumlog_raft::log::ReadError;
 
 use super::check;
 use crate::protocol::message::{BODY_BYTES_MAX, PROPERTIES_BYTES_MAX, Record};
-use crate::store::StoreError;
 use crate::store::format::entry::RECORD_PREFIX_BYTES;
-use crate::store::persist::shared::Shared;
+use crate::store::state::queue::Queue;
+use crate::store::{Store, StoreError};
 
 /// Upper bound on a record's length in bytes: body, properties, a topic with a u16 length, and
 /// fixed fields.
@@ -19,15 +19,20 @@ const RECORD_BYTES_MAX: usize = BODY_BYTES_MAX + PROPERTIES_BYTES_MAX + 65_535 +
 /// Length of the shortest possible record, in bytes.
 const RECORD_BYTES_MIN: usize = 91;
 
-impl Shared {
-    /// Returns the record that starts at `position`, if any, with its queue offset, position and
-    /// store host filled in. The position may come from a client, so the bytes there count as a
-    /// record only if the queue's index points to them.
-    pub(crate) fn message_at(
+impl Store {
+    /// Returns the filled-in record that starts at `position`, or `None` if no applied message
+    /// starts there. May block on disk I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log or an index cannot be read, or if the record is damaged.
+    pub fn message_at(
         &self,
         position: Position,
         store_host: SocketAddrV4,
     ) -> Result<Option<Bytes>, StoreError> {
+        // The position may come from a client, so the bytes there count as a record only if the
+        // queue's index points to them.
         let Some((segment, bytes)) = self.candidate(position)? else {
             return Ok(None);
         };
@@ -35,18 +40,22 @@ impl Shared {
             return Ok(None);
         };
         let (topic, queue) = (record.topic(), record.queue_id());
-        let Some((offset, item)) = self.offset_of_position(topic, queue, segment, position)? else {
+        let Some((offset, item)) = self
+            .shared
+            .offset_of_position(topic, queue, segment, position)?
+        else {
             return Ok(None);
         };
         let whole = RECORD_PREFIX_BYTES + item.length as usize;
         if whole != bytes.len() || check(&bytes, topic, queue).is_err() {
-            self.log.suspect(position);
+            self.shared.log.suspect(position);
             return Err(StoreError::Damaged {
                 position,
                 what: "checksum or length mismatch".to_string(),
             });
         }
-        self.message_at_offset(topic, queue, offset, store_host)
+        self.shared
+            .message_at_offset(topic, queue, offset, store_host)
     }
 
     /// Reads the bytes at `position` as a CRC and a record of the length that they declare. Returns
@@ -56,15 +65,15 @@ impl Shared {
         let Some(start) = position.checked_sub(prefix) else {
             return Ok(None);
         };
-        let applied = self.read().applied_end();
-        let Some((segment, end)) = self.log.segment_at(start) else {
+        let applied = self.shared.read().applied_end();
+        let Some((segment, end)) = self.shared.log.segment_at(start) else {
             return Ok(None);
         };
         let left = end.min(applied).saturating_sub(start);
         if left < prefix + RECORD_BYTES_MIN as u64 {
             return Ok(None);
         }
-        let read = |length| match self.log.read(start, length) {
+        let read = |length| match self.shared.log.read(start, length) {
             Ok(bytes) => Ok(Some(bytes)),
             Err(ReadError::OutOfRange(_)) => Ok(None),
             Err(error) => Err(StoreError::from(error)),
@@ -84,23 +93,39 @@ impl Shared {
         Ok(read(size + RECORD_PREFIX_BYTES)?.map(|bytes| (segment, bytes)))
     }
 
-    /// Returns the store time, in Unix milliseconds, of the message at a queue offset, or `None` if
-    /// there is no such message. May block on disk I/O.
-    pub(crate) fn store_time(
+    /// Returns the store time of the message at a queue offset, or `None` if there is no such
+    /// message. May block on disk I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log or an index cannot be read, or if the record is damaged.
+    pub fn store_time(
         &self,
         topic: &str,
         queue: i32,
         offset: i64,
     ) -> Result<Option<i64>, StoreError> {
         let no_host = SocketAddrV4::new(std::net::Ipv4Addr::UNSPECIFIED, 0);
-        let Some(bytes) = self.message_at_offset(topic, queue, offset, no_host)? else {
+        let Some(bytes) = self
+            .shared
+            .message_at_offset(topic, queue, offset, no_host)?
+        else {
             return Ok(None);
         };
         Ok(Record::parse(&bytes).ok().map(|record| record.store_ms()))
     }
 
-    /// See [`crate::store::Store::offset_by_time`].
-    pub(crate) fn offset_by_time(
+    /// Finds a queue offset by store time. May block on disk I/O.
+    ///
+    /// Returns the first offset whose store time is at least `timestamp_ms`, or the end of the
+    /// queue if there is none. With `upper`, returns the last offset before the first later store
+    /// time, or the first offset if there is none. Both hold even if store times have stepped back.
+    /// Returns 0 for a queue that never held a message.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log or an index cannot be read, or if a record is damaged.
+    pub fn offset_by_time(
         &self,
         topic: &str,
         queue: i32,
@@ -109,19 +134,15 @@ impl Shared {
     ) -> Result<i64, StoreError> {
         // Find the first offset whose store time is >= the timestamp, or > with `upper`.
         let wanted_ms = timestamp_ms.saturating_add(upper.into());
-        let range = (self.read().queue(topic, queue)).map(|queue| queue.search_range(wanted_ms));
-        let Some(Range {
-            start: min,
-            mut end,
-        }) = range
-        else {
+        let search = |queue: &Queue| queue.search_range(wanted_ms);
+        let Some(range) = self.shared.read().queue(topic, queue).map(search) else {
             return Ok(0);
         };
-        let mut start = min;
+        let (min, Range { mut start, mut end }) = (range.start, range);
         while start < end {
             let middle = start + (end - start) / 2;
             let Some(time) = self.store_time(topic, queue, middle)? else {
-                match self.read().queue(topic, queue) {
+                match self.shared.read().queue(topic, queue) {
                     Some(trimmed) if middle < trimmed.min => start = trimmed.min,
                     _ => end = middle, // The offset is past the end, or the topic was deleted.
                 }
@@ -136,7 +157,7 @@ impl Shared {
         if !upper {
             return Ok(start);
         }
-        let state = self.read();
+        let state = self.shared.read();
         let queue = state.queue(topic, queue);
         let last = queue.and_then(|queue| queue.last_before(start));
         Ok(last.unwrap_or(min).max(min))

@@ -80,21 +80,16 @@ impl Shared {
     pub(crate) fn read_queue(&self, request: &Request<'_>) -> Result<ReadOutcome, StoreError> {
         let outcome = self.read_within_bounds(request);
         // Retention may have deleted the messages during the read.
-        match self.bounds(request.topic, request.queue) {
-            Some(Bounds {
-                min,
-                max,
-                first_gap,
-                ..
-            }) if first_gap.contains(&request.from) => Ok(ReadOutcome::NoneMatched {
-                next: min,
-                min,
-                max,
-            }),
-            Some(Bounds { min, max, .. }) if request.from < min => {
-                Ok(ReadOutcome::OutOfRange { min, max })
-            }
-            _ => outcome,
+        let Some(bounds) = self.bounds(request.topic, request.queue) else {
+            return outcome;
+        };
+        let (next, min, max) = (bounds.min, bounds.min, bounds.max);
+        if bounds.first_gap.contains(&request.from) {
+            Ok(ReadOutcome::NoneMatched { next, min, max })
+        } else if request.from < min {
+            Ok(ReadOutcome::OutOfRange { min, max })
+        } else {
+            outcome
         }
     }
 
@@ -395,7 +390,7 @@ fn spans(mut picks: &[Pick]) -> Vec<&[Pick]> {
 }
 
 /// Verifies that `bytes` is a CRC followed by a record of the given queue, and returns the record.
-pub(crate) fn check<'a>(bytes: &'a [u8], topic: &str, queue: i32) -> Result<&'a [u8], String> {
+fn check<'a>(bytes: &'a [u8], topic: &str, queue: i32) -> Result<&'a [u8], String> {
     let Some((prefix, record)) = bytes.split_first_chunk::<RECORD_PREFIX_BYTES>() else {
         return Err("the data is truncated".to_string());
     };

@@ -38,12 +38,8 @@ impl Store {
 
     /// Returns whether a group has popped a topic, and has not switched to pull since.
     pub fn is_popping(&self, group: &str, topic: &str) -> bool {
-        self.shared
-            .read()
-            .metadata
-            .pop_groups
-            .consumption(group, topic)
-            == Some(Consumption::Pop)
+        let pop_groups = &self.shared.read().metadata.pop_groups;
+        pop_groups.consumption(group, topic) == Some(Consumption::Pop)
     }
 
     /// Returns whether a group's retries of a popped topic go to its ordinary retry topic.
@@ -54,11 +50,8 @@ impl Store {
 
     /// Returns whether a pull must be recorded with [`Command::SwitchToPull`].
     pub fn is_switch_to_pull(&self, group: &str, topic: &str) -> bool {
-        self.shared
-            .read()
-            .metadata
-            .pop_groups
-            .is_changed_by_pull(group, topic)
+        let pop_groups = &self.shared.read().metadata.pop_groups;
+        pop_groups.is_changed_by_pull(group, topic)
     }
 
     /// Returns whether any group has a popped message in flight.
@@ -73,12 +66,8 @@ impl Store {
 
     /// Returns the delivery of a message, if the message is in flight.
     pub fn in_flight(&self, group: &str, topic: &str, queue: i32, offset: i64) -> Option<InFlight> {
-        self.shared
-            .read()
-            .metadata
-            .popped
-            .get(group, topic, queue)?
-            .get(offset)
+        let popped = &self.shared.read().metadata.popped;
+        popped.get(group, topic, queue)?.get(offset)
     }
 
     /// Returns the group and the [`Pop::holder`] of all clients that hold messages. The cost is
@@ -97,7 +86,7 @@ impl Store {
     /// Returns the topic and the id of each queue in which `group` has messages in flight.
     pub fn queues_in_flight(&self, group: &str) -> Vec<(String, i32)> {
         let state = self.shared.read();
-        let own = state.metadata.popped.iter().filter(|it| it.0 == group);
+        let own = state.metadata.popped.iter().filter(|row| row.0 == group);
         own.map(|(_, topic, queue, _)| (topic.to_string(), queue))
             .collect()
     }
@@ -105,8 +94,8 @@ impl Store {
     /// Returns whether a client holds messages of `group`.
     pub fn is_holder(&self, group: &str, holder: u64) -> bool {
         let state = self.shared.read();
-        let mut own = state.metadata.popped.iter().filter(|it| it.0 == group);
-        own.any(|(.., popped)| popped.holders().any(|it| it == holder))
+        let mut own = state.metadata.popped.iter().filter(|row| row.0 == group);
+        own.any(|(.., popped)| popped.holders().any(|other| other == holder))
     }
 
     /// Returns the messages that must be requeued at log time `now_ms`, at most `limit` of each
@@ -125,7 +114,7 @@ impl Store {
         };
         for (group, topic, queue, popped) in state.metadata.popped.iter() {
             let known = state.topics.by_name(topic);
-            let is_readable = known.is_some_and(|it| (queue as u32) < it.config.read_queues);
+            let is_readable = known.is_some_and(|topic| (queue as u32) < topic.config.read_queues);
             let due = popped.due(now_ms, is_readable, limit).into_iter();
             let due = due.map(|(offset, delivery)| (offset, Some(delivery)));
             add(group, topic, queue, due.collect());
@@ -134,7 +123,12 @@ impl Store {
             let retry = pop_retry_topic(group, topic);
             let first = state.next_retry(group, &retry);
             let offsets = state.offsets_from(&retry, 0, first).take(limit);
-            add(group, &retry, 0, offsets.map(|it| (it, None)).collect());
+            add(
+                group,
+                &retry,
+                0,
+                offsets.map(|offset| (offset, None)).collect(),
+            );
         }
         all
     }

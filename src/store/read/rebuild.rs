@@ -155,18 +155,12 @@ impl Shared {
 /// Applies one scanned entry. `end` is the end of the entry's segment: the recorded apply progress
 /// is used only after the whole segment has been replayed.
 fn replay(state: &mut State, entry: ScannedEntry, end: Position) -> Result<(), StoreError> {
-    let mut terms = state
-        .mark
-        .as_ref()
-        .map(|mark| mark.terms.clone())
-        .unwrap_or_default();
+    let mark = state.mark.take();
+    let parts = mark.map(|mark| (mark.terms, (mark.members_id, mark.members)));
+    let (mut terms, before) = parts.unwrap_or_default();
     terms.record(entry.id.term, entry.id.index, entry.stamp);
-    let before = state
-        .mark
-        .take()
-        .map(|mark| (mark.members_id, mark.members));
     let changed = entry.members.map(|members| (Some(entry.id), members));
-    let (members_id, members) = changed.or(before).unwrap_or_default();
+    let (members_id, members) = changed.unwrap_or(before);
     state.mark = Some(AppliedMark {
         id: entry.id,
         end,

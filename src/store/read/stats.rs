@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering;
 
 use quorumlog_raft::sabotage::{self, Sabotage};
 
-use crate::protocol::message::{Record, property};
-use crate::protocol::names::{TIMER_TOPIC, is_pending_topic};
+use crate::protocol::message::Record;
+use crate::protocol::names::is_pending_topic;
 use crate::store::format::command::RequestMode;
 use crate::store::index::index_file::IndexFile;
 use crate::store::state::counts::{Count, Kind, Stored};
@@ -165,11 +165,8 @@ impl Store {
     /// Returns the statistics of one topic. They are zero if the topic does not exist.
     pub fn stored_in(&self, topic: &str) -> Stored {
         let state = self.shared.read();
-        state
-            .topics
-            .by_name(topic)
-            .map(|topic| topic.stored)
-            .unwrap_or_default()
+        let topic = state.topics.by_name(topic);
+        topic.map(|topic| topic.stored).unwrap_or_default()
     }
 
     /// Returns the statistics summed over all topics, including deleted topics.
@@ -194,14 +191,8 @@ impl Store {
     /// Fails if the log or an index cannot be read.
     pub fn overdue_timers(&self, now_ms: i64) -> Result<(usize, i64), StoreError> {
         let due = self.due_timers(TimerKind::Message, now_ms, OVERDUE_MAX)?;
-        let first = self
-            .messages_at_offsets(TIMER_TOPIC, 0, &due, 0, NO_HOST)?
-            .pop();
-        let due_ms = first.and_then(|first| {
-            Record::stored(&first)
-                .properties()
-                .number(property::TIMER_OUT_MS)
-        });
+        let first = due.first().map(|_| self.first_due_ms(TimerKind::Message));
+        let due_ms = first.transpose()?.flatten().filter(|ms| *ms < now_ms);
         Ok((due.len(), now_ms - due_ms.unwrap_or(now_ms)))
     }
 
@@ -266,11 +257,8 @@ impl Store {
     /// Returns the groups that have a consumer offset in a topic.
     pub fn groups_in(&self, topic: &str) -> BTreeSet<String> {
         let state = self.shared.read();
-        let groups = state
-            .metadata
-            .offsets
-            .iter()
-            .filter(|(_, topics)| topics.contains_key(topic));
+        let groups = state.metadata.offsets.iter();
+        let groups = groups.filter(|(_, topics)| topics.contains_key(topic));
         groups.map(|(group, _)| group.clone()).collect()
     }
 

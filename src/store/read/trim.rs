@@ -13,7 +13,7 @@ use crate::store::index::index_file::{IndexFile, partition_point};
 use crate::store::index::queue_item::{IndexEntry, QueueKey};
 use crate::store::persist::checkpoint;
 use crate::store::state::State;
-use crate::store::state::apply_pop::Evictable;
+use crate::store::state::apply_pop::{Evictable, min_of};
 use crate::store::state::pending::{PENDING_TOPICS, PendingBytes};
 use crate::store::{Store, StoreError, Wait};
 
@@ -80,27 +80,19 @@ impl State {
         Arc::make_mut(&mut self.sealed).retain(|sealed| sealed.end > position);
         for topic in self.topics.iter_mut() {
             for (&id, queue) in &mut topic.queues {
-                if let Ok(at) = mins.binary_search_by_key(&(topic.incarnation, id), |(key, _)| *key)
-                {
-                    queue.trim(mins[at].1, position);
+                if let Some(min) = min_of(mins, (topic.incarnation, id)) {
+                    queue.trim(min, position);
                 }
             }
         }
         // A trim includes pending messages only if they were already purged: see `trim_purged`.
         let [timers, halves] = [TIMER_TOPIC, TRANSACTION_HALF_TOPIC]
             .map(|topic| self.queue(topic, 0).map_or(0, |queue| queue.min));
-        let timers = self
-            .metadata
-            .timers
-            .iter_from(0)
-            .take_while(|offset| *offset < timers)
-            .map(PendingMessage::Timer);
-        let halves = self
-            .metadata
-            .halves
-            .by_offset()
-            .range(..halves)
-            .map(|(offset, _)| PendingMessage::Half(*offset));
+        let offsets = self.metadata.timers.iter_from(0);
+        let timers = offsets.take_while(|offset| *offset < timers);
+        let timers = timers.map(PendingMessage::Timer);
+        let halves = self.metadata.halves.by_offset().range(..halves);
+        let halves = halves.map(|(offset, _)| PendingMessage::Half(*offset));
         for gone in Vec::from_iter(timers.chain(halves)) {
             self.remove_pending(gone, 0);
         }
@@ -190,8 +182,10 @@ impl Store {
     ) -> Result<(), StoreError> {
         let (topic, queue, mut from) = (pending.topic, pending.queue, 0);
         loop {
-            let offsets =
-                (self.shared.read()).pending_offsets(topic, queue, from, OFFSETS_PER_STEP);
+            let offsets = self
+                .shared
+                .read()
+                .pending_offsets(topic, queue, from, OFFSETS_PER_STEP);
             let items = self.index_entries(topic, queue, &offsets, ends)?;
             for item in &items {
                 bytes[segment_of(ends, item.position)] += u64::from(item.length);
@@ -243,7 +237,11 @@ impl Store {
         ends: &[Position],
     ) -> Result<Vec<IndexEntry>, StoreError> {
         let mut items = Vec::new();
-        let key = self.shared.read().keyed_queue(topic, queue).map(|it| it.0);
+        let key = self
+            .shared
+            .read()
+            .keyed_queue(topic, queue)
+            .map(|keyed| keyed.0);
         while let (Some(key), Some(&first)) = (key, offsets.first())
             && let Located::IndexRange(run) = self.shared.locate(topic, key, first, Wait::Yes)?
         {
@@ -272,22 +270,16 @@ impl Store {
     ///
     /// Fails if the snapshot cannot be read.
     pub fn trim_purged(&self) -> Result<Option<Command>, StoreError> {
-        let snapshot = self
-            .shared
-            .log
-            .snapshot()
-            .and_then(|snapshot| snapshot.map(checkpoint::decode).transpose());
+        let snapshot = self.shared.log.snapshot();
+        let snapshot = snapshot.and_then(|found| found.map(checkpoint::decode).transpose());
         let Some(state) = snapshot.map_err(StoreError::io(&self.shared.log.dir()))? else {
             return Ok(None);
         };
         let mut mins = Vec::new();
         for topic in state.topics.iter() {
-            mins.extend(
-                topic
-                    .queues
-                    .iter()
-                    .map(|(&id, queue)| ((topic.incarnation, id), queue.next())),
-            );
+            for (&id, queue) in &topic.queues {
+                mins.push(((topic.incarnation, id), queue.next()));
+            }
         }
         mins.sort_unstable();
         Ok(Some(Command::Trim {

@@ -52,7 +52,9 @@ impl Store {
     pub fn offset_weight(&self, group: Option<&str>) -> u64 {
         sum(&self.shared.read().metadata.offsets, group, |topics| {
             let queues = topics.values();
-            queues.map(|it| TOPIC_WEIGHT + it.len() as u64).sum()
+            queues
+                .map(|queues| TOPIC_WEIGHT + queues.len() as u64)
+                .sum()
         })
     }
 
@@ -61,7 +63,7 @@ impl Store {
         let state = self.shared.read();
         let topics = state.metadata.offsets.get(group);
         match topics.and_then(|topics| topics.get(topic)) {
-            Some(known) => queues.iter().filter(|it| !known.contains_key(it)).count() as u64,
+            Some(known) => queues.iter().filter(|id| !known.contains_key(id)).count() as u64,
             None => TOPIC_WEIGHT + queues.len() as u64,
         }
     }
@@ -83,7 +85,8 @@ impl Store {
     /// Returns whether a member of `group` has a lock on `queue` that is unexpired at `now_ms`.
     pub fn is_locked(&self, group: &str, queue: &QueueId, now_ms: i64) -> bool {
         let state = self.shared.read();
-        let lock = state.metadata.locks.get(group).and_then(|it| it.get(queue));
+        let locks = state.metadata.locks.get(group);
+        let lock = locks.and_then(|locks| locks.get(queue));
         lock.is_some_and(|lock| !expired(lock, now_ms))
     }
 

@@ -66,11 +66,8 @@ fn lookup(offsets: Option<&Offsets>, topic: &str, queue: i32) -> Option<i64> {
 
 /// Returns the sum of the ends of a topic's queues, which changes with every stored message.
 fn total_end(state: &State, topic: &str) -> i128 {
-    let queues = state
-        .topics
-        .by_name(topic)
-        .into_iter()
-        .flat_map(|topic| topic.queues.values());
+    let found = state.topics.by_name(topic).into_iter();
+    let queues = found.flat_map(|topic| topic.queues.values());
     queues.map(|queue| i128::from(queue.next())).sum()
 }
 
@@ -151,12 +148,8 @@ impl Replay {
     }
 
     fn adopt(&mut self, state: State) {
-        for (group, topics) in state
-            .metadata
-            .offsets
-            .iter()
-            .filter(|_| self.report.messages > 0)
-        {
+        let offsets = state.metadata.offsets.iter();
+        for (group, topics) in offsets.filter(|_| self.report.messages > 0) {
             // A retry first waits in the schedule topic, which all groups share.
             let has_grown = |topic: &str| total_end(&state, topic) != total_end(&self.state, topic);
             let has_retries = state.topics.by_name(&retry_topic(group)).is_some();
@@ -253,11 +246,8 @@ impl Replay {
         if let Some(copy) = unit.copy.filter(|_| !matches!(unit.op, EntryOp::Empty)) {
             let metadata = &mut self.state.metadata;
             let verdict = metadata.sessions.admit(&copy, &metadata.clock);
-            let is_new = self
-                .numbers
-                .entry(copy.id.session)
-                .or_default()
-                .insert(copy.id.number);
+            let numbers = self.numbers.entry(copy.id.session).or_default();
+            let is_new = numbers.insert(copy.id.number);
             if !is_new || matches!(verdict, Some(WriteOutcome::Repeated(_))) {
                 return Ok(());
             }
@@ -365,8 +355,8 @@ impl Replay {
     fn ended_by(&self, op: &EntryOp<'_>) -> Option<PendingMessage> {
         Some(self.state.current(match op {
             EntryOp::Delivery { pending, .. } => *pending,
-            EntryOp::Command(Command::Recall(offset, _)) => PendingMessage::Timer(*offset),
-            EntryOp::Command(Command::RollBack(id, _)) => PendingMessage::Half(*id),
+            EntryOp::Command(Command::Recall { offset, .. }) => PendingMessage::Timer(*offset),
+            EntryOp::Command(Command::RollBack { id, .. }) => PendingMessage::Half(*id),
             _ => return None,
         }))
     }
@@ -388,12 +378,8 @@ impl Replay {
         report.bytes += record.len() as u64;
         report.unproven += u64::from(offset.is_none());
         report.newest_message_ms = Some(record.store_ms());
-        for hole in report
-            .holes
-            .iter_mut()
-            .rev()
-            .take_while(|hole| hole.before_ms.is_none())
-        {
+        let newest_first = report.holes.iter_mut().rev();
+        for hole in newest_first.take_while(|hole| hole.before_ms.is_none()) {
             hole.before_ms = report.newest_message_ms;
         }
         Message {

@@ -186,11 +186,8 @@ impl<'a> Writer<'a> {
     /// Copies a live message, with its old offset if possible.
     fn copy(&mut self, message: &Message<'_>) -> Result<(), SalvageError> {
         let (old, record) = (self.old, &message.record);
-        let topic = old
-            .state
-            .topics
-            .by_name(record.topic())
-            .expect("a live message has a topic");
+        let topic = old.state.topics.by_name(record.topic());
+        let topic = topic.expect("a live message has a topic");
         let key = (&*topic.name, record.queue_id());
         self.advance(message.log_time_ms)?;
         self.begin_epoch(message.offset.map_or(self.new_epoch, |_| message.epoch))?;
@@ -274,13 +271,8 @@ impl<'a> Writer<'a> {
         for ((_, id), queue) in self.queues.range((topic, 0)..=(topic, i32::MAX)) {
             offsets.insert(*id, queue.resumes.get(group).copied().unwrap_or(queue.next));
         }
-        let pops = self
-            .old
-            .state
-            .metadata
-            .pop_groups
-            .consumption(group, topic)
-            .is_some();
+        let pop_groups = &self.old.state.metadata.pop_groups;
+        let pops = pop_groups.consumption(group, topic).is_some();
         let (group, topic, offsets) = (group.into(), topic.into(), offsets.into_iter().collect());
         Some(match pops {
             true => Command::EnsureOffsets {
@@ -299,22 +291,15 @@ impl<'a> Writer<'a> {
 }
 
 fn topics(state: &State) -> impl Iterator<Item = Command> {
-    state
-        .topics
-        .sorted()
-        .into_iter()
-        .map(|topic| Command::PutTopic(topic.config.clone()))
+    let topics = state.topics.sorted().into_iter();
+    topics.map(|topic| Command::PutTopic(topic.config.clone()))
 }
 
 /// Returns the commands that create the groups, request modes and settings of `state`.
 fn catalog(state: &State) -> Vec<Command> {
     let metadata = &state.metadata;
-    let mut commands: Vec<_> = metadata
-        .groups
-        .values()
-        .cloned()
-        .map(Command::PutGroup)
-        .collect();
+    let groups = metadata.groups.values().cloned();
+    let mut commands: Vec<_> = groups.map(Command::PutGroup).collect();
     for (topic, groups) in metadata.request_modes.clone() {
         let set = |(group, mode)| Command::SetRequestMode {
             group,

@@ -75,7 +75,9 @@ impl State {
             self.metadata.clock.log_time_ms.max(time_ms)
         };
         self.window.advance(self.metadata.clock.log_time_ms);
-        (self.metadata.sessions).expire_pops(self.metadata.clock.log_time_ms);
+        self.metadata
+            .sessions
+            .expire_pops(self.metadata.clock.log_time_ms);
     }
 
     /// Applies an operation, unless it is numbered and its session rejects it.
@@ -169,11 +171,8 @@ impl State {
                 PendingMessage::Timer(_) => Kind::Timer,
                 PendingMessage::Half(_) => Kind::Transaction,
             };
-            topic
-                .delivered
-                .entry(kind)
-                .or_default()
-                .add(std::iter::once(length));
+            let delivered = topic.delivered.entry(kind).or_default();
+            delivered.add(std::iter::once(length));
         }
         if is_stored || sabotage::on(Sabotage::DueDropped) {
             // A transaction that was only moved is no longer at `pending`.
@@ -230,13 +229,7 @@ impl State {
     ) -> Result<WriteOutcome, EntryOpError> {
         let first = records.next().expect("a send has at least one record")?;
         let position = context.payload_position + first.at as u64;
-        let given = match deduplicate {
-            Deduplication::ByKey(key) => {
-                let destination = self.topics.by_name(first.record.real_topic());
-                Some(Key::given(key, destination.map(|it| it.incarnation)))
-            }
-            _ => None,
-        };
+        let given = self.given_key(deduplicate, &first.record);
         let Some(topic) = self.topics.by_name_mut(first.record.topic()) else {
             return Ok(WriteOutcome::NoSuchTopic);
         };
@@ -246,28 +239,16 @@ impl State {
         }
         let by_content = deduplicate == Deduplication::ByContent && topic.deduplicates;
         let records = std::iter::once(Ok(first)).chain(records);
-        let payload = context.payload_position;
-        self.keys.begin_operation();
-        let (items, key) = index_records(
-            topic,
-            queue_id,
-            by_content,
-            records,
-            payload,
-            &mut self.keys,
-        )?;
+        let (payload, keys) = (context.payload_position, &mut self.keys);
+        keys.begin_operation();
+        let (items, key) = index_records(topic, queue_id, by_content, records, payload, keys)?;
         // Fault injection: ignores the deduplication key, so a retry is stored twice.
         let key = given
             .or(key)
             .filter(|_| !sabotage::on(Sabotage::NoDeduplication));
         if let Some(place) = key.and_then(|key| self.window.find(&key)) {
             self.keys.discard_operation();
-            return Ok(WriteOutcome::Stored {
-                queue: place.queue,
-                queue_offset: place.queue_offset,
-                position: place.position,
-                duplicate: true,
-            });
+            return Ok(stored(place, true));
         }
         if self.counts {
             topic.stored.add(items.iter().map(|item| item.length));
@@ -284,20 +265,33 @@ impl State {
         items.into_iter().for_each(|item| queue.push(item));
         context.grew(&topic.name, queue_id, queue);
         self.add_pending(&first.record, queue_offset, position);
-        if let Some(key) = key {
-            let place = StoredAt {
-                queue: queue_id,
-                queue_offset,
-                position,
-            };
-            self.window.insert(key, place);
-        }
-        Ok(WriteOutcome::Stored {
+        let place = StoredAt {
             queue: queue_id,
             queue_offset,
             position,
-            duplicate: false,
-        })
+        };
+        if let Some(key) = key {
+            self.window.insert(key, place);
+        }
+        Ok(stored(place, false))
+    }
+
+    /// Returns the deduplication key of a send that brings an idempotency key.
+    fn given_key(&self, deduplicate: Deduplication, first: &Record<'_>) -> Option<Key> {
+        let Deduplication::ByKey(key) = deduplicate else {
+            return None;
+        };
+        let destination = self.topics.by_name(first.real_topic());
+        Some(Key::given(key, destination.map(|topic| topic.incarnation)))
+    }
+}
+
+fn stored(place: StoredAt, duplicate: bool) -> WriteOutcome {
+    WriteOutcome::Stored {
+        queue: place.queue,
+        queue_offset: place.queue_offset,
+        position: place.position,
+        duplicate,
     }
 }
 
@@ -307,7 +301,10 @@ fn computed_values(command: &Command) -> Option<CommandOutcome> {
     match command {
         Command::ResetOffsets {
             offsets, by_pull, ..
-        } => Some(CommandOutcome::Reset(offsets.clone(), *by_pull)),
+        } => Some(CommandOutcome::Reset {
+            offsets: offsets.clone(),
+            by_pull: *by_pull,
+        }),
         Command::ChangeInvisibleTime { until_ms, .. } => {
             Some(CommandOutcome::InvisibleUntil(*until_ms))
         }

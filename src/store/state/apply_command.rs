@@ -135,8 +135,8 @@ impl State {
                 self.audit_at(wall_ms, &record);
                 self.begin_epoch(wall_ms)
             }
-            Command::Recall(offset, bytes) => self.discard(PendingMessage::Timer(offset), bytes),
-            Command::RollBack(offset, bytes) => self.discard(PendingMessage::Half(offset), bytes),
+            Command::Recall { offset, bytes } => self.discard(PendingMessage::Timer(offset), bytes),
+            Command::RollBack { id, bytes } => self.discard(PendingMessage::Half(id), bytes),
             Command::CheckHalves { node, halves } => self.check_halves(node, &halves),
             Command::Undecided(id) => {
                 let now_ms = self.metadata.clock.log_time_ms;
@@ -173,8 +173,7 @@ impl State {
                 until_ms,
                 suspend,
             } => {
-                let release =
-                    |_: &str, _, popped: &mut Popped| popped.release(holder, until_ms, suspend);
+                let release = |popped: &mut Popped| popped.release(holder, until_ms, suspend);
                 self.metadata
                     .popped
                     .update_where(|name, _| name == group, release);
@@ -185,11 +184,8 @@ impl State {
                 if mode.mode == Mode::Pull {
                     self.switch_to_pull(&group, &topic);
                 }
-                self.metadata
-                    .request_modes
-                    .entry(topic)
-                    .or_default()
-                    .insert(group, mode);
+                let modes = self.metadata.request_modes.entry(topic).or_default();
+                modes.insert(group, mode);
                 CommandOutcome::Done
             }
             Command::BeginQueues { topic, firsts } => self.begin_queues(&topic, &firsts),
@@ -273,13 +269,10 @@ impl State {
     fn set_config(&mut self, changes: BTreeMap<String, String>, caller: &str) -> CommandOutcome {
         for (key, value) in changes {
             let now = Some(value).filter(|value| !value.is_empty());
+            let config = &mut self.metadata.settings.config;
             let was = match &now {
-                Some(now) => self
-                    .metadata
-                    .settings
-                    .config
-                    .insert(key.clone(), now.clone()),
-                None => self.metadata.settings.config.remove(&key),
+                Some(now) => config.insert(key.clone(), now.clone()),
+                None => config.remove(&key),
             };
             if was != now {
                 let [was, now] = [was, now].map(|value| value.unwrap_or("as in the files".into()));
@@ -321,15 +314,10 @@ impl State {
             .iter()
             .position(|ended| ended.name == *topic.name);
         if let Some(ended) = ended.and_then(|ended| tombstones.remove(ended)) {
-            let queues = ended.ends.into_iter();
-            topic.queues = queues
-                .map(|(queue, end)| {
-                    (
-                        queue,
-                        Queue::beginning_at(end.max(self.metadata.first_offset)),
-                    )
-                })
-                .collect();
+            for (id, end) in ended.ends {
+                let queue = Queue::beginning_at(end.max(self.metadata.first_offset));
+                topic.queues.insert(id, queue);
+            }
         }
         self.topics.insert(topic);
     }
@@ -400,7 +388,10 @@ impl State {
                 _ => config.attributes.insert(key, value),
             };
         }
-        let sizes = (config.attributes.iter()).map(|(key, value)| key.len() + value.len());
+        let sizes = config
+            .attributes
+            .iter()
+            .map(|(key, value)| key.len() + value.len());
         if sizes.sum::<usize>() > GROUP_ATTRIBUTES_BYTES_MAX {
             return CommandOutcome::Rejected("the group's attributes are too large".into());
         }

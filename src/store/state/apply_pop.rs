@@ -65,8 +65,8 @@ impl State {
     ) -> impl Iterator<Item = i64> {
         self.queue(topic, queue).into_iter().flat_map(move |queue| {
             let first = first.map(|first| queue.skip_gap(first));
-            let offsets = std::iter::successors(first, |it| Some(queue.skip_gap(it + 1)));
-            offsets.take_while(|it| *it < queue.next())
+            let offsets = std::iter::successors(first, |offset| Some(queue.skip_gap(offset + 1)));
+            offsets.take_while(|offset| *offset < queue.next())
         })
     }
 
@@ -193,7 +193,10 @@ impl State {
         self.end_reset(&pop.group, &topic, id);
         self.metadata.pop_groups.pop(&pop.group, &pop.topic);
         self.change_popped(&pop.group, &topic, id, |popped, next| {
-            *next = selection.scanned.as_ref().map_or(*next, |it| it.end);
+            *next = selection
+                .scanned
+                .as_ref()
+                .map_or(*next, |scanned| scanned.end);
             popped.take(pop, selection)
         })
     }
@@ -202,9 +205,12 @@ impl State {
     /// have been requeued instead, because its copy is still delivered.
     pub(super) fn acknowledge(&mut self, receipts: &[Receipt]) -> CommandOutcome {
         let is_late = receipts.iter().any(|receipt| {
-            let popped = (self.metadata.popped).get(&receipt.group, &receipt.topic, receipt.queue);
+            let popped = self
+                .metadata
+                .popped
+                .get(&receipt.group, &receipt.topic, receipt.queue);
             receipt.offsets.iter().any(|&offset| {
-                popped.and_then(|it| it.get(offset)).is_none()
+                popped.and_then(|popped| popped.get(offset)).is_none()
                     && self.metadata.requeued.may_contain(receipt, offset)
             })
         });
@@ -247,7 +253,7 @@ impl State {
             Expected::InFlight { pop_ms, until_ms } => table
                 .get(&from.group, &from.topic, from.queue)
                 .and_then(|popped| popped.get(from.offset))
-                .is_some_and(|it| (it.pop_ms, it.until_ms) == (pop_ms, until_ms)),
+                .is_some_and(|delivery| (delivery.pop_ms, delivery.until_ms) == (pop_ms, until_ms)),
             Expected::Waiting => self.next_retry(&from.group, &from.topic) == Some(from.offset),
         }
     }
@@ -276,7 +282,9 @@ impl State {
             let is_only = self.metadata.popped.get(group, topic, 0).is_none()
                 && self.next_retry(group, topic) == Some(offset);
             let queue = (is_orderly == Some(true)).then_some(from.queue);
-            (self.metadata.pop_groups).add_retry(group, origin, queue, is_only);
+            self.metadata
+                .pop_groups
+                .add_retry(group, origin, queue, is_only);
         }
     }
 
@@ -287,7 +295,7 @@ impl State {
             let retry = pop_retry_topic(group, topic);
             self.metadata.popped.update_where(
                 |holder, stored| holder == group && (stored == topic || stored == retry),
-                |_, _, popped| popped.cancel_orderly(),
+                Popped::cancel_orderly,
             );
         }
         CommandOutcome::Done
@@ -328,15 +336,12 @@ impl State {
             // Fault injection: the messages in flight are deleted, so they cannot be retried.
             return false;
         }
-        let needed = self
-            .metadata
-            .popped
-            .iter()
-            .filter_map(|(group, topic, queue, popped)| {
-                let min = min_of(mins, (self.topics.by_name(topic)?.incarnation, queue))?;
-                (popped.first()? < min).then(|| (group.to_string(), topic.to_string(), queue, min))
-            });
-        let needed = Vec::from_iter(needed);
+        let in_flight = self.metadata.popped.iter();
+        let needed = in_flight.filter_map(|(group, topic, queue, popped)| {
+            let min = min_of(mins, (self.topics.by_name(topic)?.incarnation, queue))?;
+            (popped.first()? < min).then(|| (group.to_string(), topic.to_string(), queue, min))
+        });
+        let needed: Vec<_> = needed.collect();
         if needed.is_empty() {
             self.metadata
                 .deferred_trim
@@ -362,7 +367,7 @@ impl State {
 }
 
 /// Returns a queue's new first offset from the sorted list of a trim.
-fn min_of(mins: &[(QueueKey, i64)], queue: QueueKey) -> Option<i64> {
+pub(crate) fn min_of(mins: &[(QueueKey, i64)], queue: QueueKey) -> Option<i64> {
     let at = mins.binary_search_by_key(&queue, |(key, _)| *key).ok()?;
     Some(mins[at].1)
 }

@@ -177,9 +177,20 @@ pub(crate) struct Window {
 }
 
 impl Window {
+    /// Panics unless the newest `rows` keys can be found, and precede the position `applied`.
+    pub(crate) fn check_invariants(&self, applied: Position, rows: usize) {
+        assert_eq!(self.by_key.len(), self.slots.len(), "wrong number of keys");
+        for Slot { key, place, .. } in self.slots.iter().rev().take(rows) {
+            assert_eq!(self.find(key), Some(*place), "wrong place of {key:?}");
+            assert!(place.position < applied, "{place:?} is after {applied}");
+        }
+    }
+
     pub(crate) fn find(&self, key: &Key) -> Option<StoredAt> {
         let slot = |number: &u32| &self.slots[number.wrapping_sub(self.oldest) as usize];
-        let number = self.by_key.find(key.0[0], |it| slot(it).key == *key)?;
+        let number = self
+            .by_key
+            .find(key.0[0], |number| slot(number).key == *key)?;
         Some(slot(number).place)
     }
 
@@ -206,12 +217,15 @@ impl Window {
 
     fn push(&mut self, slot: Slot) {
         debug_assert!(
-            (self.slots.back()).is_none_or(|last| last.place.position <= slot.place.position),
+            self.slots
+                .back()
+                .is_none_or(|last| last.place.position <= slot.place.position),
             "keys enter the window in log order"
         );
         let number = self.oldest.wrapping_add(self.slots.len() as u32);
         self.slots.push_back(slot);
-        (self.by_key).insert_unique(slot.key.0[0], number, hasher(&self.slots, self.oldest));
+        self.by_key
+            .insert_unique(slot.key.0[0], number, hasher(&self.slots, self.oldest));
     }
 
     fn evict(&mut self) {
@@ -220,18 +234,13 @@ impl Window {
         {
             if let Ok(found) = self
                 .by_key
-                .find_entry(slot.key.0[0], |it| *it == self.oldest)
+                .find_entry(slot.key.0[0], |number| *number == self.oldest)
             {
                 found.remove();
             }
             self.slots.pop_front();
             self.oldest = self.oldest.wrapping_add(1);
         }
-    }
-
-    #[cfg(test)]
-    pub(crate) fn len(&self) -> usize {
-        self.slots.len()
     }
 
     pub(crate) fn bounds(&self) -> WindowBounds {
@@ -245,7 +254,9 @@ impl Window {
 
     /// Encodes the slots of the sends at or after the log position `from`, oldest first.
     pub(crate) fn slots_from(&self, from: Position) -> Vec<EncodedSlot> {
-        let first = self.slots.partition_point(|it| it.place.position < from);
+        let first = self
+            .slots
+            .partition_point(|slot| slot.place.position < from);
         self.slots.range(first..).map(Slot::encode).collect()
     }
 
@@ -256,7 +267,9 @@ impl Window {
             seen_ms: bounds.seen_ms,
             ..Window::default()
         };
-        slots.iter().for_each(|it| window.push(Slot::decode(it)));
+        slots
+            .iter()
+            .for_each(|slot| window.push(Slot::decode(slot)));
         (slots.len() == bounds.keys).then_some(window)
     }
 }
@@ -300,7 +313,7 @@ mod tests {
         assert_eq!(window.find(&key(1)), Some(place(1)));
         window.advance(61_001);
         assert_eq!(window.find(&key(1)), None);
-        assert_eq!(window.len(), 0);
+        assert_eq!(window.slots.len(), 0);
     }
 
     /// Advances the window from `from` to `to` in steps that are not capped.

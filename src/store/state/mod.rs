@@ -118,16 +118,11 @@ impl Topics {
 
     pub(crate) fn insert(&mut self, topic: Topic) {
         let name = topic.name.clone();
-        let slot = match self.free.pop() {
-            Some(slot) => {
-                self.slots[slot] = Some(topic);
-                slot
-            }
-            None => {
-                self.slots.push(Some(topic));
-                self.slots.len() - 1
-            }
-        };
+        let slot = self.free.pop().unwrap_or_else(|| {
+            self.slots.push(None);
+            self.slots.len() - 1
+        });
+        self.slots[slot] = Some(topic);
         let before = self.by_name.insert(name, slot);
         assert!(before.is_none(), "the inserted topic already exists");
     }

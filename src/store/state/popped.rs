@@ -53,12 +53,12 @@ impl Available {
     pub(crate) fn permits(&self, selection: &PopSelection, end: i64) -> bool {
         let offsets = &selection.offsets;
         match (self, &selection.scanned) {
-            (Available::Again(again), None) => offsets.iter().all(|it| again.contains(it)),
+            (Available::Again(again), None) => offsets.iter().all(|at| again.contains(at)),
             (Available::From { offset, count }, Some(scanned)) => {
                 scanned.start == *offset
                     && (*offset..=end).contains(&scanned.end)
                     && offsets.len() <= POP_MESSAGES_MAX.min(*count)
-                    && offsets.iter().all(|it| scanned.contains(it))
+                    && offsets.iter().all(|at| scanned.contains(at))
             }
             _ => false,
         }
@@ -152,9 +152,16 @@ impl Popped {
         self.batches.keys().next().copied()
     }
 
+    /// Iterates over the offsets of the batch that starts last.
+    pub(crate) fn newest_batch(&self) -> impl Iterator<Item = i64> {
+        let last = self.batches.last_key_value().into_iter();
+        last.flat_map(|(first, batch)| batch.offsets(*first))
+    }
+
     /// Returns the first offset that no pop has examined, given the group's offset.
     pub(crate) fn next(&self, committed: i64) -> i64 {
-        self.orderly.map_or(committed, |it| it.next.max(committed))
+        self.orderly
+            .map_or(committed, |pop| pop.next.max(committed))
     }
 
     /// Returns the group's offset, given the first offset that no pop has examined.
@@ -242,7 +249,7 @@ impl Popped {
     /// Acknowledges a message, even after its invisible time has ended. Returns `false` if the
     /// message is in flight with another receipt. A repeated acknowledgement succeeds.
     pub(crate) fn acknowledge(&mut self, offset: i64, pop_ms: i64) -> bool {
-        let is_valid = self.get(offset).is_none_or(|it| it.pop_ms == pop_ms);
+        let is_valid = self.get(offset).is_none_or(|held| held.pop_ms == pop_ms);
         if is_valid {
             self.remove(offset);
         }
@@ -258,7 +265,7 @@ impl Popped {
         until_ms: i64,
         suspended: bool,
     ) -> bool {
-        let is_valid = |it: &InFlight| it.pop_ms == pop_ms && it.until_ms != EVICTED;
+        let is_valid = |held: &InFlight| held.pop_ms == pop_ms && held.until_ms != EVICTED;
         let Some(mut delivery) = self.get(offset).filter(is_valid) else {
             return false;
         };
@@ -276,18 +283,14 @@ impl Popped {
     /// Extends the invisible time of a message that has a holder. Returns `false` if the message is
     /// not in flight with this receipt, has no holder, or is evicted.
     pub(crate) fn renew(&mut self, offset: i64, pop_ms: i64, until_ms: i64) -> bool {
-        let is_held =
-            |it: &InFlight| it.pop_ms == pop_ms && it.holder.is_some() && it.until_ms != EVICTED;
-        let Some(delivery) = self.get(offset).filter(is_held) else {
+        let is_held = |held: &InFlight| {
+            held.pop_ms == pop_ms && held.holder.is_some() && held.until_ms != EVICTED
+        };
+        let Some(mut delivery) = self.get(offset).filter(is_held) else {
             return false;
         };
-        self.put(
-            offset,
-            InFlight {
-                until_ms,
-                ..delivery
-            },
-        );
+        delivery.until_ms = until_ms;
+        self.put(offset, delivery);
         true
     }
 
@@ -296,7 +299,7 @@ impl Popped {
         let held = self
             .batches
             .iter()
-            .filter(|(_, it)| it.delivery.holder == Some(holder));
+            .filter(|(_, batch)| batch.delivery.holder == Some(holder));
         for (first, mut batch) in Vec::from_iter(held.map(|(first, batch)| (*first, *batch))) {
             self.remove_batch(first);
             batch.delivery.until_ms = batch.delivery.until_ms.min(until_ms);
@@ -308,7 +311,9 @@ impl Popped {
 
     /// Iterates over the holders of the messages, with repetitions.
     pub(crate) fn holders(&self) -> impl Iterator<Item = u64> {
-        self.batches.values().filter_map(|it| it.delivery.holder)
+        self.batches
+            .values()
+            .filter_map(|batch| batch.delivery.holder)
     }
 
     /// Returns up to `limit` messages that must be requeued at log time `now_ms`, by ascending
@@ -333,7 +338,7 @@ impl Popped {
         let ended = self.by_time.range(..(now_ms, i64::MIN));
         let messages = ended
             .map(|(_, first)| (*first, self.batches[first]))
-            .flat_map(|(first, batch)| batch.offsets(first).map(move |it| (it, batch.delivery)));
+            .flat_map(|(first, batch)| batch.offsets(first).map(move |at| (at, batch.delivery)));
         let mut due: Vec<_> = messages.take(limit).collect();
         due.sort_unstable_by_key(|(offset, _)| *offset);
         due
@@ -381,12 +386,12 @@ impl Popped {
     }
 
     /// Cancels the deliveries that the group's new `offset` supersedes: those of an orderly pop,
-    /// and those that the group will read again.
+    /// and the deliveries that the group will read again.
     pub(crate) fn move_offset(&mut self, offset: i64) {
         self.cancel_orderly();
         let batches = self.batches.range(offset.saturating_sub(BATCH_SPAN)..);
         let messages = batches.flat_map(|(first, batch)| batch.offsets(*first));
-        for again in Vec::from_iter(messages.filter(|it| *it >= offset)) {
+        for again in Vec::from_iter(messages.filter(|at| *at >= offset)) {
             self.remove(again);
         }
     }
@@ -415,8 +420,10 @@ impl Popped {
     /// Sets the delivery of a message. The message joins a preceding batch if it can.
     fn put(&mut self, offset: i64, delivery: InFlight) {
         self.remove(offset);
-        let same = self.near(offset).find(|(_, it)| it.delivery == delivery);
-        let (first, before) = same.map_or((offset, 0), |(first, it)| (first, it.members));
+        let same = self
+            .near(offset)
+            .find(|(_, batch)| batch.delivery == delivery);
+        let (first, before) = same.map_or((offset, 0), |(first, batch)| (first, batch.members));
         self.remove_batch(first);
         let members = before | 1 << (offset - first);
         self.insert_batch(first, Batch { members, delivery });

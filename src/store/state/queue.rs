@@ -73,7 +73,24 @@ impl Queue {
         self.next - self.active.len() as i64
     }
 
+    /// Panics unless the offsets are in order, the queue has reached the offset `epoch`, and its
+    /// active messages are in `segment`.
+    pub(crate) fn check_invariants(&self, epoch: i64, segment: Range<Position>) {
+        let order = [0, self.begin, self.min, self.active_first(), self.next];
+        assert!(order.is_sorted(), "queue offsets out of order: {order:?}");
+        assert!(epoch <= self.next, "{order:?} precede the epoch {epoch}");
+        let gaps = self.gaps.iter().flat_map(|gap| [gap.start, gap.end]);
+        let is_ordered = gaps.chain([self.active_first()]).is_sorted();
+        assert!(is_ordered, "gaps {:?} in the offsets {order:?}", self.gaps);
+        for item in self.active.first().into_iter().chain(self.active.last()) {
+            let at = item.position;
+            assert!(segment.contains(&at), "message at {at} outside {segment:?}");
+        }
+    }
+
     pub(crate) fn push(&mut self, item: IndexEntry) {
+        let order = [self.positions.1, item.position];
+        debug_assert!(order.is_sorted(), "messages out of log order: {order:?}");
         if self.min == self.next {
             self.positions.0 = item.position;
         }
@@ -146,12 +163,13 @@ impl Queue {
     ///
     /// # Panics
     ///
-    /// Panics if the queue has a message in the active segment.
+    /// Panics if the queue has a message in the active segment, or ends after `first`.
     pub(crate) fn continue_at(&mut self, first: i64) {
         assert!(
             self.active.is_empty(),
             "an epoch must begin before any message of its segment"
         );
+        assert!(self.next <= first, "epoch {first} precedes {}", self.next);
         let touching = self.gaps.pop_if(|gap| gap.end == self.next);
         self.gaps
             .push(touching.map_or(self.next, |gap| gap.start)..first);

@@ -38,7 +38,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::store::clock::ClockState;
 use crate::store::format::entry::WriteOutcome;
-use crate::store::format::write_id::{Deadline, ForwardedId, Numbered, WriteId};
+use crate::store::format::write_id::{Deadline, ForwardedId, Numbered, OPEN_NUMBERS_MAX, WriteId};
 
 /// Log time in ms without a write after which a session may be dropped. Its node has probably left
 /// the group, and otherwise opens another session.
@@ -96,6 +96,9 @@ impl Session {
 
     /// Drops the outcomes that the node no longer awaited when it numbered `id`.
     fn close_before(&mut self, id: &WriteId) {
+        // The encoding of an id in the log cannot express any other distance.
+        let distance = id.number.wrapping_sub(id.lowest);
+        assert!(distance < OPEN_NUMBERS_MAX, "too many open numbers: {id:?}");
         let closed = id.lowest.saturating_sub(self.lowest);
         let kept = self.outcomes.len() as u64;
         self.outcomes.drain(..closed.min(kept) as usize);
@@ -114,7 +117,8 @@ impl Sessions {
         if self.open_of(node) != replaces || self.find(id).is_some() {
             return;
         }
-        (self.by_node).retain(|_, session| now_ms - session.used_ms < IDLE_MAX_MS);
+        self.by_node
+            .retain(|_, session| now_ms - session.used_ms < IDLE_MAX_MS);
         let session = Session {
             id,
             used_ms: now_ms,
@@ -149,12 +153,15 @@ impl Sessions {
         let Some(session) = session.filter(|session| number >= session.lowest) else {
             return;
         };
+        debug_assert!(copy.id.lowest <= session.lowest, "not admitted: {copy:?}");
         // The encoding of an id bounds this distance.
         let at = (number - session.lowest) as usize;
         if session.outcomes.len() <= at {
             session.outcomes.resize(at + 1, None);
         }
-        session.outcomes[at] = Some(outcome.clone());
+        let earlier = session.outcomes[at].replace(outcome.clone());
+        let is_first = earlier.is_none() || sabotage::on(Sabotage::NumbersForgotten);
+        debug_assert!(is_first, "{copy:?} already had the outcome {earlier:?}");
         if copy.after.is_some() {
             session.last = session.last.max(number);
         }

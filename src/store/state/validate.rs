@@ -7,6 +7,7 @@
 use quorumlog_raft::Position;
 
 use super::State;
+use super::apply_pop::min_of;
 use crate::protocol::names::{QUEUES_MAX, is_pending_topic};
 use crate::store::format::command::{Command, TopicConfig};
 use crate::store::format::pop::{Pop, PopSelection};
@@ -56,7 +57,7 @@ fn check_pop(pop: &Pop, selections: &[PopSelection]) -> Result<(), Violation> {
     [pop.pop_ms, pop.now_ms, pop.invisible_ms]
         .into_iter()
         .try_for_each(check_time)?;
-    let ascends = |it: &PopSelection| it.offsets.is_sorted_by(|a, b| a < b);
+    let ascends = |selection: &PopSelection| selection.offsets.is_sorted_by(|a, b| a < b);
     require(selections.iter().all(ascends), Violation::Offset)
 }
 
@@ -105,8 +106,8 @@ impl State {
             | Command::UnlockAll { .. }
             | Command::AnnounceNode(_)
             | Command::OpenSession { .. }
-            | Command::Recall(..)
-            | Command::RollBack(..)
+            | Command::Recall { .. }
+            | Command::RollBack { .. }
             | Command::Undecided(_)
             | Command::CheckHalves { .. }
             | Command::Acknowledge(_)
@@ -122,10 +123,9 @@ impl State {
 
     /// Returns whether a trim deletes nothing from the active segment.
     fn is_sealed(&self, position: Position, mins: &[(QueueKey, i64)]) -> bool {
-        let min_of = |key| mins.binary_search_by_key(&key, |(key, _)| *key).ok();
         let keeps_active = self.topics.iter().all(|topic| {
             topic.queues.iter().all(|(id, queue)| {
-                min_of((topic.incarnation, *id)).is_none_or(|at| mins[at].1 <= queue.active_first())
+                min_of(mins, (topic.incarnation, *id)).is_none_or(|min| min <= queue.active_first())
             })
         });
         position <= self.segment && mins.is_sorted_by(|a, b| a.0 < b.0) && keeps_active

@@ -11,9 +11,7 @@ use crate::store::format::command::QueueId;
 use crate::store::*;
 
 fn node() -> Node {
-    let mut node = Node::new(1 << 20);
-    node.command(Command::PutTopic(topic("orders", 4)));
-    node
+    Node::with_topics(1 << 20, &["orders"], 4)
 }
 
 #[test]
@@ -31,10 +29,7 @@ fn queue_offsets_count_from_zero_without_holes() {
     assert_eq!(node.store.queue_bounds("orders", 0), None);
     // The records of a batch are consecutive, with a CRC between them.
     let first = node.read_all("orders", 1)[5].len() as u64;
-    let second = node
-        .store
-        .message_at(position + first + 4, super::world::HOST)
-        .unwrap();
+    let second = node.message_at(position + first + 4);
     assert!(second.is_some());
 }
 
@@ -81,18 +76,11 @@ fn deleting_a_topic_keeps_only_its_end_offsets() {
     let message = Message::new("orders", 0, "m").key("K");
     stored(node.send(&message));
     for topic in ["orders", "bills"] {
-        let outcome = node.command(Command::CommitOffset {
-            group: "g".to_string(),
-            topic: topic.to_string(),
-            queue: 0,
-            offset: 1,
-        });
+        let outcome = node.commit_offset("g", topic, 0, 1);
         assert_eq!(outcome, CommandOutcome::Done);
         node.command(lock("a", topic, &[0]));
     }
-    node.command(Command::DeleteTopic {
-        name: "orders".to_string(),
-    });
+    node.delete_topic("orders");
     assert_eq!(node.store.topic("orders"), None);
     assert_eq!(node.store.queue_bounds("orders", 0), None);
     assert_eq!(node.store.consumer_offset("g", "orders", 0), None);
@@ -335,10 +323,7 @@ fn a_recreated_topic_continues_at_the_old_end_offsets() {
     for _ in 0..3 {
         node.send(&Message::new("orders", 1, "old"));
     }
-    let delete = Command::DeleteTopic {
-        name: "orders".to_string(),
-    };
-    node.command(delete.clone());
+    node.delete_topic("orders");
     node = node.restart();
     node.command(Command::PutTopic(topic("orders", 4)));
     assert_eq!(node.store.queue_bounds("orders", 1), Some((3, 3)));
@@ -351,7 +336,7 @@ fn a_recreated_topic_continues_at_the_old_end_offsets() {
     assert!(node.store.is_untrimmed("orders", 1));
     // Recreate the topic twice, and once more without a message in between.
     for end in [4, 4] {
-        node.command(delete.clone());
+        node.delete_topic("orders");
         node.command(Command::PutTopic(topic("orders", 4)));
         assert_eq!(node.store.queue_bounds("orders", 1), Some((end, end)));
     }
@@ -376,28 +361,16 @@ fn only_the_holder_unlocks() {
 #[test]
 fn consumer_offsets_need_a_group_and_a_queue() {
     let mut node = node();
-    let commit = |group: &str, topic: &str, queue, offset| Command::CommitOffset {
-        group: group.to_string(),
-        topic: topic.to_string(),
-        queue,
-        offset,
-    };
-    assert_eq!(
-        node.command(commit("g", "orders", 0, 5)),
-        CommandOutcome::NoSuchGroup
-    );
+    let outcome = node.commit_offset("g", "orders", 0, 5);
+    assert_eq!(outcome, CommandOutcome::NoSuchGroup);
     node.command(Command::EnsureGroup(SubscriptionGroupConfig::new("g")));
     for (topic, queue) in [("nothing", 0), ("orders", 4), ("orders", -1)] {
-        assert_eq!(
-            node.command(commit("g", topic, queue, 5)),
-            CommandOutcome::NoSuchTopic
-        );
+        let outcome = node.commit_offset("g", topic, queue, 5);
+        assert_eq!(outcome, CommandOutcome::NoSuchTopic);
     }
     for offset in [5, 3] {
-        assert_eq!(
-            node.command(commit("g", "orders", 3, offset)),
-            CommandOutcome::Done
-        );
+        let outcome = node.commit_offset("g", "orders", 3, offset);
+        assert_eq!(outcome, CommandOutcome::Done);
         assert_eq!(node.store.consumer_offset("g", "orders", 3), Some(offset));
     }
     assert_eq!(node.store.consumer_offset("g", "orders", 2), None);
@@ -417,12 +390,7 @@ fn groups_and_nodes_are_kept() {
         node,
         broker_id: node,
         address: address.to_string(),
-        grpc_address: String::new(),
-        front_address: String::new(),
-        namesrv_address: String::new(),
-        slave_read: false,
-        settings: Vec::new(),
-        settings_source: Default::default(),
+        ..NodeInfo::default()
     };
     for (id, address) in [(2, "b:1"), (1, "a:1"), (2, "b:2")] {
         node.command(Command::AnnounceNode(info(id, address)));
@@ -438,15 +406,12 @@ fn an_audit_record_names_its_source_and_repeats_no_old_reason() {
             node: 1,
             broker_id: 1,
             address: "h:1".into(),
-            grpc_address: String::new(),
-            front_address: String::new(),
-            namesrv_address: String::new(),
-            slave_read: false,
             settings: vec![("flushDiskType".into(), flush.into())],
             settings_source: crate::store::SettingsSource {
                 file: "b.conf".into(),
                 note: note.into(),
             },
+            ..NodeInfo::default()
         }));
     }
     node.command(Command::SetConfig {

@@ -6,7 +6,8 @@ use super::world::{Message, topic};
 use crate::store::Deduplication;
 use crate::store::format::codec;
 use crate::store::format::command;
-use crate::store::format::entry::{OutcomeWriter, decode_outcomes};
+use crate::store::format::describe::{self, Described};
+use crate::store::format::entry::{decode_outcomes, encode_outcomes};
 use crate::store::format::unit;
 use crate::store::format::unit::{EntryOp, EntryOpErrorKind, EntryOps};
 use crate::store::*;
@@ -47,7 +48,7 @@ fn describe(payload: &[u8]) -> Result<Vec<String>, unit::EntryOpError> {
                 deduplicate,
                 records,
             } => {
-                let number = (unit.copy).map(|Numbered { id, after }| {
+                let number = unit.copy.map(|Numbered { id, after }| {
                     (
                         id.session,
                         id.number,
@@ -156,22 +157,11 @@ fn a_payload_with_any_byte_changed_does_not_panic() {
 #[test]
 #[should_panic(expected = "one send spans the queues orders/3 and orders/4")]
 fn records_of_two_queues_never_make_one_unit() {
-    let message = Message::new("orders", 3, "a");
-    let record = |queue_id| crate::protocol::message::NewRecord {
-        topic: &message.topic,
-        queue_id,
-        flag: 0,
-        sys_flag: 0,
-        born_ms: 0,
-        born_host: super::world::HOST,
-        store_ms: 0,
-        store_host: super::world::HOST,
-        reconsume_times: 0,
-        prepared_transaction_offset: 0,
-        body: b"",
-        properties: b"",
-    };
-    EntryBuilder::new().push_send(&[record(3), record(4)], Deduplication::ByContent);
+    Message::new("orders", 3, "a").with_records(|records| {
+        let mut both = [records, records].concat();
+        both[1].queue_id = 4;
+        EntryBuilder::new().push_send(&both, Deduplication::ByContent);
+    });
 }
 
 #[test]
@@ -196,11 +186,7 @@ fn outcomes_round_trip() {
         }])),
         WriteOutcome::Command(CommandOutcome::Done),
     ];
-    let mut writer = OutcomeWriter::with_units(outcomes.len());
-    for outcome in &outcomes {
-        writer.push(outcome);
-    }
-    let bytes = writer.finish();
+    let bytes = encode_outcomes(&outcomes);
     assert_eq!(decode_outcomes(&bytes).unwrap(), outcomes);
     for length in 1..bytes.len() {
         if let Ok(fewer) = decode_outcomes(&bytes.slice(..length)) {
@@ -226,4 +212,28 @@ fn a_codec_value_of_another_version_is_refused() {
         codec::decode::<CommandOutcome>(&[]),
         Err(codec::CodecError::Empty)
     );
+}
+
+#[test]
+fn all_operations_are_described() {
+    let payload = payload();
+    let units = describe::describe(&payload).unwrap();
+    assert!(matches!(&units[1], Described::Send(records) if records.len() == 3));
+    let put = Command::PutTopic(topic("orders", 4));
+    assert!(matches!(&units[2], Described::Command(command) if *command == put));
+    let (level, offset) = (5, 77);
+    let delayed = PendingMessage::Delayed { level, offset };
+    assert!(matches!(units[5], Described::Delivery { pending, .. } if pending == delayed));
+    assert_eq!(units[5].records()[0].topic(), "orders");
+}
+
+#[test]
+fn a_corrupted_record_body_is_detected() {
+    let start = memchr::memmem::find(&payload(), b"many").unwrap();
+    for at in start..start + 4 {
+        let mut bad = payload().to_vec();
+        bad[at] ^= 1;
+        let error = describe::describe(&bad).unwrap_err().to_string();
+        assert!(error.contains("the record's checksum is wrong"), "{error}");
+    }
 }

@@ -2,7 +2,7 @@
 
 use quorumlog_raft::StateMachine;
 
-use super::world::{Message, Node, stored, topic};
+use super::world::{Message, Node, limits, stored, topic};
 use crate::protocol::filter::Filter;
 use crate::protocol::message::Record;
 use crate::store::*;
@@ -20,12 +20,7 @@ fn begin(node: &mut Node, epoch: i64) {
 
 fn commit(node: &mut Node, group: &str, offset: i64) -> Option<i64> {
     node.command(Command::EnsureGroup(SubscriptionGroupConfig::new(group)));
-    node.command(Command::CommitOffset {
-        group: group.to_string(),
-        topic: "orders".to_string(),
-        queue: 0,
-        offset,
-    });
+    node.commit_offset(group, "orders", 0, offset);
     node.store.consumer_offset(group, "orders", 0)
 }
 
@@ -38,10 +33,7 @@ fn new_node() -> Node {
 
 /// Returns the offsets of all messages from `from` on, read one by one.
 fn read_on(node: &Node, mut from: i64) -> Vec<i64> {
-    let limits = ReadLimits {
-        messages_max: 1,
-        bytes_max: 1,
-    };
+    let limits = limits(1, 1);
     let mut offsets = Vec::new();
     loop {
         match node.read_limited("orders", 0, from, limits, &Filter::All) {
@@ -66,20 +58,15 @@ fn a_new_epoch_continues_above_the_old_masters_offsets() {
         stored(node.send(&Message::new("orders", 0, "old").at(time)));
     }
     begin(&mut node, 1);
-    assert_eq!(
-        node.store.clock().log_time_ms,
-        node.now_ms,
-        "log time has moved"
-    );
+    let log_time_ms = node.store.clock().log_time_ms;
+    assert_eq!(log_time_ms, node.now_ms, "log time has moved");
     assert_eq!(node.store.queue_bounds("orders", 0), Some((0, SECOND)));
     assert_eq!(read_on(&node, 0), [0, 1]);
     // A consumer that had received 700 more messages from the old master.
     assert_eq!(read_on(&node, 700), [0_i64; 0]);
     let mut node = node.restart();
-    assert_eq!(
-        node.store.setting_changes(),
-        ["2026-01-04 02:33:55Z restored"]
-    );
+    let audit = node.store.setting_changes();
+    assert_eq!(audit, ["2026-01-04 02:33:55Z restored"]);
     for time in [300, 400] {
         stored(node.send(&Message::new("orders", 0, "new").at(time)));
     }
@@ -102,11 +89,7 @@ fn a_new_epoch_continues_above_the_old_masters_offsets() {
         let find = |upper| node.store.offset_by_time("orders", 0, time, upper).unwrap();
         let (found, last) = (find(false), find(true));
         // Every offset in the gap resolves to the first message after the gap.
-        assert_eq!(
-            read_on(&node, found).first(),
-            read_on(&node, lower).first(),
-            "{time}"
-        );
+        assert_eq!(read_on(&node, found), read_on(&node, lower), "{time}");
         assert_eq!(last, upper, "{time}");
     }
 

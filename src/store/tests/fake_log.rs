@@ -130,12 +130,8 @@ impl LogState {
             .snapshot
             .as_ref()
             .map_or(0, |snapshot| snapshot.mark.end);
-        self.segments
-            .iter()
-            .copied()
-            .zip(ends)
-            .filter(|segment| segment.0 >= purged)
-            .collect()
+        let all = self.segments.iter().copied().zip(ends);
+        all.filter(|segment| segment.0 >= purged).collect()
     }
 }
 

@@ -1,6 +1,6 @@
 //! Tests of lookups by key: in memory, in index files, of pending messages, and after restarts.
 
-use super::world::{HOST, Message, Node, stored, topic};
+use super::world::{HOST, Message, Node, limits, stored, topic};
 use crate::protocol::message::Record;
 use crate::protocol::names::SCHEDULE_TOPIC;
 use crate::store::*;
@@ -11,10 +11,7 @@ fn query(topic: Option<&str>, key: &str) -> KeyQuery {
         kind: KeyKind::Key,
         key: key.to_string(),
         stored_ms: 0..=i64::MAX,
-        limits: ReadLimits {
-            messages_max: 64,
-            bytes_max: 1 << 20,
-        },
+        limits: limits(64, 1 << 20),
     }
 }
 
@@ -34,10 +31,8 @@ fn find_key(node: &Node, key: &str) -> Vec<String> {
 
 #[test]
 fn a_message_is_found_by_each_of_its_keys_wherever_its_segment_is() {
-    let mut node = Node::new(2_000);
-    for name in ["orders", "others"] {
-        node.command(Command::PutTopic(topic(name, 2)));
-    }
+    let names = ["orders", "others"];
+    let mut node = Node::with_topics(2_000, &names, 2);
     let send = |node: &mut Node, number: usize| {
         let body = format!("message {number}");
         let keys = format!("k{number} every");
@@ -77,8 +72,7 @@ fn a_message_is_found_by_each_of_its_keys_wherever_its_segment_is() {
 
 #[test]
 fn time_and_size_limits_apply_to_key_lookups() {
-    let mut node = Node::new(1_500);
-    node.command(Command::PutTopic(topic("orders", 1)));
+    let mut node = Node::with_topics(1_500, &["orders"], 1);
     for second in 1..=40 {
         let message = Message::new("orders", 0, &format!("{second}")).keys("k");
         stored(node.send(&message.at(second * 1000 + 500)));
@@ -99,8 +93,7 @@ fn time_and_size_limits_apply_to_key_lookups() {
 
 #[test]
 fn a_lookup_finds_the_pending_message_and_then_its_delivered_copy() {
-    let mut node = Node::new(1_500);
-    node.command(Command::PutTopic(topic("orders", 1)));
+    let mut node = Node::with_topics(1_500, &["orders"], 1);
     node.command(Command::PutTopic(topic(SCHEDULE_TOPIC, 3)));
     let waiting = Message::new(SCHEDULE_TOPIC, 2, "waits").keys("k");
     stored(node.send(&waiting.real_topic("orders")));
@@ -136,8 +129,7 @@ fn lookups_omit_deleted_topics_and_duplicate_sends() {
 
 #[test]
 fn a_message_with_very_many_keys_is_found_by_all_of_them() {
-    let mut node = Node::new(4_000);
-    node.command(Command::PutTopic(topic("orders", 1)));
+    let mut node = Node::with_topics(4_000, &["orders"], 1);
     let keys: Vec<_> = (0..500).map(|number| format!("k{number}")).collect();
     stored(node.send(&Message::new("orders", 0, "many").keys(&keys.join(" "))));
     stored(node.send(&Message::new("orders", 0, "one").keys("k499")));
@@ -157,8 +149,7 @@ fn a_message_with_very_many_keys_is_found_by_all_of_them() {
 fn hash_collisions_never_hide_a_message_without_an_error() {
     const WANTED: &str = "abcdefghijklmn";
     const SAME_HASH: &str = "ijmk`hki`kajmn";
-    let mut node = Node::new(1 << 20);
-    node.command(Command::PutTopic(topic("orders", 1)));
+    let mut node = Node::with_topics(1 << 20, &["orders"], 1);
     let message = Message::new("orders", 0, "wanted").keys(WANTED);
     stored(node.send(&message.at(5_000)));
     let hides = Message::new("orders", 0, "hides").at(9_000);
@@ -193,8 +184,7 @@ fn hash_collisions_never_hide_a_message_without_an_error() {
 
 #[test]
 fn keys_are_found_in_a_file_of_many_blocks_evenly_spread_or_not() {
-    let mut node = Node::new(1 << 20);
-    node.command(Command::PutTopic(topic("orders", 1)));
+    let mut node = Node::with_topics(1 << 20, &["orders"], 1);
     let mut number = 0;
     while node.log.segments().len() < 3 {
         let keys = match number % 3 {

@@ -5,11 +5,16 @@ use crate::protocol::names::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC
 use crate::store::*;
 
 fn node(segment_bytes: u64) -> Node {
-    let mut node = Node::new(segment_bytes);
-    for name in ["orders", TIMER_TOPIC, TRANSACTION_HALF_TOPIC] {
-        node.command(Command::PutTopic(topic(name, 1)));
-    }
-    node
+    let names = ["orders", TIMER_TOPIC, TRANSACTION_HALF_TOPIC];
+    Node::with_topics(segment_bytes, &names, 1)
+}
+
+fn recall(offset: i64, bytes: u32) -> Command {
+    Command::Recall { offset, bytes }
+}
+
+fn roll_back(id: i64, bytes: u32) -> Command {
+    Command::RollBack { id, bytes }
 }
 
 fn deliver(node: &mut Node, waiting: PendingMessage, topic: &str) -> WriteOutcome {
@@ -42,30 +47,21 @@ fn timers_are_due_in_time_order_across_segments() {
         waiting.push((due_ms, offset));
     }
     waiting.retain(|(_, offset)| {
-        offset % 5 != 0 || node.command(Command::Recall(*offset, 0)) != CommandOutcome::Done
+        offset % 5 != 0 || node.command(recall(*offset, 0)) != CommandOutcome::Done
     });
     assert_eq!(waiting.len(), 3_200);
     waiting.sort_unstable();
     for now_ms in [0, 2, 400, 950, 1_000] {
         let due = waiting.partition_point(|(due_ms, _)| *due_ms < now_ms);
         let due: Vec<i64> = waiting.drain(..due).map(|(_, offset)| offset).collect();
+        let next = |store: &Store| store.due_timers(TimerKind::Message, now_ms, 300).unwrap();
         for some in due.chunks(300) {
-            assert_eq!(
-                node.store
-                    .due_timers(TimerKind::Message, now_ms, 300)
-                    .unwrap(),
-                some
-            );
+            assert_eq!(next(&node.store), some);
             for offset in some {
                 stored(deliver(&mut node, PendingMessage::Timer(*offset), "orders"));
             }
         }
-        assert!(
-            node.store
-                .due_timers(TimerKind::Message, now_ms, 300)
-                .unwrap()
-                .is_empty()
-        );
+        assert!(next(&node.store).is_empty());
         node = restart_from_checkpoint(node);
         assert_eq!(node.store.pending_timers(), waiting.len() as u64);
     }
@@ -79,12 +75,8 @@ fn only_the_first_outcome_of_a_pending_message_applies() {
         fn(i64, u32) -> Command,
     );
     let kinds: [Kind; 2] = [
-        (TIMER_TOPIC, PendingMessage::Timer, Command::Recall),
-        (
-            TRANSACTION_HALF_TOPIC,
-            PendingMessage::Half,
-            Command::RollBack,
-        ),
+        (TIMER_TOPIC, PendingMessage::Timer, recall),
+        (TRANSACTION_HALF_TOPIC, PendingMessage::Half, roll_back),
     ];
     for (topic, waiting, discard) in kinds {
         let mut node = node(1_000);
@@ -149,8 +141,8 @@ fn pending_bytes_are_exact_through_moves_deliveries_and_restarts() {
         ),
         (&delivery(level, delayed, "deleted"), 0),
         (&delivery(level, delayed, "orders"), delayed),
-        (&discard(Command::Recall(0, large)), large),
-        (&discard(Command::RollBack(0, half)), half),
+        (&discard(recall(0, large)), large),
+        (&discard(roll_back(0, half)), half),
         (
             &delivery(PendingMessage::Timer(2), metadata, "orders"),
             metadata,
@@ -195,7 +187,7 @@ fn timers_of_different_kinds_do_not_hide_each_other() {
         assert_eq!(node.store.due_timers(kind, 30, 999).unwrap(), all[..10]);
         assert_eq!(node.store.due_timers(kind, i64::MAX, 9_999).unwrap(), all);
         for offset in all {
-            node.command(Command::Recall(offset, 0));
+            node.command(recall(offset, 0));
         }
         assert_eq!(node.store.first_due_ms(kind).unwrap(), None);
     }
@@ -223,10 +215,8 @@ fn pending_bytes_are_attributed_to_their_segments() {
         let mut bytes = 0;
         message.with_records(|records| bytes = records[0].encoded_len() as u32);
         match topic {
-            TIMER_TOPIC if number % 3 == 0 => _ = node.command(Command::Recall(offset, bytes)),
-            TRANSACTION_HALF_TOPIC if number < 900 => {
-                _ = node.command(Command::RollBack(offset, bytes))
-            }
+            TIMER_TOPIC if number % 3 == 0 => _ = node.command(recall(offset, bytes)),
+            TRANSACTION_HALF_TOPIC if number < 900 => _ = node.command(roll_back(offset, bytes)),
             _ => pending.push((position, u64::from(bytes))),
         }
     }
@@ -273,7 +263,7 @@ fn a_moved_half_message_keeps_its_transaction() {
     );
     // These outcomes could have been prepared before the moves.
     stored(deliver(&mut node, PendingMessage::Half(0), "orders"));
-    assert_eq!(node.command(Command::RollBack(1, 0)), CommandOutcome::Done);
+    assert_eq!(node.command(roll_back(1, 0)), CommandOutcome::Done);
     assert_eq!(node.store.open_transactions(TransactionScope::All), 0);
 }
 

@@ -13,8 +13,7 @@ const INVISIBLE_MS: i64 = 1_000;
 
 /// Returns a node with `messages` messages in topic `t`, which the groups `g` and `h` pop.
 fn node(segment_bytes: u64, messages: usize, batch: usize) -> Node {
-    let mut node = Node::new(segment_bytes);
-    node.command(Command::PutTopic(topic("t", 1)));
+    let mut node = Node::with_topics(segment_bytes, &["t"], 1);
     for _ in 0..messages / batch {
         node.send(&Message::new("t", 0, "m").batch(batch));
     }
@@ -73,9 +72,9 @@ fn due(node: &Node) -> Vec<Requeue> {
             topic: due.topic.clone(),
             queue: due.queue,
             offset: *offset,
-            expected: delivery.map_or(Expected::Waiting, |it| Expected::InFlight {
-                pop_ms: it.pop_ms,
-                until_ms: it.until_ms,
+            expected: delivery.map_or(Expected::Waiting, |held| Expected::InFlight {
+                pop_ms: held.pop_ms,
+                until_ms: held.until_ms,
             }),
         }));
     }
@@ -86,11 +85,11 @@ fn due(node: &Node) -> Vec<Requeue> {
 fn requeue(node: &mut Node, all: &[Requeue], to: &str) -> Vec<bool> {
     let outcomes = node.commit(|builder| {
         for from in all {
-            Message::new(to, 0, "copy").with_records(|it| builder.push_requeue(from, &it[0]));
+            Message::new(to, 0, "copy")
+                .with_records(|records| builder.push_requeue(from, &records[0]));
         }
     });
-    let is_stored = |outcome: &WriteOutcome| matches!(outcome, WriteOutcome::Stored { .. });
-    outcomes.iter().map(is_stored).collect()
+    outcomes.iter().map(WriteOutcome::is_stored).collect()
 }
 
 fn lag(node: &Node) -> i64 {
@@ -205,7 +204,7 @@ fn evict(node: &mut Node) -> Vec<i64> {
     let trim = node.store.trim_up_to(u64::MAX).unwrap().unwrap();
     node.command(trim.clone());
     let evicted = due(node);
-    assert!(requeue(node, &evicted, RETRY).iter().all(|it| *it));
+    assert!(requeue(node, &evicted, RETRY).iter().all(|stored| *stored));
     node.command(trim);
     assert_eq!(node.store.deferred_trim(), None);
     evicted.iter().map(|from| from.offset).collect()
@@ -258,19 +257,16 @@ fn the_largest_share_of_messages_in_flight_is_small_in_a_checkpoint() {
     let share = IN_FLIGHT_MAX as i64 / 3 * 2;
     let mut node = node(1 << 30, share as usize + 1_000, 1_000);
     let empty = node.state_bytes().len();
+    let plain = pop(&node, "g");
     // The worst case: each message has its own times and its own attempt.
     node.commit(|builder| {
         for offset in 0..share + 100 {
             let pop = Pop {
-                holder: None,
-                group: "g".into(),
-                topic: "t".into(),
-                queues: 0..1,
                 pop_ms: POP_MS + offset,
                 now_ms: offset,
                 invisible_ms: offset % 2 * 7 * 86_400_000,
-                orderly: None,
                 attempt: Some(u64::MAX - offset as u64),
+                ..plain.clone()
             };
             let selection = PopSelection {
                 queue: PopQueue::Topic(0),

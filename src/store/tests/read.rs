@@ -2,22 +2,26 @@
 
 use std::sync::atomic::Ordering;
 
-use super::world::{HOST, Message, Node, stored, topic};
+use super::world::{HOST, Message, Node, limits, stored, topic};
 use crate::protocol::filter::Filter;
 use crate::protocol::message::{Record, tags_code};
 use crate::protocol::sql::Sql;
 use crate::store::persist::log_bytes::LogBytes;
 use crate::store::*;
 
-const ALL: ReadLimits = ReadLimits {
-    messages_max: 100_000,
-    bytes_max: 1 << 30,
-};
+const ALL: ReadLimits = limits(100_000, 1 << 30);
 
 fn node(segment_bytes: u64) -> Node {
-    let mut node = Node::new(segment_bytes);
-    node.command(Command::PutTopic(topic("orders", 4)));
-    node
+    Node::with_topics(segment_bytes, &["orders"], 4)
+}
+
+/// Reads a queue of `orders` from its start. Returns the number of matches and the next offset.
+fn scan(node: &Node, queue: i32, limits: ReadLimits, filter: &Filter) -> (usize, i64) {
+    found(node.read_limited("orders", queue, 0, limits, filter))
+}
+
+fn try_read(store: &Store, wait: Wait) -> Result<ReadOutcome, StoreError> {
+    store.read("orders", 0, 0, ALL, &Filter::All, HOST, wait)
 }
 
 fn only(tag: &str) -> Filter {
@@ -77,11 +81,8 @@ fn read_limits_apply_except_to_the_first_message() {
     }
     let size = node.read_all("orders", 0)[0].len();
     let read = |messages_max, bytes_max| {
-        let limits = ReadLimits {
-            messages_max,
-            bytes_max,
-        };
-        found(node.read_limited("orders", 0, 0, limits, &Filter::All))
+        let limits = limits(messages_max, bytes_max);
+        scan(&node, 0, limits, &Filter::All)
     };
     assert_eq!(read(3, usize::MAX), (3, 3));
     assert_eq!(read(0, usize::MAX), (1, 1));
@@ -99,19 +100,9 @@ fn messages_that_do_not_match_are_skipped() {
         stored(node.send(&Message::new("orders", 0, "m").tag(tag)));
     }
     let only_b = only("B");
-    assert_eq!(
-        found(node.read_limited("orders", 0, 0, ALL, &only_b)),
-        (5, 10)
-    );
+    assert_eq!(scan(&node, 0, ALL, &only_b), (5, 10));
     // The next offset also skips the examined messages after the last match.
-    let two = ReadLimits {
-        messages_max: 2,
-        ..ALL
-    };
-    assert_eq!(
-        found(node.read_limited("orders", 0, 0, two, &only_b)),
-        (2, 5)
-    );
+    assert_eq!(scan(&node, 0, limits(2, 1 << 30), &only_b), (2, 5));
     assert!(matches!(
         node.read_limited("orders", 0, 3, ALL, &only("none")),
         ReadOutcome::NoneMatched {
@@ -123,10 +114,7 @@ fn messages_that_do_not_match_are_skipped() {
     let with_sign = tags_code(Some("negative-hash"));
     stored(node.send(&Message::new("orders", 1, "m").tag("negative-hash")));
     assert!(with_sign < 0);
-    assert_eq!(
-        found(node.read_limited("orders", 1, 0, ALL, &only("negative-hash"))),
-        (1, 1)
-    );
+    assert_eq!(scan(&node, 1, ALL, &only("negative-hash")), (1, 1));
 }
 
 #[test]
@@ -153,10 +141,7 @@ fn a_read_by_properties_keeps_its_limits_and_skips_no_match() {
     let size = node.read_all("orders", 0)[0].len();
     let only_b = Filter::Sql(Sql::parse("TAGS = 'B'").unwrap().into());
     let read = |queue, messages_max, bytes_max| {
-        let limits = ReadLimits {
-            messages_max,
-            bytes_max,
-        };
+        let limits = limits(messages_max, bytes_max);
         node.read_limited("orders", queue, 0, limits, &only_b)
     };
     assert_eq!(found(read(0, 1_000, usize::MAX)), (50, 100));
@@ -178,10 +163,7 @@ fn adjacent_records_share_one_log_read() {
     }
     let reads = || node.log.reads.swap(0, Ordering::Relaxed);
     reads();
-    assert_eq!(
-        found(node.read_limited("orders", 0, 0, ALL, &Filter::All)),
-        (32, 32)
-    );
+    assert_eq!(scan(&node, 0, ALL, &Filter::All), (32, 32));
     assert_eq!(reads(), 1);
 }
 
@@ -203,10 +185,7 @@ fn distant_records_and_long_spans_use_separate_log_reads() {
         stored(node.send(&Message::new("orders", 0, &long)));
     }
     node.log.reads.store(0, Ordering::Relaxed);
-    assert_eq!(
-        found(node.read_limited("orders", 0, 0, ALL, &Filter::All)),
-        (5, 5)
-    );
+    assert_eq!(scan(&node, 0, ALL, &Filter::All), (5, 5));
     assert_eq!(
         node.log.reads.load(Ordering::Relaxed),
         3,
@@ -222,10 +201,7 @@ fn a_read_never_spans_two_segments() {
         stored(node.send(&Message::new("orders", 0, &format!("m{number}"))));
     }
     assert!(node.log.committed(50).segment > 0);
-    assert_eq!(
-        found(node.read_limited("orders", 0, 0, ALL, &Filter::All)),
-        (50, 50)
-    );
+    assert_eq!(scan(&node, 0, ALL, &Filter::All), (50, 50));
 }
 
 #[test]
@@ -234,11 +210,7 @@ fn an_uncached_read_returns_would_block() {
     for _ in 0..20 {
         stored(node.send(&Message::new("orders", 0, "m")));
     }
-    let read = |wait| {
-        node.store
-            .read("orders", 0, 0, ALL, &Filter::All, HOST, wait)
-            .unwrap()
-    };
+    let read = |wait| try_read(&node.store, wait).unwrap();
     node.log.cold.store(true, Ordering::Relaxed);
     assert!(matches!(read(Wait::No), ReadOutcome::WouldBlock));
     assert_eq!(found(read(Wait::Yes)).0, 20);
@@ -248,11 +220,7 @@ fn an_uncached_read_returns_would_block() {
     // The read also would block if only the index file is uncached.
     let node = node.restart();
     node.files.set_cold(100);
-    let read = |wait| {
-        node.store
-            .read("orders", 0, 0, ALL, &Filter::All, HOST, wait)
-            .unwrap()
-    };
+    let read = |wait| try_read(&node.store, wait).unwrap();
     assert!(matches!(read(Wait::No), ReadOutcome::WouldBlock));
     assert_eq!(found(read(Wait::Yes)).0, 20);
     assert_eq!(found(read(Wait::No)).0, 20, "the blocks are cached now");
@@ -267,9 +235,7 @@ fn a_damaged_record_is_never_returned() {
     let length = node.read_all("orders", 0)[1].len() as u64;
     for at in position - 4..position + length {
         node.log.flip(at);
-        let read = node
-            .store
-            .read("orders", 0, 0, ALL, &Filter::All, HOST, Wait::Yes);
+        let read = try_read(&node.store, Wait::Yes);
         let Err(StoreError::Damaged { position: told, .. }) = read else {
             panic!("byte {at}: {read:?}");
         };
@@ -296,14 +262,14 @@ fn only_the_start_of_a_record_is_a_valid_position() {
         positions.push(stored(node.send(&outer)).1);
         let message = Message::new("orders", number % 4, "m").batch(2);
         let position = stored(node.send(&message)).1;
-        let first = node.store.message_at(position, HOST).unwrap().unwrap();
+        let first = node.message_at(position).unwrap();
         positions.extend([position, position + first.len() as u64 + 4]);
     }
     let gone = stored(node.send(&Message::new("orders", 3, "gone"))).1;
     for node in [node.restart()] {
         let end = node.log.segments().last().unwrap().1;
         for position in (0..end + 10).chain([u64::MAX, u64::MAX - 3, 1 << 63]) {
-            let found = node.store.message_at(position, HOST).unwrap();
+            let found = node.message_at(position);
             let expected = positions.contains(&position) || position == gone;
             assert_eq!(found.is_some(), expected, "position {position}");
             if let Some(record) = found {
@@ -318,13 +284,11 @@ fn only_the_start_of_a_record_is_a_valid_position() {
 fn a_message_of_a_deleted_topic_is_not_found_by_position() {
     let mut node = node(1 << 20);
     let position = stored(node.send(&Message::new("orders", 0, "m"))).1;
-    node.command(Command::DeleteTopic {
-        name: "orders".to_string(),
-    });
-    assert!(node.store.message_at(position, HOST).unwrap().is_none());
+    node.delete_topic("orders");
+    assert!(node.message_at(position).is_none());
     node.command(Command::PutTopic(topic("orders", 4)));
     stored(node.send(&Message::new("orders", 0, "m")));
-    assert!(node.store.message_at(position, HOST).unwrap().is_none());
+    assert!(node.message_at(position).is_none());
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::path::Path;
 use quorumlog_raft::StateMachine;
 use quorumlog_raft::env::Files;
 
-use super::world::{HOST, Message, Node, stored, topic};
+use super::world::{Message, Node, stored, topic};
 use crate::store::index::index_file::{IndexFile, Source};
 use crate::store::index::sealed;
 use crate::store::persist::checkpoint;
@@ -17,8 +17,7 @@ use crate::store::*;
 
 /// Returns a node with several sealed segments.
 fn node() -> Node {
-    let mut node = Node::new(2_000);
-    node.command(Command::PutTopic(topic("orders", 3)));
+    let mut node = Node::with_topics(2_000, &["orders"], 3);
     node.command(Command::PutTopic(topic("old", 1)));
     node.command(Command::PutGroup(SubscriptionGroupConfig::new("g")));
     for number in 0..100 {
@@ -27,9 +26,7 @@ fn node() -> Node {
         stored(node.send(&message));
         if number == 50 {
             stored(node.send(&Message::new("old", 0, "old")));
-            node.command(Command::DeleteTopic {
-                name: "old".to_string(),
-            });
+            node.delete_topic("old");
             node.command(Command::PutTopic(topic("old", 1)));
         }
     }
@@ -100,13 +97,7 @@ fn any_corruption_of_a_checkpoint_is_detected() {
     let node = node();
     let newest = node.paths(".ckpt").pop().unwrap();
     let whole = node.file_bytes(&newest);
-    let end = newest
-        .file_stem()
-        .unwrap()
-        .to_str()
-        .unwrap()
-        .parse()
-        .unwrap();
+    let end = boundaries(&node).pop().unwrap();
     let dir = Path::new("/node/checkpoint");
     let load = || checkpoint::read(&*node.files, dir, end, || Ok(None));
     assert!(load().is_ok());
@@ -208,8 +199,7 @@ fn a_start_reads_no_index() {
 
 #[test]
 fn a_segment_with_many_messages_of_a_queue_is_read_block_by_block() {
-    let mut node = Node::new(1 << 20);
-    node.command(Command::PutTopic(topic("orders", 2)));
+    let mut node = Node::with_topics(1 << 20, &["orders"], 2);
     for number in 0..80 {
         let body = format!("batch {number}");
         stored(node.send(&Message::new("orders", 0, &body).batch(100)));
@@ -227,15 +217,14 @@ fn a_segment_with_many_messages_of_a_queue_is_read_block_by_block() {
         let position = crate::protocol::message::Record::parse(record)
             .unwrap()
             .physical_offset();
-        let found = node.store.message_at(position as u64, HOST).unwrap();
+        let found = node.message_at(position as u64);
         assert_eq!(found.as_ref(), Some(record));
     }
 }
 
 #[test]
 fn a_full_disk_only_delays_checkpoints_and_index_files() {
-    let mut node = Node::new(2_000);
-    node.command(Command::PutTopic(topic("orders", 1)));
+    let mut node = Node::with_topics(2_000, &["orders"], 1);
     node.files.set_full(true);
     for number in 0..60 {
         stored(node.send(&Message::new("orders", 0, &format!("{number}"))));

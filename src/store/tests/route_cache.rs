@@ -8,26 +8,16 @@ use crate::store::state::changes;
 use crate::store::*;
 
 fn node_with_everything() -> Node {
-    let mut node = Node::new(1 << 20);
-    node.command(Command::PutTopic(topic("orders", 4)));
+    let mut node = Node::with_topics(1 << 20, &["orders"], 4);
     node.command(Command::PutTopic(topic("bills", 1)));
     node.command(Command::PutGroup(SubscriptionGroupConfig::new("g")));
-    node.command(Command::CommitOffset {
-        group: "g".to_string(),
-        topic: "orders".to_string(),
-        queue: 1,
-        offset: 5,
-    });
+    node.commit_offset("g", "orders", 1, 5);
     node.command(Command::AnnounceNode(NodeInfo {
         node: 1,
         broker_id: 1,
         address: "a:1".to_string(),
-        grpc_address: String::new(),
-        front_address: String::new(),
-        namesrv_address: String::new(),
         slave_read: true,
-        settings: Vec::new(),
-        settings_source: Default::default(),
+        ..NodeInfo::default()
     }));
     node
 }
@@ -41,11 +31,8 @@ fn write(node: &Node, dir: &Path) {
 fn cached_topics(dir: &Path) -> Vec<String> {
     let (tables, cached_routes) = RouteCache::open(dir);
     assert!(tables.is_some());
-    cached_routes
-        .topics
-        .into_iter()
-        .map(|topic| topic.name)
-        .collect()
+    let topics = cached_routes.topics.into_iter();
+    topics.map(|topic| topic.name).collect()
 }
 
 #[test]
@@ -55,9 +42,7 @@ fn topics_and_nodes_are_cached_across_a_restart() {
     write(&node, dir.path());
     assert_eq!(cached_topics(dir.path()), ["bills", "orders"]);
     assert_eq!(RouteCache::open(dir.path()).1.nodes, node.store.nodes());
-    node.command(Command::DeleteTopic {
-        name: "bills".to_string(),
-    });
+    node.delete_topic("bills");
     write(&node, dir.path());
     assert_eq!(cached_topics(dir.path()), ["orders"]);
 }

@@ -8,17 +8,13 @@ use quorumlog_raft::StateMachine;
 use quorumlog_raft::env::Env;
 
 use super::fake_log::FakeLog;
-use super::world::{HOST, Message, topic};
+use super::world::{HOST, Message, limits, topic};
 use crate::protocol::filter::Filter;
 use crate::store::persist::log_bytes;
 use crate::store::*;
 
 fn open(dir: &Path, log: &FakeLog) -> (Store, Machine) {
-    let options = StoreOptions {
-        dir: dir.to_path_buf(),
-        env: Env::real(),
-    };
-    Store::open_over(options, Arc::new(log.clone())).unwrap()
+    Store::open_over(dir, &Env::real(), Arc::new(log.clone())).unwrap()
 }
 
 fn append(log: &FakeLog, machine: &mut Machine, build: impl FnOnce(&mut EntryBuilder)) {
@@ -29,10 +25,7 @@ fn append(log: &FakeLog, machine: &mut Machine, build: impl FnOnce(&mut EntryBui
 }
 
 fn read(store: &Store, from: i64) -> (Bytes, i64) {
-    let limits = ReadLimits {
-        messages_max: 1_000,
-        bytes_max: 1 << 30,
-    };
+    let limits = limits(1_000, 1 << 30);
     let outcome = store.read("orders", 0, from, limits, &Filter::All, HOST, Wait::Yes);
     match outcome.unwrap() {
         ReadOutcome::Found { records, next, .. } => (records, next),

@@ -3,23 +3,20 @@
 use std::sync::Arc;
 
 use super::fake_log::FakeLog;
-use super::world::{HOST, Message, Node, stored, topic};
+use super::world::{Message, Node, stored};
 use crate::protocol::names::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
 use crate::store::persist::log_bytes::LogBytes;
 use crate::store::*;
 
 fn node() -> Node {
-    let mut node = Node::new(2_000);
-    for name in [
+    let names = [
         "busy",
         "quiet",
         SCHEDULE_TOPIC,
         TIMER_TOPIC,
         TRANSACTION_HALF_TOPIC,
-    ] {
-        node.command(Command::PutTopic(topic(name, 1)));
-    }
-    node
+    ];
+    Node::with_topics(2_000, &names, 1)
 }
 
 /// Sends `count` messages one second apart, and returns their positions.
@@ -63,18 +60,8 @@ fn all_replicas_trim_the_same_messages_and_files() {
             replica.read("quiet", 0, 0),
             ReadOutcome::OutOfRange { min: 1, max: 1 }
         ));
-        assert_eq!(
-            replica.store.message_at(positions[min - 1], HOST).unwrap(),
-            None
-        );
-        assert_eq!(
-            replica
-                .store
-                .message_at(positions[min], HOST)
-                .unwrap()
-                .unwrap(),
-            all[min]
-        );
+        assert_eq!(replica.message_at(positions[min - 1]), None);
+        assert_eq!(replica.message_at(positions[min]).unwrap(), all[min]);
         assert_eq!(
             replica.store.offset_by_time("busy", 0, 0, false).unwrap(),
             min as i64
@@ -138,8 +125,7 @@ fn steps_of_wall_time_do_not_change_the_age_of_messages() {
 
 #[test]
 fn each_of_many_queues_is_found_in_the_few_segments_that_it_has_messages_in() {
-    let mut node = Node::new(10_000);
-    node.command(Command::PutTopic(topic("wide", 700)));
+    let mut node = Node::with_topics(10_000, &["wide"], 700);
     let send = |number| stored(node.send(&Message::new("wide", number * 11 % 700, "m")));
     let sent: Vec<_> = (0..2_100).map(send).collect();
     for (number, (offset, position, _)) in sent.into_iter().enumerate().rev() {
@@ -173,12 +159,7 @@ fn lag_and_age_count_only_retained_messages() {
     let mut node = node();
     assert_eq!(node.store.earliest_store_time().unwrap(), None);
     node.command(Command::PutGroup(SubscriptionGroupConfig::new("g")));
-    node.command(Command::CommitOffset {
-        group: "g".into(),
-        topic: "busy".into(),
-        queue: 0,
-        offset: 5,
-    });
+    node.commit_offset("g", "busy", 0, 5);
     stored(node.send(&Message::new("quiet", 0, "first").at(7)));
     assert_eq!(node.store.earliest_store_time().unwrap(), Some(7));
     let positions = Vec::from_iter(

@@ -34,17 +34,23 @@ impl Node {
         Node::open(FakeLog::new(segment_bytes), Arc::default())
     }
 
+    pub fn with_topics(segment_bytes: u64, names: &[&str], queues: u32) -> Node {
+        let mut node = Node::new(segment_bytes);
+        for name in names {
+            node.command(Command::PutTopic(topic(name, queues)));
+        }
+        node
+    }
+
     /// Opens the store and replays the log from where it was restored.
     pub fn open(log: FakeLog, files: Arc<FaultyFiles>) -> Node {
-        let options = StoreOptions {
-            dir: PathBuf::from("/node"),
-            env: Env {
-                files: files.clone(),
-                writer: WriterMode::Task,
-                ..Env::real()
-            },
+        let env = Env {
+            files: files.clone(),
+            writer: WriterMode::Task,
+            ..Env::real()
         };
-        let (store, mut machine) = Store::open_over(options, Arc::new(log.clone())).unwrap();
+        let opened = Store::open_over(Path::new("/node"), &env, Arc::new(log.clone()));
+        let (store, mut machine) = opened.unwrap();
         let from = machine.restored().map_or(0, |mark| mark.id.index + 1);
         for number in from as usize..log.entries() {
             machine.apply(&log.committed(number));
@@ -113,6 +119,29 @@ impl Node {
         }
     }
 
+    pub fn delete_topic(&mut self, name: &str) {
+        self.command(Command::DeleteTopic { name: name.into() });
+    }
+
+    pub fn commit_offset(
+        &mut self,
+        group: &str,
+        topic: &str,
+        queue: i32,
+        offset: i64,
+    ) -> CommandOutcome {
+        self.command(Command::CommitOffset {
+            group: group.into(),
+            topic: topic.into(),
+            queue,
+            offset,
+        })
+    }
+
+    pub fn message_at(&self, position: u64) -> Option<Bytes> {
+        self.store.message_at(position, HOST).unwrap()
+    }
+
     pub fn send(&mut self, message: &Message) -> WriteOutcome {
         let mut outcomes = self.commit(|builder| message.push(builder));
         assert_eq!(outcomes.len(), 1);
@@ -120,11 +149,7 @@ impl Node {
     }
 
     pub fn read(&self, topic: &str, queue: i32, from: i64) -> ReadOutcome {
-        let limits = ReadLimits {
-            messages_max: 32,
-            bytes_max: 256 * 1024,
-        };
-        self.read_limited(topic, queue, from, limits, &Filter::All)
+        self.read_limited(topic, queue, from, limits(32, 256 * 1024), &Filter::All)
     }
 
     pub fn read_limited(
@@ -289,16 +314,12 @@ impl Message {
             .map(|body| NewRecord {
                 topic: &self.topic,
                 queue_id: self.queue,
-                flag: 0,
-                sys_flag: 0,
                 born_ms: 1,
                 born_host: self.sender,
                 store_ms: self.store_ms,
-                store_host: HOST,
-                reconsume_times: 0,
-                prepared_transaction_offset: 0,
                 body,
                 properties: &properties,
+                ..crate::protocol::message::tests::sample()
             })
             .collect();
         use_them(&records);
@@ -306,14 +327,13 @@ impl Message {
 }
 
 pub fn topic(name: &str, queues: u32) -> TopicConfig {
-    TopicConfig {
-        name: name.to_string(),
-        read_queues: queues,
-        write_queues: queues,
-        perm: 6,
-        sys_flag: 0,
-        order: false,
-        attributes: String::new(),
+    TopicConfig::plain(name, queues, 6)
+}
+
+pub const fn limits(messages_max: usize, bytes_max: usize) -> ReadLimits {
+    ReadLimits {
+        messages_max,
+        bytes_max,
     }
 }
 

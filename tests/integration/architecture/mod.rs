@@ -14,6 +14,12 @@ const CRATES: [&str; 4] = ["src", "raft/src", "chaos/src", "chaos/sim/src"];
 /// Folders of integration tests.
 const TEST_FOLDERS: [&str; 3] = ["tests", "raft/tests", "chaos/sim/tests"];
 
+/// The folders of `src/broker`: the shared context, and then the features.
+const BROKER: &str = "context clients naming pending retention produce pull pop admin status";
+
+/// Modules that start tasks without a `Tasks` or a `JoinSet`.
+const DETACHING: &[&str] = &["tasks"];
+
 /// Layers of `src/` and of its large folders. A layer may import only the layers before it.
 const LAYERS: [(&[&str], &str); 3] = [
     (
@@ -21,10 +27,7 @@ const LAYERS: [(&[&str], &str); 3] = [
         "protocol access api limits config tls client store cluster broker server import node cli",
     ),
     (&["store"], "index format state persist read salvage"),
-    (
-        &["broker"],
-        "context naming scheduled produce consume admin status",
-    ),
+    (&["broker"], BROKER),
 ];
 
 fn files(folder: &str) -> Files {
@@ -97,5 +100,34 @@ fn only_the_drill_and_cluster_commands_import_the_harness() {
 fn data_plane_handlers_do_not_depend_on_remoting() {
     check(&["src"], |folder| {
         rules::remoting_in_data_plane(&parse(folder))
+    });
+}
+
+#[test]
+fn no_feature_can_reach_the_fields_of_another() {
+    let features: Vec<_> = BROKER.split(' ').skip(1).collect();
+    check(&["src"], |src| {
+        rules::feature_fields(&parse(src), &features)
+    });
+}
+
+#[test]
+fn every_long_lived_task_has_an_owner() {
+    check(&["src", "raft/src"], |folder| {
+        rules::unowned_tasks(&parse(folder), DETACHING)
+    });
+}
+
+#[test]
+fn no_string_error_crosses_a_module_boundary() {
+    check(&[&CRATES[..], &TEST_FOLDERS].concat(), |folder| {
+        rules::string_errors(&files(folder))
+    });
+}
+
+#[test]
+fn no_line_exceeds_100_columns() {
+    check(&[&CRATES[..], &TEST_FOLDERS].concat(), |folder| {
+        rules::long_lines(&files(folder))
     });
 }

@@ -2,6 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use syn::visit::{self, Visit};
+use syn::{GenericArgument, PathArguments, Type, Visibility};
+
 use super::sources::{EXTERNAL, Files, Segments, Sources, module_of};
 
 /// Violations of a rule, sorted and without duplicates.
@@ -173,4 +176,96 @@ pub fn remoting_in_data_plane(sources: &Sources) -> Violations {
         }
     }
     found
+}
+
+/// Each of the broker's `features` declares its state in `state.rs`, with fields that are private
+/// to its folder. The compiler then rejects every access from another feature.
+pub fn feature_fields(sources: &Sources, features: &[&str]) -> Violations {
+    let mut found = Violations::new();
+    for feature in features {
+        let state = module_of(&format!("broker/{feature}/state.rs"));
+        if !sources.modules.contains(&state) {
+            found.insert(format!("{feature} has no state.rs"));
+        }
+        let open = sources.open_fields.iter().filter(|open| open.0 == state);
+        found.extend(open.map(|(_, field)| format!("{feature} exposes .{field}")));
+    }
+    found
+}
+
+/// Only the modules in `allowed` start a task that has no owner.
+pub fn unowned_tasks(sources: &Sources, allowed: &[&str]) -> Violations {
+    let spawns = ["tokio::spawn", "tokio::task::spawn", "tasks::detach"];
+    let mut found = Violations::new();
+    for import in sources.imports() {
+        let (from, path) = (import.from.join("::"), import.path.join("::"));
+        if spawns.iter().any(|spawn| path.ends_with(spawn)) && !allowed.contains(&&*from) {
+            found.insert(format!("{from} starts a task without an owner"));
+        }
+    }
+    found
+}
+
+/// No line exceeds 100 columns, unless it has a raw string, a URL or a row of a table.
+pub fn long_lines(files: &Files) -> Violations {
+    let mut found = Violations::new();
+    for (file, text) in files {
+        for (number, line) in (1..).zip(text.lines()) {
+            let unbreakable = ["r#\"", "://", "//! |", "/// |"];
+            if line.chars().count() > 100 && !unbreakable.iter().any(|mark| line.contains(mark)) {
+                found.insert(format!("{file}:{number} exceeds 100 columns"));
+            }
+        }
+    }
+    found
+}
+
+/// No function, trait or type alias that other modules can use has a string as its error.
+pub fn string_errors(files: &Files) -> Violations {
+    let mut found = Violations::new();
+    for (file, text) in files {
+        let mut visitor = StringErrors::default();
+        visitor.visit_file(&syn::parse_file(text).expect("valid Rust"));
+        found.extend(visitor.found.iter().map(|name| format!("{file}: {name}")));
+    }
+    found
+}
+
+/// Finds the public items whose signatures contain `Result<_, String>` or `Result<_, &str>`.
+#[derive(Default)]
+struct StringErrors {
+    is_public: bool,
+    /// The first identifier after the latest visibility, which is the name of its item.
+    item: Option<String>,
+    found: Vec<String>,
+}
+
+impl Visit<'_> for StringErrors {
+    fn visit_visibility(&mut self, visibility: &Visibility) {
+        self.is_public = !matches!(visibility, Visibility::Inherited);
+        self.item = None;
+    }
+
+    fn visit_ident(&mut self, name: &syn::Ident) {
+        self.item.get_or_insert_with(|| name.to_string());
+    }
+
+    fn visit_block(&mut self, _: &syn::Block) {}
+
+    fn visit_path_segment(&mut self, segment: &syn::PathSegment) {
+        fn is_string(error: &Type) -> bool {
+            match error {
+                Type::Path(name) => name.path.is_ident("String") || name.path.is_ident("str"),
+                Type::Reference(reference) => is_string(&reference.elem),
+                _ => false,
+            }
+        }
+        if let PathArguments::AngleBracketed(generics) = &segment.arguments
+            && let Some(GenericArgument::Type(error)) = generics.args.get(1)
+            && (self.is_public && segment.ident == "Result" && is_string(error))
+        {
+            self.found.extend(self.item.clone());
+        }
+        visit::visit_path_segment(self, segment);
+    }
 }

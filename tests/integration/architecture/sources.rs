@@ -66,6 +66,8 @@ pub struct Sources {
     pub modules: BTreeSet<Segments>,
     /// Pairs of a file's module and the name of a field that the file accesses.
     pub fields: BTreeSet<(Segments, String)>,
+    /// Pairs of a module and a field that it declares as visible beyond its parent module.
+    pub open_fields: BTreeSet<(Segments, String)>,
     /// Name by which the crate's binary refers to its library.
     library: Option<&'static str>,
     test_modules: Vec<Segments>,
@@ -269,6 +271,19 @@ impl Visit<'_> for Sources {
         let segments = path.segments.iter().map(|each| each.ident.to_string());
         self.mention(segments.collect(), false);
         visit::visit_path(self, path);
+    }
+
+    fn visit_field(&mut self, field: &syn::Field) {
+        let is_open = match &field.vis {
+            Visibility::Public(_) => true,
+            Visibility::Restricted(scope) => !scope.path.is_ident("super"),
+            Visibility::Inherited => false,
+        };
+        if is_open {
+            let name = field.ident.as_ref().map_or("0".into(), ToString::to_string);
+            self.open_fields.insert((self.current.clone(), name));
+        }
+        visit::visit_field(self, field);
     }
 
     fn visit_member(&mut self, member: &syn::Member) {

@@ -174,3 +174,27 @@ fn remoting_is_found_in_a_data_plane_handler() {
         assert_found(rules::remoting_in_data_plane(&sources), &[&expected]);
     }
 }
+
+#[test]
+fn open_fields_unowned_tasks_string_errors_and_long_lines_are_found() {
+    let state = "pub struct A { a: u8, pub(super) b: u8, pub(crate) c: u8 }";
+    let found = rules::feature_fields(&parse(&[("broker/a/state.rs", state)]), &["a", "b"]);
+    assert_found(found, &["a exposes .c", "b has no state.rs"]);
+
+    for code in [
+        "use tokio::task; fn f() { task::spawn(g()); }",
+        "use raft::tasks::detach;",
+    ] {
+        let found = rules::unowned_tasks(&parse(&[("a.rs", code), ("b.rs", code)]), &["b"]);
+        assert_found(found, &["a starts a task without an owner"]);
+    }
+
+    let code = "pub(super) fn f() -> Box<Result<(), String>> {} fn g() -> Result<(), String> {}
+        pub trait T { fn h() -> Result<u8, &str>; } pub fn i() -> Result<String, E> {}";
+    let found = rules::string_errors(&files(&[("a.rs", code)]));
+    assert_found(found, &["a.rs: T", "a.rs: f"]);
+
+    let lines = format!("{:100}\n{:101}", "", "");
+    let found = rules::long_lines(&files(&[("a.rs", &lines)]));
+    assert_found(found, &["a.rs:2 exceeds 100 columns"]);
+}

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use quorumlog_chaos::cluster::WallClock;
 pub use quorumlog_chaos::simulator::wall_ms as real_ms;
-use quorumlog_chaos::wire::{Connection, Message, Pull, Record, SendOptions};
+use quorumlog_chaos::wire::{Connection, Message, Pull, Record};
 
-use super::pair::until;
+use super::requests::put;
 use super::{Cluster, Setup, read_at_least};
 
 pub const HOUR_MS: i64 = 3_600_000;
@@ -15,6 +15,13 @@ pub const HOUR_MS: i64 = 3_600_000;
 pub const PROBES: &str = "probes";
 /// The largest error of group wall time that a test accepts, in ms. The broker tolerates 1 s.
 const ERROR_MAX_MS: i64 = 2_000;
+
+#[derive(Debug, thiserror::Error)]
+#[error("the store time is {found_ms} ms ahead, not {ahead_ms}")]
+pub struct WrongTime {
+    found_ms: i64,
+    ahead_ms: i64,
+}
 
 /// Creates a system clock that is `ahead_ms` ahead of the real time.
 pub fn clock(file: &Path, ahead_ms: i64) -> WallClock {
@@ -51,24 +58,12 @@ pub async fn start(setup: Setup, ahead_ms: i64) -> (Cluster, Vec<WallClock>) {
     (cluster, clocks)
 }
 
-/// Repeats a send until it is stored, and returns its queue offset.
-pub async fn store(to: &Connection, message: &Message) -> i64 {
-    let mut offset = None;
-    until("the message is stored", async || {
-        let outcome = to.send(message, &SendOptions::default()).await;
-        offset = outcome.stored().map(|stored| stored.offset);
-        offset.is_some()
-    })
-    .await;
-    offset.expect("the wait has ended")
-}
-
 /// Stores a message in [`PROBES`]. Returns its record as `Ok` if its store time shows that group
 /// wall time is `ahead_ms` ahead of the real time.
-pub async fn probe(to: &Connection, ahead_ms: i64) -> Result<Record, String> {
+pub async fn probe(to: &Connection, ahead_ms: i64) -> Result<Record, WrongTime> {
     let before_ms = real_ms();
     let key = format!("probe-{before_ms}");
-    let offset = store(to, &Message::new(PROBES, 0, &key, "probe")).await;
+    let offset = put(to, &Message::new(PROBES, 0, &key, "probe")).await;
     let expected = before_ms - ERROR_MAX_MS..=real_ms() + ERROR_MAX_MS;
     let pull = Pull::new("probers", PROBES, 0, offset);
     let mut records = read_at_least(to, pull, 1, Duration::from_secs(60)).await;
@@ -77,7 +72,5 @@ pub async fn probe(to: &Connection, ahead_ms: i64) -> Result<Record, String> {
         return Ok(record);
     }
     let found_ms = record.store_ms - before_ms;
-    Err(format!(
-        "the store time is {found_ms} ms ahead, not {ahead_ms}"
-    ))
+    Err(WrongTime { found_ms, ahead_ms })
 }

@@ -5,7 +5,7 @@
 
 use std::fs::File;
 use std::path::Path;
-use std::process::{Child, Command};
+use std::process::Child;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -35,8 +35,7 @@ impl DemoGroup {
             let seed = std::process::id() + STARTS.fetch_add(1, Ordering::Relaxed);
             let base_port = 52_100 + seed % 20 * 30;
             let file = File::create(log.path()).expect("the output file");
-            let process = Command::new(env!("CARGO_BIN_EXE_quorumlog"))
-                .args(arguments.split(' '))
+            let process = super::cli::cli(arguments)
                 .args(["--base-port", &base_port.to_string()])
                 .stderr(file.try_clone().expect("the output file"))
                 .stdout(file)

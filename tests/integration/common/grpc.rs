@@ -10,25 +10,22 @@ use hyper::body::{Frame, Incoming};
 use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
+use quorumlog::protocol::grpc::TransactionResolution as Resolution;
 use quorumlog::protocol::grpc::{self, Code, Content, PATH_PREFIX, Resource, Status};
 use quorumlog_chaos::simulator;
 use tonic::body::Body;
 
-use super::pair::until;
+use super::wait::until_ok;
 use super::{Cluster, Setup};
 
 /// Writes the files of a cluster whose nodes have the gRPC port [`address`].
 pub async fn prepare(setup: Setup) -> Cluster {
     let mut cluster = Cluster::prepare(setup).await;
-    enable(&mut cluster);
-    cluster
-}
-
-pub fn enable(cluster: &mut Cluster) {
     for at in 0..cluster.len() {
-        let line = format!("grpcServerPort={}", address(cluster, at).port());
+        let line = format!("grpcServerPort={}", address(&cluster, at).port());
         cluster.configure(at, &line);
     }
+    cluster
 }
 
 pub fn address(cluster: &Cluster, at: usize) -> SocketAddr {
@@ -93,13 +90,8 @@ pub struct Client {
 impl Client {
     /// Connects to a node as a Java client, and waits until the node accepts connections.
     pub async fn connect(to: SocketAddr, id: &str) -> Client {
-        let mut client = None;
-        until("the gRPC port is open", async || {
-            client = Client::try_connect(to, id).await;
-            client.is_some()
-        })
-        .await;
-        client.unwrap()
+        let attempt = async || Client::try_connect(to, id).await.ok_or(to);
+        until_ok("the gRPC port is open", attempt).await
     }
 
     pub async fn try_connect(to: SocketAddr, id: &str) -> Option<Client> {
@@ -121,7 +113,7 @@ impl Client {
     }
 
     pub fn with(mut self, name: &'static str, value: &str) -> Client {
-        self.headers.retain(|it| it.0 != name);
+        self.headers.retain(|header| header.0 != name);
         self.headers.push((name, value.to_string()));
         self
     }
@@ -153,7 +145,7 @@ impl Client {
         for (name, value) in &self.headers {
             request = request.header(*name, value);
         }
-        let body = StreamBody::new(body.map(|it| Ok::<_, tonic::Status>(Frame::data(it))));
+        let body = StreamBody::new(body.map(|data| Ok::<_, tonic::Status>(Frame::data(data))));
         let response = self
             .sender
             .clone()
@@ -187,6 +179,30 @@ impl Client {
             .unwrap()
     }
 
+    pub async fn code(&self, method: &str, request: &impl Message) -> Code {
+        self.status(method, request).await.code()
+    }
+
+    pub async fn end_transaction(&self, topic: &str, id: &str, resolution: Resolution) -> Status {
+        let request = grpc::EndTransactionRequest {
+            topic: named(topic),
+            transaction_id: id.into(),
+            resolution: resolution.into(),
+        };
+        self.status("EndTransaction", &request).await
+    }
+
+    /// Moves a received message to the group's dead-letter queue.
+    pub async fn dead_letter(&self, group: &str, message: &grpc::Message) -> Status {
+        let request = grpc::ForwardMessageToDeadLetterQueueRequest {
+            group: named(group),
+            topic: message.topic.clone(),
+            receipt_handle: system(message).receipt_handle().into(),
+        };
+        self.status("ForwardMessageToDeadLetterQueue", &request)
+            .await
+    }
+
     pub async fn try_send(&self, message: &grpc::Message) -> grpc::SendMessageResponse {
         let messages = vec![message.clone()];
         self.call("SendMessage", &grpc::SendMessageRequest { messages })
@@ -216,9 +232,9 @@ impl Client {
         while let Some(grpc::ReceiveMessageResponse { content }) = responses.next().await {
             match content.unwrap() {
                 Content::Message(message) => messages.push(*message),
-                Content::Status(it) => assert!(
-                    matches!(it.code(), Code::Ok | Code::MessageNotFound),
-                    "{it:?}"
+                Content::Status(status) => assert!(
+                    matches!(status.code(), Code::Ok | Code::MessageNotFound),
+                    "{status:?}"
                 ),
                 Content::DeliveryTimestamp(_) => {}
             }
@@ -236,7 +252,7 @@ impl Client {
             topic: message.topic.clone(),
             entries: vec![entry],
         };
-        self.status("AckMessage", &request).await.code()
+        self.code("AckMessage", &request).await
     }
 
     /// Opens a telemetry stream, sends the settings, and keeps the stream open.
@@ -268,7 +284,7 @@ pub struct Responses {
 impl Responses {
     pub async fn next<R: Message + Default>(&mut self) -> Option<R> {
         let length = |buffer: &[u8]| Some(buffer.get(1..5)?.get_u32() as usize);
-        while length(&self.buffer).is_none_or(|it| self.buffer.len() < 5 + it) {
+        while length(&self.buffer).is_none_or(|size| self.buffer.len() < 5 + size) {
             match self.body.frame().await?.ok()?.into_data() {
                 Ok(data) => self.buffer.extend_from_slice(&data),
                 Err(frame) => self.end = tonic::Status::from_header_map(frame.trailers_ref()?),

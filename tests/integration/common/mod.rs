@@ -3,13 +3,16 @@
 //! The processes are simulated in a test that is marked [`simulated`], and real in any other test.
 //! The methods panic on errors. The files of a failed test are kept for inspection.
 
+pub mod cli;
 pub mod clocks;
 pub mod demo_group;
 pub mod drills;
 pub mod grpc;
 pub mod pair;
+pub mod prelude;
 pub mod requests;
 pub mod small_disk;
+pub mod wait;
 
 use std::net::SocketAddr;
 use std::ops::Deref;
@@ -19,10 +22,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorumlog_chaos::checker::{self, Options, Report};
-use quorumlog_chaos::cluster::{self, ClusterError, Placement, Site, newest_leader};
+use quorumlog_chaos::cluster::{self, Broker, ClusterError, Placement, Site, newest_leader};
 use quorumlog_chaos::history::Recorder;
+use quorumlog_chaos::retry::retry;
 use quorumlog_chaos::wire::{Connection, Pull, Record, Route};
-use quorumlog_chaos::workload::{Drainer, Node, Producers, Readers};
+use quorumlog_chaos::workload::{Drainer, Producers, Readers};
+use tempfile::TempDir;
 use tokio::time::Instant;
 
 /// Makes an `async fn` a test on virtual time: `#[apply(simulated)]`. See
@@ -64,19 +69,36 @@ pub struct Setup {
 
 impl Default for Setup {
     fn default() -> Self {
-        let setup = Setup {
-            nodes: 3,
-            overrides: Vec::new(),
-        };
-        setup.with("autoCreateTopicEnable", "true")
+        Setup::of(3)
     }
 }
 
 impl Setup {
+    /// Returns the default settings for a group of `nodes` nodes.
+    pub fn of(nodes: usize) -> Setup {
+        let overrides = Vec::new();
+        Setup { nodes, overrides }.with("autoCreateTopicEnable", "true")
+    }
+
+    pub fn single() -> Setup {
+        Setup::of(1)
+    }
+
+    /// Starts a cluster, and creates one topic.
+    pub async fn start(self, topic: &str, queues: i32) -> Cluster {
+        let started = Cluster::start_with(self).await;
+        started.create_topic(topic, queues).await;
+        started
+    }
+
+    pub fn with_all(self, keys: &[(&str, &str)]) -> Setup {
+        let with = |setup: Setup, &(key, value): &(&str, &str)| setup.with(key, value);
+        keys.iter().fold(self, with)
+    }
+
     /// Applies [`SLOW_ELECTIONS`], for tests that need one leader throughout.
     pub fn with_slow_elections(self) -> Setup {
-        let with = |setup: Setup, (key, value)| setup.with(key, value);
-        SLOW_ELECTIONS.into_iter().fold(self, with)
+        self.with_all(&SLOW_ELECTIONS)
     }
 
     /// Replaces the DLedger keys of a group of three by those of controller mode. The nodes get the
@@ -100,7 +122,7 @@ impl Setup {
 /// A running cluster. Dropping it kills the processes.
 pub struct Cluster {
     processes: cluster::Cluster,
-    dir: Option<tempfile::TempDir>,
+    dir: TempDir,
 }
 
 /// Exposes the read-only methods of the harness's cluster.
@@ -112,14 +134,28 @@ impl Deref for Cluster {
     }
 }
 
-fn done<T>(result: Result<T, ClusterError>) -> T {
-    result.unwrap_or_else(|error| panic!("{error}"))
+#[track_caller]
+pub fn done<T>(result: Result<T, ClusterError>) -> T {
+    match result {
+        Ok(value) => value,
+        Err(error) => panic!("{error}"),
+    }
 }
 
-/// Returns the program that `TEST_SERVER` names, such as a release build, to run in place of this
-/// build.
-pub fn other_server() -> Option<PathBuf> {
-    std::env::var_os("TEST_SERVER").map(PathBuf::from)
+/// Creates the directory for the files of a test's brokers.
+pub fn test_dir() -> TempDir {
+    TempDir::with_prefix("quorumlog-test-").expect("a temporary directory")
+}
+
+/// Keeps `dir` and prints the end of each broker's log if the test is failing.
+pub fn keep_if_failing(dir: &mut TempDir, brokers: &[Broker]) {
+    dir.disable_cleanup(std::thread::panicking());
+    if std::thread::panicking() {
+        eprintln!("the files are kept in {}", dir.path().display());
+        for broker in brokers {
+            eprintln!("--- {} ---\n{}", broker.name, broker.log_tail(40));
+        }
+    }
 }
 
 /// Returns the first of eight consecutive free ports.
@@ -141,24 +177,21 @@ impl Cluster {
 
     /// Writes the configuration files, but starts no node.
     pub async fn prepare(setup: Setup) -> Cluster {
-        let dir = tempfile::Builder::new()
-            .prefix("quorumlog-test-")
-            .tempdir()
-            .expect("a temporary directory");
+        let dir = test_dir();
         let site = Arc::new(done(Site::create(Placement::Loopback, setup.nodes)));
-        let server = other_server().unwrap_or_else(|| env!("CARGO_BIN_EXE_quorumlog").into());
+        let server = cli::server_program();
         let setup = cluster::Setup {
             overrides: setup.overrides,
             ..cluster::Setup::new(&server, dir.path())
         };
         Cluster {
             processes: done(cluster::Cluster::prepare(&site, &setup)),
-            dir: Some(dir),
+            dir,
         }
     }
 
     pub fn dir(&self) -> &Path {
-        self.dir.as_ref().expect("there until the drop").path()
+        self.dir.path()
     }
 
     /// Returns the address of a node's broker port.
@@ -168,10 +201,6 @@ impl Cluster {
 
     pub fn name_server(&self, at: usize) -> SocketAddr {
         self[at].name_server
-    }
-
-    pub fn node(&self, at: usize) -> Node {
-        self[at].node()
     }
 
     /// A connection to a node.
@@ -187,6 +216,28 @@ impl Cluster {
         self.connect(self.leader().await).await
     }
 
+    pub async fn connect_follower(&self) -> Connection {
+        self.connect(self.followers().await[0]).await
+    }
+
+    /// Returns the addresses of all name servers, as a client's configuration lists them.
+    pub fn name_servers(&self) -> String {
+        Vec::from_iter(self.iter().map(|node| node.name_server.to_string())).join(";")
+    }
+
+    /// Returns the `KEY=VALUE` line of a node's configuration file.
+    pub fn setting(&self, at: usize, key: &str) -> Option<String> {
+        let text = std::fs::read_to_string(&self[at].file).expect("a file");
+        let has_key = |line: &&str| line.split('=').next() == Some(key);
+        text.lines().find(has_key).map(str::to_owned)
+    }
+
+    /// Kills all nodes, starts them again, and waits until the cluster serves.
+    pub async fn restart_all(&mut self) {
+        self.kill(&Vec::from_iter(0..self.len()));
+        self.restart_dead().await;
+    }
+
     /// Starts a node that is not running. Does not wait for it.
     pub fn spawn(&mut self, at: usize) {
         done(self.processes.spawn(at));
@@ -196,11 +247,8 @@ impl Cluster {
     pub async fn restart_dead(&mut self) {
         done(self.processes.restart_dead().await);
         // A name server that expects registrations closes connections for a while after its start.
-        for node in self
-            .iter()
-            .filter(|node| node.lines.contains_key("namesrvAddr"))
-        {
-            while let Ok(naming) = Connection::open(node.name_server, ROUTED_WITHIN).await
+        for at in (0..self.len()).filter(|at| self.setting(*at, "namesrvAddr").is_some()) {
+            while let Ok(naming) = Connection::open(self[at].name_server, ROUTED_WITHIN).await
                 && naming.cluster().await.is_err()
                 && naming.closed().is_some()
             {
@@ -216,11 +264,13 @@ impl Cluster {
         self.restart_dead().await;
     }
 
-    /// Sets a `KEY=VALUE` line of a node's configuration for its next start.
-    pub fn configure(&mut self, at: usize, line: &str) {
-        let (key, value) = line.split_once('=').expect("KEY=VALUE");
-        let lines = &mut self.processes[at].lines;
-        lines.insert(key.to_owned(), value.to_owned());
+    /// Sets `KEY=VALUE` lines in a node's configuration file. An empty value removes the key.
+    pub fn configure(&mut self, at: usize, lines: &str) {
+        done(self[at].configure(lines));
+    }
+
+    pub fn configure_all(&mut self, lines: &str) {
+        (0..self.len()).for_each(|at| self.configure(at, lines));
     }
 
     /// Sends SIGKILL to all `nodes`, then waits for them to exit.
@@ -307,18 +357,12 @@ impl Cluster {
         ready: impl Fn(&Route) -> bool,
     ) -> Route {
         let name_server = self.connect_name_server(at).await;
-        let begun = Instant::now();
-        loop {
-            let answer = name_server.route(topic).await;
-            match answer {
-                Ok(route) if ready(&route) => return route,
-                answer => assert!(
-                    begun.elapsed() < ROUTED_WITHIN,
-                    "node {at} does not route {topic} as expected: {answer:?}"
-                ),
-            }
-            tokio::time::sleep(POLL).await;
-        }
+        let attempt = async || match name_server.route(topic).await {
+            Ok(route) if ready(&route) => Ok(route),
+            answer => Err(answer),
+        };
+        let route = retry(ROUTED_WITHIN, POLL, attempt).await;
+        route.unwrap_or_else(|last| panic!("node {at} does not route {topic}: {last:?}"))
     }
 
     /// Creates a history recorder in the cluster's directory.
@@ -347,14 +391,13 @@ impl Cluster {
         recorder: &Arc<Recorder>,
         topic: &str,
         queues: i32,
-        options: &Options,
     ) -> Report {
         Drainer::new(self.nodes(), topic, queues)
             .drain_all(recorder)
             .await
             .unwrap_or_else(|error| panic!("drain: {error}"));
         let events = recorder.events().expect("the history");
-        let report = checker::check(&events, options);
+        let report = checker::check(&events, &Options::default());
         assert!(report.is_green(), "{report}");
         println!("{topic}: {report}");
         report
@@ -391,17 +434,6 @@ pub async fn read_at_least(
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        if !std::thread::panicking() {
-            return;
-        }
-        if let Some(dir) = self.dir.take() {
-            eprintln!("the cluster's files are kept in {}", dir.keep().display());
-        }
-        for node in self.iter() {
-            let log = node.log_text().unwrap_or_default();
-            let last = log.lines().rev().take(40).collect::<Vec<_>>();
-            eprintln!("--- {} ---", node.name);
-            last.iter().rev().for_each(|line| eprintln!("{line}"));
-        }
+        keep_if_failing(&mut self.dir, &self.processes);
     }
 }

@@ -2,39 +2,30 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
 use std::time::Duration;
 
-use quorumlog_chaos::cluster::ServerProcess;
+use quorumlog_chaos::cluster::{Broker, Deployment};
+use quorumlog_chaos::retry::retry;
 
 use quorumlog_chaos::wire::{Connection, Message, SendOptions, SendOutcome, Topic};
 use rustix::process::Signal;
 use tempfile::TempDir;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use super::free_port;
+use super::cli::{Finish, Finished, PROGRAM, cli};
+use super::wait::{PATIENCE, until, until_ok};
+use super::{BROKER, POLL, done, free_port, keep_if_failing, test_dir};
 
-/// `brokerName` in the files.
-pub const BROKER: &str = "broker-a";
-const PATIENCE: Duration = Duration::from_secs(60);
 const ANSWER_WITHIN: Duration = Duration::from_secs(4);
-
-/// One broker: its configuration file, and its process while it runs.
-struct Broker {
-    file: PathBuf,
-    port: u16,
-    process: Option<ServerProcess>,
-}
 
 /// A name server and its brokers. In master/slave mode, broker 0 is the initial master.
 pub struct Pair {
-    pub name_server: SocketAddr,
     /// Additional environment variables of the processes that are started from now on.
     pub environment: Vec<(String, String)>,
-    brokers: Vec<Broker>,
+    brokers: Deployment,
     dir: TempDir,
-    naming: Option<ServerProcess>,
 }
 
 /// Reads a file of `tests/conf`.
@@ -74,62 +65,22 @@ impl Pair {
     /// Starts one broker per configuration text. LISTEN and HA are placeholders for ports, and
     /// STORE for the data directory.
     pub async fn of_files(files: Vec<String>) -> Pair {
-        let dir = tempfile::Builder::new().prefix("quorumlog-test-").tempdir();
-        let dir = dir.expect("a temporary directory");
-        let port = free_port();
-        let naming = dir.path().join("namesrv.conf");
-        std::fs::write(&naming, format!("listenPort={port}\n")).expect("a file");
-
+        let dir = test_dir();
         let mut pair = Pair {
-            name_server: SocketAddr::from(([127, 0, 0, 1], port)),
             environment: Vec::new(),
-            brokers: Vec::new(),
-            naming: None,
+            brokers: done(Deployment::create(Path::new(PROGRAM), dir.path())),
             dir,
         };
-        pair.start_name_server();
         for text in files {
             pair.add(&text).await;
         }
         pair
     }
 
-    pub fn start_name_server(&mut self) {
-        let file = self.dir.path().join("namesrv.conf");
-        let args = ["namesrv", "-c", &file.to_string_lossy()];
-        self.naming = Some(self.run("namesrv.log", &args));
-    }
-
-    /// Restarts the name server with `lines` appended to its file.
-    pub fn restart_name_server_with(&mut self, lines: &str) {
-        self.stop_name_server();
-        let text = format!("listenPort={}\n{lines}", self.name_server.port());
-        std::fs::write(self.dir.path().join("namesrv.conf"), text).expect("a file");
-        self.start_name_server();
-    }
-
-    fn run(&self, log: &str, args: &[&str]) -> ServerProcess {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlog"));
-        command.args(args).envs(self.environment.iter().cloned());
-        ServerProcess::spawn(&mut command, &self.dir.path().join(log)).expect("the program starts")
-    }
-
-    pub fn stop_name_server(&mut self) {
-        self.naming = None;
-    }
-
-    pub async fn add_master(&mut self) {
-        self.add(&example_file(0)).await;
-    }
-
-    pub async fn add_slave(&mut self, broker_id: usize) {
-        self.add(&example_file(broker_id)).await;
-    }
-
     /// Restarts a broker with other ports, and waits until it accepts connections.
     pub async fn move_to_new_ports(&mut self, at: usize) {
         let port = free_port();
-        self.brokers[at].port = port;
+        self.brokers[at].set_address(([127, 0, 0, 1], port).into());
         self.restart_with(at, &format!("listenPort={port}\nhaListenPort={}", port + 1));
         self.connect(at).await;
     }
@@ -143,21 +94,19 @@ impl Pair {
                 .replace("LISTEN", &port.to_string())
                 .replace("HA", &(port + 1).to_string())
                 .replace("STORE", &self.store(at).to_string_lossy());
-        let file = self.dir.path().join(format!("broker{at}.conf"));
-        std::fs::write(&file, text).expect("a file");
-        self.brokers.push(Broker {
-            file,
-            port,
-            process: None,
-        });
+        let address = SocketAddr::from(([127, 0, 0, 1], port));
+        let broker = Broker::new(self.dir.path(), &format!("broker{at}"), address);
+        std::fs::write(&broker.file, text).expect("a file");
+        self.brokers.push(broker);
         self.spawn(at);
         // Wait until the broker has bound its ports, so that `free_port` does not return them
         // again.
         self.connect(at).await;
     }
 
+    /// Returns the data directory of a broker, which need not have been added yet.
     pub fn store(&self, at: usize) -> PathBuf {
-        self.dir.path().join(format!("store{at}"))
+        self.dir.path().join(format!("broker{at}"))
     }
 
     /// Returns the path of a broker's configuration file.
@@ -202,19 +151,11 @@ impl Pair {
     /// Returns the port of each `brokerId` that the name server lists.
     pub async fn ids(&self) -> BTreeMap<u64, u16> {
         // A name server that has just started closes the connection.
-        let server = self.name_server;
-        let ask = async move || {
-            Connection::open(server, ANSWER_WITHIN)
-                .await?
-                .cluster()
-                .await
+        let ask = async || {
+            let naming = Connection::open(self.name_server, ANSWER_WITHIN).await?;
+            naming.cluster().await
         };
-        let (begun, mut cluster) = (Instant::now(), ask().await);
-        while cluster.is_err() && begun.elapsed() < PATIENCE {
-            sleep(Duration::from_millis(50)).await;
-            cluster = ask().await;
-        }
-        let cluster = cluster.expect("its brokers");
+        let cluster = until_ok("the name server responds", ask).await;
         let brokers = cluster.broker_addr_table.get(BROKER).into_iter();
         let brokers = brokers.flat_map(|broker| &broker.broker_addrs);
         let port = |address: &str| address.rsplit(':').next()?.parse().ok();
@@ -226,37 +167,25 @@ impl Pair {
     /// Waits until the name server lists `brokers` brokers including a master, and returns the
     /// master's index.
     pub async fn master_of(&self, brokers: usize) -> usize {
-        let begun = Instant::now();
-        loop {
+        let attempt = async || {
             let ids = self.ids().await;
-            let master = ids.get(&0).copied();
-            let at = self
-                .brokers
-                .iter()
-                .position(|known| Some(known.port) == master);
-            if let Some(at) = at
-                && ids.len() == brokers
-            {
-                return at;
-            }
-            assert!(begun.elapsed() < PATIENCE, "{ids:?}");
-            sleep(Duration::from_millis(50)).await;
-        }
+            let is_master = |broker: &Broker| ids.get(&0) == Some(&broker.address.port());
+            let master = self.iter().position(is_master);
+            master.filter(|_| ids.len() == brokers).ok_or(ids)
+        };
+        until_ok("the brokers are listed", attempt).await
     }
 
     /// Waits until the master has `brokers` replicas in sync, and returns the master's index.
     pub async fn master_with_in_sync(&self, brokers: usize) -> usize {
-        let begun = Instant::now();
-        loop {
+        let attempt = async || {
             let at = self.master_of(brokers).await;
             let master = self.connect(at).await;
             let table = master.runtime_info().await.unwrap_or_default();
-            if table.get("inSyncReplicas") == Some(&brokers.to_string()) {
-                return at;
-            }
-            assert!(begun.elapsed() < PATIENCE, "{table:?}");
-            sleep(Duration::from_millis(20)).await;
-        }
+            let is_in_sync = table.get("inSyncReplicas") == Some(&brokers.to_string());
+            is_in_sync.then_some(at).ok_or(table)
+        };
+        retry(PATIENCE, POLL, attempt).await.expect("all in sync")
     }
 
     /// Waits until broker `at` serves as the master with `count` replicas in sync, including
@@ -302,38 +231,22 @@ impl Pair {
         begun.elapsed()
     }
 
-    /// Promotes a running slave with `quorumlog promote`, and returns the time that this took.
-    pub async fn promote_by_command(&self, slave: usize) -> Duration {
-        let begun = Instant::now();
-        let output = self.run_promote(slave, &[]).await;
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{said}\n{}", self.log(slave));
-        begun.elapsed()
-    }
-
-    pub async fn run_promote(&self, slave: usize, options: &[&str]) -> Output {
-        let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_quorumlog"));
-        command
-            .arg("promote")
-            .arg(&self.brokers[slave].file)
-            .args(options);
-        command.output().await.expect("the program starts")
+    /// Promotes a running slave with `quorumlog promote`.
+    pub fn run_promote(&self, slave: usize, options: &[&str]) -> Finished {
+        cli("promote").arg(self.file(slave)).args(options).finish()
     }
 
     /// Resumes a paused master, and waits until it follows the new master.
     pub async fn resume_as_slave(&self, at: usize) {
         let before = self.log(at).len();
         self.resume(at);
-        let begun = Instant::now();
-        while !self.log(at)[before..].contains("role=slave") {
-            assert!(begun.elapsed() < PATIENCE, "{}", self.log(at));
-            sleep(Duration::from_millis(50)).await;
-        }
+        let follows = async || self.log(at)[before..].contains("role=slave");
+        until("the old master follows", follows).await;
     }
 
     /// Returns the directories that hold the entries truncated from a broker's log.
     pub fn cut(&self, at: usize) -> Vec<PathBuf> {
-        let cut = self.dir.path().join(format!("store{at}/cut"));
+        let cut = self.store(at).join("cut");
         let copies = std::fs::read_dir(cut).into_iter().flatten().flatten();
         copies.map(|copy| copy.path()).collect()
     }
@@ -341,9 +254,10 @@ impl Pair {
     pub fn spawn(&mut self, at: usize) {
         let server = self.name_server.to_string();
         let file = self.brokers[at].file.to_string_lossy().into_owned();
-        let log = format!("broker{at}.log");
+        self.kill(at);
+        self.brokers[at].launch.environment = self.environment.clone();
         let args = ["serve", "-n", &server, "-c", &file];
-        self.brokers[at].process = Some(self.run(&log, &args));
+        done(self.brokers.start_with(at, &args));
     }
 
     /// Kills a broker and deletes its data directory.
@@ -352,70 +266,54 @@ impl Pair {
         std::fs::remove_dir_all(self.store(at)).expect("its directory");
     }
 
-    pub fn kill(&mut self, at: usize) {
-        self.brokers[at].process = None;
-    }
-
-    fn process(&self, at: usize) -> &ServerProcess {
-        self.brokers[at]
-            .process
-            .as_ref()
-            .expect("the broker is running")
-    }
-
     pub fn pause(&self, at: usize) {
-        self.process(at).pause().expect("the broker pauses");
+        done(self[at].pause());
     }
 
     pub fn resume(&self, at: usize) {
-        self.process(at)
-            .signal(Signal::CONT)
-            .expect("the broker resumes");
+        done(self[at].signal(Signal::CONT));
     }
 
     pub fn address(&self, at: usize) -> SocketAddr {
-        SocketAddr::from(([127, 0, 0, 1], self.brokers[at].port))
+        self[at].address
     }
 
-    /// Returns a broker's log output.
+    /// Returns the output of all processes of a broker.
     pub fn log(&self, at: usize) -> String {
-        let log = self.dir.path().join(format!("broker{at}.log"));
-        std::fs::read_to_string(log).unwrap_or_default()
+        std::fs::read_to_string(&self[at].log_file).unwrap_or_default()
     }
 
     /// Connects to a broker, and retries until it accepts connections.
     pub async fn connect(&self, at: usize) -> Connection {
-        let begun = Instant::now();
-        loop {
-            match Connection::open(self.address(at), ANSWER_WITHIN).await {
-                Ok(connection) => return connection,
-                Err(error) => assert!(begun.elapsed() < PATIENCE, "{error}\n{}", self.log(at)),
-            }
-            sleep(Duration::from_millis(20)).await;
-        }
+        let open = async || Connection::open(self.address(at), ANSWER_WITHIN).await;
+        retry(PATIENCE, POLL, open).await.expect("a connection")
+    }
+}
+
+impl Deref for Pair {
+    type Target = Deployment;
+
+    fn deref(&self) -> &Deployment {
+        &self.brokers
+    }
+}
+
+impl DerefMut for Pair {
+    fn deref_mut(&mut self) -> &mut Deployment {
+        &mut self.brokers
     }
 }
 
 impl Drop for Pair {
     fn drop(&mut self) {
-        for at in (0..self.brokers.len()).filter(|_| std::thread::panicking()) {
-            let log = self.log(at);
-            let lines: Vec<_> = log.lines().collect();
-            eprintln!(
-                "--- broker {at} ---\n{}",
-                lines[lines.len().saturating_sub(30)..].join("\n")
-            );
-        }
+        keep_if_failing(&mut self.dir, &self.brokers);
     }
 }
 
 /// Creates a topic with one queue. Retries, because a new master opens its port before it leads.
 pub async fn create_topic(master: &Connection, name: &str) {
-    let (topic, begun) = (Topic::new(name, 1), Instant::now());
-    while let Err(error) = master.create_topic(&topic).await {
-        assert!(begun.elapsed() < PATIENCE, "{name}: {error}");
-        sleep(Duration::from_millis(50)).await;
-    }
+    let create = async || master.create_topic(&Topic::new(name, 1)).await;
+    until_ok("the topic is created", create).await;
 }
 
 /// Sends a message. Returns the response code if it was stored, or `None` if it was rejected for
@@ -457,13 +355,4 @@ pub async fn until_stored(to: &Connection, topic: &str) {
 pub async fn until_master_is_lost(store: &Path) {
     let is_recorded = async || store.join("lost-master").exists();
     until("the slave has recorded the loss of its master", is_recorded).await;
-}
-
-/// Polls until `holds` returns true. Panics with `what` after a timeout.
-pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let begun = Instant::now();
-    while !holds().await {
-        assert!(begun.elapsed() < PATIENCE, "timed out waiting until {what}");
-        sleep(Duration::from_millis(50)).await;
-    }
 }

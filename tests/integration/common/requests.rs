@@ -2,11 +2,14 @@
 //! offset queries.
 
 use quorumlog_chaos::wire::{
-    Connection, Frame, Message, Pull, SendForm, SendOptions, SendOutcome, WireError, batch_body,
-    code,
+    Connection, Consumer, Frame, Message, Pull, Record, SendForm, SendOptions, SendOutcome,
+    WireError, batch_body, code,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+
+use super::BROKER;
+use super::wait::{until, until_ok};
 
 /// A queue in a lock request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -15,6 +18,16 @@ pub struct QueueRef {
     pub broker_name: String,
     pub queue_id: i32,
     pub topic: String,
+}
+
+impl QueueRef {
+    pub fn new(topic: &str, queue_id: i32) -> QueueRef {
+        QueueRef {
+            broker_name: BROKER.to_owned(),
+            queue_id,
+            topic: topic.to_owned(),
+        }
+    }
 }
 
 /// A request to redeliver a message later.
@@ -27,6 +40,78 @@ pub struct SendBack {
     pub origin_topic: String,
     pub origin_id: String,
     pub max_reconsume_times: Option<i32>,
+}
+
+impl SendBack {
+    pub fn new(group: &str, record: &Record, delay_level: i32) -> SendBack {
+        SendBack {
+            group: group.to_owned(),
+            position: record.position,
+            delay_level,
+            origin_topic: record.topic.clone(),
+            origin_id: record.key().unwrap_or_default().to_owned(),
+            max_reconsume_times: None,
+        }
+    }
+}
+
+/// Sends a request that must succeed, and returns the response.
+pub async fn call_ok(to: &Connection, request: Frame) -> Frame {
+    let what = format!("request {} {:?}", request.code, request.ext);
+    to.call(request).await.expect(&what)
+}
+
+/// Like [`call_ok`], and returns the JSON body of the response.
+pub async fn json_of(to: &Connection, request: Frame) -> Value {
+    serde_json::from_slice(&call_ok(to, request).await.body).expect("JSON")
+}
+
+/// Sends a request, and returns the response code.
+pub async fn code_of(to: &Connection, request: Frame) -> i32 {
+    to.request(request).await.expect("a response").code
+}
+
+/// Asserts that a request has failed with the response code `expected`.
+#[track_caller]
+pub fn assert_code<T: std::fmt::Debug>(result: Result<T, WireError>, expected: i32) {
+    let is_expected = matches!(result, Err(WireError::Code { code, .. }) if code == expected);
+    assert!(is_expected, "instead of code {expected}: {result:?}");
+}
+
+/// Builds a send with the default options.
+pub fn send_request(message: &Message) -> Frame {
+    SendOptions::default().request(message)
+}
+
+/// Sends a message once, with the default options.
+pub async fn send_once(to: &Connection, message: &Message) -> SendOutcome {
+    to.send(message, &SendOptions::default()).await
+}
+
+/// Repeats a send until it is stored, and returns its queue offset.
+pub async fn put(to: &Connection, message: &Message) -> i64 {
+    let attempt = async || {
+        let outcome = send_once(to, message).await;
+        outcome.stored().map(|stored| stored.offset).ok_or(outcome)
+    };
+    until_ok("the message is stored", attempt).await
+}
+
+/// Waits until queue 0 serves the message with each key at its offset.
+pub async fn until_served(by: &Connection, topic: &str, sent: &[(i64, String)]) {
+    for (offset, key) in sent {
+        let is_served = async || {
+            let pulled = by.pull(&Pull::new("g", topic, 0, *offset)).await;
+            pulled.is_ok_and(|pulled| pulled.records.first().and_then(Record::key) == Some(key))
+        };
+        until(&format!("{key} is at {offset}"), is_served).await;
+    }
+}
+
+/// Registers `client` as a member of `group` that consumes all messages of `topic`.
+pub async fn subscribe(to: &Connection, client: &str, group: &str, topic: &str) {
+    let member = [Consumer::new(group, topic, "*", 1)];
+    to.heartbeat(client, &[], &member).await.expect("joined");
 }
 
 pub async fn min_offset(to: &Connection, topic: &str, queue: i32) -> Result<i64, WireError> {

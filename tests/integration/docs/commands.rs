@@ -9,14 +9,14 @@
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use pulldown_cmark::{CodeBlockKind, Event, Parser, Tag, TagEnd};
 
 use super::{read, root};
 use crate::common::demo_group::DemoGroup;
+use crate::common::prelude::*;
 
-const BINARY: &str = env!("CARGO_BIN_EXE_quorumlog");
 /// Generous, because other tests share the machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -54,7 +54,7 @@ impl DemoGroup {
 
     fn shell(&self, command: &str) -> Output {
         let name_servers = Vec::from_iter(self.rows().map(|row| row[4])).join(";");
-        let directory = Path::new(BINARY).parent().expect("a directory").display();
+        let directory = Path::new(PROGRAM).parent().expect("a directory").display();
         let path = format!("{directory}:{}", std::env::var("PATH").unwrap_or_default());
         Command::new("sh")
             .args(["-c", command])

@@ -105,10 +105,8 @@ pub fn reply(
         learnt.sent.insert(id.clone(), ours.clone());
     }
     // All transcripts share the queue of half messages, and that of timers.
-    let properties = request
-        .field("i")
-        .or_else(|| request.field("properties"))
-        .unwrap_or_default();
+    let properties = request.field("i").or_else(|| request.field("properties"));
+    let properties = properties.unwrap_or_default();
     let waits = properties.contains("TRAN_MSG") || ours.ext.contains_key("recallHandle");
     let mut differences = Vec::new();
     for name in recorded.ext.keys() {

@@ -3,13 +3,12 @@
 
 use std::sync::Arc;
 
-use quorumlog_chaos::wire::Frame;
 use quorumlog_sim::scripted::is_real_time;
 use tokio::task::JoinSet;
 
 use super::player::{Servers, play};
 use super::{differences, transcript};
-use crate::common::{Cluster, Setup, apply, simulated};
+use crate::common::prelude::*;
 
 #[apply(simulated)]
 async fn responses_match_the_rocketmq_recordings() {

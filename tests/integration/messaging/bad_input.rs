@@ -3,21 +3,17 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use quorumlog_chaos::rng::Rng;
 use quorumlog_chaos::wire::malformed::{self, Malformed};
-use quorumlog_chaos::wire::{
-    Connection, Frame, Message, Pull, Reaction, SendForm, SendOptions, SendOutcome, WireError,
-    batch_body, code, poke,
-};
+use quorumlog_chaos::wire::{Reaction, SendForm, batch_body, poke};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 use super::semantics::send;
-use crate::common::{Cluster, Setup, apply, simulated};
+use crate::common::prelude::*;
 
 const TOPIC: &str = "bad_input";
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -72,8 +68,7 @@ impl Healthy {
 /// The scenario `malformed-frames` sends the same input to real processes, and checks their memory.
 #[apply(simulated)]
 async fn malformed_frames_affect_only_their_own_connection() {
-    let cluster = Cluster::start().await;
-    cluster.create_topic(TOPIC, 1).await;
+    let cluster = Setup::default().start(TOPIC, 1).await;
     let at = cluster.leader().await;
     let healthy = Healthy::start(cluster.connect(at).await);
     for to in [cluster.address(at), cluster.name_server(at)] {
@@ -96,8 +91,8 @@ async fn malformed_frames_affect_only_their_own_connection() {
 #[ignore]
 async fn announced_lengths_take_no_memory() {
     // The healthy client does not retry, so its sends must be able to wait for an election.
-    let cluster = Cluster::start_with(Setup::default().with("writeHoldTimeout", "2000")).await;
-    cluster.create_topic(TOPIC, 1).await;
+    let setup = Setup::default().with("writeHoldTimeout", "2000");
+    let cluster = setup.start(TOPIC, 1).await;
     let at = cluster.leader().await;
     let healthy = Healthy::start(cluster.connect(at).await);
     let before = cluster.resident(at);
@@ -146,7 +141,7 @@ fn wrong_fields() -> Vec<(&'static str, Frame)> {
         frame.with(name, value)
     };
     let message = Message::new(TOPIC, 0, "wrong", &b"x"[..]);
-    let send = |name: &str, value: &str| SendOptions::default().request(&message).with(name, value);
+    let send = |name: &str, value: &str| send_request(&message).with(name, value);
     let mut cases = vec![
         ("queue", pull("queueId", "-2147483648")),
         ("queue beyond i32", pull("queueId", "2147483648")),
@@ -187,8 +182,7 @@ fn wrong_fields() -> Vec<(&'static str, Frame)> {
 
 #[apply(simulated)]
 async fn invalid_fields_get_an_error_and_the_connection_stays_open() {
-    let cluster = Cluster::start().await;
-    cluster.create_topic(TOPIC, 1).await;
+    let cluster = Setup::default().start(TOPIC, 1).await;
     let leader = cluster.connect_leader().await;
     for (what, frame) in wrong_fields() {
         let answer = leader.call(frame).await;

@@ -1,17 +1,11 @@
 //! Requests from the broker to a client: request-reply messages, queries from admin tools, and
 //! offset resets.
 
-use std::time::Duration;
-
-use quorumlog_chaos::wire::{
-    Connection, Consumer, Frame, HeaderKind, Message, Pull, SendOptions, decode_records,
-};
+use quorumlog_chaos::wire::{HeaderKind, decode_records};
 use tokio::join;
 
 use super::semantics::send;
-use crate::common::pair::until;
-use crate::common::requests::consumer_list;
-use crate::common::{BROKER, Cluster, Setup, apply, simulated};
+use crate::common::prelude::*;
 
 const TOPIC: &str = "relay";
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -19,12 +13,11 @@ const MOVED: i32 = 21;
 
 /// Starts a cluster with three messages, and connects client `c` to the leader or to a follower.
 async fn start(setup: Setup, at_leader: bool) -> (Cluster, Connection) {
-    let cluster = Cluster::start_with(setup).await;
-    cluster.create_topic(TOPIC, 1).await;
+    let cluster = setup.start(TOPIC, 1).await;
     let client = if at_leader {
         cluster.connect_leader().await
     } else {
-        cluster.connect(cluster.followers().await[0]).await
+        cluster.connect_follower().await
     };
     for key in ["a", "b", "c"] {
         send(&client, &Message::new(TOPIC, 0, key, key)).await;
@@ -86,7 +79,7 @@ async fn a_reply_reaches_its_requester_once_wherever_the_two_are_connected() {
     let cluster = Cluster::start().await;
     let reply_to = |id| {
         let message = Message::new("DefaultCluster_REPLY_TOPIC", 0, "k", "pong");
-        let send = SendOptions::default().request(&message.with_property("REPLY_TO_CLIENT", id));
+        let send = send_request(&message.with_property("REPLY_TO_CLIENT", id));
         Frame { code: 325, ..send }
     };
     let (first, second) = (front(&cluster, 0).await, cluster.connect(1).await);
@@ -136,7 +129,7 @@ async fn an_admin_tool_reaches_a_consumer_on_another_node() {
         (307, "running".into())
     );
 
-    let sent = tool.call(SendOptions::default().request(&Message::new(TOPIC, 0, "k", "now")));
+    let sent = tool.call(send_request(&Message::new(TOPIC, 0, "k", "now")));
     let directly = ask(309).with("msgId", &sent.await.expect("stored").ext["msgId"]);
     let (told, asked) = join!(tool.call(directly), answer(&consumer, "consumed"));
     assert_eq!(
@@ -211,10 +204,7 @@ async fn a_client_side_reset_is_pushed_to_consumers() {
         .await
         .expect("a commit");
     for (force, offset) in [(false, 1), (true, 3)] {
-        consumer
-            .call(reset(-1).with("isForce", force))
-            .await
-            .expect("reset");
+        call_ok(&consumer, reset(-1).with("isForce", force)).await;
         let told = consumer
             .server_request(PATIENCE)
             .await
@@ -236,10 +226,7 @@ async fn a_pop_after_a_reset_returns_acknowledged_and_invisible_messages() {
             .await;
         let popped = reply.expect("found").popped("g").expect("messages");
         assert_eq!(popped.len(), 3);
-        consumer
-            .call(popped[0].acknowledge())
-            .await
-            .expect("acknowledged");
+        call_ok(&consumer, popped[0].acknowledge()).await;
     }
     let pulled = consumer.pull(&Pull::new("g", TOPIC, 0, 0)).await;
     assert_eq!(pulled.expect("a reply").code, 0, "the reset has ended");

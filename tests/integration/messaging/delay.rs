@@ -1,26 +1,17 @@
 //! Delayed messages: bursts, changed delay levels, and changed topics.
 
-use std::time::Duration;
-
 use futures_util::future::join_all;
-use quorumlog_chaos::wire::{Connection, Message, Pull, Topic};
 use tokio::time::Instant;
 
 use super::assert_elapsed;
 use super::semantics::send;
-use crate::common::clocks::store;
-use crate::common::pair::until;
-use crate::common::{Cluster, Setup, apply, read_at_least, simulated};
+use crate::common::prelude::*;
 
 const TOPIC: &str = "delayed";
 const PATIENCE: Duration = Duration::from_secs(30);
 
 fn setup(levels: &str) -> Setup {
-    let setup = Setup {
-        nodes: 1,
-        ..Setup::default()
-    };
-    setup.with("messageDelayLevel", levels)
+    Setup::single().with("messageDelayLevel", levels)
 }
 
 fn message(key: &str, level: u32) -> Message {
@@ -32,10 +23,9 @@ fn message(key: &str, level: u32) -> Message {
 async fn a_burst_of_due_messages_is_delivered_promptly() {
     // Six batches, which would take five more intervals of 50 ms.
     const MESSAGES: i64 = 3_000;
-    let cluster = Cluster::start_with(setup("1s")).await;
-    cluster.create_topic(TOPIC, 1).await;
+    let cluster = setup("1s").start(TOPIC, 1).await;
     let leader = cluster.connect_leader().await;
-    store(&leader, &message("first", 1)).await;
+    put(&leader, &message("first", 1)).await;
     let begun = Instant::now();
     for first in (0..MESSAGES).step_by(1_000) {
         let send = async |number| send(&leader, &message(&format!("m{number}"), 1)).await;
@@ -55,13 +45,12 @@ async fn restart_with(cluster: &mut Cluster, levels: &str) -> Connection {
 
 #[apply(simulated)]
 async fn delay_levels_can_be_added_and_removed() {
-    let mut cluster = Cluster::start_with(setup("1s 10m")).await;
-    cluster.create_topic(TOPIC, 1).await;
+    let mut cluster = setup("1s 10m").start(TOPIC, 1).await;
     let leader = cluster.connect_leader().await;
-    store(&leader, &message("of a level that goes", 2)).await;
+    put(&leader, &message("of a level that goes", 2)).await;
 
     let leader = restart_with(&mut cluster, "1s 10m 1s").await;
-    store(&leader, &message("of a new level", 3)).await;
+    put(&leader, &message("of a new level", 3)).await;
     let first = read_at_least(&leader, Pull::new("g", TOPIC, 0, 0), 1, PATIENCE).await;
     assert_eq!(first[0].key(), Some("of a new level"));
 
@@ -81,7 +70,7 @@ async fn no_delayed_message_is_lost_with_its_queue_or_topic() {
     };
     for topic in ["shrunk", "made-again", "deleted"] {
         cluster.create_topic(topic, 8).await;
-        store(&leader, &later(topic, 7)).await;
+        put(&leader, &later(topic, 7)).await;
     }
     leader
         .create_topic(&Topic::new("shrunk", 2))
@@ -114,7 +103,7 @@ async fn running_consumers_receive_all_messages_of_a_recreated_topic() {
     let message = |key: &str| Message::new("renewed", 0, key, key.to_owned());
     cluster.create_topic("renewed", 1).await;
     for key in ["a", "b", "c"] {
-        store(&leader, &message(key)).await;
+        put(&leader, &message(key)).await;
     }
     let old = read_at_least(&leader, Pull::new("g", "renewed", 0, 0), 3, PATIENCE).await;
     leader
@@ -123,7 +112,7 @@ async fn running_consumers_receive_all_messages_of_a_recreated_topic() {
         .expect("the topic is deleted");
     cluster.create_topic("renewed", 1).await;
     for key in ["d", "e"] {
-        store(&leader, &message(key)).await;
+        put(&leader, &message(key)).await;
     }
     let next = Pull::new("g", "renewed", 0, old.len() as i64);
     let new = read_at_least(&leader, next, 2, PATIENCE).await;

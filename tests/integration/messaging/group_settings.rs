@@ -1,31 +1,23 @@
 //! Subscription group settings: set by request, replicated in the log, and applied to pulls.
 
-use quorumlog_chaos::wire::{Connection, Frame, Pull, Topic};
-use serde_json::{Value, json};
-
-use crate::common::pair::{Pair, send, until};
-use crate::common::{Cluster, apply, simulated};
+use crate::common::pair::send;
+use crate::common::prelude::*;
 
 async fn update(broker: &Connection, settings: &Value) -> Frame {
     let request = Frame::request(200).with_body(settings.to_string());
     broker.request(request).await.expect("a reply")
 }
 
-async fn read(broker: &Connection, request: Frame) -> Value {
-    let reply = broker.call(request).await.expect("a reply");
-    serde_json::from_slice(&reply.body).expect("JSON")
-}
-
 #[apply(simulated)]
 async fn group_settings_are_validated_and_survive_a_failover() {
-    let mut cluster = Cluster::start().await;
-    cluster.create_topic("t", 1).await;
-    let broker = cluster.connect(cluster.followers().await[0]).await;
+    let mut cluster = Setup::default().start("t", 1).await;
+    let broker = cluster.connect_follower().await;
     let mut settings = json!({
-        "attributes": {"+a": "1"}, "brokerId": 2, "consumeBroadcastEnable": false, "consumeEnable": false,
-        "consumeFromMinEnable": false, "consumeMessageOrderly": true, "consumeTimeoutMinute": 4, "groupName": "g",
-        "groupRetryPolicy": {"type": "EXPONENTIAL"}, "groupSysFlag": 5, "notifyConsumerIdsChangedEnable": false,
-        "retryMaxTimes": 6, "retryQueueNums": 7, "whichBrokerWhenConsumeSlowly": 3,
+        "attributes": {"+a": "1"}, "brokerId": 2, "consumeBroadcastEnable": false,
+        "consumeEnable": false, "consumeFromMinEnable": false, "consumeMessageOrderly": true,
+        "consumeTimeoutMinute": 4, "groupName": "g", "groupRetryPolicy": {"type": "EXPONENTIAL"},
+        "groupSysFlag": 5, "notifyConsumerIdsChangedEnable": false, "retryMaxTimes": 6,
+        "retryQueueNums": 7, "whichBrokerWhenConsumeSlowly": 3,
     });
     assert_eq!(update(&broker, &settings).await.code, 0);
     assert_eq!(update(&broker, &json!({"groupName": "h"})).await.code, 0);
@@ -44,7 +36,7 @@ async fn group_settings_are_validated_and_survive_a_failover() {
     let broker = cluster.connect_leader().await;
     settings["attributes"] = json!({"a": "1"});
     assert_eq!(
-        read(&broker, Frame::request(352).with("group", "g")).await,
+        json_of(&broker, Frame::request(352).with("group", "g")).await,
         settings
     );
     let pulled = broker.request(Pull::new("g", "t", 0, 0).request()).await;
@@ -55,18 +47,16 @@ async fn group_settings_are_validated_and_survive_a_failover() {
             .with("groupSeq", at)
             .with("maxGroupNum", 1)
     };
-    let first = read(&broker, page(0)).await;
+    let first = json_of(&broker, page(0)).await;
     cluster.create_topic("between", 1).await;
-    let second = read(&broker, page(1)).await;
+    let second = json_of(&broker, page(1)).await;
     assert_eq!(first["subscriptionGroupTable"], json!({"g": settings}));
     assert_eq!(second["subscriptionGroupTable"]["h"]["retryMaxTimes"], 16);
     assert_eq!(first["dataVersion"], second["dataVersion"]);
-    let topics = read(&broker, Frame::request(21)).await;
-    broker
-        .call(Frame::request(200).with_body(r#"{"groupName":"between"}"#))
-        .await
-        .expect("a group");
-    assert_eq!(read(&broker, Frame::request(21)).await, topics);
+    let topics = json_of(&broker, Frame::request(21)).await;
+    let change = Frame::request(200).with_body(r#"{"groupName":"between"}"#);
+    call_ok(&broker, change).await;
+    assert_eq!(json_of(&broker, Frame::request(21)).await, topics);
 }
 
 #[apply(simulated)]

@@ -2,15 +2,10 @@
 
 mod order;
 
-use std::time::Duration;
+use quorumlog_chaos::wire::frame_bytes;
+use tokio::time::Instant;
 
-use quorumlog_chaos::wire::{Connection, Consumer, Frame, Pull, code, frame_bytes};
-use serde_json::json;
-use tokio::time::{Instant, sleep};
-
-use crate::common::pair::until;
-use crate::common::requests::{QueueRef, consumer_list, lock, unlock, unregister};
-use crate::common::{BROKER, Cluster, Setup, apply, simulated};
+use crate::common::prelude::*;
 
 const GROUP: &str = "members";
 const TOPIC: &str = "groups";
@@ -39,8 +34,7 @@ async fn told(connection: &Connection, why: &str) {
 
 #[apply(simulated)]
 async fn members_are_notified_of_joins_and_departures() {
-    let cluster = Cluster::start().await;
-    cluster.create_topic(TOPIC, 4).await;
+    let cluster = Setup::default().start(TOPIC, 4).await;
     // A node notifies only its own clients, so all members use the same node.
     let leader = cluster.leader().await;
     let first = cluster.connect(leader).await;
@@ -107,7 +101,8 @@ async fn asks_for_subscriptions(connection: &Connection, version: Option<i64>) -
     let subscription =
         version.map(|version| json!({"topic": TOPIC, "subString": "*", "subVersion": version}));
     let body = json!({"clientID": "c1", "heartbeatFingerprint": 7, "withoutSub": version.is_none(),
-        "consumerDataSet": [{"groupName": GROUP, "subscriptionDataSet": Vec::from_iter(subscription)}]});
+        "consumerDataSet": [{"groupName": GROUP,
+            "subscriptionDataSet": Vec::from_iter(subscription)}]});
     let reply = connection
         .call(Frame::request(34).with_body(body.to_string()))
         .await;
@@ -117,12 +112,7 @@ async fn asks_for_subscriptions(connection: &Connection, version: Option<i64>) -
 #[apply(simulated)]
 async fn omitted_subscriptions_are_requested_when_unknown_or_outdated() {
     // Use one node: a group of nodes serves any pull during its first minute.
-    let cluster = Cluster::start_with(Setup {
-        nodes: 1,
-        ..Setup::default()
-    })
-    .await;
-    cluster.create_topic(TOPIC, 1).await;
+    let cluster = Setup::single().start(TOPIC, 1).await;
     let client = cluster.connect_leader().await;
     let pull = async |subscription_version| {
         let pull = Pull {
@@ -130,7 +120,7 @@ async fn omitted_subscriptions_are_requested_when_unknown_or_outdated() {
             subscription_version,
             ..Pull::new(GROUP, TOPIC, 0, 0)
         };
-        client.request(pull.request()).await.expect("a reply").code
+        code_of(&client, pull.request()).await
     };
     assert!(asks_for_subscriptions(&client, None).await, "unknown");
     assert_eq!(pull(1).await, code::PULL_NOT_FOUND, "served meanwhile");
@@ -147,8 +137,7 @@ async fn omitted_subscriptions_are_requested_when_unknown_or_outdated() {
 /// leave queues unassigned or assign them twice.
 #[apply(simulated)]
 async fn a_restarted_node_lists_all_members_immediately() {
-    let mut cluster = Cluster::start().await;
-    cluster.create_topic(TOPIC, 4).await;
+    let mut cluster = Setup::default().start(TOPIC, 4).await;
     let restarted = (cluster.leader().await + 1) % 3;
     let mut kept = Vec::new();
     for at in (0..3).filter(|at| *at != restarted) {
@@ -183,7 +172,8 @@ async fn a_cpp_consumer_is_notified_twice_after_it_joins() {
     let header = br#"{"code":34,"flag":2,"language":"CPP","opaque":1,"version":253}"#;
     let body = format!(
         r#"{{"clientID":"cpp","consumerDataSet":[{{"groupName":"{GROUP}","consumeType":"CONSUME_PASSIVELY",
-            "messageModel":"CLUSTERING","subscriptionDataSet":[{{"topic":"{TOPIC}","subString":"*"}}]}}]}}"#
+            "messageModel":"CLUSTERING",
+            "subscriptionDataSet":[{{"topic":"{TOPIC}","subString":"*"}}]}}]}}"#
     );
     let heartbeat = frame_bytes(0, header, body.as_bytes());
     consumer
@@ -198,14 +188,9 @@ async fn a_cpp_consumer_is_notified_twice_after_it_joins() {
 
 #[apply(simulated)]
 async fn a_queue_is_locked_by_one_client_until_it_unlocks() {
-    let cluster = Cluster::start().await;
-    cluster.create_topic(TOPIC, 4).await;
+    let cluster = Setup::default().start(TOPIC, 4).await;
     let leader = cluster.connect_leader().await;
-    let queue = |queue_id| QueueRef {
-        broker_name: BROKER.to_owned(),
-        queue_id,
-        topic: TOPIC.to_owned(),
-    };
+    let queue = |queue_id| QueueRef::new(TOPIC, queue_id);
     let (low, all) = ([queue(0), queue(1)], [queue(0), queue(1), queue(2)]);
     let held = lock(&leader, GROUP, "c1", &low).await;
     assert_eq!(held, Ok(vec![]), "an unknown group gets no lock");
@@ -238,14 +223,9 @@ async fn a_follower_forwards_the_release_of_many_locks() {
     let cluster = Cluster::start().await;
     let topic = "t".repeat(127);
     cluster.create_topic(&topic, 600).await;
-    let queues = Vec::from_iter((0..600).map(|queue_id| QueueRef {
-        broker_name: BROKER.to_owned(),
-        queue_id,
-        topic: topic.clone(),
-    }));
-    let follower = cluster.connect(cluster.followers().await[0]).await;
-    let consumer = Consumer::new(GROUP, &topic, "*", 1);
-    follower.heartbeat("c1", &[], &[consumer]).await.unwrap();
+    let queues = Vec::from_iter((0..600).map(|queue_id| QueueRef::new(&topic, queue_id)));
+    let follower = cluster.connect_follower().await;
+    subscribe(&follower, "c1", GROUP, &topic).await;
     let holds_all = async |client| lock(&follower, GROUP, client, &queues).await.unwrap() == queues;
     until("c1 holds the locks", async || holds_all("c1").await).await;
     // The follower releases the locks that it has applied. A heartbeat reports their commit.

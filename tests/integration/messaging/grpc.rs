@@ -7,19 +7,16 @@ mod compression;
 mod renewal;
 
 use std::io::Write;
-use std::time::Duration;
 
 use futures_util::stream;
 use quorumlog::protocol::grpc::{self, Code, Command, Message, SystemProperties};
-use quorumlog_chaos::wire::{self, Frame, Pull, SendOptions, Topic};
-use serde_json::json;
-use tokio::time::{Instant, sleep};
+use quorumlog_chaos::wire;
+use tokio::time::Instant;
 
 use super::assert_elapsed;
 use crate::common::clocks::real_ms;
 use crate::common::grpc::*;
-use crate::common::pair::until;
-use crate::common::{Cluster, Setup, apply, simulated};
+use crate::common::prelude::*;
 
 const TOPIC: &str = "t";
 const GROUP: &str = "g";
@@ -31,13 +28,6 @@ async fn start(setup: Setup, queues: i32) -> Cluster {
     cluster
 }
 
-fn single() -> Setup {
-    Setup {
-        nodes: 1,
-        ..Setup::default()
-    }
-}
-
 async fn client(cluster: &Cluster, at: usize) -> Client {
     Client::connect(address(cluster, at), "c").await
 }
@@ -47,19 +37,22 @@ fn plain(id: &str) -> Message {
 }
 
 fn half(id: &str) -> Message {
-    message(TOPIC, id, |it| {
-        it.set_message_type(grpc::MessageType::Transaction)
+    message(TOPIC, id, |system| {
+        system.set_message_type(grpc::MessageType::Transaction)
     })
 }
 
 fn delayed(id: &str, ms: i64) -> Message {
-    message(TOPIC, id, |it| {
-        it.delivery_timestamp = Some(grpc::Timestamp::from_ms(real_ms() + ms))
+    message(TOPIC, id, |system| {
+        system.delivery_timestamp = Some(grpc::Timestamp::from_ms(real_ms() + ms))
     })
 }
 
 fn ids(messages: &[Message]) -> Vec<&str> {
-    Vec::from_iter(messages.iter().map(|it| &*system(it).message_id))
+    messages
+        .iter()
+        .map(|message| &*system(message).message_id)
+        .collect()
 }
 
 fn push_poll() -> grpc::ReceiveMessageRequest {
@@ -79,13 +72,9 @@ async fn stored(cluster: &Cluster) -> i64 {
         .unwrap()
 }
 
-async fn commit(client: &Client, transaction_id: &str) -> Code {
-    let request = grpc::EndTransactionRequest {
-        topic: named(TOPIC),
-        transaction_id: transaction_id.into(),
-        resolution: grpc::TransactionResolution::Commit.into(),
-    };
-    client.status("EndTransaction", &request).await.code()
+async fn commit(client: &Client, id: &str) -> Code {
+    let commit = grpc::TransactionResolution::Commit;
+    client.end_transaction(TOPIC, id, commit).await.code()
 }
 
 #[apply(simulated)]
@@ -110,10 +99,7 @@ async fn retries_and_handles_work_at_another_node_after_the_leader_is_killed() {
         topic: named(TOPIC),
         recall_handle: results[2].recall_handle.clone(),
     };
-    assert_eq!(
-        second.status("RecallMessage", &recall).await.code(),
-        Code::Ok
-    );
+    assert_eq!(second.code("RecallMessage", &recall).await, Code::Ok);
     assert_eq!(ids(&second.receive(&poll(GROUP, TOPIC)).await), ["half"]);
 
     // The window survives a restart of all nodes.
@@ -128,7 +114,7 @@ async fn retries_and_handles_work_at_another_node_after_the_leader_is_killed() {
 
 #[apply(simulated)]
 async fn different_sends_are_never_merged() {
-    let cluster = start(single(), 1).await;
+    let cluster = start(Setup::single(), 1).await;
     let (java, same) = (client(&cluster, 0).await, plain("same"));
     let other_body = Message {
         body: "other".into(),
@@ -157,7 +143,7 @@ async fn different_sends_are_never_merged() {
     let twice = grpc::SendMessageRequest {
         messages: vec![plain("twice"); 2],
     };
-    assert_eq!(java.status("SendMessage", &twice).await.code(), Code::Ok);
+    assert_eq!(java.code("SendMessage", &twice).await, Code::Ok);
     assert_eq!(stored(&cluster).await, 9);
 
     // A retry that arrives after the delivery time is no longer a timer, but still a retry.
@@ -201,7 +187,12 @@ async fn routes_are_equal_at_all_nodes_and_keep_a_dead_node() {
     let (first, last) = (client(&cluster, 0).await, client(&cluster, 2).await);
     let ports = |route: Vec<grpc::MessageQueue>| {
         let endpoints = route[0].broker.clone().unwrap().endpoints.unwrap();
-        Vec::from_iter(endpoints.addresses.iter().map(|it| it.port as u16))
+        Vec::from_iter(
+            endpoints
+                .addresses
+                .iter()
+                .map(|address| address.port as u16),
+        )
     };
     let all = [0, 1, 2].map(|at| address(&cluster, at).port());
     until("the routes have all nodes", async || {
@@ -218,27 +209,18 @@ async fn routes_are_equal_at_all_nodes_and_keep_a_dead_node() {
 async fn a_taken_default_port_does_not_stop_a_node() {
     // All three nodes have the default port, and one of them gets it.
     let cluster = Cluster::start().await;
-    let logs = cluster.iter().map(|node| node.log_text().unwrap());
+    let logs = cluster.iter().map(|node| node.log());
     let warned = logs.filter(|log| log.contains("this node serves no gRPC clients"));
     assert_eq!(warned.count(), 2);
 }
 
 #[apply(simulated)]
 async fn an_invalid_message_gets_the_code_of_its_field() {
-    let cluster = start(single(), 1).await;
+    let cluster = start(Setup::single(), 1).await;
     let admin = cluster.connect(0).await;
-    admin
-        .call(
-            Topic::new("fifo", 1)
-                .request()
-                .with("attributes", "+message.type=FIFO"),
-        )
-        .await
-        .unwrap();
-    admin
-        .call(Topic::new("closed", 1).request().with("perm", 4))
-        .await
-        .unwrap();
+    let fifo = Topic::new("fifo", 1).request();
+    call_ok(&admin, fifo.with("attributes", "+message.type=FIFO")).await;
+    call_ok(&admin, Topic::new("closed", 1).request().with("perm", 4)).await;
     let with = |change: fn(&mut SystemProperties)| message(TOPIC, "m", change);
     let with_properties = |pairs: Vec<(String, String)>| Message {
         user_properties: pairs.into_iter().collect(),
@@ -259,19 +241,23 @@ async fn an_invalid_message_gets_the_code_of_its_field() {
         (with_body(vec![]), 41302, "body"),
         (with_body(vec![0; (4 << 20) + 1]), 41301, "maxMessageSize"),
         (
-            with(|it| it.set_body_encoding(grpc::Encoding::Gzip)),
+            with(|system| system.set_body_encoding(grpc::Encoding::Gzip)),
             40016,
             "body_encoding",
         ),
-        (with(|it| it.tag = Some("a|b".into())), 40004, "tag"),
-        (with(|it| it.keys = vec![" ".into()]), 40005, "keys"),
+        (with(|system| system.tag = Some("a|b".into())), 40004, "tag"),
+        (with(|system| system.keys = vec![" ".into()]), 40005, "keys"),
         (
-            with(|it| it.message_group = Some("g".repeat(64))),
+            with(|system| system.message_group = Some("g".repeat(64))),
             40006,
             "message_group",
         ),
-        (with(|it| it.message_id.clear()), 40009, "message_id"),
-        (with(|it| it.priority = Some(1)), 50100, "priority"),
+        (
+            with(|system| system.message_id.clear()),
+            40009,
+            "message_id",
+        ),
+        (with(|system| system.priority = Some(1)), 50100, "priority"),
         (delayed("m", 86_500_000), 40012, "delivery_timestamp"),
         (
             with_properties(vec![("REAL_TOPIC".into(), "x".into())]),
@@ -290,13 +276,13 @@ async fn an_invalid_message_gets_the_code_of_its_field() {
         ),
         (
             with_properties(Vec::from_iter(
-                (0..129).map(|it| (it.to_string(), "x".into())),
+                (0..129).map(|key| (key.to_string(), "x".into())),
             )),
             43101,
             "128",
         ),
         (
-            with(|it| it.keys = vec![String::new(); 70_000]),
+            with(|system| system.keys = vec![String::new(); 70_000]),
             40000,
             "fields",
         ),
@@ -309,6 +295,10 @@ async fn an_invalid_message_gets_the_code_of_its_field() {
     }
     assert_eq!(stored(&cluster).await, 0);
 
+    check_other_invalid_calls(&client).await;
+}
+
+async fn check_other_invalid_calls(client: &Client) {
     let filter = grpc::FilterExpression {
         r#type: 1,
         expression: "||".into(),
@@ -345,7 +335,7 @@ async fn an_invalid_message_gets_the_code_of_its_field() {
             .code,
         40017
     );
-    assert_eq!(commit(&client, "1-2-t").await, Code::InvalidTransactionId);
+    assert_eq!(commit(client, "1-2-t").await, Code::InvalidTransactionId);
     assert_eq!(
         client.ack(GROUP, &plain("m")).await,
         Code::InvalidReceiptHandle
@@ -361,13 +351,13 @@ async fn an_invalid_message_gets_the_code_of_its_field() {
 
 #[apply(simulated)]
 async fn remoting_and_grpc_clients_read_each_others_messages() {
-    let cluster = start(single(), 1).await;
+    let cluster = start(Setup::single(), 1).await;
     let (client, remoting) = (client(&cluster, 0).await, cluster.connect(0).await);
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), Default::default());
     gzip.write_all(b"from gRPC").unwrap();
-    let mut sent = message(TOPIC, "id", |it| {
-        (it.tag, it.keys) = (Some("Aa".into()), vec!["k1".into(), "k2".into()]);
-        it.set_body_encoding(grpc::Encoding::Gzip);
+    let mut sent = message(TOPIC, "id", |system| {
+        (system.tag, system.keys) = (Some("Aa".into()), vec!["k1".into(), "k2".into()]);
+        system.set_body_encoding(grpc::Encoding::Gzip);
     });
     sent.body = gzip.finish().unwrap().into();
     sent.user_properties.insert("colour".into(), "blue".into());
@@ -376,7 +366,8 @@ async fn remoting_and_grpc_clients_read_each_others_messages() {
         .pull_up_to(Pull::new("r", TOPIC, 0, 0), 1)
         .await
         .unwrap()[0];
-    let properties = ["UNIQ_KEY", "TAGS", "KEYS", "colour"].map(|it| record.property(it).unwrap());
+    let properties =
+        ["UNIQ_KEY", "TAGS", "KEYS", "colour"].map(|name| record.property(name).unwrap());
     assert_eq!(
         (&record.body[..], properties),
         (&b"from gRPC"[..], ["id", "Aa", "k1 k2", "blue"])
@@ -388,10 +379,7 @@ async fn remoting_and_grpc_clients_read_each_others_messages() {
     let compressed = wire::Message::new(TOPIC, 0, "remote", zlib.finish().unwrap())
         .with_tag("BB")
         .with_property("size", "9");
-    remoting
-        .call(SendOptions::default().request(&compressed).with("f", 1))
-        .await
-        .unwrap();
+    call_ok(&remoting, send_request(&compressed).with("f", 1)).await;
     let filter_expression = Some(grpc::FilterExpression {
         r#type: 1,
         expression: "BB".into(),
@@ -409,26 +397,20 @@ async fn remoting_and_grpc_clients_read_each_others_messages() {
     assert_eq!(Vec::from_iter(received[0].user_properties.keys()), ["size"]);
     let digest = system(&received[0]).body_digest.as_ref().unwrap();
     assert_eq!(digest.checksum, "900150983CD24FB0D6963F7D28E17F72");
-    let listed = remoting
-        .call(Frame::request(203).with("consumerGroup", GROUP))
-        .await
-        .unwrap();
+    let listed = call_ok(&remoting, Frame::request(203).with("consumerGroup", GROUP)).await;
     assert!(String::from_utf8_lossy(&listed.body).contains(r#""clientId":"c""#));
 }
 
 #[apply(simulated)]
 async fn an_orderly_group_keeps_its_order_past_a_dead_letter() {
-    let cluster = start(single(), 8).await;
+    let cluster = start(Setup::single(), 8).await;
     let (client, admin) = (client(&cluster, 0).await, cluster.connect(0).await);
     let group = json!({"groupName": GROUP, "consumeMessageOrderly": true});
-    admin
-        .call(Frame::request(200).with_body(group.to_string()))
-        .await
-        .unwrap();
+    call_ok(&admin, Frame::request(200).with_body(group.to_string())).await;
     for id in ["1", "2"] {
         client
-            .send(&message(TOPIC, id, |it| {
-                it.message_group = Some("order-7".into())
+            .send(&message(TOPIC, id, |system| {
+                system.message_group = Some("order-7".into())
             }))
             .await;
     }
@@ -437,23 +419,11 @@ async fn an_orderly_group_keeps_its_order_past_a_dead_letter() {
         ..push_poll()
     };
     let first = client.receive(&one).await;
-    let receipt_handle = system(&first[0]).receipt_handle().to_string();
-    let request = grpc::ForwardMessageToDeadLetterQueueRequest {
-        group: named(GROUP),
-        topic: named(TOPIC),
-        receipt_handle,
-    };
     let forward = async {
         sleep(Duration::from_millis(300)).await;
         let begun = Instant::now();
         for _repeated in 0..2 {
-            assert_eq!(
-                client
-                    .status("ForwardMessageToDeadLetterQueue", &request)
-                    .await
-                    .code(),
-                Code::Ok
-            );
+            assert_eq!(client.dead_letter(GROUP, &first[0]).await.code(), Code::Ok);
         }
         begun
     };
@@ -475,15 +445,16 @@ async fn an_orderly_group_keeps_its_order_past_a_dead_letter() {
     );
 
     // A consumer that leaves returns its messages, and that is not a failed attempt.
+    check_leaving(client, one).await;
+}
+
+async fn check_leaving(client: Client, one: grpc::ReceiveMessageRequest) {
     let leaving = grpc::NotifyClientTerminationRequest {
         group: named(GROUP),
     };
     let leave = async {
         sleep(Duration::from_millis(300)).await;
-        client
-            .status("NotifyClientTermination", &leaving)
-            .await
-            .code()
+        client.code("NotifyClientTermination", &leaving).await
     };
     assert_eq!(
         tokio::join!(client.receive(&one), leave),
@@ -499,7 +470,7 @@ async fn an_orderly_group_keeps_its_order_past_a_dead_letter() {
 #[apply(simulated)]
 async fn a_transaction_is_checked_only_with_a_producer_that_can_answer() {
     // A check that goes to the wrong producer would use up the only check.
-    let setup = single().with("transactionTimeOut", "100");
+    let setup = Setup::single().with("transactionTimeOut", "100");
     let cluster = start(setup.with("transactionCheckMax", "1"), 1).await;
     let client = client(&cluster, 0).await;
     let plain_producer = client.clone().with("x-mq-client-id", "plain");
@@ -567,10 +538,7 @@ async fn a_push_consumer_keeps_its_messages_through_a_leader_change_until_it_dis
     assert_eq!(holder.receive(&push_poll()).await, []);
     cluster.kill(&[leader]);
     let holder = client(&cluster, followers[0]).await;
-    assert_eq!(
-        holder.status("Heartbeat", &heartbeat).await.code(),
-        Code::Ok
-    );
+    assert_eq!(holder.code("Heartbeat", &heartbeat).await, Code::Ok);
     let other = client(&cluster, followers[1])
         .await
         .with("x-mq-client-id", "other");
@@ -630,7 +598,7 @@ async fn a_node_without_its_peers_turns_clients_away_and_a_paused_node_drops_can
 
 #[apply(simulated)]
 async fn messages_that_a_push_consumer_has_not_read_are_not_renewed() {
-    let cluster = start(single(), 1).await;
+    let cluster = start(Setup::single(), 1).await;
     let (stuck, silent) = (client(&cluster, 0).await, client(&cluster, 0).await);
     stuck.send(&plain("lost")).await;
     let silent = silent.with("x-mq-client-id", "silent");
@@ -656,7 +624,7 @@ async fn messages_that_a_push_consumer_has_not_read_are_not_renewed() {
                 received.len() <= 1
                     && received
                         .iter()
-                        .all(|it| system(it).delivery_attempt == Some(2))
+                        .all(|message| system(message).delivery_attempt == Some(2))
             );
             again.extend(received);
         }

@@ -1,14 +1,10 @@
 //! Request limits: the largest accepted values, and the response codes beyond them.
 
-use quorumlog_chaos::wire::{
-    Connection, Frame, Message, Pull, SendForm, SendOptions, SendOutcome, WireError, batch_body,
-    code,
-};
+use quorumlog_chaos::wire::{SendForm, batch_body};
 use quorumlog_sim::scripted::FREE_BYTES;
 
 use super::semantics::send;
-use crate::common::requests::{QueueRef, lock, send_batch};
-use crate::common::{BROKER, Cluster, Setup, apply, simulated};
+use crate::common::prelude::*;
 
 const TOPIC: &str = "limits";
 const BODY_MAX: usize = 4 * 1024 * 1024;
@@ -32,9 +28,8 @@ async fn refused(connection: &Connection, message: &Message, expected: i32, name
 
 #[apply(simulated)]
 async fn a_property_that_requests_a_missing_feature_is_rejected_by_name() {
-    let cluster = Cluster::start().await;
-    cluster.create_topic(TOPIC, 1).await;
-    let follower = cluster.connect(cluster.followers().await[0]).await;
+    let cluster = Setup::default().start(TOPIC, 1).await;
+    let follower = cluster.connect_follower().await;
     let options = SendOptions::default();
     let plain = Message::new(TOPIC, 0, "k", "body");
     for name in [
@@ -59,9 +54,8 @@ async fn a_property_that_requests_a_missing_feature_is_rejected_by_name() {
 
 #[apply(simulated)]
 async fn exceeding_a_limit_returns_its_code_and_value() {
-    let cluster =
-        Cluster::start_with(Setup::default().with("autoCreateTopicEnable", "false")).await;
-    cluster.create_topic(TOPIC, 2).await;
+    let setup = Setup::default().with("autoCreateTopicEnable", "false");
+    let cluster = setup.start(TOPIC, 2).await;
     let leader = cluster.connect_leader().await;
     let message = |topic: &str, queue| Message::new(topic, queue, "k", &b"x"[..]);
 
@@ -76,7 +70,7 @@ async fn exceeding_a_limit_returns_its_code_and_value() {
     refused(&leader, &larger, code::MESSAGE_ILLEGAL, "32767").await;
 
     let batch = Message::new(TOPIC, 0, "batch", batch_body(&[message(TOPIC, 0)]));
-    let delayed = SendOptions::default().request(&batch.with_property("DELAY", "1"));
+    let delayed = send_request(&batch.with_property("DELAY", "1"));
     let reply = leader.request(delayed.with("m", true)).await;
     assert_eq!(reply.expect("an answer").code, code::MESSAGE_ILLEGAL);
 
@@ -108,8 +102,7 @@ async fn exceeding_a_limit_returns_its_code_and_value() {
 
 #[apply(simulated)]
 async fn requests_that_cannot_be_served_get_their_code() {
-    let cluster = Cluster::start().await;
-    cluster.create_topic(TOPIC, 2).await;
+    let cluster = Setup::default().start(TOPIC, 2).await;
     let leader = cluster.connect_leader().await;
     for unknown in [-1, 9999, 32_000] {
         let reply = leader.request(Frame::request(unknown)).await;
@@ -121,36 +114,15 @@ async fn requests_that_cannot_be_served_get_their_code() {
         (TOPIC, -1, code::INVALID_PARAMETER),
     ] {
         let answer = leader.pull(&Pull::new("readers", topic, queue, 0)).await;
-        match answer {
-            Err(WireError::Code { code, .. }) => assert_eq!(code, expected, "{topic} {queue}"),
-            other => panic!("pull of {topic} {queue}: {other:?}"),
-        }
+        assert_code(answer, expected);
     }
     let name_server = cluster.connect_name_server(0).await;
     let absent = name_server.route("no_such_topic").await;
-    assert!(
-        matches!(
-            absent,
-            Err(WireError::Code {
-                code: code::TOPIC_NOT_EXIST,
-                ..
-            })
-        ),
-        "{absent:?}"
-    );
+    assert_code(absent, code::TOPIC_NOT_EXIST);
 
     leader.delete_topic(TOPIC).await.expect("an answer");
     let gone = leader.pull(&Pull::new("readers", TOPIC, 0, 0)).await;
-    assert!(
-        matches!(
-            gone,
-            Err(WireError::Code {
-                code: code::TOPIC_NOT_EXIST,
-                ..
-            })
-        ),
-        "{gone:?}"
-    );
+    assert_code(gone, code::TOPIC_NOT_EXIST);
     leader.delete_topic(TOPIC).await.expect("absent already");
 }
 
@@ -159,8 +131,8 @@ async fn requests_that_cannot_be_served_get_their_code() {
 async fn consumers_continue_when_the_disks_are_full() {
     const GROUP: &str = "late-readers";
     let reserve = (FREE_BYTES + FREE_BYTES / 8).to_string();
-    let cluster = Cluster::start_with(Setup::default().with("diskReserveBytes", &reserve)).await;
-    cluster.create_topic(TOPIC, 2).await;
+    let setup = Setup::default().with("diskReserveBytes", &reserve);
+    let cluster = setup.start(TOPIC, 2).await;
     let leader = cluster.connect_leader().await;
     let message = Message::new(TOPIC, 0, "k", &b"x"[..]);
     refused(
@@ -179,11 +151,7 @@ async fn consumers_continue_when_the_disks_are_full() {
     assert_eq!(leader.commit_offset(GROUP, TOPIC, 0, 7).await, Ok(()));
     let offset = leader.consumer_offset(GROUP, TOPIC, 0).await;
     assert_eq!(offset, Ok(Some(7)));
-    let queue = QueueRef {
-        broker_name: BROKER.to_owned(),
-        queue_id: 0,
-        topic: TOPIC.to_owned(),
-    };
+    let queue = QueueRef::new(TOPIC, 0);
     let locked = lock(&leader, GROUP, "c1", std::slice::from_ref(&queue)).await;
     assert_eq!(locked, Ok(vec![queue]));
 }

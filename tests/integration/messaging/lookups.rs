@@ -2,18 +2,14 @@
 //! the outcome of an `[UNKNOWN]` send.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::process::Command;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorumlog_chaos::wire::{Connection, Message, SendOptions, SendOutcome, WireError};
 use tokio::time::Instant;
 
 use super::assert_elapsed;
 use super::semantics::send;
-use crate::common::pair::until;
-use crate::common::{Cluster, Setup, apply, simulated};
+use crate::common::prelude::*;
 
 const TOPIC: &str = "lookups";
 /// Longer than a node waits for a majority.
@@ -23,8 +19,8 @@ const SOON: Duration = Duration::from_secs(1);
 
 #[apply(simulated)]
 async fn every_node_finds_a_message_as_soon_as_it_is_acknowledged() {
-    let mut cluster = Cluster::start_with(Setup::default().with("slaveReadEnable", "true")).await;
-    cluster.create_topic(TOPIC, 2).await;
+    let setup = Setup::default().with("slaveReadEnable", "true");
+    let mut cluster = setup.start(TOPIC, 2).await;
     let leader = cluster.leader().await;
     let mut nodes = Vec::new();
     for at in 0..cluster.len() {
@@ -67,8 +63,7 @@ async fn every_node_finds_a_message_as_soon_as_it_is_acknowledged() {
 #[apply(simulated)]
 async fn a_delayed_message_is_found_in_its_topic_and_shown_as_pending() {
     let setup = Setup::default().with("messageDelayLevel", "3s 10m");
-    let cluster = Cluster::start_with(setup).await;
-    cluster.create_topic(TOPIC, 1).await;
+    let cluster = setup.start(TOPIC, 1).await;
     let leader = cluster.connect_leader().await;
     for level in ["1", "2"] {
         let key = format!("L{level}");
@@ -91,7 +86,7 @@ async fn send_during_majority_loss(leader: Arc<Connection>, prefix: String) -> V
         tokio::time::sleep(Duration::from_millis(number)).await;
         let key = format!("{prefix}-{number}");
         let message = Message::new(TOPIC, 0, &key, "body");
-        match leader.send(&message, &SendOptions::default()).await {
+        match send_once(&leader, &message).await {
             SendOutcome::Info { why, .. } => {
                 assert!(why.starts_with("[UNKNOWN]"), "{why}");
                 Some(key)
@@ -117,8 +112,7 @@ async fn look_up(node: &Connection, keys: &[String]) -> (BTreeMap<String, bool>,
 
 #[apply(simulated)]
 async fn a_query_resolves_unknown_sends_permanently_once_a_majority_returns() {
-    let mut cluster = Cluster::start().await;
-    cluster.create_topic(TOPIC, 1).await;
+    let mut cluster = Setup::default().start(TOPIC, 1).await;
     let mut told = BTreeMap::new();
     for leader_stays in [true, false] {
         let leader = cluster.leader().await;
@@ -169,16 +163,15 @@ async fn a_query_resolves_unknown_sends_permanently_once_a_majority_returns() {
 /// Returns the keys of all messages by pulling them, without using the key index.
 async fn everything(leader: &Connection) -> BTreeSet<String> {
     let end = leader.max_offset(TOPIC, 0).await.expect("an answer");
-    let pull = quorumlog_chaos::wire::Pull::new("g", TOPIC, 0, 0);
-    let records = crate::common::read_at_least(leader, pull, end as usize, PATIENCE).await;
+    let pull = Pull::new("g", TOPIC, 0, 0);
+    let records = read_at_least(leader, pull, end as usize, PATIENCE).await;
     let keys = records.iter().filter_map(|record| record.key());
     keys.map(str::to_owned).collect()
 }
 
 #[apply(simulated)]
 async fn without_a_majority_queries_find_messages_but_never_report_absence() {
-    let mut cluster = Cluster::start().await;
-    cluster.create_topic(TOPIC, 1).await;
+    let mut cluster = Setup::default().start(TOPIC, 1).await;
     let leader = cluster.leader().await;
     let connection = cluster.connect(leader).await.with_timeout(PATIENCE);
     let place = send(&connection, &Message::new(TOPIC, 0, "there", "body")).await;
@@ -207,22 +200,10 @@ async fn without_a_majority_queries_find_messages_but_never_report_absence() {
     assert_eq!(absent, Ok(Vec::new()));
 }
 
-/// Returns the exit code and output of `quorumlog query`.
-fn query(brokers: &str, words: &str) -> (Option<i32>, String) {
-    let output = Command::new(env!("CARGO_BIN_EXE_quorumlog"))
-        .args(["query", "--broker", brokers])
-        .args(words.split(' '))
-        .output()
-        .expect("the program");
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    (output.status.code(), text)
-}
-
 #[tokio::test(flavor = "multi_thread")]
 #[ignore]
 async fn the_query_command_reports_stored_pending_absent_and_undecided_messages() {
-    let mut cluster = Cluster::start_with(Setup::default().with_slow_elections()).await;
-    cluster.create_topic(TOPIC, 2).await;
+    let mut cluster = Setup::default().with_slow_elections().start(TOPIC, 2).await;
     let leader = cluster.leader().await;
     let to = cluster.connect(leader).await;
     let plain = Message::new(TOPIC, 1, "ID", "body").with_property("KEYS", "order");
@@ -232,9 +213,9 @@ async fn the_query_command_reports_stored_pending_absent_and_undecided_messages(
         .map(|at| cluster.address(at).to_string())
         .join(",");
     let expect = |words: &str, code: i32, start: &str| {
-        let (status, text) = query(&nodes, words);
-        let is_expected = status == Some(code) && text.starts_with(start);
-        assert!(is_expected, "{words}: {status:?} {text}");
+        let output = cli(&format!("query --broker {nodes} {words}")).finish();
+        let is_expected = output.code == Some(code) && output.stdout.starts_with(start);
+        assert!(is_expected, "{words}: {output:?}");
     };
     let stored = "stored: topic lookups, queue 1, offset 0,";
     let pending = "stored, waiting for its delivery time: topic lookups, queue 0";

@@ -2,17 +2,14 @@
 //! message types under failover.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorumlog_chaos::wire::{
-    Connection, Frame, Message, Popped, Pull, Record, SendOptions, decode_records,
-};
+use quorumlog_chaos::wire::decode_records;
 use tokio::time::Instant;
 
 use super::assert_elapsed;
-use crate::common::requests::send_batch;
-use crate::common::{Cluster, Setup, apply, read_at_least, simulated};
+use super::pop::pop;
+use crate::common::prelude::*;
 
 const TOPIC: &str = "kinds";
 const GROUP: &str = "g";
@@ -20,8 +17,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const LONG: Duration = Duration::from_secs(600);
 
 async fn single(setup: Setup, queues: i32) -> (Cluster, Connection) {
-    let cluster = Cluster::start_with(Setup { nodes: 1, ..setup }).await;
-    cluster.create_topic(TOPIC, queues).await;
+    let cluster = Setup { nodes: 1, ..setup }.start(TOPIC, queues).await;
     let to = cluster.connect_leader().await.with_timeout(2 * PATIENCE);
     (cluster, to)
 }
@@ -31,19 +27,7 @@ fn message(key: &str) -> Message {
 }
 
 async fn send(to: &Connection, message: Message) -> Frame {
-    to.call(SendOptions::default().request(&message))
-        .await
-        .unwrap()
-}
-
-async fn code(to: &Connection, request: Frame) -> i32 {
-    to.request(request).await.unwrap().code
-}
-
-async fn pop(to: &Connection, request: Frame) -> Vec<Popped> {
-    let reply = to.request(request).await.unwrap();
-    assert!(matches!(reply.code, 0 | 210), "{reply:?}");
-    reply.popped(GROUP).unwrap()
+    call_ok(to, send_request(&message)).await
 }
 
 fn long_poll_pop(messages: usize) -> Frame {
@@ -69,11 +53,17 @@ async fn a_transaction_ends_once_and_an_abandoned_transaction_is_kept() {
     let committed = send(&to, message("committed").half(GROUP)).await;
     let rolled_back = send(&to, message("rolled-back").half(GROUP)).await;
     send(&to, message("open").half(GROUP)).await;
-    assert_eq!(code(&to, committed.end_transaction("other", true)).await, 1);
+    assert_eq!(
+        code_of(&to, committed.end_transaction("other", true)).await,
+        1
+    );
     assert_eq!(to.max_offset(TOPIC, 0).await, Ok(0));
     for (sent, commits) in [(&committed, true), (&rolled_back, false)] {
-        assert_eq!(code(&to, sent.end_transaction(GROUP, commits)).await, 0);
-        assert_eq!(code(&to, sent.end_transaction(GROUP, !commits)).await, 604);
+        assert_eq!(code_of(&to, sent.end_transaction(GROUP, commits)).await, 0);
+        assert_eq!(
+            code_of(&to, sent.end_transaction(GROUP, !commits)).await,
+            604
+        );
     }
     for (key, offsets) in [
         ("committed", vec![0]),
@@ -113,9 +103,9 @@ async fn a_timer_can_be_recalled_until_it_is_delivered() {
     let near = send(&to, message("near").with_property("TIMER_DELAY_MS", "300")).await;
     assert_eq!(keys(&read(&to, TOPIC).await), ["near"]);
     assert_elapsed(begun, 300..=380);
-    assert_eq!(code(&to, near.recall(TOPIC)).await, 604);
+    assert_eq!(code_of(&to, near.recall(TOPIC)).await, 604);
     for _ in 0..2 {
-        assert_eq!(code(&to, recalled.recall(TOPIC)).await, 0);
+        assert_eq!(code_of(&to, recalled.recall(TOPIC)).await, 0);
         assert_eq!(to.query_messages(TOPIC, "far").await.unwrap().len(), 1);
     }
 }
@@ -130,7 +120,13 @@ async fn each_of_200_waiting_pops_gets_one_message() {
         BTreeSet::from_iter(popped.iter().map(|popped| popped.record.key())).len(),
         200
     );
-    for code in join_all(popped.iter().map(|popped| code(&to, popped.acknowledge()))).await {
+    for code in join_all(
+        popped
+            .iter()
+            .map(|popped| code_of(&to, popped.acknowledge())),
+    )
+    .await
+    {
         assert_eq!(code, 0);
     }
     for queue in 0..4 {
@@ -152,17 +148,18 @@ async fn an_orderly_pop_waits_for_the_previous_message() {
     assert!(pop(&to, orderly().with("pollTime", 0)).await.is_empty());
     let (again, _) = tokio::join!(
         pop(&to, orderly()),
-        code(&to, first.hide_for(Duration::from_millis(50)))
+        code_of(&to, first.hide_for(Duration::from_millis(50)))
     );
     assert_eq!(
         (again[0].record.key(), again[0].record.reconsume_times),
         (Some("first"), 1)
     );
-    assert_eq!(code(&to, first.acknowledge()).await, 208);
-    let batch = serde_json::json!({"acks": [{"c": GROUP, "t": TOPIC, "q": 0, "pt": again[0].pop_ms, "so": 0, "b": "AQ=="}]});
+    assert_eq!(code_of(&to, first.acknowledge()).await, 208);
+    let ack = json!({"c": GROUP, "t": TOPIC, "q": 0, "pt": again[0].pop_ms, "so": 0, "b": "AQ=="});
+    let batch = json!({"acks": [ack]});
     let (second, _) = tokio::join!(
         pop(&to, orderly()),
-        code(&to, Frame::request(200_151).with_body(batch.to_string()))
+        code_of(&to, Frame::request(200_151).with_body(batch.to_string()))
     );
     assert_eq!(second[0].record.key(), Some("second"));
 }

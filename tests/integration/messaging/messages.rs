@@ -1,14 +1,10 @@
 //! Special messages: large, compressed, traces, filtered by SQL92, and dead-lettered by an orderly
 //! consumer.
 
-use std::time::Duration;
-
-use quorumlog_chaos::wire::{Consumer, Frame, Message, Pull, SendOptions, code, decode_records};
-use serde_json::json;
+use quorumlog_chaos::wire::decode_records;
 
 use super::semantics::send;
-use crate::common::requests::{QueueRef, lock};
-use crate::common::{BROKER, Cluster, Setup, apply, read_at_least, simulated};
+use crate::common::prelude::*;
 
 const TOPIC: &str = "kinds";
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -17,19 +13,16 @@ const PATIENCE: Duration = Duration::from_secs(30);
 async fn the_largest_message_is_forwarded_and_survives_a_restart() {
     const LARGEST: usize = (16 << 20) - (256 << 10);
     let setup = Setup::default().with("maxMessageSize", "67108864");
-    let mut cluster = Cluster::start_with(setup.with("slaveReadEnable", "false")).await;
-    cluster.create_topic(TOPIC, 1).await;
-    let follower = cluster.connect(cluster.followers().await[0]).await;
+    let mut cluster = setup.with("slaveReadEnable", "false").start(TOPIC, 1).await;
+    let follower = cluster.connect_follower().await;
     let follower = follower.with_timeout(PATIENCE);
-    let of_bytes =
-        |bytes| SendOptions::default().request(&Message::new(TOPIC, 0, "k", vec![7; bytes]));
+    let of_bytes = |bytes| send_request(&Message::new(TOPIC, 0, "k", vec![7; bytes]));
     for (bytes, wanted) in [(LARGEST + 1, code::MESSAGE_ILLEGAL), (LARGEST, 0)] {
         let reply = follower.request(of_bytes(bytes)).await.expect("a reply");
         assert_eq!(reply.code, wanted, "{bytes} bytes: {reply:?}");
     }
-    cluster.kill(&[0, 1, 2]);
-    cluster.restart_dead().await;
-    let follower = cluster.connect(cluster.followers().await[0]).await;
+    cluster.restart_all().await;
+    let follower = cluster.connect_follower().await;
     let follower = follower.with_timeout(PATIENCE);
     let read = read_at_least(&follower, Pull::new("g", TOPIC, 0, 0), 1, PATIENCE).await;
     assert!(read[0].body == vec![7; LARGEST]);
@@ -47,7 +40,7 @@ async fn the_trace_topic_exists_and_compressed_bodies_keep_their_flags() {
     let leader = cluster.connect_leader().await;
     for flag in LZ4_AND_ZSTD {
         let message = Message::new(TRACE, 0, &flag.to_string(), "opaque");
-        let request = SendOptions::default().request(&message).with("f", flag);
+        let request = send_request(&message).with("f", flag);
         leader.call(request).await.expect("stored");
     }
     let pulled = leader.call(Pull::new("g", TRACE, 0, 0).request()).await;
@@ -63,8 +56,8 @@ async fn the_trace_topic_exists_and_compressed_bodies_keep_their_flags() {
 
 #[apply(simulated)]
 async fn sql92_expressions_are_validated_and_filter_pulls() {
-    let cluster = Cluster::start_with(Setup::default().with("enablePropertyFilter", "true")).await;
-    cluster.create_topic(TOPIC, 1).await;
+    let setup = Setup::default().with("enablePropertyFilter", "true");
+    let cluster = setup.start(TOPIC, 1).await;
     let leader = cluster.connect_leader().await;
     for (text, wanted) in [("a > 1", 0), ("a >", 23)] {
         let body = json!({"subscriptionData": {"expressionType": "SQL92", "subString": text}});
@@ -91,8 +84,7 @@ async fn sql92_expressions_are_validated_and_filter_pulls() {
 /// Java 4.9 sends such a message with a retry count equal to the maximum, not above it.
 #[apply(simulated)]
 async fn an_orderly_consumers_last_retry_becomes_a_dead_letter() {
-    let cluster = Cluster::start().await;
-    cluster.create_topic(TOPIC, 1).await;
+    let cluster = Setup::default().start(TOPIC, 1).await;
     let leader = cluster.connect_leader().await;
     let consumer = [Consumer::new("g", TOPIC, "*", 1)];
     leader.heartbeat("c", &[], &consumer).await.expect("joined");
@@ -104,11 +96,7 @@ async fn an_orderly_consumers_last_retry_becomes_a_dead_letter() {
     let again = options.request(&Message::new("%RETRY%g", 0, "k", "bad"));
     leader.call(again.clone()).await.expect("stored");
     assert_eq!(leader.max_offset("%DLQ%g", 0).await, Ok(0));
-    let queue = QueueRef {
-        broker_name: BROKER.to_owned(),
-        queue_id: 0,
-        topic: TOPIC.to_owned(),
-    };
+    let queue = QueueRef::new(TOPIC, 0);
     lock(&leader, "g", "c", &[queue]).await.expect("locked");
     leader.call(again).await.expect("stored");
     assert_eq!(leader.max_offset("%DLQ%g", 0).await, Ok(1));

@@ -1,17 +1,11 @@
 //! POP retries, dead letters, lag, receipts and the bound on messages in flight.
 
-use std::time::Duration;
-
 use futures_util::StreamExt;
 use futures_util::future::join_all;
-use quorumlog_chaos::wire::{Connection, Frame, Message, Popped, Pull, SendOptions, code};
-use serde_json::json;
-use tokio::time::sleep;
+use quorumlog_chaos::wire::Popped;
 
 use super::retention::{KEYS, displace};
-use crate::common::pair::until;
-use crate::common::requests::send_batch;
-use crate::common::{Cluster, Setup, apply, read_at_least, simulated};
+use crate::common::prelude::*;
 
 const TOPIC: &str = "t";
 const GROUP: &str = "g";
@@ -22,17 +16,9 @@ const UPDATE_GROUP: i32 = 200;
 const BATCH_ACK: i32 = 200_151;
 
 async fn start(setup: Setup, queues: i32) -> (Cluster, Connection) {
-    let cluster = Cluster::start_with(setup).await;
-    cluster.create_topic(TOPIC, queues).await;
+    let cluster = setup.start(TOPIC, queues).await;
     let to = cluster.connect_leader().await.with_timeout(2 * PATIENCE);
     (cluster, to)
-}
-
-fn single() -> Setup {
-    Setup {
-        nodes: 1,
-        ..Setup::default()
-    }
 }
 
 /// Sends messages to a queue. Their keys are the given numbers.
@@ -54,7 +40,7 @@ fn waiting() -> Frame {
     now().with("pollTime", PATIENCE.as_millis())
 }
 
-async fn pop(to: &Connection, request: Frame) -> Vec<Popped> {
+pub(super) async fn pop(to: &Connection, request: Frame) -> Vec<Popped> {
     let reply = to.request(request).await.unwrap();
     assert!(matches!(reply.code, 0 | 210), "{reply:?}");
     reply.popped(GROUP).unwrap()
@@ -88,16 +74,16 @@ async fn lag(to: &Connection) -> i64 {
             .split(field)
             .skip(1)
             .map(|rest| rest.split([',', '}']).next());
-        numbers.map(|it| it.unwrap().parse::<i64>().unwrap()).sum()
+        numbers
+            .map(|text| text.unwrap().parse::<i64>().unwrap())
+            .sum()
     };
     sum("\"brokerOffset\":") - sum("\"consumerOffset\":")
 }
 
 #[apply(simulated)]
 async fn a_message_in_flight_survives_the_deletion_of_its_segment() {
-    let setup = KEYS
-        .iter()
-        .fold(single(), |it, (key, value)| it.with(key, value));
+    let setup = Setup::single().with_all(&KEYS);
     let setup = setup.with("brokerDeduplication", "false");
     let (_cluster, to) = start(setup.with("fileReservedBytes", "8388608"), 1).await;
     fill(&to, 0, 0..2).await;
@@ -112,7 +98,7 @@ async fn a_message_in_flight_survives_the_deletion_of_its_segment() {
 
 #[apply(simulated)]
 async fn one_failing_message_is_a_lag_of_one_and_follows_its_group_to_pull() {
-    let (_cluster, to) = start(single(), 1).await;
+    let (_cluster, to) = start(Setup::single(), 1).await;
     fill(&to, 0, 0..2_001).await;
     let failing = pop(&to, now().with("maxMsgNums", 1)).await.remove(0);
     while let good @ [_, ..] = &pop(&to, now()).await[..] {
@@ -137,7 +123,7 @@ async fn one_failing_message_is_a_lag_of_one_and_follows_its_group_to_pull() {
 
 #[apply(simulated)]
 async fn a_retry_ignores_the_filter_and_is_acknowledged_in_a_batch() {
-    let (_cluster, to) = start(single(), 2).await;
+    let (_cluster, to) = start(Setup::single(), 2).await;
     fill(&to, 1, 0..1).await;
     let first = pop(&to, now()).await.remove(0);
     fail(&to, &first).await;
@@ -159,13 +145,13 @@ async fn a_retry_ignores_the_filter_and_is_acknowledged_in_a_batch() {
 
 #[apply(simulated)]
 async fn an_acknowledgement_fails_after_the_retry_and_can_be_repeated_otherwise() {
-    let (_cluster, to) = start(single(), 1).await;
+    let (_cluster, to) = start(Setup::single(), 1).await;
     fill(&to, 0, 0..1).await;
     let first = pop(&to, now()).await.remove(0);
     fail(&to, &first).await;
     let retry = pop(&to, waiting()).await.remove(0);
     for _ in 0..2 {
-        assert_eq!(to.request(first.acknowledge()).await.unwrap().code, 208);
+        assert_eq!(code_of(&to, first.acknowledge()).await, 208);
         to.call(retry.acknowledge()).await.unwrap();
     }
 }
@@ -173,7 +159,7 @@ async fn an_acknowledgement_fails_after_the_retry_and_can_be_repeated_otherwise(
 #[apply(simulated)]
 async fn the_broker_dead_letters_a_message_whose_attempts_are_used_up() {
     for orderly in [false, true] {
-        let (_cluster, to) = start(single(), 1).await;
+        let (_cluster, to) = start(Setup::single(), 1).await;
         let group = json!({"groupName": GROUP, "retryMaxTimes": 2});
         let update = Frame::request(UPDATE_GROUP).with_body(group.to_string());
         to.call(update).await.unwrap();
@@ -194,7 +180,7 @@ async fn the_broker_dead_letters_a_message_whose_attempts_are_used_up() {
 
 #[apply(simulated)]
 async fn an_orderly_retry_repeats_the_messages_after_the_unacknowledged_one() {
-    let (_cluster, to) = start(single(), 1).await;
+    let (_cluster, to) = start(Setup::single(), 1).await;
     fill(&to, 0, 0..3).await;
     let popped = pop(&to, now().with("order", true)).await;
     call_all(&to, popped[1..].iter().map(Popped::acknowledge)).await;
@@ -206,7 +192,7 @@ async fn an_orderly_retry_repeats_the_messages_after_the_unacknowledged_one() {
 #[apply(simulated)]
 async fn a_repeated_attempt_gets_the_same_messages_from_any_queue() {
     for orderly in [true, false] {
-        let (_cluster, to) = start(single(), 8).await;
+        let (_cluster, to) = start(Setup::single(), 8).await;
         for queue in 0..8 {
             fill(&to, queue as i32, 2 * queue..2 * queue + 2).await;
         }
@@ -224,7 +210,7 @@ async fn a_repeated_attempt_gets_the_same_messages_from_any_queue() {
 
 #[apply(simulated)]
 async fn a_repeated_attempt_gets_its_messages_while_it_waits_behind_other_pops() {
-    let (_cluster, to) = start(single(), 1).await;
+    let (_cluster, to) = start(Setup::single(), 1).await;
     // After this pop, a waiting pop needs no log write, so the pops wait in the order of arrival.
     assert!(pop(&to, now()).await.is_empty());
     let attempt = async |id, after_ms| {
@@ -245,7 +231,7 @@ async fn a_repeated_attempt_gets_its_messages_while_it_waits_behind_other_pops()
 
 #[apply(simulated)]
 async fn a_popped_dead_letter_has_new_attempts_and_does_not_return_to_its_topic() {
-    let (_cluster, to) = start(single(), 1).await;
+    let (_cluster, to) = start(Setup::single(), 1).await;
     let group = json!({"groupName": GROUP, "retryMaxTimes": 0});
     let update = Frame::request(UPDATE_GROUP).with_body(group.to_string());
     to.call(update).await.unwrap();
@@ -279,7 +265,7 @@ async fn a_receipt_outlives_its_leader_and_its_queue() {
 #[apply(simulated)]
 async fn a_forwarded_pop_ends_with_the_connection_of_its_client() {
     let (cluster, to) = start(Setup::default(), 1).await;
-    let dying = cluster.connect(cluster.followers().await[0]).await;
+    let dying = cluster.connect_follower().await;
     // The leader initializes the group's offset when the pop arrives, before the pop waits.
     let has_arrived = until("the pop waits at the leader", async || {
         let query = Frame::request(code::QUERY_OFFSET).with("setZeroIfNotFound", false);
@@ -307,12 +293,12 @@ fn is_full_size() -> bool {
 #[apply(simulated)]
 async fn postponed_messages_do_not_block_their_queue() {
     let postponed = if is_full_size() { 100_000 } else { 10_016 };
-    let (_cluster, to) = start(single(), 1).await;
+    let (_cluster, to) = start(Setup::single(), 1).await;
     fill(&to, 0, 0..postponed).await;
     let pops = futures_util::stream::iter(0..postponed.div_ceil(32));
     pops.for_each_concurrent(8, async |_| {
         let popped = pop(&to, waiting()).await;
-        let postpone = |(at, it): (u32, &Popped)| it.hide_for(LONG + LONG / 32 * at);
+        let postpone = |(at, popped): (u32, &Popped)| popped.hide_for(LONG + LONG / 32 * at);
         call_all(&to, (0..).zip(&popped).map(postpone)).await;
     })
     .await;
@@ -324,7 +310,11 @@ async fn postponed_messages_do_not_block_their_queue() {
 #[ignore]
 async fn a_group_that_never_acknowledges_is_limited_and_others_continue() {
     let flood = if is_full_size() { 1_000_000 } else { 125_000 };
-    let (cluster, to) = start(single().with("mappedFileSizeCommitLog", "16777216"), 1).await;
+    let (cluster, to) = start(
+        Setup::single().with("mappedFileSizeCommitLog", "16777216"),
+        1,
+    )
+    .await;
     fill(&to, 0, 0..flood).await;
     let (mut received, before) = (0, cluster.resident(0));
     for _ in 0..flood / 32 {
@@ -342,13 +332,13 @@ async fn a_group_that_never_acknowledges_is_limited_and_others_continue() {
     let dir = cluster.store(0).join("checkpoint");
     let checkpoints = || {
         let files = std::fs::read_dir(&dir).into_iter().flatten().flatten();
-        let files = files.filter(|file| file.path().extension().is_some_and(|it| it == "ckpt"));
+        let files = files.filter(|file| file.path().extension().is_some_and(|end| end == "ckpt"));
         Vec::from_iter(files.filter_map(|file| Some(file.metadata().ok()?.len())))
     };
     let before = checkpoints().len();
     let large = Message::new(TOPIC, 0, "large", vec![7; 2 << 20]);
     until("a checkpoint is written", async || {
-        to.send(&large, &SendOptions::default()).await;
+        send_once(&to, &large).await;
         checkpoints().len() > before
     })
     .await;

@@ -1,11 +1,9 @@
 //! Retention on a single broker and in master/slave mode. The chaos scenarios cover retention in
 //! groups under faults.
 
-use quorumlog_chaos::wire::{Connection, Frame, Message, Pull, SendOptions, Topic, decode_records};
+use quorumlog_chaos::wire::decode_records;
 
-use crate::common::pair::{Pair, until};
-use crate::common::requests::min_offset;
-use crate::common::{Cluster, Setup, apply, simulated};
+use crate::common::prelude::*;
 
 pub const KEYS: [(&str, &str); 3] = [
     ("mappedFileSizeCommitLog", "1048576"),
@@ -14,17 +12,12 @@ pub const KEYS: [(&str, &str); 3] = [
 ];
 
 async fn send(to: &Connection, message: Message) -> Frame {
-    to.request(SendOptions::default().request(&message))
-        .await
-        .unwrap()
+    to.request(send_request(&message)).await.unwrap()
 }
 
 /// Sends bulk messages until retention has deleted all earlier segments.
 pub async fn displace(to: &Connection) {
-    until("the topic is there", async || {
-        to.create_topic(&Topic::new("bulk", 1)).await.is_ok()
-    })
-    .await;
+    create_topic(to, "bulk").await;
     let end = to.max_offset("bulk", 0).await.unwrap();
     until("old messages are deleted", async || {
         send(to, Message::new("bulk", 0, "k", vec![7; 300_000])).await;
@@ -42,14 +35,8 @@ async fn pending_messages_survive_the_deletion_of_their_segments() {
         ("transactionTimeOut", "1"),
         ("messageDelayLevel", "1h"),
     ];
-    let setup = KEYS
-        .iter()
-        .chain(&more)
-        .fold(Setup::default(), |setup, (key, value)| {
-            setup.with(key, value)
-        });
-    let mut cluster = Cluster::start_with(Setup { nodes: 1, ..setup }).await;
-    cluster.create_topic("t", 1).await;
+    let setup = Setup::single().with_all(&KEYS).with_all(&more);
+    let mut cluster = setup.start("t", 1).await;
     let to = cluster.connect_leader().await;
     let message = |key| Message::new("t", 0, key, "body");
     send(&to, message("plain")).await;
@@ -105,14 +92,11 @@ async fn a_master_down_for_longer_than_the_retention_follows_its_former_slave() 
 
 #[apply(simulated)]
 async fn timers_alone_cannot_fill_the_disk() {
-    let setup = Setup::default()
+    let setup = Setup::single()
+        .with_all(&KEYS)
         .with("brokerDeduplication", "false")
         .with("recallMessageEnable", "true");
-    let setup = KEYS
-        .iter()
-        .fold(setup, |setup, (key, value)| setup.with(key, value));
-    let cluster = Cluster::start_with(Setup { nodes: 1, ..setup }).await;
-    cluster.create_topic("t", 1).await;
+    let cluster = setup.start("t", 1).await;
     let to = cluster.connect_leader().await;
     let plain = || Message::new("t", 0, "k", vec![7; 200_000]);
     let timer = || plain().with_property("TIMER_DELAY_SEC", "600");
@@ -125,8 +109,8 @@ async fn timers_alone_cannot_fill_the_disk() {
     assert_eq!(send(&to, plain()).await.code, 0);
     displace(&to).await;
     assert_eq!(send(&to, timer()).await.code, 2);
-    until("a timer is recalled", async || {
-        to.call(first.recall("t")).await.is_ok()
+    until_ok("a timer is recalled", async || {
+        to.call(first.recall("t")).await
     })
     .await;
     until("timers are accepted again", async || {
@@ -137,15 +121,11 @@ async fn timers_alone_cannot_fill_the_disk() {
 
 #[apply(simulated)]
 async fn one_large_timer_among_small_timers_does_not_stop_retention() {
-    let setup = KEYS
-        .iter()
-        .fold(Setup::default(), |setup, (key, value)| {
-            setup.with(key, value)
-        })
+    let setup = Setup::single()
+        .with_all(&KEYS)
         .with("brokerDeduplication", "false")
         .with("fileReservedBytes", "4194304");
-    let cluster = Cluster::start_with(Setup { nodes: 1, ..setup }).await;
-    cluster.create_topic("t", 1).await;
+    let cluster = setup.start("t", 1).await;
     let to = cluster.connect_leader().await;
     let timer =
         |bytes| Message::new("t", 0, "k", vec![7; bytes]).with_property("TIMER_DELAY_SEC", "600");

@@ -1,15 +1,11 @@
 //! Messages that a consumer sends back. They are delayed, redelivered through the group's retry
 //! topic, and finally moved to the dead-letter queue.
 
-use std::time::Duration;
-
-use quorumlog_chaos::wire::{Connection, Consumer, Message, Pull, Record, SendOptions};
 use tokio::time::Instant;
 
 use super::assert_elapsed;
 use super::semantics::send;
-use crate::common::requests::{SendBack, send_back, send_batch};
-use crate::common::{Cluster, Setup, apply, read_at_least, simulated};
+use crate::common::prelude::*;
 
 const GROUP: &str = "givers_back";
 const TOPIC: &str = "retries";
@@ -21,37 +17,24 @@ async fn first_of(connection: &Connection, topic: &str) -> Record {
 }
 
 async fn single_broker() -> (Cluster, Connection) {
-    let setup = Setup {
-        nodes: 1,
-        ..Setup::default()
-    };
-    let cluster = Cluster::start_with(setup.with("messageDelayLevel", "1s")).await;
-    cluster.create_topic(TOPIC, 1).await;
+    let setup = Setup::single().with("messageDelayLevel", "1s");
+    let cluster = setup.start(TOPIC, 1).await;
     let broker = cluster.connect_leader().await;
     (cluster, broker)
 }
 
 fn back(record: &Record, delay_level: i32) -> SendBack {
     SendBack {
-        group: GROUP.to_owned(),
-        position: record.position,
-        delay_level,
-        origin_topic: record.topic.clone(),
-        origin_id: record.key().unwrap_or_default().to_owned(),
         max_reconsume_times: Some(1),
+        ..SendBack::new(GROUP, record, delay_level)
     }
 }
 
 #[apply(simulated)]
 async fn a_message_sent_back_is_redelivered_and_finally_dead_lettered() {
-    let cluster = Cluster::start().await;
-    cluster.create_topic(TOPIC, 1).await;
+    let cluster = Setup::default().start(TOPIC, 1).await;
     let leader = cluster.connect_leader().await;
-    let consumer = Consumer::new(GROUP, TOPIC, "*", 1);
-    leader
-        .heartbeat("c1", &[], &[consumer])
-        .await
-        .expect("a heartbeat");
+    subscribe(&leader, "c1", GROUP, TOPIC).await;
     let message = Message::new(TOPIC, 0, "given-back", &b"try again"[..]).with_tag("A");
     send(&leader, &message).await;
     let original = first_of(&leader, TOPIC).await;
@@ -91,14 +74,9 @@ async fn a_message_sent_back_is_redelivered_and_finally_dead_lettered() {
 
 #[apply(simulated)]
 async fn a_delayed_retry_survives_a_failover() {
-    let mut cluster = Cluster::start().await;
-    cluster.create_topic(TOPIC, 1).await;
+    let mut cluster = Setup::default().start(TOPIC, 1).await;
     let leader = cluster.connect_leader().await;
-    let consumer = Consumer::new(GROUP, TOPIC, "*", 1);
-    leader
-        .heartbeat("c1", &[], &[consumer])
-        .await
-        .expect("a heartbeat");
+    subscribe(&leader, "c1", GROUP, TOPIC).await;
     send(&leader, &Message::new(TOPIC, 0, "delayed", &b"later"[..])).await;
     let original = first_of(&leader, TOPIC).await;
     send_back(&leader, &back(&original, 2))

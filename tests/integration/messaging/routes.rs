@@ -6,14 +6,12 @@ mod several_groups;
 
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::time::Duration;
 
-use quorumlog_chaos::wire::{Connection, Frame, Route, Topic, WireError, code};
-use tokio::time::{Instant, sleep, timeout};
+use quorumlog_chaos::wire::Route;
+use tokio::time::{Instant, timeout};
 
 use super::assert_elapsed;
-use crate::common::pair::{Pair, until};
-use crate::common::{BROKER, Cluster, Setup, apply, simulated};
+use crate::common::prelude::*;
 
 const TOPIC: &str = "routes";
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -34,8 +32,7 @@ fn front(route: &Route, node: usize) -> Option<&String> {
 /// A client that connects to an unresponsive node would use up its whole send timeout.
 #[apply(simulated)]
 async fn the_write_front_of_an_unresponsive_node_moves_to_a_live_node() {
-    let mut cluster = Cluster::start().await;
-    cluster.create_topic(TOPIC, 4).await;
+    let mut cluster = Setup::default().start(TOPIC, 4).await;
     let leader = cluster.leader().await;
     let silent = (leader + 1) % 3;
     let own = cluster.wait_route_where(leader, TOPIC, |route| {
@@ -57,8 +54,7 @@ async fn the_write_front_of_an_unresponsive_node_moves_to_a_live_node() {
 async fn a_standalone_name_server_moves_write_fronts_to_live_nodes() {
     let apart = Pair::of_files(Vec::new()).await;
     let setup = Setup::default().with("namesrvAddr", &apart.name_server.to_string());
-    let mut cluster = Cluster::start_with(setup).await;
-    cluster.create_topic(TOPIC, 4).await;
+    let mut cluster = setup.start(TOPIC, 4).await;
 
     let own =
         Vec::from_iter((0..3).map(|at| format!("127.0.0.1:{}", cluster.address(at).port() + 1)));
@@ -109,7 +105,9 @@ async fn every_name_of_a_route_is_in_the_cluster_table_and_the_group_is_listed_o
                 return false;
             };
             let reply = naming.call(Frame::request(code::CLUSTER_INFO)).await;
-            table = reply.map_or(String::new(), |it| String::from_utf8_lossy(&it.body).into());
+            table = reply.map_or(String::new(), |reply| {
+                String::from_utf8_lossy(&reply.body).into()
+            });
             table.matches("brokerAddrs").count() == 4
         })
         .await;
@@ -132,17 +130,13 @@ async fn a_lagging_name_server_still_routes_new_topics() {
     let server = cluster.connect_name_server(behind).await;
     server.route("new").await.expect("a route");
     let missing = server.route("never-made").await;
-    assert!(
-        matches!(missing, Err(WireError::Code { code: 17, .. })),
-        "{missing:?}"
-    );
+    assert_code(missing, 17);
 }
 
 /// Matches RocketMQ's name server. Some older clients can parse only unquoted broker IDs.
 #[apply(simulated)]
 async fn broker_ids_are_quoted_only_for_clients_that_support_it() {
-    let cluster = Cluster::start().await;
-    cluster.create_topic(TOPIC, 1).await;
+    let cluster = Setup::default().start(TOPIC, 1).await;
     let server = cluster.connect_name_server(0).await;
     // The Go client, the last Java client before 4.9.4, Java 4.9.4, and an old client that requests
     // standard JSON.
@@ -157,10 +151,7 @@ async fn broker_ids_are_quoted_only_for_clients_that_support_it() {
             if asks {
                 frame = frame.with("acceptStandardJsonOnly", true);
             }
-            let reply = server
-                .call(Frame { version, ..frame })
-                .await
-                .expect("an answer");
+            let reply = call_ok(&server, Frame { version, ..frame }).await;
             let body = String::from_utf8_lossy(&reply.body);
             let first = body.split("\"brokerAddrs\":{").nth(1).expect("a broker");
             assert_eq!(
@@ -190,8 +181,5 @@ async fn a_leader_reports_a_missing_topic_once_its_lease_is_renewed() {
     // The lease lapsed 200 ms before the follower resumed. A leader without a lease pauses its
     // heartbeats for 600 ms. The next heartbeat and the next check of the lease take 50 ms each.
     assert_elapsed(resumed, 0..=510);
-    assert!(
-        matches!(route, Err(WireError::Code { code: 17, .. })),
-        "{route:?}"
-    );
+    assert_code(route, 17);
 }

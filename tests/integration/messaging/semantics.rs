@@ -1,22 +1,17 @@
 //! Queue semantics for consumers: offsets, committed offsets, tags and long polling.
 
-use std::time::Duration;
-
-use quorumlog_chaos::wire::{
-    Connection, Consumer, Frame, Message, Pull, SendOptions, Stored, WireError, code,
-};
+use quorumlog_chaos::wire::Stored;
 use tokio::time::Instant;
 
 use super::assert_elapsed;
-use crate::common::requests::{min_offset, search_offset, send_batch};
-use crate::common::{Cluster, apply, read_at_least, simulated};
+use crate::common::prelude::*;
 
 const GROUP: &str = "readers";
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Sends, and requires an acknowledgement.
 pub async fn send(connection: &Connection, message: &Message) -> Stored {
-    let outcome = connection.send(message, &SendOptions::default()).await;
+    let outcome = send_once(connection, message).await;
     match outcome.stored() {
         Some(stored) => stored.clone(),
         None => panic!("{} was not stored: {outcome:?}", message.key),
@@ -36,8 +31,7 @@ async fn send_tagged(connection: &Connection, topic: &str, tags: &[&str]) {
 
 #[apply(simulated)]
 async fn offsets_start_at_zero_and_pulls_return_the_next_offset() {
-    let cluster = Cluster::start().await;
-    cluster.create_topic("offsets", 2).await;
+    let cluster = Setup::default().start("offsets", 2).await;
     let leader = cluster.connect_leader().await;
     for at in 0..5 {
         let key = format!("offsets-{at}");
@@ -79,14 +73,9 @@ async fn offsets_start_at_zero_and_pulls_return_the_next_offset() {
 
 #[apply(simulated)]
 async fn a_committed_offset_survives_a_failover() {
-    let mut cluster = Cluster::start().await;
-    cluster.create_topic("commits", 2).await;
+    let mut cluster = Setup::default().start("commits", 2).await;
     let leader = cluster.connect_leader().await;
-    let consumer = Consumer::new(GROUP, "commits", "*", 1);
-    leader
-        .heartbeat("c1", &[], &[consumer])
-        .await
-        .expect("a heartbeat");
+    subscribe(&leader, "c1", GROUP, "commits").await;
     for queue in 0..2 {
         let offset = leader.consumer_offset(GROUP, "commits", queue).await;
         assert_eq!(offset, Ok(None));
@@ -105,16 +94,7 @@ async fn a_committed_offset_survives_a_failover() {
     let lost = lost.expect("an answer");
     assert_eq!((lost.code, lost.next), (code::PULL_OFFSET_MOVED, 1));
     let missing = leader.commit_offset(GROUP, "no_such_topic", 0, 1).await;
-    assert!(
-        matches!(
-            missing,
-            Err(WireError::Code {
-                code: code::TOPIC_NOT_EXIST,
-                ..
-            })
-        ),
-        "{missing:?}"
-    );
+    assert_code(missing, code::TOPIC_NOT_EXIST);
 
     let dead = cluster.leader().await;
     cluster.kill(&[dead]);
@@ -125,8 +105,7 @@ async fn a_committed_offset_survives_a_failover() {
 
 #[apply(simulated)]
 async fn a_pull_by_tag_returns_matches_and_skips_the_rest() {
-    let cluster = Cluster::start().await;
-    cluster.create_topic("tags", 1).await;
+    let cluster = Setup::default().start("tags", 1).await;
     let leader = cluster.connect_leader().await;
     send_tagged(&leader, "tags", &["A", "B", "", "A", "C"]).await;
     for (expression, offsets, code) in [
@@ -160,8 +139,7 @@ async fn a_pull_by_tag_returns_matches_and_skips_the_rest() {
 
 #[apply(simulated)]
 async fn a_long_poll_is_woken_only_by_a_matching_message() {
-    let cluster = Cluster::start().await;
-    cluster.create_topic("polls", 1).await;
+    let cluster = Setup::default().start("polls", 1).await;
     let leader = cluster.connect_leader().await;
     let mut pull = Pull::new(GROUP, "polls", 0, 0);
     pull.suspend = Some(Duration::from_secs(1));
@@ -194,8 +172,7 @@ async fn a_long_poll_is_woken_only_by_a_matching_message() {
 
 #[apply(simulated)]
 async fn a_batch_is_stored_as_consecutive_records_with_their_own_properties() {
-    let cluster = Cluster::start().await;
-    cluster.create_topic("batches", 1).await;
+    let cluster = Setup::default().start("batches", 1).await;
     let leader = cluster.connect_leader().await;
     send_tagged(&leader, "batches", &["first"]).await;
     let messages: Vec<Message> = (0..10)
@@ -221,9 +198,8 @@ async fn a_batch_is_stored_as_consecutive_records_with_their_own_properties() {
 /// After "not found", a client would ask for the end of the queue and skip a concurrent send.
 #[apply(simulated)]
 async fn a_new_group_starts_at_the_first_offset_of_an_empty_queue() {
-    let cluster = Cluster::start().await;
-    cluster.create_topic("empty", 1).await;
-    let follower = cluster.connect(cluster.followers().await[0]).await;
+    let cluster = Setup::default().start("empty", 1).await;
+    let follower = cluster.connect_follower().await;
     for (topic, expected) in [
         ("empty", (0, Some(0))),
         ("%RETRY%readers", (0, Some(0))),

@@ -2,14 +2,13 @@
 //! damage, and each difference between replicas violates the expected invariant.
 
 use std::path::Path;
-use std::time::Duration;
 
 use quorumlog_chaos::checker::{Invariant, Options, common_prefix, judge};
 use quorumlog_chaos::history::Recorder;
 use quorumlog_chaos::offline::{self, NodeFiles};
 
 use super::copies::{copy, edit, of_kind};
-use crate::common::{Cluster, Setup, apply, simulated};
+use crate::common::prelude::*;
 
 const TOPIC: &str = "damage";
 const HEADER: usize = 16384;
@@ -17,12 +16,8 @@ const FRAME: usize = 56;
 
 /// Fills `dir` with the files of a cleanly stopped single node that has several segments.
 async fn stopped_node(dir: &Path) {
-    let setup = Setup {
-        nodes: 1,
-        ..Setup::default()
-    };
-    let mut cluster = Cluster::start_with(setup.with("mappedFileSizeCommitLog", "1048576")).await;
-    cluster.create_topic(TOPIC, 2).await;
+    let setup = Setup::single().with("mappedFileSizeCommitLog", "1048576");
+    let mut cluster = setup.start(TOPIC, 2).await;
     let recorder = cluster.recorder();
     let mut load = cluster.producers(TOPIC, 2);
     load.body = (1024, 16 * 1024);

@@ -2,20 +2,17 @@
 //! serve and the contents of their files must agree.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use quorumlog_chaos::checker::{
     Floor, Invariant, Options, Verdict, check, common_prefix, compare_files, run_dir, save_options,
 };
 use quorumlog_chaos::history::{Call, Event, Got, KEPT, MAJORITY, NODE, Recorder, Reply, What};
 use quorumlog_chaos::offline::{self, NodeFiles};
-use quorumlog_chaos::wire::{Connection, Message, SendOptions};
 use quorumlog_chaos::workload::{Drainer, Node, body};
 use tokio::task::JoinHandle;
 
 use super::copies::{edit, of_kind};
-use crate::common::requests::send_batch;
-use crate::common::{Cluster, Setup, apply, simulated};
+use crate::common::prelude::*;
 use crate::messaging::semantics::send;
 
 const TOPIC: &str = "offline";
@@ -88,8 +85,7 @@ fn drained(events: &[Event], name: &str, queue: i32) -> Vec<Got> {
 #[ignore]
 async fn reported_status_and_served_messages_match_the_files() {
     let setup = Setup::default().with("mappedFileSizeCommitLog", "1048576");
-    let mut cluster = Cluster::start_with(setup).await;
-    cluster.create_topic(TOPIC, QUEUES).await;
+    let mut cluster = setup.start(TOPIC, QUEUES).await;
     write_special_entries(&cluster).await;
     let recorder = cluster.recorder();
     for node in cluster.nodes() {
@@ -105,7 +101,7 @@ async fn reported_status_and_served_messages_match_the_files() {
         let grows = load.progress(100, PATIENCE).await;
         assert!(grows, "no load in round {round}");
         let leader = cluster.leader().await;
-        let name = cluster.node(leader).name;
+        let name = cluster[leader].name.clone();
         recorder.fault_start("kill", &[(NODE, &name), (MAJORITY, KEPT)]);
         cluster.kill(&[leader]);
         recorder.exit(&name, "killed", true);
@@ -130,7 +126,7 @@ async fn reported_status_and_served_messages_match_the_files() {
     cluster.kill(&[0, 1, 2]);
 
     let files: Vec<NodeFiles> = (0..cluster.len())
-        .map(|at| offline::read(&cluster.dir().join(format!("n{at}"))).expect("readable files"))
+        .map(|at| offline::read(&cluster[at].store).expect("readable files"))
         .collect();
     judge_files(&files);
     let committed = common_prefix(&files);
@@ -147,6 +143,10 @@ async fn reported_status_and_served_messages_match_the_files() {
             assert!(drained(&events, &name, q) == online, "{name}, queue {q}");
         }
     }
+    check_history(&cluster, &events);
+}
+
+fn check_history(cluster: &Cluster, events: &[Event]) {
     let options = Options {
         floor: Floor {
             acknowledged: 700,
@@ -161,7 +161,7 @@ async fn reported_status_and_served_messages_match_the_files() {
         recovers_acks: 20,
         ..Options::default()
     };
-    let report = check(&events, &options);
+    let report = check(events, &options);
     assert!(report.is_green(), "{report}");
     println!("{report}");
     // The run's directory is enough to repeat the check, which includes the nodes' files.

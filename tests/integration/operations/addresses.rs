@@ -2,13 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::process::Command;
-use std::time::Duration;
 
-use quorumlog_chaos::wire::{Connection, Frame, Message, Pull, SendOptions, Topic, code};
 use quorumlog_raft::log::identity_of;
 
-use crate::common::pair::{Pair, until};
-use crate::common::{apply, free_port, simulated};
+use crate::common::prelude::*;
 
 const TOPIC: &str = "moved";
 const BROKER: &str = "brokerName=broker-a\nlistenPort=LISTEN\nstorePathRootDir=STORE\n";
@@ -44,11 +41,7 @@ impl Group {
             group.brokers.add(&file).await;
         }
         let leader = group.brokers.master_of(hosts.len()).await;
-        let (leader, topic) = (group.brokers.connect(leader).await, Topic::new(TOPIC, 1));
-        until("a topic", async || {
-            leader.create_topic(&topic).await.is_ok()
-        })
-        .await;
+        create_topic(&group.brokers.connect(leader).await, TOPIC).await;
         group.check().await;
         group
     }
@@ -94,7 +87,7 @@ impl Group {
         let message = Message::new(TOPIC, 0, &key, key.clone());
         until("a send is acknowledged", async || {
             let broker = self.brokers.connect(at).await;
-            let outcome = broker.send(&message, &SendOptions::default()).await;
+            let outcome = send_once(&broker, &message).await;
             let stored = outcome.stored().filter(|stored| stored.code == 0);
             let sent = stored.map(|stored| (stored.offset, key.clone()));
             self.sent.extend(sent);
@@ -110,14 +103,7 @@ impl Group {
             self.brokers.until_filled(at).await;
             self.send_through(at).await;
         }
-        let broker = self.brokers.connect(0).await;
-        for (offset, key) in &self.sent {
-            until("a message is at its offset", async || {
-                let pulled = broker.pull(&Pull::new("g", TOPIC, 0, *offset)).await;
-                pulled.is_ok_and(|it| it.records.first().and_then(|it| it.key()) == Some(key))
-            })
-            .await;
-        }
+        until_served(&self.brokers.connect(0).await, TOPIC, &self.sent).await;
         let hosts = BTreeSet::from_iter(self.hosts.iter().map(|host| format!("127.0.0.{host}")));
         // Brokers also answer route queries themselves, as their built-in name servers do.
         let servers = [
@@ -129,7 +115,7 @@ impl Group {
                 let naming = Connection::open(server, Duration::from_secs(4)).await;
                 let route = naming.expect("a name server").route(TOPIC).await;
                 let brokers = route.unwrap_or_default().broker_datas;
-                let addresses = brokers.iter().flat_map(|it| it.broker_addrs.values());
+                let addresses = brokers.iter().flat_map(|data| data.broker_addrs.values());
                 let routed = addresses.filter_map(|address| address.split(':').next());
                 let routed = BTreeSet::from_iter(routed.map(String::from));
                 brokers.len() == 1 + VOTERS && routed.len() == listed && routed.is_subset(&hosts)
@@ -254,13 +240,9 @@ async fn a_restore_is_refused_while_the_moved_group_is_running() {
     group.move_all(&[4, 6, 5]).await;
     let (store, file) = (group.brokers.store(0), group.brokers.file(0).to_owned());
     let backup = store.with_extension("backup");
-    let program = || Command::new(env!("CARGO_BIN_EXE_quorumlog"));
-    let output = program().arg("backup").args([&store, &backup]).output();
-    assert!(output.expect("the program").status.success());
+    quorumlog(&[&"backup", &store, &backup]).unwrap();
     group.brokers.empty(0);
-    let mut restore = program();
-    restore.args(["recover", "--yes", "-c"]).arg(file);
-    let output = restore.arg("--from").arg(backup).output();
-    let errors = String::from_utf8(output.expect("the program").stderr).expect("text");
+    let restored = quorumlog(&[&"recover", &"--yes", &"-c", &file, &"--from", &backup]);
+    let errors = restored.unwrap_err().stderr;
     assert!(errors.contains("running and has data"), "{errors}");
 }

@@ -2,32 +2,21 @@
 //! a node.
 
 use std::net::{Ipv6Addr, SocketAddr, TcpListener, TcpStream};
-use std::process::{Command, Output};
-use std::time::Duration;
 
-use quorumlog_chaos::wire::{Connection, Consumer, Frame, Message, Pull, SendOptions};
-use serde_json::{Value, json};
-
-use crate::common::pair::until;
-use crate::common::{BROKER, Cluster, Setup, apply, simulated};
+use crate::common::prelude::*;
 
 const WITHIN: Duration = Duration::from_secs(20);
 
-fn output(cluster: &Cluster, words: &str) -> Output {
-    let servers = Vec::from_iter(cluster.iter().map(|node| node.name_server.to_string()));
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlog"));
-    command.env("NAMESRV_ADDR", servers.join(";"));
-    command.args(words.split(' ')).output().unwrap()
+fn output(cluster: &Cluster, words: &str) -> Finished {
+    let servers = cluster.name_servers();
+    cli(words).env("NAMESRV_ADDR", servers).finish()
 }
 
 /// Runs a CLI command. Returns its standard output, or its standard error if it fails.
 fn run(cluster: &Cluster, words: &str) -> Result<String, String> {
     let output = output(cluster, words);
-    if output.status.success() {
-        Ok(String::from_utf8(output.stdout).unwrap())
-    } else {
-        Err(String::from_utf8(output.stderr).unwrap())
-    }
+    let stdout = output.succeeded().then_some(output.stdout);
+    stdout.ok_or(output.stderr)
 }
 
 /// Runs a CLI command with `--json`, and returns the value at `pointer` in each output line.
@@ -73,7 +62,7 @@ async fn the_cli_creates_a_topic_sends_reads_and_resets_a_group() {
             .unwrap()
             .ends_with("\\u{1b}[2J\n")
     );
-    let follower = cluster.connect(cluster.followers().await[0]).await;
+    let follower = cluster.connect_follower().await;
     follower
         .heartbeat("c1", &[], &[Consumer::new("busy", "orders", "*", 1)])
         .await
@@ -105,18 +94,14 @@ async fn the_cli_creates_a_topic_sends_reads_and_resets_a_group() {
 
 #[apply(simulated)]
 async fn settings_survive_a_failover() {
-    let mut cluster = Cluster::start().await;
-    cluster.create_topic("t", 1).await;
+    let mut cluster = Setup::default().start("t", 1).await;
     let (leader, followers) = (cluster.leader().await, cluster.followers().await);
     let node = cluster.connect(followers[0]).await;
     let key = |code| Frame::request(code).with("namespace", "n").with("key", "k");
-    node.call(Frame::request(25).with_body("autoCreateTopicEnable=false"))
-        .await
-        .unwrap();
+    let change = Frame::request(25).with_body("autoCreateTopicEnable=false");
+    call_ok(&node, change).await;
     node.call(key(100).with("value", "v")).await.unwrap();
-    node.call(Frame::request(205).with("brokerName", BROKER))
-        .await
-        .unwrap();
+    call_ok(&node, Frame::request(205).with("brokerName", BROKER)).await;
     for at in &followers {
         cluster
             .wait_route_where(*at, "t", |route| {
@@ -155,8 +140,7 @@ async fn the_cli_reports_lag_and_lists_all_nodes_without_a_majority() {
     assert_eq!(each(&cluster, "group lag g", "/lag"), json!([2]));
     assert_eq!(each(&cluster, "topic list", "/0/messages"), json!([3]));
     let nodes = [0, 1, 2].map(|at| cluster.address(at).to_string());
-    let status = output(&cluster, &format!("status --broker {}", nodes.join(",")));
-    let status = String::from_utf8(status.stdout).unwrap();
+    let status = output(&cluster, &format!("status --broker {}", nodes.join(","))).stdout;
     for (at, address) in nodes.iter().enumerate() {
         let row = format!("\nn{at}    {address}");
         assert!(status.contains(&row), "{status}");
@@ -185,17 +169,11 @@ async fn a_node_that_cannot_report_lag_rejects_the_topic_list() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore]
 async fn a_node_is_reached_by_its_name_on_the_vip_channel_and_over_ipv6() {
-    let setup = Setup {
-        nodes: 1,
-        overrides: Vec::new(),
-    };
-    let cluster = Cluster::start_with(
-        setup
-            .with("brokerIP1", "localhost")
-            .with("bindAddress", "0.0.0.0")
-            .with("autoCreateTopicEnable", "false"),
-    )
-    .await;
+    let setup = Setup::single()
+        .with("brokerIP1", "localhost")
+        .with("bindAddress", "0.0.0.0")
+        .with("autoCreateTopicEnable", "false");
+    let cluster = Cluster::start_with(setup).await;
     let (route, own) = (
         cluster.wait_route(0, "BenchmarkTest").await,
         cluster.address(0),
@@ -217,17 +195,10 @@ async fn a_node_is_reached_by_its_name_on_the_vip_channel_and_over_ipv6() {
                 .unwrap();
             let message =
                 Message::new("BenchmarkTest", 0, "", "body").with_property("a", "b\u{1}c");
-            let sent = node.send(&message, &SendOptions::default()).await;
+            let sent = send_once(&node, &message).await;
             let stored = sent.stored().unwrap();
-            let pulled = node
-                .pull(&Pull::new(
-                    "g",
-                    "BenchmarkTest",
-                    stored.queue,
-                    stored.offset,
-                ))
-                .await
-                .unwrap();
+            let pull = Pull::new("g", "BenchmarkTest", stored.queue, stored.offset);
+            let pulled = node.pull(&pull).await.unwrap();
             assert_eq!(pulled.records[0].property("a"), Some("b\u{1}c"));
             assert_eq!(pulled.records[0].store_host, own);
             assert!(

@@ -3,14 +3,13 @@
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use quorumlog_chaos::cluster::Deployment;
 use quorumlog_chaos::drill::report::{Run, Verdict};
 
 use crate::common::drills::read_report;
+use crate::common::prelude::*;
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_quorumlog");
 /// A seed that puts the route refresh 4.5 s after the fault.
 const EARLY_REFRESH: &str = "27";
 /// A seed that puts the route refresh 28 s after the fault.

@@ -1,17 +1,14 @@
 //! `quorumlog bench` against real nodes.
 
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
 
 use quorumlog::config::PROFILE;
-use serde_json::{Value, json};
 
-use crate::common::{Cluster, Setup};
+use crate::common::prelude::*;
 
 /// Starts a command at one node, with JSON output.
 fn start(cluster: &Cluster, node: usize, words: &str) -> Child {
-    Command::new(env!("CARGO_BIN_EXE_quorumlog"))
-        .args(words.split(' '))
+    cli(words)
         .args(["--json", "--broker", &cluster.address(node).to_string()])
         .stdout(Stdio::piped())
         .spawn()
@@ -30,29 +27,17 @@ fn stored(cluster: &Cluster, node: usize) -> Vec<u64> {
     let (_, topics) = finish(start(cluster, node, "topic list"));
     let topics = topics.as_array().unwrap().iter();
     let own = topics.filter(|topic| topic.to_string().contains("\"BenchTopic"));
-    Vec::from_iter(own.map(|topic| topic["messages"].as_u64().unwrap()))
+    own.map(|topic| topic["messages"].as_u64().unwrap())
+        .collect()
 }
 
 /// Starts one node that has the benchmark's topic.
 async fn single_node() -> Cluster {
-    let setup = Setup {
-        nodes: 1,
-        ..Setup::default()
-    };
-    let cluster = Cluster::start_with(setup).await;
-    cluster.create_topic("BenchTopic", 4).await;
-    cluster
+    Setup::single().start("BenchTopic", 4).await
 }
 
 async fn wait_for_messages(cluster: &Cluster, count: u64) {
-    let started = Instant::now();
-    while stored(cluster, 0)[0] < count {
-        assert!(
-            started.elapsed() < Duration::from_secs(30),
-            "nothing is sent"
-        );
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    until("enough is sent", async || stored(cluster, 0)[0] >= count).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -88,8 +73,12 @@ async fn a_killed_broker_fails_the_run_and_the_report_shows_it() {
     assert_eq!(result["ack"]["p99_ms"], Value::Null, "{result}");
 
     std::fs::write(cluster.dir().join("run.json"), result.to_string()).unwrap();
-    let report = Command::new(env!("CARGO_BIN_EXE_quorumlog"))
-        .args("bench report run.json --html run.html --svg run.svg".split(' '))
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/benches/report");
+    let python = || Command::new("/usr/bin/python3");
+    let examples = python().args([script, "--self-test"]).status();
+    assert!(examples.unwrap().success());
+    let report = python()
+        .args([script, "run.json", "--html", "run.html", "--svg", "run.svg"])
         .current_dir(cluster.dir())
         .status();
     assert!(report.unwrap().success());

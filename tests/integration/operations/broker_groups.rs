@@ -3,30 +3,23 @@
 mod commands;
 mod how_to;
 
-use std::path::PathBuf;
 use std::process::Stdio;
-use std::time::Duration;
 
 use quorumlog_chaos::cluster::Deployment;
-use quorumlog_chaos::retry::retry;
-use serde_json::Value;
 use tempfile::TempDir;
 use tokio::process::Command;
 
-use crate::common::other_server;
+use crate::common::prelude::*;
+use crate::common::test_dir;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const UNKNOWN: i32 = 3;
 
-fn program() -> PathBuf {
-    other_server().unwrap_or_else(|| env!("CARGO_BIN_EXE_quorumlog").into())
-}
-
 /// Starts a standalone name server without brokers.
 fn deployment() -> (TempDir, Deployment) {
-    let dir = TempDir::with_prefix("quorumlog-test-").unwrap();
-    let deployment = Deployment::create(&program(), dir.path()).unwrap();
+    let dir = test_dir();
+    let deployment = Deployment::create(&server_program(), dir.path()).unwrap();
     (dir, deployment)
 }
 
@@ -41,17 +34,15 @@ impl Shell {
     /// Returns standard output if the command has the exit status `status`, and prints every
     /// `expected` text to either stream.
     async fn attempt(&self, words: &str, status: i32, expected: &[&str]) -> Result<String, String> {
-        let mut command = Command::new(program());
+        let mut command = Command::new(server_program());
         command.args(words.split(' ')).envs(self.0.clone());
-        let output = command.stdin(Stdio::null()).output().await.unwrap();
-        let stdout = String::from_utf8(output.stdout).unwrap();
-        let both = stdout.clone() + &String::from_utf8(output.stderr).unwrap();
-        if output.status.code() == Some(status) && expected.iter().all(|it| both.contains(it)) {
-            return Ok(stdout);
+        let output = Finished::from(command.stdin(Stdio::null()).output().await.unwrap());
+        if output.code == Some(status) && expected.iter().all(|text| output.contains(text)) {
+            return Ok(output.stdout);
         }
-        let actual = output.status;
+        let actual = output.code;
         Err(format!(
-            "`{words}`: expected {status} and {expected:?}, but got {actual}:\n{both}"
+            "`{words}`: expected {status} and {expected:?}, but got {actual:?}:\n{output}"
         ))
     }
 

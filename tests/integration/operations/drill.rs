@@ -6,53 +6,37 @@
 
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Stdio};
 
 use quorumlog_chaos::drill::report::{Drill, Report, Verdict};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::common::drills::read_report;
-use crate::common::{Cluster, Setup};
+use crate::common::prelude::*;
 
 /// Runs a drill and returns its report. It uses loopback, so that it needs no privileges.
-fn drill(words: &[&str], out: &Path) -> (Output, Report) {
-    let output = Command::new(env!("CARGO_BIN_EXE_quorumlog"))
+fn drill(words: &[&str], out: &Path) -> (Finished, Report) {
+    let output = Command::new(PROGRAM)
         .arg("drill")
         .args(words)
         .args(["--loopback", "--seed", "7", "--out"])
         .arg(out)
-        .output()
-        .expect("the program");
+        .finish();
     let json = std::fs::read(out.join("report.json"))
-        .unwrap_or_else(|error| panic!("no report: {error}\n{}", text(&output)));
+        .unwrap_or_else(|error| panic!("no report: {error}\n{output}"));
     let report = serde_json::from_slice(&json).expect("a report");
     (output, report)
 }
 
-fn text(output: &Output) -> String {
-    let (out, error) = (&output.stdout, &output.stderr);
-    format!(
-        "{}{}",
-        String::from_utf8_lossy(out),
-        String::from_utf8_lossy(error)
-    )
-}
-
 /// Asserts that the group recovered, and the guarantees that do not depend on the machine's speed.
 /// The length of an outage is not judged here, but by the tests on virtual time.
-fn safety_held(drill: &Drill, output: &Output) {
+fn safety_held(drill: &Drill, output: &Finished) {
     let has_recovered = drill.runs.iter().all(|run| run.problem.is_none());
     let has_rpo = drill.promises.iter().any(|one| one.id.starts_with("rpo"));
-    assert!(has_recovered && has_rpo, "{}", text(output));
+    assert!(has_recovered && has_rpo, "{output}");
     let of_speed = |id: &str| matches!(id, "rto" | "unnoticed");
     for promise in drill.promises.iter().filter(|one| !of_speed(&one.id)) {
-        assert_eq!(
-            promise.verdict,
-            Verdict::Held,
-            "{promise:?}\n{}",
-            text(output)
-        );
+        assert_eq!(promise.verdict, Verdict::Held, "{promise:?}\n{output}");
     }
 }
 
@@ -63,7 +47,7 @@ fn the_leader_kill_drill_reports_downtime_and_no_loss() {
     let (output, report) = drill(&["leader-kill", "--repeat", "2"], out.path());
     let drill = &report.drills[0];
     safety_held(drill, &output);
-    assert_eq!(drill.runs.len(), 2, "{}", text(&output));
+    assert_eq!(drill.runs.len(), 2, "{output}");
     for run in &drill.runs {
         let rto = run.rto_write_ms.expect("a first write");
         assert!(run.write_gap_ms.expect("a gap") <= run.to_ms - run.from_ms);
@@ -79,13 +63,8 @@ fn the_leader_kill_drill_reports_downtime_and_no_loss() {
         highest >= Some(3),
         "two kills make two new leaders: {highest:?}"
     );
-    let code = output.status.code().expect("an exit code");
-    assert_eq!(
-        code,
-        i32::from(report.verdict.exit_code()),
-        "{}",
-        text(&output)
-    );
+    let code = output.code.expect("an exit code");
+    assert_eq!(code, i32::from(report.verdict.exit_code()), "{output}");
     let html = std::fs::read_to_string(out.path().join("report.html")).expect("a page");
     assert!(html.contains("leader-kill"));
 }
@@ -124,15 +103,7 @@ fn the_drills_of_operator_procedures_report_rpo_and_rto() {
 #[ignore]
 fn a_slow_machine_is_not_reported_as_a_broken_guarantee() {
     let out = tempfile::tempdir().expect("a directory");
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlog"));
-    command.args([
-        "drill",
-        "leader-kill",
-        "--repeat",
-        "1",
-        "--loopback",
-        "--out",
-    ]);
+    let mut command = cli("drill leader-kill --repeat 1 --loopback --out");
     command
         .arg(out.path())
         .stdout(Stdio::null())
@@ -175,19 +146,13 @@ fn a_drill_prints_its_plan_and_does_not_touch_an_external_cluster_without_consen
         })
         .collect();
     std::fs::write(&file, lines).expect("a file");
-    let output = Command::new(env!("CARGO_BIN_EXE_quorumlog"))
-        .args(["drill", "leader-kill", "--out"])
+    let output = cli("drill leader-kill --out")
         .arg(dir.path().join("out"))
         .arg("--on")
         .arg(&file)
-        .output()
-        .expect("the program");
-    assert_eq!(output.status.code(), Some(2), "{}", text(&output));
-    assert!(
-        text(&output).contains("kill of n2 may run: touch"),
-        "{}",
-        text(&output)
-    );
+        .finish();
+    assert_eq!(output.code, Some(2), "{output}");
+    assert!(output.contains("kill of n2 may run: touch"), "{output}");
     assert!(!touched.exists(), "a command was run without consent");
 }
 
@@ -210,7 +175,7 @@ fn file_of(cluster: &Cluster) -> PathBuf {
 /// Builds a drill command that pauses the cluster's leader. It runs in its own process group, as it
 /// does in a terminal.
 fn pause_leader_of(cluster: &Cluster, out: &Path) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlog"));
+    let mut command = Command::new(PROGRAM);
     command
         .args(["drill", "leader-pause", "--yes-damage-this-group"])
         .args(["--repeat", "1", "--on"])
@@ -239,20 +204,13 @@ async fn an_interrupted_drill_undoes_its_fault() {
     let drill = pause_leader_of(&cluster, out.path())
         .spawn()
         .expect("the program");
-    let begun = Instant::now();
-    while !is_any_paused(&cluster) {
-        assert!(
-            begun.elapsed() < Duration::from_secs(60),
-            "no node was paused"
-        );
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    until("a node is paused", async || is_any_paused(&cluster)).await;
     // Like Ctrl-C, signal the drill's whole process group.
     kill_process_group(Pid::from_child(&drill), Signal::INT).expect("a signal");
-    let output = drill.wait_with_output().expect("the drill's end");
-    assert!(!is_any_paused(&cluster), "{}", text(&output));
-    assert_eq!(output.status.code(), Some(2), "{}", text(&output));
-    assert!(text(&output).contains("kill -CONT"), "{}", text(&output));
+    let output = Finished::from(drill.wait_with_output().expect("the drill's end"));
+    assert!(!is_any_paused(&cluster), "{output}");
+    assert_eq!(output.code, Some(2), "{output}");
+    assert!(output.contains("kill -CONT"), "{output}");
 }
 
 #[tokio::test]
@@ -261,15 +219,13 @@ async fn a_drill_skips_the_replica_check_when_followers_serve_no_reads() {
     let setup = Setup::default().with("slaveReadEnable", "false");
     let cluster = Cluster::start_with(setup).await;
     let out = tempfile::tempdir().expect("a directory");
-    let output = pause_leader_of(&cluster, out.path())
-        .output()
-        .expect("the program");
+    let output = pause_leader_of(&cluster, out.path()).finish();
     let report = read_report(out.path());
     let promise = |id: &str| {
         let found = report.drills[0].promises.iter().find(|one| one.id == id);
-        found.unwrap_or_else(|| panic!("no {id}\n{}", text(&output)))
+        found.unwrap_or_else(|| panic!("no {id}\n{output}"))
     };
-    assert_eq!(promise("rpo").verdict, Verdict::Held, "{}", text(&output));
+    assert_eq!(promise("rpo").verdict, Verdict::Held, "{output}");
     assert!(promise("rpo").text.ends_with("on the leader"));
     assert_eq!(promise("copies").verdict, Verdict::Skipped);
 }

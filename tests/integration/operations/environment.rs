@@ -1,6 +1,6 @@
 //! The commands that read configuration keys from environment variables.
 
-use std::process::Command;
+use crate::common::prelude::*;
 
 #[test]
 fn commands_apply_the_variables_and_hide_their_secrets() {
@@ -8,15 +8,12 @@ fn commands_apply_the_variables_and_hide_their_secrets() {
     let text = "storePathRootDir=data\nbindAddress=127.0.0.1\nlistenPort=1\n";
     std::fs::write(dir.path().join("f"), text).expect("a file");
     let run = |words: &str, (name, value): (&str, &str)| {
-        let output = Command::new(env!("CARGO_BIN_EXE_quorumlog"))
-            .args(words.split(' '))
+        cli(words)
             .current_dir(&dir)
             .env("QUORUMLOG_TLS_SERVER_KEY_PASSWORD", "hunter2")
             .env("QUORUMLOG_PASSWORD", "hunter2")
             .env(name, value)
-            .output()
-            .expect("the program");
-        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+            .finish()
     };
     let master = ("QUORUMLOG_BROKER_ROLE", "SYNC_MASTER");
     let servers = ("QUORUMLOG_NAMESRV_ADDR", "no-port");

@@ -1,31 +1,13 @@
 //! Listen addresses, as the kernel reports them for the running processes.
 
 use std::net::{IpAddr, SocketAddr};
-use std::process::{Child, Command, Stdio};
+use std::process::Stdio;
 
 use procfs::net::TcpState;
 use procfs::process::{FDTarget, Process};
 
 use crate::common::demo_group::DemoGroup;
-use crate::common::free_port;
-use crate::common::pair::until;
-
-/// A `quorumlog` process that is killed on drop.
-struct Running(Child);
-
-impl Running {
-    fn start(args: &[&str]) -> Running {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlog"));
-        Running(command.args(args).stdout(Stdio::null()).spawn().unwrap())
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
+use crate::common::prelude::*;
 
 /// Returns the addresses of the listening TCP sockets of a process.
 fn listening(pid: u32) -> Vec<SocketAddr> {
@@ -58,7 +40,8 @@ async fn bind_address_applies_to_every_listener() {
         // The ports above, plus the write front and its VIP port.
         (
             "serve",
-            "enableDLegerCommitLog=true\ndLegerGroup=g\ndLegerPeers=n0-localhost:PEER\ndLegerSelfId=n0",
+            "enableDLegerCommitLog=true\ndLegerGroup=g\ndLegerPeers=n0-localhost:PEER\n\
+             dLegerSelfId=n0",
             6,
         ),
     ] {
@@ -72,7 +55,9 @@ async fn bind_address_applies_to_every_listener() {
             lines.replace("PEER", &(port + 4).to_string())
         );
         std::fs::write(&file, text).unwrap();
-        let process = Running::start(&[command, "-c", file.to_str().unwrap()]);
+        let mut command = cli(command);
+        command.arg("-c").arg(file).stdout(Stdio::null());
+        let process = Running(command.spawn().unwrap());
         assert_listens_on(process.0.id(), count, [127, 0, 0, 7]).await;
     }
 }

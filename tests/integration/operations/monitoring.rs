@@ -2,38 +2,19 @@
 //! writes, audit records, and the terms of master/slave mode.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
-use quorumlog_chaos::wire::{
-    Connection, Frame, Message, SendForm, SendOptions, SendOutcome, Topic, batch_body, code,
-};
-use serde_json::Value;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::process::Command;
-use tokio::time::{Instant, sleep};
+use quorumlog_chaos::wire::{SendForm, batch_body};
+use tokio::time::Instant;
 
-use crate::common::pair::{Pair, until};
-use crate::common::{BROKER, Cluster, Setup, apply, simulated};
+use crate::common::prelude::*;
+use crate::security::fixture::http;
 
 const TOPIC: &str = "watched";
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs a CLI command. Returns whether it succeeded, and its standard output and error.
-async fn run(words: &str) -> (bool, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlog"));
-    let output = command.args(words.split(' ')).output().await.unwrap();
-    let text = [output.stdout, output.stderr].concat();
-    (output.status.success(), String::from_utf8(text).unwrap())
-}
-
 /// Returns the sum of the series of a metric that contain `label`.
 async fn metric(web: SocketAddr, name: &str, label: &str) -> f64 {
-    let mut stream = TcpStream::connect(web).await.unwrap();
-    let request = b"GET /metrics HTTP/1.0\r\n\r\n";
-    stream.write_all(request).await.unwrap();
-    let mut text = String::new();
-    stream.read_to_string(&mut text).await.unwrap();
+    let (_, text) = http(web, "/metrics", None).await;
     let lines = text.lines();
     let series =
         lines.filter(|line| line.starts_with(&format!("{name}{{")) && line.contains(label));
@@ -53,7 +34,7 @@ fn web_port(pair: &Pair, at: usize) -> (SocketAddr, String) {
 
 async fn send(to: &Connection) -> SendOutcome {
     let message = Message::new(TOPIC, 0, "", "text");
-    to.send(&message, &SendOptions::default()).await
+    send_once(to, &message).await
 }
 
 /// Returns the broker ids that `mqadmin clusterList` prints.
@@ -63,8 +44,10 @@ async fn listed_ids(name_server: &Connection) -> Vec<i64> {
     let (_, clusters) = body.split_once("clusterAddrTable").unwrap();
     let brokers = name_server.cluster().await.unwrap().broker_addr_table;
     let listed = brokers.into_values();
-    let listed = listed.filter(|it| clusters.contains(&format!("\"{}\"", it.broker_name)));
-    listed.flat_map(|it| it.broker_addrs.into_keys()).collect()
+    let listed = listed.filter(|data| clusters.contains(&format!("\"{}\"", data.broker_name)));
+    listed
+        .flat_map(|data| data.broker_addrs.into_keys())
+        .collect()
 }
 
 async fn seconds_without_writes(node: &Connection) -> Option<f64> {
@@ -85,8 +68,7 @@ async fn a_surviving_follower_is_not_listed_as_broker_0() {
 async fn check_majority_loss(leader_survives: bool) {
     let standalone = Pair::of_files(Vec::new()).await;
     let setup = Setup::default().with("namesrvAddr", &standalone.name_server.to_string());
-    let mut cluster = Cluster::start_with(setup).await;
-    cluster.create_topic(TOPIC, 1).await;
+    let mut cluster = setup.start(TOPIC, 1).await;
     let left = (cluster.leader().await + usize::from(!leader_survives)) % 3;
     let standalone = Connection::open(standalone.name_server, TIMEOUT).await;
     let name_servers = [cluster.connect_name_server(left).await, standalone.unwrap()];
@@ -140,8 +122,7 @@ async fn check_majority_loss(leader_survives: bool) {
 
 #[apply(simulated)]
 async fn a_forwarded_send_is_counted_once_where_its_producer_is_connected() {
-    let cluster = Cluster::start().await;
-    cluster.create_topic(TOPIC, 1).await;
+    let cluster = Setup::default().start(TOPIC, 1).await;
     let at = cluster.followers().await[0];
     let follower = cluster.connect(at).await;
     let half = Message::new(TOPIC, 0, "half", "text").half("producers");
@@ -150,7 +131,7 @@ async fn a_forwarded_send_is_counted_once_where_its_producer_is_connected() {
     let commit = stored.unwrap().end_transaction("producers", true);
     follower.call(commit).await.unwrap();
     let invalid = Message::new("no such name", 0, "invalid", "text");
-    follower.send(&invalid, &SendOptions::default()).await;
+    send_once(&follower, &invalid).await;
     for node in 0..3 {
         let info = cluster.connect(node).await.runtime_info().await.unwrap();
         let counted = info["sendResults"].split(';');
@@ -227,14 +208,15 @@ async fn sends_that_lack_a_slave_are_counted_and_fail_the_send_command() {
         assert_eq!(reply.code, code::SLAVE_NOT_AVAILABLE, "{reply:?}");
     }
     let broker = format!("--broker {}", pair.address(0));
-    let (succeeded, text) = run(&format!("send {TOPIC} text {broker}")).await;
+    let sent = cli(&format!("send {TOPIC} text {broker}")).finish();
 
     let counted = (unknown("flush_slave").await, unknown("").await);
     assert_eq!(counted, (before.0 + timed_out, before.1 + 6.0));
     let failed = metric(web, "quorumlog_sends_total", "SLAVE_NOT_AVAILABLE").await;
     assert_eq!(failed, unknown("slave_not_available").await);
-    assert!(!succeeded && text.contains("SLAVE_NOT_AVAILABLE"), "{text}");
-    let (_, status) = run(&format!("status {broker}")).await;
+    let error = sent.into_result().unwrap_err();
+    assert!(error.contains("SLAVE_NOT_AVAILABLE"), "{error}");
+    let status = cli(&format!("status {broker}")).finish();
     for expected in [
         "sends return SLAVE_NOT_AVAILABLE".to_string(),
         format!("{failed} SLAVE_NOT_AVAILABLE"),
@@ -258,21 +240,22 @@ fn assert_master_slave_terms(text: &str) {
 async fn a_manual_switch_is_measured_audited_and_shown_in_master_slave_terms() {
     let (mut pair, web) = pair_with(1, "").await;
     let (old, new) = (pair.address(0), pair.address(1));
-    let status = async || run(&format!("status --broker {old},{new}")).await.1;
+    let words = format!("status --broker {old},{new}");
+    let status = || cli(&words).finish().to_string();
     let total = async || metric(web, "quorumlog_unwritable_seconds_total", "").await;
     // An idle group is not an outage, and neither is the restart of its slave.
     let before = seconds_without_writes(&pair.connect(0).await)
         .await
         .unwrap();
     sleep(Duration::from_secs(4)).await;
-    let mut shown = vec![status().await];
+    let mut shown = vec![status()];
     let before = before.max(total().await);
 
     // The master is down for 5 s. Then the operator edits the slave's file and restarts it.
     let failed = Instant::now();
     pair.kill(0);
     sleep(Duration::from_secs(5)).await;
-    shown.push(status().await);
+    shown.push(status());
     pair.set_master(1, true);
     pair.restart_with(1, "changedBy=ann\nchangeReason=quarterly drill");
     let at_least = failed.elapsed().as_secs_f64() - 0.5;
@@ -291,14 +274,14 @@ async fn a_manual_switch_is_measured_audited_and_shown_in_master_slave_terms() {
         "{switch} - {before} > {at_most}"
     );
 
-    let is_audited = async || status().await.contains("brokerRole: SLAVE -> SYNC_MASTER");
+    let is_audited = async || status().contains("brokerRole: SLAVE -> SYNC_MASTER");
     until("the promotion is audited", is_audited).await;
     pair.spawn(0);
     until("the old master follows", async || {
-        status().await.starts_with("healthy")
+        status().starts_with("healthy")
     })
     .await;
-    shown.push(status().await);
+    shown.push(status());
     let promoted = &shown[2];
     assert!(
         promoted.contains("by ann, reason: quarterly drill"),
@@ -309,19 +292,7 @@ async fn a_manual_switch_is_measured_audited_and_shown_in_master_slave_terms() {
     shown
         .iter()
         .for_each(|text| assert_master_slave_terms(text));
-    for at in 0..2 {
-        assert_master_slave_terms(&pair.log(at));
-    }
-    let request = Frame::request(1006).with_body(format!("[\"{BROKER}\"]"));
-    let states = pair.connect(1).await.call(request).await.unwrap().body;
-    let states: Value = serde_json::from_slice(&states).unwrap();
-    let state = &states["replicasInfoTable"][BROKER];
-    assert_eq!(state["masterBrokerId"], 0, "{state}");
-    assert!(state["masterEpoch"].as_u64().unwrap() < 32, "{state}");
-    let request = Frame::request(28).with("report", "node");
-    let report = pair.connect(1).await.call(request).await.unwrap().body;
-    let report: Value = serde_json::from_slice(&report).unwrap();
-    assert_eq!(report["broker_id"], 0);
+    check_logs_and_reports(&pair).await;
 
     // A restart of the master is an outage too.
     pair.kill(1);
@@ -330,4 +301,19 @@ async fn a_manual_switch_is_measured_audited_and_shown_in_master_slave_terms() {
     until("the master accepts sends", async || accepts(&pair).await).await;
     let is_counted = async || total().await >= switch + 2.0;
     until("the restart is counted", is_counted).await;
+}
+
+/// Checks the terms and the broker ids after the promotion of broker 1.
+async fn check_logs_and_reports(pair: &Pair) {
+    for at in 0..2 {
+        assert_master_slave_terms(&pair.log(at));
+    }
+    let request = Frame::request(1006).with_body(format!("[\"{BROKER}\"]"));
+    let states = json_of(&pair.connect(1).await, request).await;
+    let state = &states["replicasInfoTable"][BROKER];
+    assert_eq!(state["masterBrokerId"], 0, "{state}");
+    assert!(state["masterEpoch"].as_u64().unwrap() < 32, "{state}");
+    let request = Frame::request(28).with("report", "node");
+    let report = json_of(&pair.connect(1).await, request).await;
+    assert_eq!(report["broker_id"], 0);
 }

@@ -1,13 +1,9 @@
 //! Consumers keep working against a slave while its master is down.
 
-use std::time::Duration;
-
-use quorumlog_chaos::wire::{Connection, Consumer, Frame, Pull, Topic, WireError, code};
 use tokio::time::{Instant, timeout};
 
-use crate::common::pair::{BROKER, Pair, send, until};
-use crate::common::requests::{consumer_list, min_offset, search_offset};
-use crate::common::{apply, simulated};
+use crate::common::pair::send;
+use crate::common::prelude::*;
 
 pub const TOPIC: &str = "orders";
 pub const GROUP: &str = "java_consumers";

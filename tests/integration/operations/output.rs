@@ -1,13 +1,12 @@
 //! Log output: its first line, its levels, and a full disk.
 
 use std::fs::OpenOptions;
-use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::process::Stdio;
 
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use crate::common::free_port;
+use crate::common::prelude::*;
 
 const SERVES_WITHIN: Duration = Duration::from_secs(20);
 
@@ -32,9 +31,7 @@ async fn a_node_serves_though_its_output_cannot_be_written() {
         let full = OpenOptions::new().write(true).open("/dev/full");
         full.expect("a file that is always full")
     };
-    let mut process = Command::new(env!("CARGO_BIN_EXE_quorumlog"))
-        .arg("serve")
-        .arg("-c")
+    let mut process = cli("serve -c")
         .arg(&conf)
         .stdin(Stdio::null())
         .stdout(full())
@@ -65,10 +62,8 @@ async fn a_node_serves_though_its_output_cannot_be_written() {
 fn the_first_line_names_the_profile_and_debug_lines_can_be_switched_on() {
     let profile = format!("({} profile", quorumlog::config::PROFILE);
     for (levels, has_debug) in [("", false), ("debug", true), ("quorumlog=debug", true)] {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlog"));
-        command.args(["namesrv", "-c", "missing.conf"]);
-        let output = command.env("RUST_LOG", levels).output().unwrap();
-        let log = String::from_utf8_lossy(&output.stderr);
+        let mut command = cli("namesrv -c missing.conf");
+        let log = command.env("RUST_LOG", levels).finish().stderr;
         assert!(log.lines().next().unwrap().contains(&profile), "{log}");
         assert_eq!(log.contains(" DEBUG "), has_debug, "{log}");
     }

@@ -1,20 +1,14 @@
 //! Consumers that reconnect to a restarted broker.
 
-use quorumlog_chaos::wire::Message;
-
-use crate::common::requests::{HeartbeatV2, registered_pull};
-use crate::common::{Cluster, Setup, apply, simulated};
+use crate::common::prelude::*;
 use crate::messaging::semantics::send;
 
 /// The members of one group subscribe to different topics, so one member's heartbeat does not
 /// supply the subscription of the other.
 #[apply(simulated)]
 async fn consumers_with_heartbeat_v2_are_served_after_their_first_heartbeat() {
-    let setup = Setup {
-        nodes: 1,
-        ..Setup::default()
-    };
-    let mut cluster = Cluster::start_with(setup.with("enablePropertyFilter", "true")).await;
+    let mut cluster =
+        Cluster::start_with(Setup::single().with("enablePropertyFilter", "true")).await;
     let subscriptions = [("by_tag", "TAG", "A"), ("by_sql", "SQL92", "TAGS = 'A'")];
     let mut members =
         subscriptions.map(|(topic, kind, text)| HeartbeatV2::new("g", topic, kind, text));

@@ -1,13 +1,8 @@
 //! Settings that change at run time. Each change applies to connected clients, in both directions.
 
 use std::fmt::Debug;
-use std::time::Duration;
 
-use quorumlog_chaos::wire::{Connection, Frame, Message, Pull, SendOptions, code};
-use serde_json::{Value, json};
-
-use crate::common::requests::{HeartbeatV2, registered_pull, send_batch};
-use crate::common::{Cluster, Setup, apply, simulated};
+use crate::common::prelude::*;
 use crate::messaging::semantics::send;
 
 const TOPIC: &str = "t";
@@ -31,18 +26,9 @@ async fn alternate<T: PartialEq + Debug>(
     }
 }
 
-async fn code_of(broker: &Connection, request: Frame) -> i32 {
-    broker.request(request).await.expect("a reply").code
-}
-
 #[apply(simulated)]
 async fn enable_property_filter_applies_to_a_registered_consumer() {
-    let setup = Setup {
-        nodes: 1,
-        ..Setup::default()
-    };
-    let cluster = Cluster::start_with(setup).await;
-    cluster.create_topic(TOPIC, 1).await;
+    let cluster = Setup::single().start(TOPIC, 1).await;
     let broker = cluster.connect_leader().await;
     send(&broker, &Message::new(TOPIC, 0, "k", "body").with_tag("A")).await;
     let mut consumer = HeartbeatV2::new("g", TOPIC, "SQL92", "TAGS = 'A'");
@@ -59,9 +45,8 @@ async fn enable_property_filter_applies_to_a_registered_consumer() {
 
 #[apply(simulated)]
 async fn request_settings_apply_through_a_follower() {
-    let cluster = Cluster::start().await;
-    cluster.create_topic(TOPIC, 1).await;
-    let broker = cluster.connect(cluster.followers().await[0]).await;
+    let cluster = Setup::default().start(TOPIC, 1).await;
+    let broker = cluster.connect_follower().await;
     let options = SendOptions::default();
     send(&broker, &Message::new(TOPIC, 0, "k", "body")).await;
 
@@ -118,9 +103,8 @@ async fn request_settings_apply_through_a_follower() {
 
 #[apply(simulated)]
 async fn max_transfer_count_limits_a_pull() {
-    let cluster = Cluster::start().await;
-    cluster.create_topic(TOPIC, 1).await;
-    let broker = cluster.connect(cluster.followers().await[0]).await;
+    let cluster = Setup::default().start(TOPIC, 1).await;
+    let broker = cluster.connect_follower().await;
     let batch = vec![Message::new(TOPIC, 0, "k", "body"); 60];
     let sent = send_batch(&broker, &batch, &SendOptions::default()).await;
     assert!(sent.stored().is_some(), "{sent:?}");

@@ -5,11 +5,13 @@ use std::path::Path;
 use quorumlog_chaos::checker;
 use quorumlog_chaos::scenario::{self, Runner, Verdict};
 
+use crate::common::prelude::*;
+
 #[test]
 #[ignore]
 fn a_recorded_run_is_checked_again_with_the_same_coverage() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let server = Path::new(env!("CARGO_BIN_EXE_quorumlog")).to_owned();
+    let server = Path::new(PROGRAM).to_owned();
     let mut runner = Runner::new(server, dir.path().to_owned(), None);
     runner.keeps_valid_runs = true;
     let scenario = scenario::find("leader-kill").expect("a scenario");
@@ -27,7 +29,7 @@ fn a_valid_run_in_a_linked_directory_keeps_only_its_result() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let out = dir.path().join("link");
     std::os::unix::fs::symlink(".", &out).expect("a link");
-    let mut runner = Runner::new(env!("CARGO_BIN_EXE_quorumlog").into(), out, None);
+    let mut runner = Runner::new(PROGRAM.into(), out, None);
     let scenario = scenario::find("malicious-commands").expect("a scenario");
     let record = runner.run(&scenario, 1).expect("a recorded run");
     assert_eq!(record.verdict, Verdict::Held, "{record:#?}");

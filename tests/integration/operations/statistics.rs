@@ -1,12 +1,6 @@
 //! Requests of RocketMQ's admin library and exporter, sent through a follower.
 
-use std::time::Duration;
-
-use quorumlog_chaos::wire::{Connection, Consumer, Frame, Message, Pull, Record, code};
-use serde_json::{Value, json};
-
-use crate::common::requests::{SendBack, send_back};
-use crate::common::{BROKER, Cluster, apply, simulated};
+use crate::common::prelude::*;
 use crate::messaging::semantics::send;
 
 const TOPIC: &str = "t";
@@ -14,24 +8,16 @@ const GROUP: &str = "g";
 
 /// Starts a cluster with three messages in queue 0 and none in queue 1, and connects to a follower.
 async fn prepared() -> (Cluster, Connection, Vec<Record>) {
-    let cluster = Cluster::start().await;
-    cluster.create_topic(TOPIC, 2).await;
-    let follower = cluster.connect(cluster.followers().await[0]).await;
+    let cluster = Setup::default().start(TOPIC, 2).await;
+    let follower = cluster.connect_follower().await;
     for key in ["a", "b", "c"] {
         send(&follower, &Message::new(TOPIC, 0, key, key)).await;
         // Each message gets its own store time.
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    let consumers = [Consumer::new(GROUP, TOPIC, "*", 1)];
-    let registered = follower.heartbeat("c", &[], &consumers).await;
-    registered.expect("a heartbeat");
+    subscribe(&follower, "c", GROUP, TOPIC).await;
     let pulled = follower.pull(&Pull::new(GROUP, TOPIC, 0, 0)).await;
     (cluster, follower, pulled.expect("messages").records)
-}
-
-async fn read(broker: &Connection, request: Frame) -> Value {
-    let reply = broker.call(request).await.expect("a reply");
-    serde_json::from_slice(&reply.body).expect("JSON")
 }
 
 #[apply(simulated)]
@@ -45,7 +31,7 @@ async fn time_spans_follow_the_consumer_offset() {
     for (offset, consumed) in [(0, 0), (2, 1), (3, 2)] {
         let committed = broker.commit_offset(GROUP, TOPIC, 0, offset).await;
         committed.expect("a commit");
-        let spans = &read(&broker, request(TOPIC)).await["consumeTimeSpanSet"];
+        let spans = &json_of(&broker, request(TOPIC)).await["consumeTimeSpanSet"];
         let times = ["minTimeStamp", "maxTimeStamp", "consumeTimeStamp"];
         let expected = [0, 2, consumed].map(|at| Some(records[at].store_ms));
         assert_eq!(times.map(|name| spans[0][name].as_i64()), expected);
@@ -67,7 +53,8 @@ async fn request_modes_are_listed_until_their_topic_is_deleted() {
         json!({"consumerGroup": GROUP, "mode": "POP", "popShareQueueNum": 2, "topic": TOPIC});
     let set = Frame::request(401).with_body(mode.to_string());
     broker.call(set).await.expect("a change");
-    let modes = async || read(&broker, Frame::request(402)).await["messageRequestModeMap"].take();
+    let modes =
+        async || json_of(&broker, Frame::request(402)).await["messageRequestModeMap"].take();
     assert_eq!(modes().await, json!({TOPIC: {GROUP: mode}}));
     broker.delete_topic(TOPIC).await.expect("a deletion");
     assert_eq!(modes().await, json!({}));
@@ -77,19 +64,12 @@ async fn request_modes_are_listed_until_their_topic_is_deleted() {
 async fn retries_and_dead_letters_count_as_send_backs() {
     let (_cluster, broker, records) = prepared().await;
     for (record, delay_level) in records.iter().zip([1, -1]) {
-        let back = SendBack {
-            group: GROUP.to_owned(),
-            position: record.position,
-            delay_level,
-            origin_topic: TOPIC.to_owned(),
-            origin_id: record.key().expect("a key").to_owned(),
-            max_reconsume_times: None,
-        };
+        let back = SendBack::new(GROUP, record, delay_level);
         send_back(&broker, &back).await.expect("a send-back");
     }
     let sum = async |key| {
         let request = Frame::request(315).with("statsName", "SNDBCK_PUT_NUMS");
-        read(&broker, request.with("statsKey", key)).await["statsDay"]["sum"].take()
+        json_of(&broker, request.with("statsKey", key)).await["statsDay"]["sum"].take()
     };
     assert_eq!(sum("t@g").await, 2);
     assert_eq!(sum("t@other").await, 0);

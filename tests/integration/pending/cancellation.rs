@@ -1,15 +1,9 @@
 //! Cancellation of timer messages with `TIMER_DEL_UNIQKEY`.
 
-use std::time::Duration;
-
 use quorumlog_chaos::simulator::wall_ms;
-use quorumlog_chaos::wire::{Message, SendOptions};
-use tokio::time::sleep;
 
 use super::{TOPIC, keys_in, message, send, start, try_send};
-use crate::common::pair::until;
-use crate::common::requests::send_batch;
-use crate::common::{apply, simulated};
+use crate::common::prelude::*;
 
 fn timer(key: &str, due_ms: i64) -> Message {
     message(key).with_property("TIMER_DELIVER_MS", &due_ms.to_string())

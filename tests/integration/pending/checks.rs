@@ -1,13 +1,10 @@
 //! Back-pressure of transaction checks, with slow and with silent producers.
 
-use std::time::Duration;
-
 use futures_util::future::join_all;
-use quorumlog_chaos::wire::{Connection, Frame};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::{TOPIC, keys_in, message, send, start};
-use crate::common::{Cluster, apply, simulated};
+use crate::common::prelude::*;
 
 /// Opens transactions that get two checks, and connects their producer to a follower.
 async fn open(count: usize) -> (Cluster, Connection) {
@@ -21,7 +18,7 @@ async fn open(count: usize) -> (Cluster, Connection) {
         join_all((0..20).map(|_| send(&to, message("m").half("g")))).await;
     }
     sleep(Duration::from_secs(2)).await;
-    let producer = cluster.connect(cluster.followers().await[0]).await;
+    let producer = cluster.connect_follower().await;
     (cluster, producer.with_timeout(super::PATIENCE))
 }
 
@@ -105,10 +102,7 @@ async fn answers_to_later_checks_do_not_keep_a_transaction_open() {
         send(&producer, message("later").half("g")).await;
         let check = next_check(&producer, 5).await.unwrap();
         if check.ext["transactionId"] == "later" {
-            producer
-                .call(check.end_transaction("g", true))
-                .await
-                .unwrap();
+            call_ok(&producer, check.end_transaction("g", true)).await;
         }
     }
     assert_eq!(

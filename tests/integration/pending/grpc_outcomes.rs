@@ -1,14 +1,11 @@
 //! The status OK of a gRPC call means that the call has taken effect.
 
-use std::time::Duration;
-
 use quorumlog::protocol::grpc::TransactionResolution::{self, Commit, Rollback};
 use quorumlog::protocol::grpc::{self, Code, Status};
-use tokio::time::sleep;
 
 use super::TOPIC;
 use crate::common::grpc::*;
-use crate::common::{Cluster, Setup, apply, simulated};
+use crate::common::prelude::*;
 
 /// Starts a group, and connects to a follower.
 async fn start() -> (Cluster, Client) {
@@ -27,12 +24,7 @@ async fn begin(client: &Client, id: &str) -> String {
 }
 
 async fn end(client: &Client, id: &str, resolution: TransactionResolution) -> Status {
-    let request = grpc::EndTransactionRequest {
-        topic: named(TOPIC),
-        transaction_id: id.into(),
-        resolution: resolution.into(),
-    };
-    client.status("EndTransaction", &request).await
+    client.end_transaction(TOPIC, id, resolution).await
 }
 
 #[track_caller]
@@ -71,8 +63,7 @@ async fn only_the_first_outcome_can_be_repeated_even_after_a_restart() {
         let raced = tokio::join!(end(&client, id, outcome), end(&client, id, outcome));
         assert_eq!(raced, (Status::ok(), Status::ok()));
     }
-    cluster.kill(&[0, 1, 2]);
-    cluster.restart_dead().await;
+    cluster.restart_all().await;
     let client = Client::connect(address(&cluster, cluster.leader().await), "c").await;
     for (id, outcome) in outcomes {
         assert_eq!(end(&client, id, outcome).await, Status::ok());
@@ -100,7 +91,7 @@ async fn the_handle_of_a_retried_message_cannot_acknowledge_it_but_stores_a_dead
     let show = grpc::ChangeInvisibleDurationRequest {
         group: named("g"),
         topic: named(TOPIC),
-        receipt_handle: receipt_handle.clone(),
+        receipt_handle,
         ..Default::default()
     };
     assert_eq!(
@@ -108,20 +99,10 @@ async fn the_handle_of_a_retried_message_cannot_acknowledge_it_but_stores_a_dead
         Status::ok()
     );
     let second = client.receive(&poll("g", TOPIC)).await.remove(0);
-    let forward = grpc::ForwardMessageToDeadLetterQueueRequest {
-        group: named("g"),
-        topic: named(TOPIC),
-        receipt_handle,
-    };
     for _repeated in 0..2 {
         assert_eq!(client.ack("g", &first).await, Code::InvalidReceiptHandle);
         assert_eq!(client.ack("g", &second).await, Code::Ok);
-        assert_eq!(
-            client
-                .status("ForwardMessageToDeadLetterQueue", &forward)
-                .await,
-            Status::ok()
-        );
+        assert_eq!(client.dead_letter("g", &first).await, Status::ok());
         assert_eq!(
             cluster.connect_leader().await.max_offset("%DLQ%g", 0).await,
             Ok(1)

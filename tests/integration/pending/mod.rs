@@ -6,26 +6,15 @@ mod grpc_outcomes;
 mod retention;
 mod transactions;
 
-use std::time::Duration;
-
-use quorumlog_chaos::wire::{Connection, Frame, Message, Pull, SendOptions};
-
-use crate::common::{Cluster, Setup, read_at_least};
+use crate::common::prelude::*;
 
 const TOPIC: &str = "t";
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Starts a group with `keys` and a topic of one queue, and connects to its leader.
 async fn start(nodes: usize, keys: &[(&str, &str)]) -> (Cluster, Connection) {
-    let mut setup = Setup {
-        nodes,
-        ..Setup::default()
-    };
-    for (key, value) in [&[("brokerDeduplication", "false")], keys].concat() {
-        setup = setup.with(key, value);
-    }
-    let cluster = Cluster::start_with(setup).await;
-    cluster.create_topic(TOPIC, 1).await;
+    let setup = Setup::of(nodes).with("brokerDeduplication", "false");
+    let cluster = setup.with_all(keys).start(TOPIC, 1).await;
     let to = cluster.connect_leader().await.with_timeout(PATIENCE);
     (cluster, to)
 }
@@ -36,7 +25,7 @@ fn message(key: &str) -> Message {
 
 /// Sends a message, and returns the response whatever its code is.
 async fn try_send(to: &Connection, message: Message) -> Frame {
-    let request = SendOptions::default().request(&message);
+    let request = send_request(&message);
     to.request(request).await.unwrap()
 }
 

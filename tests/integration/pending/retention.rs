@@ -1,13 +1,11 @@
 //! Pending messages are copied out of deleted segments, and their total size is bounded.
 
 use futures_util::future::join_all;
-use quorumlog_chaos::wire::{Frame, Message, Pull, WireError, decode_records};
+use quorumlog_chaos::wire::decode_records;
 use tokio::time::Instant;
 
 use super::{PATIENCE, TOPIC, keys_in, message, send, start, try_send};
-use crate::common::pair::until;
-use crate::common::requests::{SendBack, send_back};
-use crate::common::{apply, simulated};
+use crate::common::prelude::*;
 use crate::messaging::assert_elapsed;
 use crate::messaging::retention::displace;
 
@@ -34,7 +32,7 @@ async fn one_long_timer_does_not_stop_the_expiry_of_segments() {
         Vec::from_iter(
             found
                 .iter()
-                .map(|it| it.property("TIMER_OUT_MS").map(str::to_owned)),
+                .map(|record| record.property("TIMER_OUT_MS").map(str::to_owned)),
         )
     };
     let before = due().await;
@@ -42,8 +40,8 @@ async fn one_long_timer_does_not_stop_the_expiry_of_segments() {
     displace(&to).await;
     displace(&to).await;
     assert_eq!(due().await, before);
-    until("the timer is recalled", async || {
-        to.call(timer.recall(TOPIC)).await.is_ok()
+    until_ok("the timer is recalled", async || {
+        to.call(timer.recall(TOPIC)).await
     })
     .await;
     assert!(due().await.is_empty());
@@ -64,8 +62,8 @@ async fn a_recall_finds_its_timer_among_large_moved_timers_with_the_same_key() {
     let first = send(&to, timer.clone()).await;
     send(&to, timer).await;
     displace(&to).await;
-    until("the first timer is recalled", async || {
-        to.call(first.recall(TOPIC)).await.is_ok()
+    until_ok("the first timer is recalled", async || {
+        to.call(first.recall(TOPIC)).await
     })
     .await;
     assert_eq!(to.query_messages(TOPIC, "same").await.unwrap().len(), 1);
@@ -108,15 +106,9 @@ async fn a_moved_half_message_keeps_its_handle_and_check_count_across_a_leader_c
     cluster.kill(&[cluster.leader().await]);
     cluster.restart_dead().await;
 
-    let follower = cluster.connect(cluster.followers().await[0]).await;
-    follower
-        .call(unchecked.end_transaction("away", true))
-        .await
-        .unwrap();
-    follower
-        .call(rolled_back.end_transaction("away", false))
-        .await
-        .unwrap();
+    let follower = cluster.connect_follower().await;
+    call_ok(&follower, unchecked.end_transaction("away", true)).await;
+    call_ok(&follower, rolled_back.end_transaction("away", false)).await;
     follower
         .heartbeat("client", &["connected"], &[])
         .await
@@ -129,10 +121,7 @@ async fn a_moved_half_message_keeps_its_handle_and_check_count_across_a_leader_c
     }
     let record = decode_records(second.body).unwrap().remove(0);
     assert_eq!(record.property("TRANSACTION_CHECK_TIMES"), Some("2"));
-    follower
-        .call(checked.end_transaction("connected", true))
-        .await
-        .unwrap();
+    call_ok(&follower, checked.end_transaction("connected", true)).await;
     assert_eq!(keys_in(&follower, TOPIC, 2).await, ["unchecked", "checked"]);
 }
 
@@ -167,22 +156,12 @@ async fn the_limit_on_pending_bytes_covers_every_kind_and_leaves_room_for_the_ot
 
     send(&to, large.clone()).await;
     let pulled = to.pull(&Pull::new("g", TOPIC, 0, 0)).await.unwrap();
-    let mut back = SendBack {
-        group: "g".into(),
-        position: pulled.records[0].position,
-        delay_level: 1,
-        origin_topic: TOPIC.into(),
-        origin_id: "large".into(),
-        max_reconsume_times: None,
-    };
+    let mut back = SendBack::new("g", &pulled.records[0], 1);
     for _ in 0..7 {
         send_back(&to, &back).await.unwrap();
     }
     let refused = send_back(&to, &back).await;
-    assert!(
-        matches!(refused, Err(WireError::Code { code: 2, .. })),
-        "{refused:?}"
-    );
+    assert_code(refused, 2);
     assert_eq!(
         try_send(&to, message("delayed").with_property("DELAY", "1"))
             .await

@@ -1,31 +1,20 @@
 //! Open transactions: their fair shares, their cleanup, and their administration.
 
-use std::process::Command;
-use std::time::Duration;
-
 use futures_util::future::join_all;
-use quorumlog_chaos::wire::{Connection, Frame, Message, decode_records};
-use serde_json::{Value, json};
+use quorumlog_chaos::cluster::usage::processor_time;
+use quorumlog_chaos::wire::decode_records;
 
 use super::{PATIENCE, TOPIC, keys_in, message, send, start, try_send};
-use crate::common::pair::until;
-use crate::common::{Cluster, apply, simulated};
+use crate::common::prelude::*;
 
 const GIVEN_UP: &str = "TRANS_CHECK_MAX_TIME_TOPIC";
 
 /// Runs `quorumlog transaction` at a node. Returns its JSON output, or its error message.
 fn transaction(cluster: &Cluster, at: usize, words: &str) -> Result<Value, String> {
-    let output = Command::new(env!("CARGO_BIN_EXE_quorumlog"))
-        .arg("transaction")
-        .args(words.split(' '))
-        .args(["--json", "--broker", &cluster.address(at).to_string()])
-        .output()
-        .unwrap();
-    if output.status.success() {
-        Ok(serde_json::from_slice(&output.stdout).unwrap())
-    } else {
-        Err(String::from_utf8(output.stderr).unwrap())
-    }
+    let broker = cluster.address(at);
+    let output = cli(&format!("transaction {words} --json --broker {broker}")).finish();
+    let json = output.succeeded().then(|| output.stdout.parse().unwrap());
+    json.ok_or(output.stderr)
 }
 
 async fn open_count(to: &Connection) -> usize {
@@ -97,9 +86,8 @@ async fn only_an_abandoned_transaction_can_be_resumed_and_its_checks_start_again
         open_count(&to).await == 0
     })
     .await;
-    to.call(Frame::request(25).with_body("transactionCheckInterval=3600000"))
-        .await
-        .unwrap();
+    let change = Frame::request(25).with_body("transactionCheckInterval=3600000");
+    call_ok(&to, change).await;
 
     let abandoned = to.query_messages(GIVEN_UP, "half").await.unwrap().remove(0);
     let id = format!("{:032X}", abandoned.position);
@@ -111,7 +99,7 @@ async fn only_an_abandoned_transaction_can_be_resumed_and_its_checks_start_again
         (TOPIC, &id, 0),
     ] {
         let resume = Frame::request(323).with("topic", topic).with("msgId", id);
-        assert_eq!(to.request(resume).await.unwrap().code, code, "{topic} {id}");
+        assert_eq!(code_of(&to, resume).await, code, "{topic} {id}");
         assert_eq!(open_count(&to).await, usize::from(code == 0));
     }
     let check = to.server_request(PATIENCE).await.unwrap();
@@ -141,34 +129,20 @@ async fn a_deleted_topic_or_group_loses_the_transactions_that_have_no_producer()
     send(&to, message("of-group").half("gone")).await;
     to.delete_topic("deleted").await.unwrap();
     for group in ["connected", "gone"] {
-        to.call(Frame::request(207).with("groupName", group))
-            .await
-            .unwrap();
+        call_ok(&to, Frame::request(207).with("groupName", group)).await;
     }
     until("two transactions are abandoned", async || {
         open_count(&to).await == 2
     })
     .await;
     assert_eq!(keys_in(&to, GIVEN_UP, 2).await, ["of-topic", "of-group"]);
-    to.call(connected.end_transaction("connected", true))
-        .await
-        .unwrap();
-    to.call(unaffected.end_transaction("g", true))
-        .await
-        .unwrap();
+    call_ok(&to, connected.end_transaction("connected", true)).await;
+    call_ok(&to, unaffected.end_transaction("g", true)).await;
 }
 
 /// Returns the CPU time that a process uses in two seconds, in clock ticks of 10 ms.
 async fn cpu_ticks(pid: u32) -> u64 {
-    let total = || -> u64 {
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
-        let fields = stat.rsplit_once(") ").unwrap().1.split(' ');
-        fields
-            .skip(11)
-            .take(2)
-            .map(|ticks| ticks.parse::<u64>().unwrap())
-            .sum()
-    };
+    let total = || processor_time(pid).unwrap().as_millis() as u64 / 10;
     let before = total();
     tokio::time::sleep(Duration::from_secs(2)).await;
     total() - before

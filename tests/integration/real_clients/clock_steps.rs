@@ -1,16 +1,11 @@
 //! Timers, POP and searches by time with the Java client, after steps of the nodes' system clocks.
 //! The client has the real time.
 
-use std::time::{Duration, Instant};
-
-use serde_json::Value;
-use tokio::process::Command;
-use tokio::time::sleep;
+use std::time::Instant;
 
 use super::script::Script;
 use crate::common::clocks::{self, HOUR_MS, probe};
-use crate::common::pair::until;
-use crate::common::{Cluster, Setup};
+use crate::common::prelude::*;
 
 const TOPIC: &str = "stepped";
 /// Longer than the leader waits before it steps group wall time.
@@ -55,8 +50,8 @@ async fn correct_all_clocks(ahead_ms: i64) {
     probe(&node, ahead_ms).await.unwrap();
     let corrected = Instant::now();
     clocks::set(&clocks, 0);
-    until("store times follow the clocks", async || {
-        probe(&node, 0).await.is_ok()
+    until_ok("store times follow the clocks", async || {
+        probe(&node, 0).await
     })
     .await;
     let took = corrected.elapsed();
@@ -98,10 +93,8 @@ async fn a_step_of_the_leaders_clock_changes_nothing_but_the_status() {
         sleep(STEPS_WITHIN).await;
         probe(&node, 0).await.unwrap();
         until("the status shows the skew", async || {
-            let mut status = Command::new(env!("CARGO_BIN_EXE_quorumlog"));
-            status.args(["status", "--broker", &cluster.address(leader).to_string()]);
-            let output = status.output().await.expect("the program starts");
-            let text = String::from_utf8_lossy(&output.stdout);
+            let words = format!("status --broker {}", cluster.address(leader));
+            let text = cli(&words).finish().stdout;
             text.starts_with("degraded")
                 && text.contains(&format!("clock skew: n{leader} is 28"))
                 && text.contains(&format!("s {direction} group wall time"))

@@ -4,24 +4,13 @@
 //! twice only if the result of its send was unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
-use std::time::Duration;
-
-use serde_json::Value;
 
 use super::script::Script;
-use crate::common::Cluster;
+use crate::common::prelude::*;
 
 const PATIENCE: Duration = Duration::from_secs(90);
 /// Number of acknowledged sends in each phase of a test.
 const PROGRESS: usize = 400;
-
-fn name_servers(cluster: &Cluster) -> String {
-    let addresses: Vec<String> = (0..cluster.len())
-        .map(|at| cluster.name_server(at).to_string())
-        .collect();
-    addresses.join(";")
-}
 
 fn text<'a>(row: &'a Value, field: &str) -> &'a str {
     row[field]
@@ -108,18 +97,9 @@ fn check_duplicates(sent: &[Value], killed: f64, delivered: &[Value]) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore]
 async fn the_cpp_client_sends_and_consumes_by_tag_through_a_leader_kill() {
-    let mut cluster = Cluster::start().await;
-    cluster.create_topic("cpp_push", 4).await;
-    let home = cluster.dir().to_owned();
-    let servers = name_servers(&cluster);
-    let mut consumer = consume(
-        &servers,
-        "cpp_push",
-        "cpp_push_consumers",
-        &["--expression", "TagA"],
-        &home,
-    );
-    let mut producer = produce(&servers, "cpp_push", "cpp_push_producers", &[], &home);
+    let mut cluster = Setup::default().start("cpp_push", 4).await;
+    let consumer = client(&cluster, "consume", "cpp_push", &["--expression", "TagA"]);
+    let mut producer = client(&cluster, "produce", "cpp_push", &[]);
     let killed = kill_leader_under(&mut cluster, &mut producer).await;
     let sent = producer.finish();
 
@@ -128,11 +108,7 @@ async fn the_cpp_client_sends_and_consumes_by_tag_through_a_leader_kill() {
         .filter(|row| row["tag"] == "TagA")
         .map(|row| text(row, "key").to_owned())
         .collect();
-    consumer.wait(PATIENCE, |rows| {
-        let got: BTreeSet<&str> = rows.iter().map(|row| text(row, "key")).collect();
-        wanted.iter().all(|key| got.contains(key.as_str()))
-    });
-    let delivered = consumer.finish();
+    let delivered = receive_all(consumer, &wanted);
     assert!(
         delivered.iter().all(|row| row["tag"] == "TagA"),
         "a message of another tag was delivered"
@@ -151,24 +127,9 @@ async fn the_cpp_client_sends_and_consumes_by_tag_through_a_leader_kill() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore]
 async fn the_cpp_client_consumes_in_order_through_a_leader_kill() {
-    let mut cluster = Cluster::start().await;
-    cluster.create_topic("cpp_order", 4).await;
-    let home = cluster.dir().to_owned();
-    let servers = name_servers(&cluster);
-    let mut consumer = consume(
-        &servers,
-        "cpp_order",
-        "cpp_order_consumers",
-        &["--orderly"],
-        &home,
-    );
-    let mut producer = produce(
-        &servers,
-        "cpp_order",
-        "cpp_order_producers",
-        &["--orderly-keys", "8"],
-        &home,
-    );
+    let mut cluster = Setup::default().start("cpp_order", 4).await;
+    let consumer = client(&cluster, "consume", "cpp_order", &["--orderly"]);
+    let mut producer = client(&cluster, "produce", "cpp_order", &["--orderly-keys", "8"]);
     let killed = kill_leader_under(&mut cluster, &mut producer).await;
     let sent = producer.finish();
 
@@ -176,11 +137,7 @@ async fn the_cpp_client_consumes_in_order_through_a_leader_kill() {
         .iter()
         .map(|row| text(row, "key").to_owned())
         .collect();
-    consumer.wait(PATIENCE, |rows| {
-        let got: BTreeSet<&str> = rows.iter().map(|row| text(row, "key")).collect();
-        wanted.iter().all(|key| got.contains(key.as_str()))
-    });
-    let delivered = consumer.finish();
+    let delivered = receive_all(consumer, &wanted);
     check_duplicates(&sent, killed, &delivered);
     check_order(&delivered);
     println!(
@@ -196,25 +153,10 @@ async fn the_cpp_client_consumes_in_order_through_a_leader_kill() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore]
 async fn a_failed_delivery_to_the_cpp_client_is_retried() {
-    let cluster = Cluster::start().await;
-    cluster.create_topic("cpp_retry", 2).await;
-    let home = cluster.dir().to_owned();
-    let servers = name_servers(&cluster);
+    let cluster = Setup::default().start("cpp_retry", 2).await;
     let failing = "cpp_retry_producers-0-3";
-    let mut consumer = consume(
-        &servers,
-        "cpp_retry",
-        "cpp_retry_consumers",
-        &["--fail-first", failing],
-        &home,
-    );
-    let producer = produce(
-        &servers,
-        "cpp_retry",
-        "cpp_retry_producers",
-        &["--count", "10"],
-        &home,
-    );
+    let mut consumer = client(&cluster, "consume", "cpp_retry", &["--fail-first", failing]);
+    let producer = client(&cluster, "produce", "cpp_retry", &["--count", "10"]);
     consumer.wait(PATIENCE, |rows| {
         let times: Vec<i64> = rows
             .iter()
@@ -253,14 +195,20 @@ fn check_order(delivered: &[Value]) {
     }
 }
 
-fn produce(servers: &str, topic: &str, group: &str, more: &[&str], home: &Path) -> Script {
-    let mut arguments = vec!["--namesrv", servers, "--topic", topic, "--group", group];
-    arguments.extend_from_slice(more);
-    Script::python("cpp_produce.py", &arguments, home)
+/// Waits until the consumer has received the `wanted` keys, and returns all its deliveries.
+fn receive_all(mut consumer: Script, wanted: &BTreeSet<String>) -> Vec<Value> {
+    consumer.wait(PATIENCE, |rows| {
+        let got: BTreeSet<&str> = rows.iter().map(|row| text(row, "key")).collect();
+        wanted.iter().all(|key| got.contains(key.as_str()))
+    });
+    consumer.finish()
 }
 
-fn consume(servers: &str, topic: &str, group: &str, more: &[&str], home: &Path) -> Script {
-    let mut arguments = vec!["--namesrv", servers, "--topic", topic, "--group", group];
+/// Starts the script for `action`, which is `produce` or `consume`. Its group is `TOPIC_producers`
+/// or `TOPIC_consumers`.
+fn client(cluster: &Cluster, action: &str, topic: &str, more: &[&str]) -> Script {
+    let (servers, group) = (cluster.name_servers(), format!("{topic}_{action}rs"));
+    let mut arguments = vec!["--namesrv", &servers, "--topic", topic, "--group", &group];
     arguments.extend_from_slice(more);
-    Script::python("cpp_consume.py", &arguments, home)
+    Script::python(&format!("cpp_{action}.py"), &arguments, cluster.dir())
 }

@@ -7,16 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use quorumlog_chaos::cluster::switch::isolated;
 use quorumlog_chaos::cluster::{Cluster, ClusterError, Placement, Setup, Site};
-use quorumlog_chaos::wire::{Frame, Pull, SendOutcome, classify};
-use serde_json::Value;
-use tokio::time::sleep;
+use quorumlog_chaos::wire::classify;
 
 use super::history::{Outcome, Place, Request, faults};
 use super::script::{Script, java_libraries};
+use crate::common::prelude::*;
 
 const TOPIC: &str = "java_history";
 const QUEUES: i32 = 4;
@@ -46,7 +44,7 @@ fn send_results_of_the_java_client_match_the_stored_messages() {
 
 async fn run(site: &Arc<Site>) -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let server = Path::new(env!("CARGO_BIN_EXE_quorumlog"));
+    let server = Path::new(PROGRAM);
     // This is the default. With deduplication, a reused `Message` object would count as a retry.
     let setup = Setup::new(server, dir.path()).with("brokerDeduplication", "false");
     let mut cluster = Cluster::start(site, &setup).await?;
@@ -65,12 +63,12 @@ async fn run(site: &Arc<Site>) -> Result<()> {
     for round in 1..=rounds {
         for _ in 0..4 {
             kill_leader(&mut cluster, 0, Duration::ZERO).await?;
-            wait_acknowledged(&mut client);
+            client.wait_acknowledged(PATIENCE, PROGRESS);
         }
         kill_leader(&mut cluster, 1, NO_MAJORITY_FOR).await?;
-        wait_acknowledged(&mut client);
+        client.wait_acknowledged(PATIENCE, PROGRESS);
         isolate_leader(&mut cluster).await?;
-        wait_acknowledged(&mut client);
+        client.wait_acknowledged(PATIENCE, PROGRESS);
         println!("round {round} of {rounds}: {} requests", client.rows.len());
     }
     let rows = client.finish();
@@ -112,14 +110,6 @@ async fn isolate_leader(cluster: &mut Cluster) -> Result<()> {
     cluster.wait_serving().await
 }
 
-fn wait_acknowledged(client: &mut Script) {
-    let before = client.catch_up();
-    client.wait(PATIENCE, |rows| {
-        let new = rows[before..].iter();
-        new.filter(|row| row["reply"]["code"] == 0).count() >= PROGRESS
-    });
-}
-
 fn request(row: &Value) -> Request {
     let outcome = match row.get("reply") {
         None => None,
@@ -143,8 +133,7 @@ fn request(row: &Value) -> Request {
 
 /// Returns the body of every message that a consumer can read.
 async fn read_all(cluster: &Cluster) -> Result<BTreeMap<Place, String>> {
-    let leader = cluster.leader().await?;
-    let connection = cluster.connect(leader).await?;
+    let connection = cluster.connect_leader().await?;
     let wire = |source| ClusterError::Wire {
         what: "reading the queues".to_owned(),
         source,
@@ -169,7 +158,7 @@ async fn read_all(cluster: &Cluster) -> Result<BTreeMap<Place, String>> {
 fn counts(rows: &[Value], requests: &[Request]) -> String {
     let sends: BTreeSet<_> = rows.iter().map(|row| row["send"].as_i64()).collect();
     let count =
-        |wanted: fn(&Outcome) -> bool| requests.iter().filter(|it| wanted(&it.told)).count();
+        |wanted: fn(&Outcome) -> bool| requests.iter().filter(|sent| wanted(&sent.told)).count();
     let mut replies: BTreeMap<String, usize> = BTreeMap::new();
     for row in rows {
         let remark = row["reply"]["remark"].as_str().unwrap_or_default();

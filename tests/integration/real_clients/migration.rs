@@ -3,16 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
 
-use quorumlog_chaos::retry::retry;
-use quorumlog_chaos::wire::{Connection, Frame, Message, Pull, SendOptions, Topic};
 use rustix::process::{Pid, Signal, kill_process};
-use serde_json::{Value, json};
 
-use super::rocketmq::{RocketMq, start};
+use super::rocketmq::start;
 use super::script::Script;
-use crate::common::{BROKER, Cluster, free_port};
+use crate::common::prelude::*;
 use crate::storage::import::fixture::{Site, quorumlog, report_of, setup};
 
 /// Generous, because four JVMs start at the same time.
@@ -26,7 +22,7 @@ const PROGRESS: usize = 200;
 struct Old {
     site: Site,
     name_server: String,
-    _process: RocketMq,
+    _process: Running,
 }
 
 impl Old {
@@ -41,7 +37,7 @@ impl Old {
     }
 
     /// Starts a broker with the store `n<at>`. Its configuration also becomes `old.conf`.
-    fn broker(&self, at: usize, keys: &str) -> RocketMq {
+    fn broker(&self, at: usize, keys: &str) -> Running {
         let keys = format!(
             "{keys}brokerIP1=127.0.0.1\nnamesrvAddr={}\nstorePathRootDir={}\n\
              mappedFileSizeCommitLog=8388608\nmappedFileSizeTimerLog=1048576\nmaxHashSlotNum=1000\n\
@@ -75,9 +71,8 @@ impl Old {
         let mut command = quorumlog();
         command.args(["migrate", "--namesrv", &self.name_server]);
         command.args(["--route-wait", "4s", "--settle", "2s"]);
-        let output = command.args(options.split(' ')).output().unwrap();
-        let text = String::from_utf8([output.stdout, output.stderr].concat());
-        (output.status.code(), text.unwrap())
+        let output = command.args(options.split(' ')).finish();
+        (output.code, output.to_string())
     }
 
     /// Creates the topics at `master`, and starts the clients.
@@ -109,14 +104,12 @@ async fn prepare() -> (Cluster, Old) {
     let setup = setup().with("transactionCheckInterval", "2000");
     let mut cluster = Cluster::prepare(setup).await;
     let old = Old::start();
-    for at in 0..cluster.len() {
-        cluster.configure(at, &format!("namesrvAddr={}", old.name_server));
-    }
+    cluster.configure_all(&format!("namesrvAddr={}", old.name_server));
     (cluster, old)
 }
 
 /// Stops brokers with SIGTERM.
-fn stop(mut brokers: Vec<RocketMq>) {
+fn stop(mut brokers: Vec<Running>) {
     for broker in &brokers {
         kill_process(Pid::from_child(&broker.0), Signal::TERM).expect("a running broker");
     }
@@ -154,7 +147,7 @@ fn wait_for_all(clients: &mut Script, count: usize) -> usize {
 #[ignore]
 async fn a_dledger_group_is_imported_and_replaced_under_running_clients() {
     let (mut cluster, old) = prepare().await;
-    let brokers = cluster.iter().enumerate().map(|(at, node)| {
+    let brokers = (0..cluster.len()).map(|at| {
         let same = [
             "brokerName",
             "listenPort",
@@ -163,17 +156,13 @@ async fn a_dledger_group_is_imported_and_replaced_under_running_clients() {
             "dLegerPeers",
             "dLegerSelfId",
         ];
-        old.broker(
-            at,
-            &same
-                .map(|key| format!("{key}={}\n", node.lines[key]))
-                .concat(),
-        )
+        let lines = same.map(|key| cluster.setting(at, key).expect(key) + "\n");
+        old.broker(at, &lines.concat())
     });
     let mut brokers = Vec::from_iter(brokers);
     let mut clients = old.clients(&old.master(BROKER, 3).await, "ordered").await;
 
-    let conf = cluster[0].write_configuration().unwrap().to_owned();
+    let conf = cluster[0].file.clone();
     let import = |options: &str| {
         old.site.command_for(
             &conf,
@@ -182,14 +171,12 @@ async fn a_dledger_group_is_imported_and_replaced_under_running_clients() {
     };
     let rehearsal = report_of(&mut import("--dry-run"));
     assert_eq!(rehearsal["obstacles"], Value::Array(Vec::new()));
-    let refused = import("").output().unwrap();
-    assert!(
-        String::from_utf8_lossy(&refused.stderr).contains("still list"),
-        "{refused:?}"
-    );
+    let refused = import("").finish();
+    assert!(refused.stderr.contains("still list"), "{refused:?}");
 
     let master = old.master(BROKER, 3).await.peer();
-    let leader = brokers.remove(cluster.iter().position(|it| it.address == master).unwrap());
+    let leader = cluster.iter().position(|node| node.address == master);
+    let leader = brokers.remove(leader.unwrap());
     stop(brokers);
     stop(vec![leader]);
     let report = report_of(&mut import(""));
@@ -200,10 +187,17 @@ async fn a_dledger_group_is_imported_and_replaced_under_running_clients() {
     let sent = wait_for_all(&mut clients, count);
 
     check_order(&clients.rows);
+    check_places(&cluster, &clients.rows[..count]).await;
+    let counts = ["messages", "delayed", "timers", "transactions"].map(|key| &report[key]);
+    println!("{sent} sends arrived; imported messages, delayed, timers, transactions: {counts:?}");
+}
+
+/// Checks that each acknowledged step is stored at the reported queue and offset.
+async fn check_places(cluster: &Cluster, rows: &[Value]) {
     let (leader, mut stored) = (cluster.connect_leader().await, BTreeMap::new());
     for (topic, queue) in ["steps", "later"]
         .into_iter()
-        .flat_map(|it| (0..QUEUES).map(move |id| (it, id)))
+        .flat_map(|topic| (0..QUEUES).map(move |id| (topic, id)))
     {
         let end = leader.max_offset(topic, queue).await.unwrap();
         for record in leader
@@ -215,7 +209,7 @@ async fn a_dledger_group_is_imported_and_replaced_under_running_clients() {
             stored.insert((topic, i64::from(queue), record.offset), body);
         }
     }
-    for row in &clients.rows[..count] {
+    for row in rows {
         if let Some(body) = row["sent"]
             .as_str()
             .filter(|body| !body.starts_with("later"))
@@ -228,8 +222,6 @@ async fn a_dledger_group_is_imported_and_replaced_under_running_clients() {
             assert_eq!(stored[&place], body);
         }
     }
-    let counts = ["messages", "delayed", "timers", "transactions"].map(|it| &report[it]);
-    println!("{sent} sends arrived; imported messages, delayed, timers, transactions: {counts:?}");
 }
 
 /// Checks that each key stays in one queue, and that no step arrives before its predecessor.
@@ -266,7 +258,7 @@ async fn a_broker_is_drained_without_a_failed_send() {
     let master = old.master("old", 1).await;
     master.create_topic(&Topic::new("unread", 1)).await.unwrap();
     let unread = Message::new("unread", 0, "key", "body");
-    master.send(&unread, &SendOptions::default()).await;
+    send_once(&master, &unread).await;
     let mut clients = old.clients(&master, "concurrent").await;
     old.master(BROKER, 3).await;
 
@@ -299,7 +291,7 @@ async fn a_broker_is_drained_without_a_failed_send() {
         let later = |row: &&Value| {
             row["sent"]
                 .as_str()
-                .is_some_and(|it| it.starts_with("later"))
+                .is_some_and(|body| body.starts_with("later"))
         };
         to_old.filter(later).count() >= 6
     });
@@ -359,10 +351,7 @@ async fn a_drain_loses_only_what_the_operator_has_named() {
         Message::new(REVIVE, 0, "checkpoint", "{}").with_tag("ck"),
         Message::new(REVIVE, 0, "acknowledgement", "{}").with_tag("ack"),
     ] {
-        master
-            .call(SendOptions::default().request(&message))
-            .await
-            .unwrap();
+        call_ok(&master, send_request(&message)).await;
     }
     let expect = |options: &str, status, part: &str| {
         let (code, text) = old.migrate(&format!("--from old --to broker-a --yes {options}"));

@@ -7,8 +7,10 @@ use quorumlog_chaos::wire::{Connection, Frame, Topic};
 use tokio::time::sleep;
 
 use super::script::java_libraries;
+use crate::common::BROKER;
 use crate::common::Cluster;
-use crate::common::pair::{BROKER, Pair, send, until};
+use crate::common::pair::{Pair, send};
+use crate::common::wait::until;
 
 const TOPIC: &str = "quick-start";
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -1,34 +1,31 @@
 //! Registration with RocketMQ's own name server. A client that uses only that name server finds the
 //! leader, and the next leader after a failover.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use quorumlog_chaos::retry::retry;
-use quorumlog_chaos::wire::{Connection, Frame, Route, Topic};
-use serde_json::{Value, json};
-use tokio::time::sleep;
+use quorumlog_chaos::wire::Route;
 
 use super::rocketmq::start;
 use super::script::Script;
-use crate::common::{BROKER, Cluster, Setup, free_port};
+use crate::common::prelude::*;
 
 const TOPIC: &str = "registered";
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Waits until the topic's route lists `leader` as the master, and returns the route.
 async fn route_to(name_server: &Connection, leader: &str) -> Route {
-    let begun = Instant::now();
-    loop {
-        let route = name_server.route(TOPIC).await;
-        if let Ok(route) = &route
-            && let Some(broker) = route.broker(BROKER)
-            && broker.broker_addrs.get(&0).map(String::as_str) == Some(leader)
-        {
-            return route.clone();
-        }
-        assert!(begun.elapsed() < PATIENCE, "{leader}: {route:?}");
-        sleep(Duration::from_millis(20)).await;
-    }
+    let master = |route: &Route| route.broker(BROKER)?.broker_addrs.get(&0).cloned();
+    let attempt = async || match name_server.route(TOPIC).await {
+        Ok(route) if master(&route).as_deref() == Some(leader) => Ok(route),
+        other => Err(other),
+    };
+    until_ok(&format!("the route lists {leader}"), attempt).await
+}
+
+/// Waits until the name server listens on `port`, and connects to it.
+async fn connect(port: u16) -> Connection {
+    let open = async || Connection::open(([127, 0, 0, 1], port).into(), PATIENCE).await;
+    until_ok("the name server listens", open).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -36,38 +33,21 @@ async fn route_to(name_server: &Connection, leader: &str) -> Route {
 async fn a_real_name_server_knows_the_leader_and_its_successor() {
     let port = free_port();
     let dir = tempfile::tempdir().expect("a directory");
-    let _name_server = start(
-        "namesrv.NamesrvStartup",
-        &format!("listenPort={port}\n"),
-        dir.path(),
-    );
+    let keys = format!("listenPort={port}\n");
+    let _name_server = start("namesrv.NamesrvStartup", &keys, dir.path());
     let address = format!("127.0.0.1:{port}");
     let setup = Setup::default()
         .with("namesrvAddr", &address)
         .with("writeFronts", "true");
-    let mut cluster = Cluster::start_with(setup).await;
-    cluster.create_topic(TOPIC, 4).await;
+    let mut cluster = setup.start(TOPIC, 4).await;
     let leader = cluster.leader().await;
-    let begun = Instant::now();
-    let name_server = loop {
-        let to = address.parse().expect("an address");
-        match Connection::open(to, Duration::from_secs(3)).await {
-            Ok(connection) => break connection,
-            Err(error) => assert!(begun.elapsed() < PATIENCE, "{error}"),
-        }
-        sleep(Duration::from_millis(100)).await;
-    };
-    let mut route = route_to(&name_server, &cluster.address(leader).to_string()).await;
+    let name_server = connect(port).await.with_timeout(Duration::from_secs(3));
+    let route = async || name_server.route(TOPIC).await.expect("a route");
+    let names = async || route().await.broker_datas.len();
+    route_to(&name_server, &cluster.address(leader).to_string()).await;
     // Each broker name is registered separately.
-    while route.broker_datas.len() < 4 {
-        assert!(begun.elapsed() < PATIENCE, "{route:?}");
-        sleep(Duration::from_millis(20)).await;
-        route = name_server.route(TOPIC).await.expect("a route");
-    }
-    assert_eq!(
-        route.queues(BROKER).map(|queues| queues.write_queue_nums),
-        Some(4)
-    );
+    until("all names are routed", async || names().await >= 4).await;
+    assert_eq!(route().await.queues(BROKER).unwrap().write_queue_nums, 4);
 
     let mut client = Script::java("JavaSends.java", &[&address, TOPIC], dir.path());
     client.wait(PATIENCE, |rows| {
@@ -82,22 +62,8 @@ async fn a_real_name_server_knows_the_leader_and_its_successor() {
         killed.elapsed()
     );
     // The dead node's write front is also removed from the route.
-    while name_server
-        .route(TOPIC)
-        .await
-        .expect("a route")
-        .broker_datas
-        .len()
-        > 3
-    {
-        assert!(killed.elapsed() < PATIENCE);
-        sleep(Duration::from_millis(20)).await;
-    }
-    let before = client.catch_up();
-    client.wait(PATIENCE, |rows| {
-        let new = rows[before..].iter();
-        new.filter(|row| row["reply"]["code"] == 0).count() > 100
-    });
+    until("the front is removed", async || names().await <= 3).await;
+    client.wait_acknowledged(PATIENCE, 101);
     client.finish();
     shares_a_topic_with_a_real_broker(&cluster, &name_server, dir.path()).await;
 }
@@ -108,20 +74,13 @@ async fn a_real_name_server_knows_the_leader_and_its_successor() {
 async fn a_real_name_server_keeps_the_group_address_when_any_node_dies() {
     const GROUP_ADDRESS: &str = "balancer.example:10911";
     let (port, dir) = (free_port(), tempfile::tempdir().expect("a directory"));
-    let _name_server = start(
-        "namesrv.NamesrvStartup",
-        &format!("listenPort={port}\n"),
-        dir.path(),
-    );
+    let keys = format!("listenPort={port}\n");
+    let _name_server = start("namesrv.NamesrvStartup", &keys, dir.path());
     let setup = Setup::default()
         .with("namesrvAddr", &format!("127.0.0.1:{port}"))
         .with("brokerGroupAddress", GROUP_ADDRESS);
-    let mut cluster = Cluster::start_with(setup).await;
-    cluster.create_topic(TOPIC, 4).await;
-    let open = async || Connection::open(([127, 0, 0, 1], port).into(), PATIENCE).await;
-    let name_server = retry(PATIENCE, Duration::from_millis(100), open)
-        .await
-        .unwrap();
+    let mut cluster = setup.start(TOPIC, 4).await;
+    let name_server = connect(port).await;
     for at in [0, 0, 1, 1] {
         assert_eq!(
             route_to(&name_server, GROUP_ADDRESS)
@@ -148,7 +107,8 @@ async fn shares_a_topic_with_a_real_broker(
     // The broker also listens on `port - 2`.
     let port = free_port() + 2;
     let keys = format!(
-        "brokerName=real\nbrokerIP1=127.0.0.1\nlistenPort={port}\nhaListenPort=0\nnamesrvAddr={}\ntimerWheelEnable=false\n",
+        "brokerName=real\nbrokerIP1=127.0.0.1\nlistenPort={port}\nhaListenPort=0\n\
+         namesrvAddr={}\ntimerWheelEnable=false\n",
         name_server.peer()
     );
     let _broker = start("broker.BrokerStartup", &keys, dir);
@@ -174,7 +134,8 @@ async fn shares_a_topic_with_a_real_broker(
             .is_some()
     );
     // A client may query any one broker for its queue assignment.
-    let query = json!({"topic": TOPIC, "consumerGroup": "g", "clientId": "c", "messageModel": "BROADCASTING"});
+    let query = json!({"topic": TOPIC, "consumerGroup": "g", "clientId": "c",
+        "messageModel": "BROADCASTING"});
     let assigned = retry(PATIENCE, Duration::from_millis(100), async || {
         let reply = cluster
             .connect_leader()

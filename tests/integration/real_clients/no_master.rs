@@ -1,9 +1,8 @@
 //! A Java push consumer that starts while only a slave is running.
 
-use std::time::Duration;
-
 use super::script::Script;
-use crate::common::pair::{send, until};
+use crate::common::pair::send;
+use crate::common::prelude::*;
 use crate::operations::no_master::{CONSUMED, GROUP, SENT, TOPIC, half_consumed_pair, routed_ids};
 
 const PATIENCE: Duration = Duration::from_secs(90);

@@ -4,15 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use quorumlog_chaos::wire::{Message, SendOptions, SendOutcome};
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
 
 use super::script::Script;
-use crate::common::{Cluster, Setup};
+use crate::common::prelude::*;
 
 const TOPIC: &str = "pauses";
 const QUEUES: i32 = 4;
@@ -36,7 +34,7 @@ async fn produce(cluster: &Mutex<Cluster>, stopped: &AtomicBool) -> Vec<String> 
             number += 1;
             let body = format!("m{number}");
             let message = Message::new(TOPIC, number % QUEUES, &body, body.clone());
-            match leader.send(&message, &SendOptions::default()).await {
+            match send_once(&leader, &message).await {
                 SendOutcome::Ok(_) => stored.push(body),
                 _ => break,
             }
@@ -80,19 +78,16 @@ async fn kill_and_watch(cluster: &Mutex<Cluster>, consumer: &mut Script, kills: 
 }
 
 async fn wait_for_all(consumer: &mut Script, stored: &[String]) {
-    let begun = Instant::now();
-    loop {
+    let attempt = async || {
         consumer.catch_up();
         let rows = consumer.rows.iter();
         let there: BTreeSet<&str> = rows.filter_map(|row| row["body"].as_str()).collect();
         let missing = stored.iter().filter(|body| !there.contains(body.as_str()));
         let missing: Vec<_> = missing.collect();
-        if missing.is_empty() {
-            return;
-        }
-        assert!(begun.elapsed() < PATIENCE, "never consumed: {missing:?}");
-        sleep(Duration::from_millis(200)).await;
-    }
+        missing.is_empty().then_some(()).ok_or(missing)
+    };
+    let consumed = retry(PATIENCE, Duration::from_millis(200), attempt).await;
+    consumed.expect("every message is consumed");
 }
 
 /// Asserts that first deliveries are in queue order.
@@ -114,10 +109,8 @@ fn assert_in_order(rows: &[serde_json::Value]) {
 
 async fn sum_of_pauses(slave_read: bool, kills: usize) -> Duration {
     let setup = Setup::default().with("slaveReadEnable", &slave_read.to_string());
-    let cluster = Cluster::start_with(setup).await;
-    cluster.create_topic(TOPIC, QUEUES).await;
-    let name_servers = (0..3).map(|at| cluster.name_server(at).to_string());
-    let name_servers = name_servers.collect::<Vec<_>>().join(";");
+    let cluster = setup.start(TOPIC, QUEUES).await;
+    let name_servers = cluster.name_servers();
     let home = tempfile::tempdir().expect("a directory");
     let dir = home.path().to_owned();
     // The start may download libraries. It must not block the other run, which shares this task.

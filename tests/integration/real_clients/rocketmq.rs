@@ -1,22 +1,12 @@
 //! Runs the server processes of a real RocketMQ.
 
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use super::script::java_libraries;
-
-/// A RocketMQ process. Dropping it kills the process.
-pub struct RocketMq(pub Child);
-
-impl Drop for RocketMq {
-    fn drop(&mut self) {
-        // Both calls fail if the process has already exited.
-        let _ended = self.0.kill();
-        let _ended = self.0.wait();
-    }
-}
+use crate::common::prelude::*;
 
 /// RocketMQ's name server or broker, by its main class.
-pub fn start(class: &str, keys: &str, dir: &std::path::Path) -> RocketMq {
+pub fn start(class: &str, keys: &str, dir: &std::path::Path) -> Running {
     let conf = dir.join(format!("{class}.conf"));
     std::fs::write(&conf, keys).expect("a file");
     let opened = ["java.nio", "sun.nio.ch", "jdk.internal.ref"];
@@ -38,5 +28,5 @@ pub fn start(class: &str, keys: &str, dir: &std::path::Path) -> RocketMq {
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn();
-    RocketMq(process.expect("java"))
+    Running(process.expect("java"))
 }

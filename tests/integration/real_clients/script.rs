@@ -4,12 +4,12 @@
 use std::ffi::OsString;
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, Command, Stdio};
+use std::process::{ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::sync::{Mutex, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use serde_json::Value;
+use crate::common::prelude::*;
 
 /// Returns the Python of a virtual environment with the C++ client. The environment is created once
 /// per build directory.
@@ -61,20 +61,14 @@ fn scripts() -> PathBuf {
 }
 
 fn run(command: &mut Command) {
-    let output = command
-        .output()
-        .unwrap_or_else(|error| panic!("{command:?}: {error}"));
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(
-        output.status.success(),
-        "{command:?}: {}\n{errors}",
-        output.status
-    );
+    let what = format!("{command:?}");
+    let output = Finished::from(command.output().expect(&what));
+    assert!(output.succeeded(), "{what}: {:?}\n{output}", output.code);
 }
 
 /// A running client program and its reports so far.
 pub struct Script {
-    process: Child,
+    process: Running,
     input: Option<ChildStdin>,
     lines: Receiver<Value>,
     pub rows: Vec<Value>,
@@ -119,7 +113,7 @@ impl Script {
             }
         });
         let mut script = Script {
-            process,
+            process: Running(process),
             input,
             lines,
             rows: Vec::new(),
@@ -155,11 +149,20 @@ impl Script {
                     panic!(
                         "the script ended after {} reports: {:?}",
                         self.rows.len(),
-                        self.process.wait()
+                        self.process.0.wait()
                     )
                 }
             }
         }
+    }
+
+    /// Waits until the program reports `count` further sends with `SEND_OK`.
+    pub fn wait_acknowledged(&mut self, within: Duration, count: usize) {
+        let before = self.catch_up();
+        self.wait(within, |rows| {
+            let new = rows[before..].iter();
+            new.filter(|row| row["reply"]["code"] == 0).count() >= count
+        });
     }
 
     /// Closes the program's input, waits until it is done, and returns all its reports.
@@ -169,14 +172,6 @@ impl Script {
             rows.last().is_some_and(|row| row["done"] == true)
         });
         self.rows.retain(|row| row["done"] != true);
-        std::mem::take(&mut self.rows)
-    }
-}
-
-impl Drop for Script {
-    fn drop(&mut self) {
-        // Both calls fail if the process has already exited.
-        let _ended = self.process.kill();
-        let _ended = self.process.wait();
+        self.rows
     }
 }

@@ -1,12 +1,9 @@
 //! Manual promotions under load from the Java client. No acknowledged message may be missing.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
-
-use quorumlog_chaos::wire::{Pull, Topic};
 
 use super::script::Script;
-use crate::common::pair::Pair;
+use crate::common::prelude::*;
 
 const TOPIC: &str = "switched";
 const QUEUES: i32 = 4;
@@ -29,11 +26,7 @@ async fn nothing_acknowledged_is_missing_after_switches() {
     let name_server = pair.name_server.to_string();
     let mut client = Script::java("JavaSends.java", &[&name_server, TOPIC], home.path());
     for round in 0..rounds {
-        let before = client.catch_up();
-        client.wait(PATIENCE, |rows| {
-            let new = rows[before..].iter();
-            new.filter(|row| row["reply"]["code"] == 0).count() > PROGRESS
-        });
+        client.wait_acknowledged(PATIENCE, PROGRESS + 1);
         let (old, new) = (round % 2, (round + 1) % 2);
         pair.until_filled(new).await;
         // Every third master is paused instead of killed, and resumes believing that it is the
@@ -52,15 +45,7 @@ async fn nothing_acknowledged_is_missing_after_switches() {
     }
     let rows = client.finish();
     let master = pair.connect(rounds % 2).await;
-    let mut stored: BTreeMap<String, usize> = BTreeMap::new();
-    for queue in 0..QUEUES {
-        let end = master.max_offset(TOPIC, queue).await.expect("an offset");
-        let pull = Pull::new("g", TOPIC, queue, 0);
-        for record in master.pull_up_to(pull, end).await.expect("all messages") {
-            let body = String::from_utf8_lossy(&record.body).into_owned();
-            *stored.entry(body).or_default() += 1;
-        }
-    }
+    let stored = count_bodies(&master).await;
     let mut told: BTreeMap<&str, usize> = BTreeMap::new();
     let mut counts: BTreeMap<i64, usize> = BTreeMap::new();
     for row in &rows {
@@ -82,4 +67,18 @@ async fn nothing_acknowledged_is_missing_after_switches() {
         "truncated entries are saved in {} copies",
         pair.cut(0).len() + pair.cut(1).len()
     );
+}
+
+/// Returns the number of stored messages with each body.
+async fn count_bodies(master: &Connection) -> BTreeMap<String, usize> {
+    let mut stored: BTreeMap<String, usize> = BTreeMap::new();
+    for queue in 0..QUEUES {
+        let end = master.max_offset(TOPIC, queue).await.expect("an offset");
+        let pull = Pull::new("g", TOPIC, queue, 0);
+        for record in master.pull_up_to(pull, end).await.expect("all messages") {
+            let body = String::from_utf8_lossy(&record.body).into_owned();
+            *stored.entry(body).or_default() += 1;
+        }
+    }
+    stored
 }

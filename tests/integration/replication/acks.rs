@@ -2,14 +2,9 @@
 //! send is acknowledged, for RocketMQ's configuration keys and a follower that is up, dead or
 //! paused.
 
-use std::time::Duration;
+use tokio::time::Instant;
 
-use quorumlog_chaos::wire::{Connection, Frame, Message, SendOptions, SendOutcome, code};
-use serde_json::Value;
-use tokio::time::{Instant, sleep};
-
-use crate::common::pair::until_stored;
-use crate::common::{BROKER, Cluster, Setup, apply, free_port, simulated};
+use crate::common::prelude::*;
 
 const TOPIC: &str = "acks";
 /// Time until the loss of a follower has taken effect. A node leaves the in-sync set 2.5 s after
@@ -33,7 +28,7 @@ type Outcome = (Option<i32>, Option<i32>);
 async fn send(leader: &Connection, key: &str, waits: &str) -> Option<i32> {
     let message = Message::new(TOPIC, 0, key, key.to_owned()).with_property("WAIT", waits);
     let begun = Instant::now();
-    let outcome = leader.send(&message, &SendOptions::default()).await;
+    let outcome = send_once(leader, &message).await;
     assert!(begun.elapsed() < CLIENT_LIMIT, "{key}: {outcome:?}");
     match outcome {
         SendOutcome::Ok(stored) => Some(stored.code),
@@ -49,11 +44,8 @@ async fn send(leader: &Connection, key: &str, waits: &str) -> Option<i32> {
 }
 
 async fn check_results(keys: &[(&str, &str)], rows: &[(Follower, Outcome)]) {
-    let setup = keys.iter().fold(Setup::default(), |setup, (key, value)| {
-        setup.with(key, value)
-    });
-    let mut cluster = Cluster::start_with(setup).await;
-    cluster.create_topic(TOPIC, 1).await;
+    let setup = Setup::default().with_all(keys);
+    let mut cluster = setup.start(TOPIC, 1).await;
     let at = cluster.leader().await;
     let follower = (at + 1) % cluster.len();
     let leader = cluster.connect(at).await;
@@ -134,8 +126,7 @@ async fn auto_in_sync_replicas_lowers_the_required_acks() {
 async fn brokers_find_their_own_address_in_controller_addr() {
     let port = free_port();
     let setup = Setup::default().in_controller_mode(port);
-    let mut cluster = Cluster::start_with(setup.with("minInSyncReplicas", "3")).await;
-    cluster.create_topic(TOPIC, 1).await;
+    let mut cluster = setup.with("minInSyncReplicas", "3").start(TOPIC, 1).await;
     // `mqadmin getSyncStateSet -a` takes an address from `controllerAddr`.
     let controller = Connection::open(([127, 0, 0, 2], port).into(), Duration::from_secs(10)).await;
     let reply = controller
@@ -146,16 +137,12 @@ async fn brokers_find_their_own_address_in_controller_addr() {
     assert!(reply.ext.contains_key("controllerLeaderAddress"));
     // A node is listed once it has announced its client address to the group.
     let metadata = async |cluster: &Cluster| {
-        let begun = Instant::now();
-        loop {
-            let leader = cluster.connect_leader().await;
-            let reply = leader.call(Frame::request(1005)).await.expect("an answer");
-            if reply.ext["peers"].split(';').count() == 3 {
-                return reply.ext;
-            }
-            assert!(begun.elapsed() < Duration::from_secs(30), "{reply:?}");
-            sleep(Duration::from_millis(20)).await;
-        }
+        let attempt = async || {
+            let reply = call_ok(&cluster.connect_leader().await, Frame::request(1005)).await;
+            let is_complete = reply.ext["peers"].split(';').count() == 3;
+            is_complete.then(|| reply.ext.clone()).ok_or(reply)
+        };
+        until_ok("all nodes are listed", attempt).await
     };
     let before = metadata(&cluster).await;
     assert_eq!(before["isLeader"], "true");
@@ -183,14 +170,12 @@ async fn admin_requests_report_the_in_sync_set() {
         }
         sleep(Duration::from_millis(500)).await;
         let request = Frame::request(1006).with_body(format!("[\"{BROKER}\"]"));
-        let body = leader.call(request).await.expect("an answer").body;
-        let states: Value = serde_json::from_slice(&body).expect("JSON");
+        let states = json_of(&leader, request).await;
         let state = &states["replicasInfoTable"][BROKER];
         let counts = ["inSyncReplicas", "notInSyncReplicas"]
             .map(|list| state[list].as_array().map_or(0, Vec::len));
         assert_eq!(counts, [wanted, 3 - wanted], "{states}");
-        let status = leader.call(Frame::request(907)).await.expect("an answer");
-        let status: Value = serde_json::from_slice(&status.body).expect("JSON");
+        let status = json_of(&leader, Frame::request(907)).await;
         assert_eq!(status["inSyncSlaveNums"], wanted - 1);
         assert_eq!(status["master"], true);
     }

@@ -2,13 +2,10 @@
 //! master/slave examples that differ in their send results are tested in `pairs`. Nodes also report
 //! settings that must be equal but differ.
 
-use std::time::Duration;
+use tokio::time::Instant;
 
-use quorumlog_chaos::wire::Pull;
-use tokio::time::{Instant, sleep};
-
-use crate::common::pair::{Pair, conf, controller_file, create_topic, send, until, until_stored};
-use crate::common::{Cluster, apply, free_port, simulated};
+use crate::common::pair::{conf, send};
+use crate::common::prelude::*;
 
 const TOPIC: &str = "configured";
 /// Configuration lines that let several brokers run on one machine.
@@ -137,7 +134,7 @@ async fn a_slave_serves_reads() {
 async fn a_configuration_mismatch_is_logged() {
     let mut cluster = Cluster::start().await;
     cluster.restart_with(2, "messageDelayLevel=1s 2s").await;
-    let log = || cluster[2].log_text().expect("the node's log");
+    let log = || cluster[2].log();
     let is_logged = async || log().contains("configuration mismatch with node n0");
     until("the mismatch is logged", is_logged).await;
     assert!(log().contains("messageDelayLevel"), "{}", log());

@@ -5,14 +5,9 @@
 //! the node with the messages returns, no message is missing, and the empty node resyncs and votes
 //! again.
 
-use std::time::Duration;
+use tokio::time::Instant;
 
-use quorumlog_chaos::checker::Options;
-use quorumlog_chaos::wire::Message;
-use tokio::time::{Instant, sleep};
-
-use crate::common::pair::until;
-use crate::common::{Cluster, apply, simulated};
+use crate::common::prelude::*;
 use crate::messaging::semantics::send;
 
 const TOPIC: &str = "emptied";
@@ -21,8 +16,7 @@ const WATCHED: Duration = Duration::from_secs(4);
 
 #[apply(simulated)]
 async fn a_wiped_node_and_an_outdated_node_elect_no_leader() {
-    let mut cluster = Cluster::start().await;
-    cluster.create_topic(TOPIC, 1).await;
+    let mut cluster = Setup::default().start(TOPIC, 1).await;
     let recorder = cluster.recorder();
     let full = cluster.leader().await;
     let (lacks, emptied) = ((full + 1) % 3, (full + 2) % 3);
@@ -48,9 +42,7 @@ async fn a_wiped_node_and_an_outdated_node_elect_no_leader() {
     cluster.restart_dead().await;
     assert_eq!(cluster.leader().await, full);
     until("the resync ends", async || !dir.join("unfilled").exists()).await;
-    cluster
-        .drain_and_check(&recorder, TOPIC, 1, &Options::default())
-        .await;
+    cluster.drain_and_check(&recorder, TOPIC, 1).await;
 
     cluster.kill(&[full]);
     let next = cluster.leader().await;

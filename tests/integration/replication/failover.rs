@@ -1,15 +1,10 @@
 //! Failover with the default timers. The leader is killed or paused; no acknowledged message is
 //! lost, and writes resume in about a second.
 
-use std::time::Duration;
-
-use quorumlog_chaos::checker::Options;
 use quorumlog_chaos::measure::{recovery_after, sends};
-use quorumlog_chaos::retry::retry;
-use quorumlog_chaos::wire::{Connection, Message, Pull, SendOptions};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use crate::common::{Cluster, Setup, apply, free_port, simulated};
+use crate::common::prelude::*;
 
 const TOPIC: &str = "failover";
 const QUEUES: i32 = 4;
@@ -66,8 +61,7 @@ impl Fault {
 /// acknowledged. No send is repeated.
 async fn assert_failover_times(setup: Setup, fault: Fault) {
     const ROUNDS: usize = 20;
-    let mut cluster = Cluster::start_with(setup).await;
-    cluster.create_topic(TOPIC, 1).await;
+    let mut cluster = setup.start(TOPIC, 1).await;
     let mut times = Vec::new();
     for round in 0..ROUNDS {
         // Vary the time between the last heartbeat and the fault.
@@ -77,7 +71,7 @@ async fn assert_failover_times(setup: Setup, fault: Fault) {
         let message = Message::new(TOPIC, 0, &round.to_string(), "body");
         let begun = Instant::now();
         fault.inject(&mut cluster, leader);
-        let outcome = follower.send(&message, &SendOptions::default()).await;
+        let outcome = send_once(&follower, &message).await;
         times.push(begun.elapsed());
         let offset = outcome.stored().map(|stored| stored.offset);
         assert_eq!(offset, Some(round as i64), "{outcome:?}, {times:?}");
@@ -112,8 +106,7 @@ async fn a_paused_leader_is_replaced_in_about_a_second() {
 /// Lets the leader fail under load and return, and checks the history. Returns the time from the
 /// fault to the first acknowledgement of a later send.
 pub(super) async fn fail_leader_under_load(fault: Fault) -> Duration {
-    let mut cluster = Cluster::start().await;
-    cluster.create_topic(TOPIC, QUEUES).await;
+    let mut cluster = Setup::default().start(TOPIC, QUEUES).await;
     let recorder = cluster.recorder();
     let reading = cluster.readers(TOPIC, QUEUES).start(&recorder);
     let load = cluster.producers(TOPIC, QUEUES).start(&recorder);
@@ -130,9 +123,7 @@ pub(super) async fn fail_leader_under_load(fault: Fault) -> Duration {
     let acknowledged = load.stop().await;
     assert!(reading.stop().await > PROGRESS);
 
-    let report = cluster
-        .drain_and_check(&recorder, TOPIC, QUEUES, &Options::default())
-        .await;
+    let report = cluster.drain_and_check(&recorder, TOPIC, QUEUES).await;
     assert!(report.coverage.acknowledged as u64 >= acknowledged);
     let events = recorder.events().expect("the history");
     recovery_after(&events, failed).expect("an acknowledgement")
@@ -153,8 +144,7 @@ async fn no_acknowledged_message_is_lost_when_the_leader_is_paused() {
 /// The leader's death is invisible to clients that are connected to other nodes.
 #[apply(simulated)]
 async fn no_send_through_another_node_fails_when_the_leader_dies() {
-    let mut cluster = Cluster::start().await;
-    cluster.create_topic(TOPIC, QUEUES).await;
+    let mut cluster = Setup::default().start(TOPIC, QUEUES).await;
     sleep(Duration::from_secs(1)).await;
     let recorder = cluster.recorder();
     let leader = cluster.leader().await;
@@ -188,8 +178,8 @@ async fn leads(node: &Connection) -> bool {
 #[apply(simulated)]
 async fn a_pull_forwarded_to_an_unresponsive_leader_does_not_rewind_the_offset() {
     const GROUP: &str = "readers";
-    let mut cluster = Cluster::start_with(Setup::default().with("slaveReadEnable", "false")).await;
-    cluster.create_topic(TOPIC, QUEUES).await;
+    let setup = Setup::default().with("slaveReadEnable", "false");
+    let mut cluster = setup.start(TOPIC, QUEUES).await;
     let leader = cluster.leader().await;
     let follower = cluster.connect((leader + 1) % 3).await;
     let other = cluster.connect((leader + 2) % 3).await;
@@ -224,8 +214,7 @@ async fn a_pull_forwarded_to_an_unresponsive_leader_does_not_rewind_the_offset()
 /// A send without a sequence number cannot be retried, and ends as `[UNKNOWN]` if the leader dies.
 #[apply(simulated)]
 async fn the_first_send_through_a_restarted_node_has_a_sequence_number() {
-    let mut cluster = Cluster::start().await;
-    cluster.create_topic("first", 1).await;
+    let mut cluster = Setup::default().start("first", 1).await;
     let follower = cluster.followers().await[0];
     cluster.kill(&[follower]);
     cluster.spawn(follower);

@@ -4,27 +4,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::BytesMut;
 use quorumlog_chaos::simulator::connect;
-use quorumlog_chaos::wire::{
-    Connection, Frame, HeaderKind, Message, Pull, SendOptions, Topic, code, split,
-};
+use quorumlog_chaos::wire::{HeaderKind, split};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use crate::common::pair::until_stored;
-use crate::common::{BROKER, Cluster, Setup, apply, read_at_least, simulated};
+use crate::common::prelude::*;
 use crate::messaging::semantics::send;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
 #[apply(simulated)]
 async fn every_node_accepts_sends_and_serves_the_same_records() {
-    let cluster = Cluster::start().await;
-    cluster.create_topic("anywhere", 1).await;
+    let cluster = Setup::default().start("anywhere", 1).await;
     for at in 0..cluster.len() {
         let node = cluster.connect(at).await;
         let key = format!("via-{at}");
@@ -50,8 +45,7 @@ async fn every_node_accepts_sends_and_serves_the_same_records() {
 
 #[apply(simulated)]
 async fn a_retry_is_deduplicated_even_after_a_failover() {
-    let mut cluster = Cluster::start().await;
-    cluster.create_topic("again", 1).await;
+    let mut cluster = Setup::default().start("again", 1).await;
     let leader = cluster.connect_leader().await;
     let message = Message::new("again", 0, "once", &b"only once"[..]);
     let first = send(&leader, &message).await;
@@ -87,7 +81,7 @@ async fn a_retry_is_deduplicated_even_after_a_failover() {
 async fn a_lagging_follower_forwards_pulls_for_unknown_queues() {
     let cluster = Cluster::start().await;
     let leader = cluster.connect_leader().await;
-    let follower = cluster.connect(cluster.followers().await[0]).await;
+    let follower = cluster.connect_follower().await;
     let applied = async |node: &Connection| {
         let table = node.runtime_info().await.expect("runtime info");
         table["raftApplied"].parse::<u64>().expect("an index")
@@ -115,9 +109,8 @@ async fn forwarded_long_polls_do_not_block_sends() {
     /// More than the number of requests that a peer link allows in flight.
     const PULLS: usize = 1_100;
     let setup = Setup::default().with("slaveReadEnable", "false");
-    let cluster = Cluster::start_with(setup).await;
-    cluster.create_topic("quiet", 2).await;
-    let follower = cluster.connect(cluster.followers().await[0]).await;
+    let cluster = setup.start("quiet", 2).await;
+    let follower = cluster.connect_follower().await;
     let follower = Arc::new(follower);
     let mut pull = Pull::new("readers", "quiet", 0, 0);
     follower.pull(&pull).await.expect("an answer");
@@ -146,8 +139,7 @@ async fn forwarded_long_polls_do_not_block_sends() {
 #[apply(simulated)]
 async fn pipelined_requests_through_a_follower_take_effect_in_order() {
     const BURST: i64 = 200;
-    let cluster = Cluster::start().await;
-    cluster.create_topic("in-turn", 1).await;
+    let cluster = Setup::default().start("in-turn", 1).await;
     let leader = cluster.connect_leader().await;
     // This pull creates the consumer group.
     let pull = Pull::new("readers", "in-turn", 0, 0);
@@ -170,7 +162,7 @@ async fn pipelined_requests_through_a_follower_take_effect_in_order() {
 
         let send = |at| {
             let key = format!("in-turn-{at}");
-            SendOptions::default().request(&Message::new("in-turn", 0, &key, key.clone()))
+            send_request(&Message::new("in-turn", 0, &key, key.clone()))
         };
         let replies = in_one_write(follower, numbers.clone().map(send)).await;
         let offsets = replies.iter().map(|reply| reply.number("queueOffset"));
@@ -184,8 +176,7 @@ async fn pipelined_requests_through_a_follower_take_effect_in_order() {
 #[apply(simulated)]
 async fn a_pull_through_a_follower_does_not_overtake_an_earlier_commit() {
     let setup = Setup::default().with("slaveReadEnable", "false");
-    let cluster = Cluster::start_with(setup).await;
-    cluster.create_topic("commits", 1).await;
+    let cluster = setup.start("commits", 1).await;
     let leader = cluster.connect_leader().await;
     send(&leader, &Message::new("commits", 0, "key", "body")).await;
     let pull = Pull::new("readers", "commits", 0, 0);
@@ -211,8 +202,7 @@ async fn a_pull_through_a_follower_does_not_overtake_an_earlier_commit() {
 /// Returns a group whose sends wait for a paused replica, and its running follower.
 async fn with_waiting_sends(setup: Setup, topic: &str) -> (Cluster, usize) {
     let setup = setup.with("totalReplicas", "3");
-    let mut cluster = Cluster::start_with(setup.with("inSyncReplicas", "3")).await;
-    cluster.create_topic(topic, 1).await;
+    let mut cluster = setup.with("inSyncReplicas", "3").start(topic, 1).await;
     let followers = cluster.followers().await;
     let follower = cluster.connect(followers[0]).await;
     until_stored(&follower, topic).await;
@@ -226,7 +216,7 @@ async fn a_forwarded_send_without_wait_is_not_held_by_its_neighbours() {
     let mut bytes = BytesMut::new();
     for (opaque, waits) in [(1, "true"), (2, "false")] {
         let message = Message::new("mixed", 0, waits, "body").with_property("WAIT", waits);
-        let mut request = SendOptions::default().request(&message);
+        let mut request = send_request(&message);
         request.opaque = opaque;
         bytes.extend_from_slice(&request.encode(HeaderKind::Json));
     }
@@ -249,7 +239,7 @@ async fn a_waiting_send_does_not_keep_a_large_frame_in_memory() {
     let (cluster, follower) = with_waiting_sends(setup, "small").await;
     let before = cluster.peak_resident(follower);
     let unknown = Frame::request(9_999).with_body(vec![0; LARGE]);
-    let small = SendOptions::default().request(&Message::new("small", 0, "key", "x"));
+    let small = send_request(&Message::new("small", 0, "key", "x"));
     let pairs = std::iter::repeat_n([unknown, small], 30).flatten();
     in_one_write(cluster.address(follower), pairs).await;
     let grown = cluster.peak_resident(follower) - before;
@@ -285,7 +275,7 @@ async fn in_one_write(to: SocketAddr, requests: impl Iterator<Item = Frame>) -> 
 #[apply(simulated)]
 async fn a_send_creates_its_topic_and_every_name_server_routes_it() {
     let cluster = Cluster::start().await;
-    let follower = cluster.connect(cluster.followers().await[0]).await;
+    let follower = cluster.connect_follower().await;
     let message = Message::new("made_by_a_send", 3, "k", &b"x"[..]);
     let stored = send(&follower, &message).await;
     assert_eq!((stored.queue, stored.offset), (3, 0));
@@ -306,8 +296,7 @@ async fn a_send_creates_its_topic_and_every_name_server_routes_it() {
 
 #[apply(simulated)]
 async fn every_write_front_offers_all_queues_one_to_one() {
-    let cluster = Cluster::start().await;
-    cluster.create_topic("fronts", 4).await;
+    let cluster = Setup::default().start("fronts", 4).await;
     let route = cluster
         .wait_route_where(0, "fronts", |route| {
             route.broker_datas.len() == 1 + cluster.len()

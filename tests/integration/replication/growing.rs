@@ -1,14 +1,13 @@
 //! Adding brokers to a deployment that has messages: a slave, a third voter, or a learner in
 //! controller mode.
 
-use quorumlog_chaos::wire::{Connection, Message, Pull, SendOptions};
 use quorumlog_raft::log::identity_of;
 
-use crate::common::pair::{Pair, controller_file, create_topic, until};
-use crate::common::{apply, free_port, simulated};
+use crate::common::prelude::*;
 
 const TOPIC: &str = "grown";
-const BROKER: &str = "brokerName=broker-a\nbrokerIP1=127.0.0.1\nlistenPort=LISTEN\nstorePathRootDir=STORE\nslaveReadEnable=true\n";
+const BROKER: &str = "brokerName=broker-a\nbrokerIP1=127.0.0.1\nlistenPort=LISTEN\n\
+                      storePathRootDir=STORE\nslaveReadEnable=true\n";
 
 /// Queue offsets and keys that got SEND_OK.
 #[derive(Default)]
@@ -18,7 +17,7 @@ impl Sent {
     async fn add(&mut self, broker: &Connection, key: &str) {
         let message = Message::new(TOPIC, 0, key, key.to_owned());
         until(key, async || {
-            let outcome = broker.send(&message, &SendOptions::default()).await;
+            let outcome = send_once(broker, &message).await;
             let stored = outcome.stored().filter(|stored| stored.code == 0);
             self.0
                 .extend(stored.map(|stored| (stored.offset, key.to_owned())));
@@ -28,15 +27,7 @@ impl Sent {
     }
 
     async fn are_served_by(&self, broker: &Connection) {
-        for (offset, key) in &self.0 {
-            until(&format!("{key} is at {offset}"), async || {
-                let pulled = broker.pull(&Pull::new("g", TOPIC, 0, *offset)).await;
-                pulled.is_ok_and(|pulled| {
-                    pulled.records.first().and_then(|first| first.key()) == Some(key)
-                })
-            })
-            .await;
-        }
+        until_served(broker, TOPIC, &self.0).await;
     }
 }
 
@@ -161,7 +152,7 @@ async fn a_broker_outside_the_controllers_joins_as_a_learner() {
     // The learner does not count towards a majority, but serves reads from its own replica.
     brokers.kill((leader + 1) % 3);
     let message = Message::new(TOPIC, 0, "minority", "minority");
-    let outcome = learner.send(&message, &SendOptions::default()).await;
+    let outcome = send_once(&learner, &message).await;
     assert!(outcome.stored().is_none(), "{outcome:?}");
     brokers.kill((leader + 2) % 3);
     sent.are_served_by(&learner).await;

@@ -1,11 +1,7 @@
 //! Restarts of all nodes under load. Every acknowledged message must keep its offset on every node.
 //! This does not simulate a power cut, because the page cache survives a killed process.
 
-use std::time::Duration;
-
-use quorumlog_chaos::checker::Options;
-
-use crate::common::{Cluster, Setup, apply, simulated};
+use crate::common::prelude::*;
 
 const TOPIC: &str = "kill_all";
 const QUEUES: i32 = 4;
@@ -17,8 +13,7 @@ const MESSAGES: usize = 100;
 pub(super) async fn restart_all_under_load(kills: usize) {
     // With small segments and large bodies, a kill can coincide with the creation of a segment.
     let setup = Setup::default().with("mappedFileSizeCommitLog", "1048576");
-    let mut cluster = Cluster::start_with(setup).await;
-    cluster.create_topic(TOPIC, QUEUES).await;
+    let mut cluster = setup.start(TOPIC, QUEUES).await;
     let recorder = cluster.recorder();
     let reading = cluster.readers(TOPIC, QUEUES).start(&recorder);
     for round in 0..=kills {
@@ -43,9 +38,7 @@ pub(super) async fn restart_all_under_load(kills: usize) {
         recorder.fault_end("restart-all");
     }
     reading.stop().await;
-    let report = cluster
-        .drain_and_check(&recorder, TOPIC, QUEUES, &Options::default())
-        .await;
+    let report = cluster.drain_and_check(&recorder, TOPIC, QUEUES).await;
     let acknowledged = report.coverage.acknowledged;
     assert!(acknowledged >= MESSAGES * (kills + 1), "{report}");
 }

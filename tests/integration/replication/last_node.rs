@@ -1,16 +1,9 @@
 //! Behaviour of the last reachable node of three. It serves committed data, rejects sends with a
 //! reason, and never reports a topic or offset as nonexistent.
 
-use std::time::Duration;
+use tokio::time::Instant;
 
-use quorumlog_chaos::retry::retry;
-use quorumlog_chaos::wire::{
-    Connection, Consumer, Message, Pull, SendOptions, SendOutcome, WireError,
-};
-use tokio::time::{Instant, sleep};
-
-use crate::common::pair::until;
-use crate::common::{BROKER, Cluster, Setup, apply, read_at_least, simulated};
+use crate::common::prelude::*;
 use crate::messaging::semantics::send;
 
 const TOPIC: &str = "one_left";
@@ -22,8 +15,7 @@ const QUERY_MAX: Duration = Duration::from_millis(250);
 
 /// Starts a cluster with a topic, and waits until each node knows all client addresses.
 async fn start(setup: Setup) -> Cluster {
-    let cluster = Cluster::start_with(setup).await;
-    cluster.create_topic(TOPIC, 2).await;
+    let cluster = setup.start(TOPIC, 2).await;
     for at in 0..3 {
         // The route lists the group's broker name and three write fronts.
         cluster
@@ -47,9 +39,7 @@ async fn check_last_node(leader_survives: bool) {
     let mut cluster = start(Setup::default()).await;
     let leader = cluster.leader().await;
     let connection = cluster.connect(leader).await;
-    let consumer = Consumer::new(GROUP, TOPIC, "*", 1);
-    let joined = connection.heartbeat("c", &[], &[consumer]).await;
-    joined.expect("a heartbeat");
+    subscribe(&connection, "c", GROUP, TOPIC).await;
     for number in 0..MESSAGES {
         send(
             &connection,
@@ -87,12 +77,7 @@ async fn check_last_node(leader_survives: bool) {
         first(BROKER).as_ref() == Some(&own) && (0..3).all(|at| front(at) == front(left))
     });
     routed.await;
-    let refused = node
-        .send(
-            &Message::new(TOPIC, 0, "late", "text"),
-            &SendOptions::default(),
-        )
-        .await;
+    let refused = send_once(&node, &Message::new(TOPIC, 0, "late", "text")).await;
     assert!(
         matches!(refused, SendOutcome::Fail { code: 1, .. }),
         "{refused:?}"
@@ -171,13 +156,11 @@ async fn a_wiped_name_server_does_not_report_topics_as_missing() {
 async fn a_node_waiting_for_peers_logs_a_usable_command_and_claims_no_resync() {
     let mut cluster = Cluster::prepare(Setup::default()).await;
     cluster.spawn(0);
-    let log = cluster[0].log.clone();
-    let lines = || std::fs::read_to_string(&log).expect("the log");
-    let is_logged = async || lines().contains("`quorumlog recover`");
+    let is_logged = async || cluster[0].log().contains("`quorumlog recover`");
     until("the node logs the command", is_logged).await;
     let status = cluster.terminate(0).await;
     assert!(status.success());
-    let lines = lines();
+    let lines = cluster[0].log();
     assert!(!lines.contains("quorumlog recover node="), "{lines}");
     assert!(!lines.contains("resyncing from the leader"), "{lines}");
 }

@@ -1,16 +1,11 @@
 //! Loss of two of three nodes. Every send fails in time as `[REFUSED]` or `[UNKNOWN]`, and no
 //! refused message appears after the group has recovered.
 
-use std::time::Duration;
-
 use futures_util::future::join_all;
-use quorumlog_chaos::checker::Options;
 use quorumlog_chaos::history::{Call, Event, QUORUM_LOSS, What};
-use quorumlog_chaos::wire::{Consumer, Frame, Message, SendOptions, SendOutcome, WireError, code};
 use quorumlog_chaos::workload::Producers;
-use tokio::time::sleep;
 
-use crate::common::{Cluster, apply, simulated};
+use crate::common::prelude::*;
 
 const TOPIC: &str = "majority_loss";
 const QUEUES: i32 = 2;
@@ -25,8 +20,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// followers resume before they can start an election, which is at least 400 ms after the pause.
 #[apply(simulated)]
 async fn a_short_lapse_of_the_lease_keeps_the_order_of_a_connection() {
-    let mut cluster = Cluster::start().await;
-    cluster.create_topic(TOPIC, 1).await;
+    let mut cluster = Setup::default().start(TOPIC, 1).await;
     let (leader, followers) = (cluster.connect_leader().await, cluster.followers().await);
     let number = async |key: &str| -> u64 {
         let table = leader.runtime_info().await.expect("runtime info");
@@ -40,7 +34,7 @@ async fn a_short_lapse_of_the_lease_keeps_the_order_of_a_connection() {
         let send = async |after_ms: u64| {
             sleep(Duration::from_millis(after_ms)).await;
             let message = Message::new(TOPIC, 0, &format!("{round}-{after_ms}"), "body");
-            let outcome = leader.send(&message, &SendOptions::default()).await;
+            let outcome = send_once(&leader, &message).await;
             outcome.stored().map(|stored| stored.offset)
         };
         let resume = async {
@@ -72,13 +66,10 @@ async fn a_follower_alone_refuses_writes_that_then_never_appear() {
 #[apply(simulated)]
 async fn old_clients_get_no_error_for_an_offset_query_without_a_majority() {
     const GROUP: &str = "majority_loss_readers";
-    let mut cluster = Cluster::start().await;
-    cluster.create_topic(TOPIC, QUEUES).await;
+    let mut cluster = Setup::default().start(TOPIC, QUEUES).await;
     let leader = cluster.leader().await;
     let connection = cluster.connect(leader).await;
-    let consumer = Consumer::new(GROUP, TOPIC, "*", 1);
-    let joined = connection.heartbeat("c", &[], &[consumer]).await;
-    joined.expect("a heartbeat");
+    subscribe(&connection, "c", GROUP, TOPIC).await;
     let committed = connection.commit_offset(GROUP, TOPIC, 0, 0).await;
     committed.expect("a commit");
     let others: Vec<usize> = (0..cluster.len()).filter(|at| *at != leader).collect();
@@ -105,8 +96,7 @@ async fn old_clients_get_no_error_for_an_offset_query_without_a_majority() {
 /// that wrongly accepts writes without a majority is therefore easiest to detect when it is idle.
 #[apply(simulated)]
 async fn an_idle_leader_without_followers_refuses_the_first_send() {
-    let mut cluster = Cluster::start().await;
-    cluster.create_topic(TOPIC, QUEUES).await;
+    let mut cluster = Setup::default().start(TOPIC, QUEUES).await;
     let mut before = cluster.producers(TOPIC, QUEUES);
     before.messages = 25;
     before.start(&cluster.recorder()).finish().await;
@@ -120,8 +110,7 @@ async fn an_idle_leader_without_followers_refuses_the_first_send() {
 /// Kills two nodes under load, and checks the responses of the survivor and the history. Every
 /// response must arrive within `timeout`.
 pub(super) async fn lose_majority_under_load(leader_survives: bool, timeout: Duration) {
-    let mut cluster = Cluster::start().await;
-    cluster.create_topic(TOPIC, QUEUES).await;
+    let mut cluster = Setup::default().start(TOPIC, QUEUES).await;
     let recorder = cluster.recorder();
     let leader = cluster.leader().await;
     let survivor = if leader_survives {
@@ -131,7 +120,7 @@ pub(super) async fn lose_majority_under_load(leader_survives: bool, timeout: Dur
     };
     let others: Vec<usize> = (0..cluster.len()).filter(|at| *at != survivor).collect();
     let load = Producers {
-        nodes: vec![cluster.node(survivor)],
+        nodes: vec![cluster[survivor].node()],
         attempts: 1,
         timeout,
         ..cluster.producers(TOPIC, QUEUES)
@@ -158,9 +147,7 @@ pub(super) async fn lose_majority_under_load(leader_survives: bool, timeout: Dur
     assert_outcome_prefixes(&recorder.events().expect("the history"), lost);
 
     cluster.restart_dead().await;
-    let report = cluster
-        .drain_and_check(&recorder, TOPIC, QUEUES, &Options::default())
-        .await;
+    let report = cluster.drain_and_check(&recorder, TOPIC, QUEUES).await;
     assert!(report.coverage.refused >= 20, "{report}");
     assert!(report.coverage.acknowledged >= 100, "{report}");
 }

@@ -1,13 +1,8 @@
 //! Send results in master/slave mode with RocketMQ's example configurations, while slaves are up,
 //! dead or paused.
 
-use std::time::Duration;
-
-use quorumlog_chaos::wire::code;
-use tokio::time::sleep;
-
-use crate::common::pair::{Pair, conf, create_topic, send, until_stored};
-use crate::common::{apply, simulated};
+use crate::common::pair::{conf, send};
+use crate::common::prelude::*;
 
 const TOPIC: &str = "pairs";
 /// Time until the loss of a slave has taken effect. A slave leaves the in-sync set 2.5 s after its

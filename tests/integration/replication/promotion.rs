@@ -1,18 +1,11 @@
 //! Manual promotion of a slave under load, following RocketMQ's procedure.
 
 use std::net::SocketAddr;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
-use quorumlog_chaos::wire::{
-    Connection, Frame, Message, Pull, SendOptions, SendOutcome, WireError,
-};
-use tokio::time::sleep;
-
-use crate::common::pair::{BROKER, Pair, create_topic, until};
-use crate::common::{apply, simulated};
+use crate::common::prelude::*;
 
 const TOPIC: &str = "switched";
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
@@ -43,7 +36,7 @@ async fn produce(name_server: SocketAddr, stopped: Arc<AtomicBool>) -> Vec<Strin
             number += 1;
             let key = format!("m{number}");
             let message = Message::new(TOPIC, 0, &key, key.clone());
-            match master.send(&message, &SendOptions::default()).await {
+            match send_once(&master, &message).await {
                 SendOutcome::Ok(sent) if sent.code == 0 => stored.push(key),
                 SendOutcome::Ok(_) => {}
                 _ => break,
@@ -154,13 +147,7 @@ async fn promoting_a_slave_loses_no_acknowledged_message() {
     assert!(stored.len() > 100, "{}", stored.len());
     assert_all_there(&pair, &stored).await;
     for copy in [pair.cut(0), pair.cut(1)].concat() {
-        let read = Command::new(env!("CARGO_BIN_EXE_quorumlog"))
-            .args(["log", "verify"])
-            .arg(&copy)
-            .output();
-        let read = read.expect("the program starts");
-        let said = String::from_utf8_lossy(&read.stdout);
-        assert!(read.status.success(), "{}: {said}", copy.display());
+        quorumlog(&[&"log", &"verify", &copy]).unwrap();
     }
     lose_both_disks(&mut pair).await;
 }
@@ -200,12 +187,9 @@ async fn a_promotion_that_times_out_is_rolled_back() {
     .await;
     pair.kill(1);
     let before = pair.file_text(2);
-    let output = pair.run_promote(2, &["--wait", "4"]).await;
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(
-        !output.status.success() && said.contains("restarts in its previous role"),
-        "{said}"
-    );
+    let output = pair.run_promote(2, &["--wait", "4"]);
+    let said = output.into_result().unwrap_err().stderr;
+    assert!(said.contains("restarts in its previous role"), "{said}");
     assert_eq!(pair.file_text(2), before);
     pair.until_in_sync(0, 2).await;
     // The promotion was waiting for slave 1. Remove that slave.
@@ -219,10 +203,10 @@ async fn promote_accepts_any_syntax_of_flags_and_file_and_keeps_the_process_name
     let mut pair = Pair::start(1, "").await;
     pair.until_filled(1).await;
     pair.kill(1);
-    let file = pair.store(1).with_file_name("broker1.conf");
+    let file = pair.file(1).to_owned();
     let text = pair.file_text(1) + "\nbrokerRole\t=\tSLAVE\n";
     std::fs::write(&file, text).expect("a writable file");
-    let slave = tokio::process::Command::new(env!("CARGO_BIN_EXE_quorumlog"))
+    let slave = tokio::process::Command::new(PROGRAM)
         .args(["serve", "-n", &pair.name_server.to_string()])
         .arg(format!("--config={}", file.display()))
         .stdout(Stdio::null())
@@ -233,8 +217,7 @@ async fn promote_accepts_any_syntax_of_flags_and_file_and_keeps_the_process_name
     pair.until_filled(1).await;
     pair.lose_master(0, 1).await;
 
-    let output = pair.run_promote(1, &[]).await;
-    assert!(output.status.success(), "{output:?}");
+    pair.run_promote(1, &[]).into_result().unwrap();
 
     let name = std::fs::read_to_string(format!("/proc/{}/comm", slave.id().expect("a process")));
     assert_eq!(name.expect("a running process"), "quorumlog\n");

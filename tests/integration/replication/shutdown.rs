@@ -1,15 +1,11 @@
 //! Graceful shutdown and rolling restarts under load, with minimal impact on clients.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use quorumlog_chaos::checker::Options;
 use quorumlog_chaos::history::{Call, Reply, What};
-use quorumlog_chaos::wire::{Pull, code};
 use quorumlog_chaos::workload::Producers;
-use tokio::time::sleep;
 
-use crate::common::{Cluster, apply, simulated};
+use crate::common::prelude::*;
 
 const TOPIC: &str = "stopping";
 /// Default number of send attempts of clients. Each attempt uses another node.
@@ -22,8 +18,7 @@ const GAP_MAX: Duration = Duration::from_millis(50);
 
 #[apply(simulated)]
 async fn a_rolling_restart_fails_no_send_and_leaves_no_gap() {
-    let mut cluster = Cluster::start().await;
-    cluster.create_topic(TOPIC, 1).await;
+    let mut cluster = Setup::default().start(TOPIC, 1).await;
     let recorder = cluster.recorder();
     let reading = cluster.readers(TOPIC, 1).start(&recorder);
     let load = Producers {
@@ -64,16 +59,13 @@ async fn a_rolling_restart_fails_no_send_and_leaves_no_gap() {
         println!("longest gap of {producer}: {longest:?}");
         assert!(longest <= GAP_MAX, "{producer}: {longest:?}");
     }
-    cluster
-        .drain_and_check(&recorder, TOPIC, 1, &Options::default())
-        .await;
+    cluster.drain_and_check(&recorder, TOPIC, 1).await;
 }
 
 /// An error response would make the consumer back off for 3 s.
 #[apply(simulated)]
 async fn a_long_poll_is_redirected_when_its_node_stops() {
-    let mut cluster = Cluster::start().await;
-    cluster.create_topic(TOPIC, 1).await;
+    let mut cluster = Setup::default().start(TOPIC, 1).await;
     let leader = cluster.leader().await;
     let connection = cluster.connect(leader).await;
     let mut pull = Pull::new("readers", TOPIC, 0, 0);

@@ -1,14 +1,10 @@
 //! Changes of master in which a replica is stale, moved, wiped or new.
 
-use std::time::Duration;
-
 use quorumlog::node::role::RoleFiles;
-use quorumlog_chaos::wire::{Connection, Frame};
 use quorumlog_raft::env::Env;
-use tokio::time::sleep;
 
-use crate::common::pair::{Pair, create_topic, send, until};
-use crate::common::{apply, simulated};
+use crate::common::pair::send;
+use crate::common::prelude::*;
 
 const TOPIC: &str = "takeover";
 const SEND_OK: Option<i32> = Some(0);
@@ -46,7 +42,7 @@ async fn max_offset(pair: &Pair, at: usize) -> i64 {
 async fn a_stale_slave_fetches_from_a_slave_that_only_the_name_server_knows() {
     let mut pair = pair().await;
     pair.kill(1);
-    pair.add_slave(2).await;
+    pair.add(&example_file(2)).await;
     pair.until_in_sync(0, 2).await;
     pair.master_of(2).await;
     store(&pair, 0, 0..20).await;
@@ -86,11 +82,11 @@ async fn swapped_roles_wait_for_the_old_master_and_keep_the_offsets() {
 async fn a_wiped_master_that_starts_before_the_name_server_creates_no_second_log() {
     let mut pair = pair().await;
     store(&pair, 0, 0..5).await;
-    pair.stop_name_server();
+    pair.kill_name_server();
     pair.empty(0);
     pair.spawn(0);
     sleep(Duration::from_secs(2)).await;
-    pair.start_name_server();
+    pair.start_name_server("").unwrap();
 
     pair.until_said(0, "would create a second log").await;
     assert!(pair.log(0).contains(&format!("({})", pair.address(1))));

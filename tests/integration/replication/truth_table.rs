@@ -2,13 +2,9 @@
 //! number of in-sync replicas.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use quorumlog_chaos::wire::{Connection, Message, SendOptions, code};
-use tokio::time::sleep;
-
-use crate::common::pair::{Pair, conf, controller_file, create_topic, send_with, until};
-use crate::common::{apply, simulated};
+use crate::common::pair::{conf, send_with};
+use crate::common::prelude::*;
 
 const TOPIC: &str = "truth";
 const BROKERS: usize = 3;
@@ -91,10 +87,7 @@ async fn start(keys: &str) -> Pair {
 async fn write_beyond_the_gap(leader: &Connection) {
     let large = Message::new(TOPIC, 0, "", vec![7; 1 << 20]).with_property("WAIT", "false");
     for _ in 0..9 {
-        leader
-            .call(SendOptions::default().request(&large))
-            .await
-            .expect("it waits for no slave");
+        call_ok(leader, send_request(&large)).await;
     }
 }
 

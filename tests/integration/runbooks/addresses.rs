@@ -1,7 +1,8 @@
 //! Moving nodes to new addresses.
 
 use super::document::Runbook;
-use super::site::{Mode, PAIR, Site, controller_keys, done};
+use super::site::{Mode, PAIR, Site, controller_keys};
+use crate::common::prelude::*;
 
 /// Puts the current addresses of all voters into every file.
 fn update_members(site: &Site, mode: Mode) {

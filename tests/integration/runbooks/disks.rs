@@ -1,16 +1,16 @@
 //! Replacing a disk, and freeing disk space.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use quorumlog_chaos::wire::{Frame, Message, SendOptions, SendOutcome, Topic, code};
 use quorumlog_chaos::workload::SendResult;
 
 use super::document::Runbook;
-use super::site::{Mode, PAIR, Site, done};
-use crate::common::pair::until;
+use super::site::{Mode, PAIR, Site};
 use crate::common::small_disk::SmallDisk;
 use rustix::process::Signal;
+
+use crate::common::prelude::*;
 
 /// Performs the steps that stop a node, replace its disk and start it.
 async fn replace_disk(site: &mut Site, at: usize) {
@@ -82,7 +82,7 @@ async fn fill_log(site: &Site) {
         let message = Message::new("large", 0, &number.to_string(), vec![7; 256 << 10]);
         // The master checks its free space every 200 ms, and the reserve is small.
         tokio::time::sleep(Duration::from_millis(100)).await;
-        let outcome = master.send(&message, &SendOptions::default()).await;
+        let outcome = send_once(&master, &message).await;
         if let SendOutcome::Fail {
             code: code::SERVICE_NOT_AVAILABLE,
             ..
@@ -148,7 +148,7 @@ async fn site_with_segments(mode: Mode) -> Site {
     leader.create_topic(&topic).await.expect("a topic");
     for number in 0..12 {
         let message = Message::new("large", 0, &number.to_string(), vec![7; 256 << 10]);
-        leader.send(&message, &SendOptions::default()).await;
+        send_once(&leader, &message).await;
     }
     site.load().await;
     site.in_sync().await;

@@ -3,7 +3,8 @@
 use std::fs::rename;
 
 use super::document::Runbook;
-use super::site::{Mode, Site, done};
+use super::site::{Mode, Site};
+use crate::common::prelude::*;
 
 /// Runs the group once with empty directories. The volumes end in `.old`, and all nodes are
 /// stopped. Also returns the node with the longest old log.

@@ -4,11 +4,10 @@ use std::io::Write;
 use std::path::Path;
 
 use flate2::write::ZlibEncoder;
-use quorumlog_chaos::wire::{Message, SendOptions};
-use serde_json::{Value, json};
 
 use super::document::Runbook;
-use super::site::{Mode, Site, done};
+use super::site::{Mode, Site};
+use crate::common::prelude::*;
 
 fn code(part: &str) -> String {
     Runbook::of("Send lost messages again").code(part).into()
@@ -80,7 +79,7 @@ async fn send_every_kind(site: &Site) {
         ("half", vec![4], 4, "TRAN_MSG", "true"),
     ] {
         let message = Message::new("t", 1, id, body).with_property(name, value);
-        let request = SendOptions::default().request(&message);
+        let request = send_request(&message);
         let request = request.with("f", sys_flag).with("h", 7).with("j", 2);
         node.call(request).await.unwrap();
     }

@@ -3,7 +3,8 @@
 use quorumlog_chaos::workload::SendResult;
 
 use super::document::Runbook;
-use super::site::{Mode, PAIR, Site, done};
+use super::site::{Mode, PAIR, Site};
+use crate::common::prelude::*;
 
 /// Returns the keys that the promotion runbook sets in the old master's file.
 fn slave_keys() -> String {

@@ -3,7 +3,8 @@
 use quorumlog_chaos::workload::SendResult;
 
 use super::document::Runbook;
-use super::site::{Mode, PAIR, Site, controller_keys, done};
+use super::site::{Mode, PAIR, Site, controller_keys};
+use crate::common::prelude::*;
 
 /// Adds a slave to the single broker of `site`.
 async fn add_slave(site: &mut Site) {

@@ -1,12 +1,12 @@
 //! Restoring a backup, and recovering from the last survivor.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use quorumlog_chaos::cluster::View;
 
 use super::document::Runbook;
-use super::site::{Mode, Site, done};
-use crate::common::pair::until;
+use super::site::{Mode, Site};
+use crate::common::prelude::*;
 
 /// Returns the Raft state of broker `at`.
 async fn view(site: &Site, at: usize) -> View {

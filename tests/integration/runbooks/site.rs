@@ -4,17 +4,16 @@
 
 use std::ops::{Deref, DerefMut, Range};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use quorumlog_chaos::cluster::{ClusterError, Deployment};
-use quorumlog_chaos::retry::retry;
-use quorumlog_chaos::wire::Connection;
+use quorumlog_chaos::cluster::Deployment;
 use quorumlog_chaos::workload::{Application, Audit, SendResult, Sent};
 use tempfile::TempDir;
 
+use crate::common::keep_if_failing;
 use crate::common::pair::until_master_is_lost;
+use crate::common::prelude::*;
 
-const BINARY: &str = env!("CARGO_BIN_EXE_quorumlog");
 const PATIENCE: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of sends with `SEND_OK` between two steps of a test.
@@ -40,14 +39,6 @@ pub struct Site {
     dir: TempDir,
 }
 
-#[track_caller]
-pub fn done<T>(result: Result<T, ClusterError>) -> T {
-    match result {
-        Ok(value) => value,
-        Err(error) => panic!("{error}"),
-    }
-}
-
 impl Site {
     /// Starts the brokers and the application, and waits for the first messages.
     pub async fn start(mode: Mode) -> Site {
@@ -59,7 +50,7 @@ impl Site {
         let mut dir = TempDir::with_prefix_in("quorumlog-test-", parent).expect("a directory");
         // A failed start keeps its files too.
         dir.disable_cleanup(true);
-        let mut brokers = done(Deployment::create(Path::new(BINARY), dir.path()));
+        let mut brokers = done(Deployment::create(Path::new(PROGRAM), dir.path()));
         match mode {
             Mode::Single => done(brokers.add(keys).and_then(|at| brokers.start(at))),
             Mode::Pair(role) => {
@@ -101,8 +92,8 @@ impl Site {
         outcome.unwrap_or_else(|output| panic!("`{command}` failed on n{at}:\n{output}"))
     }
 
-    /// Like [`Site::run`], but returns the output as an error if the command fails.
-    pub async fn try_run(&mut self, at: usize, command: &str) -> Result<String, String> {
+    /// Like [`Site::run`], but returns the output as an error if a shell command fails.
+    pub async fn try_run(&mut self, at: usize, command: &str) -> Result<String, Finished> {
         let (file, store) = (
             self[at].file.to_string_lossy(),
             self[at].store.to_string_lossy(),
@@ -120,25 +111,18 @@ impl Site {
             }
             _ => return self.shell(&command).await,
         };
-        outcome
-            .map(|()| String::new())
-            .map_err(|error| error.to_string())
+        done(outcome);
+        Ok(String::new())
     }
 
-    async fn shell(&self, command: &str) -> Result<String, String> {
-        let directory = Path::new(BINARY).parent().expect("a directory").display();
+    async fn shell(&self, command: &str) -> Result<String, Finished> {
+        let directory = Path::new(PROGRAM).parent().expect("a directory").display();
         let path = format!("{directory}:{}", std::env::var("PATH").unwrap_or_default());
         let mut shell = tokio::process::Command::new("sh");
         shell.args(["-c", command]).env("PATH", path);
         shell.env("NAMESRV_ADDR", self.name_server.to_string());
         let output = shell.stdin(std::process::Stdio::null()).output().await;
-        let output = output.expect("the shell starts");
-        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        if output.status.success() {
-            Ok(text)
-        } else {
-            Err(text)
-        }
+        Finished::from(output.expect("the shell starts")).into_result()
     }
 
     /// Kills the master, and waits until `slave` has recorded the loss.
@@ -172,12 +156,9 @@ impl Site {
 
     async fn status_where(&self, holds: impl Fn(&str) -> bool) -> String {
         let attempt = async || {
-            let (Ok(output) | Err(output)) = self.shell("quorumlog status").await;
-            if holds(&output) {
-                Ok(output)
-            } else {
-                Err(output)
-            }
+            let output = self.shell("quorumlog status").await;
+            let output = output.unwrap_or_else(|failed| failed.to_string());
+            holds(&output).then(|| output.clone()).ok_or(output)
         };
         let outcome = retry(PATIENCE, POLL_INTERVAL, attempt).await;
         outcome.unwrap_or_else(|output| panic!("unexpected status:\n{output}"))
@@ -185,16 +166,12 @@ impl Site {
 
     /// Waits until the latest process of a broker has logged `text`.
     pub async fn logged(&self, at: usize, text: &str) {
-        let attempt = async || self[at].log().contains(text).then_some(()).ok_or(());
-        let outcome = retry(PATIENCE, POLL_INTERVAL, attempt).await;
-        assert!(outcome.is_ok(), "n{at} has not logged `{text}`");
+        until(text, async || self[at].log().contains(text)).await;
     }
 
     pub async fn connect(&self, at: usize) -> Connection {
         let attempt = async || Connection::open(self[at].address, PATIENCE).await;
-        retry(PATIENCE, POLL_INTERVAL, attempt)
-            .await
-            .expect("a connection")
+        until_ok("the broker listens", attempt).await
     }
 
     /// Waits until more sends have returned `SEND_OK`.
@@ -297,16 +274,6 @@ impl DerefMut for Site {
 
 impl Drop for Site {
     fn drop(&mut self) {
-        self.dir.disable_cleanup(std::thread::panicking());
-        if !std::thread::panicking() {
-            return;
-        }
-        eprintln!("the files are kept in {}", self.dir.path().display());
-        for broker in self.brokers.iter() {
-            let log = broker.log();
-            let lines = Vec::from_iter(log.lines());
-            let last = lines[lines.len().saturating_sub(20)..].join("\n");
-            eprintln!("--- {} ---\n{last}", broker.name);
-        }
+        keep_if_failing(&mut self.dir, &self.brokers);
     }
 }

@@ -1,11 +1,10 @@
 //! The first admin, weak passwords, and the audit lines of changes.
 
 use quorumlog::config::Config;
-use quorumlog_chaos::wire::{Frame, Identity, Signer};
-use serde_json::{Value, json};
+use quorumlog_chaos::wire::Identity;
 
 use super::fixture::*;
-use crate::common::{Setup, apply, simulated};
+use crate::common::prelude::*;
 
 fn of_user(code: i32, name: &str, body: Value) -> Frame {
     Frame::request(code)
@@ -17,29 +16,16 @@ fn of_user(code: i32, name: &str, body: Value) -> Frame {
 async fn a_deleted_first_admin_stays_deleted() {
     let mut cluster = secured(Setup::default()).await;
     let ann = json!({"password": password("ann"), "userType": "Super"});
-    cluster
-        .connect(0)
-        .await
-        .call(of_user(3001, "ann", ann))
-        .await
-        .unwrap();
+    call_ok(&cluster.connect(0).await, of_user(3001, "ann", ann)).await;
     Identity::set_for_thread(identity("ann"));
-    cluster
-        .connect(0)
-        .await
-        .call(of_user(3003, "root", json!({})))
-        .await
-        .unwrap();
+    call_ok(&cluster.connect(0).await, of_user(3003, "root", json!({}))).await;
     // One node stops with a checkpoint, and the others replay their logs.
     cluster.terminate(0).await;
     cluster.kill(&[1, 2]);
     cluster.restart_dead().await;
     for at in 0..3 {
         let root = connect(&identity("root"), cluster.address(at)).await;
-        assert_eq!(
-            root.request(Frame::request(3005)).await.unwrap().code,
-            NO_PERMISSION
-        );
+        assert_eq!(code_of(&root, Frame::request(3005)).await, NO_PERMISSION);
     }
 }
 
@@ -53,19 +39,10 @@ async fn a_new_initial_user_replaces_a_lost_password() {
             .await;
     }
     let rescue = connect(&identity("rescue"), cluster.address(2)).await;
-    rescue
-        .call(of_user(3002, "root", json!({"password": password("new")})))
-        .await
-        .unwrap();
+    let change = of_user(3002, "root", json!({"password": password("new")}));
+    call_ok(&rescue, change).await;
     let root = connect(&login("root", &password("new")), cluster.address(0)).await;
     root.call(of_user(3003, "rescue", json!({}))).await.unwrap();
-}
-
-fn login(name: &str, password: &str) -> Identity {
-    Identity {
-        signer: Some(Signer::new(name, password.as_bytes())),
-        tls: None,
-    }
 }
 
 #[apply(simulated)]
@@ -77,12 +54,8 @@ async fn a_weak_password_needs_an_explicit_exception() {
         let request = || of_user(code, "old", json!({"password": weak}));
         let refusal = text_of(&root.request(request()).await.unwrap());
         assert!(refusal.contains("--allow-weak-password"), "{refusal}");
-        root.call(request().with("allowWeakPassword", true))
-            .await
-            .unwrap();
-        root.call(of_user(3002, "old", json!({"userType": "Super"})))
-            .await
-            .unwrap();
+        call_ok(&root, request().with("allowWeakPassword", true)).await;
+        call_ok(&root, of_user(3002, "old", json!({"userType": "Super"}))).await;
         let old = connect(&login("old", weak), cluster.address(follower)).await;
         old.call(Frame::request(3005)).await.unwrap();
 
@@ -95,11 +68,7 @@ async fn a_weak_password_needs_an_explicit_exception() {
 #[tokio::test]
 #[ignore = "reads the log file of a process"]
 async fn the_audit_log_records_effects() {
-    let setup = Setup {
-        nodes: 1,
-        ..Setup::default()
-    };
-    let cluster = secured(setup).await;
+    let cluster = secured(Setup::single()).await;
     let root = cluster.connect(0).await;
     add_user(&root, "eve", None).await;
     let entry = json!({"resource": "Cluster:*", "actions": ["Update"], "decision": "Allow"});
@@ -132,7 +101,7 @@ async fn the_audit_log_records_effects() {
         ),
     ] {
         root.call(request).await.unwrap();
-        let log = cluster[0].log_text().unwrap();
+        let log = cluster[0].log();
         let line = log
             .lines()
             .rfind(|line| line.contains("audit: admin request"))

@@ -4,24 +4,21 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use quorumlog::config::{SecretConfig, SecurityConfig};
 use quorumlog::tls::SecureNet;
-use quorumlog_chaos::checker::Options;
 use quorumlog_chaos::cluster::peer_handshake::{self, Hello};
 use quorumlog_chaos::simulator;
-use quorumlog_chaos::wire::{Connection, Frame, HeaderKind, Identity};
+use quorumlog_chaos::wire::{HeaderKind, Identity};
 use quorumlog_chaos::workload::Producers;
 use quorumlog_raft::env::{Net, PeerListener, PeerStream};
-use serde_json::json;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::fixture::*;
-use crate::common::pair::{Pair, example_file, send, until};
-use crate::common::{BROKER, Cluster, Setup, apply, simulated};
+use crate::common::pair::send;
+use crate::common::prelude::*;
 
 const TOPIC: &str = "rotated";
 /// The time in which a restarting group must acknowledge the next messages.
@@ -64,8 +61,7 @@ async fn responds(to: SocketAddr, file: Option<&Path>, request: &[u8]) -> bool {
 
 #[apply(simulated)]
 async fn the_secret_is_introduced_and_rotated_under_load() {
-    let mut cluster = Cluster::start().await;
-    cluster.create_topic(TOPIC, 4).await;
+    let mut cluster = Setup::default().start(TOPIC, 4).await;
     let (dir, file) = (cluster.dir().to_owned(), secret_file(&cluster));
     let recorder = cluster.recorder();
     let producers = Producers {
@@ -99,9 +95,7 @@ async fn the_secret_is_introduced_and_rotated_under_load() {
         }
     }
     load.stop().await;
-    cluster
-        .drain_and_check(&recorder, TOPIC, 4, &Options::default())
-        .await;
+    cluster.drain_and_check(&recorder, TOPIC, 4).await;
 
     let hello = Hello {
         version: peer_handshake::VERSION,
@@ -132,7 +126,7 @@ async fn pair_with_secret() -> (Pair, TempDir) {
         dir.path().display()
     );
     let mut pair = Pair::of_files(Vec::new()).await;
-    pair.restart_name_server_with(&line);
+    pair.start_name_server(&line).unwrap();
     for at in 0..2 {
         pair.add(&format!("{}\n{line}", example_file(at))).await;
     }
@@ -149,12 +143,13 @@ async fn pair_with_secret() -> (Pair, TempDir) {
 async fn only_holders_of_the_secret_register_with_a_name_server_or_join_a_master() {
     let (pair, _dir) = pair_with_secret().await;
     let master = pair.connect(0).await;
-    let body = json!({"topicConfigSerializeWrapper": {"topicConfigTable": {}, "dataVersion": {"stateVersion": 1_i64 << 62}}});
+    let topics = json!({"topicConfigTable": {}, "dataVersion": {"stateVersion": 1_i64 << 62}});
+    let body = json!({"topicConfigSerializeWrapper": topics});
     let hijack = named("t").request(103).with_body(body.to_string());
     let stranger = connect(&Identity::default(), pair.name_server).await;
-    assert_eq!(stranger.request(hijack).await.unwrap().code, NO_PERMISSION);
+    assert_eq!(code_of(&stranger, hijack).await, NO_PERMISSION);
     assert_eq!(
-        master.request(named("t").request(906)).await.unwrap().code,
+        code_of(&master, named("t").request(906)).await,
         NO_PERMISSION
     );
 }
@@ -163,7 +158,7 @@ async fn only_holders_of_the_secret_register_with_a_name_server_or_join_a_master
 async fn the_promote_command_uses_the_secret() {
     let (mut pair, _dir) = pair_with_secret().await;
     pair.lose_master(0, 1).await;
-    pair.promote_by_command(1).await;
+    pair.run_promote(1, &[]).into_result().unwrap();
 }
 
 #[apply(simulated)]
@@ -174,7 +169,10 @@ async fn a_hundred_thousand_topics_are_registered() {
     let master = pair.connect(0).await.with_timeout(TIMEOUT);
     let name = |number: usize| format!("{number:x<120}");
     for first in (0..100_000).step_by(10_000) {
-        let topic = |number| json!({"topicName": name(number), "readQueueNums": 1, "writeQueueNums": 1, "perm": 6});
+        let topic = |number| {
+            let name = name(number);
+            json!({"topicName": name, "readQueueNums": 1, "writeQueueNums": 1, "perm": 6})
+        };
         let body = json!({"topicConfigList": Vec::from_iter((first..first + 10_000).map(topic))});
         let request = Frame::request(18).with_body(body.to_string());
         master.call(request).await.unwrap();
@@ -183,8 +181,8 @@ async fn a_hundred_thousand_topics_are_registered() {
         .await
         .unwrap();
     for number in [0, 50_000, 99_999] {
-        until("the topic has a route", async || {
-            naming.route(&name(number)).await.is_ok()
+        until_ok("the topic has a route", async || {
+            naming.route(&name(number)).await
         })
         .await;
     }

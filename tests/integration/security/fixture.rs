@@ -6,17 +6,15 @@
 use std::ffi::OsStr;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use quorumlog_chaos::wire::{Connection, Frame, Identity, Signer, Subject};
-use serde_json::json;
+use quorumlog_chaos::wire::{Identity, Signer, Subject};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::common::{BROKER, Cluster, Setup, grpc};
+use crate::common::grpc;
+use crate::common::prelude::*;
 
 pub const TIMEOUT: Duration = Duration::from_secs(20);
 pub const NO_PERMISSION: i32 = 16;
@@ -27,8 +25,12 @@ pub fn password(user: &str) -> String {
 }
 
 pub fn identity(user: &str) -> Identity {
+    login(user, &password(user))
+}
+
+pub fn login(user: &str, password: &str) -> Identity {
     Identity {
-        signer: Some(Signer::new(user, password(user).as_bytes())),
+        signer: Some(Signer::new(user, password.as_bytes())),
         tls: None,
     }
 }
@@ -52,12 +54,10 @@ pub fn secure(cluster: &mut Cluster) {
     let file = secret_file(cluster);
     std::fs::write(&file, "planted-cluster-secret-0123456789abcdef\n").unwrap();
     let root = json!({"username": "root", "password": password("root")});
-    for at in 0..cluster.len() {
-        cluster.configure(at, &format!("clusterSecretFile={}", file.display()));
-        cluster.configure(at, "authenticationEnabled=true");
-        cluster.configure(at, "authorizationEnabled=true");
-        cluster.configure(at, &format!("initAuthenticationUser={root}"));
-    }
+    cluster.configure_all(&format!("clusterSecretFile={}", file.display()));
+    cluster.configure_all("authenticationEnabled=true");
+    cluster.configure_all("authorizationEnabled=true");
+    cluster.configure_all(&format!("initAuthenticationUser={root}"));
     Identity::set_for_thread(identity("root"));
 }
 
@@ -100,7 +100,10 @@ pub async fn add_user(root: &Connection, user: &str, own: Option<&str>) {
     let create = Frame::request(3001).with("username", user).with_body(body);
     root.call(create).await.unwrap();
     let Some(own) = own else { return };
-    let entry = |kind| json!({"resource": format!("{kind}:{own}"), "actions": ["Pub", "Sub"], "decision": "Allow"});
+    let entry = |kind| {
+        let resource = format!("{kind}:{own}");
+        json!({"resource": resource, "actions": ["Pub", "Sub"], "decision": "Allow"})
+    };
     let body = json!({"policies": [{"entries": [entry("Topic"), entry("Group")]}]});
     let allow = Frame::request(3006).with("subject", format!("User:{user}"));
     root.call(allow.with_body(body.to_string())).await.unwrap();
@@ -141,15 +144,6 @@ pub fn run_with(
     words: &str,
     variables: impl IntoIterator<Item = (&'static str, impl AsRef<OsStr>)>,
 ) -> (bool, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlog"));
-    command
-        .current_dir(dir)
-        .args(words.split(' '))
-        .envs(variables);
-    let output = command.output().unwrap();
-    let text = [output.stdout, output.stderr].concat();
-    (
-        output.status.success(),
-        String::from_utf8_lossy(&text).into(),
-    )
+    let output = cli(words).current_dir(dir).envs(variables).finish();
+    (output.succeeded(), output.to_string())
 }

@@ -10,8 +10,7 @@ use quorumlog::config::{ClientConfig, Config, NameServerConfig, TlsMode};
 use quorumlog_chaos::wire::{Identity, Signer};
 
 use super::fixture::{prepare, run};
-use crate::common::pair::until;
-use crate::common::{Cluster, Setup};
+use crate::common::prelude::*;
 
 /// Replaces the commands that need other machines. The test restarts the nodes itself.
 const REMOTE: &str = r#"
@@ -37,24 +36,18 @@ pub fn block(heading: &str, language: &str) -> String {
 }
 
 /// Runs a script in the cluster's directory, and returns all of its output.
-pub fn shell(cluster: &Cluster, script: &str) -> Result<String, String> {
-    let programs = Path::new(env!("CARGO_BIN_EXE_quorumlog")).parent().unwrap();
+pub fn shell(cluster: &Cluster, script: &str) -> Result<String, Finished> {
+    let programs = Path::new(PROGRAM).parent().unwrap();
     let script = format!(
         "exec 2>&1; PATH='{}':$PATH{REMOTE}{script}",
         programs.display()
     );
-    let output = Command::new("bash")
+    Command::new("bash")
         .args(["-ec", &script])
         .current_dir(cluster.dir())
         .env("NAMESRV_ADDR", cluster.name_server(0).to_string())
-        .output()
-        .unwrap();
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    if output.status.success() {
-        Ok(text)
-    } else {
-        Err(text)
-    }
+        .finish()
+        .into_result()
 }
 
 /// Starts a plain group, and runs the three commands, except for the restarts.
@@ -180,11 +173,7 @@ async fn a_group_serves_at_every_stage() {
 #[tokio::test]
 #[ignore = "runs OpenSSL"]
 async fn the_default_certificate_of_openssl_fails_with_a_remedy_that_works() {
-    let mut cluster = prepare(Setup {
-        nodes: 1,
-        ..Setup::default()
-    })
-    .await;
+    let mut cluster = prepare(Setup::single()).await;
     let (dir, openssl) = (
         cluster.dir().display().to_string(),
         block("TLS for clients", "sh"),

@@ -11,22 +11,20 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::BytesMut;
 use parking_lot::Mutex;
 use quorumlog::limits::Resource;
-use quorumlog_chaos::wire::{self, Frame, HeaderKind, Subject};
-use serde_json::json;
+use quorumlog_chaos::wire::{self, HeaderKind, Subject};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
 
 use super::fixture::*;
 use crate::common::grpc::Client;
-use crate::common::{BROKER, Cluster, Setup, other_server};
+use crate::common::prelude::*;
 
 const RESIDENT_MAX: u64 = 300 << 20;
 /// The time for which an attack continues after it has reached its limit.
@@ -99,7 +97,9 @@ fn large_send(_: usize) -> Frame {
 
 fn lock(number: usize) -> Frame {
     let queue = |id| json!({"brokerName": BROKER, "queueId": id, "topic": "wide"});
-    let body = json!({"clientId": "c", "consumerGroup": format!("g{}", number % 20), "mqSet": Vec::from_iter((0..256).map(queue))});
+    let group = format!("g{}", number % 20);
+    let queues: Vec<_> = (0..256).map(queue).collect();
+    let body = json!({"clientId": "c", "consumerGroup": group, "mqSet": queues});
     Frame::request(41).with_body(body.to_string())
 }
 
@@ -126,31 +126,52 @@ fn costly_filter(number: usize) -> Frame {
 #[rustfmt::skip]
 fn attacks() -> Vec<Attack> {
     use Manner::*;
-    let attack = |key, limit, connections, manner, request| Attack { key, limit, connections, manner, request };
+    let attack = |key, limit, connections, manner, request| {
+        Attack { key, limit, connections, manner, request }
+    };
     vec![
         attack("maxClientConnections", Some(200), 250, Ignores(1), |_| Frame::request(106)),
         attack("maxClientBufferBytes", None, 16, Stalls, |_| Frame::request(310)),
-        attack("maxClientBufferBytes", None, 150, Ignores(200), |_| about("big", "g", 0).request(11)),
+        attack("maxClientBufferBytes", None, 150, Ignores(200), |_| {
+            about("big", "g", 0).request(11)
+        }),
         attack("maxWriteQueueBytes", Some(24 << 20), 24, Pipelines(8), large_send),
-        attack("maxQueuedReads", Some(200), 8, Pipelines(500), |_| Subject { key: "k".into(), ..named("many") }.request(12)),
+        attack("maxQueuedReads", Some(200), 8, Pipelines(500), |_| {
+            Subject { key: "k".into(), ..named("many") }.request(12)
+        }),
         attack("maxLongPollBytes", None, 16, Pipelines(4000), long_poll),
         attack("", None, 1, Pipelines(4000), |at| long_poll(at).with_body(vec![0; 127 << 10])),
         attack("maxRegistrationBytes", None, 64, Pipelines(4), |at| {
             let group = |id| json!({"groupName": format!("p{at}-{id}")});
-            let body = json!({"clientID": format!("c{at}"), "producerDataSet": Vec::from_iter((0..200).map(group))});
+            let groups: Vec<_> = (0..200).map(group).collect();
+            let body = json!({"clientID": format!("c{at}"), "producerDataSet": groups});
             Frame::request(34).with_body(body.to_string())
         }),
         attack("maxSendBytesPerSecond", Some(4 << 20), 2, Pipelines(2), large_send),
         attack("maxTopics", Some(300), 2, Pipelines(8), |at| numbered(at).request(17)),
         attack("maxGroups", Some(300), 2, Pipelines(8), |at| numbered(at).request(200)),
         attack("maxAutoCreateTopics", Some(300), 2, Pipelines(8), |at| numbered(at).request(310)),
-        attack("maxAutoCreateGroups", Some(300), 2, Pipelines(8), |at| about("idle", &format!("{at:x<120}"), 0).request([34, 11][at % 2])),
-        attack("maxConsumerOffsets", Some(2000), 2, Pipelines(8), |at| about("wide", &format!("g{}", at % 20), 0).request(15).with("queueId", at / 20 % 256).with("commitOffset", 0)),
+        attack("maxAutoCreateGroups", Some(300), 2, Pipelines(8), |at| {
+            about("idle", &format!("{at:x<120}"), 0).request([34, 11][at % 2])
+        }),
+        attack("maxConsumerOffsets", Some(2000), 2, Pipelines(8), |at| {
+            about("wide", &format!("g{}", at % 20), 0).request(15)
+                .with("queueId", at / 20 % 256).with("commitOffset", 0)
+        }),
         attack("maxQueueLocks", Some(3000), 2, Pipelines(2), lock),
         attack("maxOpenTransactions", Some(2000), 2, Pipelines(32), half_message),
-        attack("maxPopInFlight", Some(1000), 2, Pipelines(2), |at| about("many", &format!("g{}", at % 20), 0).request(200_050).with("maxMsgNums", 32)),
-        attack("maxPendingBytes", Some(8 << 20), 2, Pipelines(2), |_| Subject { properties: vec![("DELAY".into(), "18".into())], ..named("many") }.request(310).with_body(vec![0; MIB / 8])),
-        attack("", None, 2, Pipelines(2), |_| named("many").request(320).with_body(wire::batch_body(&[wire::Message::new("many", 0, "", "x")]).repeat(if is_debug_server() { 4_096 } else { 32_768 }))),
+        attack("maxPopInFlight", Some(1000), 2, Pipelines(2), |at| {
+            about("many", &format!("g{}", at % 20), 0).request(200_050).with("maxMsgNums", 32)
+        }),
+        attack("maxPendingBytes", Some(8 << 20), 2, Pipelines(2), |_| {
+            let properties = vec![("DELAY".into(), "18".into())];
+            Subject { properties, ..named("many") }.request(310).with_body(vec![0; MIB / 8])
+        }),
+        attack("", None, 2, Pipelines(2), |_| {
+            let item = wire::batch_body(&[wire::Message::new("many", 0, "", "x")]);
+            let count = if is_debug_server() { 4_096 } else { 32_768 };
+            named("many").request(320).with_body(item.repeat(count))
+        }),
         attack("", None, 4, Pipelines(2), |_| Frame::request(34).with_body(format!(r#"{{"consumerDataSet":[{}{{}}]}}"#, "{},".repeat(MIB)))),
         attack("", None, 4, Pipelines(100), costly_filter),
         attack("maxClientBufferBytes", None, 4, Grpc(200, grpc::Call::Stalled), long_poll),
@@ -257,7 +278,8 @@ async fn populated(attack: &Attack) -> Cluster {
 
 async fn rejections(cluster: &Cluster, at: usize, key: &str) -> u64 {
     let (_, metrics) = http(web(cluster, at), "/metrics", None).await;
-    let is_wanted = |it: &&str| it.starts_with("quorumlog_limit_rejections") && it.contains(key);
+    let is_wanted =
+        |line: &&str| line.starts_with("quorumlog_limit_rejections") && line.contains(key);
     let line = metrics.lines().find(is_wanted).unwrap();
     line.rsplit(' ').next().unwrap().parse().unwrap()
 }
@@ -312,21 +334,13 @@ async fn withstand(attack: Attack) {
         );
     }
     let observe = async {
-        let begun = Instant::now();
-        while !key.is_empty() && rejections(&cluster, targets[0], key).await == 0 {
-            assert!(
-                begun.elapsed() < REACHED_WITHIN,
-                "{key}: {:?}",
-                progress.remarks.lock()
-            );
-            sleep(Duration::from_millis(200)).await;
-        }
-        sleep(if key.is_empty() {
-            3 * SUSTAINED
-        } else {
-            SUSTAINED
-        })
-        .await;
+        let is_reached = async || {
+            let is_reached = key.is_empty() || rejections(&cluster, targets[0], key).await > 0;
+            is_reached.then_some(()).ok_or(&progress.remarks)
+        };
+        let reached = retry(REACHED_WITHIN, Duration::from_millis(200), is_reached).await;
+        reached.expect(key);
+        sleep(SUSTAINED * if key.is_empty() { 3 } else { 1 }).await;
     };
     tokio::select! {
         failure = behave(&cluster) => panic!("{key}: {failure}"),
@@ -335,7 +349,7 @@ async fn withstand(attack: Attack) {
     if matches!(attack.manner, Manner::Pipelines(_)) && !key.is_empty() {
         let remarks = progress.remarks.lock().clone();
         assert!(
-            remarks.iter().any(|it| it.contains(key)),
+            remarks.iter().any(|remark| remark.contains(key)),
             "{key}: {remarks:?}"
         );
     }
@@ -347,7 +361,7 @@ async fn withstand(attack: Attack) {
         peak >> 20
     );
     assert!(
-        cluster[targets[0]].log_text().unwrap().contains(key),
+        cluster[targets[0]].log().contains(key),
         "{key} is not logged"
     );
     assert_eq!(terms(&cluster).await, terms_before, "{key}: an election");
@@ -362,8 +376,8 @@ fn every_limit_has_a_row_in_the_documentation_and_an_attack() {
     let attacked = BTreeSet::from_iter(
         attacks()
             .iter()
-            .map(|it| it.key)
-            .filter(|it| !it.is_empty()),
+            .map(|attack| attack.key)
+            .filter(|key| !key.is_empty()),
     );
     assert_eq!(documented, BTreeSet::from(Resource::ALL.map(Resource::key)));
     assert_eq!(documented, attacked);

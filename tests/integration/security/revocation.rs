@@ -1,20 +1,15 @@
 //! Changes of users while their clients are connected, across leader changes and restarts.
 
-use std::time::Duration;
-
-use quorumlog_chaos::wire::{Frame, Message, Pull, SendOptions};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::fixture::*;
-use crate::common::pair::until;
-use crate::common::requests::consumer_list;
-use crate::common::{Setup, apply, simulated};
+use crate::common::prelude::*;
 
 #[apply(simulated)]
 async fn a_revocation_ends_held_requests_and_memberships_on_every_node() {
     let cluster = secured(Setup::default()).await;
     cluster.create_topic("own", 1).await;
-    let root = cluster.connect(cluster.followers().await[0]).await;
+    let root = cluster.connect_follower().await;
     let of_user = |code| {
         Frame::request(code)
             .with("username", "ann")
@@ -51,11 +46,7 @@ async fn a_revocation_ends_held_requests_and_memberships_on_every_node() {
         root.call(revocation).await.unwrap();
         for client in &clients {
             assert_eq!(
-                client
-                    .request(named("own").request(310))
-                    .await
-                    .unwrap()
-                    .code,
+                code_of(client, named("own").request(310)).await,
                 NO_PERMISSION
             );
         }
@@ -77,8 +68,7 @@ async fn users_survive_a_restart_and_work_without_a_majority() {
     let mut cluster = secured(Setup::default()).await;
     cluster.create_topic("own", 1).await;
     add_user(&cluster.connect_leader().await, "ann", Some("own")).await;
-    cluster.kill(&[0, 1, 2]);
-    cluster.restart_dead().await;
+    cluster.restart_all().await;
     let client = connect(&identity("ann"), cluster.address(0)).await;
     client.call(named("own").request(310)).await.unwrap();
     cluster.kill(&[1, 2]);
@@ -97,15 +87,7 @@ async fn a_borrowed_producer_name_receives_no_checks_and_no_replies() {
         ("transactionCheckInterval", "100"),
         ("transactionCheckMax", "1"),
     ];
-    let setup = Setup {
-        nodes: 1,
-        ..Setup::default()
-    };
-    let cluster = secured(
-        keys.iter()
-            .fold(setup, |it, (key, value)| it.with(key, value)),
-    )
-    .await;
+    let cluster = secured(Setup::single().with_all(&keys)).await;
     let root = cluster.connect(0).await;
     for user in ["ann", "eve"] {
         cluster.create_topic(user, 1).await;
@@ -116,13 +98,9 @@ async fn a_borrowed_producer_name_receives_no_checks_and_no_replies() {
         connect(&identity("eve"), root.peer()).await,
     ];
     eve.heartbeat("ann", &["ann"], &[]).await.unwrap();
-    let half =
-        |topic| SendOptions::default().request(&Message::new(topic, 0, "", "text").half("ann"));
+    let half = |topic| send_request(&Message::new(topic, 0, "", "text").half("ann"));
     let sent = ann.call(half("ann")).await.unwrap();
-    assert_ne!(
-        root.request(named("ann").request(324)).await.unwrap().code,
-        0
-    );
+    assert_ne!(code_of(&root, named("ann").request(324)).await, 0);
     assert_eq!(eve.server_request(Duration::from_secs(2)).await, None);
     // The transaction is still open, and does not hide a later transaction of the group.
     eve.call(half("eve")).await.unwrap();

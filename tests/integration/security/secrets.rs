@@ -1,11 +1,11 @@
 //! Plants secrets, and searches everything that a node emits for them.
 
 use quorumlog::protocol::codes::request::ALL;
-use quorumlog_chaos::wire::{Frame, Identity, Signer, Subject};
+use quorumlog_chaos::wire::Subject;
 
 use super::fixture::*;
 use super::tls::{Authority, ECDSA};
-use crate::common::Setup;
+use crate::common::prelude::*;
 
 /// The text that every secret contains, and its Base64 forms at the three alignments.
 const MARKS: [&str; 4] = ["planted", "cGxhbnRlZ", "BsYW50ZW", "wbGFudGVk"];
@@ -24,7 +24,7 @@ fn with_passwords() -> Vec<Frame> {
     let mut all = Vec::from_iter(
         bodies
             .into_iter()
-            .flat_map(|it| [user(3001, it), user(3002, it)]),
+            .flat_map(|body| [user(3001, body), user(3002, body)]),
     );
     for key in [
         "initAuthenticationUser",
@@ -55,49 +55,8 @@ async fn no_secret_appears_in_any_output() {
         }
     }
     cluster.restart_dead().await;
-    let mut outputs = Vec::new();
     let follower = cluster.followers().await[0];
-    let root = cluster.connect(follower).await;
-    add_user(&root, "ann", Some("own")).await;
-    let swapped = Identity {
-        signer: Some(Signer::new(&password("ann"), b"ann")),
-        tls: None,
-    };
-    let stranger = connect(&swapped, cluster.address(follower)).await;
-    outputs.push(text_of(
-        &stranger.request(Frame::request(106)).await.unwrap(),
-    ));
-    for request in with_passwords() {
-        outputs.push(text_of(&root.request(request).await.unwrap()));
-    }
-    let subject = Subject {
-        user: "root".into(),
-        ..named("own")
-    };
-    for to in [cluster.address(follower), cluster.name_server(follower)] {
-        let root = connect(&identity("root"), to).await;
-        // These requests would change root or the leader.
-        for (code, _) in ALL
-            .iter()
-            .filter(|(code, _)| ![3002, 3003, 1002].contains(code))
-        {
-            outputs.push(text_of(
-                &root.request(subject.request(*code)).await.unwrap(),
-            ));
-        }
-    }
-    for path in [
-        "/metrics",
-        "/status.json",
-        "/page/now",
-        "/page/cluster",
-        "/page/topics",
-        "/page/groups",
-    ] {
-        let (status, text) = http(web(&cluster, follower), path, Some("root")).await;
-        assert_eq!(status, 200, "{path}");
-        outputs.push(text);
-    }
+    let mut outputs = responses(&cluster, follower).await;
     let bundle = format!("bundle -c n{follower}.conf --log n{follower}.log");
     for words in ["config check n0.conf", "doctor -c n0.conf", &bundle] {
         outputs.push(run(&dir, words).1);
@@ -134,4 +93,48 @@ async fn no_secret_appears_in_any_output() {
     for expected in ["AUTH_CREATE_USER", "username=ann", "unknown user"] {
         assert!(audit.contains(expected), "{expected}: {audit}");
     }
+}
+
+/// Returns the responses of a node to every request code and every page.
+async fn responses(cluster: &Cluster, follower: usize) -> Vec<String> {
+    let mut outputs = Vec::new();
+    let root = cluster.connect(follower).await;
+    add_user(&root, "ann", Some("own")).await;
+    let swapped = login(&password("ann"), "ann");
+    let stranger = connect(&swapped, cluster.address(follower)).await;
+    outputs.push(text_of(
+        &stranger.request(Frame::request(106)).await.unwrap(),
+    ));
+    for request in with_passwords() {
+        outputs.push(text_of(&root.request(request).await.unwrap()));
+    }
+    let subject = Subject {
+        user: "root".into(),
+        ..named("own")
+    };
+    for to in [cluster.address(follower), cluster.name_server(follower)] {
+        let root = connect(&identity("root"), to).await;
+        // These requests would change root or the leader.
+        for (code, _) in ALL
+            .iter()
+            .filter(|(code, _)| ![3002, 3003, 1002].contains(code))
+        {
+            outputs.push(text_of(
+                &root.request(subject.request(*code)).await.unwrap(),
+            ));
+        }
+    }
+    for path in [
+        "/metrics",
+        "/status.json",
+        "/page/now",
+        "/page/cluster",
+        "/page/topics",
+        "/page/groups",
+    ] {
+        let (status, text) = http(web(cluster, follower), path, Some("root")).await;
+        assert_eq!(status, 200, "{path}");
+        outputs.push(text);
+    }
+    outputs
 }

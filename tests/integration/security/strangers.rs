@@ -1,19 +1,18 @@
 //! Connections that have not logged in. All clients have one address, as behind a load balancer.
 
 use std::cell::Cell;
-use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::stream;
 use quorumlog::protocol::grpc::{Code, HeartbeatResponse};
 use quorumlog_chaos::simulator;
-use quorumlog_chaos::wire::{Frame, Identity, Signer};
+use quorumlog_chaos::wire::Identity;
 use tokio::io::{AsyncWriteExt, copy, sink};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::fixture::*;
 use crate::common::grpc::{self, Client, message};
-use crate::common::{Cluster, Setup, apply, simulated};
+use crate::common::prelude::*;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -27,14 +26,11 @@ async fn one_node(setup: Setup) -> Cluster {
 /// Guesses the password of root on 400 connections to three ports. Returns the number of guesses.
 async fn guess_for(time: Duration, cluster: &Cluster, reconnects: bool) -> usize {
     let (count, each) = (Cell::new(0), if reconnects { 1 } else { usize::MAX });
-    let wrong = Identity {
-        signer: Some(Signer::new("root", b"guess")),
-        tls: None,
-    };
+    let wrong = login("root", "guess");
     let remoting = async |distance| {
         let client = connect(&wrong, port(cluster, 0, distance)).await;
         for _ in 0..each {
-            assert_ne!(client.request(Frame::request(106)).await.unwrap().code, 0);
+            assert_ne!(code_of(&client, Frame::request(106)).await, 0);
             count.set(count.get() + 1);
         }
     };
@@ -42,10 +38,7 @@ async fn guess_for(time: Duration, cluster: &Cluster, reconnects: bool) -> usize
         let client = Client::connect(grpc::address(cluster, 0), "c").await;
         let client = client.signed("root", "guess");
         for _ in 0..each {
-            assert_eq!(
-                client.status("Heartbeat", &()).await.code(),
-                Code::Unauthorized
-            );
+            assert_eq!(client.code("Heartbeat", &()).await, Code::Unauthorized);
             count.set(count.get() + 1);
         }
     };

@@ -4,15 +4,14 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use quorumlog::config::{ClientTlsConfig, IdentityFiles};
-use quorumlog_chaos::wire::{Connection, Frame, Identity};
+use quorumlog_chaos::wire::Identity;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SignatureAlgorithm,
 };
 use tokio::net::TcpStream;
 
 use super::fixture::*;
-use crate::common::pair::until;
-use crate::common::{Cluster, Setup, apply, simulated};
+use crate::common::prelude::*;
 
 /// The key type of the tests on real processes.
 pub const ECDSA: &SignatureAlgorithm = &rcgen::PKCS_ECDSA_P256_SHA256;
@@ -86,11 +85,9 @@ pub fn enforce(cluster: &mut Cluster, algorithm: &'static SignatureAlgorithm) ->
         cluster.dir().display().to_string(),
     );
     authority.issue("server", 2100);
-    for at in 0..cluster.len() {
-        cluster.configure(at, "tls.server.mode=enforcing");
-        cluster.configure(at, &format!("tls.server.certPath={dir}/server.pem"));
-        cluster.configure(at, &format!("tls.server.keyPath={dir}/server.key"));
-    }
+    cluster.configure_all("tls.server.mode=enforcing");
+    cluster.configure_all(&format!("tls.server.certPath={dir}/server.pem"));
+    cluster.configure_all(&format!("tls.server.keyPath={dir}/server.key"));
     authority
 }
 
@@ -104,16 +101,9 @@ async fn is_served(identity: &Identity, to: SocketAddr) -> bool {
     call.await.is_ok()
 }
 
-fn one_node() -> Setup {
-    Setup {
-        nodes: 1,
-        ..Setup::default()
-    }
-}
-
 #[apply(simulated)]
 async fn each_mode_accepts_only_its_connections_on_every_client_port() {
-    let mut cluster = prepare(one_node()).await;
+    let mut cluster = prepare(Setup::single()).await;
     let client = enforce(&mut cluster, ED25519).client(None);
     for (mode, plain, tls) in MODES {
         Identity::set_for_thread(if plain {
@@ -138,7 +128,7 @@ async fn each_mode_accepts_only_its_connections_on_every_client_port() {
 /// The HTTP port has no simulated socket, so this test needs a real process.
 #[tokio::test]
 async fn each_mode_accepts_only_its_connections_on_the_http_port() {
-    let mut cluster = prepare(one_node()).await;
+    let mut cluster = prepare(Setup::single()).await;
     let client = enforce(&mut cluster, ECDSA).client(None);
     for (mode, plain, tls) in MODES {
         Identity::set_for_thread(if tls {
@@ -168,7 +158,7 @@ async fn each_mode_accepts_only_its_connections_on_the_http_port() {
 
 #[apply(simulated)]
 async fn a_required_client_certificate_is_verified() {
-    let mut cluster = prepare(one_node()).await;
+    let mut cluster = prepare(Setup::single()).await;
     let (authority, dir) = (enforce(&mut cluster, ED25519), cluster.dir().to_owned());
     cluster.configure(0, "tls.server.need.client.auth=require");
     cluster.configure(
@@ -193,7 +183,7 @@ async fn a_required_client_certificate_is_verified() {
 
 #[tokio::test]
 async fn a_renewed_certificate_takes_effect_without_a_restart() {
-    let mut cluster = prepare(one_node()).await;
+    let mut cluster = prepare(Setup::single()).await;
     let (authority, dir) = (enforce(&mut cluster, ECDSA), cluster.dir().to_owned());
     let client = authority.client(None);
     Identity::set_for_thread(client.clone());
@@ -209,16 +199,14 @@ async fn a_renewed_certificate_takes_effect_without_a_restart() {
             .unwrap()
             .connect(to.ip().into(), TcpStream::connect(to).await.unwrap());
         let (_, text) = http_over(stream.await.unwrap(), "/metrics", None).await;
-        text.lines()
-            .any(|it| it.starts_with("quorumlog_tls_certificate_expiry") && it.ends_with(seconds))
+        text.lines().any(|line| {
+            line.starts_with("quorumlog_tls_certificate_expiry") && line.ends_with(seconds)
+        })
     };
     assert!(expires_at(" 4102444800").await);
     std::fs::write(dir.join("server.pem"), "half written").unwrap();
     until("the file is rejected", async || {
-        cluster[0]
-            .log_text()
-            .unwrap()
-            .contains("previous TLS certificate")
+        cluster[0].log().contains("previous TLS certificate")
     })
     .await;
     assert!(expires_at(" 4102444800").await);

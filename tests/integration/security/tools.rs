@@ -5,8 +5,8 @@ use quorumlog_chaos::wire::Identity;
 
 use super::fixture::*;
 use super::tls::{self, ECDSA};
-use crate::common::Setup;
 use crate::common::drills::read_report;
+use crate::common::prelude::*;
 
 const TLS: &str = "tls.enable=true\ntls.client.trustCertPath=ca.pem\n";
 const PLAIN_ACL: &str = "accounts:\n- accessKey: legacy\n  secretKey: 12345678\n  \

@@ -1,18 +1,14 @@
 //! A transaction belongs to the user who began it.
 
-use std::time::Duration;
-
-use quorumlog_chaos::wire::{Connection, Frame, Message, SendOptions};
-
 use super::fixture::*;
-use crate::common::{Cluster, Setup, apply, simulated};
+use crate::common::prelude::*;
 
 const OWNER: &str = "__TRANSACTION_OWNER";
 
 /// Connects root, ann and eve to a follower. All of them may send to and consume the topic `t`.
 async fn users(cluster: &Cluster) -> [Connection; 3] {
     cluster.create_topic("t", 1).await;
-    let root = cluster.connect(cluster.followers().await[0]).await;
+    let root = cluster.connect_follower().await;
     add_user(&root, "ann", Some("t")).await;
     add_user(&root, "eve", Some("t")).await;
     let ann = connect(&identity("ann"), root.peer()).await;
@@ -25,10 +21,7 @@ async fn begin(producer: &Connection) -> Frame {
     let half = Message::new("t", 0, "key", "text")
         .half("g")
         .with_property(OWNER, "eve");
-    producer
-        .call(SendOptions::default().request(&half))
-        .await
-        .unwrap()
+    call_ok(producer, send_request(&half)).await
 }
 
 async fn join(producer: &Connection) {
@@ -47,17 +40,14 @@ async fn another_user_of_the_topic_can_neither_read_nor_end_a_transaction() {
     let commit = begin(&ann).await.end_transaction("g", true);
     for other in [&root, &eve] {
         assert_eq!(next_check(other).await, None);
-        assert_eq!(
-            other.request(commit.clone()).await.unwrap().code,
-            NO_PERMISSION
-        );
+        assert_eq!(code_of(other, commit.clone()).await, NO_PERMISSION);
     }
     let at_half = |code| Frame::request(code).with("offset", &commit.ext["commitLogOffset"]);
     for read in [
         at_half(33),
         at_half(36).with("group", "t").with("delayLevel", 0),
     ] {
-        assert_eq!(eve.request(read).await.unwrap().code, NO_PERMISSION);
+        assert_eq!(code_of(&eve, read).await, NO_PERMISSION);
     }
     for (user, count) in [(&root, 1), (&ann, 1), (&eve, 0)] {
         assert_eq!(user.query_messages("t", "key").await.unwrap().len(), count);
@@ -67,7 +57,7 @@ async fn another_user_of_the_topic_can_neither_read_nor_end_a_transaction() {
     assert_eq!(next_check(&eve).await, None);
     let check = ann.server_request(TIMEOUT).await.unwrap();
     ann.call(check.end_transaction("g", true)).await.unwrap();
-    assert_eq!(eve.request(commit).await.unwrap().code, NO_PERMISSION);
+    assert_eq!(code_of(&eve, commit).await, NO_PERMISSION);
     assert_eq!(
         eve.query_messages("t", "key").await.unwrap()[0].property(OWNER),
         None
@@ -79,9 +69,7 @@ async fn the_owner_keeps_a_resumed_transaction_after_it_is_created_again() {
     let cluster = secured(Setup::default()).await;
     let [root, ann, eve] = users(&cluster).await;
     begin(&ann).await;
-    root.call(Frame::request(3003).with("username", "ann"))
-        .await
-        .unwrap();
+    call_ok(&root, Frame::request(3003).with("username", "ann")).await;
     let abandon = Frame::request(30003)
         .with("producerGroup", "g")
         .with("outcome", "abandon");
@@ -91,9 +79,7 @@ async fn the_owner_keeps_a_resumed_transaction_after_it_is_created_again() {
         .await
         .unwrap();
     let id = format!("{:032X}", found[0].position);
-    root.call(Frame::request(323).with("msgId", id))
-        .await
-        .unwrap();
+    call_ok(&root, Frame::request(323).with("msgId", id)).await;
     assert_eq!(next_check(&eve).await, None);
     add_user(&root, "ann", Some("t")).await;
     let ann = connect(&identity("ann"), root.peer()).await;

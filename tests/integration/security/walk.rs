@@ -12,11 +12,10 @@ use std::panic::AssertUnwindSafe;
 use futures_util::{StreamExt, stream};
 use quorumlog::protocol::codes::request::ALL;
 use quorumlog_chaos::cluster::peer_handshake::{self, Answer, Hello};
-use quorumlog_chaos::wire::{Connection, Frame, Identity, Signer, Subject};
-use serde_json::json;
+use quorumlog_chaos::wire::{Identity, Subject};
 
 use super::fixture::*;
-use crate::common::{BROKER, Cluster, Setup, apply, simulated};
+use crate::common::prelude::*;
 
 /// The name of everything that the callers must neither see nor change.
 const FOREIGN: &str = "classified";
@@ -139,10 +138,7 @@ async fn plant(cluster: &Cluster, root: &Connection) -> Vec<Subject> {
             key: "k".into(),
             ..named(FOREIGN)
         };
-        let sent = root
-            .call(subject.request(310).with_body(CONTENT))
-            .await
-            .unwrap();
+        let sent = call_ok(root, subject.request(310).with_body(CONTENT)).await;
         subject.position = i64::from_str_radix(&sent.ext["msgId"][16..], 16).unwrap();
         subject.handle = sent.ext.get("recallHandle").cloned().unwrap_or_default();
         subject.properties.clear();
@@ -178,7 +174,7 @@ async fn foreign_state(root: &Connection, subjects: &[Subject]) -> Vec<String> {
 fn check(who: &str, subject: &Subject, responses: &[(i32, Frame)], permitted: &[i32]) {
     let is_named = [&subject.topic, &subject.group]
         .iter()
-        .any(|it| it.contains(FOREIGN));
+        .any(|name| name.contains(FOREIGN));
     for (code, response) in responses {
         let (text, is_rejected) = (text_of(response), response.code == NO_PERMISSION);
         let context = format!(
@@ -198,24 +194,7 @@ fn check(who: &str, subject: &Subject, responses: &[(i32, Frame)], permitted: &[
 }
 
 async fn walk_port(to: SocketAddr, subjects: &[Subject]) {
-    let wrong = |user, password: &[u8]| Identity {
-        signer: Some(Signer::new(user, password)),
-        tls: None,
-    };
-    for stranger in [
-        Identity::default(),
-        wrong("root", b"guess"),
-        wrong("unknown", b""),
-    ] {
-        // Failed logins are delayed, so they all wait together.
-        for (code, response) in walk_with(codes().len(), &stranger, to, &subjects[0]).await {
-            assert_eq!(response.code, NO_PERMISSION, "a stranger, request {code}");
-            assert!(
-                response.remark_text().starts_with("authentication failed")
-                    && response.body.is_empty()
-            );
-        }
-    }
+    walk_as_strangers(to, subjects).await;
     let about = |topic: &str, group: &str, message: usize| Subject {
         topic: topic.into(),
         group: group.into(),
@@ -262,8 +241,25 @@ async fn walk_port(to: SocketAddr, subjects: &[Subject]) {
             &responses,
             &[permitted, &BY_POSITION, &[CLUSTER_INFO]].concat(),
         );
-        for (code, response) in responses.iter().filter(|it| BY_POSITION.contains(&it.0)) {
+        for (code, response) in responses.iter().filter(|row| BY_POSITION.contains(&row.0)) {
             assert_ne!(response.code, 0, "request {code} about {subject:?}");
+        }
+    }
+}
+
+async fn walk_as_strangers(to: SocketAddr, subjects: &[Subject]) {
+    for stranger in [
+        Identity::default(),
+        login("root", "guess"),
+        login("unknown", ""),
+    ] {
+        // Failed logins are delayed, so they all wait together.
+        for (code, response) in walk_with(codes().len(), &stranger, to, &subjects[0]).await {
+            assert_eq!(response.code, NO_PERMISSION, "a stranger, request {code}");
+            assert!(
+                response.remark_text().starts_with("authentication failed")
+                    && response.body.is_empty()
+            );
         }
     }
 }
@@ -356,8 +352,8 @@ async fn nothing_outside_a_grant_is_read_or_changed() {
     .await;
     let served = BTreeSet::from_iter(
         own.iter()
-            .filter(|it| it.1.code != NO_PERMISSION)
-            .map(|it| it.0),
+            .filter(|row| row.1.code != NO_PERMISSION)
+            .map(|row| row.0),
     );
     assert!(
         OF_CLIENTS
@@ -399,11 +395,7 @@ async fn the_http_port_and_the_peer_port_reveal_nothing_outside_a_grant() {
 /// The whitelist removes the rule of one endpoint.
 #[apply(simulated)]
 async fn the_walk_detects_an_endpoint_without_a_rule() {
-    let setup = Setup {
-        nodes: 1,
-        ..Setup::default()
-    };
-    let cluster = secured(setup.with("authorizationWhitelist", "30")).await;
+    let cluster = secured(Setup::single().with("authorizationWhitelist", "30")).await;
     add_user(&cluster.connect(0).await, "nobody", None).await;
     let subject = named(FOREIGN);
     let responses = walk(&identity("nobody"), cluster.address(0), &subject).await;

@@ -1,15 +1,11 @@
 //! Brokers on a small file system that is full. Mounting the file system needs root.
 
-use std::time::Duration;
-
-use quorumlog_chaos::wire::{Connection, Frame, Message, Pull, SendOptions, Topic, code};
-
 use super::lost_files::send_large;
-use super::recovery::{file, quorumlog, restore};
-use super::salvage::{put, salvage, set_aside, small_segments};
-use crate::common::pair::{Pair, example_file, send, until, until_stored};
+use super::recovery::restore;
+use super::salvage::{salvage, set_aside, small_segments};
+use crate::common::pair::send;
+use crate::common::prelude::*;
 use crate::common::small_disk::SmallDisk;
-use crate::common::{Cluster, Setup, read_at_least};
 use crate::offline::copies;
 
 const TOPIC: &str = "full";
@@ -57,18 +53,15 @@ fn probe() -> Message {
 /// or if `forces_deletion` is set and a tenth of the disk is used.
 async fn start_on_small_disk(forces_deletion: bool) -> (Cluster, SmallDisk, Connection) {
     let other_hour = chrono::Local::now() + chrono::TimeDelta::hours(12);
-    let setup = Setup {
-        nodes: 1,
-        ..Setup::default()
-    }
-    .with("mappedFileSizeCommitLog", "1048576")
-    .with("diskReserveBytes", "16777216")
-    .with("fileReservedTime", "0")
-    .with("cleanResourceInterval", "100")
-    .with("diskSpaceCleanForciblyRatio", "10")
-    .with("cleanFileForciblyEnable", &forces_deletion.to_string())
-    .with("diskMaxUsedSpaceRatio", "100")
-    .with("deleteWhen", &other_hour.format("%H").to_string());
+    let setup = Setup::single()
+        .with("mappedFileSizeCommitLog", "1048576")
+        .with("diskReserveBytes", "16777216")
+        .with("fileReservedTime", "0")
+        .with("cleanResourceInterval", "100")
+        .with("diskSpaceCleanForciblyRatio", "10")
+        .with("cleanFileForciblyEnable", &forces_deletion.to_string())
+        .with("diskMaxUsedSpaceRatio", "100")
+        .with("deleteWhen", &other_hour.format("%H").to_string());
     let mut cluster = Cluster::prepare(setup).await;
     let disk = SmallDisk::mount(cluster[0].store.clone());
     cluster.restart_dead().await;
@@ -90,7 +83,7 @@ async fn popped_messages_whose_copies_do_not_fit_can_still_be_acknowledged() {
         }
     }
     disk.fill_except(15 << 20);
-    let last = SendOptions::default().request(&Message::new(TOPIC, 0, "last", "body"));
+    let last = send_request(&Message::new(TOPIC, 0, "last", "body"));
     until("sends are refused", async || {
         to.call(last.clone()).await.is_err()
     })
@@ -114,9 +107,7 @@ async fn popped_messages_whose_copies_do_not_fit_can_still_be_acknowledged() {
 async fn retention_copies_and_deletes_on_a_disk_that_refuses_all_client_writes() {
     let (_cluster, disk, to) = start_on_small_disk(false).await;
     let delayed = Message::new(TOPIC, 0, "delayed", vec![7; 700_000]).with_property("DELAY", "18");
-    to.call(SendOptions::default().request(&delayed))
-        .await
-        .unwrap();
+    call_ok(&to, send_request(&delayed)).await;
     send_large(&to, TOPIC, MESSAGES).await;
 
     disk.fill_except(11 << 20);
@@ -126,8 +117,8 @@ async fn retention_copies_and_deletes_on_a_disk_that_refuses_all_client_writes()
     .await;
     to.call(Frame::request(329)).await.unwrap();
     let last = Message::new(TOPIC, 0, "last", "body");
-    until("sends are accepted again", async || {
-        to.call(SendOptions::default().request(&last)).await.is_ok()
+    until_ok("sends are accepted again", async || {
+        to.call(send_request(&last)).await
     })
     .await;
     assert_eq!(to.query_messages(TOPIC, "delayed").await.unwrap().len(), 1);
@@ -140,7 +131,7 @@ async fn timers_that_hold_back_forced_deletion_do_not_block_other_pending_messag
     disk.fill_except(48 << 20);
     let pending = |bytes, key, value| {
         let message = Message::new(TOPIC, 0, "k", vec![7; bytes]).with_property(key, value);
-        to.call(SendOptions::default().request(&message))
+        to.call(send_request(&message))
     };
     for bytes in 600_000..600_004 {
         pending(bytes, "TIMER_DELAY_SEC", "600").await.unwrap();
@@ -160,14 +151,13 @@ async fn retention_frees_a_full_disk_after_a_restart() {
     disk.fill_except(11 << 20);
     cluster.configure(0, "diskMaxUsedSpaceRatio=50");
     cluster.restart_dead().await;
-    put(&cluster.connect(0).await, probe()).await;
+    put(&cluster.connect(0).await, &probe()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore]
 async fn a_backup_does_not_fill_the_disk_of_its_node() {
-    let mut cluster = Cluster::start_with(small_segments(1)).await;
-    cluster.create_topic(TOPIC, 1).await;
+    let mut cluster = small_segments(1).start(TOPIC, 1).await;
     send_large(&cluster.connect(0).await, TOPIC, 200).await;
     cluster.kill(&[0]);
     let disk = SmallDisk::mount(cluster.dir().join("disk"));
@@ -193,15 +183,11 @@ async fn the_bytes_and_inodes_of_a_linked_log_are_measured() {
     cluster.restart_dead().await;
     cluster.create_topic(TOPIC, 1).await;
     let to = cluster.connect(0).await;
-    let is_refused = async || {
-        to.call(SendOptions::default().request(&probe()))
-            .await
-            .is_err()
-    };
+    let is_refused = async || to.call(send_request(&probe())).await.is_err();
     disk.fill_except(28 << 20);
     until("bytes are short", is_refused).await;
     std::fs::remove_file(disk.path().join("ballast")).unwrap();
-    put(&to, probe()).await;
+    put(&to, &probe()).await;
     disk.remount("nr_inodes=20");
     until("inodes are short", is_refused).await;
 }
@@ -209,23 +195,22 @@ async fn the_bytes_and_inodes_of_a_linked_log_are_measured() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore]
 async fn a_read_only_backup_is_verified_restored_and_salvaged() {
-    let mut cluster = Cluster::start_with(small_segments(1)).await;
-    cluster.create_topic(TOPIC, 1).await;
+    let mut cluster = small_segments(1).start(TOPIC, 1).await;
     send_large(&cluster.connect(0).await, TOPIC, 10).await;
     cluster.kill(&[0]);
     let disk = SmallDisk::mount(cluster.dir().join("disk"));
     quorumlog(&[&"backup", &set_aside(&cluster.store(0)), &disk.path()]).unwrap();
     disk.remount("ro");
     quorumlog(&[&"log", &"verify", &disk.path()]).unwrap();
-    let report = salvage(&file(&cluster, 0), &[disk.path().into()]).unwrap();
+    let report = salvage(&cluster[0].file, &[disk.path().into()]).unwrap();
     assert!(report.contains("Intact messages: 10."), "{report}");
     set_aside(&cluster.store(0));
-    restore(&file(&cluster, 0), disk.path());
+    restore(&cluster[0].file, disk.path());
     cluster.restart_dead().await;
     assert!(
         put(
             &cluster.connect(0).await,
-            Message::new(TOPIC, 0, "new", "new")
+            &Message::new(TOPIC, 0, "new", "new")
         )
         .await
             > 10

@@ -1,13 +1,9 @@
 //! Volumes that return after the group has continued without them, as clients and operators see it.
 
-use std::time::Duration;
-
 use quorumlog::broker::status::health::{GroupReport, State};
-use quorumlog_chaos::wire::{Frame, Pull, code};
-use tokio::time::sleep;
 
-use crate::common::pair::{send, until};
-use crate::common::{Cluster, Setup, apply, simulated};
+use crate::common::pair::send;
+use crate::common::prelude::*;
 
 const TOPIC: &str = "orders";
 
@@ -98,12 +94,7 @@ async fn a_damaged_volume_is_not_repaired_from_another_history() {
     damaged[second + 60] ^= 1;
     std::fs::write(segment_of_n0(&cluster), &damaged).unwrap();
     cluster.spawn(0);
-    let is_refused = async || {
-        cluster[0]
-            .log_text()
-            .unwrap()
-            .contains("has a different history")
-    };
+    let is_refused = async || cluster[0].log().contains("has a different history");
     until("n0 refuses its peers", is_refused).await;
     sleep(Duration::from_secs(5)).await;
     assert!(std::fs::read(segment_of_n0(&cluster)).unwrap() == damaged);

@@ -2,12 +2,9 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use quorumlog_chaos::wire::{Connection, Message, Pull, SendOptions, SendOutcome, code};
-
-use crate::common::pair::{Pair, create_topic, send, until, until_stored};
-use crate::common::{Cluster, Setup, apply, read_at_least, simulated};
+use crate::common::pair::send;
+use crate::common::prelude::*;
 
 const TOPIC: &str = "lost";
 
@@ -24,16 +21,15 @@ pub(super) fn segments(store: &Path) -> Vec<PathBuf> {
 pub(crate) async fn send_large(to: &Connection, topic: &str, count: usize) {
     for number in 0..count {
         let message = Message::new(topic, 0, &format!("k{number}"), vec![7; 128 << 10]);
-        let outcome = to.send(&message, &SendOptions::default()).await;
+        let outcome = send_once(to, &message).await;
         let is_ok = matches!(&outcome, SendOutcome::Ok(stored) if stored.code == 0);
         assert!(is_ok, "{outcome:?}");
     }
 }
 
-async fn status(cluster: &Cluster, at: usize) -> String {
-    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_quorumlog"));
-    command.args(["status", "--namesrv", &cluster.name_server(at).to_string()]);
-    String::from_utf8_lossy(&command.output().await.unwrap().stdout).into_owned()
+fn status(cluster: &Cluster, at: usize) -> String {
+    let server = cluster.name_server(at);
+    cli(&format!("status --namesrv {server}")).finish().stdout
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -42,8 +38,7 @@ async fn a_deleted_segment_is_reported_and_repaired_from_a_peer() {
     // The messages exceed the cache of recent entries, so that the oldest are read from disk.
     const MESSAGES: usize = 100;
     let setup = Setup::default().with("mappedFileSizeCommitLog", "1048576");
-    let cluster = Cluster::start_with(setup.with_slow_elections()).await;
-    cluster.create_topic(TOPIC, 1).await;
+    let cluster = setup.with_slow_elections().start(TOPIC, 1).await;
     let leader = cluster.leader().await;
     let connection = cluster.connect(leader).await;
     send_large(&connection, TOPIC, MESSAGES).await;
@@ -58,7 +53,7 @@ async fn a_deleted_segment_is_reported_and_repaired_from_a_peer() {
     let name = paths[0].file_name().unwrap().to_string_lossy();
     // Each node detects the loss separately. A node that has not detected it yet reports no damage.
     until("the status names the file on each node", async || {
-        let text = status(&cluster, leader).await;
+        let text = status(&cluster, leader);
         let damaged = "n0, n1 and n2 have damaged logs";
         let words = [damaged, &name, "no other node can supply a copy"];
         words.iter().all(|word| text.contains(word))
@@ -67,7 +62,7 @@ async fn a_deleted_segment_is_reported_and_repaired_from_a_peer() {
 
     fs::rename(&backup, &paths[(leader + 1) % 3]).unwrap();
     until("the group is healthy", async || {
-        status(&cluster, leader).await.contains("healthy")
+        status(&cluster, leader).contains("healthy")
     })
     .await;
     assert!(paths.iter().all(|path| path.exists()));

@@ -1,33 +1,15 @@
 //! `quorumlog backup` and `quorumlog recover`, in every replication mode.
 
-use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quorumlog_chaos::wire::{Connection, Message, Pull, SendOptions};
-
-use crate::common::pair::{Pair, controller_file, create_topic, until};
-use crate::common::requests::min_offset;
-use crate::common::{Cluster, Setup, apply, simulated};
+use crate::common::prelude::*;
 
 const TOPIC: &str = "recovered";
 const GROUP: &str = "readers";
 
-/// Runs the program without input, and blocks. Returns its output, as an error if it failed.
-pub fn quorumlog(args: &[&dyn AsRef<OsStr>]) -> Result<String, String> {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlog"));
-    command.args(args).stdin(Stdio::null());
-    let output = command.output().expect("the program starts");
-    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    match output.status.success() {
-        true => Ok(text),
-        false => Err(text),
-    }
-}
-
-fn recover(file: &Path) -> Result<String, String> {
+fn recover(file: &Path) -> Result<String, Finished> {
     quorumlog(&[&"recover", &"-c", &file, &"--yes", &"--reason", &"fire"])
 }
 
@@ -37,13 +19,9 @@ pub fn restore(file: &Path, backup: &Path) {
 }
 
 #[track_caller]
-fn assert_refused(result: Result<String, String>, reason: &str) {
+fn assert_refused(result: Result<String, Finished>, reason: &str) {
     let text = result.expect_err("the command is refused");
     assert!(text.contains(reason), "{text}");
-}
-
-pub fn file(cluster: &Cluster, at: usize) -> PathBuf {
-    cluster.dir().join(format!("n{at}.conf"))
 }
 
 fn wipe(cluster: &Cluster, at: usize) {
@@ -57,12 +35,7 @@ fn keys(name: &str, count: usize) -> Vec<String> {
 /// Stores one message per key. Repeats only sends that were definitely refused.
 async fn store(to: &Connection, keys: &[String]) {
     for key in keys {
-        let message = Message::new(TOPIC, 0, key, key.clone());
-        until("the message is stored", async || {
-            let outcome = to.send(&message, &SendOptions::default()).await;
-            outcome.stored().is_some()
-        })
-        .await;
+        put(to, &Message::new(TOPIC, 0, key, key.clone())).await;
     }
 }
 
@@ -86,12 +59,7 @@ async fn consume(from: &Connection, offset: &mut i64) -> Vec<String> {
 
 #[apply(simulated)]
 async fn a_consumer_misses_nothing_after_each_restore_of_a_backup() {
-    let setup = Setup {
-        nodes: 1,
-        ..Setup::default()
-    };
-    let mut cluster = Cluster::start_with(setup).await;
-    cluster.create_topic(TOPIC, 1).await;
+    let mut cluster = Setup::single().start(TOPIC, 1).await;
     let (broker, backup) = (cluster.connect(0).await, cluster.dir().join("backup"));
     store(&broker, &keys("kept", 100)).await;
     let backed_up = quorumlog(&[&"backup", &cluster[0].store, &backup]);
@@ -104,12 +72,12 @@ async fn a_consumer_misses_nothing_after_each_restore_of_a_backup() {
     cluster.kill(&[0]);
     wipe(&cluster, 0);
     std::fs::rename(&backup, &cluster[0].store).unwrap();
-    let served = quorumlog(&[&"serve", &"-c", &file(&cluster, 0)]);
+    let served = quorumlog(&[&"serve", &"-c", &cluster[0].file]);
     assert_refused(served, "`quorumlog recover`");
     std::fs::rename(&cluster[0].store, &backup).unwrap();
 
     for name in ["first", "second"] {
-        restore(&file(&cluster, 0), &backup);
+        restore(&cluster[0].file, &backup);
         cluster.restart_dead().await;
         let broker = cluster.connect(0).await;
         store(&broker, &keys(name, 150)).await;
@@ -127,12 +95,11 @@ async fn a_consumer_misses_nothing_after_each_restore_of_a_backup() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore]
 async fn a_group_is_recovered_from_one_node_and_excludes_its_old_nodes() {
-    let mut cluster = Cluster::start().await;
-    cluster.create_topic(TOPIC, 1).await;
+    let mut cluster = Setup::default().start(TOPIC, 1).await;
     let survivor = cluster.leader().await;
     let (emptied, old) = ((survivor + 1) % 3, (survivor + 2) % 3);
     store(&cluster.connect(survivor).await, &keys("before", 20)).await;
-    let own = file(&cluster, survivor);
+    let own = cluster[survivor].file.clone();
     assert_refused(recover(&own), "in use by a running node");
 
     cluster.kill(&[emptied, old]);
@@ -143,7 +110,7 @@ async fn a_group_is_recovered_from_one_node_and_excludes_its_old_nodes() {
         status.is_err_and(|text| text.contains("permanently lost, run `quorumlog recover`"))
     })
     .await;
-    assert_refused(recover(&file(&cluster, old)), "running and has data");
+    assert_refused(recover(&cluster[old].file), "running and has data");
     cluster.kill(&[survivor]);
     assert_refused(quorumlog(&[&"recover", &"-c", &own]), "not confirmed");
     recover(&own).unwrap();
@@ -151,7 +118,7 @@ async fn a_group_is_recovered_from_one_node_and_excludes_its_old_nodes() {
     // The old node finds the empty node first, and must not resync it.
     cluster.spawn(old);
     cluster.spawn(emptied);
-    let says = |cluster: &Cluster, at: usize, text| cluster[at].log_text().unwrap().contains(text);
+    let says = |cluster: &Cluster, at: usize, text| cluster[at].log().contains(text);
     until("the empty node waits", async || {
         says(&cluster, emptied, "is unreachable")
     })
@@ -189,8 +156,7 @@ async fn backups_under_load_and_retention_restore_on_another_node() {
         .with("mappedFileSizeCommitLog", "1048576")
         .with("fileReservedBytes", "4194304")
         .with("cleanResourceInterval", "50");
-    let mut cluster = Cluster::start_with(setup).await;
-    cluster.create_topic(TOPIC, 1).await;
+    let mut cluster = setup.start(TOPIC, 1).await;
     let leader = cluster.leader().await;
     let (to, stop) = (
         cluster.connect(leader).await,
@@ -200,7 +166,7 @@ async fn backups_under_load_and_retention_restore_on_another_node() {
     let load = tokio::spawn(async move {
         for number in (0..).take_while(|_| !stopped.load(Ordering::Relaxed)) {
             let message = Message::new(TOPIC, 0, &format!("{number}"), vec![b'x'; 100_000]);
-            to.send(&message, &SendOptions::default()).await;
+            send_once(&to, &message).await;
         }
     });
     let broker = cluster.connect(leader).await;
@@ -224,7 +190,7 @@ async fn backups_under_load_and_retention_restore_on_another_node() {
 
     cluster.kill(&[0, 1, 2]);
     (0..3).for_each(|at| wipe(&cluster, at));
-    restore(&file(&cluster, (leader + 1) % 3), &backup);
+    restore(&cluster[(leader + 1) % 3].file, &backup);
     // A node restarts to install a snapshot, so wait until no node needs one.
     (0..3).for_each(|at| cluster.spawn(at));
     until("all nodes have resynced", async || {

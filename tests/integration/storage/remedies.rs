@@ -2,17 +2,10 @@
 
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
-
-use quorumlog_chaos::wire::{Connection, Message, Pull};
-use tokio::time::sleep;
 
 use super::lost_files::{segments, send_large};
-use super::recovery::{file, quorumlog};
-use super::salvage::{flip_message, put, salvage, set_aside, small_segments};
-use crate::common::pair::{Pair, controller_file, create_topic, until, until_stored};
-use crate::common::requests::min_offset;
-use crate::common::{Cluster, Setup, apply, read_at_least, simulated};
+use super::salvage::{flip_message, salvage, set_aside, small_segments};
+use crate::common::prelude::*;
 use crate::offline::copies;
 
 const TOPIC: &str = "damaged";
@@ -21,8 +14,7 @@ const SALVAGE: &str = "`quorumlog recover --accept-loss`";
 const RESYNC: &str = "start it with an empty one";
 
 async fn filled(setup: Setup) -> Cluster {
-    let cluster = Cluster::start_with(setup).await;
-    cluster.create_topic(TOPIC, 1).await;
+    let cluster = setup.start(TOPIC, 1).await;
     send_large(&cluster.connect_leader().await, TOPIC, MESSAGES).await;
     sleep(Duration::from_secs(3)).await;
     cluster
@@ -32,13 +24,13 @@ async fn filled(setup: Setup) -> Cluster {
 async fn refusal(cluster: &mut Cluster, at: usize) -> String {
     cluster.spawn(at);
     assert!(!cluster.wait_end(at).await.success());
-    cluster[at].log_text().unwrap()
+    cluster[at].log()
 }
 
 /// Asserts that the queue has `count` messages, and that the next offset is new. Returns the first
 /// offset.
 async fn assert_kept(leader: &Connection, count: usize) -> i64 {
-    let next = put(leader, Message::new(TOPIC, 0, "new", "new")).await;
+    let next = put(leader, &Message::new(TOPIC, 0, "new", "new")).await;
     assert!(next >= MESSAGES as i64);
     let first = min_offset(leader, TOPIC, 0).await.unwrap();
     let pull = Pull::new("readers", TOPIC, 0, first);
@@ -59,7 +51,7 @@ async fn a_single_broker_loses_only_its_damaged_message() {
     for (offset, is_in_newest) in [(2, false), (15, true)] {
         let mut cluster = filled(small_segments(1)).await;
         cluster.terminate(0).await;
-        let (file, backup) = (file(&cluster, 0), cluster.dir().join("backup"));
+        let (file, backup) = (cluster[0].file.clone(), cluster.dir().join("backup"));
         flip_message(&cluster.store(0), |message| message.got.off == offset);
         if is_in_newest {
             let log = refusal(&mut cluster, 0).await;
@@ -89,7 +81,7 @@ async fn a_single_broker_without_its_vote_is_recovered() {
             .await
             .contains("`quorumlog recover`")
     );
-    quorumlog(&[&"recover", &"-c", &file(&cluster, 0), &"--yes"]).unwrap();
+    quorumlog(&[&"recover", &"-c", &cluster[0].file, &"--yes"]).unwrap();
     cluster.restart_dead().await;
     assert_kept(&cluster.connect(0).await, MESSAGES).await;
 }
@@ -103,12 +95,12 @@ async fn a_group_without_its_oldest_segment_keeps_the_later_offsets() {
         fs::remove_file(&segments(&cluster.store(at))[0]).unwrap();
         cluster.spawn(at);
     }
-    let is_advised = async || cluster[0].log_text().unwrap().contains(SALVAGE);
+    let is_advised = async || cluster[0].log().contains(SALVAGE);
     until("the node names the remedy", is_advised).await;
     cluster.kill(&[0, 1, 2]);
     let old = [0, 1, 2].map(|at| set_aside(&cluster.store(at)));
     assert!(
-        salvage(&file(&cluster, 1), &old)
+        salvage(&cluster[1].file, &old)
             .unwrap()
             .contains("LOST: entries 0 to")
     );
@@ -127,7 +119,7 @@ async fn a_backup_cannot_replace_the_newest_segment_but_fills_its_holes() {
     quorumlog(&[&"backup", &store, &backup]).unwrap();
     put(
         &cluster.connect(0).await,
-        Message::new(TOPIC, 0, "late", "late"),
+        &Message::new(TOPIC, 0, "late", "late"),
     )
     .await;
     cluster.kill(&[0]);
@@ -144,7 +136,7 @@ async fn a_backup_cannot_replace_the_newest_segment_but_fills_its_holes() {
 
     set_aside(&store);
     assert!(
-        !salvage(&file(&cluster, 0), &[backup, old])
+        !salvage(&cluster[0].file, &[backup, old])
             .unwrap()
             .contains("LOST")
     );
@@ -166,8 +158,7 @@ async fn a_lost_snapshot_is_fetched_from_a_peer_or_else_salvaged() {
     cluster.restart_dead().await;
     assert!(
         cluster[follower]
-            .log_text()
-            .unwrap()
+            .log()
             .contains("repaired with another node's snapshot")
     );
 
@@ -177,7 +168,7 @@ async fn a_lost_snapshot_is_fetched_from_a_peer_or_else_salvaged() {
     damage_snapshots(&old[2]);
     fs::remove_dir_all(old[2].join("checkpoint")).unwrap();
     for (source, is_exact) in old.into_iter().zip([true, true, false]) {
-        let report = salvage(&file(&cluster, 0), &[source]).unwrap();
+        let report = salvage(&cluster[0].file, &[source]).unwrap();
         assert_eq!(report.contains("Changes of users"), !is_exact, "{report}");
         cluster.restart_dead().await;
         let kept = assert_kept(&cluster.connect_leader().await, MESSAGES - first as usize).await;

@@ -3,17 +3,12 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use quorumlog_chaos::offline::{self, Entry, NodeFiles, SEGMENT_HEADER_BYTES, Stored};
 use quorumlog_chaos::rng::Rng;
-use quorumlog_chaos::wire::{Connection, Frame, Message, Pull, SendOptions};
 use quorumlog_chaos::workload::body;
-use tokio::time::sleep;
 
-use super::recovery::{file, quorumlog};
-use crate::common::pair::until;
-use crate::common::{Cluster, Setup, apply, read_at_least, simulated};
+use crate::common::prelude::*;
 use crate::offline::copies;
 use crate::security::fixture::{add_user, connect, identity, password, secured};
 
@@ -21,15 +16,11 @@ const TOPICS: [&str; 2] = ["first", "second"];
 const GROUP: &str = "readers";
 
 pub(super) fn small_segments(nodes: usize) -> Setup {
-    Setup {
-        nodes,
-        ..Setup::default()
-    }
-    .with("mappedFileSizeCommitLog", "1048576")
+    Setup::of(nodes).with("mappedFileSizeCommitLog", "1048576")
 }
 
 /// Salvages the directories `from` into the data directory that `file` names.
-pub(super) fn salvage(file: &Path, from: &[PathBuf]) -> Result<String, String> {
+pub(super) fn salvage(file: &Path, from: &[PathBuf]) -> Result<String, Finished> {
     let mut args: Vec<&dyn AsRef<std::ffi::OsStr>> =
         vec![&"recover", &"-c", &file, &"--accept-loss", &"--yes"];
     for dir in from {
@@ -57,18 +48,6 @@ async fn retire(cluster: &mut Cluster) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Stores a message, and returns its offset.
-pub(super) async fn put(to: &Connection, message: Message) -> i64 {
-    let mut offset = None;
-    until("the message is stored", async || {
-        let outcome = to.send(&message, &SendOptions::default()).await;
-        offset = outcome.stored().map(|stored| stored.offset);
-        offset.is_some()
-    })
-    .await;
-    offset.unwrap()
-}
-
 /// A group's directories before any damage.
 struct Original {
     dirs: Vec<PathBuf>,
@@ -89,7 +68,7 @@ async fn fill(cluster: &mut Cluster, rng: &mut Rng) -> Original {
             let (topic, queue) = (TOPICS[rng.below(2).min(phase)], rng.below(2) as i32);
             let key = format!("k{phase}-{number}");
             let message = Message::new(topic, queue, &key, body(&key, 100 + rng.below(50_000)));
-            let offset = put(&to, message).await;
+            let offset = put(&to, &message).await;
             if rng.percent(20) && number < 40 {
                 to.commit_offset(GROUP, topic, queue, offset).await.unwrap();
                 consumed.insert((topic, queue), offset);
@@ -97,7 +76,7 @@ async fn fill(cluster: &mut Cluster, rng: &mut Rng) -> Original {
         }
         if phase == 0 {
             fs::rename(&retire(cluster).await[0], cluster.store(0)).unwrap();
-            quorumlog(&[&"recover", &"-c", &file(cluster, 0), &"--yes"]).unwrap();
+            quorumlog(&[&"recover", &"-c", &cluster[0].file, &"--yes"]).unwrap();
         } else {
             cluster.kill(&[cluster.leader().await]);
         }
@@ -271,7 +250,7 @@ async fn check_messages(original: &Original, lost: &[u64], new: &NodeFiles, lead
             );
         }
     }
-    assert!(put(leader, Message::new(TOPICS[0], 0, "new", "new")).await > highest);
+    assert!(put(leader, &Message::new(TOPICS[0], 0, "new", "new")).await > highest);
 }
 
 #[apply(simulated)]
@@ -291,7 +270,7 @@ async fn every_intact_message_survives_random_damage() {
             damage_at_random(&original.dirs[0], &dirs, &mut rng);
         }
         let lost = lost_entries(&original.files, &dirs);
-        let report = salvage(&file(&cluster, 0), &dirs).unwrap();
+        let report = salvage(&cluster[0].file, &dirs).unwrap();
         println!("case {case}: {report}");
         check_report(&report, &original.files, &lost);
         let new = offline::read(&cluster.store(0)).unwrap();
@@ -313,7 +292,7 @@ async fn pending_and_popped_messages_survive_and_a_checkpoint_restores_the_state
     let message = |topic, key| Message::new(topic, 0, key, body(key, 100));
     for topic in ["later", "popped", "deleted", "large"] {
         cluster.create_topic(topic, 1).await;
-        put(&to, message(topic, topic)).await;
+        put(&to, &message(topic, topic)).await;
     }
     for (key, name, value) in [
         ("delivered", "DELAY", "1"),
@@ -321,14 +300,12 @@ async fn pending_and_popped_messages_survive_and_a_checkpoint_restores_the_state
         ("delayed", "DELAY", "4"),
         ("timer", "TIMER_DELAY_SEC", "35"),
     ] {
-        put(&to, message("later", key).with_property(name, value)).await;
+        put(&to, &message("later", key).with_property(name, value)).await;
     }
     let pop = Frame::pop(GROUP, "popped", 1, Duration::from_secs(600));
     to.call(pop.clone()).await.unwrap();
     sleep(Duration::from_secs(4)).await;
-    to.call(Frame::request(215).with("topic", "deleted"))
-        .await
-        .unwrap();
+    call_ok(&to, Frame::request(215).with("topic", "deleted")).await;
     super::lost_files::send_large(&to, "large", 10).await;
     to.commit_offset(GROUP, "large", 0, 10).await.unwrap();
     let old = retire(&mut cluster).await;
@@ -336,7 +313,7 @@ async fn pending_and_popped_messages_survive_and_a_checkpoint_restores_the_state
         &*message.topic == "later" && message.got.off == 2
     });
 
-    salvage(&file(&cluster, 0), &old).unwrap();
+    salvage(&cluster[0].file, &old).unwrap();
     cluster.restart_dead().await;
     let to = cluster.connect(0).await;
     assert_eq!(to.call(pop).await.unwrap().popped(GROUP).unwrap().len(), 1);
@@ -362,7 +339,7 @@ async fn pending_and_popped_messages_survive_and_a_checkpoint_restores_the_state
 #[ignore]
 async fn a_salvage_neither_replaces_data_nor_combines_two_histories() {
     let mut cluster = Cluster::prepare(small_segments(1)).await;
-    let (file, mut old) = (file(&cluster, 0), Vec::new());
+    let (file, mut old) = (cluster[0].file.clone(), Vec::new());
     for topic in TOPICS {
         cluster.restart_dead().await;
         cluster.create_topic(topic, 1).await;
@@ -392,26 +369,26 @@ async fn users_and_removed_queues_survive_repeated_salvages() {
     add_user(&root, "ann", Some("own")).await;
     let delete = Frame::request(3003).with("username", "deleted");
     root.call(delete).await.unwrap();
-    put(&root, Message::new("other", 1, "k", "removed")).await;
+    put(&root, &Message::new("other", 1, "k", "removed")).await;
     cluster.create_topic("other", 1).await;
-    let mut offsets = vec![put(&root, Message::new("own", 0, "k", "k")).await];
+    let mut offsets = vec![put(&root, &Message::new("own", 0, "k", "k")).await];
     for key in ["a", "b", "c"] {
         let old = retire(&mut cluster).await;
-        let report = salvage(&file(&cluster, 0), &old).unwrap();
+        let report = salvage(&cluster[0].file, &old).unwrap();
         assert!(
             report.contains(&format!("Intact messages: {}.", offsets.len() + 1)),
             "{report}"
         );
         cluster.restart_dead().await;
         let ann = connect(&identity("ann"), cluster.address(0)).await;
-        offsets.push(put(&ann, Message::new("own", 0, key, key)).await);
+        offsets.push(put(&ann, &Message::new("own", 0, key, key)).await);
         let pull = Pull::new("own", "own", 0, 0);
         let records = read_at_least(&ann, pull, offsets.len(), Duration::from_secs(5)).await;
         assert_eq!(
             Vec::from_iter(records.iter().map(|record| record.offset)),
             offsets
         );
-        let denied = SendOptions::default().request(&Message::new("other", 0, key, key));
+        let denied = send_request(&Message::new("other", 0, key, key));
         assert!(ann.call(denied).await.is_err());
         let deleted = connect(&identity("deleted"), cluster.address(0)).await;
         assert!(deleted.call(Frame::request(3005)).await.is_err());
@@ -421,12 +398,11 @@ async fn users_and_removed_queues_survive_repeated_salvages() {
 
 /// Starts a single broker with the messages `0` to `2`, none of which `GROUP` has consumed.
 async fn three_messages(setup: Setup) -> (Cluster, Connection) {
-    let cluster = Cluster::start_with(setup).await;
-    cluster.create_topic(TOPICS[0], 1).await;
+    let cluster = setup.start(TOPICS[0], 1).await;
     cluster.create_topic("large", 1).await;
     let to = cluster.connect(0).await;
     for key in ["0", "1", "2"] {
-        put(&to, Message::new(TOPICS[0], 0, key, body(key, 100))).await;
+        put(&to, &Message::new(TOPICS[0], 0, key, body(key, 100))).await;
     }
     to.pull(&Pull::new(GROUP, TOPICS[0], 0, 0)).await.unwrap();
     to.commit_offset(GROUP, TOPICS[0], 0, 0).await.unwrap();
@@ -437,7 +413,7 @@ async fn three_messages(setup: Setup) -> (Cluster, Connection) {
 async fn offset_after_losing(mut cluster: Cluster, topic: &str) -> Option<i64> {
     let old = retire(&mut cluster).await;
     flip_message(&old[0], |message| &*message.topic == topic);
-    salvage(&file(&cluster, 0), &old).unwrap();
+    salvage(&cluster[0].file, &old).unwrap();
     cluster.restart_dead().await;
     cluster
         .connect(0)
@@ -451,7 +427,7 @@ async fn offset_after_losing(mut cluster: Cluster, topic: &str) -> Option<i64> {
 async fn a_group_that_moved_back_after_a_hole_stays_there() {
     let (cluster, to) = three_messages(small_segments(1)).await;
     to.commit_offset(GROUP, TOPICS[0], 0, 3).await.unwrap();
-    put(&to, Message::new("large", 0, "k", body("k", 100))).await;
+    put(&to, &Message::new("large", 0, "k", body("k", 100))).await;
     to.commit_offset(GROUP, TOPICS[0], 0, 1).await.unwrap();
     assert_eq!(offset_after_losing(cluster, "large").await, Some(1));
 }
@@ -463,9 +439,7 @@ async fn a_group_whose_send_back_is_lost_receives_the_message_again() {
     let back = Frame::request(36)
         .with("group", GROUP)
         .with("delayLevel", 18);
-    to.call(back.with("offset", pulled.records[0].position))
-        .await
-        .unwrap();
+    call_ok(&to, back.with("offset", pulled.records[0].position)).await;
     to.commit_offset(GROUP, TOPICS[0], 0, 3).await.unwrap();
     super::lost_files::send_large(&to, "large", 10).await;
     assert_eq!(
@@ -479,14 +453,8 @@ async fn a_dump_continues_after_damage() {
     let (mut cluster, _) = three_messages(small_segments(1)).await;
     let old = retire(&mut cluster).await;
     flip_message(&old[0], |message| message.got.key == "0");
-    let mut dump = std::process::Command::new(env!("CARGO_BIN_EXE_quorumlog"));
-    let output = dump
-        .args(["log", "dump", "--messages"])
-        .arg(&old[0])
-        .output()
-        .unwrap();
-    assert_eq!(String::from_utf8_lossy(&output.stdout).lines().count(), 2);
-    assert_eq!(output.status.code(), Some(1));
+    let output = cli("log dump --messages").arg(&old[0]).finish();
+    assert_eq!((output.code, output.stdout.lines().count()), (Some(1), 2));
 }
 
 #[apply(simulated)]
@@ -501,7 +469,7 @@ async fn a_purged_backup_of_another_log_is_not_combined() {
     cluster.restart_dead().await;
     let from = [retire(&mut cluster).await.remove(0), backup];
     assert!(
-        salvage(&file(&cluster, 0), &from)
+        salvage(&cluster[0].file, &from)
             .unwrap_err()
             .contains("different histories")
     );
@@ -523,7 +491,7 @@ async fn a_log_without_its_identity_and_its_end_is_copied_and_salvaged_to_a_link
         .and(fs::create_dir(cluster.store(0)))
         .unwrap();
     std::os::unix::fs::symlink(&disk, cluster.store(0).join("log")).unwrap();
-    let report = salvage(&file(&cluster, 0), &[copy]).unwrap();
+    let report = salvage(&cluster[0].file, &[copy]).unwrap();
     assert!(report.contains("LOST: the newest segment"), "{report}");
     assert!(disk.read_dir().unwrap().next().is_some());
 }

@@ -4,7 +4,7 @@ use std::process::{Command, Output};
 
 use quorumlog_sim::host::limits::MEMORY_BYTES_MAX;
 
-use crate::common::{apply, simulated};
+use crate::common::prelude::*;
 
 /// Runs a script with a time limit. Returns when no process holds its output any longer.
 fn bounded(seconds: &str, script: &str) -> Output {

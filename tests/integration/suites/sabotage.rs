@@ -8,6 +8,7 @@ use std::process::{Command, Output};
 use quorumlog_chaos::scenario;
 
 use super::{functions, worlds};
+use crate::common::prelude::*;
 
 /// Source of the registry, which defines all sabotage names.
 const REGISTRY: &str = include_str!("../../../raft/src/sabotage.rs");
@@ -17,7 +18,6 @@ const TABLE: &str = include_str!("../../../chaos/mutation-tests.tsv");
 const PATCH: &str = include_str!("../../../chaos/mutation-tests.patch");
 const PAGE: &str = include_str!("../../../chaos/README.md");
 const VARIABLE: &str = "QUORUMLOG_SABOTAGE";
-const PROGRAM: &str = env!("CARGO_BIN_EXE_quorumlog");
 
 /// Names of all sabotages, from lines like `AckBeforeSync = "ack-before-sync";`.
 fn names() -> Vec<&'static str> {

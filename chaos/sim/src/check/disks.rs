@@ -7,8 +7,11 @@ use quorumlog_chaos::offline::{SEGMENT_HEADER_BYTES, Vote, vote};
 use quorumlog_chaos::workload::hash;
 use quorumlog_raft::env::faulty::FaultyFiles;
 
+use super::verdict::{Verdict, violated};
 use crate::host::process::DIR;
 use crate::host::voter::{AppliedEntry, Host};
+
+pub(crate) const CONVERGES: &str = "I-20 all nodes converge without new writes";
 
 /// Returns the number of nodes whose disks hold an identical durable copy of `entry`. `start` is
 /// the log position of the entry's first byte.
@@ -40,7 +43,7 @@ pub(crate) fn holds_log_end(disk: &FaultyFiles, end: u64) -> bool {
 }
 
 /// Checks that a running node which has lost files has all of its segments again.
-pub(crate) fn has_all_segments(host: &Host) -> Result<(), String> {
+pub(crate) fn has_all_segments(host: &Host) -> Verdict {
     let Some(running) = host.running().filter(|_| host.has_lost_files()) else {
         return Ok(());
     };
@@ -50,12 +53,18 @@ pub(crate) fn has_all_segments(host: &Host) -> Result<(), String> {
         let last = SEGMENT_HEADER_BYTES + (end - first) as usize - 1;
         let is_there = host.disk.durable(&path, last, 1).is_some();
         if !is_there || (first < end && reader.read(first, 1).is_err()) {
-            return Err(format!("n{} lacks {}", host.node, path.display()));
+            return violated(
+                CONVERGES,
+                format!("n{} lacks {}", host.node, path.display()),
+            );
         }
     }
     match reader.damaged_segments() {
         0 => Ok(()),
-        _ => Err(format!("n{} reports {:?}", host.node, reader.damage())),
+        _ => violated(
+            CONVERGES,
+            format!("n{} reports {:?}", host.node, reader.damage()),
+        ),
     }
 }
 

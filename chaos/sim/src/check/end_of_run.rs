@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use quorumlog_chaos::checker::{self, Options};
-use quorumlog_chaos::history::{Call, Got, Reply, What};
-use quorumlog_chaos::wire::decode_records;
+use quorumlog_chaos::history::{Call, Reply, What};
+use quorumlog_chaos::wire::Record;
 use quorumlog_chaos::workload::got_of;
 
 use crate::check::counts::Counts;
-use crate::check::step::{Verdict, violated};
+use crate::check::verdict::{Verdict, Violation, violated};
 use crate::clients::TOPIC;
 use crate::host::broker::NodeHandles;
 use crate::host::voter::{Host, host_name};
@@ -64,31 +64,20 @@ fn drain(plan: &Plan, host: &Host, running: &NodeHandles, trace: &Trace) -> Verd
         };
         let op = trace.recorder.invoke(&actor, call);
         let (min, max) = running.queue_bounds(TOPIC, queue);
-        let mut got = Vec::new();
-        let mut from = min;
-        while from < max {
-            match read(running, queue, from) {
-                Ok((records, next)) if next > from => {
-                    got.extend(records);
-                    from = next;
-                }
-                other => {
-                    let evidence = format!("n{} queue {queue} offset {from}: {other:?}", host.node);
-                    return violated("I-1 every message is readable", evidence);
-                }
-            }
-        }
+        let records = stored(running, TOPIC, queue)?;
+        let got = Vec::from_iter(records.iter().map(|record| got_of(record, TOPIC, queue)));
         let drained = What::Ok(Reply::Drain { got, min, max });
         trace.recorder.complete(&actor, op, drained);
     }
     Ok(())
 }
 
-fn read(running: &NodeHandles, queue: i32, from: i64) -> Result<(Vec<Got>, i64), String> {
-    let (records, next) = running.read(TOPIC, queue, from)?;
-    let records = decode_records(records).map_err(|error| error.to_string())?;
-    let got = records.iter().map(|record| got_of(record, TOPIC, queue));
-    Ok((got.collect(), next))
+/// Returns all records of a queue, which must be readable.
+pub(crate) fn stored(node: &NodeHandles, topic: &str, id: i32) -> Result<Vec<Record>, Violation> {
+    node.read_all(topic, id).map_err(|error| Violation {
+        invariant: "I-1 every message is readable".to_string(),
+        evidence: format!("n{} queue {topic}/{id}: {error}", node.boot.node),
+    })
 }
 
 /// Formats a node's metadata, queue bounds and consumer offsets for comparison between nodes.

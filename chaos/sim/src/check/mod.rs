@@ -4,3 +4,4 @@ pub mod counts;
 pub(crate) mod disks;
 pub(crate) mod end_of_run;
 pub(crate) mod step;
+pub(crate) mod verdict;

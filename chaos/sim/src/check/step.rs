@@ -15,28 +15,11 @@ use quorumlog_chaos::offline::Vote;
 use quorumlog_raft::{Role, Status};
 
 use super::disks::{durable_copies, durable_vote, holds_log_end};
+use super::verdict::{Verdict, violated};
 use crate::host::broker::NodeHandles;
 use crate::host::simulation::Simulation;
 use crate::host::voter::{AppliedEntry, Host, host_name};
 use crate::plan::Node;
-
-/// A violated invariant.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Violation {
-    /// Identifier and name of the invariant.
-    pub invariant: String,
-    /// Observations that show the violation.
-    pub evidence: String,
-}
-
-pub(crate) type Verdict = Result<(), Violation>;
-
-pub(crate) fn violated(invariant: &str, evidence: impl Into<String>) -> Verdict {
-    Err(Violation {
-        invariant: invariant.to_string(),
-        evidence: evidence.into(),
-    })
-}
 
 /// Runs every process for `step_ms`, and reports a panic as a violation.
 pub(crate) fn step_processes(simulation: &mut Simulation, step_ms: u64) -> Verdict {

@@ -92,7 +92,10 @@ impl Clocks {
     }
 
     fn sorted_ms(&self) -> [i64; NODES] {
-        let mut offsets = (self.offsets.each_ref()).map(|it| it.load(Ordering::Relaxed));
+        let mut offsets = self
+            .offsets
+            .each_ref()
+            .map(|offset| offset.load(Ordering::Relaxed));
         offsets.sort_unstable();
         offsets
     }

@@ -81,8 +81,9 @@ impl GrpcMessages {
 
     /// Describes a message that must still be consumed, if there is one.
     pub fn undelivered(&self) -> Option<String> {
-        let is_owed = |it: &Message| {
-            !it.is_consumed && (it.has_arrived || it.expectation == Expectation::Required)
+        let is_owed = |message: &Message| {
+            !message.is_consumed
+                && (message.has_arrived || message.expectation == Expectation::Required)
         };
         let id = self.messages.iter().position(is_owed)?;
         Some(format!("g{id} is not consumed: {:?}", self.messages[id]))

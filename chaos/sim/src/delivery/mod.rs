@@ -18,13 +18,7 @@ mod observer;
 pub mod plan;
 mod world;
 
-use std::sync::Arc;
-
-use self::plan::Plan;
-use self::world::World;
-use crate::check::counts::Counters;
-use crate::trace::Trace;
-use crate::world::Outcome;
+pub use self::world::run;
 
 /// Minimum totals of the counters per 100 seeds. They are far below the averages.
 pub(crate) const FLOORS: &[(&str, u64)] = &[
@@ -54,14 +48,3 @@ pub(crate) const FLOORS: &[(&str, u64)] = &[
     ("trims", 200),
     ("trims_of_unacknowledged", 50),
 ];
-
-/// Runs a plan to its end or to the first violation.
-pub fn run(plan: Plan, trace: Arc<Trace>) -> Outcome<Counters> {
-    let mut world = World::new(plan, trace.clone());
-    let violation = world.run().err();
-    if let Some(violation) = &violation {
-        trace.note(format_args!("violation: {violation:?}"));
-    }
-    let counts = world.into_counts();
-    Outcome { violation, counts }
-}

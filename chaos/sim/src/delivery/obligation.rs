@@ -64,7 +64,9 @@ impl Obligation {
     }
 
     pub fn is_latest(&self, position: i64) -> bool {
-        (self.latest.as_ref()).is_some_and(|latest| latest.position == position)
+        self.latest
+            .as_ref()
+            .is_some_and(|latest| latest.position == position)
     }
 
     /// Returns whether any delivery for a request that began at `since_ms` is a violation.
@@ -104,7 +106,10 @@ impl Obligation {
     /// Records that retention has deleted the log below `position`. Returns `false` if that has
     /// dropped a message that the group must still receive.
     pub fn trim(&mut self, position: i64, now_ms: u64) -> bool {
-        let is_deleted = (self.latest.as_ref()).is_some_and(|at| at.position < position);
+        let is_deleted = self
+            .latest
+            .as_ref()
+            .is_some_and(|at| at.position < position);
         if is_deleted && self.has_expired {
             self.discharge(now_ms);
         }
@@ -139,16 +144,16 @@ mod tests {
     #[test]
     fn retention_ends_an_obligation_only_if_the_group_has_not_read_the_message() {
         type Change = fn(&mut Obligation);
-        let retried: Change = |it| it.retry_at(place(200), 0);
+        let retried: Change = |owed| owed.retry_at(place(200), 0);
         // Columns: the state, the trimmed position, the group's offset, and the bounds of the lag
         // afterwards. The message is at position 100 and at offset 5. Rows 2 and 3 drop it.
         let table: [(Change, _, _, _); 8] = [
             (|_| {}, 101, 5, (0, 0)),
             (|_| {}, 100, 5, (1, 1)),
             (|_| {}, 101, 6, (1, 1)),
-            (|it| it.is_popped = true, 101, 5, (1, 1)),
-            (|it| it.latest = None, 101, 5, (1, 1)),
-            (|it| it.may_repeat = true, 101, 6, (0, 1)),
+            (|owed| owed.is_popped = true, 101, 5, (1, 1)),
+            (|owed| owed.latest = None, 101, 5, (1, 1)),
+            (|owed| owed.may_repeat = true, 101, 6, (0, 1)),
             (retried, 101, 5, (1, 1)),
             (retried, 201, 5, (0, 0)),
         ];

@@ -133,7 +133,7 @@ impl Observer {
         for ((topic, id), queue) in &mut self.queues {
             let (min, end) = store.queue_bounds(topic, *id).unwrap_or_default();
             for (group, offset) in Group::ALL.into_iter().zip(&mut queue.offsets) {
-                *offset = (store.consumer_offset(group.name(), topic, *id)).unwrap_or(0);
+                *offset = store.consumer_offset(group.name(), topic, *id).unwrap_or(0);
                 if group == Group::Pull && topic == TOPIC {
                     backlog.push(((*offset).clamp(min, end), end));
                 }

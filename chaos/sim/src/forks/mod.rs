@@ -9,13 +9,8 @@ mod observer;
 mod plan;
 mod world;
 
-use std::sync::Arc;
-
 pub use self::plan::Plan;
-use self::world::World;
-use crate::check::counts::Counters;
-use crate::trace::Trace;
-use crate::world::Outcome;
+pub use self::world::run;
 
 /// Minimum totals of the counters per 100 seeds. They are far below the averages.
 pub(crate) const FLOORS: &[(&str, u64)] = &[
@@ -24,13 +19,3 @@ pub(crate) const FLOORS: &[(&str, u64)] = &[
     ("forks_of_rolled_back", 8),
     ("resolved", 10),
 ];
-
-/// Runs a plan to its end or to the first violation.
-pub fn run(plan: Plan, trace: Arc<Trace>) -> Outcome<Counters> {
-    let mut world = World::new(plan, trace);
-    let violation = world.run().err();
-    Outcome {
-        violation,
-        counts: world.into_counts(),
-    }
-}

@@ -7,7 +7,7 @@ use futures_util::FutureExt as _;
 use quorumlog_chaos::wire::decode_records;
 use quorumlog_raft::NodeId;
 
-use crate::check::step::{Verdict, violated};
+use crate::check::verdict::{Verdict, violated};
 use crate::host::broker::NodeHandles;
 use crate::host::tcp::Machine;
 

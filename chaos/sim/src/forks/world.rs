@@ -8,19 +8,21 @@ use std::time::Duration;
 
 use quorumlog::protocol::codes::response;
 use quorumlog_chaos::rng::Rng;
-use quorumlog_chaos::wire::{Message, Pull, SendOptions, Topic};
+use quorumlog_chaos::wire::{Message, Pull, Topic};
 use quorumlog_raft::env::faulty::FaultyFiles;
 use tokio::time::sleep;
 
 use super::observer::{Observed, TOPIC, refused_by, replicates};
 use super::plan::{Accident, Plan};
 use crate::check::counts::Counters;
-use crate::check::step::{Verdict, Violation, check_one_history, step_processes, violated};
-use crate::clients::connect;
+use crate::check::step::check_one_history;
+use crate::check::verdict::{Verdict, Violation, require, violated};
+use crate::clients::{connect, send_request};
+use crate::driver::{Driver, Outcome};
 use crate::host::process::DIR;
-use crate::host::simulation::{Ending, Simulation};
+use crate::host::simulation::Ending;
 use crate::host::tcp::{Interface, Machine};
-use crate::member::{self, Member, NODES, address};
+use crate::member::{self, Member, NODES, Voters, address};
 use crate::plan::{between, pick};
 use crate::trace::Trace;
 
@@ -34,36 +36,26 @@ const DISK_LATENCY_MAX_MS: u64 = 5;
 const CONTINUES: &str = "I-20 a majority with one history continues";
 const CONTAINED: &str = "I-39 a fork is contained until the operator chooses";
 
-pub(super) struct World {
+struct World {
     plan: Plan,
     rng: Rng,
-    simulation: Simulation,
-    clients: Interface,
-    nodes: Vec<Member>,
+    voters: Voters,
     observed: [Observed; NODES],
-    /// The isolated node, and the time at which its links are restored.
-    isolated: Option<(Machine, u64)>,
     /// Whether the mounted volumes can have different histories.
     may_be_forked: bool,
     acknowledged: Rc<Cell<u64>>,
     counts: Counters,
-    trace: Arc<Trace>,
-    now_ms: u64,
 }
 
 /// Sends messages of equal length through one node, so that both branches have equal positions.
 async fn produce(interface: Interface, machine: Machine, acknowledged: Rc<Cell<u64>>) {
-    let options = SendOptions {
-        born_ms: Some(1),
-        ..SendOptions::default()
-    };
     for number in 0_u64.. {
         sleep(Duration::from_millis(100)).await;
         let Ok(connection) = connect(&interface, address(machine)).await else {
             continue;
         };
         let key = format!("{machine}-{number:08}");
-        let send = options.request(&Message::new(TOPIC, 0, &key, key.repeat(100)));
+        let send = send_request(&Message::new(TOPIC, 0, &key, key.repeat(100)));
         match connection.request(send).await.map(|response| response.code) {
             Ok(response::SUCCESS) => acknowledged.update(|count| count + 1),
             Ok(response::TOPIC_NOT_EXIST) => {
@@ -74,48 +66,73 @@ async fn produce(interface: Interface, machine: Machine, acknowledged: Rc<Cell<u
     }
 }
 
-impl World {
-    pub fn new(plan: Plan, trace: Arc<Trace>) -> World {
-        let (mut simulation, acknowledged) = (Simulation::new(plan.seed, 10), Rc::default());
-        let interface = (simulation.network).attach(NODES, address(NODES).ip(), false);
-        for machine in 0..NODES {
-            (simulation.scheduler).spawn(produce(
-                interface.clone(),
-                machine,
-                Rc::clone(&acknowledged),
-            ));
-        }
-        World {
-            rng: Rng::new(!plan.seed),
-            nodes: (0..NODES)
-                .map(|machine| Member::new(plan.seed, machine, DISK_LATENCY_MAX_MS))
-                .collect(),
-            plan,
-            simulation,
-            observed: Default::default(),
-            clients: interface,
-            isolated: None,
-            may_be_forked: false,
-            acknowledged,
-            counts: Counters::default(),
-            trace,
-            now_ms: 0,
-        }
+/// Returns whether the data directory of a node has the file `name`.
+fn has_file(node: &Member, name: &str) -> bool {
+    node.disk.bytes(&Path::new(DIR).join(name)).is_some()
+}
+
+/// Runs a plan to its end or to the first violation.
+pub fn run(plan: Plan, trace: Arc<Trace>) -> Outcome {
+    let mut world = World {
+        rng: Rng::new(!plan.seed),
+        voters: Voters::new(plan.seed, NODES, 10, DISK_LATENCY_MAX_MS, trace),
+        plan,
+        observed: Default::default(),
+        may_be_forked: false,
+        acknowledged: Rc::default(),
+        counts: Counters::default(),
+    };
+    for machine in 0..NODES {
+        let clients = world.voters.clients.clone();
+        let producer = produce(clients, machine, world.acknowledged.clone());
+        world.voters.simulation.scheduler.spawn(producer);
+    }
+    let verdict = world.run();
+    world.counts.set("acknowledged", world.acknowledged.get());
+    world.voters.finish(verdict, world.counts)
+}
+
+impl Driver for World {
+    fn now_ms(&self) -> u64 {
+        self.voters.now_ms
     }
 
-    pub fn into_counts(mut self) -> Counters {
-        self.trace.note_traffic(&self.simulation.network);
-        self.counts.set("acknowledged", self.acknowledged.get());
-        self.counts.set("simulated_ms", self.now_ms);
-        self.counts
+    fn step(&mut self) -> Verdict {
+        let is_async = self.plan.accident == Accident::LostTail;
+        self.voters.start_due(|node| {
+            let mut config = member::config(node.machine, SEGMENT_BYTES, "slaveReadEnable=true\n");
+            config.sync_flush = !is_async;
+            if self.plan.purges {
+                config.retention.bytes = Some(2 * SEGMENT_BYTES);
+                config.retention.interval /= 20;
+            }
+            if has_file(node, "truncate-after") {
+                self.counts.add("cuts");
+            }
+            self.observed[node.machine].restart(is_async && self.may_be_forked);
+            config
+        })?;
+        self.voters.advance(STEP_MS)?;
+        self.check()
+    }
+}
+
+impl World {
+    fn note(&self, line: impl std::fmt::Display) {
+        self.voters.trace.note(line);
     }
 
     /// Runs all phases.
-    pub fn run(&mut self) -> Verdict {
+    fn run(&mut self) -> Verdict {
         self.run_with_faults(self.plan.common_ms)?;
-        let snapshots: Vec<FaultyFiles> = self.nodes.iter().map(|node| node.disk.fork()).collect();
+        let snapshots: Vec<FaultyFiles> = self
+            .voters
+            .nodes
+            .iter()
+            .map(|node| node.disk.fork())
+            .collect();
         self.run_with_faults(self.plan.old_branch_ms)?;
-        self.trace.note(format_args!("{:?}", self.plan.accident));
+        self.note(format_args!("{:?}", self.plan.accident));
         match self.plan.accident {
             Accident::Wiped => {
                 self.replace_volumes((0..NODES).map(|machine| self.empty_disk(machine)).collect())?
@@ -123,7 +140,10 @@ impl World {
             Accident::RolledBack => self.replace_volumes(snapshots)?,
             Accident::LostTail => self.lose_tail()?,
         }
-        self.nodes.iter_mut().for_each(|node| node.start_ms = 0);
+        self.voters
+            .nodes
+            .iter_mut()
+            .for_each(|node| node.start_ms = 0);
         self.run_for(SETTLE_MS)?;
         if self.is_resync_blocked() {
             self.counts.mark("needs_recovery");
@@ -161,7 +181,7 @@ impl World {
     fn lose_tail(&mut self) -> Verdict {
         self.may_be_forked = true;
         let spared = self.rng.below(NODES);
-        for (machine, node) in self.nodes.iter_mut().enumerate() {
+        for (machine, node) in self.voters.nodes.iter_mut().enumerate() {
             match machine == spared {
                 true => node.take_down(Ending::Stop, u64::MAX),
                 false => node.take_down(Ending::PowerLoss(0), 0),
@@ -179,7 +199,7 @@ impl World {
         });
         let other = (odd + 1) % NODES;
         self.run_until(CONTAINED, |world| {
-            let node = world.nodes[other].running();
+            let node = world.voters.nodes[other].running();
             node.is_some_and(|node| node.queue_bounds(TOPIC, 0).1 >= 1 << 32)
         })?;
         if self.serves_a_pull(odd)? && self.odd_node() == Some(odd) {
@@ -188,13 +208,8 @@ impl World {
         if self.plan.empties_wrong_node && self.plan.accident != Accident::LostTail {
             self.empty(other)?;
             self.run_for(SETTLE_MS)?;
-            return match self.is_ready(other) {
-                true => violated(
-                    CONTAINED,
-                    format!("the empty node n{other} has chosen a history"),
-                ),
-                false => Ok(()),
-            };
+            let evidence = format!("the empty node n{other} has chosen a history");
+            return require(!self.is_ready(other), CONTAINED, evidence);
         }
         self.empty(odd)?;
         self.run_until(CONTINUES, World::is_whole)?;
@@ -208,9 +223,8 @@ impl World {
     /// Returns the node that both other nodes refuse.
     fn odd_node(&self) -> Option<Machine> {
         let refusals = |odd| {
-            self.nodes
-                .iter()
-                .filter_map(Member::running)
+            self.voters
+                .running()
                 .filter(|node| refused_by(node) == [odd])
                 .count()
         };
@@ -219,12 +233,12 @@ impl World {
 
     /// Returns whether a consumer receives a message from the node.
     fn serves_a_pull(&mut self, machine: Machine) -> Result<bool, Violation> {
-        let first = self.nodes[machine]
+        let first = self.voters.nodes[machine]
             .running()
             .map_or(0, |node| node.queue_bounds(TOPIC, 0).0);
-        let (clients, is_served) = (self.clients.clone(), Rc::new(Cell::new(false)));
+        let (clients, is_served) = (self.voters.clients.clone(), Rc::new(Cell::new(false)));
         let result = is_served.clone();
-        self.simulation.scheduler.spawn(async move {
+        self.voters.simulation.scheduler.spawn(async move {
             if let Ok(connection) = connect(&clients, address(machine)).await {
                 let pull = Pull::new("TOOLS_CONSUMER", TOPIC, 0, first);
                 result.set(connection.call(pull.request()).await.is_ok());
@@ -235,7 +249,7 @@ impl World {
     }
 
     fn is_ready(&self, machine: Machine) -> bool {
-        self.nodes[machine]
+        self.voters.nodes[machine]
             .running()
             .is_some_and(|node| node.group.view().borrow().ready)
     }
@@ -243,23 +257,19 @@ impl World {
     /// Returns whether all nodes serve, and none refuses another.
     fn is_whole(&self) -> bool {
         (0..NODES).all(|machine| self.is_ready(machine))
-            && check_one_history(self.nodes.iter().filter_map(Member::running)).is_ok()
+            && check_one_history(self.voters.running()).is_ok()
     }
 
     /// Returns whether the rules for empty directories leave the group without a majority.
     fn is_resync_blocked(&self) -> bool {
-        let marker = Path::new(DIR).join("unfilled");
-        let empty = self
-            .nodes
-            .iter()
-            .filter(|node| node.disk.bytes(&marker).is_some())
-            .count();
-        let is_forked = check_one_history(self.nodes.iter().filter_map(Member::running)).is_err();
+        let nodes = self.voters.nodes.iter();
+        let empty = nodes.filter(|node| has_file(node, "unfilled")).count();
+        let is_forked = check_one_history(self.voters.running()).is_err();
         empty + usize::from(is_forked) > 1
     }
 
     fn empty_disk(&self, machine: Machine) -> FaultyFiles {
-        Member::new(self.now_ms, machine, DISK_LATENCY_MAX_MS).disk
+        Member::new(self.voters.now_ms, machine, DISK_LATENCY_MAX_MS).disk
     }
 
     fn empty(&mut self, machine: Machine) -> Verdict {
@@ -274,11 +284,10 @@ impl World {
         machine: Machine,
         (disk, observed): (FaultyFiles, Observed),
     ) -> (FaultyFiles, Observed) {
-        self.trace
-            .note(format_args!("n{machine} gets another volume"));
-        self.nodes[machine].start_ms = 0;
+        self.note(format_args!("n{machine} gets another volume"));
+        self.voters.nodes[machine].start_ms = 0;
         (
-            std::mem::replace(&mut self.nodes[machine].disk, disk),
+            std::mem::replace(&mut self.voters.nodes[machine].disk, disk),
             std::mem::replace(&mut self.observed[machine], observed),
         )
     }
@@ -286,12 +295,12 @@ impl World {
     fn stop(&mut self, machines: &[Machine]) -> Verdict {
         for machine in machines {
             let ending = self.some_ending();
-            self.nodes[*machine].take_down(ending, u64::MAX);
+            self.voters.nodes[*machine].take_down(ending, u64::MAX);
         }
         self.run_until(CONTINUES, |world| {
             machines
                 .iter()
-                .all(|machine| world.nodes[*machine].process.is_none())
+                .all(|machine| world.voters.nodes[*machine].process.is_none())
         })
     }
 
@@ -312,22 +321,13 @@ impl World {
     }
 
     fn run_until(&mut self, invariant: &str, is_done: impl Fn(&World) -> bool) -> Verdict {
-        let deadline_ms = self.now_ms + PATIENCE_MS;
-        while !is_done(self) {
-            if self.now_ms > deadline_ms {
-                let nodes = self.nodes.iter().filter_map(Member::running);
-                let views = nodes.map(|node| {
-                    format!(
-                        "{:?} refuses {:?}\n",
-                        *node.group.view().borrow(),
-                        refused_by(node)
-                    )
-                });
-                return violated(invariant, views.collect::<String>());
-            }
-            self.step()?;
-        }
-        Ok(())
+        self.eventually(PATIENCE_MS, |world| {
+            let views = world.voters.running().map(|node| {
+                let view = node.group.view();
+                format!("{:?} refuses {:?}\n", *view.borrow(), refused_by(node))
+            });
+            require(is_done(world), invariant, views.collect::<String>())
+        })
     }
 
     fn run_for(&mut self, ms: u64) -> Verdict {
@@ -339,22 +339,16 @@ impl World {
         for _ in 0..ms / STEP_MS {
             let (machine, end_ms) = (
                 self.rng.below(NODES),
-                self.now_ms + between(&mut self.rng, 0..3000),
+                self.voters.now_ms + between(&mut self.rng, 0..3000),
             );
             match self.rng.below(300) {
                 0 => {
                     let ending = self.some_ending();
-                    self.nodes[machine].take_down(ending, end_ms);
+                    self.voters.nodes[machine].take_down(ending, end_ms);
                 }
-                1 if self.isolated.is_none() => {
-                    self.trace
-                        .note(format_args!("n{machine} is isolated until {end_ms} ms"));
-                    (1..NODES).for_each(|next| {
-                        self.simulation
-                            .network
-                            .cut(machine, (machine + next) % NODES)
-                    });
-                    self.isolated = Some((machine, end_ms));
+                1 if !self.voters.awaits_repair() => {
+                    self.note(format_args!("n{machine} is isolated until {end_ms} ms"));
+                    self.voters.isolate(machine, end_ms);
                 }
                 _ => {}
             }
@@ -363,43 +357,10 @@ impl World {
         Ok(())
     }
 
-    fn step(&mut self) -> Verdict {
-        if let Some((machine, _)) = self.isolated.take_if(|(_, end_ms)| *end_ms <= self.now_ms) {
-            (1..NODES).for_each(|next| {
-                self.simulation
-                    .network
-                    .restore(machine, (machine + next) % NODES)
-            });
-        }
-        let is_async = self.plan.accident == Accident::LostTail;
-        for (machine, node) in self.nodes.iter_mut().enumerate() {
-            node.reap_if_ended(&mut self.simulation, &self.trace)?;
-            if node.is_due(self.now_ms) {
-                let mut config = member::config(machine, SEGMENT_BYTES, "slaveReadEnable=true\n");
-                config.sync_flush = !is_async;
-                if self.plan.purges {
-                    config.retention.bytes = Some(2 * SEGMENT_BYTES);
-                    config.retention.interval /= 20;
-                }
-                if node
-                    .disk
-                    .bytes(&Path::new(DIR).join("truncate-after"))
-                    .is_some()
-                {
-                    self.counts.add("cuts");
-                }
-                self.observed[machine].restart(is_async && self.may_be_forked);
-                node.start(&mut self.simulation, &self.trace, config, Arc::default());
-            }
-        }
-        self.now_ms += STEP_MS;
-        step_processes(&mut self.simulation, STEP_MS)?;
-        self.check()
-    }
-
     fn check(&mut self) -> Verdict {
-        let running =
-            || (0..NODES).filter_map(|machine| Some((machine, self.nodes[machine].running()?)));
+        let running = || {
+            (0..NODES).filter_map(|machine| Some((machine, self.voters.nodes[machine].running()?)))
+        };
         for (machine, node) in running() {
             self.observed[machine].update(machine, node)?;
         }

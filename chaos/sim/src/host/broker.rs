@@ -7,8 +7,20 @@ use bytes::Bytes;
 use quorumlog::broker::Node;
 use quorumlog::node::RunningNode;
 use quorumlog::protocol::filter::Filter;
-use quorumlog::store::{ClockState, ReadLimits, ReadOutcome, Store, Wait};
+use quorumlog::store::{ClockState, ReadLimits, ReadOutcome, Store, StoreError, Wait};
+use quorumlog_chaos::wire::{Record, RecordError, decode_records};
 use quorumlog_raft::{Group, Role, Status};
+
+/// The reason why a node did not return the records of a queue.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReadError {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Record(#[from] RecordError),
+    #[error("offset {0}: {1:?}")]
+    NoProgress(i64, ReadOutcome),
+}
 
 /// Handles through which the checks observe a running node.
 pub(crate) struct NodeHandles {
@@ -45,7 +57,7 @@ impl NodeHandles {
     }
 
     /// Returns the records from offset `from` in wire format, and the offset that follows them.
-    pub fn read(&self, topic: &str, queue: i32, from: i64) -> Result<(Bytes, i64), String> {
+    pub fn read(&self, topic: &str, queue: i32, from: i64) -> Result<(Bytes, i64), ReadError> {
         let limits = ReadLimits {
             messages_max: 64,
             bytes_max: 1 << 20,
@@ -54,10 +66,21 @@ impl NodeHandles {
         let read = self
             .store
             .read(topic, queue, from, limits, &Filter::All, host, Wait::Yes);
-        match read.map_err(|error| error.to_string())? {
-            ReadOutcome::Found { records, next, .. } => Ok((records, next)),
-            other => Err(format!("{other:?}")),
+        match read? {
+            ReadOutcome::Found { records, next, .. } if next > from => Ok((records, next)),
+            other => Err(ReadError::NoProgress(from, other)),
         }
+    }
+
+    /// Returns all records of a queue.
+    pub fn read_all(&self, topic: &str, queue: i32) -> Result<Vec<Record>, ReadError> {
+        let ((mut from, end), mut records) = (self.queue_bounds(topic, queue), Vec::new());
+        while from < end {
+            let (bytes, next) = self.read(topic, queue, from)?;
+            records.extend(decode_records(bytes)?);
+            from = next;
+        }
+        Ok(records)
     }
 
     /// Returns the clocks of the state machine.

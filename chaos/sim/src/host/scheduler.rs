@@ -6,6 +6,7 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -62,6 +63,17 @@ impl Scheduler {
             processes: BTreeMap::new(),
             next_id: 0,
         }
+    }
+
+    /// Like [`Scheduler::spawn`], but also returns the cell that receives the output of `main`.
+    pub fn spawn_with_output<T: 'static>(
+        &mut self,
+        main: impl Future<Output = T> + 'static,
+    ) -> (ProcessId, Rc<Cell<Option<T>>>) {
+        let output = Rc::new(Cell::new(None));
+        let shared = output.clone();
+        let id = self.spawn(async move { shared.set(Some(main.await)) });
+        (id, output)
     }
 
     /// Adds a process that runs `main` from the next step. The tasks that `main` spawns continue

@@ -64,7 +64,9 @@ impl Simulation {
 
     /// Starts a broker with the next step. `machine` takes the address in its configuration.
     pub(crate) fn start_broker(&mut self, machine: Machine, broker: BrokerProcess) -> Process {
-        let interface = (self.network).attach(machine, broker.config.broker_ip.into(), true);
+        let interface = self
+            .network
+            .attach(machine, broker.config.broker_ip.into(), true);
         let (disk, control) = (broker.disk.clone(), Arc::new(Control::default()));
         let mut process = self.start(machine, broker.run(interface, control.clone()));
         (process.disk, process.control) = (Some(disk), control);
@@ -154,7 +156,9 @@ impl Process {
     /// Returns whether the process has exited, has lost power, or is due to be killed.
     pub fn has_ended(&self) -> bool {
         self.exit().is_some()
-            || (self.ending).is_some_and(|(_, latest_ms)| latest_ms <= now_ms())
+            || self
+                .ending
+                .is_some_and(|(_, latest_ms)| latest_ms <= now_ms())
             || self.disk.as_ref().is_some_and(FaultyFiles::is_off)
     }
 }

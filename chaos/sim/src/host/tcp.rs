@@ -274,14 +274,20 @@ impl Network {
     pub fn power_off(&self, machine: Machine) {
         let mut state = self.state();
         state.addresses.retain(|_, owner| *owner != machine);
-        (state.listeners).retain(|_, backlog| backlog.owner.machine != machine);
-        (state.endpoints).retain(|_, endpoint| endpoint.owner.machine != machine);
+        state
+            .listeners
+            .retain(|_, backlog| backlog.owner.machine != machine);
+        state
+            .endpoints
+            .retain(|_, endpoint| endpoint.owner.machine != machine);
     }
 
     /// Closes all sockets of a machine, as the kernel does when a process exits.
     pub fn close_all(&self, machine: Machine) {
         let mut state = self.state();
-        (state.listeners).retain(|_, backlog| backlog.owner.machine != machine);
+        state
+            .listeners
+            .retain(|_, backlog| backlog.owner.machine != machine);
         let own = state.endpoints.iter();
         let own = own.filter(|(_, endpoint)| endpoint.owner.machine == machine);
         for id in Vec::from_iter(own.map(|(id, _)| *id)) {
@@ -440,7 +446,7 @@ impl State {
     }
 
     fn close(&mut self, id: u64) {
-        let Some(endpoint) = self.endpoints.get_mut(&id).filter(|it| !it.is_closed) else {
+        let Some(endpoint) = self.endpoints.get_mut(&id).filter(|end| !end.is_closed) else {
             return;
         };
         endpoint.is_closed = true;
@@ -624,7 +630,9 @@ impl Interface {
         let socket = {
             let mut state = self.network.state();
             let id = state.new_id();
-            (state.endpoints).insert(id, Endpoint::new(self.owner, to.ip()));
+            state
+                .endpoints
+                .insert(id, Endpoint::new(self.owner, to.ip()));
             state.send(id, Segment::Syn { port: to.port() });
             let network = self.network.clone();
             Socket { network, id }

@@ -31,7 +31,9 @@ fn ip(node: Node) -> IpAddr {
 
 /// Returns the network interface of the clients' machine.
 pub fn clients_interface(simulation: &Simulation) -> Interface {
-    (simulation.network).attach(CLIENTS as Machine, ip(CLIENTS), false)
+    simulation
+        .network
+        .attach(CLIENTS as Machine, ip(CLIENTS), false)
 }
 
 /// Returns the running node that is leader in the highest term, if there is one.

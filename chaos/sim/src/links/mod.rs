@@ -14,13 +14,8 @@ mod probe;
 mod rules;
 mod world;
 
-use std::sync::Arc;
-
 pub use self::plan::Plan;
-use self::world::World;
-use crate::check::counts::Counters;
-use crate::trace::Trace;
-use crate::world::Outcome;
+pub use self::world::run;
 
 /// Minimum totals of the counters per 100 seeds. They are far below the averages.
 pub(crate) const FLOORS: &[(&str, u64)] = &[
@@ -29,13 +24,3 @@ pub(crate) const FLOORS: &[(&str, u64)] = &[
     ("rounds_with_slow_lookups", 20),
     ("unready_nodes", 100),
 ];
-
-/// Runs a plan to its end or to the first violation.
-pub fn run(plan: Plan, trace: Arc<Trace>) -> Outcome<Counters> {
-    let mut world = World::new(plan, trace);
-    let violation = world.run().err();
-    Outcome {
-        violation,
-        counts: world.into_counts(),
-    }
-}

@@ -3,7 +3,7 @@
 use quorumlog::broker::status::health::State;
 
 use super::probe::Observation;
-use crate::check::step::{Verdict, violated};
+use crate::check::verdict::{Verdict, require};
 use crate::host::tcp::{Machine, Rules};
 use crate::member::address;
 
@@ -11,14 +11,6 @@ pub(super) const LIVENESS: &str = "I-40 a leader that can commit keeps accepting
 const READINESS: &str = "I-41 probes describe the node";
 const ROUTES: &str = "I-42 routes and offsets follow the leader";
 pub(super) const STATUS: &str = "I-43 the status names the missing links";
-
-pub(super) fn require(holds: bool, invariant: &str, evidence: impl Into<String>) -> Verdict {
-    if holds {
-        Ok(())
-    } else {
-        violated(invariant, evidence)
-    }
-}
 
 /// The faults of a round.
 pub(super) struct Faults {
@@ -37,32 +29,31 @@ impl Faults {
         (0..self.voters).filter(|to| self.dials(from, *to)).count() > self.voters / 2
     }
 
+    /// Returns whether a `leader` with a full disk can hand over. It must dial a successor, and a
+    /// majority with space that the successor dials.
+    pub fn has_successor(&self, leader: Machine) -> bool {
+        let dialed = || (0..self.voters).filter(|to| *to != leader && self.dials(leader, *to));
+        dialed().any(|from| dialed().filter(|to| self.dials(from, *to)).count() > self.voters / 2)
+    }
+
     /// Checks the observations of all nodes. `leader` is the leader of the highest term.
     pub fn check(&self, seen: &[Observation], leader: Machine, first_leader: Machine) -> Verdict {
         for (node, own) in seen.iter().enumerate() {
             let (health, accepts) = (&own.report.health, own.accepts_sends);
             let evidence = format!("n{node} accepts sends: {accepts}; {health}");
-            require(
-                own.report.is_ready_for_writes() == (accepts && self.dials(leader, node)),
-                READINESS,
-                &evidence,
-            )?;
-            require(
-                health.state != State::Healthy || self.rules.is_empty(),
-                STATUS,
-                &evidence,
-            )?;
+            let is_ready = own.report.is_ready_for_writes();
+            let should_be_ready = accepts && self.dials(leader, node);
+            require(is_ready == should_be_ready, READINESS, &evidence)?;
+            let is_healthy = health.state == State::Healthy;
+            require(!is_healthy || self.rules.is_empty(), STATUS, &evidence)?;
             for (from, to) in self.rules.keys() {
                 let is_known =
                     self.dials(node, *from) && (self.dials(node, *to) || self.dials(*to, node));
                 let is_named = health
                     .summary
                     .contains(&format!("n{from} cannot connect to n{to}"));
-                require(
-                    is_named || !is_known,
-                    STATUS,
-                    format!("n{from} to n{to}: {evidence}"),
-                )?;
+                let evidence = format!("n{from} to n{to}: {evidence}");
+                require(is_named || !is_known, STATUS, evidence)?;
             }
             if seen[leader].accepts_sends {
                 let is_linked = self.dials(node, leader) && self.dials(leader, node);
@@ -83,11 +74,8 @@ impl Faults {
     ) -> Verdict {
         let own = &seen[node];
         let is_restarted = self.restarted == Some(node);
-        require(
-            !own.has_stale_offset || is_restarted,
-            ROUTES,
-            format!("n{node} returns a stale offset"),
-        )?;
+        let evidence = format!("n{node} returns a stale offset");
+        require(!own.has_stale_offset || is_restarted, ROUTES, evidence)?;
         let routed = |master: &String| {
             (0..self.voters).find(|to| master.starts_with(&format!("{}:", address(*to).ip())))
         };

@@ -9,7 +9,7 @@ use super::rules::{Exception, Standing, Stored, allowed_loss, allowed_reuse, is_
 use super::site::{DirectoryId, Log, Site, name};
 use super::takeovers::{REACHABLE_AFTER_MS, Takeovers, describe, has_lasted};
 use crate::check::counts::Counters;
-use crate::check::step::{Verdict, Violation, violated};
+use crate::check::verdict::{Verdict, Violation, violated};
 
 const NO_LOSS: &str = "I-24 an acknowledged message survives a change of master";
 const ONE_MASTER: &str = "I-25 a replaced master stops acknowledging";
@@ -108,7 +108,7 @@ impl Checker {
     /// Counts a takeover by its kind, and checks that a new log was allowed to begin.
     fn check_takeover(&self, site: &Site, index: usize, counts: &mut Counters) -> Verdict {
         let (earlier, takeover) = (&self.takeovers.all[..index], &self.takeovers.all[index]);
-        let Some(previous) = earlier.iter().rfind(|it| it.leads_to(&takeover.log)) else {
+        let Some(previous) = earlier.iter().rfind(|other| other.leads_to(&takeover.log)) else {
             counts.add(if index == 0 {
                 "first_logs"
             } else {
@@ -243,8 +243,8 @@ impl Checker {
         // A master's first acknowledgement commits the group to its log. Checking it now keeps a
         // later exception from hiding a violation.
         let earlier = self.acknowledged.iter().map(|id| &self.stored[id]);
-        let earlier = earlier.filter(|it| it.at_ms < master.at_ms);
-        for message in earlier.filter(|it| all[it.takeover].term <= master.term) {
+        let earlier = earlier.filter(|sent| sent.at_ms < master.at_ms);
+        for message in earlier.filter(|sent| all[sent.takeover].term <= master.term) {
             self.check_survival(message, &master.log)?;
         }
         Ok(())
@@ -259,8 +259,12 @@ impl Checker {
         if allowed.is_none() {
             let mut evidence = format!("lost {}", self.describe(message));
             let master = &self.takeovers.all[message.takeover];
-            let ancestors = self.takeovers.all.iter().filter(|it| it.leads_to(log));
-            for takeover in ancestors.filter(|it| !it.leads_to(&master.log)) {
+            let ancestors = self
+                .takeovers
+                .all
+                .iter()
+                .filter(|other| other.leads_to(log));
+            for takeover in ancestors.filter(|other| !other.leads_to(&master.log)) {
                 let holders = takeover.holders(message.id);
                 let holders = Vec::from_iter(holders.map(|(_, replica)| name(replica.broker)));
                 evidence += &format!(
@@ -297,9 +301,15 @@ impl Checker {
         let all = &self.takeovers.all;
         // A consumer that has followed an abandoned master has offsets that mean nothing here. In
         // a strict run, even that consumer must receive every acknowledged message.
-        let is_linear = self.is_strict || all.iter().all(|it| it.leads_to(log) && !it.has_stand_in);
+        let is_linear = self.is_strict
+            || all
+                .iter()
+                .all(|other| other.leads_to(log) && !other.has_stand_in);
         let consumed_ms = self.pulled.iter().map(|id| self.stored[id].at_ms).max();
-        let survivors = Vec::from_iter(site.brokers().filter_map(|it| site.directory(it)?.log()));
+        let survivors = Vec::from_iter(
+            site.brokers()
+                .filter_map(|broker| site.directory(broker)?.log()),
+        );
         for message in self.acknowledged.iter().map(|id| &self.stored[id]) {
             let exception = match !self.is_strict && is_destroyed(all, message, log, &survivors) {
                 true if all[message.takeover].log.name == log.name => Some(Exception::Wiped),

@@ -122,7 +122,9 @@ impl Client {
             };
             let master = self.route.get(&MASTER_ID).copied();
             let stored = self.call(master, send).await;
-            let is_ok = stored.as_ref().is_some_and(|it| it.code == code::SUCCESS);
+            let is_ok = stored
+                .as_ref()
+                .is_some_and(|reply| reply.code == code::SUCCESS);
             if let Some(stored) = stored {
                 let offset = stored.offset;
                 self.observations.push(Observation::Sent {
@@ -154,7 +156,8 @@ impl Client {
             for record in &pulled.records {
                 for message in messages_in(&record.body) {
                     let offset = record.offset;
-                    (self.observations).push(Observation::Pulled { message, offset });
+                    self.observations
+                        .push(Observation::Pulled { message, offset });
                 }
             }
             offset = pulled.next;

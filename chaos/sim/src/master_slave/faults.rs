@@ -10,7 +10,7 @@ const START_SPREAD_MS: usize = 2500;
 impl World {
     pub(super) fn begin(&mut self, fault: &Fault) {
         let Fault { for_ms, kind, .. } = fault.clone();
-        (self.site.trace).note(format_args!("begin for {for_ms} ms: {kind:?}"));
+        self.note(format_args!("begin for {for_ms} ms: {kind:?}"));
         match kind {
             FaultKind::Down(target, ending) => self.take_down(target, ending, for_ms),
             FaultKind::NameServerDown(index, ending) => {
@@ -91,7 +91,7 @@ impl World {
     fn master(&self) -> Machine {
         let last = self.checker.takeovers.all.last();
         let last = last.map(|takeover| takeover.broker);
-        let master = self.site.brokers().min_by_key(|it| Some(*it) != last);
+        let master = self.site.brokers().min_by_key(|id| Some(*id) != last);
         master.expect("the last broker is never retired")
     }
 
@@ -197,7 +197,9 @@ impl World {
         };
         self.counts.add("copies");
         self.kill(to, false);
-        (self.checker.takeovers).copied(source, self.site.directories.len());
+        self.checker
+            .takeovers
+            .copied(source, self.site.directories.len());
         self.site.replace_directory(to, Some(source));
         self.site.servers[to].role = if with_role {
             self.site.servers[from].role
@@ -237,7 +239,7 @@ impl World {
 
     /// Ends all partitions, and starts every machine that is down.
     pub(super) fn heal(&mut self) {
-        self.site.trace.note("heal");
+        self.note("heal");
         for cut in &mut self.cuts {
             cut.until_ms = 0;
         }

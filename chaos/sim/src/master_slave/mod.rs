@@ -24,18 +24,15 @@ use std::sync::Arc;
 
 use self::plan::Plan;
 use self::world::World;
-use crate::check::counts::Counters;
-use crate::check::step::Verdict;
+use crate::check::verdict::Verdict;
+use crate::driver::{Driver, Outcome};
 use crate::trace::Trace;
-use crate::world::Outcome;
 
 /// Runs a plan to its end or to the first violation.
-pub fn run(plan: Plan, trace: Arc<Trace>) -> Outcome<Counters> {
+pub fn run(plan: Plan, trace: Arc<Trace>) -> Outcome {
     let mut world = World::new(plan.clone(), trace.clone());
     let violation = run_phases(&mut world, &plan).err();
-    if let Some(violation) = &violation {
-        trace.note(format_args!("violation: {violation:?}"));
-    }
+    trace.note_end(violation.as_ref(), &world.site.simulation.network);
     let counts = world.into_counts();
     Outcome { violation, counts }
 }
@@ -49,6 +46,8 @@ fn run_phases(world: &mut World, plan: &Plan) -> Verdict {
         world.step()?;
     }
     let master = world.recover()?;
-    let log = world.site.directory(master).and_then(|it| it.log());
-    (world.checker).finish(&world.site, &log.unwrap_or_default(), &mut world.counts)
+    let log = world.site.directory(master).and_then(|dir| dir.log());
+    world
+        .checker
+        .finish(&world.site, &log.unwrap_or_default(), &mut world.counts)
 }

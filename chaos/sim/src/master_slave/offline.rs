@@ -48,7 +48,7 @@ impl World {
     /// Follows the runbook for a recovery on `broker`: from the latest backup if there is one, and
     /// otherwise from the broker's own directory. All other brokers restart as empty slaves.
     pub(super) fn recover_on(&mut self, broker: Machine, after_ms: u64) {
-        let own = self.site.directory(broker).and_then(|it| it.log());
+        let own = self.site.directory(broker).and_then(|dir| dir.log());
         if own.is_none() && self.backup.is_none() {
             return;
         }
@@ -65,13 +65,13 @@ impl World {
                 (Some(Path::new(BACKUP_DIR)), backup.messages)
             }
             // A power loss may have shortened the log since it was read above.
-            None => match self.site.directory(broker).and_then(|it| it.log()) {
+            None => match self.site.directory(broker).and_then(|dir| dir.log()) {
                 Some(log) => (None, log.messages),
                 None => return self.restart(broker, Ending::Stop, 0),
             },
         };
         self.run_recover(broker, from).expect("the recovery");
-        let log = self.site.directory(broker).and_then(|it| it.log());
+        let log = self.site.directory(broker).and_then(|dir| dir.log());
         let kept = log.expect("a recovered log").messages;
         assert!(kept.is_superset(&expected), "the recovery lost a message");
         self.counts

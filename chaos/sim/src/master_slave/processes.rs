@@ -47,7 +47,7 @@ pub(super) fn config(
         Mode::Quorum(total) => counts(total),
         Mode::Adaptive => counts(3) + "enableAutoInSyncReplicas=true\nminInSyncReplicas=1\n",
     };
-    let name_servers = Vec::from_iter(name_servers.iter().map(SocketAddr::to_string));
+    let name_servers: Vec<_> = name_servers.iter().map(SocketAddr::to_string).collect();
     let keys = format!(
         "brokerRole={role}\nbrokerId={id}\n{policy}haListenPort={HA_PORT}\nnamesrvAddr={}\n\
          flushDiskType=SYNC_FLUSH\nslaveReadEnable={}\n{SLOW_HEARTBEATS}",

@@ -11,7 +11,8 @@ use super::plan::{Ending, Machine};
 use super::processes::ConfiguredRole;
 use super::site::name;
 use super::world::World;
-use crate::check::step::Violation;
+use crate::check::verdict::Violation;
+use crate::driver::Driver;
 
 const RECOVERS: &str = "I-27 a healed group accepts writes, or status names the remedy";
 
@@ -106,14 +107,16 @@ impl World {
         }
         let has_conflict = reports.iter().any(|report| !report.conflicts.is_empty());
         let remedy = remedy::of(&reports);
-        (self.site.trace).note(format_args!("remedy: {remedy:?}, conflict: {has_conflict}"));
+        self.note(format_args!("remedy: {remedy:?}, conflict: {has_conflict}"));
         if has_conflict && self.site.plan.is_strict {
             // No directory was copied or destroyed, so there is nothing to discard.
             return false;
         }
         let mut is_applied = has_conflict && self.resolve_conflicts();
         if let Some(remedy) = remedy.filter(|_| !is_applied)
-            && let Some(at) = reports.iter().position(|it| it.address == remedy.address)
+            && let Some(at) = reports
+                .iter()
+                .position(|node| node.address == remedy.address)
         {
             self.counts.add("remedies");
             if remedy.accepts_loss {
@@ -132,7 +135,7 @@ impl World {
         // An empty master that refuses to start advises running it as a slave. If no broker has
         // data, the operator must configure a master, and confirm its new log.
         let is_first_start = brokers.is_empty();
-        for broker in Vec::from_iter(self.site.brokers().filter(|it| !brokers.contains(it))) {
+        for broker in Vec::from_iter(self.site.brokers().filter(|id| !brokers.contains(id))) {
             let role = if is_first_start && !is_applied {
                 ConfiguredRole::Master
             } else {
@@ -154,7 +157,7 @@ impl World {
         let site = &self.site;
         let logs = site
             .brokers()
-            .filter_map(|it| Some((it, site.directory(it)?.log()?)));
+            .filter_map(|broker| Some((broker, site.directory(broker)?.log()?)));
         let mut logs = Vec::from_iter(logs);
         let leading = &self.checker.takeovers.leading;
         logs.sort_by_key(|(broker, log)| {
@@ -200,7 +203,7 @@ impl World {
 
     fn describe(&self, broker: Machine) -> String {
         let server = &self.site.servers[broker];
-        let log = self.site.directory(broker).and_then(|it| it.log());
+        let log = self.site.directory(broker).and_then(|dir| dir.log());
         let log = log.map(|log| (log.name, log.node, log.terms.last().copied(), log.members));
         let state = match self.site.running(broker) {
             Some(running) => format!("{:?}", running.group.view().borrow().role),
@@ -208,7 +211,7 @@ impl World {
             None => format!("refused: {:?}", server.refusal),
         };
         let (name, ip, role) = (name(broker), server.ip, server.role);
-        let report = self.reports().into_iter().find(|(it, _)| *it == broker);
+        let report = self.reports().into_iter().find(|(id, _)| *id == broker);
         let status = report.map(|(_, report)| (report.promotion, report.conflicts));
         format!("{name} at {ip} as {role:?} is {state}; log {log:?}; status {status:?}")
     }

@@ -208,8 +208,8 @@ pub(super) fn is_destroyed(
 ) -> bool {
     let master = &takeovers[message.takeover];
     // Only a later term can make a replica truncate the message.
-    let mut others = takeovers.iter().filter(|it| it.log.name == log.name);
-    others.all(|it| it.term <= master.term)
+    let mut others = takeovers.iter().filter(|other| other.log.name == log.name);
+    others.all(|other| other.term <= master.term)
         && !survivors.iter().any(|survivor| master.leads_to(survivor))
 }
 
@@ -223,7 +223,7 @@ pub(super) fn allowed_reuse(takeovers: &[Takeover], a: &Stored, b: &Stored) -> O
     }
     let mut forks = takeovers
         .iter()
-        .filter(|it| it.leads_to(a) != it.leads_to(b));
+        .filter(|other| other.leads_to(a) != other.leads_to(b));
     let is_hidden = forks.any(|takeover| takeover.has_stand_in);
     is_hidden.then_some(Exception::CopiedDirectory)
 }
@@ -304,7 +304,7 @@ mod tests {
             };
             let old = master.map(|standing| (0, standing, log(&[1], true)));
             let other = slave.map(|(standing, has)| (2, standing, log(&[1], has)));
-            let others = Vec::from_iter(old.into_iter().chain(other));
+            let others: Vec<_> = old.into_iter().chain(other).collect();
             let takeovers = [first, takeover(1, &[1, 2], &others)];
             let verdict = allowed_loss(&takeovers, &stored(0), &log(&[1, 2], false));
             assert_eq!(verdict, allowed, "{master:?} {slave:?}");

@@ -258,7 +258,7 @@ impl Site {
     pub fn start_if_due(&mut self, machine: Machine) -> bool {
         let server = &self.servers[machine];
         let (ip, role, alone) = (server.ip, server.role, server.alone);
-        let mut processes = self.servers.iter().filter_map(|it| it.process.as_ref());
+        let mut processes = self.servers.iter().filter_map(|host| host.process.as_ref());
         if server.process.is_some()
             || server.start_ms.is_none_or(|at| at > self.now_ms)
             || processes.any(|process| process.ip == ip)
@@ -282,7 +282,8 @@ impl Site {
             }
             None => {
                 let interface = self.simulation.network.attach(machine, ip, false);
-                (self.simulation).start(machine, processes::name_server(interface))
+                self.simulation
+                    .start(machine, processes::name_server(interface))
             }
         };
         let server = &mut self.servers[machine];
@@ -291,7 +292,8 @@ impl Site {
             format!(" as {role:?}{flag} with directory {directory}")
         });
         let (name, details) = (name(machine), details.unwrap_or_default());
-        (self.trace).note(format_args!("{name} starts at {ip}{details}"));
+        self.trace
+            .note(format_args!("{name} starts at {ip}{details}"));
         (server.start_ms, server.alone) = (None, false);
         server.process = Some(Process {
             started_ms: self.now_ms,

@@ -43,7 +43,8 @@ impl Takeovers {
             let term = site.running(broker).and_then(NodeHandles::leader_term);
             if term != self.leading.get(&broker).map(|index| self.all[*index].term) {
                 if self.leading.remove(&broker).is_some() {
-                    (site.trace).note(format_args!("{} no longer leads", name(broker)));
+                    site.trace
+                        .note(format_args!("{} no longer leads", name(broker)));
                 }
                 if let Some(term) = term {
                     self.record(site, broker, term);
@@ -105,7 +106,8 @@ impl Takeovers {
         // A process can end after it has begun a new term on disk, but before it was seen to lead.
         if let Some(log) = site.directory(broker).and_then(|directory| directory.log())
             && let Some(term) = log.terms.last()
-            && !(self.all.iter()).any(|it| it.log.name == log.name && it.log.terms.contains(term))
+            && !(self.all.iter())
+                .any(|other| other.log.name == log.name && other.log.terms.contains(term))
         {
             self.record(site, broker, *term);
         }
@@ -137,8 +139,8 @@ impl Takeovers {
             replicas: replicas(site, broker, &log),
             log,
         };
-        let is_restart = self.all.iter().rfind(|it| it.leads_to(&takeover.log));
-        let is_restart = is_restart.is_some_and(|it| are_copies(site, it.directory, directory));
+        let is_restart = self.all.iter().rfind(|other| other.leads_to(&takeover.log));
+        let is_restart = is_restart.is_some_and(|last| are_copies(site, last.directory, directory));
         let has_waited = has_lasted(site, Some(process.started_ms), SLAVE_WAIT_MS);
         let accepted = if process.alone {
             Some(Exception::Alone)
@@ -146,7 +148,8 @@ impl Takeovers {
             (is_restart && takeover.acknowledges_alone && has_waited).then_some(Exception::Timeout)
         };
         self.waive(site, &mut takeover, accepted);
-        (site.trace).note(format_args!("takeover {}", describe(&takeover)));
+        site.trace
+            .note(format_args!("takeover {}", describe(&takeover)));
         self.all.push(takeover);
     }
 
@@ -163,13 +166,15 @@ impl Takeovers {
             let mut all = 0..site.directories.len();
             all.any(|other| are_copies(site, other, directory) && !set.contains(&other))
         };
-        takeover.has_stand_in = reachable.iter().any(|it| has_copy_outside(*it, &reachable));
+        takeover.has_stand_in = reachable
+            .iter()
+            .any(|dir| has_copy_outside(*dir, &reachable));
         let lost = reachable.iter().filter_map(|slave| self.lost.get(slave));
         let lost = Vec::from_iter(lost.flatten().map(|index| self.all[*index].directory));
         for (directory, replica) in &mut takeover.replicas {
             let exception = if replica.standing == Standing::Reachable {
                 None
-            } else if lost.iter().any(|it| are_copies(site, *it, *directory)) {
+            } else if lost.iter().any(|dir| are_copies(site, *dir, *directory)) {
                 Some(Exception::LostMaster)
             } else if !lost.is_empty() && !takeover.log.members.contains_key(&replica.log.node) {
                 Some(Exception::JoinedLostMaster)

@@ -14,7 +14,9 @@ use super::plan::{Machine, Plan};
 use super::processes::ConfiguredRole;
 use super::site::{Site, name};
 use crate::check::counts::Counters;
-use crate::check::step::{Verdict, step_processes, violated};
+use crate::check::step::step_processes;
+use crate::check::verdict::{Verdict, violated};
+use crate::driver::Driver;
 use crate::host::process::{DIR, Exit};
 use crate::trace::Trace;
 
@@ -47,23 +49,17 @@ pub(super) struct World {
     pub rng: Rng,
 }
 
-impl World {
-    pub fn new(plan: Plan, trace: Arc<Trace>) -> World {
-        World {
-            rng: Rng::new(plan.seed),
-            checker: Checker::new(plan.is_strict),
-            site: Site::new(plan, trace),
-            counts: Counters::default(),
-            cuts: Vec::new(),
-            backup: None,
-        }
+impl Driver for World {
+    fn now_ms(&self) -> u64 {
+        self.site.now_ms
     }
 
-    /// Ends and starts what is due, runs every process for one step, and checks the outcome.
-    pub fn step(&mut self) -> Verdict {
+    fn step(&mut self) -> Verdict {
         let now_ms = self.site.now_ms;
         for cut in self.cuts.extract_if(.., |cut| cut.until_ms <= now_ms) {
-            (self.site.trace).note(format_args!("partition ends: {:?}", cut.links));
+            self.site
+                .trace
+                .note(format_args!("partition ends: {:?}", cut.links));
             for (a, b) in cut.links {
                 self.site.simulation.network.restore(a, b);
             }
@@ -77,10 +73,27 @@ impl World {
         step_processes(&mut self.site.simulation, self.site.plan.step_ms)?;
         self.checker.step(&self.site, &mut self.counts)
     }
+}
+
+impl World {
+    pub fn note(&self, line: impl std::fmt::Display) {
+        self.site.trace.note(line);
+    }
+
+    pub fn new(plan: Plan, trace: Arc<Trace>) -> World {
+        World {
+            rng: Rng::new(plan.seed),
+            checker: Checker::new(plan.is_strict),
+            site: Site::new(plan, trace),
+            counts: Counters::default(),
+            cuts: Vec::new(),
+            backup: None,
+        }
+    }
 
     /// Removes a process that has ended, and schedules a restart if the process exited by itself.
     fn reap_if_ended(&mut self, machine: Machine) -> Verdict {
-        let server = &mut self.site.servers[machine];
+        let server = &self.site.servers[machine];
         let process = server.process.as_ref().map(|process| &process.handle);
         let Some(process) = process.filter(|process| process.has_ended()) else {
             return Ok(());
@@ -95,18 +108,19 @@ impl World {
             }
             Some(Exit::Refused(why)) => {
                 self.counts.add("refused_starts");
-                (self.site.trace).note(format_args!("{} cannot start: {why}", name(machine)));
-                server.refusal = Some(why);
+                self.note(format_args!("{} cannot start: {why}", name(machine)));
+                self.site.servers[machine].refusal = Some(why);
                 restart_after_ms = Some(RETRY_START_AFTER_MS);
             }
             Some(Exit::Restart(why)) => {
                 self.counts.add("own_restarts");
-                (self.site.trace).note(format_args!("{} restarts: {why}", name(machine)));
+                self.note(format_args!("{} restarts: {why}", name(machine)));
                 restart_after_ms = Some(0);
             }
             Some(Exit::Stopped) | None => {}
         }
         let restart_ms = restart_after_ms.map(|after_ms| self.site.now_ms + after_ms);
+        let server = &mut self.site.servers[machine];
         server.start_ms = server.start_ms.or(restart_ms);
         self.kill(machine, loses_power);
         Ok(())
@@ -119,7 +133,7 @@ impl World {
         };
         let loses_power = loses_power || process.handle.loses_power();
         let how = if loses_power { "loses power" } else { "exits" };
-        (self.site.trace).note(format_args!("{} {how}", name(machine)));
+        self.note(format_args!("{} {how}", name(machine)));
         self.checker.takeovers.process_ends(&self.site, machine);
         self.site.remove_process(machine, loses_power);
     }
@@ -132,7 +146,10 @@ impl World {
         let takeovers = &self.checker.takeovers;
         if (BLOCKED_AFTER_MS..BLOCKED_AFTER_MS + self.site.plan.step_ms).contains(&age_ms)
             && process.role != ConfiguredRole::Slave
-            && (takeovers.all.last()).is_some_and(|last| last.at_ms < process.started_ms)
+            && takeovers
+                .all
+                .last()
+                .is_some_and(|last| last.at_ms < process.started_ms)
             && takeovers.leading.is_empty()
         {
             self.counts.add("blocked_masters");
@@ -141,10 +158,9 @@ impl World {
 
     /// Returns the counters, completed by those that are known only at the end.
     pub fn into_counts(mut self) -> Counters {
-        self.site.trace.note_traffic(&self.site.simulation.network);
         let copies = Path::new(DIR).join("cut");
         let directories = self.site.directories.iter();
-        let truncated = directories.filter(|it| it.disk.exists(&copies).unwrap_or(false));
+        let truncated = directories.filter(|dir| dir.disk.exists(&copies).unwrap_or(false));
         self.counts.set("truncations", truncated.count() as u64);
         self.counts.set("simulated_ms", self.site.now_ms);
         self.counts

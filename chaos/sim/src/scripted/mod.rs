@@ -12,10 +12,8 @@ mod files;
 mod machine;
 mod programs;
 
-use std::cell::Cell;
 use std::env::{current_exe, var, var_os};
 use std::process::Command;
-use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
@@ -81,13 +79,8 @@ fn simulate(body: fn() -> LocalBoxFuture<'static, ()>) {
     crate::host::limits::install(CPU_SECONDS_MAX).expect("lower limits");
     let seed = var("TEST_SEED").map_or(1, |seed| seed.parse().expect("TEST_SEED is a number"));
     let (machine, mut scheduler) = (Machine::install(seed), Scheduler::new(seed));
-    let has_ended = Rc::new(Cell::new(false));
-    let ends = has_ended.clone();
-    scheduler.spawn(async move {
-        body().await;
-        ends.set(true);
-    });
-    while !has_ended.get() {
+    let (_, ended) = scheduler.spawn_with_output(async move { body().await });
+    while ended.get().is_none() {
         assert!(elapsed() < DURATION_MAX, "the test does not end");
         machine.step(&mut scheduler);
     }

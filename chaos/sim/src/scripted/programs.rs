@@ -95,7 +95,9 @@ pub(super) async fn run(arguments: &[String], context: Context) -> Exit {
 }
 
 async fn serve(arguments: Serve, context: Context) -> Result<Exit, Box<dyn Error>> {
-    let overrides = (arguments.name_servers).map(|list| format!("namesrvAddr={list}"));
+    let overrides = arguments
+        .name_servers
+        .map(|list| format!("namesrvAddr={list}"));
     let mut config = Config::load(&arguments.config, &overrides.unwrap_or_default(), &context)?;
     for warning in &config.warnings {
         tracing::warn!("{warning}");

@@ -7,11 +7,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumlog_chaos::wire::{Message, SendOptions, SendOutcome, Topic, decode_records};
+use quorumlog_chaos::wire::{Message, Record, SendOptions, SendOutcome, Topic};
 use quorumlog_chaos::workload::Node;
 use tokio::time::sleep;
 
-use crate::check::step::{Verdict, violated};
+use crate::check::end_of_run::stored;
+use crate::check::verdict::{Verdict, violated};
 use crate::clients::{Signals, connect};
 use crate::host::broker::NodeHandles;
 use crate::host::tcp::Interface;
@@ -79,62 +80,34 @@ pub(crate) fn check(running: &NodeHandles, signals: &Signals, has_stepped_back: 
         let evidence = format!("{count} messages delivered, expected {least} to {most}");
         return violated(invariant, evidence);
     }
+    let key = |record: &Record| String::from_utf8_lossy(&record.body).into_owned();
+    let key_and_time = |record: Record| (key(&record), record.store_ms);
     let waited = stored(running, SCHEDULE_QUEUE.0, SCHEDULE_QUEUE.1)?;
     let mut delivered: BTreeMap<String, Vec<i64>> = BTreeMap::new();
     for queue in 0..QUEUES {
-        for (key, store_ms) in stored(running, TOPIC, queue)? {
+        for (key, store_ms) in stored(running, TOPIC, queue)?.into_iter().map(key_and_time) {
             delivered.entry(key).or_default().push(store_ms);
         }
     }
-    let begun: BTreeMap<_, _> = waited.into_iter().collect();
+    let begun: BTreeMap<_, _> = waited.into_iter().map(key_and_time).collect();
     for (key, (most, least)) in signals.delayed().iter() {
         let times = delivered.remove(key).unwrap_or_default();
         if !(*least..=*most).contains(&times.len()) {
-            return violated(
-                invariant,
-                format!("{key}: expected {least} to {most} deliveries, delivered at {times:?}"),
-            );
+            let evidence =
+                format!("{key}: expected {least} to {most} deliveries, delivered at {times:?}");
+            return violated(invariant, evidence);
         }
         let due = begun.get(key).map(|store_ms| store_ms + DELAY_MS);
         if times
             .iter()
             .any(|time| due.is_none_or(|due| *time < due && !has_stepped_back))
         {
-            return violated(
-                invariant,
-                format!("{key}: due at {due:?}, delivered at {times:?}"),
-            );
+            let evidence = format!("{key}: due at {due:?}, delivered at {times:?}");
+            return violated(invariant, evidence);
         }
     }
     match delivered.pop_first() {
         Some(unsent) => violated(invariant, format!("delivered but never sent: {unsent:?}")),
         None => Ok(()),
     }
-}
-
-/// Returns the key and the store timestamp of each message in a queue.
-fn stored(
-    running: &NodeHandles,
-    topic: &str,
-    queue: i32,
-) -> Result<Vec<(String, i64)>, crate::check::step::Violation> {
-    let (mut from, end) = running.queue_bounds(topic, queue);
-    let mut all = Vec::new();
-    while from < end {
-        let read = running.read(topic, queue, from);
-        let records = read.and_then(|(records, next)| {
-            from = next;
-            decode_records(records).map_err(|error| error.to_string())
-        });
-        match records {
-            Ok(records) => all.extend(records.iter().map(|record| {
-                (
-                    String::from_utf8_lossy(&record.body).into_owned(),
-                    record.store_ms,
-                )
-            })),
-            Err(why) => return violated("I-1 every message is readable", why).map(|()| Vec::new()),
-        }
-    }
-    Ok(all)
 }

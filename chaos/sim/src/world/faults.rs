@@ -138,7 +138,9 @@ impl World {
     /// Blocks the `(from, to)` directions in `links` for the fault `number`.
     fn cut(&mut self, number: usize, links: Vec<(Node, Node)>) {
         for (from, to) in &links {
-            (self.simulation.network).cut_one_way(*from as Machine, *to as Machine);
+            self.simulation
+                .network
+                .cut_one_way(*from as Machine, *to as Machine);
         }
         self.cuts.insert(number, links);
         self.has_changed = true;
@@ -151,7 +153,9 @@ impl World {
         };
         self.trace.note(format_args!("end {number}"));
         for (from, to) in &links {
-            (self.simulation.network).restore_one_way(*from as Machine, *to as Machine);
+            self.simulation
+                .network
+                .restore_one_way(*from as Machine, *to as Machine);
         }
         self.has_changed = true;
         links

@@ -18,9 +18,12 @@ use quorumlog_chaos::rng::Rng;
 use self::clocks::Clocks;
 use self::majority::Connectivity;
 use crate::check::counts::Counts;
-use crate::check::step::{StepChecker, Verdict, Violation, step_processes, violated};
-use crate::check::{disks, end_of_run};
+use crate::check::disks::{self, CONVERGES};
+use crate::check::end_of_run;
+use crate::check::step::{StepChecker, step_processes};
+use crate::check::verdict::{Verdict, require, violated};
 use crate::clients::{self, Signals};
+use crate::driver::{Driver, Outcome};
 use crate::host::process::Exit;
 use crate::host::simulation::Simulation;
 use crate::host::tcp::Machine;
@@ -39,15 +42,6 @@ const SERVES_WITHIN_MS: u64 = 6000;
 const CLIENTS_STOP_WITHIN_MS: u64 = 6000;
 /// Time limit in milliseconds for all nodes to apply the whole log after the clients have stopped.
 const CONVERGES_WITHIN_MS: u64 = 5000;
-
-/// Result of a run.
-#[derive(Clone, Debug)]
-pub struct Outcome<C = Counts> {
-    /// The first violated invariant, or `None` if the run passed.
-    pub violation: Option<Violation>,
-    /// Coverage counters of the run.
-    pub counts: C,
-}
 
 /// A scheduled event. Faults are identified by their index in the plan.
 #[derive(Clone, Debug)]
@@ -94,19 +88,51 @@ struct World {
 }
 
 /// Runs a plan to its end or to the first violation.
-pub fn run(plan: Plan, trace: Arc<Trace>) -> Outcome {
+pub fn run(plan: Plan, trace: Arc<Trace>) -> Outcome<Counts> {
     let mut world = World::new(plan, trace);
-    let verdict = world.run_phases();
-    if let Err(violation) = &verdict {
-        world.trace.note(format_args!("violation: {violation:?}"));
-    }
-    world.trace.note_traffic(&world.simulation.network);
+    let (violation, network) = (world.run_phases().err(), &world.simulation.network);
+    world.trace.note_end(violation.as_ref(), network);
     world.counts.simulated_ms = world.now_ms;
     world.counts.entries = world.checker.entries() as u64;
     world.counts.pulled = world.signals.pulled.load(Ordering::Relaxed);
     Outcome {
-        violation: verdict.err(),
+        violation,
         counts: world.counts,
+    }
+}
+
+impl Driver for World {
+    fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    fn step(&mut self) -> Verdict {
+        self.now_ms += STEP_MS;
+        while let Some(entry) = self.due.first_entry() {
+            if entry.key().0 > self.now_ms {
+                break;
+            }
+            match entry.remove() {
+                Event::Begin(number) => self.begin(number),
+                Event::End(number) => self.end(number),
+                Event::Restart(node) => self.restart(node),
+            }
+        }
+        if std::mem::take(&mut self.has_changed) {
+            self.record_quorum_loss();
+        }
+        for host in &self.hosts {
+            if let Some(process) = &host.process {
+                let drift = self.clocks.drift(host.node);
+                self.simulation.scheduler.advance_clock(process.id, drift);
+            }
+        }
+        // A random limit for each step makes most messages fast and a few of them slow.
+        let limit_ms = 1 + self.latency_rng.below(self.latency_max_ms);
+        self.simulation.network.set_latency(limit_ms);
+        step_processes(&mut self.simulation, STEP_MS)?;
+        self.checker.check(&self.hosts)?;
+        self.reap_processes()
     }
 }
 
@@ -165,109 +191,63 @@ impl World {
 
     /// Runs the fault phase, heals all faults, and runs the liveness and end-of-run checks.
     fn run_phases(&mut self) -> Verdict {
-        while self.now_ms < self.plan.fault_phase_ms {
-            self.step()?;
-        }
+        self.step_to(self.plan.fault_phase_ms)?;
         self.heal();
-        self.await_acks(
-            "I-20 a healed group accepts writes",
-            SERVES_WITHIN_MS,
-            ACKS_AFTER_HEALING,
-        )?;
-        let least = self.plan.fault_phase_ms + crate::plan::HEALED_MS;
-        while self.now_ms < least {
-            self.step()?;
-        }
+        let goal = self.signals.acknowledged.load(Ordering::Relaxed) + ACKS_AFTER_HEALING;
+        self.await_progress(SERVES_WITHIN_MS, |world| {
+            let missing = goal.saturating_sub(world.signals.acknowledged.load(Ordering::Relaxed));
+            let evidence = format!("{missing} of {ACKS_AFTER_HEALING} acknowledgements missing");
+            require(missing == 0, "I-20 a healed group accepts writes", evidence)
+        })?;
+        self.step_to(self.plan.fault_phase_ms + crate::plan::HEALED_MS)?;
         self.signals.stop.store(true, Ordering::Relaxed);
-        let late = self.now_ms + CLIENTS_STOP_WITHIN_MS;
-        while !self.signals.stopped.load(Ordering::Relaxed) {
-            if self.now_ms > late {
-                return violated("I-11 every request completes", "clients are still waiting");
-            }
-            self.step()?;
-        }
-        let late = self.now_ms + CONVERGES_WITHIN_MS;
-        while let Err(why) = self.converged() {
-            if self.now_ms > late {
-                let states: Vec<String> = self.hosts.iter().map(state_of).collect();
-                let evidence = format!("{why}; {states:?}");
-                return violated("I-20 all nodes converge without new writes", evidence);
-            }
-            self.step()?;
-        }
+        self.eventually(CLIENTS_STOP_WITHIN_MS, |world| {
+            let have_stopped = world.signals.stopped.load(Ordering::Relaxed);
+            let evidence = "clients are still waiting";
+            require(have_stopped, "I-11 every request completes", evidence)
+        })?;
+        self.await_progress(CONVERGES_WITHIN_MS, World::converged)?;
         if let Some(running) = self.hosts[0].running() {
             delayed::check(running, &self.signals, self.checker.has_stepped_back)?;
         }
         end_of_run::check(&self.plan, &self.hosts, &self.trace, &mut self.counts)
     }
 
-    /// Steps until `fresh` more messages are acknowledged.
-    fn await_acks(&mut self, what: &str, within_ms: u64, fresh: u64) -> Verdict {
-        let acknowledged = |world: &Self| world.signals.acknowledged.load(Ordering::Relaxed);
-        let (goal, late) = (acknowledged(self) + fresh, self.now_ms + within_ms);
-        while acknowledged(self) < goal {
-            if self.now_ms > late {
+    /// Like [`Driver::eventually`], but adds the state of each node to the evidence of a timeout.
+    fn await_progress(&mut self, within_ms: u64, check: impl Fn(&World) -> Verdict) -> Verdict {
+        let deadline_ms = self.now_ms + within_ms;
+        self.eventually(within_ms, check).map_err(|mut violation| {
+            if self.now_ms > deadline_ms {
                 let states: Vec<String> = self.hosts.iter().map(state_of).collect();
-                let missing = goal - acknowledged(self);
-                let evidence = format!("{missing} of {fresh} acknowledgements missing: {states:?}");
-                return violated(what, evidence);
+                violation.evidence += &format!("; {states:?}");
             }
-            self.step()?;
-        }
-        Ok(())
+            violation
+        })
     }
 
-    /// Succeeds if all nodes are up and have applied the same complete log. The error describes the
-    /// difference.
-    fn converged(&self) -> Result<(), String> {
+    /// Checks that all nodes are up and have applied the same complete log.
+    fn converged(&self) -> Verdict {
         let mut states = Vec::new();
         for host in &self.hosts {
             let running = host.running();
             let status = running.and_then(|running| running.group.status().now_or_never());
             let Some(status) = status else {
-                return Err(format!("n{} is not up", host.node));
+                return violated(CONVERGES, format!("n{} is not up", host.node));
             };
             if !running.is_some_and(delayed::is_done) {
-                return Err(format!("n{} has undelivered delayed messages", host.node));
+                return violated(
+                    CONVERGES,
+                    format!("n{} has undelivered delayed messages", host.node),
+                );
             }
             disks::has_all_segments(host)?;
             states.push((status.appended, status.committed, status.applied));
         }
         let first = states[0];
         let same = states.iter().all(|state| *state == first);
-        if same && first.0 == first.1 && first.1 == first.2 {
-            return Ok(());
-        }
-        Err(format!("(appended, committed, applied): {states:?}"))
-    }
-
-    fn step(&mut self) -> Verdict {
-        self.now_ms += STEP_MS;
-        while let Some(entry) = self.due.first_entry() {
-            if entry.key().0 > self.now_ms {
-                break;
-            }
-            match entry.remove() {
-                Event::Begin(number) => self.begin(number),
-                Event::End(number) => self.end(number),
-                Event::Restart(node) => self.restart(node),
-            }
-        }
-        if std::mem::take(&mut self.has_changed) {
-            self.record_quorum_loss();
-        }
-        for host in &self.hosts {
-            if let Some(process) = &host.process {
-                let drift = self.clocks.drift(host.node);
-                self.simulation.scheduler.advance_clock(process.id, drift);
-            }
-        }
-        // A random limit for each step makes most messages fast and a few of them slow.
-        let limit_ms = 1 + self.latency_rng.below(self.latency_max_ms);
-        self.simulation.network.set_latency(limit_ms);
-        step_processes(&mut self.simulation, STEP_MS)?;
-        self.checker.check(&self.hosts)?;
-        self.reap_processes()
+        let is_complete = first.0 == first.1 && first.1 == first.2;
+        let evidence = format!("(appended, committed, applied): {states:?}");
+        require(same && is_complete, CONVERGES, evidence)
     }
 
     /// Records the start and end of quorum loss in the history. Must be called after the step's
@@ -275,7 +255,11 @@ impl World {
     fn record_quorum_loss(&mut self) {
         let runs = |node: &Node| self.states[node] != State::Down;
         let up: Vec<Node> = (1..=self.plan.nodes).filter(runs).collect();
-        let link = |a, b| (self.simulation.network).link_since(a as Machine, b as Machine);
+        let link = |a, b| {
+            self.simulation
+                .network
+                .link_since(a as Machine, b as Machine)
+        };
         let now = majority::connectivity(&up, |a, b| link(a, b).is_some());
         if now == self.connectivity {
             return;
@@ -381,7 +365,10 @@ impl World {
 }
 
 fn state_of(host: &Host) -> String {
-    match (host.running()).and_then(|running| running.group.status().now_or_never()) {
+    match host
+        .running()
+        .and_then(|running| running.group.status().now_or_never())
+    {
         Some(status) => format!("{status:?}"),
         None => format!("n{} is not up", host.node),
     }

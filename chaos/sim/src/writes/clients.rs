@@ -9,16 +9,17 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorumlog::protocol::codes::{request, response};
 use quorumlog_chaos::rng::Rng;
-use quorumlog_chaos::wire::{Connection, Frame, Message, SendOptions};
+use quorumlog_chaos::wire::{Connection, Frame, Message};
 use tokio::task::unconstrained;
 use tokio::time::sleep;
 
-use super::history::{History, Phase, Subject};
+use super::history::{History, Subject};
 use super::model::Answer;
 use super::objects::{Object, TOPIC};
 use super::plan::PAUSE_MAX_MS;
-use crate::check::step::violated;
-use crate::clients::connect;
+use crate::check::verdict::violated;
+use crate::clients::{connect, send_request};
+use crate::driver::Phase;
 use crate::host::tcp::{Interface, Machine};
 use crate::member::{NODES, address};
 use crate::plan::{between, pick};
@@ -49,15 +50,6 @@ pub(super) struct Reply {
 /// Sleeps for a random number of milliseconds.
 pub(super) async fn pause(rng: &mut Rng, range_ms: Range<u64>) {
     sleep(Duration::from_millis(between(rng, range_ms))).await;
-}
-
-pub(super) fn send_request(message: &Message) -> Frame {
-    let options = SendOptions {
-        // The default is the time of the real machine.
-        born_ms: Some(1),
-        ..SendOptions::default()
-    };
-    options.request(message)
 }
 
 /// Returns the meaning of the response to a request with `code`.

@@ -16,7 +16,8 @@ use super::pops::Pop;
 use super::pulls::Pulls;
 use super::transactions::End;
 use crate::check::counts::Counters;
-use crate::check::step::{Verdict, violated};
+use crate::check::verdict::{Verdict, violated};
+use crate::driver::Phase;
 use crate::trace::Trace;
 
 const ONCE: &str = "I-33 a write takes effect at most once and as its response says";
@@ -24,14 +25,6 @@ const ORDER: &str = "I-34 the writes of a connection take effect in order";
 const NUMBER: &str = "I-35 no write is refused for its number";
 /// The time after the loss of its connection by which the deadline of a request has passed, in ms.
 const DEADLINE_MS: u64 = 3000;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Phase {
-    Setup,
-    Faults,
-    Drain,
-    Done,
-}
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Subject {
@@ -135,7 +128,8 @@ impl History {
     /// Records the start of a request, and returns its number.
     pub fn call(&mut self, connection: usize, subject: Subject) -> usize {
         let (number, called) = (self.next_request(), self.now());
-        (self.trace).note(format_args!("#{number} on {connection}: {subject:?}"));
+        self.trace
+            .note(format_args!("#{number} on {connection}: {subject:?}"));
         self.requests.push(Request {
             connection,
             subject,
@@ -148,7 +142,7 @@ impl History {
     }
 
     pub fn complete(&mut self, number: usize, answer: Answer, response: Option<Frame>) {
-        (self.trace).note(format_args!("#{number} {answer:?}"));
+        self.trace.note(format_args!("#{number} {answer:?}"));
         self.counts.add(match answer {
             Answer::Done | Answer::Denied => "acknowledged",
             Answer::Refused => "refused",
@@ -247,7 +241,8 @@ impl History {
         for number in records.iter().map(number_of) {
             let send = &self.requests[number];
             let of_connection = of_connections.insert(send.connection, number);
-            let overtaker = (of_connection.filter(|other| *other > number))
+            let overtaker = of_connection
+                .filter(|other| *other > number)
                 .or(Some(latest).filter(|latest| send.precedes(&self.requests[*latest])));
             if let Some(overtaker) = overtaker {
                 return violated(ORDER, format!("send #{number} is behind #{overtaker}"));
@@ -272,7 +267,9 @@ impl History {
         if request.answer != Answer::Unknown {
             return request.returned.tick;
         }
-        let later = (self.sends().map(|(_, send)| send))
+        let later = self
+            .sends()
+            .map(|(_, send)| send)
             .filter(|send| send.answer == Answer::Done && request.precedes(send));
         let ticks = later.map(|send| send.returned.tick);
         ticks.min().unwrap_or(u64::MAX)

@@ -8,10 +8,11 @@ use quorumlog_chaos::wire::{Frame, HeaderKind, Message, Pull, Topic, code};
 use tokio::io::AsyncWriteExt;
 use tokio::task::unconstrained;
 
-use super::clients::{Client, ISOLATION, pause, send_request};
+use super::clients::{Client, ISOLATION, pause};
 use super::objects;
 use crate::check::counts::Counters;
-use crate::check::step::{Verdict, violated};
+use crate::check::verdict::{Verdict, violated};
+use crate::clients::send_request;
 use crate::host::broker::NodeHandles;
 use crate::member::{NODES, address};
 
@@ -99,10 +100,9 @@ pub(super) fn check(counts: &Counters, node: &NodeHandles) -> Verdict {
         node.queue_bounds(&format!("%DLQ%{GROUP}"), 0),
     );
     if stored as u64 != sent {
-        return violated(
-            ISOLATION,
-            format!("{stored} of {sent} send-backs of a client that does not read are stored"),
-        );
+        let evidence =
+            format!("{stored} of {sent} send-backs of a client that does not read are stored");
+        return violated(ISOLATION, evidence);
     }
     Ok(())
 }

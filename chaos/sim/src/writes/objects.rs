@@ -137,7 +137,9 @@ impl Object {
                 let client = 1 + value % HOLDERS;
                 let request = if unregisters {
                     let request = Frame::request(code::UNREGISTER_CLIENT);
-                    (request.with("consumerGroup", GROUP)).with("clientID", client)
+                    request
+                        .with("consumerGroup", GROUP)
+                        .with("clientID", client)
                 } else {
                     lock_request(code::UNLOCK_BATCH_MQ, client)
                 };
@@ -155,14 +157,16 @@ impl Object {
 
     pub fn value_in(self, store: &Store) -> Value {
         let value = match self {
-            Object::Offset(queue) => {
-                (store.consumer_offset(GROUP, TOPIC, queue)).map(|offset| offset as Value + 1)
-            }
+            Object::Offset(queue) => store
+                .consumer_offset(GROUP, TOPIC, queue)
+                .map(|offset| offset as Value + 1),
             Object::Lock => {
                 (1..=HOLDERS).find(|client| !store.locked_by(GROUP, &client.to_string()).is_empty())
             }
             Object::Topic => store.topic(NAME).map(|topic| topic.read_queues as Value),
-            Object::Group => (store.group(NAME)).map(|group| group.retry_max_times as Value),
+            Object::Group => store
+                .group(NAME)
+                .map(|group| group.retry_max_times as Value),
             Object::User => {
                 let users = store.users().borrow().clone();
                 users.get(NAME).map(|user| user.password.expose()[0] - b'0')

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::model::Answer;
 use super::objects::{POPPING, TOPIC};
-use crate::check::step::{Verdict, violated};
+use crate::check::verdict::{Verdict, violated};
 use crate::host::broker::NodeHandles;
 
 const TRUE_POPS: &str = "I-45 a pop hides exactly the messages that it returns";
@@ -40,10 +40,9 @@ pub(super) fn check(pops: &[Pop], node: &NodeHandles) -> Verdict {
             _ => hidden == *offsets,
         };
         if !holds {
-            return violated(
-                TRUE_POPS,
-                format!("pop {number}: {answer:?} {offsets:?}, but {hidden:?} are invisible"),
-            );
+            let evidence =
+                format!("pop {number}: {answer:?} {offsets:?}, but {hidden:?} are invisible");
+            return violated(TRUE_POPS, evidence);
         }
     }
     Ok(())

@@ -9,7 +9,7 @@ use quorumlog::store::Store;
 
 use super::objects::{PULLING, TOPIC};
 use crate::check::counts::Counters;
-use crate::check::step::{Verdict, violated};
+use crate::check::verdict::{Verdict, violated};
 
 const ORDER: &str = "I-44 the offset in a pull never undoes a later change";
 pub(super) const QUEUE: i32 = 1;
@@ -38,10 +38,8 @@ impl Pulls {
             return Ok(());
         };
         if let Some(later) = pull.superseded_by {
-            return violated(
-                ORDER,
-                format!("the pulled offset {offset} is stored behind a later {later}"),
-            );
+            let evidence = format!("the pulled offset {offset} is stored behind a later {later}");
+            return violated(ORDER, evidence);
         }
         if self.stored.replace(offset) != stored {
             counts.add("pull_offsets_stored");

@@ -6,53 +6,46 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use crate::host::broker::NodeHandles;
 use crate::host::scheduler::elapsed;
 use crate::host::simulation::Simulation;
-use crate::host::tcp::{Interface, Machine};
-use crate::member::{self, Member, NODES};
+use crate::host::tcp::{Interface, Machine, Network};
+use crate::member::{self, Member, NODES, Voters};
 use crate::trace::Trace;
 
 /// A running group. Methods identify a node by its distance from the first leader.
 pub struct Testbed {
-    /// The processes and the network.
-    pub simulation: Simulation,
-    /// The network interface of the clients.
-    pub clients: Interface,
-    nodes: Vec<Member>,
-    leader: Machine,
+    voters: Voters,
 }
 
 impl Testbed {
     /// Starts the nodes with the further configuration `keys`, and waits for a leader.
     pub fn start(keys: &str) -> Testbed {
-        let mut simulation = Simulation::new(1, 1);
         let trace = Trace::new(None).expect("the trace has no file");
-        let mut nodes: Vec<_> = (0..NODES)
-            .map(|machine| Member::new(1, machine, 0))
-            .collect();
-        for (machine, node) in nodes.iter_mut().enumerate() {
-            let config = member::config_with_default_timers(machine, 8 << 20, keys);
-            node.start(&mut simulation, &trace, config, Arc::default());
-        }
-        let leads = |node: &Member| {
-            node.running()
-                .is_some_and(|node| node.leader_term().is_some())
-        };
-        let leader = step_until(&mut simulation, || nodes.iter().position(leads));
-        let clients = simulation
-            .network
-            .attach(NODES, member::address(NODES).ip(), false);
-        Testbed {
-            simulation,
-            clients,
-            nodes,
-            leader,
-        }
+        let mut voters = Voters::new(1, NODES, 1, 0, Arc::new(trace));
+        let config =
+            |node: &Member| member::config_with_default_timers(node.machine, 8 << 20, keys);
+        voters.start_due(config).expect("no process has ended");
+        let leads = |node: &Member| node.running().and_then(NodeHandles::leader_term).is_some();
+        voters.leader = step_until(&mut voters.simulation, || {
+            voters.nodes.iter().position(leads)
+        });
+        Testbed { voters }
+    }
+
+    /// Returns the network.
+    pub fn network(&self) -> &Network {
+        &self.voters.simulation.network
+    }
+
+    /// Returns the network interface of the clients.
+    pub fn clients(&self) -> Interface {
+        self.voters.clients.clone()
     }
 
     /// Returns the machine of a node.
     pub fn machine(&self, node: usize) -> Machine {
-        (self.leader + node) % NODES
+        (self.voters.leader + node) % NODES
     }
 
     /// Returns the client address of a node.
@@ -63,15 +56,18 @@ impl Testbed {
     /// Kills a node.
     pub fn kill(&mut self, node: usize) {
         let machine = self.machine(node);
-        if let Some(process) = self.nodes[machine].process.take() {
-            self.simulation.destroy(process, false);
+        if let Some(process) = self.voters.nodes[machine].process.take() {
+            self.voters.simulation.destroy(process, false);
         }
     }
 
     /// Pauses a node.
     pub fn pause(&mut self, node: usize) {
-        if let Some(process) = &self.nodes[self.machine(node)].process {
-            self.simulation.scheduler.set_paused(process.id, true);
+        if let Some(process) = &self.voters.nodes[self.machine(node)].process {
+            self.voters
+                .simulation
+                .scheduler
+                .set_paused(process.id, true);
         }
     }
 
@@ -80,12 +76,7 @@ impl Testbed {
         &mut self,
         client: impl Future<Output = T> + 'static,
     ) -> Rc<Cell<Option<T>>> {
-        let output = Rc::new(Cell::new(None));
-        let shared = output.clone();
-        self.simulation
-            .scheduler
-            .spawn(async move { shared.set(Some(client.await)) });
-        output
+        self.voters.simulation.scheduler.spawn_with_output(client).1
     }
 
     /// Runs until a client has returned.
@@ -94,12 +85,12 @@ impl Testbed {
     ///
     /// Panics after the first simulated minute.
     pub fn join<T>(&mut self, output: &Cell<Option<T>>) -> T {
-        step_until(&mut self.simulation, || output.take())
+        step_until(&mut self.voters.simulation, || output.take())
     }
 
     /// Runs for `ms` milliseconds.
     pub fn run_for(&mut self, ms: u64) {
-        (0..ms).for_each(|_| self.simulation.step(1));
+        (0..ms).for_each(|_| self.voters.simulation.step(1));
     }
 }
 

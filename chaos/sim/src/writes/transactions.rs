@@ -3,7 +3,7 @@
 use quorumlog_chaos::wire::Record;
 
 use super::model::Answer;
-use crate::check::step::{Verdict, violated};
+use crate::check::verdict::{Verdict, violated};
 
 const ONE_OUTCOME: &str = "I-46 a transaction has one outcome, which its responses report";
 const TRUE_RESPONSE: &str = "I-48 an end succeeds exactly if the transaction has that outcome";

@@ -4,19 +4,16 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use quorumlog_chaos::wire::{Record, decode_records};
-
-use super::history::{History, Phase};
+use super::history::History;
 use super::objects::TOPIC;
 use super::plan::{Ending, Fault, FaultKind, Plan};
 use super::{hostile, pops, transactions, workload};
-use crate::check::counts::Counters;
-use crate::check::step::{Verdict, check_digests, step_processes, violated};
+use crate::check::step::check_digests;
+use crate::check::verdict::Verdict;
+use crate::driver::{Driver, Outcome, Phase};
 use crate::host::broker::NodeHandles;
-use crate::host::scheduler::ProcessId;
-use crate::host::simulation::Simulation;
-use crate::host::tcp::{Direction, Machine};
-use crate::member::{self, Member, NODES, address};
+use crate::host::tcp::Direction;
+use crate::member::{self, NODES, Voters};
 use crate::trace::Trace;
 
 const STEP_MS: u64 = 5;
@@ -27,72 +24,85 @@ const SEGMENT_BYTES: u64 = 128 << 10;
 /// Deduplication by content would hide a send that is stored twice.
 const KEYS: &str = "brokerDeduplication=false\nuseServerSideResetOffset=false\n";
 
-/// The end of a fault.
-enum Repair {
-    /// Resets the connection from the first machine to the second.
-    Reset(Machine, Machine),
-    Restore(Machine, Machine),
-    RestoreOneWay(Machine, Machine),
-    RestoreBandwidth(Machine, Machine),
-    Resume(ProcessId),
+struct World {
+    plan: Plan,
+    voters: Voters,
+    history: Rc<RefCell<History>>,
 }
 
-pub(super) struct World {
-    plan: Plan,
-    simulation: Simulation,
-    nodes: Vec<Member>,
-    /// The ends of the active faults, each with its time.
-    repairs: Vec<(u64, Repair)>,
-    /// The highest term that has had a leader, and that leader.
-    leader: (u64, Machine),
-    history: Rc<RefCell<History>>,
-    trace: Arc<Trace>,
-    now_ms: u64,
+/// Runs a plan to its end or to the first violation.
+pub fn run(plan: Plan, trace: Arc<Trace>) -> Outcome {
+    let history = Rc::new(RefCell::new(History::new(trace.clone())));
+    let (network_ms, disk_ms) = (plan.latency_max_ms, plan.disk_latency_max_ms);
+    let mut voters = Voters::new(plan.seed, NODES, network_ms, disk_ms, trace);
+    let clients = workload::run(plan.clone(), voters.clients.clone(), history.clone());
+    voters.simulation.scheduler.spawn(clients);
+    let mut world = World {
+        plan,
+        voters,
+        history,
+    };
+    let verdict = world.run();
+    let mut counts = world.history.borrow().counts.clone();
+    let network = &world.voters.simulation.network;
+    counts.set("blocked_writes", network.blocked_writes());
+    counts.set("short_writes", network.short_writes());
+    world.voters.finish(verdict, counts)
+}
+
+impl Driver for World {
+    fn now_ms(&self) -> u64 {
+        self.voters.now_ms
+    }
+
+    fn step(&mut self) -> Verdict {
+        self.voters.start_due(|node| {
+            let keys = format!("{KEYS}slaveReadEnable={}\n", self.plan.follower_reads);
+            member::config(node.machine, SEGMENT_BYTES, &keys)
+        })?;
+        self.history.borrow_mut().now_ms = self.voters.now_ms + STEP_MS;
+        self.voters.advance(STEP_MS)?;
+        if self.voters.now_ms % 500 < STEP_MS {
+            check_digests(self.voters.running())?;
+        }
+        let history = &mut *self.history.borrow_mut();
+        if let Some(node) = self.most_advanced() {
+            history.observe(&node.store);
+        }
+        self.voters
+            .observe_leader(|| history.counts.add("leader_changes"));
+        Ok(())
+    }
 }
 
 impl World {
-    pub fn new(plan: Plan, trace: Arc<Trace>) -> World {
-        let mut simulation = Simulation::new(plan.seed, plan.latency_max_ms);
-        let history = Rc::new(RefCell::new(History::new(trace.clone())));
-        let interface = (simulation.network).attach(NODES, address(NODES).ip(), false);
-        (simulation.scheduler).spawn(workload::run(plan.clone(), interface, history.clone()));
-        let member = |machine| Member::new(plan.seed, machine, plan.disk_latency_max_ms);
-        World {
-            nodes: (0..NODES).map(member).collect(),
-            plan,
-            simulation,
-            repairs: Vec::new(),
-            leader: (0, 0),
-            history,
-            trace,
-            now_ms: 0,
-        }
-    }
-
     /// Runs all phases, and checks the history.
-    pub fn run(&mut self) -> Verdict {
-        self.run_until(Phase::Faults)?;
-        self.simulation.network.set_buffers(self.plan.buffers);
-        let begun_ms = self.now_ms;
+    fn run(&mut self) -> Verdict {
+        let phase = |world: &World| world.history.borrow().phase;
+        self.reach(Phase::Faults, PHASE_MAX_MS, phase)?;
+        self.voters
+            .simulation
+            .network
+            .set_buffers(self.plan.buffers);
+        let begun_ms = self.voters.now_ms;
         for fault in self.plan.faults.clone() {
             self.step_to(begun_ms + fault.at_ms)?;
             self.inject(fault);
         }
         self.step_to(begun_ms + self.plan.fault_phase_ms)?;
-        self.trace.note("heal");
-        self.repairs.iter_mut().for_each(|(at_ms, _)| *at_ms = 0);
-        self.nodes.iter_mut().for_each(|node| node.start_ms = 0);
+        self.voters.heal();
         self.history.borrow_mut().phase = Phase::Drain;
-        self.run_until(Phase::Done)?;
+        self.reach(Phase::Done, PHASE_MAX_MS, phase)?;
         self.check()
     }
 
     fn check(&self) -> Verdict {
         let history = self.history.borrow();
         let node = self.most_advanced().expect("a node has just responded");
-        history.check(&records(node, TOPIC))?;
+        let records = |topic| node.read_all(topic, 0).expect("the disks do not fail");
+        history.check(&records(TOPIC))?;
         pops::check(&history.pops, node)?;
-        transactions::check(&history.transactions, &records(node, transactions::TOPIC))?;
+        transactions::check(&history.transactions, &records(transactions::TOPIC))?;
         history.pull_order.clone()?;
         if self.plan.faults.is_empty() {
             hostile::check(&history.counts, node)?;
@@ -101,96 +111,22 @@ impl World {
         Ok(())
     }
 
-    pub fn into_counts(self) -> Counters {
-        self.trace.note_traffic(&self.simulation.network);
-        let mut counts = std::mem::take(&mut self.history.borrow_mut().counts);
-        counts.set("blocked_writes", self.simulation.network.blocked_writes());
-        counts.set("short_writes", self.simulation.network.short_writes());
-        counts.set("simulated_ms", self.now_ms);
-        counts
-    }
-
-    fn step_to(&mut self, until_ms: u64) -> Verdict {
-        while self.now_ms < until_ms {
-            self.step()?;
-        }
-        Ok(())
-    }
-
-    fn run_until(&mut self, phase: Phase) -> Verdict {
-        let deadline_ms = self.now_ms + PHASE_MAX_MS;
-        while self.history.borrow().phase < phase {
-            if self.now_ms > deadline_ms {
-                let evidence = format!("the clients have not reached the phase {phase:?}");
-                return violated("I-20 the group serves requests without faults", evidence);
-            }
-            self.step()?;
-        }
-        Ok(())
-    }
-
-    /// Ends and starts what is due, runs every process for one step, and observes the outcome.
-    fn step(&mut self) -> Verdict {
-        let (now_ms, simulation) = (self.now_ms, &mut self.simulation);
-        for (_, repair) in self.repairs.extract_if(.., |(at_ms, _)| *at_ms <= now_ms) {
-            match repair {
-                Repair::Reset(caller, callee) => simulation.network.reset_calls(caller, callee),
-                Repair::Restore(a, b) => simulation.network.restore(a, b),
-                Repair::RestoreOneWay(from, to) => simulation.network.restore_one_way(from, to),
-                Repair::RestoreBandwidth(from, to) => {
-                    simulation.network.set_bandwidth(from, to, None)
-                }
-                Repair::Resume(process) => simulation.scheduler.set_paused(process, false),
-            }
-        }
-        for (machine, node) in self.nodes.iter_mut().enumerate() {
-            node.reap_if_ended(simulation, &self.trace)?;
-            if node.is_due(now_ms) {
-                let keys = format!("{KEYS}slaveReadEnable={}\n", self.plan.follower_reads);
-                let config = member::config(machine, SEGMENT_BYTES, &keys);
-                node.start(simulation, &self.trace, config, Arc::default());
-            }
-        }
-        self.now_ms += STEP_MS;
-        self.history.borrow_mut().now_ms = self.now_ms;
-        step_processes(simulation, STEP_MS)?;
-        if self.now_ms % 500 < STEP_MS {
-            check_digests(self.nodes.iter().filter_map(Member::running))?;
-        }
-        self.observe();
-        Ok(())
-    }
-
     fn most_advanced(&self) -> Option<&NodeHandles> {
-        let running = self.nodes.iter().filter_map(Member::running);
+        let running = self.voters.running();
         running.max_by_key(|node| node.store.applied_index())
     }
 
-    fn observe(&mut self) {
-        let history = &mut *self.history.borrow_mut();
-        if let Some(node) = self.most_advanced() {
-            history.observe(&node.store);
-        }
-        for (machine, node) in self.nodes.iter().enumerate() {
-            let term = node.running().and_then(NodeHandles::leader_term);
-            if let Some(term) = term.filter(|term| *term > self.leader.0) {
-                (self.trace).note(format_args!("n{machine} leads in term {term}"));
-                if self.leader.0 > 0 {
-                    history.counts.add("leader_changes");
-                }
-                self.leader = (term, machine);
-            }
-        }
-    }
-
     fn inject(&mut self, fault: Fault) {
-        let (leader, end_ms) = (self.leader.1, self.now_ms + fault.for_ms);
-        let (node, network) = ((leader + fault.node) % NODES, &self.simulation.network);
-        (self.trace).note(format_args!("begin {fault:?} at n{node}"));
+        let voters = &mut self.voters;
+        let (leader, end_ms) = (voters.leader, voters.now_ms + fault.for_ms);
+        let (node, network) = ((leader + fault.node) % NODES, &voters.simulation.network);
+        voters
+            .trace
+            .note(format_args!("begin {fault:?} at n{node}"));
         let counter = match fault.kind {
             FaultKind::LoseResponses => {
                 network.delay_calls(node, leader, Direction::Responses, u64::MAX);
-                self.repairs.push((end_ms, Repair::Reset(node, leader)));
+                voters.repair_at(end_ms, move |sim| sim.network.reset_calls(node, leader));
                 "lost_responses"
             }
             FaultKind::DelayRequests => {
@@ -203,52 +139,41 @@ impl World {
             }
             FaultKind::ThinLink(bytes_per_ms) => {
                 network.set_bandwidth(node, leader, Some(bytes_per_ms));
-                self.repairs
-                    .push((end_ms, Repair::RestoreBandwidth(node, leader)));
+                voters.repair_at(end_ms, move |sim| {
+                    sim.network.set_bandwidth(node, leader, None)
+                });
                 "thin_links"
             }
             FaultKind::CutInbound => {
                 for other in (0..NODES).filter(|other| *other != node) {
-                    network.cut_one_way(other, node);
-                    self.repairs
-                        .push((end_ms, Repair::RestoreOneWay(other, node)));
+                    voters.simulation.network.cut_one_way(other, node);
+                    voters.repair_at(end_ms, move |sim| sim.network.restore_one_way(other, node));
                 }
                 "inbound_cuts"
             }
             FaultKind::Isolate => {
-                for other in (0..NODES).filter(|other| *other != node) {
-                    network.cut(node, other);
-                    self.repairs.push((end_ms, Repair::Restore(node, other)));
-                }
+                voters.isolate(node, end_ms);
                 "partitions"
             }
             FaultKind::Pause => {
-                if let Some(process) = &self.nodes[node].process {
-                    self.simulation.scheduler.set_paused(process.id, true);
-                    self.repairs.push((end_ms, Repair::Resume(process.id)));
+                if let Some(process) = &voters.nodes[node].process {
+                    let id = process.id;
+                    voters.simulation.scheduler.set_paused(id, true);
+                    voters.repair_at(end_ms, move |sim| sim.scheduler.set_paused(id, false));
                 }
                 "pauses"
             }
             FaultKind::Down(ending) => {
-                self.nodes[node].take_down(ending, end_ms);
+                voters.nodes[node].take_down(ending, end_ms);
                 ending.counter()
             }
             FaultKind::CrashAll => {
-                (self.nodes.iter_mut()).for_each(|node| node.take_down(Ending::Crash, end_ms));
+                for node in &mut voters.nodes {
+                    node.take_down(Ending::Crash, end_ms);
+                }
                 "majority_restarts"
             }
         };
         self.history.borrow_mut().counts.add(counter);
     }
-}
-
-/// Returns all messages of the first queue of a topic.
-fn records(node: &NodeHandles, topic: &str) -> Vec<Record> {
-    let ((mut from, end), mut records) = (node.queue_bounds(topic, 0), Vec::new());
-    while from < end {
-        let (bytes, next) = node.read(topic, 0, from).expect("the disks do not fail");
-        records.extend(decode_records(bytes).expect("valid records"));
-        from = next;
-    }
-    records
 }

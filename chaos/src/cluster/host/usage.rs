@@ -54,7 +54,11 @@ pub(crate) fn reset_peak(pid: u32) -> Result<(), ClusterError> {
 }
 
 /// Returns the CPU time that all threads of a process have used.
-pub(crate) fn processor_time(pid: u32) -> Result<Duration, ClusterError> {
+///
+/// # Errors
+///
+/// Fails if the process does not exist.
+pub fn processor_time(pid: u32) -> Result<Duration, ClusterError> {
     let stat = process(pid)?.stat()?;
     let ticks = stat.utime + stat.stime;
     Ok(Duration::from_millis(

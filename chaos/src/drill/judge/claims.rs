@@ -26,20 +26,14 @@ type RuntimeInfo = BTreeMap<String, String>;
 impl Claims {
     /// Queries all nodes. A setting counts as enabled only if every node reports it.
     pub async fn of(nodes: &[Node]) -> Claims {
-        let ask = |node: &Node| {
-            let address = node.address;
-            async move {
-                let open = Connection::open(address, WITHIN).await.ok()?;
-                open.runtime_info().await.ok()
-            }
+        let ask = async |node: &Node| {
+            let info = async {
+                let open = Connection::open(node.address, WITHIN).await?;
+                open.runtime_info().await
+            };
+            info.await.unwrap_or_default()
         };
-        let infos = futures_util::future::join_all(nodes.iter().map(ask)).await;
-        Claims::read(
-            &infos
-                .into_iter()
-                .map(Option::unwrap_or_default)
-                .collect::<Vec<_>>(),
-        )
+        Claims::read(&futures_util::future::join_all(nodes.iter().map(ask)).await)
     }
 
     fn read(infos: &[RuntimeInfo]) -> Claims {

@@ -1,12 +1,12 @@
 //! The replication modes that the drill compares, and the faults that it injects into each.
 
-use crate::drill::procedures::rig::Failover;
+use crate::drill::deployed::rig::Layout::{self, Group, MasterSlave};
 
 /// A replication mode: a number of brokers and their configuration.
 pub struct Mode {
     /// The mode's name in the report.
     pub name: &'static str,
-    pub(super) failover: Failover,
+    pub(super) layout: Layout,
     pub(super) brokers: usize,
     /// Configuration lines that select the mode.
     pub(super) config: &'static str,
@@ -14,15 +14,10 @@ pub struct Mode {
     pub(super) may_lose: bool,
 }
 
-const fn mode(
-    name: &'static str,
-    failover: Failover,
-    brokers: usize,
-    config: &'static str,
-) -> Mode {
+const fn mode(name: &'static str, layout: Layout, brokers: usize, config: &'static str) -> Mode {
     Mode {
         name,
-        failover,
+        layout,
         brokers,
         config,
         may_lose: false,
@@ -31,28 +26,18 @@ const fn mode(
 
 /// All modes, in the order of the report.
 pub const MODES: [Mode; 8] = [
-    mode("DLedger group", Failover::Automatic, 3, ""),
-    mode(
-        "group, all confirm",
-        Failover::Automatic,
-        3,
-        "inSyncReplicas=3\n",
-    ),
+    mode("DLedger group", Group, 3, ""),
+    mode("group, all confirm", Group, 3, "inSyncReplicas=3\n"),
     mode(
         "group, adaptive",
-        Failover::Automatic,
+        Group,
         3,
         "inSyncReplicas=3\nenableAutoInSyncReplicas=true\n",
     ),
-    mode(
-        "SYNC_MASTER",
-        Failover::Manual,
-        2,
-        "brokerRole=SYNC_MASTER\n",
-    ),
+    mode("SYNC_MASTER", MasterSlave, 2, "brokerRole=SYNC_MASTER\n"),
     mode(
         "quorum write",
-        Failover::Manual,
+        MasterSlave,
         3,
         "totalReplicas=3\ninSyncReplicas=2\n",
     ),
@@ -60,25 +45,21 @@ pub const MODES: [Mode; 8] = [
         may_lose: true,
         ..mode(
             "quorum write, adaptive",
-            Failover::Manual,
+            MasterSlave,
             3,
-            "totalReplicas=3\ninSyncReplicas=2\nminInSyncReplicas=1\nenableAutoInSyncReplicas=true\n",
+            "totalReplicas=3\ninSyncReplicas=2\nminInSyncReplicas=1\n\
+             enableAutoInSyncReplicas=true\n",
         )
     },
     mode(
         "all slaves confirm",
-        Failover::Manual,
+        MasterSlave,
         3,
         "totalReplicas=3\ninSyncReplicas=3\n",
     ),
     Mode {
         may_lose: true,
-        ..mode(
-            "ASYNC_MASTER",
-            Failover::Manual,
-            2,
-            "brokerRole=ASYNC_MASTER\n",
-        )
+        ..mode("ASYNC_MASTER", MasterSlave, 2, "brokerRole=ASYNC_MASTER\n")
     },
 ];
 

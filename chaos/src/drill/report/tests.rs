@@ -32,7 +32,7 @@ fn measured() -> Measured {
     };
     let killed = What::Start {
         fault: fault.clone(),
-        args: [(LABEL, "kill n1 <b>&\""), (NODES, "n1")]
+        args: [(LABEL, "kill n1 <b>&\""), (NODES, "n1, n2")]
             .map(argument)
             .into(),
         result: Default::default(),
@@ -95,7 +95,7 @@ fn the_timeline_counts_every_attempt_once() {
     assert_eq!(sum(&timeline.refusals), 30);
     assert_eq!(timeline.bucket_ms, 20);
     assert_eq!(timeline.acks.len(), timeline.nodes[2].answers.len());
-    assert_eq!(timeline.faults[0].nodes, ["n1"]);
+    assert_eq!(timeline.faults[0].nodes, ["n1", "n2"]);
     let roles: Vec<&str> = timeline.nodes[1]
         .roles
         .iter()

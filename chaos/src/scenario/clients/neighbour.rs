@@ -47,13 +47,9 @@ impl Neighbour {
 
     /// Requires that the client makes progress.
     pub async fn require_progress(&self, what: &str) -> Result {
-        if self.load.progress(SENDS, SENT_WITHIN).await {
-            Ok(())
-        } else {
-            Err(violated(format!(
-                "{what}: fewer than {SENDS} sends of the other client were acknowledged"
-            )))
-        }
+        let lack =
+            format!("{what}: fewer than {SENDS} sends of the other client were acknowledged");
+        ensure(self.load.progress(SENDS, SENT_WITHIN).await, violated(lack))
     }
 
     /// Returns the sorted latencies of the client's next sends.

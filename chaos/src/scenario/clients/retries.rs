@@ -70,11 +70,6 @@ async fn interrupted(run: &mut Run, what: &str) -> Result {
 /// Makes the run inconclusive if fewer than `least` sends had an unknown outcome.
 fn require_unknown(run: &mut Run, what: &str, unknown: usize, least: usize) -> Result {
     run.measurement(format!("unknown results, {what}"), unknown as f64);
-    if unknown >= least {
-        Ok(())
-    } else {
-        Err(invalid(format!(
-            "{what}: only {unknown} results were unknown"
-        )))
-    }
+    let why = format!("{what}: only {unknown} results were unknown");
+    ensure(unknown >= least, invalid(why))
 }

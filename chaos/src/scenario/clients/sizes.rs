@@ -39,8 +39,7 @@ pub async fn size_limits(run: &mut Run) -> Result {
 /// Returns the maximum offset of a topic's first queue on the leader.
 pub async fn end_of(run: &Run, topic: &str) -> Result<i64> {
     wait_until(PROGRESS_TIMEOUT, async || {
-        let leader = run.cluster.leader().await?;
-        let connection = run.cluster.connect(leader).await?;
+        let connection = run.cluster.connect_leader().await?;
         connection.max_offset(topic, 0).await.map_err(violated)
     })
     .await
@@ -93,8 +92,7 @@ async fn largest(run: &mut Run, connection: &Connection, key: &str, form: SendFo
     let Some(stored) = outcome.stored() else {
         return Err(violated(format!("{key}: {BODY_MAX} bytes: {outcome:?}")));
     };
-    let leader = run.cluster.leader().await?;
-    let reader = run.cluster.connect(leader).await?;
+    let reader = run.cluster.connect_leader().await?;
     let pull = Pull::new("readers", TOPIC, 0, stored.offset);
     let pulled = reader.pull(&pull).await.map_err(violated)?;
     let same = pulled.records.first().is_some_and(|record| {

@@ -26,12 +26,7 @@ struct Reader {
 
 impl Reader {
     fn start(run: &Run, topic: &str) -> Reader {
-        let nodes: Vec<SocketAddr> = run
-            .cluster
-            .nodes()
-            .iter()
-            .map(|node| node.address)
-            .collect();
+        let nodes: Vec<SocketAddr> = run.cluster.iter().map(|node| node.address).collect();
         let mut pull = Pull {
             suspend: Some(ms(500)),
             ..Pull::new(GROUP, topic, 0, 0)

@@ -42,11 +42,7 @@ pub async fn one_way(run: &mut Run, of_leader: bool) -> Result {
         ("inbound cut of", deaf as fn(usize, usize) -> Vec<Cut>),
         ("outbound cut of", mute),
     ] {
-        let victim = if of_leader {
-            run.cluster.leader().await?
-        } else {
-            run.some_follower().await?
-        };
+        let victim = run.leader_or_follower(of_leader).await?;
         let cut = run.inject(Fault::Cut(cuts(victim, 3))).await?;
         let begun = cut.since;
         sleep(SETTLES_WITHIN).await;

@@ -62,24 +62,17 @@ pub async fn other_groups_node(run: &mut Run) -> Result {
     let leader = run.cluster.leader().await?;
     let victim = (leader + 1) % 3;
     run.cluster.kill(&[victim])?;
-    let own = run.cluster[victim].lines.clone();
+    let own = fs_err::read(&run.cluster[victim].file)?;
     let dir = run.dir.join("foreign").display().to_string();
-    for (key, value) in [
-        ("dLegerGroup", "foreign"),
-        ("brokerName", "foreign"),
-        ("storePathRootDir", &dir),
-    ] {
-        run.cluster[victim]
-            .lines
-            .insert(key.to_owned(), value.to_owned());
-    }
+    let keys = format!("dLegerGroup=foreign\nbrokerName=foreign\nstorePathRootDir={dir}");
+    run.cluster[victim].configure(&keys)?;
     let foreign = run.fault("foreign-node", format!("n{victim}"));
     run.cluster.spawn(victim)?;
     run.wait_acknowledged(100).await?;
     sleep(secs(4)).await;
     let view = View::of(run.cluster[victim].address, secs(2)).await;
     run.cluster.kill(&[victim])?;
-    run.cluster[victim].lines = own;
+    fs_err::write(&run.cluster[victim].file, own)?;
     match view {
         Ok(view) => run.require(!view.leads && view.applied.unwrap_or(0) == 0, || {
             format!("a node of another group joined this one: {view:?}")
@@ -109,8 +102,7 @@ pub async fn flipped_bits(run: &mut Run) -> Result {
             }
         };
         let peers = [0, 1, 2].map(peer).join(";");
-        let lines = &mut run.cluster[at].lines;
-        lines.insert("dLegerPeers".to_owned(), peers);
+        run.cluster[at].configure(&format!("dLegerPeers={peers}"))?;
     }
     run.cluster.restart_dead().await?;
     run.begin_load();
@@ -127,11 +119,8 @@ pub async fn flipped_bits(run: &mut Run) -> Result {
 async fn flip_one(run: &mut Run, proxy: &Proxy) -> Result {
     let (flipped, connections) = (proxy.flipped(), proxy.connections());
     proxy.flip_once();
-    let begun = Instant::now();
-    while proxy.flipped() == flipped && begun.elapsed() < secs(3) {
-        sleep(ms(5)).await;
-    }
-    if proxy.flipped() == flipped {
+    let has_flipped = async || ensure(proxy.flipped() != flipped, ());
+    if retry(secs(3), ms(5), has_flipped).await.is_err() {
         // No large enough frame passed through this proxy.
         proxy.disarm();
         run.fault_skipped("flip", "no large enough frame passed through");
@@ -139,10 +128,9 @@ async fn flip_one(run: &mut Run, proxy: &Proxy) -> Result {
     }
     let flip = run.fault("flip", "one bit");
     let begun = Instant::now();
-    while proxy.connections() == connections && begun.elapsed() < CUT_OFF_WITHIN {
-        sleep(ms(5)).await;
-    }
-    run.require_in_time(proxy.connections() > connections, || {
+    let is_replaced = async || ensure(proxy.connections() > connections, ());
+    let replaced = retry(CUT_OFF_WITHIN, ms(5), is_replaced).await;
+    run.require_in_time(replaced.is_ok(), || {
         format!("a connection stayed open for {CUT_OFF_WITHIN:?} after a flipped bit")
     });
     run.measurement_ms("a damaged connection was replaced", begun.elapsed());
@@ -175,24 +163,15 @@ pub async fn old_routes(run: &mut Run) -> Result {
 async fn routes_agree(run: &mut Run, nodes: &[usize]) -> Result {
     let begun = Instant::now();
     wait_until(ROUTES_AGREE_WITHIN, async || {
-        let leader = run
-            .cluster
-            .leader()
-            .await
-            .map_err(|error| error.to_string())?;
+        let leader = run.cluster.leader().await?;
         let wanted = BTreeSet::from([run.cluster[leader].address.to_string()]);
         let mut named = BTreeSet::new();
         for at in nodes {
             let named_by_it = leader_by_route(run, *at).await;
             named.insert(named_by_it.unwrap_or_else(|error| error.to_string()));
         }
-        if named == wanted {
-            Ok(())
-        } else {
-            Err(format!(
-                "the name servers of {nodes:?} name {named:?}, not {wanted:?}"
-            ))
-        }
+        let lack = format!("the name servers of {nodes:?} name {named:?}, not {wanted:?}");
+        ensure(named == wanted, violated(lack))
     })
     .await?;
     run.measurement_ms("the routes agreed", begun.elapsed());

@@ -89,8 +89,7 @@ async fn require_seen(run: &Run, at: usize) -> Result {
 async fn records(run: &Run, topic: &str) -> Result<Vec<Record>> {
     // Retry, because the leader refuses reads whenever it briefly has no lease.
     wait_until(PROGRESS_TIMEOUT, async || {
-        let leader = run.cluster.leader().await?;
-        let connection = run.cluster.connect(leader).await?;
+        let connection = run.cluster.connect_leader().await?;
         let end = connection.max_offset(topic, 0).await.map_err(violated)?;
         let pull = Pull::new("chaos_clock", topic, 0, 0);
         connection.pull_up_to(pull, end).await.map_err(violated)
@@ -152,8 +151,7 @@ async fn send_delayed(run: &Run, key: &str, level: u32) -> Result<Instant> {
         .with_property("DELAY", &level.to_string());
     let begun = Instant::now();
     loop {
-        let leader = run.cluster.leader().await?;
-        let connection = run.cluster.connect(leader).await?;
+        let connection = run.cluster.connect_leader().await?;
         // Delayed messages are not deduplicated, so retry only after a definite refusal.
         match connection.send(&message, &SendOptions::default()).await {
             SendOutcome::Ok(_) => return Ok(Instant::now()),

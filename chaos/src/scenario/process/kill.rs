@@ -31,10 +31,7 @@ pub async fn fault_followers(run: &mut Run, fault: fn(usize) -> Fault) -> Result
         run.wait_acknowledged(50).await?;
         run.end(affected).await?;
         run.require_only_its_sends_failed(victim, begun)?;
-        let terms = run.terms_since(begun)?;
-        run.require(terms == 0, || {
-            format!("cutting n{victim} off cost {terms} terms")
-        });
+        run.require_same_term(begun, &format!("cutting n{victim} off"))?;
         run.require_leader(leader).await?;
     }
     Ok(())

@@ -66,7 +66,7 @@ pub async fn dead_core(run: &mut Run) -> Result {
     let status = run.cluster.wait_end(leader, ENDS_WITHIN).await?;
     run.measurement_ms("the node exited after its core failed", begun.elapsed());
     drop(injected);
-    let log = run.cluster[leader].log_text()?;
+    let log = run.cluster[leader].log();
     let logged_cause = log.contains("quorumlog stops because of a fatal error: ");
     run.require(
         status.code().is_some_and(|code| code != 0) && logged_cause,

@@ -117,10 +117,10 @@ async fn heal(run: &mut Run) -> Result {
 async fn look(run: &mut Run, whole: bool) -> Result {
     run.cluster.unexpected_ends()?;
     for at in 0..run.cluster.len() {
-        let log = fs_err::read(&run.cluster[at].log)?;
+        let log = fs_err::read(&run.cluster[at].log_file)?;
         let panic = first_panic(&log);
         run.require(panic.is_none(), || format!("n{at} panicked: {panic:?}"));
-        if whole && run.cluster[at].is_running() {
+        if whole && run.cluster[at].is_started() {
             require_low_usage(run, at).await?;
         }
     }

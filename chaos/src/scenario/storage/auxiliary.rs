@@ -93,14 +93,8 @@ pub async fn vote(run: &mut Run) -> Result {
         }
         run.end(damaged).await?;
         let marker = run.cluster[at].store.join("unfilled");
-        wait_until(PROGRESS_TIMEOUT, async || {
-            if marker.exists() {
-                Err(format!("n{at} does not vote again"))
-            } else {
-                Ok(())
-            }
-        })
-        .await?;
+        let votes = async || ensure(!marker.exists(), format!("n{at} does not vote again"));
+        wait_until(PROGRESS_TIMEOUT, votes).await?;
     }
     Ok(())
 }

@@ -80,7 +80,7 @@ impl Flipped {
     async fn wait_logged(&self, run: &Run, at: usize, what: &str) -> Result {
         let entry = format!("entry {} at", self.index);
         wait_until(PROGRESS_TIMEOUT, async || {
-            let log = run.cluster[at].log_text().unwrap_or_default();
+            let log = run.cluster[at].log();
             let said = log
                 .lines()
                 .find(|line| line.contains(&entry) && line.contains(what));

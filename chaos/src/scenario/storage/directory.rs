@@ -145,11 +145,8 @@ pub async fn missing_old(run: &mut Run) -> Result {
         }
         fs_err::remove_file(&old.path)?;
         run.cluster.restart_dead().await?;
-        wait_until(PROGRESS_TIMEOUT, async || {
-            let is_back = old.path.exists().then_some(());
-            is_back.ok_or("the segment is not repaired")
-        })
-        .await?;
+        let is_back = async || ensure(old.path.exists(), "the segment is not repaired");
+        wait_until(PROGRESS_TIMEOUT, is_back).await?;
         run.end(removed).await?;
         read_all(run, at, "after the repair").await?;
     }

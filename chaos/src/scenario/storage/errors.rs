@@ -19,15 +19,6 @@ const READS: &str = "pread64,preadv,preadv2";
 /// Time allowed for a node to exit after a failed write.
 const GIVES_UP_WITHIN: Duration = secs(10);
 
-/// Returns the leader if `leads` is set, and otherwise a random follower.
-async fn node(run: &mut Run, leads: bool) -> Result<usize> {
-    if leads {
-        Ok(run.cluster.leader().await?)
-    } else {
-        run.some_follower().await
-    }
-}
-
 pub async fn write_or_sync(run: &mut Run) -> Result {
     // The fault names the active segment, which must therefore not be sealed before the injection.
     let setup = small_segments(run).with("mappedFileSizeCommitLog", "67108864");
@@ -38,7 +29,7 @@ pub async fn write_or_sync(run: &mut Run) -> Result {
         (true, WRITES),
         (false, WRITES),
     ] {
-        let at = node(run, leads).await?;
+        let at = run.leader_or_follower(leads).await?;
         let segment = damage::last_segment(&run.cluster[at].store)?;
         let once = SyscallFault::new(calls, Effect::Error("EIO")).when("1");
         let failed = run.minority_fault("io-error", format!("n{at}: {calls}"));
@@ -166,7 +157,7 @@ async fn fills_without_gap(run: &mut Run) -> Result {
 pub async fn read_only(run: &mut Run) -> Result {
     start_on_disks(run, Kind::Ext4).await?;
     for leads in [true, false] {
-        let at = node(run, leads).await?;
+        let at = run.leader_or_follower(leads).await?;
         let failed = run.minority_fault("read-only", format!("n{at}"));
         run.disks[at].fail_read_only()?;
         exits_with_error(&mut run.cluster, at).await?;
@@ -241,9 +232,7 @@ fn shorten_next_write(store: &Path, pid: u32) -> Result {
     }
     let is_shortened = is_in_time && is_written();
     limit_file_size(pid, "unlimited:unlimited")?;
-    is_shortened
-        .then_some(())
-        .ok_or_else(|| invalid("no append was shortened"))
+    ensure(is_shortened, invalid("no append was shortened"))
 }
 
 fn limit_file_size(pid: u32, limit: &str) -> Result<(), ClusterError> {

@@ -1,7 +1,7 @@
 //! Full disks (D17, D18). A node with a full disk gives definite refusals, does not affect other
 //! nodes, and recovers when space is freed.
 
-use super::readback::{read_back, read_through, require_all};
+use super::readback::{read_all, read_through, require_all};
 use super::{may_exit, require_no_leader, segments, start_large, wait_segments};
 use crate::history::{Event, What};
 use crate::scenario::prelude::*;
@@ -47,7 +47,7 @@ pub async fn follower(run: &mut Run) -> Result {
     run.disks[at].empty()?;
     drop(full);
     run.cluster.unexpected_ends()?;
-    let running = run.cluster[at].is_running();
+    let running = run.cluster[at].is_started();
     run.require(running, || {
         format!("n{at} exited when its disk was full, but it must recover without a restart")
     });
@@ -109,8 +109,7 @@ pub async fn all(run: &mut Run) -> Result {
         format!("on full disks {acknowledged} were acknowledged and {refused} refused")
     });
     for at in 0..3 {
-        let back = read_back(run, at).await?;
-        require_all(run, at, "with a full disk", &back);
+        read_all(run, at, "with a full disk").await?;
     }
     // A restart truncates the log's tail, which frees space that the node must allocate again.
     for at in 0..3 {
@@ -138,9 +137,7 @@ pub async fn segment_roll(run: &mut Run) -> Result {
         run.end(fault).await?;
         run.catches_up(at, PROGRESS_TIMEOUT).await?;
     }
-    let back = read_back(run, at).await?;
-    require_all(run, at, "after space was freed", &back);
-    Ok(())
+    read_all(run, at, "after space was freed").await
 }
 
 /// A node may have exited for lack of space. If so, requires that it logged the cause, and restarts
@@ -149,7 +146,7 @@ async fn survives_or_logs_the_cause(run: &mut Run, at: usize) -> Result {
     let ended = may_exit(run, at, secs(1)).await?;
     run.measurement("ended", f64::from(u8::from(ended.is_some())));
     if let Some(status) = ended {
-        let logged_cause = run.cluster[at].log_text()?.contains("No space left");
+        let logged_cause = run.cluster[at].log().contains("No space left");
         run.require(
             logged_cause && status.code().is_some_and(|code| code != 0),
             || format!("n{at} exited with {status}; logged the cause: {logged_cause}"),

@@ -78,7 +78,7 @@ async fn exits_with_error(cluster: &mut Cluster, at: usize) -> Result<String> {
     let status = cluster.wait_end(at, ENDS_WITHIN).await?;
     match status.code() {
         None | Some(0) => Err(violated(format!("n{at} exited with {status}"))),
-        Some(_) => Ok(cluster[at].log_text()?),
+        Some(_) => Ok(cluster[at].log()),
     }
 }
 

@@ -8,6 +8,7 @@ use crate::scenario::prelude::*;
 
 /// The text that a node logs when it installs a snapshot.
 const RECEIVED: &str = "restarting to install the leader's snapshot";
+const NOT_DELETED: &str = "old segments are not deleted";
 
 async fn start_with(run: &mut Run, setup: Setup) -> Result {
     run.options.retention = true;
@@ -18,11 +19,8 @@ async fn start_with(run: &mut Run, setup: Setup) -> Result {
 }
 
 async fn start(run: &mut Run) -> Result {
-    start_with(
-        run,
-        small_segments(run).with("fileReservedBytes", "2097152"),
-    )
-    .await
+    let setup = small_segments(run).with("fileReservedBytes", "2097152");
+    start_with(run, setup).await
 }
 
 /// Returns the first log positions of a node's oldest and newest segments.
@@ -44,12 +42,8 @@ async fn leave_behind(run: &mut Run, at: usize) -> Result {
             1 << 20
         };
     let purged = |other: usize| bounds(run, other % 3).is_ok_and(|(first, _)| first > end);
-    wait_until(2 * PROGRESS_TIMEOUT, async || {
-        (purged(at + 1) && purged(at + 2))
-            .then_some(())
-            .ok_or("old segments are not deleted")
-    })
-    .await
+    let are_purged = async || ensure(purged(at + 1) && purged(at + 2), NOT_DELETED);
+    wait_until(2 * PROGRESS_TIMEOUT, are_purged).await
 }
 
 async fn is_purged(run: &Run, at: usize) -> Result {
@@ -65,13 +59,9 @@ async fn gets_snapshot(run: &Run, at: usize) -> Result {
 }
 
 async fn wait_logged(run: &Run, at: usize, text: &str) -> Result {
-    wait_until(PROGRESS_TIMEOUT, async || {
-        match run.cluster[at].log_text() {
-            Ok(log) if log.contains(text) => Ok(()),
-            _ => Err(format!("n{at} did not log {text:?}")),
-        }
-    })
-    .await
+    let lack = format!("n{at} did not log {text:?}");
+    let is_logged = async || ensure(run.cluster[at].log().contains(text), &lack);
+    wait_until(PROGRESS_TIMEOUT, is_logged).await
 }
 
 /// Waits until the node has caught up and removed the temporary files of the transfer.
@@ -218,13 +208,8 @@ pub async fn idle(run: &mut Run) -> Result {
     let at = run.some_follower().await?;
     delete_expired(run, at).await?;
     let has_one = |at| bounds(run, at).is_ok_and(|(first, last)| first == last);
-    wait_until(PROGRESS_TIMEOUT, async || {
-        (0..3)
-            .all(has_one)
-            .then_some(())
-            .ok_or("old segments are not deleted")
-    })
-    .await?;
+    let are_purged = async || ensure((0..3).all(has_one), NOT_DELETED);
+    wait_until(PROGRESS_TIMEOUT, are_purged).await?;
     kill_one(run, at).await?;
     wipe(run, at)?;
     run.cluster.spawn(at)?;
@@ -263,14 +248,11 @@ pub async fn damaged(run: &mut Run) -> Result {
 
 pub async fn disk_ratios(run: &mut Run) -> Result {
     run.disks = Disks::create(3, Kind::Xfs, Disk::create)?;
-    let setup = small_segments(run).with("diskReserveBytes", "4194304");
-    start_with(
-        run,
-        setup
-            .with("cleanFileForciblyEnable", "true")
-            .with("diskSpaceWarningLevelRatio", "90"),
-    )
-    .await?;
+    let setup = small_segments(run)
+        .with("diskReserveBytes", "4194304")
+        .with("cleanFileForciblyEnable", "true")
+        .with("diskSpaceWarningLevelRatio", "90");
+    start_with(run, setup).await?;
     let leader = run.cluster.leader().await?;
     let stat = rustix::fs::statvfs(run.disks[0].path()).map_err(invalid)?;
     let percent = stat.f_blocks * stat.f_frsize / 100;

@@ -60,9 +60,12 @@ fn flip(rng: &mut Rng, store: &Path, earlier: &[Flip]) -> Result<Flip> {
         let mut bytes = fs_err::read(&path).unwrap_or_default();
         // After a crash, damage beyond the durable mark is truncated like a torn write
         // (docs/durability.md). The torn-tail scenarios cover that part of the log.
-        if let Some(active) = damage::segments(store)?.pop().filter(|it| it.path == path) {
+        if let Some(active) = damage::segments(store)?
+            .pop()
+            .filter(|last| last.path == path)
+        {
             let mark = crate::offline::mark(&bytes);
-            bytes.truncate(mark.map_or(0, |it| active.offset(it.position) as usize));
+            bytes.truncate(mark.map_or(0, |mark| active.offset(mark.position) as usize));
         }
         // Target segment headers and durable marks explicitly, because they are too small to be hit
         // by chance.

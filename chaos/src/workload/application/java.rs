@@ -1,25 +1,31 @@
-//! Models of three applications that use RocketMQ's Java client 5.5 with its default settings: a
-//! producer, an ordered producer and a push consumer.
+//! A model of RocketMQ's Java client 5.5, and the producers and consumers that use it.
 //!
-//! The models keep the behavior that decides how long a failover pauses an application. A route is
-//! refreshed every 30 s, and not after an error. A send makes three attempts within 3 s, unless a
-//! selector chose its queue. A failed pull is repeated after 1 s.
+//! The model keeps the behavior that decides how long a failover pauses an application. A route is
+//! refreshed periodically, and not after an error. A send makes three attempts within 3 s, unless a
+//! selector chose its queue. A failed long poll is repeated after 1 s.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard};
-use tokio::task::JoinSet;
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
-use super::clients::connect;
-use super::ledger::{SendResult, Sent};
+use super::ledger::{Ledger, Placed, Queue, SendResult, Sent, Stream};
 use crate::wire::{
-    Connection, Consumer, FRONT, Message, Pull, Route, SendOptions, WireError, classify,
+    Connection, Consumer, FRONT, Message, Pull, Pulled, Route, SendOptions, WireError, classify,
 };
-use crate::workload::payload::{body, key_of};
+use crate::workload::payload::body;
+
+/// The timeout of a request, and of all attempts of one send (`sendMsgTimeout`).
+pub const TIMEOUT: Duration = Duration::from_secs(3);
+/// The group of the push consumer.
+pub const PUSH: &str = "applications";
+/// The group of a polling consumer that keeps its offsets in memory.
+pub const RUNNING: &str = "running";
+/// The group of a polling consumer that continues from the committed offsets after every error.
+pub const RESTARTING: &str = "restarting";
 
 const SEND_ATTEMPTS: usize = 3;
 /// `DefaultMQProducer.retryResponseCodes`.
@@ -30,124 +36,34 @@ const PULL_RETRY_DELAY: Duration = Duration::from_secs(1);
 const SEND_INTERVAL: Duration = Duration::from_millis(10);
 /// Pause between two sends of one key.
 const ORDERED_INTERVAL: Duration = Duration::from_millis(50);
-/// Number of keys of the ordered producer. The keys cover the queues of a group and three fronts.
-const KEYS: usize = 8;
-const GROUP: &str = "applications";
+/// Pause between two rounds of a polling consumer over the queues.
+const PULL_INTERVAL: Duration = Duration::from_millis(50);
 const PERM_WRITE: i32 = 2;
 
-/// A broker name and a queue id.
-type Queue = (String, i32);
-
-/// A sequence of operations that pauses as a whole.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Stream {
-    /// All sends of the unordered producer.
-    Producer,
-    /// The sends of one key by the ordered producer.
-    Ordered(usize),
-    /// The deliveries from one queue of the named broker group.
-    Consumer(String, i32),
+pub async fn connect(address: SocketAddr) -> Result<Connection, WireError> {
+    Connection::open(address, TIMEOUT).await
 }
 
-/// The observations of the applications.
-#[derive(Default)]
-pub struct Observations {
-    /// The start and the end of every successful operation, in the order of completion.
-    pub successes: BTreeMap<Stream, Vec<(Instant, Instant)>>,
-    /// All attempts of both producers.
-    pub attempts: Vec<(Stream, Sent)>,
-    /// The start of each send for which the unordered producer returned an error.
-    pub failed_sends: Vec<Instant>,
-    /// The keys of the ordered producer that were stored in more than one queue.
-    pub moved_keys: BTreeSet<usize>,
-    /// The unique keys of the messages that the consumer received.
-    pub received: HashSet<String>,
+/// Registers a consumer of `group` with a heartbeat.
+pub async fn join(broker: &Connection, group: &str, topic: &str) -> Result<(), WireError> {
+    let subscription = [Consumer::new(group, topic, "*", 1)];
+    broker.heartbeat(group, &[], &subscription).await
 }
 
-/// The running applications. Dropping the value stops them.
-pub struct JavaClients {
-    /// The time of the first periodic route refresh.
-    pub refresh_at: Instant,
-    seen: Arc<Mutex<Observations>>,
-    producers: JoinSet<()>,
-    _others: JoinSet<()>,
-}
-
-impl JavaClients {
-    /// The interval between route refreshes (`pollNameServerInterval`).
-    pub const ROUTE_INTERVAL: Duration = Duration::from_secs(30);
-    /// The time for all attempts of one send (`sendMsgTimeout`).
-    pub const SEND_TIMEOUT: Duration = Duration::from_secs(3);
-
-    /// Starts the applications with the current `route` of `topic`. The consumer reads `queues`,
-    /// which are pairs of a broker name and a queue id.
-    pub fn start(
-        name_server: SocketAddr,
-        topic: &str,
-        route: &Route,
-        queues: &[(String, i32)],
-        refresh_at: Instant,
-    ) -> JavaClients {
-        let seen = Arc::new(Mutex::new(Observations::default()));
-        let (mut producers, mut others) = (JoinSet::new(), JoinSet::new());
-        let [producer, ordered, consumer] = [false, false, true].map(|consumes| {
-            let client = Arc::new(Client {
-                name_server,
-                topic: topic.to_owned(),
-                consumes,
-                route: Mutex::new(route.clone()),
-                connections: tokio::sync::Mutex::default(),
-                seen: Arc::clone(&seen),
-            });
-            others.spawn(Arc::clone(&client).refresh_periodically(refresh_at));
-            client
-        });
-        let mut streams = vec![Stream::Producer];
-        producers.spawn(producer.produce());
-        for key in 0..KEYS {
-            streams.push(Stream::Ordered(key));
-            producers.spawn(Arc::clone(&ordered).produce_in_order(key));
-        }
-        for queue in queues {
-            streams.push(Stream::Consumer(queue.0.clone(), queue.1));
-            others.spawn(Arc::clone(&consumer).consume(queue.clone()));
-        }
-        // A stream that never succeeds must be visible too.
-        for stream in streams {
-            seen.lock().successes.entry(stream).or_default();
-        }
-        JavaClients {
-            refresh_at,
-            seen,
-            producers,
-            _others: others,
-        }
-    }
-
-    /// Returns the observations so far. The clients block while the guard exists.
-    pub fn seen(&self) -> MutexGuard<'_, Observations> {
-        self.seen.lock()
-    }
-
-    /// Stops both producers. The consumer keeps running.
-    pub async fn stop_producers(&mut self) {
-        self.producers.shutdown().await;
-    }
-}
-
-/// The route and the connections of one application (`MQClientInstance`).
-struct Client {
-    name_server: SocketAddr,
-    topic: String,
-    consumes: bool,
-    route: Mutex<Route>,
-    connections: tokio::sync::Mutex<BTreeMap<SocketAddr, Arc<Connection>>>,
-    seen: Arc<Mutex<Observations>>,
+/// The route and the connections of one producer or consumer (`MQClientInstance`).
+pub struct Client {
+    pub name_server: SocketAddr,
+    pub topic: String,
+    /// The consumer group, or `None` for a producer.
+    pub group: Option<&'static str>,
+    pub route: Mutex<Route>,
+    pub connections: tokio::sync::Mutex<BTreeMap<SocketAddr, Arc<Connection>>>,
+    pub ledger: Arc<Mutex<Ledger>>,
 }
 
 impl Client {
-    async fn refresh_periodically(self: Arc<Self>, first: Instant) {
-        let mut timer = tokio::time::interval_at(first.into(), JavaClients::ROUTE_INTERVAL);
+    pub async fn refresh_periodically(self: Arc<Self>, first: Instant, interval: Duration) {
+        let mut timer = tokio::time::interval_at(first.into(), interval);
         loop {
             timer.tick().await;
             self.refresh().await;
@@ -163,13 +79,19 @@ impl Client {
         }
     }
 
-    /// Returns a connection to the master of `broker`. A consumer also accepts a slave, and sends a
-    /// heartbeat on every new connection. Only a missing address causes a route refresh.
+    /// Discards the route and the connections, as a restart of the client does.
+    async fn reset(&self) {
+        *self.route.lock() = Route::default();
+        self.connections.lock().await.clear();
+    }
+
+    /// Returns a connection to the master of `broker`. A consumer also accepts a slave, and the
+    /// push consumer sends a heartbeat on a new connection. A missing address causes a refresh.
     async fn connection(&self, broker: &str) -> Result<Arc<Connection>, WireError> {
         let address = || {
             let route = self.route.lock();
             let (id, address) = route.broker(broker)?.broker_addrs.first_key_value()?;
-            (*id == 0 || self.consumes).then(|| address.parse::<SocketAddr>().ok())?
+            (*id == 0 || self.group.is_some()).then(|| address.parse::<SocketAddr>().ok())?
         };
         if address().is_none() {
             self.refresh().await;
@@ -177,13 +99,13 @@ impl Client {
         let missing = || WireError::Closed(format!("the route has no address for {broker}"));
         let address = address().ok_or_else(missing)?;
         let mut connections = self.connections.lock().await;
-        if let Some(open) = connections.get(&address).filter(|it| it.closed().is_none()) {
+        connections.retain(|_, open| open.closed().is_none());
+        if let Some(open) = connections.get(&address) {
             return Ok(Arc::clone(open));
         }
         let open = Arc::new(connect(address).await?);
-        if self.consumes {
-            let subscription = [Consumer::new(GROUP, &self.topic, "*", 1)];
-            open.heartbeat(GROUP, &[], &subscription).await?;
+        if self.group == Some(PUSH) {
+            join(&open, PUSH, &self.topic).await?;
         }
         connections.insert(address, Arc::clone(&open));
         Ok(open)
@@ -200,35 +122,49 @@ impl Client {
     /// Makes one attempt to send the message with the unique `key`, and records the attempt.
     async fn attempt(&self, stream: Stream, key: &str, queue: &Queue, timeout: Duration) -> Sent {
         let begun = Instant::now();
-        let message = Message::new(&self.topic, queue.1, key, body(key, 128));
+        let message = Message::new(&self.topic, queue.id, key, body(key, 128));
         let options = SendOptions {
-            broker_name: Some(queue.0.clone()),
+            broker_name: Some(queue.broker.clone()),
             timeout: Some(timeout),
             ..SendOptions::default()
         };
-        let (to, outcome) = match self.connection(&queue.0).await {
+        let (to, outcome) = match self.connection(&queue.broker).await {
             Ok(broker) => {
                 let reply = broker.send_reply(&message, &options).await;
                 (Some(broker.peer()), Some(classify(reply)))
             }
             Err(_) => (None, None),
         };
-        let mut seen = self.seen.lock();
-        let sent = Sent::new(key.to_owned(), to, begun, outcome);
+        // The completion time is taken under the lock, which keeps the sends sorted.
+        let mut ledger = self.ledger.lock();
+        let sent = Sent::new(stream.clone(), key, to, begun, outcome);
         if sent.result == SendResult::Ok {
-            let successes = seen.successes.entry(stream.clone()).or_default();
-            successes.push((begun, sent.done));
+            ledger.succeeded(stream, begun..sent.done);
         }
-        seen.attempts.push((stream, sent.clone()));
+        ledger.sends.push(sent.clone());
         sent
     }
 
-    async fn produce(self: Arc<Self>) {
+    /// Sends to `queue` without retries, and resets the client after each failure.
+    pub async fn produce_to(self: Arc<Self>, queue: Queue) {
+        for number in 0_u64.. {
+            let key = format!("q{}-{number}", queue.id);
+            let sent = self.attempt(Stream::Producer, &key, &queue, TIMEOUT).await;
+            if sent.place.is_none() {
+                self.reset().await;
+                sleep(SEND_INTERVAL).await;
+            }
+            sleep(SEND_INTERVAL).await;
+        }
+    }
+
+    /// Sends to all writable queues in turn.
+    pub async fn produce(self: Arc<Self>) {
         let mut turn = 0;
         for number in 0_u64.. {
             let begun = Instant::now();
             if !self.send(&format!("p-{number}"), &mut turn).await {
-                self.seen.lock().failed_sends.push(begun);
+                self.ledger.lock().failed_sends.push(begun);
             }
             sleep(SEND_INTERVAL).await;
         }
@@ -240,34 +176,34 @@ impl Client {
         let (begun, queues) = (Instant::now(), self.writable().await);
         let mut failed = None;
         for _ in 0..SEND_ATTEMPTS {
-            let left = JavaClients::SEND_TIMEOUT.checked_sub(begun.elapsed());
+            let left = TIMEOUT.checked_sub(begun.elapsed());
             let Some((queue, left)) = next_queue(&queues, turn, failed).zip(left) else {
                 break;
             };
             let sent = self.attempt(Stream::Producer, key, queue, left).await;
-            if sent.place.is_some() || sent.code.is_some_and(|it| !RETRIED_CODES.contains(&it)) {
+            let is_final = sent.code.is_some_and(|code| !RETRIED_CODES.contains(&code));
+            if sent.place.is_some() || is_final {
                 return sent.place.is_some();
             }
-            failed = Some(queue.0.as_str());
+            failed = Some(queue.broker.as_str());
         }
         false
     }
 
     /// Sends with the selector `key % size`. The application repeats a failed message, because the
     /// next message of the key must not overtake it.
-    async fn produce_in_order(self: Arc<Self>, key: usize) {
+    pub async fn produce_in_order(self: Arc<Self>, key: usize) {
         let (mut number, mut first) = (0_u64, None);
         loop {
             let queues = self.writable().await;
             if let Some(queue) = key.checked_rem(queues.len()).map(|at| &queues[at]) {
                 let unique = format!("o{key}-{number}");
-                let timeout = JavaClients::SEND_TIMEOUT;
-                let attempt = self.attempt(Stream::Ordered(key), &unique, queue, timeout);
+                let attempt = self.attempt(Stream::Ordered(key), &unique, queue, TIMEOUT);
                 if let Some((id, _)) = attempt.await.place {
                     number += 1;
-                    let group = queue.0.split(FRONT).next().map(str::to_owned);
+                    let group = queue.broker.split(FRONT).next().map(str::to_owned);
                     if *first.get_or_insert((group.clone(), id)) != (group, id) {
-                        self.seen.lock().moved_keys.insert(key);
+                        self.ledger.lock().moved_keys.insert(key);
                     }
                 }
             }
@@ -275,45 +211,88 @@ impl Client {
         }
     }
 
-    async fn consume(self: Arc<Self>, (broker, queue): Queue) {
+    /// Pulls once, records the deliveries, and advances `pull`. The Java client adopts the next
+    /// offset of every response, including a correction.
+    async fn pull(&self, queue: &Queue, pull: &mut Pull) -> Result<Pulled, WireError> {
+        let begun = Instant::now();
+        let pulled = self.connection(&queue.broker).await?.pull(pull).await?;
+        pull.offset = pulled.next;
+        let mut ledger = self.ledger.lock();
+        let messages = Placed::all(queue, &pulled.records);
+        ledger.consumed(&pull.group, queue, messages, pulled.next);
+        if !pulled.records.is_empty() {
+            ledger.succeeded(Stream::Consumer(queue.clone()), begun..Instant::now());
+        }
+        Ok(pulled)
+    }
+
+    /// Consumes `queue` with long polls, as a push consumer does.
+    pub async fn consume(self: Arc<Self>, queue: Queue) {
         let mut pull = Pull {
             subscription: None,
             subscription_version: 1,
             suspend: Some(LONG_POLL),
-            ..Pull::new(GROUP, &self.topic, queue, 0)
+            ..Pull::new(PUSH, &self.topic, queue.id, 0)
         };
         loop {
-            let begun = Instant::now();
-            let pulled = async { self.connection(&broker).await?.pull(&pull).await };
-            let Ok(pulled) = pulled.await else {
+            if self.pull(&queue, &mut pull).await.is_err() {
                 sleep(PULL_RETRY_DELAY).await;
-                continue;
-            };
-            pull.offset = pulled.next;
-            if !pulled.records.is_empty() {
-                let mut seen = self.seen.lock();
-                let keys = pulled.records.iter().flat_map(|it| key_of(&it.body));
-                seen.received.extend(keys);
-                let stream = Stream::Consumer(broker.clone(), queue);
-                let successes = seen.successes.entry(stream).or_default();
-                successes.push((begun, Instant::now()));
             }
         }
+    }
+
+    /// Polls `queues` in turn, and resets the client after each error.
+    pub async fn poll(self: Arc<Self>, queues: Vec<Queue>) {
+        let mut offsets = vec![None; queues.len()];
+        loop {
+            for (at, queue) in queues.iter().enumerate() {
+                if self.drain(queue, &mut offsets[at]).await.is_err() {
+                    self.reset().await;
+                    if self.group == Some(RESTARTING) {
+                        offsets.fill(None);
+                    }
+                    break;
+                }
+            }
+            sleep(PULL_INTERVAL).await;
+        }
+    }
+
+    /// Pulls `queue` from `offset`, or from the committed offset, to its end, and commits.
+    async fn drain(&self, queue: &Queue, offset: &mut Option<i64>) -> Result<(), WireError> {
+        let (group, topic, id) = (self.group.unwrap_or_default(), &self.topic, queue.id);
+        let broker = self.connection(&queue.broker).await?;
+        if offset.is_none() {
+            *offset = broker.consumer_offset(group, topic, id).await?;
+        }
+        let start = match *offset {
+            Some(offset) => offset,
+            // With `CONSUME_FROM_LAST_OFFSET`, a lost offset shows as missed messages.
+            None => broker.max_offset(topic, id).await?,
+        };
+        let mut pull = Pull::new(group, topic, id, start);
+        loop {
+            let pulled = self.pull(queue, &mut pull).await?;
+            *offset = Some(pulled.next);
+            if pulled.records.is_empty() || pulled.next >= pulled.max {
+                break;
+            }
+        }
+        if pull.offset != start {
+            // The Java client sends its commits one-way, so it ignores their errors.
+            let _ignored = broker.commit_offset(group, topic, id, pull.offset).await;
+        }
+        Ok(())
     }
 }
 
 /// Returns the writable queues of the brokers that have a master, sorted by broker name, as
 /// `MQClientInstance.topicRouteData2TopicPublishInfo` does.
 fn writable(route: &Route) -> Vec<Queue> {
-    let has_master = |name| {
-        route
-            .broker(name)
-            .is_some_and(|it| it.broker_addrs.contains_key(&0))
-    };
     let mut queues = Vec::new();
     for data in &route.queue_datas {
-        if data.perm & PERM_WRITE != 0 && has_master(data.broker_name.as_str()) {
-            queues.extend((0..data.write_queue_nums).map(|id| (data.broker_name.clone(), id)));
+        if data.perm & PERM_WRITE != 0 && route.has_master(&data.broker_name) {
+            queues.extend((0..data.write_queue_nums).map(|id| Queue::new(&data.broker_name, id)));
         }
     }
     queues.sort();
@@ -331,7 +310,7 @@ fn next_queue<'a>(
         turn.checked_rem(queues.len()).map(|at| &queues[at])
     };
     let mut round = (0..queues.len()).filter_map(|_| next());
-    let other = round.find(|queue| Some(queue.0.as_str()) != failed);
+    let other = round.find(|queue| Some(queue.broker.as_str()) != failed);
     other.or_else(next)
 }
 
@@ -341,7 +320,8 @@ mod tests {
 
     #[test]
     fn a_retry_avoids_the_failed_broker_unless_it_is_the_only_broker() {
-        let queues = [("a", 0), ("a", 1), ("a", 2), ("b", 0)].map(|(it, id)| (it.to_owned(), id));
+        let queues = [("a", 0), ("a", 1), ("a", 2), ("b", 0)];
+        let queues = queues.map(|(broker, id)| Queue::new(broker, id));
         assert_eq!(next_queue(&queues, &mut 0, None), Some(&queues[1]));
         assert_eq!(next_queue(&queues, &mut 0, Some("a")), Some(&queues[3]));
         assert!(next_queue(&queues[..3], &mut 0, Some("a")).is_some());

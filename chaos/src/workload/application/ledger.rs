@@ -4,16 +4,36 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::time::Instant;
 
 use crate::wire::{Record, SendOutcome, code};
 use crate::workload::payload::key_of;
 
-/// The consumer group whose consumer keeps its offsets in memory.
-pub const RUNNING: &str = "running";
-/// The consumer group whose consumer restarts after every error.
-pub const RESTARTING: &str = "restarting";
-const GROUPS: [&str; 2] = [RUNNING, RESTARTING];
+/// A queue of the application's topic.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Queue {
+    pub broker: String,
+    pub id: i32,
+}
+
+impl Queue {
+    pub fn new(broker: &str, id: i32) -> Queue {
+        let broker = broker.to_owned();
+        Queue { broker, id }
+    }
+}
+
+/// A sequence of operations that pauses as a whole.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Stream {
+    /// All sends of the unordered producers.
+    Producer,
+    /// The sends of one key by the ordered producer.
+    Ordered(usize),
+    /// The deliveries from one queue.
+    Consumer(Queue),
+}
 
 /// The result of a send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,6 +68,7 @@ impl fmt::Display for SendResult {
 /// One completed send.
 #[derive(Clone, Debug)]
 pub struct Sent {
+    pub(crate) stream: Stream,
     /// The message's unique key.
     pub key: String,
     /// The broker that received the request, if any.
@@ -66,8 +87,9 @@ pub struct Sent {
 
 impl Sent {
     /// Describes a send that completes now. `outcome` is `None` if the message was not sent.
-    pub(super) fn new(
-        key: String,
+    pub(crate) fn new(
+        stream: Stream,
+        key: &str,
         to: Option<SocketAddr>,
         begun: Instant,
         outcome: Option<SendOutcome>,
@@ -84,7 +106,8 @@ impl Sent {
         };
         let stored = outcome.as_ref().and_then(SendOutcome::stored);
         Sent {
-            key,
+            stream,
+            key: key.to_owned(),
             to,
             begun,
             done: Instant::now(),
@@ -99,29 +122,35 @@ impl Sent {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Placed {
     key: String,
-    place: (i32, i64),
+    queue: Queue,
+    offset: i64,
 }
 
 impl Placed {
-    /// Takes the key from the body, so that a corrupt message counts as missing.
-    pub fn of(record: &Record) -> Placed {
-        Placed {
+    /// Takes the keys from the bodies, so that a corrupt message counts as missing.
+    pub fn all(queue: &Queue, records: &[Record]) -> impl Iterator<Item = Placed> {
+        records.iter().map(|record| Placed {
             key: key_of(&record.body).unwrap_or_else(|damage| format!("damaged: {damage}")),
-            place: (record.queue, record.offset),
-        }
+            queue: Queue::new(&queue.broker, record.queue),
+            offset: record.offset,
+        })
     }
 }
 
 /// The result of comparing the sends and deliveries with the stored messages.
+///
+/// The last three lists are violations only if each queue has one producer, which does not retry.
 #[derive(Clone, Debug, Default)]
 pub struct Audit {
     /// Number of sends that returned `SEND_OK`.
     pub acknowledged: u64,
     /// Number of sends that a broker refused.
     pub refused: u64,
-    /// Number of sends with an unknown result, and how many of them are stored.
-    pub unknown: (u64, u64),
-    /// Number of stored messages.
+    /// Number of sends with an unknown result.
+    pub unknown: u64,
+    /// Number of sends with an unknown result whose message is stored.
+    pub unknown_found: u64,
+    /// Number of distinct stored messages.
     pub stored: u64,
     /// The acknowledged messages that are not stored, in the order of their acknowledgement.
     pub lost: Vec<Sent>,
@@ -139,36 +168,51 @@ pub struct Audit {
     pub reused_offsets: Vec<String>,
 }
 
+/// The progress of one consumer group.
+#[derive(Default)]
+pub(super) struct Consumed {
+    received: HashSet<Placed>,
+    next_offsets: BTreeMap<Queue, i64>,
+}
+
+/// The observations of all clients of an application.
 #[derive(Default)]
 pub struct Ledger {
-    /// All sends, in the order of completion.
+    /// All send attempts, in the order of completion.
     pub sends: Vec<Sent>,
-    /// The messages that each consumer group received.
-    received: BTreeMap<&'static str, HashSet<Placed>>,
-    /// The next offset of each consumer group in each queue.
-    positions: BTreeMap<(&'static str, i32), i64>,
+    /// The start and the end of every successful operation, in the order of completion.
+    pub successes: BTreeMap<Stream, Vec<Range<Instant>>>,
+    /// The start of each send for which the unordered producer returned an error.
+    pub failed_sends: Vec<Instant>,
+    /// The keys of the ordered producer that were stored in more than one queue.
+    pub moved_keys: BTreeSet<usize>,
+    /// All consumer groups, including those that have received nothing.
+    pub(super) groups: BTreeMap<String, Consumed>,
 }
 
 impl Ledger {
+    pub fn succeeded(&mut self, stream: Stream, during: Range<Instant>) {
+        self.successes.entry(stream).or_default().push(during);
+    }
+
     /// Records the response to one pull.
     pub fn consumed(
         &mut self,
-        group: &'static str,
-        queue: i32,
-        records: impl IntoIterator<Item = Placed>,
+        group: &str,
+        queue: &Queue,
+        messages: impl IntoIterator<Item = Placed>,
         next: i64,
     ) {
-        self.received.entry(group).or_default().extend(records);
-        self.positions.insert((group, queue), next);
+        let group = self.groups.entry(group.to_owned()).or_default();
+        group.received.extend(messages);
+        group.next_offsets.insert(queue.clone(), next);
     }
 
     /// Returns whether every group is beyond all of the `stored` messages.
     pub fn has_passed(&self, stored: &[Placed]) -> bool {
-        let last = BTreeMap::from_iter(stored.iter().map(|message| message.place));
-        last.into_iter().all(|(queue, offset)| {
-            GROUPS
-                .into_iter()
-                .all(|group| self.positions.get(&(group, queue)) > Some(&offset))
+        stored.iter().rev().all(|Placed { queue, offset, .. }| {
+            let mut groups = self.groups.values();
+            groups.all(|group| group.next_offsets.get(queue) > Some(offset))
         })
     }
 
@@ -181,35 +225,23 @@ impl Ledger {
         let sends = &self.sends[..count];
         let with = |result| sends.iter().filter(move |sent| sent.result == result);
         let is_stored = |sent: &&Sent| copies.contains_key(sent.key.as_str());
-        let is_missed = |message: &&Placed| {
-            let received = |group: &str| {
-                self.received
-                    .get(group)
-                    .is_some_and(|all| all.contains(*message))
-            };
-            !GROUPS.into_iter().all(received)
-        };
+        let missed = stored.iter().filter(|message| {
+            let mut groups = self.groups.values();
+            groups.any(|group| !group.received.contains(*message))
+        });
+        let lost = with(SendResult::Ok).filter(|sent| !is_stored(sent));
+        let refused_but_stored = with(SendResult::Refused).filter(is_stored);
         let duplicates = copies.iter().filter(|(_, copies)| **copies > 1);
-        let key = |sent: &Sent| sent.key.clone();
         Audit {
             acknowledged: with(SendResult::Ok).count() as u64,
             refused: with(SendResult::Refused).count() as u64,
-            unknown: (
-                with(SendResult::Unknown).count() as u64,
-                with(SendResult::Unknown).filter(is_stored).count() as u64,
-            ),
-            stored: stored.len() as u64,
-            lost: Vec::from_iter(
-                with(SendResult::Ok)
-                    .filter(|sent| !is_stored(sent))
-                    .cloned(),
-            ),
-            missed: Vec::from_iter(stored.iter().filter(is_missed).map(|one| one.key.clone())),
-            consumers_finished: true,
-            refused_but_stored: with(SendResult::Refused)
-                .filter(is_stored)
-                .map(key)
-                .collect(),
+            unknown: with(SendResult::Unknown).count() as u64,
+            unknown_found: with(SendResult::Unknown).filter(is_stored).count() as u64,
+            stored: copies.len() as u64,
+            lost: lost.cloned().collect(),
+            missed: missed.map(|message| message.key.clone()).collect(),
+            consumers_finished: self.has_passed(stored),
+            refused_but_stored: refused_but_stored.map(|sent| sent.key.clone()).collect(),
             duplicates: duplicates.map(|(key, _)| (*key).to_owned()).collect(),
             reused_offsets: self.reused_offsets(sends, stored),
         }
@@ -229,9 +261,12 @@ impl Ledger {
             }
             *highest = offset.max(*highest);
         }
-        let read = self.received.values().flatten().chain(stored);
+        let received = self.groups.values().flat_map(|group| &group.received);
+        let read = received
+            .chain(stored)
+            .map(|message| ((message.queue.id, message.offset), &message.key));
         let mut owners = HashMap::new();
-        for (place, key) in responses.chain(read.map(|message| (message.place, &message.key))) {
+        for (place, key) in responses.chain(read) {
             if *owners.entry(place).or_insert(key) != key {
                 reused.insert(key);
             }
@@ -247,7 +282,8 @@ mod tests {
     fn placed(messages: &[(&str, i64)]) -> Vec<Placed> {
         let one = |(key, offset): &(&str, i64)| Placed {
             key: (*key).to_owned(),
-            place: (0, *offset),
+            queue: Queue::new("a", 0),
+            offset: *offset,
         };
         messages.iter().map(one).collect()
     }
@@ -259,12 +295,12 @@ mod tests {
             ledger.sends.push(Sent {
                 result: *result,
                 place: offset.map(|offset| (0, offset)),
-                ..Sent::new((*key).to_owned(), None, Instant::now(), None)
+                ..Sent::new(Stream::Producer, key, None, Instant::now(), None)
             });
         }
         let next = received.last().map_or(0, |(_, offset)| offset + 1);
-        for group in GROUPS {
-            ledger.consumed(group, 0, placed(received), next);
+        for group in ["first", "second"] {
+            ledger.consumed(group, &Queue::new("a", 0), placed(received), next);
         }
         ledger
     }
@@ -280,10 +316,8 @@ mod tests {
         ];
         let stored = [("a", 0), ("e", 1 << 40)];
         let audit = ledger(&sends, &stored).audit(5, &placed(&stored));
-        assert_eq!(
-            Vec::from_iter(audit.lost.iter().map(|sent| &*sent.key)),
-            ["b"]
-        );
+        let lost: Vec<_> = audit.lost.iter().map(|sent| &*sent.key).collect();
+        assert_eq!(lost, ["b"]);
         assert!(audit.missed.is_empty() && audit.reused_offsets.is_empty());
     }
 

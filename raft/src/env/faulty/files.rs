@@ -182,7 +182,9 @@ impl FaultyFile {
 
 impl LogFile for FaultyFile {
     fn write_all_at(&self, buffers: &[&[u8]], offset: u64) -> io::Result<()> {
-        let sizes = buffers.iter().flat_map(|it| [it.as_ptr().addr(), it.len()]);
+        let sizes = buffers
+            .iter()
+            .flat_map(|buffer| [buffer.as_ptr().addr(), buffer.len()]);
         let mut sizes = sizes.chain([offset as usize]);
         if self.is_direct && sizes.any(|size| !size.is_multiple_of(DIRECT_BLOCK)) {
             return Err(io::ErrorKind::InvalidInput.into());

@@ -12,7 +12,6 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft::entry::EntryPayload;
-use openraft::raft::AppendEntriesRequest;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -20,9 +19,9 @@ use super::admission::SpaceLevel;
 use crate::env::{Env, Space, WriterMode};
 use crate::group::config::RaftConfig;
 use crate::log::Log;
-use crate::peer::{Links, PeerStatus};
-use crate::storage::entry::{LogEntry, TypeConfig};
-use crate::types::{EntryId, NodeId, NodeName, Refusal, WriteKind};
+use crate::peer::{InboundError, Links, PeerStatus};
+use crate::storage::entry::{AppendEntriesRequest, LogEntry, entry_id};
+use crate::types::{NodeId, NodeName, Refusal, WriteKind};
 
 /// Interval between checks of the local disk.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -139,29 +138,19 @@ impl DiskSpace {
     ///
     /// Blank and membership entries are always accepted. So are entries that the log already has,
     /// which a new leader sends to probe the match index.
-    pub fn check_append(&self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), String> {
+    pub fn check_append(&self, request: &AppendEntriesRequest) -> Result<(), InboundError> {
         let last = self.log.appended();
         let adds = |entry: &LogEntry| {
-            let id = EntryId {
-                term: entry.id.committed_leader_id().term,
-                index: entry.id.index(),
-            };
+            let id = entry_id(&entry.id);
             // An entry from a later term replaces an existing one and may be longer, so it counts
             // as new.
             let is_there = last.is_some_and(|last| id.index <= last.index && id.term <= last.term);
             matches!(entry.content, EntryPayload::Normal(_)) && !is_there
         };
-        if !request.entries.iter().any(adds) {
-            return Ok(());
+        if request.entries.iter().any(adds) && self.shortage().is_some() {
+            return Err(InboundError::DiskFull(NodeName(self.config.node)));
         }
-        if self.shortage().is_some() {
-            Err(format!(
-                "the disk of node {} is full: it rejects entries until space is freed",
-                NodeName(self.config.node)
-            ))
-        } else {
-            Ok(())
-        }
+        Ok(())
     }
 
     /// If this node rejects entries for lack of disk space, returns the number of bytes that must

@@ -3,13 +3,12 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use openraft::raft::AppendEntriesRequest;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::group::view::LeaderCommitIndex;
 use crate::sabotage::{self, Sabotage};
-use crate::storage::entry::TypeConfig;
+use crate::storage::entry::AppendEntriesRequest;
 
 /// Record of the messages received from leaders.
 pub(crate) struct LeaderContact {
@@ -32,7 +31,7 @@ impl LeaderContact {
         }
     }
 
-    pub(crate) fn record(&self, request: &AppendEntriesRequest<TypeConfig>) {
+    pub(crate) fn record(&self, request: &AppendEntriesRequest) {
         let now_ms = self.start.elapsed().as_millis() as u64;
         self.last_ms.store(now_ms, Ordering::Relaxed);
         record(&self.leader_commit, request);
@@ -63,7 +62,7 @@ fn previous_lease_may_last(age: Duration, lease: Duration) -> bool {
 /// terms are ignored.
 fn record(
     leader_commit: &watch::Sender<Option<LeaderCommitIndex>>,
-    request: &AppendEntriesRequest<TypeConfig>,
+    request: &AppendEntriesRequest,
 ) {
     let term = request.vote.leader_id.term;
     // The common case needs only a read lock.

@@ -186,10 +186,13 @@ impl Transfers {
             return Err(TransferError::NotLeader);
         }
         let to = self.successor(reason, &view).await?;
-        let task = tokio::spawn(async move {
+        let task = crate::tasks::detach(async move {
             let _only = transfers.running.lock().await;
             if !transfers.has_started(view.term) {
-                tracing::info!(node = %NodeName(view.node), to = %NodeName(to), ?reason, "transferring leadership");
+                tracing::info!(
+                    node = %NodeName(view.node), to = %NodeName(to), ?reason,
+                    "transferring leadership"
+                );
                 transfers.hand_over(to).await;
             }
         });
@@ -258,7 +261,10 @@ impl Transfers {
             .await
             .is_err();
         if is_late && !sabotage::on(Sabotage::EndlessTransfer) {
-            tracing::warn!(to = %NodeName(to), "the transfer of leadership has not completed: this node campaigns again");
+            tracing::warn!(
+                to = %NodeName(to),
+                "the transfer of leadership has not completed: this node campaigns again"
+            );
             let _ = raft
                 .vote(promise_request(term + 1, UNKNOWN_CANDIDATE))
                 .await;

@@ -22,7 +22,7 @@ use tokio::time::sleep;
 
 use crate::log::format::snapshot;
 use crate::log::{Log, Vote};
-use crate::peer::{CatchUp, Links, SnapshotPart};
+use crate::peer::{CatchUp, InboundError, Links, SnapshotPart};
 use crate::types::{Checkpoint, EntryId, NodeId, NodeName, Role, View};
 
 pub(super) const SNAPSHOT_BYTES_MAX: u64 = 4 << 30;
@@ -63,14 +63,14 @@ struct Offer {
 impl Offer {
     /// Accepts the snapshot if it lets the replica catch up. A replica that accepted too early
     /// would restart for every segment that the leader deletes.
-    fn check(self) -> Result<(), &'static str> {
+    fn check(self) -> Result<(), InboundError> {
         match self.shortage {
-            None if self.is_reached => Err("this node does not need the snapshot"),
+            None if self.is_reached => Err(InboundError::SnapshotNotNeeded),
             Some(_) if self.is_reached && !self.replaces_segments => {
-                Err("the snapshot would free no disk space")
+                Err(InboundError::SnapshotFreesNothing)
             }
             Some(shortage) if self.local < self.retained.saturating_add(shortage) => {
-                Err("the leader's log does not fit on this node's disk")
+                Err(InboundError::LogTooLarge)
             }
             _ => Ok(()),
         }
@@ -139,19 +139,23 @@ impl Install {
         }
     }
 
-    async fn check_offer(&self, part: &SnapshotPart, shortage: Option<u64>) -> Result<(), String> {
+    async fn check_offer(
+        &self,
+        part: &SnapshotPart,
+        shortage: Option<u64>,
+    ) -> Result<(), InboundError> {
         let log = &self.log;
         let is_reached = log.reaches(part.id).await;
         let end = log.end_position();
         let is_aligned = part.end == end || log.segment_of(part.end) == Some(part.end);
         let offer = Offer {
-            is_reached: is_reached.map_err(|error| error.to_string())?,
+            is_reached: is_reached?,
             replaces_segments: is_aligned && log.has_segments_before(part.id),
             shortage,
             local: end.saturating_sub(log.reader().first_position()),
             retained: part.retained,
         };
-        Ok(offer.check()?)
+        offer.check()
     }
 
     /// Accepts a chunk of the leader's snapshot, and saves the snapshot once it is complete.
@@ -162,14 +166,14 @@ impl Install {
         part: SnapshotPart,
         bytes: Bytes,
         shortage: Option<u64>,
-    ) -> Result<u64, String> {
+    ) -> Result<u64, InboundError> {
         let leader = Vote {
             term: part.term,
             voted_for: from,
             committed: true,
         };
         if self.log.vote() != Some(leader) || part.id.term > part.term {
-            return Err(format!("this node does not follow {}", NodeName(from)));
+            return Err(InboundError::OtherLeader(NodeName(from)));
         }
         let mut partial = self.partial.lock().await;
         if *self.saved.borrow() {
@@ -186,14 +190,17 @@ impl Install {
         let whole = snapshot::decode(&std::mem::take(&mut partial.bytes).into());
         let whole = whole
             .filter(|whole| whole.mark.id == part.id)
-            .ok_or("the snapshot is damaged")?;
+            .ok_or(InboundError::SnapshotDamaged)?;
         let saved = match shortage {
             Some(_) => self.save_on_full_disk(whole).await,
             None => self.save(whole).await,
         };
         if let Err(error) = saved {
-            tracing::warn!(%error, "cannot save the leader's snapshot, so this node cannot catch up; check the disk");
-            return Err(error.to_string());
+            tracing::warn!(
+                %error,
+                "cannot save the leader's snapshot, so this node cannot catch up; check the disk"
+            );
+            return Err(error.into());
         }
         self.saved.send_replace(true);
         Ok(received)

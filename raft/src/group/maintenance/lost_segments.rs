@@ -34,7 +34,7 @@ use crate::log::format::snapshot;
 use crate::log::{Directory, Gap, Log, Loss, Replacement, Survey, Wanted};
 use crate::peer::{Link, Links};
 use crate::storage::entry::entry_id;
-use crate::types::{Checkpoint, NodeId};
+use crate::types::{BoxError, Checkpoint, NodeId};
 
 pub(super) const COPIES_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -102,7 +102,7 @@ impl Sources {
                     new = self.locally(|_| new.extend(copies).map(|()| new)).await?;
                     "it has different entries at that position".to_string()
                 }
-                Err(why) => why,
+                Err(why) => why.to_string(),
             };
             if new.is_complete() {
                 return Ok(Some(new));
@@ -117,13 +117,10 @@ impl Sources {
         Ok(None)
     }
 
-    async fn copies(&self, source: Option<&Link>, wanted: Wanted) -> Result<Bytes, String> {
+    async fn copies(&self, source: Option<&Link>, wanted: Wanted) -> Result<Bytes, BoxError> {
         match source {
-            Some(link) => link.copies(wanted, COPIES_TIMEOUT).await,
-            None => {
-                let copies = self.locally(move |own| own.copies(wanted)).await;
-                copies.map(Bytes::from).map_err(|error| error.to_string())
-            }
+            Some(link) => Ok(link.copies(wanted, COPIES_TIMEOUT).await?),
+            None => Ok(self.locally(move |own| own.copies(wanted)).await?.into()),
         }
     }
 

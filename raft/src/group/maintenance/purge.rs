@@ -35,7 +35,10 @@ pub(crate) async fn run(raft: RaftNode, catch_up: Arc<CatchUp>) {
         match log.save_snapshot(checkpoint).await {
             Ok(()) => purge(&raft, &catch_up, index).await,
             Err(error) => {
-                tracing::warn!(%error, "cannot delete old segments: saving the snapshot failed; check the disk");
+                tracing::warn!(
+                    %error,
+                    "cannot delete old segments: saving the snapshot failed; check the disk"
+                );
                 sleep(RETRY_AFTER).await;
                 wanted.mark_changed();
             }

@@ -154,7 +154,7 @@ impl Fetcher {
                 let copies = match link.copies(Wanted::Entries(from), COPIES_TIMEOUT).await {
                     Ok(copies) => copies,
                     Err(why) => {
-                        reasons.insert(link.target, why);
+                        reasons.insert(link.target, why.to_string());
                         continue;
                     }
                 };

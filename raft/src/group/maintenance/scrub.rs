@@ -46,7 +46,11 @@ pub(crate) async fn small_files(log: Log) {
             }
         };
         if let Err(error) = checked.await {
-            tracing::warn!(%error, "cannot check the log's metadata files for damage; if this repeats, check the disk");
+            tracing::warn!(
+                %error,
+                "cannot check the log's metadata files for damage; if this repeats, check the \
+                 disk"
+            );
         }
         sleep(PAUSE_MIN).await;
     }
@@ -62,7 +66,11 @@ pub(crate) async fn segments(log: Log) {
             if let Err(error) = segment(&log, first).await
                 && log.segment_of(first) == Some(first)
             {
-                tracing::warn!(segment = first, %error, "cannot scrub a log segment (verify its checksums); if this repeats, check the disk");
+                tracing::warn!(
+                    segment = first, %error,
+                    "cannot scrub a log segment (verify its checksums); if this repeats, check \
+                     the disk"
+                );
                 if is_lost(&error) {
                     log.damaged_segments().add(first);
                 }

@@ -48,7 +48,10 @@ pub(crate) async fn bootstrap_group(
     tokio::select! {
         biased;
         () = wait_for_leader(leader_commit) => {
-            tracing::info!(node = %NodeName(node), "this node is empty and is resyncing from the leader");
+            tracing::info!(
+                node = %NodeName(node),
+                "this node is empty and is resyncing from the leader"
+            );
             return;
         }
         () = ready_to_bootstrap => {}

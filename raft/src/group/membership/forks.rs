@@ -60,7 +60,10 @@ pub(crate) async fn rejoin_if_outvoted(
             {
                 Ok(()) => drop(must_restart.send_replace(true)),
                 Err(error) => {
-                    tracing::warn!(%error, "cannot prepare the truncation of the log; check the disk")
+                    tracing::warn!(
+                        %error,
+                        "cannot prepare the truncation of the log; check the disk"
+                    )
                 }
             }
         }

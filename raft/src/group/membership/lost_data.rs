@@ -37,7 +37,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -45,9 +44,9 @@ use tokio::time::sleep;
 use super::lost_data_rules::{self as rules, Blocked, Others};
 use crate::group::config::RaftConfig;
 use crate::log::Log;
-use crate::peer::{ConfigChecksum, Links, PeerStatus};
+use crate::peer::{ConfigChecksum, InboundError, Links, PeerStatus};
 use crate::sabotage::{self, Sabotage};
-use crate::storage::entry::{TypeConfig, entry_id};
+use crate::storage::entry::{AppendEntriesRequest, VoteRequest, entry_id};
 use crate::types::{EntryId, NodeId, NodeName};
 
 /// Interval between two rounds of status requests to the peers.
@@ -73,12 +72,8 @@ pub(crate) struct LostDataGuard {
 }
 
 impl LostDataGuard {
-    pub fn new(
-        config: &RaftConfig,
-        log: Log,
-        links: Links,
-        peers: Option<ConfigChecksum>,
-    ) -> LostDataGuard {
+    pub fn new(config: &RaftConfig, log: Log, links: Links) -> LostDataGuard {
+        let checksum = ConfigChecksum::of(&config.peers, &config.must_match);
         let others = links.all();
         let others = others.keys().map(|node| (*node, None)).collect();
         let (needs_resync, _) = watch::channel(log.needs_resync());
@@ -87,7 +82,7 @@ impl LostDataGuard {
             bootstraps: config.bootstraps,
             log,
             links,
-            peers,
+            peers: config.campaigns().then_some(checksum),
             others: Mutex::new(others),
             needs_resync,
         }
@@ -113,18 +108,13 @@ impl LostDataGuard {
     /// Waits until this node has resynced, or has established that the group is new.
     pub async fn wait_until_resynced(&self) {
         let mut needs_resync = self.needs_resync.subscribe();
-        if needs_resync
-            .wait_for(|needs_resync| !needs_resync)
-            .await
-            .is_err()
-        {
-            std::future::pending().await
-        }
+        // Cannot fail: the sender lives as long as this guard.
+        let _ = needs_resync.wait_for(|needs_resync| !needs_resync).await;
     }
 
     /// Checks a vote request before openraft sees it. The error is sent to the candidate. Learners
     /// are not restricted, because their votes do not count.
-    pub fn check_vote(&self, request: &VoteRequest<TypeConfig>) -> Result<(), String> {
+    pub fn check_vote(&self, request: &VoteRequest) -> Result<(), InboundError> {
         if self.may_vote() || self.peers.is_none() {
             return Ok(());
         }
@@ -132,40 +122,37 @@ impl LostDataGuard {
         let last = request.last_log_id.as_ref().map(entry_id);
         let others = rules::witnesses(&self.others(), vote.voted_for);
         self.check_one_history(&others)?;
-        rules::vote(&others, vote.voted_for, vote.term, last).map_err(|why| self.rejection(&why))
+        rules::vote(&others, vote.voted_for, vote.term, last).map_err(|why| self.rejection(why))
     }
 
     /// Checks an append request before openraft sees it. Learners are not restricted, because they
     /// do not count towards a commit.
-    pub fn check_append(&self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), String> {
+    pub fn check_append(&self, request: &AppendEntriesRequest) -> Result<(), InboundError> {
         if self.may_vote() || self.peers.is_none() {
             return Ok(());
         }
         let leader = request.vote.leader_id;
         let others = rules::witnesses(&self.others(), leader.voted_for);
         self.check_one_history(&others)?;
-        rules::follow(&others, leader.voted_for, leader.term).map_err(|why| self.rejection(&why))
+        rules::follow(&others, leader.voted_for, leader.term).map_err(|why| self.rejection(why))
     }
 
     /// Fails if the peers have different histories. This node would give one of them a majority,
     /// although it may have acknowledged entries of the other.
-    fn check_one_history(&self, others: &Others) -> Result<(), String> {
+    fn check_one_history(&self, others: &Others) -> Result<(), InboundError> {
         let history = self.links.history();
         let summaries: Vec<_> = others.keys().map(|node| history.of_peer(*node)).collect();
         let is_forked = summaries
             .iter()
             .any(|one| summaries.iter().any(|other| one.fork_from(other).is_some()));
         if is_forked && !sabotage::on(Sabotage::EmptyNodeChooses) {
-            return Err(self.rejection(&Blocked::Forked));
+            return Err(self.rejection(Blocked::Forked));
         }
         Ok(())
     }
 
-    fn rejection(&self, why: &Blocked) -> String {
-        format!(
-            "node {} has lost its data and has not resynced yet: {why}",
-            NodeName(self.node)
-        )
+    fn rejection(&self, why: Blocked) -> InboundError {
+        InboundError::LostData(NodeName(self.node), why.into())
     }
 
     fn others(&self) -> Others {
@@ -201,8 +188,12 @@ impl LostDataGuard {
                 match self.log.mark_resynced().await {
                     Ok(()) => self.log_resynced(may_bootstrap),
                     Err(error) => {
-                        tracing::error!(node = %NodeName(self.node), %error, "cannot remove the resync marker (the file `unfilled`), so this node's voting stays restricted. Check the disk, then restart the node");
-                        return;
+                        tracing::error!(
+                            node = %NodeName(self.node), %error,
+                            "cannot remove the resync marker (the file `unfilled`), so this \
+                             node's voting stays restricted. Check the disk, then restart the \
+                             node"
+                        );
                     }
                 }
                 return;
@@ -275,17 +266,11 @@ impl LostDataGuard {
     }
 
     fn log_resynced(&self, bootstrapping: bool) {
-        if bootstrapping {
-            tracing::info!(
-                node = %NodeName(self.node),
-                "no node has data: the group can be bootstrapped"
-            )
-        } else {
-            tracing::info!(
-                node = %NodeName(self.node),
-                "resync complete: this node now counts as a full replica"
-            )
-        }
+        let text = match bootstrapping {
+            true => "no node has data: the group can be bootstrapped",
+            false => "resync complete: this node now counts as a full replica",
+        };
+        tracing::info!(node = %NodeName(self.node), "{text}");
         self.needs_resync.send_replace(false);
     }
 

@@ -16,7 +16,10 @@ pub(crate) type Others = BTreeMap<NodeId, Option<PeerStatus>>;
 pub(crate) enum Blocked {
     #[error("node {name} has not responded", name = NodeName(*.0))]
     Unreachable(NodeId),
-    #[error("node {name} has entries up to {last}, which the candidate lacks", name = NodeName(*.node))]
+    #[error(
+        "node {name} has entries up to {last}, which the candidate lacks",
+        name = NodeName(*.node)
+    )]
     Ahead { node: NodeId, last: EntryId },
     #[error("node {name} has voted in term {term}", name = NodeName(*.node))]
     Voted { node: NodeId, term: u64 },

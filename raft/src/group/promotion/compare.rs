@@ -7,12 +7,11 @@
 use std::io;
 use std::time::Duration;
 
-use openraft::raft::AppendEntriesRequest;
 use tokio::time::timeout;
 
 use crate::log::{Log, Note};
 use crate::peer::Link;
-use crate::storage::entry::{TypeConfig, entry_id};
+use crate::storage::entry::{AppendEntriesRequest, entry_id};
 use crate::types::EntryId;
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,7 +32,7 @@ pub(super) async fn fetch(
     link: &Link,
     after: Option<u64>,
     wanted: bool,
-) -> io::Result<AppendEntriesRequest<TypeConfig>> {
+) -> io::Result<AppendEntriesRequest> {
     let response = timeout(FETCH_TIMEOUT, link.entries(after, wanted)).await?;
     response.map_err(io::Error::other)
 }

@@ -121,7 +121,11 @@ impl Contact {
         }
         (self.term, self.heard) = (term, Some(now));
         self.commits.retain(|(at, _)| now - *at <= LAG_MAX);
-        if (self.commits.back()).is_none_or(|(at, _)| now - *at >= SAMPLE_INTERVAL) {
+        if self
+            .commits
+            .back()
+            .is_none_or(|(at, _)| now - *at >= SAMPLE_INTERVAL)
+        {
             self.commits.push_back((now, committed));
         }
     }

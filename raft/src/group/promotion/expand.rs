@@ -86,7 +86,11 @@ enum CannotExpand {
     #[error("slave {} is not in dLegerPeers: add it there, or remove it from the master (mqadmin \
          cleanBrokerMetadata)", NodeName(*.0))]
     LeftOut(NodeId),
-    #[error("{} has a log but is not a slave of this master: move its data directory to a safe place, and start it with an empty one", NodeName(*.0))]
+    #[error(
+        "{} has a log but is not a slave of this master: move its data directory to a safe place, \
+         and start it with an empty one",
+        NodeName(*.0)
+    )]
     NotASlave(NodeId),
     #[error("the log of {} is not a prefix of this master's log: run master and slaves with their \
          previous configuration until all are in sync", NodeName(*.0))]

@@ -18,14 +18,13 @@ use std::io;
 use std::sync::Arc;
 
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::AppendEntriesRequest;
 use tokio::time::sleep;
 
 use super::contact::State;
 use super::replica::Replica;
 use crate::log::Log;
 use crate::storage::RaftNode;
-use crate::storage::entry::{TypeConfig, raft_log_id};
+use crate::storage::entry::{AppendEntriesRequest, raft_log_id};
 
 /// Marks the whole log as committed if the group has a sole voter, so that Raft applies it at
 /// startup. Must be called after any truncation of the log, and before Raft starts.
@@ -56,7 +55,7 @@ pub(crate) async fn commit_without_master(replica: Arc<Replica>) {
 
 /// Returns the heartbeat with which the master would report this whole log as committed, or `None`
 /// if this node has no uncommitted entries from another node that is the sole voter.
-fn last_heartbeat(raft: &RaftNode, log: &Log) -> Option<AppendEntriesRequest<TypeConfig>> {
+fn last_heartbeat(raft: &RaftNode, log: &Log) -> Option<AppendEntriesRequest> {
     let metrics = raft.server_metrics();
     let metrics = metrics.borrow_watched();
     let vote = metrics.vote;

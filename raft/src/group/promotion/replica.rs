@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
 use openraft::vote::{RaftLeaderId, RaftVote as _};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -20,9 +19,11 @@ use crate::env::Clock;
 use crate::group::gate::disk_space::DiskSpace;
 use crate::group::roster::Roster;
 use crate::log::{Log, Note};
-use crate::peer::{Identity, Links, Report};
+use crate::peer::{Identity, InboundError, Links, Report};
 use crate::storage::RaftNode;
-use crate::storage::entry::{RaftVote, TypeConfig, entry_id, members, raft_log_id};
+use crate::storage::entry::{
+    AppendEntriesRequest, RaftVote, VoteRequest, VoteResponse, entry_id, members, raft_log_id,
+};
 use crate::types::{EntryId, NodeId, candidate_of, proxy_of};
 
 /// Time limit for the writes in flight to reach the slaves before a master steps down.
@@ -125,16 +126,16 @@ impl Replica {
 
     pub(super) fn contact(&self) -> State {
         let last = self.log.appended();
-        (self.contact.lock()).state(last, self.us.lease, Instant::now())
+        self.contact
+            .lock()
+            .state(last, self.us.lease, Instant::now())
     }
 
     /// Checks an append request before openraft sees it. A request from an outdated master passes,
     /// because openraft's rejection returns the current term to that master.
-    pub fn admit(&self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), String> {
-        let (term, master) = (
-            request.vote.leader_id.term,
-            request.vote.leader_id.voted_for,
-        );
+    pub fn admit(&self, request: &AppendEntriesRequest) -> Result<(), InboundError> {
+        let leader = request.vote.leader_id;
+        let (term, master) = (leader.term, leader.voted_for);
         if term < self.term() {
             return Ok(());
         }
@@ -144,8 +145,9 @@ impl Replica {
         if has_term || self.compared.load(Ordering::Acquire) == term {
             return Ok(());
         }
-        (self.new_master).send_modify(|latest| *latest = (term, master).max(*latest));
-        Err("this slave is comparing its log with the master's".to_string())
+        self.new_master
+            .send_modify(|latest| *latest = (term, master).max(*latest));
+        Err(InboundError::Comparing)
     }
 
     fn record_contact(&self, term: u64, committed: Option<u64>) {
@@ -194,7 +196,10 @@ impl Replica {
                 if let Err(error) = &written
                     && !has_failed
                 {
-                    tracing::warn!(%error, "cannot record the state of the connection to the master; check the disk");
+                    tracing::warn!(
+                        %error,
+                        "cannot record the state of the connection to the master; check the disk"
+                    );
                 }
                 has_failed = written.is_err();
                 // A promotion restarts the process, so only a durable record counts.
@@ -205,14 +210,14 @@ impl Replica {
     }
 
     /// Returns this node's report. The log in it is at least as recent as the vote.
-    pub async fn report(&self) -> Result<Report, String> {
+    pub async fn report(&self) -> Result<Report, InboundError> {
         let vote = self.log.vote();
         let state = self.raft.with_raft_state(|state| {
             let last = state.log_ids.last().map(entry_id);
             let members = members(state.membership_state.effective().membership());
             (last, members, state.server_state.is_leader())
         });
-        let (last, members, leads) = state.await.map_err(|error| error.to_string())?;
+        let (last, members, leads) = state.await?;
         Ok(Report {
             incarnation: self.us.incarnation,
             address: self.us.address.clone(),
@@ -233,13 +238,11 @@ impl Replica {
     /// finishes its writes. Completes even if the caller stops waiting.
     pub async fn promise(
         self: Arc<Self>,
-        request: VoteRequest<TypeConfig>,
-    ) -> Result<VoteResponse<TypeConfig>, String> {
-        let (term, candidate) = (
-            request.vote.leader_id.term,
-            request.vote.leader_id.voted_for,
-        );
-        let promised = tokio::spawn(async move {
+        request: VoteRequest,
+    ) -> Result<VoteResponse, InboundError> {
+        let leader = request.vote.leader_id;
+        let (term, candidate) = (leader.term, leader.voted_for);
+        let promised = crate::tasks::detach(async move {
             if term > self.term() && self.leads() {
                 tracing::info!("handing over the master role to a promoted slave");
                 self.drain().await;
@@ -253,7 +256,7 @@ impl Replica {
             }
             response
         });
-        promised.await.map_err(|error| error.to_string())?
+        promised.await?
     }
 
     /// Rejects further writes, and briefly waits until the connected slaves have the whole log.
@@ -286,18 +289,17 @@ impl Replica {
         &self,
         term: u64,
         candidate: NodeId,
-    ) -> Result<VoteResponse<TypeConfig>, String> {
+    ) -> Result<VoteResponse, InboundError> {
         // openraft would take a vote for this node as the start of its campaign.
         let own = candidate == self.us.node;
         let candidate = if own { proxy_of(candidate) } else { candidate };
         let _voting = self.voting.lock().await;
-        let response = self.raft.vote(promise_request(term, candidate)).await;
-        response.map_err(|error| error.to_string())
+        Ok(self.raft.vote(promise_request(term, candidate)).await?)
     }
 }
 
 /// Returns a vote request that openraft grants for its term alone.
-pub(crate) fn promise_request(term: u64, candidate: NodeId) -> VoteRequest<TypeConfig> {
+pub(crate) fn promise_request(term: u64, candidate: NodeId) -> VoteRequest {
     VoteRequest {
         vote: RaftVote::from_leader_id(RaftLeaderId::new(term, candidate), false),
         last_log_id: Some(raft_log_id(EntryId { term, index: 0 })),

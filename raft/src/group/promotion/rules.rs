@@ -208,8 +208,10 @@ impl<'a> Situation<'a> {
             return None;
         }
         // A later term of this node itself only shows that its data directory is outdated.
-        let (ours, theirs): (Vec<&Report>, _) =
-            (self.reports.values()).partition(|report| report.voted_for == self.node);
+        let (ours, theirs): (Vec<&Report>, _) = self
+            .reports
+            .values()
+            .partition(|report| report.voted_for == self.node);
         let latest = |reports: &[&Report]| reports.iter().map(|report| report.term).max();
         let listed = self.roster.highest_term(self.group);
         let is_replaced = latest(&theirs).max(Some(listed)) > latest(&ours);

@@ -166,7 +166,10 @@ impl Supervisor {
             BTreeMap::from_iter(recorded.map(|(node, peer)| (*node, &peer.address)));
         // Of two processes with one node id, the one with the later term wins.
         let group = us.group.get();
-        let mut listed = Vec::from_iter(roster.of_group(&group).map(|(_, process)| process));
+        let mut listed: Vec<_> = roster
+            .of_group(&group)
+            .map(|(_, process)| process)
+            .collect();
         listed.sort_by_key(|process| (process.term, process.leads));
         addresses.extend(
             listed
@@ -282,13 +285,13 @@ impl Supervisor {
 
     async fn request_promise(&self, from: NodeId, ballot: u64) -> io::Result<()> {
         let node = self.replica.us.node;
-        let response = if from == node {
-            self.replica.raise_vote(ballot, node).await
-        } else {
-            let request = promise_request(ballot, node);
-            timeout(PROMISE_TIMEOUT, self.link(from)?.vote(&request)).await?
-        };
         // The next poll shows whether the replica has promised this ballot or a later one.
+        if from == node {
+            let raised = self.replica.raise_vote(ballot, node).await;
+            return raised.map(drop).map_err(io::Error::other);
+        }
+        let request = promise_request(ballot, node);
+        let response = timeout(PROMISE_TIMEOUT, self.link(from)?.vote(&request)).await?;
         response.map(drop).map_err(io::Error::other)
     }
 
@@ -397,6 +400,7 @@ impl Supervisor {
         takeover: &Takeover,
     ) -> io::Result<()> {
         let replica = self.replica.clone();
+        let Replica { raft, links, .. } = &*replica;
         let record = audit_record(ballot, claim, own, takeover);
         let mut contents = Vec::new();
         if takeover.may_lose && !sabotage::on(Sabotage::OffsetEpochSkipped) {
@@ -409,7 +413,8 @@ impl Supervisor {
         let mut members = own.members.clone();
         members.voters = vec![vec![replica.us.node]];
         // A replica that the operator has given up must not block later restarts. It can rejoin.
-        (members.nodes).retain(|node, _| !(claim.accepts_loss && takeover.skipped.contains(node)));
+        let is_given_up = |node: &NodeId| claim.accepts_loss && takeover.skipped.contains(node);
+        members.nodes.retain(|node, _| !is_given_up(node));
         if members != own.members || members.nodes.len() > 1 {
             let address = own.address.clone();
             members.nodes.insert(replica.us.node, Peer { address });
@@ -418,12 +423,8 @@ impl Supervisor {
             contents.push(EntryPayload::Membership(membership(&members)?));
         }
         let indexes = own.last.map_or(0, |last| last.index + 1)..;
-        let ids = indexes.map(|index| {
-            raft_log_id(EntryId {
-                term: ballot,
-                index,
-            })
-        });
+        let term = ballot;
+        let ids = indexes.map(|index| raft_log_id(EntryId { term, index }));
         let entries = ids
             .zip(contents)
             .map(|(id, content)| LogEntry::new(id, content));
@@ -431,22 +432,13 @@ impl Supervisor {
         let _voting = replica.voting.lock().await;
         self.append(ballot, own.last, entries.collect()).await?;
         self.attempt = None;
-        replica
-            .raft
-            .trigger()
-            .elect(false)
-            .await
-            .map_err(io::Error::other)?;
-        let elected = replica
-            .raft
-            .wait(None)
-            .metrics(|now| now.state.is_leader(), "election")
-            .await;
+        let triggered = raft.trigger().elect(false).await;
+        triggered.map_err(io::Error::other)?;
+        let wait = raft.wait(None);
+        let elected = wait.metrics(|now| now.state.is_leader(), "election").await;
         elected.map_err(io::Error::other)?;
         let _ = replica.log.mark_resynced().await;
-        replica
-            .links
-            .retain(|node| members.nodes.contains_key(&node));
+        links.retain(|node| members.nodes.contains_key(&node));
         if takeover.may_lose {
             tracing::warn!("{record}");
         } else {
@@ -546,11 +538,8 @@ fn audit_record(ballot: u64, claim: &Claim, own: &Report, takeover: &Takeover) -
         "resumed as the master"
     };
     let skipped = takeover.skipped.iter();
-    let skipped = Vec::from_iter(
-        skipped
-            .filter_map(|node| own.members.nodes.get(node))
-            .map(|peer| peer.address.as_str()),
-    );
+    let skipped = skipped.filter_map(|node| own.members.nodes.get(node));
+    let skipped: Vec<_> = skipped.map(|peer| peer.address.as_str()).collect();
     let loss = match (takeover.may_lose, &skipped[..]) {
         (false, _) => "this takeover lost no message".to_string(),
         (true, []) => "messages that only an earlier master had may be lost, so queue offsets jump"

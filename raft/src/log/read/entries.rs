@@ -232,7 +232,11 @@ fn load_table(shared: &Shared, segment: &Arc<Segment>, next: &Header) -> io::Res
             tracing::info!(path = %path.display(), "rebuilding the entry table from its segment");
             let table = scan_table(shared, segment, next)?;
             if let Err(error) = table.write(files, &path) {
-                tracing::warn!(path = %path.display(), %error, "cannot save the entry table; it will be rebuilt from its segment when needed");
+                tracing::warn!(
+                    path = %path.display(), %error,
+                    "cannot save the entry table; it will be rebuilt from its segment when \
+                     needed"
+                );
             }
             table
         }

@@ -38,6 +38,16 @@ pub(crate) enum Repair {
     Files,
 }
 
+/// Makes `keep` the active segment, truncates it at `end`, and deletes `dropped`, which is
+/// sorted oldest first.
+pub(crate) struct Truncation {
+    pub keep: Option<Arc<Segment>>,
+    pub dropped: Vec<Arc<Segment>>,
+    pub end: Position,
+    pub last: Option<EntryId>,
+    pub generation: u64,
+}
+
 /// A unit of work for the log writer.
 ///
 /// `generation` counts truncations. Completing a write from an earlier generation must not mark
@@ -58,23 +68,16 @@ pub(crate) enum Job {
         vote: Vote,
         done: Done,
     },
-    /// Makes `keep` the active segment, truncates it at `end`, and deletes `dropped`, which is
-    /// sorted oldest first.
     Truncate {
-        keep: Option<Arc<Segment>>,
-        dropped: Vec<Arc<Segment>>,
-        end: Position,
-        last: Option<EntryId>,
-        generation: u64,
+        what: Truncation,
         done: Done,
     },
-    /// Saves the purge watermark and deletes the segments in `dropped`. If `all` is set, no segment
-    /// remains.
+    /// Saves the purge watermark and deletes the segments in `dropped`. If no segment remains, the
+    /// log continues in `new_generation`.
     Purge {
         purged: Purged,
         dropped: Vec<Arc<Segment>>,
-        all: bool,
-        generation: u64,
+        new_generation: Option<u64>,
         done: Done,
     },
     Repair {

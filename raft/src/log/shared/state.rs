@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use super::cache::Cache;
 use super::open_files::OpenFiles;
-use super::queue::{Done, Job};
+use super::queue::{Done, Job, Truncation};
 use crate::checksum::Checksummed;
 use crate::log::format::codec::{Kind, MAX_PAYLOAD, Record, framed};
 use crate::log::format::header::Header;
@@ -67,6 +67,19 @@ fn invalid(text: String) -> io::Error {
 }
 
 impl State {
+    /// Asserts the order of the log's positions. They start from the contents of files, so release
+    /// builds do not check them.
+    fn assert_order(&self) {
+        let ends = [self.durable_end, self.written, self.end];
+        debug_assert!(ends.is_sorted(), "durable, written, appended: {ends:?}");
+        let ids = [self.purged.map(|purged| purged.id), self.durable, self.last];
+        let [purged, durable, last] = ids.map(|id| id.map(|id| id.index));
+        debug_assert!(
+            purged.max(durable) <= last,
+            "purged, durable, appended: {ids:?}"
+        );
+    }
+
     /// Returns the index of the first entry that can still be read.
     pub fn first_index(&self) -> u64 {
         let after_purged = self.purged.map_or(0, |purged| purged.id.index + 1);
@@ -127,11 +140,8 @@ impl State {
 
     /// Appends all entries in memory, or none on error, and returns the jobs that write them.
     pub fn append(&mut self, entries: Vec<NewEntry>, done: Done) -> Result<Vec<Job>, io::Error> {
-        if let Err(error) = self.check_append(&entries) {
-            // The caller returns the error; the callback would report it twice.
-            drop(done);
-            return Err(error);
-        }
+        // The caller returns the error; the callback would report it twice.
+        self.check_append(&entries)?;
         let mut jobs = Vec::new();
         let mut records = Vec::with_capacity(entries.len());
         for entry in entries {
@@ -168,6 +178,7 @@ impl State {
             records.push(record);
         }
         jobs.push(self.append_job(records, Some(done)));
+        self.assert_order();
         self.cache.evict(self.cache_bytes, self.written);
         Ok(jobs)
     }
@@ -237,11 +248,11 @@ impl State {
         keep: Option<u64>,
         table: Option<Table>,
         done: Done,
-    ) -> Result<Job, (io::Error, Done)> {
+    ) -> io::Result<Job> {
         let purged = self.purged.map(|purged| purged.id);
         if keep < purged.map(|id| id.index) {
             let text = format!("cannot truncate after {keep:?}: purged up to {purged:?}");
-            return Err((invalid(text), done));
+            return Err(invalid(text));
         }
         if keep >= self.last.map(|last| last.index) {
             return Ok(Job::Barrier { done });
@@ -274,14 +285,16 @@ impl State {
             self.durable_end = self.end;
             self.durable = self.last;
         }
-        Ok(Job::Truncate {
-            keep: self.segments.last().cloned(),
+        self.assert_order();
+        let keep = self.segments.last().cloned();
+        let what = Truncation {
+            keep,
             dropped,
             end: self.end,
             last: self.last,
             generation: self.generation,
-            done,
-        })
+        };
+        Ok(Job::Truncate { what, done })
     }
 
     /// Purges all entries up to and including `upto`. If `upto` is beyond the last entry, the log
@@ -322,11 +335,11 @@ impl State {
                 .map_or(self.end, |first| first.header.first),
         };
         self.purged = Some(purged);
+        self.assert_order();
         Job::Purge {
             purged,
             dropped,
-            all,
-            generation: self.generation,
+            new_generation: all.then_some(self.generation),
             done,
         }
     }
@@ -347,6 +360,7 @@ impl State {
             self.durable_end = end;
             self.durable = last;
         }
+        self.assert_order();
         self.cache.evict(self.cache_bytes, self.written);
     }
 }

@@ -308,7 +308,9 @@ async fn a_new_directory_needs_resync_wherever_its_first_start_is_interrupted() 
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 800, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 800, failure_persistence: None, ..ProptestConfig::default()
+    })]
 
     #[test]
     fn data_reported_durable_survives_any_power_loss(

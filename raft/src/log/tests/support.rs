@@ -3,6 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -119,4 +120,16 @@ pub(crate) async fn contents(log: &Log) -> Vec<(u64, u64, String)> {
 pub(crate) fn text(record: Record) -> (u64, u64, String) {
     let payload = String::from_utf8(record.payload.to_vec()).expect("tests append text");
     (record.id.term, record.id.index, payload)
+}
+
+/// Waits until `condition` holds.
+pub(crate) async fn until(condition: impl Fn() -> bool) {
+    let wait = async {
+        while !condition() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(20), wait)
+        .await
+        .expect("in time");
 }

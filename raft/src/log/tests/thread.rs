@@ -175,14 +175,3 @@ async fn async_flush_never_makes_an_append_wait_for_an_fsync() {
     until(|| log.durable() == last).await;
     log.close().await.expect("closes");
 }
-
-async fn until(condition: impl Fn() -> bool) {
-    let wait = async {
-        while !condition() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(20), wait)
-        .await
-        .expect("in time");
-}

@@ -45,7 +45,6 @@ const MARK_EVERY_BYTES: u64 = 1 << 20;
 struct Pending {
     records: Vec<Record>,
     bytes: u64,
-    generation: u64,
     dones: Vec<Done>,
 }
 
@@ -128,10 +127,7 @@ impl Writer {
                 return Ok(false);
             }
         }
-        if let Err(error) = self.flush() {
-            self.poison(&error, Vec::new());
-            return Err(error);
-        }
+        self.guarded(Writer::flush)?;
         if self.shared.queue.is_empty() {
             self.guarded(|writer| writer.direct().map_or(Ok(()), DirectAppender::zero_ahead))?;
         }
@@ -149,9 +145,9 @@ impl Writer {
                 generation,
                 done,
             } => {
+                assert_eq!(generation, self.written_generation, "a job is out of order");
                 self.pending.bytes += records.iter().map(Record::framed).sum::<u64>();
                 self.pending.records.extend(records);
-                self.pending.generation = generation;
                 self.pending.dones.extend(done);
                 if self.pending.bytes >= GROUP_BYTES {
                     self.flush()?;
@@ -167,29 +163,13 @@ impl Writer {
                 }
                 answer(done, saved)
             }
-            Job::Truncate {
-                keep,
-                dropped,
-                end,
-                last,
-                generation,
-                done,
-            } => {
-                let result = self
-                    .flush()
-                    .and_then(|()| self.truncate(keep, &dropped, end, last, generation));
-                answer(done, result)
-            }
+            Job::Truncate { what, done } => answer(done, self.truncate(what)),
             Job::Purge {
                 purged,
                 dropped,
-                all,
-                generation,
+                new_generation,
                 done,
-            } => {
-                let result = self.purge(purged, dropped, all.then_some(generation));
-                answer(done, result)
-            }
+            } => answer(done, self.purge(purged, dropped, new_generation)),
             Job::Repair { what, done } => answer(done, self.repair(*what)),
             Job::Prepare => {
                 let under_way = self
@@ -202,10 +182,7 @@ impl Writer {
                 }
                 Ok(())
             }
-            Job::Barrier { done } => {
-                let result = self.flush();
-                answer(done, result)
-            }
+            Job::Barrier { done } => answer(done, self.flush()),
             Job::Close { done } => {
                 self.closing = Some(done);
                 self.flush().and_then(|()| self.sync_and_mark())
@@ -300,7 +277,6 @@ impl Writer {
         }
         active.append(&buffers, first)?;
         self.written = written;
-        self.written_generation = self.pending.generation;
         self.dirty = true;
         self.pending.records.clear();
         self.pending.bytes = 0;
@@ -334,6 +310,8 @@ impl Writer {
     }
 
     fn moved_to(&mut self, last: Option<EntryId>, end: Position, generation: u64) {
+        assert_eq!(self.pending.records.len(), 0, "unwritten entries");
+        assert_eq!(generation, self.written_generation + 1, "a job is missing");
         self.written = (last, end);
         self.durable = (last, end);
         self.written_generation = generation;
@@ -405,7 +383,11 @@ impl Writer {
     fn poison(&mut self, error: &io::Error, rest: Vec<Job>) {
         let text = error.to_string();
         let kind = error.kind();
-        tracing::error!(error = %text, "writing the log failed; no further writes are accepted. Check the disk, then restart the node");
+        tracing::error!(
+            error = %text,
+            "writing the log failed; no further writes are accepted. Check the disk, then restart \
+             the node"
+        );
         self.shared.state.lock().failed = Some(text.clone());
         let again = || io::Error::new(kind, text.clone());
         for done in self.pending.dones.drain(..) {

@@ -44,7 +44,10 @@ impl Writer {
             let _ = before.map(JoinHandle::join);
             for Segment { path, .. } in dropped.iter().map(Arc::as_ref) {
                 if let Err(error) = segment::remove(files.as_ref(), path) {
-                    tracing::warn!(path = %path.display(), %error, "cannot delete a purged segment; the next start will retry");
+                    tracing::warn!(
+                        path = %path.display(), %error,
+                        "cannot delete a purged segment; the next start will retry"
+                    );
                 }
             }
         };

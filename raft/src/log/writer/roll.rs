@@ -18,6 +18,7 @@ impl Writer {
     /// other order, a power loss could leave a log that recovery rejects.
     pub(super) fn roll(&mut self, segment: Arc<Segment>, sealed: Option<Sealed>) -> io::Result<()> {
         self.write()?;
+        assert_eq!(segment.header.first, self.written.1, "a gap in the log");
         let file = self.next_file(segment.header.capacity)?;
         let committed = self.shared.state.lock().committed;
         let write_header = || segment::write_header(file.as_ref(), &segment.header, committed);

@@ -1,29 +1,24 @@
 //! Truncation of the end of the log on disk. `State::truncate_after` selects the entries.
 
 use std::io;
-use std::sync::Arc;
 
 use super::Writer;
 use super::active::Active;
 use crate::log::format::header;
-use crate::log::format::segment::{self, Segment};
-use crate::types::{EntryId, Position};
+use crate::log::format::segment;
+use crate::log::shared::queue::Truncation;
 
 impl Writer {
-    pub(super) fn truncate(
-        &mut self,
-        keep: Option<Arc<Segment>>,
-        dropped: &[Arc<Segment>],
-        end: Position,
-        last: Option<EntryId>,
-        generation: u64,
-    ) -> io::Result<()> {
+    pub(super) fn truncate(&mut self, what: Truncation) -> io::Result<()> {
+        self.flush()?;
+        let (last, end, written) = (what.last, what.end, self.written.1);
+        debug_assert!(end <= written, "truncation at {end} of {written} bytes");
         self.sync_all()?;
-        let Some(keep) = keep else {
+        let Some(keep) = what.keep else {
             self.active = None;
             self.vote.save_newest(None)?;
-            self.unlink(dropped.iter().rev())?;
-            self.moved_to(last, end, generation);
+            self.unlink(what.dropped.iter().rev())?;
+            self.moved_to(last, end, what.generation);
             return Ok(());
         };
         let file = self.shared.files.open(&keep.path, false)?;
@@ -39,7 +34,7 @@ impl Writer {
         }
         active.file.sync_data()?;
         self.vote.save_newest(Some(active.segment.header.first))?;
-        self.unlink(dropped.iter().rev())?;
+        self.unlink(what.dropped.iter().rev())?;
         segment::truncate(active.file.as_ref(), &active.segment, end)?;
         // The length of the file may have changed.
         let mark = (active.mark_sequence, active.mark);
@@ -49,7 +44,7 @@ impl Writer {
             active.file,
             mark,
         )?);
-        self.moved_to(last, end, generation);
+        self.moved_to(last, end, what.generation);
         Ok(())
     }
 }

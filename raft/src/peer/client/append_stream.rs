@@ -15,18 +15,17 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
 use openraft::errors::RPCError;
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use tokio::sync::mpsc::OwnedPermit;
 use tokio::time::Instant;
 
-use super::conn::{Answer, Conn, accepted, unreachable};
+use super::conn::{Answer, Conn, RequestError, accepted, unreachable};
 use super::link::Link;
 use crate::env::DEAD_AFTER;
 use crate::peer::wire::codec;
-use crate::peer::wire::frame::Kind;
+use crate::peer::wire::frame::{Frame, Kind, OutFrame};
 use crate::peer::wire::writer::{APPEND_FRAMES, Outgoing};
 use crate::sabotage::{self, Sabotage};
-use crate::storage::entry::{LogEntry, TypeConfig};
+use crate::storage::entry::{AppendEntriesRequest, LogEntry, StreamAppendResult, TypeConfig};
 use crate::types::Position;
 
 /// Maximum total size in bytes of the append requests in flight to one replica.
@@ -36,7 +35,7 @@ const CONNECT_WAIT: Duration = Duration::from_secs(1);
 /// Maximum delay of an empty request that only carries a new commit index.
 const COMMIT_WAIT: Duration = Duration::from_millis(3);
 
-type AnswerResult = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+type AnswerResult = Result<StreamAppendResult, RPCError<TypeConfig>>;
 
 /// A request in flight.
 struct Sent {
@@ -53,7 +52,7 @@ struct Sent {
 
 /// A delayed empty request. It is sent at `until`, unless a request with entries replaces it.
 struct Held {
-    request: AppendEntriesRequest<TypeConfig>,
+    request: AppendEntriesRequest,
     until: Instant,
 }
 
@@ -74,7 +73,7 @@ struct AppendStream<S> {
 /// first failure.
 pub(crate) fn open<S>(link: Arc<Link>, input: S) -> impl Stream<Item = AnswerResult> + Send
 where
-    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
+    S: Stream<Item = AppendEntriesRequest> + Send + Unpin + 'static,
 {
     enum State<S> {
         Closed(Arc<Link>, S),
@@ -103,7 +102,7 @@ where
 
 impl<S> AppendStream<S>
 where
-    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin,
+    S: Stream<Item = AppendEntriesRequest> + Send + Unpin,
 {
     /// Waits for a connection. No request is taken from `input` before that, so no stale request is
     /// sent.
@@ -136,6 +135,7 @@ where
                 self.progress = Instant::now();
             }
             let room = self.window.len() < APPEND_FRAMES && self.window_bytes < WINDOW_BYTES;
+            let holds = self.held.is_some();
             let stalled_at = self.progress + DEAD_AFTER;
             tokio::select! {
                 biased;
@@ -153,7 +153,7 @@ where
                         None => return Some(Err(unreachable("the connection ended"))),
                     }
                 }
-                permit = due(&self.conn, &self.held, self.input_ended), if room && self.held.is_some() => {
+                permit = due(&self.conn, &self.held, self.input_ended), if room && holds => {
                     let (Some(permit), Some(held)) = (permit, self.held.take()) else {
                         return Some(Err(unreachable("the connection ended")));
                     };
@@ -167,7 +167,8 @@ where
                 _ = tokio::time::sleep_until(stalled_at), if !self.window.is_empty() => {
                     let quiet = self.conn.progress.since_bulk_written();
                     if quiet >= DEAD_AFTER {
-                        let text = format!("no response to an append request for {} ms", DEAD_AFTER.as_millis());
+                        let ms = DEAD_AFTER.as_millis();
+                        let text = format!("no response to an append request for {ms} ms");
                         return Some(Err(unreachable(text)));
                     }
                     self.progress = Instant::now() - quiet;
@@ -181,7 +182,7 @@ where
     fn taken(
         &mut self,
         permit: OwnedPermit<Outgoing>,
-        request: AppendEntriesRequest<TypeConfig>,
+        request: AppendEntriesRequest,
     ) -> Option<AnswerResult> {
         if request.entries.is_empty() {
             // Replace the delayed request, but keep its deadline.
@@ -205,10 +206,7 @@ where
     }
 
     /// Fault injection: reports `request` as stored by the replica without waiting for its answer.
-    fn acknowledge_unanswered(
-        &mut self,
-        request: &AppendEntriesRequest<TypeConfig>,
-    ) -> AnswerResult {
+    fn acknowledge_unanswered(&mut self, request: &AppendEntriesRequest) -> AnswerResult {
         self.window.clear();
         let last = request.entries.last().map(|entry| entry.id);
         Ok(Ok(last.or(request.prev_log_id)))
@@ -217,11 +215,12 @@ where
     fn send(
         &mut self,
         permit: OwnedPermit<Outgoing>,
-        request: &AppendEntriesRequest<TypeConfig>,
+        request: &AppendEntriesRequest,
     ) -> Result<(), RPCError<TypeConfig>> {
         let answer = self.conn.register().map_err(unreachable)?;
         let (head, body) = codec::encode_append(request, self.id);
-        let frame = Conn::frame(&answer, Kind::StreamAppend, &head, &body).map_err(unreachable)?;
+        let frame =
+            OutFrame::new(Kind::StreamAppend, answer.id, &head, &body).map_err(unreachable)?;
         let sent = Sent {
             answer,
             bytes: frame.bytes,
@@ -240,10 +239,7 @@ where
         Ok(())
     }
 
-    fn answered(
-        &mut self,
-        answer: Result<crate::peer::wire::frame::Frame, String>,
-    ) -> AnswerResult {
+    fn answered(&mut self, answer: Result<Frame, RequestError>) -> AnswerResult {
         let sent = self.window.pop_front();
         self.window_bytes -= sent.as_ref().map_or(0, |sent| sent.bytes);
         self.progress = Instant::now();
@@ -263,7 +259,7 @@ where
 }
 
 /// Waits for the response to the oldest request in flight.
-async fn front(window: &mut VecDeque<Sent>) -> Result<crate::peer::wire::frame::Frame, String> {
+async fn front(window: &mut VecDeque<Sent>) -> Result<Frame, RequestError> {
     match window.front_mut() {
         Some(sent) => sent.answer.receive().await,
         None => std::future::pending().await,
@@ -283,12 +279,9 @@ async fn due(conn: &Conn, held: &Option<Held>, input_ended: bool) -> Option<Owne
 async fn take<S>(
     conn: &Conn,
     input: &mut S,
-) -> Option<(
-    OwnedPermit<Outgoing>,
-    Option<AppendEntriesRequest<TypeConfig>>,
-)>
+) -> Option<(OwnedPermit<Outgoing>, Option<AppendEntriesRequest>)>
 where
-    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
+    S: Stream<Item = AppendEntriesRequest> + Unpin,
 {
     let permit = conn.reserve_append().await?;
     let request = input.next().await;

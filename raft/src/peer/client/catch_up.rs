@@ -3,12 +3,12 @@
 //! The leader sends such a replica its snapshot, briefly retains the entries after the snapshot,
 //! and limits the catch-up rate. `group::maintenance::install` is the replica's side.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, stream};
-use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -18,7 +18,7 @@ use crate::log::Log;
 use crate::log::format::snapshot;
 use crate::peer::wire::codec::{self, SnapshotPart};
 use crate::peer::wire::frame::Kind;
-use crate::storage::entry::TypeConfig;
+use crate::storage::entry::AppendEntriesRequest;
 use crate::types::{AppliedMark, EntryId};
 
 /// Size of one snapshot chunk in bytes. Heartbeats queue behind a chunk.
@@ -68,7 +68,7 @@ impl CatchUp {
 
     /// Sends the snapshot in chunks as the leader of `term`, resuming at the offset that the
     /// replica reports. An offer comes first, so that a replica which declines costs no disk read.
-    pub(crate) async fn send_snapshot(&self, link: &Link, term: u64) -> Result<(), String> {
+    pub(crate) async fn send_snapshot(&self, link: &Link, term: u64) -> io::Result<()> {
         let describe = |mark: &AppliedMark, total: usize| SnapshotPart {
             term,
             id: mark.id,
@@ -77,14 +77,12 @@ impl CatchUp {
             total: total as u64,
             offset: 0,
         };
-        let mark = self.log.snapshot_mark().ok_or("there is no snapshot")?;
+        let mark = self.log.snapshot_mark();
+        let mark = mark.ok_or_else(|| io::Error::other("there is no snapshot"))?;
         send_part(link, &describe(&mark, 0), &[]).await?;
-        let snapshot = self
-            .log
-            .snapshot()
-            .await
-            .map_err(|error| error.to_string())?;
-        let snapshot = snapshot.ok_or("both copies of the snapshot are damaged")?;
+        let snapshot = self.log.snapshot().await?;
+        let snapshot =
+            snapshot.ok_or_else(|| io::Error::other("both copies of the snapshot are damaged"))?;
         let bytes = snapshot::encode(&snapshot);
         let mut part = describe(&snapshot.mark, bytes.len());
         while part.offset < part.total {
@@ -106,7 +104,7 @@ impl CatchUp {
         requests: S,
     ) -> impl Stream<Item = S::Item> + Send + Unpin
     where
-        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin,
+        S: Stream<Item = AppendEntriesRequest> + Send + Unpin,
     {
         let limit = RateLimit::new(self.bytes_per_second, Instant::now());
         Box::pin(stream::unfold(
@@ -126,13 +124,11 @@ impl CatchUp {
 }
 
 /// Sends one chunk of a snapshot, and returns the number of bytes that the replica has received.
-async fn send_part(link: &Link, part: &SnapshotPart, chunk: &[u8]) -> Result<u64, String> {
+async fn send_part(link: &Link, part: &SnapshotPart, chunk: &[u8]) -> io::Result<u64> {
     let request = codec::encode_snapshot(part, chunk);
     let answer = timeout(DEAD_AFTER, link.ask(Kind::Snapshot, &request)).await;
-    let answer = answer
-        .map_err(|late| late.to_string())?
-        .map_err(|error| error.to_string())?;
-    codec::decode_snapshot_answer(&answer).map_err(|error| error.to_string())
+    let answer = answer.map_err(io::Error::other)?;
+    codec::decode_snapshot_answer(&answer.map_err(io::Error::other)?).map_err(io::Error::other)
 }
 
 /// Limits the rate at which a replica's lag shrinks, rather than the bytes sent, so that the

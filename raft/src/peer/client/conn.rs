@@ -14,10 +14,9 @@ use tokio::io::{ReadHalf, WriteHalf};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
-use crate::checksum::Checksummed;
 use crate::env::{DEAD_AFTER, PeerStream};
 use crate::history::History;
-use crate::peer::wire::frame::{Frame, FrameError, FrameReader, Kind, MAX_FRAME_BYTES, OutFrame};
+use crate::peer::wire::frame::{Frame, FrameReader, Kind, MAX_FRAME_BYTES, OutFrame};
 use crate::peer::wire::handshake::Welcome;
 use crate::peer::wire::writer::{Lanes, Outgoing, Progress, Ticket, lanes, write_frames};
 use crate::storage::entry::TypeConfig;
@@ -64,23 +63,18 @@ pub(crate) struct Conn {
 
 /// A pending response. Dropping it unregisters the request.
 pub(crate) struct Answer {
-    id: u64,
+    pub id: u64,
     receiver: oneshot::Receiver<Frame>,
     waiting: Arc<Mutex<Waiting>>,
 }
 
 impl Answer {
-    /// Waits for the peer's response, or returns the reason why the connection ended. Cancel safe.
-    pub(crate) async fn receive(&mut self) -> Result<Frame, String> {
-        match (&mut self.receiver).await {
-            Ok(frame) => Ok(frame),
-            Err(_) => Err(self
-                .waiting
-                .lock()
-                .ended
-                .clone()
-                .unwrap_or_else(|| "the connection ended".into())),
-        }
+    /// Waits for the peer's response. Fails with `NoAnswer` if the connection ends. Cancel safe.
+    pub(crate) async fn receive(&mut self) -> Result<Frame, RequestError> {
+        (&mut self.receiver).await.map_err(|_| {
+            let reason = self.waiting.lock().ended.clone();
+            RequestError::NoAnswer(reason.unwrap_or_else(|| "the connection ended".into()))
+        })
     }
 }
 
@@ -114,9 +108,10 @@ impl Conn {
         reader.set_bounds(MAX_FRAME_BYTES, HARD_IDLE_TIMEOUT);
         let work = async move {
             let guard = EndGuard(waiting.clone());
+            let writing = write_frames(writer, ends, progress.clone());
             let reason = tokio::select! {
                 reason = read_answers(&mut reader, &waiting, &progress) => reason,
-                error = write_frames(writer, ends, progress.clone()) => format!("write failed: {error}"),
+                error = writing => format!("write failed: {error}"),
                 reason = watch(&lanes.control, &progress) => reason,
             };
             guard.end(&reason);
@@ -156,28 +151,18 @@ impl Conn {
         self.lanes.appends.clone().reserve_owned().await.ok()
     }
 
-    pub(crate) fn frame(
-        answer: &Answer,
-        kind: Kind,
-        head: &[u8],
-        body: &[Checksummed],
-    ) -> Result<OutFrame, FrameError> {
-        OutFrame::new(kind, answer.id, head, body)
-    }
-
     /// Sends a small request on the control lane and waits for the response. The caller must apply
     /// a timeout.
     pub(crate) async fn ask(&self, kind: Kind, head: &[u8]) -> Result<Frame, RequestError> {
         let mut answer = self.register()?;
-        let frame = Conn::frame(&answer, kind, head, &[])
+        let frame = OutFrame::new(kind, answer.id, head, &[])
             .map_err(|error| RequestError::NotSent(error.to_string()))?;
         self.lanes.control.try_send(frame.into()).map_err(|_| {
             RequestError::NotSent(
                 "the connection's queue of control messages is full or closed".into(),
             )
         })?;
-        let frame = answer.receive().await.map_err(RequestError::NoAnswer)?;
-        accepted(frame)
+        accepted(answer.receive().await?)
     }
 
     /// Queues an application call in the call lane. `place` is the call's share of the calls that
@@ -189,7 +174,7 @@ impl Conn {
         place: OwnedSemaphorePermit,
     ) -> Result<Call, RequestError> {
         let answer = self.register()?;
-        let frame = Conn::frame(&answer, Kind::Call, &[], &[request.into()])
+        let frame = OutFrame::new(Kind::Call, answer.id, &[], &[request.into()])
             .map_err(|error| RequestError::NotSent(error.to_string()))?;
         let outgoing = Outgoing {
             frame,
@@ -222,9 +207,10 @@ impl Call {
         let received = answer.receive().await;
         self.pending = None;
         match received {
-            Ok(frame) => accepted(frame),
-            Err(reason) if self.ticket.withdraw() => Err(RequestError::NotSent(reason)),
-            Err(reason) => Err(RequestError::NoAnswer(reason)),
+            Err(RequestError::NoAnswer(reason)) if self.ticket.withdraw() => {
+                Err(RequestError::NotSent(reason))
+            }
+            received => accepted(received?),
         }
     }
 }
@@ -238,7 +224,7 @@ impl Drop for Call {
         };
         let control = self.control.clone();
         runtime.spawn(async move {
-            if let Ok(cancel) = Conn::frame(&answer, Kind::Cancel, &[], &[]) {
+            if let Ok(cancel) = OutFrame::new(Kind::Cancel, answer.id, &[], &[]) {
                 let _ = control.send(cancel.into()).await;
             }
             // The peer counts the call until it has responded, and refuses calls beyond its limit.

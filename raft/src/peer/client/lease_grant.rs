@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
-use openraft::raft::{StreamAppendError, StreamAppendResult};
+use openraft::raft::StreamAppendError;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::storage::entry::TypeConfig;
+use crate::storage::entry::StreamAppendResult;
 
 /// A follower's grant to this node as the leader of `term`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub(crate) struct LeaseGrant {
 
 /// Returns whether a response renews the follower's grant. A follower renews it after checking the
 /// term and before checking its log, so a conflict also counts.
-fn grants_lease(answer: &StreamAppendResult<TypeConfig>) -> bool {
+fn grants_lease(answer: &StreamAppendResult) -> bool {
     match answer {
         Ok(_) | Err(StreamAppendError::Conflict(_)) => true,
         Err(StreamAppendError::HigherVote(_)) => false,
@@ -36,7 +36,7 @@ fn grants_lease(answer: &StreamAppendResult<TypeConfig>) -> bool {
 pub(crate) struct LatestGrant(Mutex<Option<LeaseGrant>>);
 
 impl LatestGrant {
-    pub(crate) fn record(&self, grant: LeaseGrant, answer: &StreamAppendResult<TypeConfig>) {
+    pub(crate) fn record(&self, grant: LeaseGrant, answer: &StreamAppendResult) {
         if !grants_lease(answer) {
             return;
         }

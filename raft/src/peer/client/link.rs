@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join;
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult, VoteRequest, VoteResponse};
 use tokio::sync::{Mutex, Notify, Semaphore, watch};
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::conn::{Conn, RequestError};
@@ -23,7 +22,7 @@ use crate::peer::wire::handshake::{self, HandshakeError, Identity};
 use crate::peer::wire::peer_status::{PeerStatus, Report};
 use crate::peer::wire::writer::Ticket;
 use crate::sabotage::{self, Sabotage};
-use crate::storage::entry::TypeConfig;
+use crate::storage::entry::{AppendEntriesRequest, StreamAppendResult, VoteRequest, VoteResponse};
 use crate::types::{EntryId, NodeId, NodeName, Position};
 
 /// Timeout of one TCP connection attempt, not including the first lookup and the handshake.
@@ -42,6 +41,19 @@ pub const CALLS_PER_LINK: usize = 1024;
 const CALL_CONNECT_WAIT: Duration = Duration::from_millis(200);
 /// Maximum total size in bytes of the requests in flight to one peer.
 const CALL_BYTES: usize = 32 << 20;
+
+/// Reason why an exchange with a peer has failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LinkError {
+    #[error("no connection to {0}")]
+    Down(String),
+    #[error("no response within {0:?}")]
+    Timeout(Duration),
+    #[error(transparent)]
+    Request(#[from] RequestError),
+    #[error(transparent)]
+    Codec(#[from] codec::CodecError),
+}
 
 /// The state that a link shares with its dialer.
 #[derive(Default)]
@@ -72,13 +84,7 @@ pub(crate) struct Link {
     turn: Mutex<()>,
     calls: Arc<Semaphore>,
     call_bytes: Semaphore,
-    task: AbortHandle,
-}
-
-impl Drop for Link {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
+    dialer: parking_lot::Mutex<JoinSet<()>>,
 }
 
 impl Link {
@@ -110,7 +116,7 @@ impl Link {
             turn: Mutex::default(),
             calls: Arc::new(Semaphore::new(CALLS_PER_LINK)),
             call_bytes: Semaphore::new(CALL_BYTES),
-            task: tokio::spawn(dialer.run()).abort_handle(),
+            dialer: JoinSet::from_iter([dialer.run()]).into(),
         }
     }
 
@@ -190,7 +196,7 @@ impl Link {
 
     /// Closes the connection and stops reconnecting.
     pub(crate) fn stop(&self) {
-        self.task.abort();
+        self.dialer.lock().abort_all();
     }
 
     /// Sends a small control request. Fails immediately if the link is disconnected. The caller
@@ -198,7 +204,7 @@ impl Link {
     pub(crate) async fn ask(&self, kind: Kind, head: &[u8]) -> Result<Bytes, RequestError> {
         let conn = self
             .current()
-            .ok_or_else(|| RequestError::NotSent(self.down()))?;
+            .ok_or_else(|| RequestError::NotSent(self.down().to_string()))?;
         Ok(conn.ask(kind, head).await?.payload.into())
     }
 
@@ -223,25 +229,19 @@ impl Link {
     }
 
     /// Requests the peer's encoded entries or a chunk of its snapshot, for repair.
-    pub(crate) async fn copies(&self, wanted: Wanted, bound: Duration) -> Result<Bytes, String> {
+    pub(crate) async fn copies(&self, wanted: Wanted, bound: Duration) -> Result<Bytes, LinkError> {
         // A new link may not be connected yet.
         let wait = CALL_CONNECT_WAIT.saturating_sub(self.down_for());
         let _ = tokio::time::timeout(wait, self.connected()).await;
         let head = codec::encode_copies(wanted);
-        match tokio::time::timeout(bound, self.ask(Kind::Copies, &head)).await {
-            Ok(answer) => answer.map_err(|error| error.to_string()),
-            Err(_) => Err(format!("no response within {bound:?}")),
-        }
+        let answer = tokio::time::timeout(bound, self.ask(Kind::Copies, &head)).await;
+        Ok(answer.map_err(|_| LinkError::Timeout(bound))??)
     }
 
     /// Requests the peer's vote.
-    pub(crate) async fn vote(
-        &self,
-        request: &VoteRequest<TypeConfig>,
-    ) -> Result<VoteResponse<TypeConfig>, String> {
-        let asked = self.ask(Kind::Vote, &codec::encode_vote(request)).await;
-        let answer = asked.map_err(|error| error.to_string())?;
-        codec::decode_vote_answer(&answer).map_err(|error| error.to_string())
+    pub(crate) async fn vote(&self, request: &VoteRequest) -> Result<VoteResponse, LinkError> {
+        let answer = self.ask(Kind::Vote, &codec::encode_vote(request)).await?;
+        Ok(codec::decode_vote_answer(&answer)?)
     }
 
     /// Requests the id of the peer's entry at index `after` and, if `wanted`, a batch of the
@@ -250,13 +250,11 @@ impl Link {
         &self,
         after: Option<u64>,
         wanted: bool,
-    ) -> Result<AppendEntriesRequest<TypeConfig>, String> {
+    ) -> Result<AppendEntriesRequest, LinkError> {
         let conn = self.current().ok_or_else(|| self.down())?;
         let head = codec::encode_entries(after, wanted);
-        let answer = conn.ask(Kind::Entries, &head).await;
-        let answer = answer.map_err(|error| error.to_string())?;
-        let (entries, _) = codec::decode_append(&answer.payload, self.target)
-            .map_err(|error| error.to_string())?;
+        let answer = conn.ask(Kind::Entries, &head).await?;
+        let (entries, _) = codec::decode_append(&answer.payload, self.target)?;
         Ok(entries)
     }
 
@@ -269,7 +267,7 @@ impl Link {
         term: u64,
         sent: Instant,
         end: Position,
-        answer: &StreamAppendResult<TypeConfig>,
+        answer: &StreamAppendResult,
     ) {
         self.matched.send_if_modified(|matched| {
             let before = std::mem::replace(matched, matched.after(term, end, answer));
@@ -317,9 +315,9 @@ impl Link {
         let _ = matched.wait_for(has).await.is_ok();
     }
 
-    /// Returns the error message for a disconnected link.
-    pub(crate) fn down(&self) -> String {
-        format!("no connection to {}", self.address())
+    /// Returns the error for a disconnected link.
+    pub(crate) fn down(&self) -> LinkError {
+        LinkError::Down(self.address())
     }
 
     /// Calls the peer's `PeerService` and waits for the response, for at most `deadline` in total.
@@ -332,12 +330,8 @@ impl Link {
     ) -> Result<Bytes, RequestError> {
         let connect_until = Instant::now() + CALL_CONNECT_WAIT;
         let ticket = Arc::new(Ticket::default());
-        let late = || {
-            format!(
-                "node {} did not respond within {deadline:?}",
-                NodeName(self.target)
-            )
-        };
+        let name = NodeName(self.target);
+        let late = || format!("node {name} did not respond within {deadline:?}");
         let call = async {
             let closed = || RequestError::NotSent("this node is stopping".into());
             // Each semaphore is FIFO, but without this lock a call could be overtaken between two
@@ -349,12 +343,13 @@ impl Link {
                 .acquire_many(bytes)
                 .await
                 .map_err(|_| closed())?;
-            let place = (self.calls.clone().acquire_owned().await).map_err(|_| closed())?;
+            let place = self.calls.clone().acquire_owned().await;
+            let place = place.map_err(|_| closed())?;
             // A broken connection is usually replaced before `connect_until`. That deadline started
             // with the call, so all queued calls to a dead peer fail together.
             let conn = tokio::time::timeout_at(connect_until, self.connected())
                 .await
-                .map_err(|_| RequestError::NotSent(self.down()))?
+                .map_err(|_| RequestError::NotSent(self.down().to_string()))?
                 .ok_or_else(closed)?;
             let call = conn.begin_call(request, &ticket, place).await?;
             drop(turn);
@@ -365,7 +360,7 @@ impl Link {
             // The request never left this node: the link was down, or the request was still queued.
             Err(_) if ticket.withdraw() => Err(RequestError::NotSent(match self.current() {
                 Some(_) => late(),
-                None => self.down(),
+                None => self.down().to_string(),
             })),
             Err(_) => Err(RequestError::NoAnswer(late())),
         }
@@ -393,11 +388,8 @@ impl Dialer {
             let rest = backoff.saturating_sub(FIRST_BACKOFF);
             let _ = tokio::time::timeout(rest, self.signals.has_called.notified()).await;
             let address = self.address.borrow().clone();
-            let _ = join(
-                self.net.resolve(&self.us.address),
-                self.net.resolve(&address),
-            )
-            .await;
+            let own = self.net.resolve(&self.us.address);
+            let _ = join(own, self.net.resolve(&address)).await;
             let mut attempt = std::pin::pin!(self.connect(&address));
             let connected = match tokio::time::timeout(REFUSED_WITHIN, &mut attempt).await {
                 Ok(connected) => connected,
@@ -415,7 +407,10 @@ impl Dialer {
             let failure = match connected {
                 Ok((conn, work)) => {
                     if !logged.is_empty() {
-                        tracing::info!(node = %NodeName(self.target), address = %*self.address.borrow(), "peer connected");
+                        tracing::info!(
+                            node = %NodeName(self.target), address = %*self.address.borrow(),
+                            "peer connected"
+                        );
                         logged.clear();
                     }
                     _exit_watch = self.watch_exit();

@@ -1,8 +1,8 @@
 //! Tracking of the match index: how much of the leader's log a replica has acknowledged.
 
-use openraft::raft::{StreamAppendError, StreamAppendResult};
+use openraft::raft::StreamAppendError;
 
-use crate::storage::entry::{TypeConfig, entry_id};
+use crate::storage::entry::{StreamAppendResult, entry_id};
 use crate::types::Position;
 
 /// The last entry that a replica has acknowledged to the leader of `term`.
@@ -32,12 +32,7 @@ impl Matched {
 
     /// Returns the state after a response to the leader of `term`. `end` is the end position of the
     /// request's last entry, or 0.
-    pub(crate) fn after(
-        self,
-        term: u64,
-        end: Position,
-        answer: &StreamAppendResult<TypeConfig>,
-    ) -> Matched {
+    pub(crate) fn after(self, term: u64, end: Position, answer: &StreamAppendResult) -> Matched {
         let before = if term > self.term {
             Matched {
                 term,

@@ -8,10 +8,7 @@ use futures_util::{Stream, StreamExt};
 use openraft::base::BoxFuture as RaftFuture;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-    StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
-};
+use openraft::raft::{SnapshotResponse, StreamAppendError};
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 
 use openraft::vote::{RaftLeaderId, RaftVote as _};
@@ -26,7 +23,11 @@ use crate::env::DEAD_AFTER;
 use crate::peer::wire::codec::{self, CodecError};
 use crate::peer::wire::frame::Kind;
 use crate::storage::SnapshotData;
-use crate::storage::entry::{RaftLogId, RaftVote, TypeConfig, raft_log_id};
+use crate::storage::entry::{
+    AppendEntriesRequest, AppendEntriesResponse, RaftLogId, RaftVote, StreamAppendResult,
+    TransferLeaderRequest, TransferLeaderResponse, TypeConfig, VoteRequest, VoteResponse,
+    raft_log_id,
+};
 use crate::types::{NodeId, NodeName, Peer, UNKNOWN_CANDIDATE};
 
 /// Factory for openraft's RPC clients. All clients for one peer share that peer's link.
@@ -93,12 +94,8 @@ type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 
 impl Client {
     fn link(&self) -> RpcResult<Arc<Link>> {
-        self.links.get(self.target).ok_or_else(|| {
-            unreachable(format!(
-                "node {} is not in dLegerPeers",
-                NodeName(self.target)
-            ))
-        })
+        let (link, name) = (self.links.get(self.target), NodeName(self.target));
+        link.ok_or_else(|| unreachable(format!("node {name} is not in dLegerPeers")))
     }
 
     /// Sends one control request and decodes its response, within openraft's timeout `bound`.
@@ -109,27 +106,20 @@ impl Client {
         bound: Duration,
         decode: fn(&[u8]) -> Result<T, CodecError>,
     ) -> RpcResult<T> {
-        let link = self.link()?;
+        let (link, name) = (self.link()?, NodeName(self.target));
         let answer = tokio::time::timeout(bound, link.ask(kind, &head))
             .await
-            .map_err(|_| {
-                unreachable(format!(
-                    "node {}: no response within {bound:?}",
-                    NodeName(self.target)
-                ))
-            })?
+            .map_err(|_| unreachable(format!("node {name}: no response within {bound:?}")))?
             .map_err(unreachable)?;
         decode(&answer).map_err(unreachable)
     }
 
     async fn append(
         &self,
-        request: &AppendEntriesRequest<TypeConfig>,
+        request: &AppendEntriesRequest,
         bound: Duration,
-    ) -> RpcResult<StreamAppendResult<TypeConfig>> {
-        let (mut head, body) = codec::encode_append(request, 0);
-        body.iter()
-            .for_each(|payload| head.extend_from_slice(payload));
+    ) -> RpcResult<StreamAppendResult> {
+        let head = codec::encode_single_append(request);
         let sent = Instant::now();
         let answer = self
             .ask(Kind::Append, head, bound, codec::decode_append_answer)
@@ -141,10 +131,7 @@ impl Client {
 
     /// Checks a response in a replication stream. Aborts the stream of a replica that is delaying a
     /// purge, so that openraft purges the entries it retained.
-    fn streamed(
-        &self,
-        answer: StreamAppendResult<TypeConfig>,
-    ) -> RpcResult<StreamAppendResult<TypeConfig>> {
+    fn streamed(&self, answer: StreamAppendResult) -> RpcResult<StreamAppendResult> {
         match &answer {
             Ok(Some(matched)) if !self.catch_up.serves(matched.index()) => Err(unreachable(
                 "the replica is too slow: the entries that it needs are being deleted",
@@ -189,7 +176,7 @@ impl Client {
 
     /// Removes the candidate from a slave's later vote. The vote may be for a process on a copy of
     /// this master's directory, and openraft would then lead in that process's term.
-    fn checked(&self, answer: StreamAppendResult<TypeConfig>) -> StreamAppendResult<TypeConfig> {
+    fn checked(&self, answer: StreamAppendResult) -> StreamAppendResult {
         match answer {
             Err(StreamAppendError::HigherVote(vote)) if self.is_master_slave => {
                 let unknown = RaftLeaderId::new(vote.leader_id.term, UNKNOWN_CANDIDATE);
@@ -207,9 +194,9 @@ impl RaftNetworkV2<TypeConfig> for Client {
 
     async fn append_entries(
         &mut self,
-        request: AppendEntriesRequest<TypeConfig>,
+        request: AppendEntriesRequest,
         option: RPCOption,
-    ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
+    ) -> RpcResult<AppendEntriesResponse> {
         let result = self.append(&request, option.hard_ttl()).await?;
         Ok(result.into())
     }
@@ -218,9 +205,9 @@ impl RaftNetworkV2<TypeConfig> for Client {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> RaftFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<TypeConfig>>>>>
+    ) -> RaftFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult>>>>
     where
-        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
+        S: Stream<Item = AppendEntriesRequest> + Send + Unpin + 'static,
     {
         Box::pin(async move {
             let link = self.link()?;
@@ -256,34 +243,19 @@ impl RaftNetworkV2<TypeConfig> for Client {
         })
     }
 
-    async fn vote(
-        &mut self,
-        request: VoteRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> RpcResult<VoteResponse<TypeConfig>> {
-        let head = codec::encode_vote(&request);
-        self.ask(
-            Kind::Vote,
-            head,
-            option.hard_ttl(),
-            codec::decode_vote_answer,
-        )
-        .await
+    async fn vote(&mut self, request: VoteRequest, option: RPCOption) -> RpcResult<VoteResponse> {
+        let (head, decode) = (codec::encode_vote(&request), codec::decode_vote_answer);
+        self.ask(Kind::Vote, head, option.hard_ttl(), decode).await
     }
 
     async fn pre_vote(
         &mut self,
-        request: VoteRequest<TypeConfig>,
+        request: VoteRequest,
         option: RPCOption,
-    ) -> RpcResult<VoteResponse<TypeConfig>> {
-        let head = codec::encode_vote(&request);
-        self.ask(
-            Kind::PreVote,
-            head,
-            option.hard_ttl(),
-            codec::decode_vote_answer,
-        )
-        .await
+    ) -> RpcResult<VoteResponse> {
+        let (head, decode) = (codec::encode_vote(&request), codec::decode_vote_answer);
+        self.ask(Kind::PreVote, head, option.hard_ttl(), decode)
+            .await
     }
 
     async fn full_snapshot(
@@ -305,16 +277,14 @@ impl RaftNetworkV2<TypeConfig> for Client {
 
     async fn transfer_leader(
         &mut self,
-        request: TransferLeaderRequest<TypeConfig>,
+        request: TransferLeaderRequest,
         option: RPCOption,
-    ) -> RpcResult<TransferLeaderResponse<TypeConfig>> {
-        let head = codec::encode_transfer(&request);
-        self.ask(
-            Kind::Transfer,
-            head,
-            option.hard_ttl(),
+    ) -> RpcResult<TransferLeaderResponse> {
+        let (head, decode) = (
+            codec::encode_transfer(&request),
             codec::decode_transfer_answer,
-        )
-        .await
+        );
+        self.ask(Kind::Transfer, head, option.hard_ttl(), decode)
+            .await
     }
 }

@@ -2,76 +2,122 @@
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use futures_util::stream::BoxStream;
-use openraft::raft::{
-    AppendEntriesRequest, StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
-};
+use futures_util::stream::{self, BoxStream};
 
 use crate::log::Wanted;
 use crate::peer::wire::codec::SnapshotPart;
 use crate::peer::wire::peer_status::{PeerStatus, Report};
-use crate::storage::entry::TypeConfig;
-use crate::types::NodeId;
+use crate::storage::entry::{
+    AppendEntriesRequest, StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse,
+    TypeConfig, VoteRequest, VoteResponse,
+};
+use crate::types::{BoxError, NodeId, NodeName};
 
-/// Handler for requests from peers. An `Err` is sent to the peer as the reason why there is no
-/// result.
+/// Reason why a peer's request has no result. The peer receives the text.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum InboundError {
+    #[error(
+        "this node is starting: it is repairing its log or checking whether it is still the master"
+    )]
+    Starting,
+    #[error("the node is repairing its log")]
+    Repairing,
+    #[error("this node has just started, and a lease that it granted before may still be valid")]
+    LeaseMayHold,
+    #[error("node {0} has lost its data and has not resynced yet: {1}")]
+    LostData(NodeName, BoxError),
+    #[error("this node needs a resync and cannot become leader")]
+    CannotLead,
+    #[error("the disk of node {0} is full: it rejects entries until space is freed")]
+    DiskFull(NodeName),
+    #[error("a request without a previous log id cannot conflict")]
+    ImpossibleConflict,
+    #[error("this node is configured as a voter, and has missed a promotion")]
+    MissedPromotion,
+    #[error("this slave is comparing its log with the master's")]
+    Comparing,
+    #[error("this node is not running as a master or a slave")]
+    NoReportYet,
+    #[error("this node is a voter or a learner")]
+    NotMasterSlave,
+    #[error("this node does not follow a leader yet")]
+    NoLeaderYet,
+    #[error("this node does not follow {0}")]
+    OtherLeader(NodeName),
+    #[error("this node does not need the snapshot")]
+    SnapshotNotNeeded,
+    #[error("the snapshot would free no disk space")]
+    SnapshotFreesNothing,
+    #[error("the leader's log does not fit on this node's disk")]
+    LogTooLarge,
+    #[error("the snapshot is damaged")]
+    SnapshotDamaged,
+    #[error(transparent)]
+    Raft(#[from] openraft::errors::RaftError<TypeConfig>),
+    #[error(transparent)]
+    Stopped(#[from] openraft::errors::Fatal<TypeConfig>),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error(transparent)]
+    Encode(#[from] bincode::Error),
+}
+
+pub(crate) type Response<T> = BoxFuture<'static, Result<T, InboundError>>;
+pub(crate) type Responses<T> = BoxStream<'static, Result<T, InboundError>>;
+
+impl InboundError {
+    /// Returns a response that fails with this error.
+    pub fn response<T>(self) -> Response<T> {
+        Box::pin(async { Err(self) })
+    }
+}
+
+/// Handler for requests from peers. The defaults are those of a node whose Raft core does not run
+/// yet.
 pub(crate) trait Inbound: Send + Sync + 'static {
-    fn vote(
-        &self,
-        request: VoteRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Result<VoteResponse<TypeConfig>, String>>;
+    fn vote(&self, _: VoteRequest) -> Response<VoteResponse> {
+        InboundError::Starting.response()
+    }
 
-    fn pre_vote(
-        &self,
-        request: VoteRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Result<VoteResponse<TypeConfig>, String>>;
+    fn pre_vote(&self, _: VoteRequest) -> Response<VoteResponse> {
+        InboundError::Starting.response()
+    }
 
     /// Handles a single AppendEntries request outside a stream, such as a heartbeat.
-    fn append(
-        &self,
-        request: AppendEntriesRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Result<StreamAppendResult<TypeConfig>, String>>;
+    fn append(&self, _: AppendEntriesRequest) -> Response<StreamAppendResult> {
+        InboundError::Starting.response()
+    }
 
     /// Handles a replication stream. Yields one response per request, in order, and ends after the
     /// first failure.
-    fn stream(
-        &self,
-        requests: BoxStream<'static, AppendEntriesRequest<TypeConfig>>,
-    ) -> BoxStream<'static, Result<StreamAppendResult<TypeConfig>, String>>;
+    fn stream(&self, _: BoxStream<'static, AppendEntriesRequest>) -> Responses<StreamAppendResult> {
+        Box::pin(stream::once(InboundError::Starting.response()))
+    }
 
-    fn transfer(
-        &self,
-        request: TransferLeaderRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Result<TransferLeaderResponse<TypeConfig>, String>>;
+    fn transfer(&self, _: TransferLeaderRequest) -> Response<TransferLeaderResponse> {
+        InboundError::Starting.response()
+    }
 
     /// Returns this node's status, or `None` while its log is being repaired.
     fn peer_status(&self) -> Option<PeerStatus>;
 
     /// Returns this node's report, if it runs as a master or a slave.
-    fn report(&self) -> BoxFuture<'static, Result<Report, String>> {
-        Box::pin(async { Err("this node is not running as a master or a slave".to_string()) })
+    fn report(&self) -> Response<Report> {
+        InboundError::NoReportYet.response()
     }
 
     /// Returns intact encoded entries or a chunk of the snapshot, for the peer's repair.
-    fn copies(&self, wanted: Wanted) -> BoxFuture<'static, Result<Vec<u8>, String>>;
+    fn copies(&self, wanted: Wanted) -> Response<Vec<u8>>;
     /// Accepts a chunk of the leader's snapshot, and returns the number of bytes received so far.
-    fn snapshot(
-        &self,
-        _from: NodeId,
-        _: SnapshotPart,
-        _: Bytes,
-    ) -> BoxFuture<'static, Result<u64, String>> {
-        Box::pin(async { Err("this node does not follow a leader yet".to_string()) })
+    fn snapshot(&self, _from: NodeId, _: SnapshotPart, _: Bytes) -> Response<u64> {
+        InboundError::NoLeaderYet.response()
     }
 
     /// Returns the id of the entry at index `after` as `prev_log_id` and, if `wanted`, a batch of
     /// the entries that follow it.
-    fn entries(
-        &self,
-        after: Option<u64>,
-        wanted: bool,
-    ) -> BoxFuture<'static, Result<AppendEntriesRequest<TypeConfig>, String>>;
+    fn entries(&self, after: Option<u64>, wanted: bool) -> Response<AppendEntriesRequest>;
 
     fn call(&self, from: NodeId, request: Bytes) -> BoxFuture<'static, Bytes>;
 

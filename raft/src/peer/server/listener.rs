@@ -112,13 +112,9 @@ pub(crate) async fn serve(
         // A connection task drops its token when its handshake has completed.
         handshakes.retain(|(_, token, _)| Arc::strong_count(token) > 1);
         if handshakes.len() >= IN_HANDSHAKE {
-            let count = |at: &usize| {
-                handshakes
-                    .iter()
-                    .filter(|it| it.2 == handshakes[*at].2)
-                    .count()
-            };
-            let busiest = (0..handshakes.len()).rev().max_by_key(count);
+            let count = |ip| handshakes.iter().filter(|(.., from)| *from == ip).count();
+            let places = (0..handshakes.len()).rev();
+            let busiest = places.max_by_key(|at| count(handshakes[*at].2));
             if let Some((oldest, ..)) = busiest.and_then(|at| handshakes.remove(at)) {
                 oldest.abort();
             }
@@ -157,13 +153,13 @@ async fn connection(
         }
         Ok(hello) => hello,
         Err(error) if error.is_malformed() => {
-            tracing::warn!(reason = %error, "rejected a connection on the peer port: not a quorumlog node");
+            tracing::warn!(
+                reason = %error,
+                "rejected a connection on the peer port: not a quorumlog node"
+            );
             return;
         }
-        Err(error) => {
-            acceptor.warn_once(format!("peer connection not accepted: {error}"));
-            return;
-        }
+        Err(error) => return acceptor.warn_once(format!("peer connection not accepted: {error}")),
     };
     drop(token);
     let from = hello.from;
@@ -221,7 +217,7 @@ impl PeerAcceptor {
     /// Rejects a caller if this voter's link to the caller's id is connected to another process.
     /// Two processes with one id could both win the same term. After an ordinary restart, the old
     /// connection has ended or soon times out.
-    fn check_unique(&self, hello: &Hello) -> Result<(), String> {
+    fn check_unique(&self, hello: &Hello) -> Result<(), handshake::DuplicateNode> {
         let Some(link) = self.links.get(hello.from) else {
             return Ok(());
         };
@@ -231,13 +227,11 @@ impl PeerAcceptor {
         if self.us.accepts_unknown_nodes || !is_other {
             return Ok(());
         }
-        Err(format!(
-            "node {} is still connected to another process of node {} at {}. If that process is \
-             running, one of the two has a copied data directory or a wrong dLegerSelfId: stop it",
-            NodeName(self.us.node),
-            NodeName(hello.from),
-            link.address()
-        ))
+        Err(handshake::DuplicateNode {
+            us: NodeName(self.us.node),
+            caller: NodeName(hello.from),
+            address: link.address(),
+        })
     }
 
     /// Registers a connection. Closes all connections from an earlier incarnation of the peer, and

@@ -9,16 +9,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt;
-use futures_util::stream;
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use futures_util::{FutureExt, StreamExt, TryFutureExt, stream};
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
-use super::inbound::Inbound;
+use super::inbound::{Inbound, InboundError, Response, Responses};
 use crate::begin::begin;
+use crate::checksum::Checksummed;
 use crate::env::PeerStream;
 use crate::history::{Forked, History, Summary};
 use crate::peer::client::link::CALLS_PER_LINK;
@@ -26,7 +25,7 @@ use crate::peer::wire::codec::{self, CodecError};
 use crate::peer::wire::frame::{Frame, FrameError, FrameReader, Kind, MAX_FRAME_BYTES, OutFrame};
 use crate::peer::wire::handshake::{Hello, read_history};
 use crate::peer::wire::writer::{APPEND_FRAMES, Lanes, Outgoing, Progress, lanes, write_frames};
-use crate::storage::entry::TypeConfig;
+use crate::storage::entry::{AppendEntriesRequest, StreamAppendResult};
 use crate::types::{NodeId, NodeName};
 
 /// Read timeout of an incoming peer connection. A live peer that is idle sends a ping every 500 ms.
@@ -92,17 +91,21 @@ pub(crate) async fn run(
         streams: Arc::new(Semaphore::new(STREAMS)),
         stream: None,
     };
+    let progress = Arc::new(Progress::new());
     tokio::select! {
         ended = session.read(&mut reader) => match ended {
             Ok(()) => "closed by the peer".into(),
             Err(error) => {
                 if error.is_malformed() {
-                    tracing::warn!(node = %NodeName(from), reason = %error, "malformed data from a peer, connection closed");
+                    tracing::warn!(
+                        node = %NodeName(from), reason = %error,
+                        "malformed data from a peer, connection closed"
+                    );
                 }
                 error.to_string()
             }
         },
-        error = write_frames(writer, ends, Arc::new(Progress::new())) => format!("write failed: {error}"),
+        error = write_frames(writer, ends, progress) => format!("write failed: {error}"),
     }
 }
 
@@ -152,7 +155,7 @@ struct Session {
 /// The current replication stream. A stream with a higher id replaces it.
 struct Current {
     id: u64,
-    requests: mpsc::Sender<(u64, AppendEntriesRequest<TypeConfig>)>,
+    requests: mpsc::Sender<(u64, AppendEntriesRequest)>,
     given_up: Arc<AtomicBool>,
     task: AbortHandle,
 }
@@ -187,102 +190,89 @@ impl Session {
                 self.theirs = read_history(&payload).ok_or(SessionError::Unexpected(kind))?;
                 self.history.receive(self.from, &self.theirs)?;
             }
-            Kind::Ping => {
-                // If the lane is full, its frames already show that this node is alive.
-                let _ = self.lanes.control.try_send(small(Kind::Pong, id, &[])?);
-            }
-            Kind::Vote => {
-                let vote = self.inbound.vote(codec::decode_vote(&payload, self.from)?);
-                self.answer(id, Kind::VoteAnswer, async move {
-                    Ok(codec::encode_vote_answer(&vote.await?))
-                })?;
-            }
-            Kind::PreVote => {
-                let vote = self
-                    .inbound
-                    .pre_vote(codec::decode_vote(&payload, self.from)?);
-                self.answer(id, Kind::PreVoteAnswer, async move {
-                    Ok(codec::encode_vote_answer(&vote.await?))
-                })?;
-            }
-            Kind::Append => {
-                let (request, _) = codec::decode_leader_append(&payload, self.from)?;
-                let append = self.inbound.append(request);
-                self.answer(id, Kind::AppendAnswer, async move {
-                    Ok(codec::encode_append_answer(&append.await?))
-                })?;
-            }
-            Kind::Transfer => {
-                let request = codec::decode_transfer(&payload, self.from)?;
-                let transfer = self.inbound.transfer(request);
-                self.answer(id, Kind::TransferAnswer, async move {
-                    Ok(codec::encode_transfer_answer(&transfer.await?))
-                })?;
-            }
-            Kind::Status => {
-                let status = self.inbound.peer_status();
-                self.answer(id, Kind::StatusAnswer, async move {
-                    Ok(codec::encode_status(
-                        &status.ok_or("the node is repairing its log")?,
-                    ))
-                })?;
-            }
-            Kind::Report => {
-                let report = self.inbound.report();
-                self.answer(id, Kind::ReportAnswer, async move {
-                    codec::encode_report(&report.await?)
-                })?;
-            }
-            Kind::Entries => {
-                let (after, wanted) = codec::decode_entries(&payload)?;
-                let entries = self.inbound.entries(after, wanted);
-                self.answer(id, Kind::EntriesAnswer, async move {
-                    let (mut head, body) = codec::encode_append(&entries.await?, 0);
-                    body.iter()
-                        .for_each(|payload| head.extend_from_slice(payload));
-                    Ok(head)
-                })?;
-            }
-            Kind::Copies => {
-                let copies = self.inbound.copies(codec::decode_copies(&payload)?);
-                self.answer(id, Kind::CopiesAnswer, copies)?;
-            }
-            Kind::Snapshot => {
-                let (part, bytes) = codec::decode_snapshot(&payload)?;
-                let received = self.inbound.snapshot(self.from, part, bytes);
-                self.answer(id, Kind::SnapshotAnswer, async move {
-                    Ok(codec::encode_snapshot_answer(received.await?))
-                })?;
-            }
+            // If the lane is full, its frames already show that this node is alive.
+            Kind::Ping => self.try_send(Kind::Pong, id, &[])?,
             Kind::StreamAppend => {
                 let (request, stream) = codec::decode_leader_append(&payload, self.from)?;
                 self.feed(stream, id, request)?;
             }
             Kind::Call => self.call(id, payload.into())?,
             Kind::Cancel => drop(self.cancels.remove(&id)),
-            kind => return Err(SessionError::Unexpected(kind)),
+            kind => self.control(kind, id, &payload)?,
         }
         Ok(())
     }
 
+    /// Decodes a control request and passes it to the node.
+    fn control(&mut self, kind: Kind, id: u64, payload: &Checksummed) -> Result<(), SessionError> {
+        let (inbound, from) = (&self.inbound, self.from);
+        let (kind, work) = match kind {
+            Kind::Vote => {
+                let vote = inbound.vote(codec::decode_vote(payload, from)?);
+                (Kind::VoteAnswer, encoded(vote, codec::encode_vote_answer))
+            }
+            Kind::PreVote => {
+                let vote = inbound.pre_vote(codec::decode_vote(payload, from)?);
+                let work = encoded(vote, codec::encode_vote_answer);
+                (Kind::PreVoteAnswer, work)
+            }
+            Kind::Append => {
+                let (request, _) = codec::decode_leader_append(payload, from)?;
+                let work = encoded(inbound.append(request), codec::encode_append_answer);
+                (Kind::AppendAnswer, work)
+            }
+            Kind::Transfer => {
+                let transfer = inbound.transfer(codec::decode_transfer(payload, from)?);
+                let work = encoded(transfer, codec::encode_transfer_answer);
+                (Kind::TransferAnswer, work)
+            }
+            Kind::Status => {
+                let status = inbound.peer_status().ok_or(InboundError::Repairing);
+                let work = async move { Ok(codec::encode_status(&status?)) };
+                (Kind::StatusAnswer, work.boxed())
+            }
+            Kind::Report => {
+                let report = inbound.report();
+                let work = async move { Ok(codec::encode_report(&report.await?)?) };
+                (Kind::ReportAnswer, work.boxed())
+            }
+            Kind::Entries => {
+                let (after, wanted) = codec::decode_entries(payload)?;
+                let work = encoded(inbound.entries(after, wanted), codec::encode_single_append);
+                (Kind::EntriesAnswer, work)
+            }
+            Kind::Copies => {
+                let wanted = codec::decode_copies(payload)?;
+                (Kind::CopiesAnswer, inbound.copies(wanted))
+            }
+            Kind::Snapshot => {
+                let (part, bytes) = codec::decode_snapshot(payload)?;
+                let received = inbound.snapshot(from, part, bytes);
+                let work = received.map_ok(codec::encode_snapshot_answer);
+                (Kind::SnapshotAnswer, work.boxed())
+            }
+            kind => return Err(SessionError::Unexpected(kind)),
+        };
+        self.answer(id, kind, work)
+    }
+
+    /// Sends a control frame, unless the lane is full.
+    fn try_send(&self, kind: Kind, id: u64, payload: &[u8]) -> Result<(), SessionError> {
+        let _ = self.lanes.control.try_send(small(kind, id, payload)?);
+        Ok(())
+    }
+
     /// Runs a control request in its own task and sends the response.
-    fn answer(
-        &mut self,
-        id: u64,
-        kind: Kind,
-        work: impl Future<Output = Result<Vec<u8>, String>> + Send + 'static,
-    ) -> Result<(), SessionError> {
+    fn answer(&mut self, id: u64, kind: Kind, work: Response<Vec<u8>>) -> Result<(), SessionError> {
         let Ok(turn) = self.requests.clone().try_acquire_owned() else {
-            let refusal = small(Kind::Refused, id, b"too many requests in flight")?;
-            let _ = self.lanes.control.try_send(refusal);
-            return Ok(());
+            return self.try_send(Kind::Refused, id, b"too many requests in flight");
         };
         let control = self.lanes.control.clone();
         self.tasks.spawn(async move {
             let _turn: OwnedSemaphorePermit = turn;
             let frame = match work.await {
                 Ok(payload) => small(kind, id, &payload),
-                Err(text) => small(Kind::Failed, id, text.as_bytes()),
+                Err(error) => small(Kind::Failed, id, error.to_string().as_bytes()),
             };
             if let Ok(frame) = frame {
                 let _ = control.send(frame).await;
@@ -293,9 +283,7 @@ impl Session {
 
     fn call(&mut self, id: u64, request: Bytes) -> Result<(), SessionError> {
         let Ok(turn) = self.calls.clone().try_acquire_owned() else {
-            let refusal = small(Kind::Refused, id, b"too many calls in flight")?;
-            let _ = self.lanes.control.try_send(refusal);
-            return Ok(());
+            return self.try_send(Kind::Refused, id, b"too many calls in flight");
         };
         let lanes = self.lanes.clone();
         let call = self.inbound.call(self.from, request);
@@ -303,9 +291,10 @@ impl Session {
         self.cancels.insert(id, cancel);
         // Poll the call once before spawning it, so that the service sees calls in arrival order.
         self.call_tasks.spawn(begin(async move {
+            let call = timeout(CALL_TIMEOUT, call);
             let result = tokio::select! {
                 biased;
-                payload = timeout(CALL_TIMEOUT, call) => payload.or(Err("the request handler timed out")),
+                payload = call => payload.or(Err("the request handler timed out")),
                 _ = cancelled => Err("the call was cancelled"),
             };
             respond_to_call(lanes, id, result, turn).await;
@@ -320,7 +309,7 @@ impl Session {
         &mut self,
         stream: u64,
         id: u64,
-        request: AppendEntriesRequest<TypeConfig>,
+        request: AppendEntriesRequest,
     ) -> Result<(), SessionError> {
         let current = self.stream.as_ref().map_or(0, |current| current.id);
         if stream < current {
@@ -329,13 +318,8 @@ impl Session {
         if stream > current {
             self.stream = None;
             let Ok(turn) = self.streams.clone().try_acquire_owned() else {
-                let busy = small(
-                    Kind::Failed,
-                    id,
-                    b"this node is still processing earlier append streams",
-                )?;
-                let _ = self.lanes.control.try_send(busy);
-                return Ok(());
+                let busy = b"this node is still processing earlier append streams";
+                return self.try_send(Kind::Failed, id, busy);
             };
             self.stream = Some(self.open(stream, turn));
         }
@@ -378,7 +362,7 @@ impl Session {
 /// The source from which the Raft core reads a stream's requests. The core's task can outlive the
 /// session, so an abandoned stream yields no more requests.
 struct Feed {
-    receiver: mpsc::Receiver<(u64, AppendEntriesRequest<TypeConfig>)>,
+    receiver: mpsc::Receiver<(u64, AppendEntriesRequest)>,
     /// Ids of the requests passed to the core, in order, for labelling the responses.
     order: mpsc::Sender<u64>,
     given_up: Arc<AtomicBool>,
@@ -386,7 +370,7 @@ struct Feed {
 }
 
 impl Feed {
-    async fn next(mut self) -> Option<(AppendEntriesRequest<TypeConfig>, Feed)> {
+    async fn next(mut self) -> Option<(AppendEntriesRequest, Feed)> {
         let (id, request) = self.receiver.recv().await?;
         if self.given_up.load(Ordering::Acquire) {
             return None;
@@ -398,7 +382,7 @@ impl Feed {
 
 /// Sends the responses of a stream, each with the id of its request.
 async fn pump(
-    mut answers: stream::BoxStream<'static, Result<StreamAppendResult<TypeConfig>, String>>,
+    mut answers: Responses<StreamAppendResult>,
     mut ids: mpsc::Receiver<u64>,
     control: mpsc::Sender<Outgoing>,
 ) {
@@ -410,13 +394,17 @@ async fn pump(
                 id,
                 &codec::encode_append_answer(&result),
             ),
-            Err(text) => small(Kind::Failed, id, text.as_bytes()),
+            Err(error) => small(Kind::Failed, id, error.to_string().as_bytes()),
         };
         let Ok(frame) = frame else { return };
         if control.send(frame).await.is_err() {
             return;
         }
     }
+}
+
+fn encoded<T: 'static>(response: Response<T>, encode: fn(&T) -> Vec<u8>) -> Response<Vec<u8>> {
+    response.map_ok(move |value| encode(&value)).boxed()
 }
 
 fn small(kind: Kind, id: u64, payload: &[u8]) -> Result<Outgoing, FrameError> {

@@ -7,10 +7,7 @@
 use bincode::Options;
 use bytes::{BufMut, Bytes};
 use openraft::entry::EntryPayload;
-use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
-};
+use openraft::raft::{StreamAppendError, TransferLeaderError};
 use openraft::vote::{RaftLeaderId, RaftVote as _};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -20,7 +17,9 @@ use super::peer_status::{PeerStatus, Report};
 use crate::checksum::Checksummed;
 use crate::log::Wanted;
 use crate::storage::entry::{
-    LogEntry, Payload, RaftVote as Vote, TypeConfig, entry_id, members, membership, raft_log_id,
+    AppendEntriesRequest, LogEntry, Payload, RaftVote as Vote, StreamAppendResult,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse, entry_id, members,
+    membership, raft_log_id,
 };
 use crate::types::{EntryId, Members, NodeId, NodeName, Stamp};
 
@@ -72,7 +71,10 @@ pub(crate) enum CodecError {
     Membership { id: EntryId, what: String },
     #[error("{0} contradicts itself, or has a term or index that is out of range")]
     Implausible(&'static str),
-    #[error("the request carries the vote of node {}, but node {} sent it", NodeName(*.signed), NodeName(*.from))]
+    #[error(
+        "the request carries the vote of node {}, but node {} sent it",
+        NodeName(*.signed), NodeName(*.from)
+    )]
     NotTheSender { signed: NodeId, from: NodeId },
 }
 
@@ -221,7 +223,7 @@ fn check_plausible(
         .ok_or(CodecError::Implausible(what))
 }
 
-pub(crate) fn encode_vote(request: &VoteRequest<TypeConfig>) -> Vec<u8> {
+pub(crate) fn encode_vote(request: &VoteRequest) -> Vec<u8> {
     encode(&VoteRequestData {
         vote: (&request.vote).into(),
         last: ids(&request.last_log_id),
@@ -230,10 +232,7 @@ pub(crate) fn encode_vote(request: &VoteRequest<TypeConfig>) -> Vec<u8> {
 }
 
 /// Decodes a vote request from the peer `from`, which must be the candidate.
-pub(crate) fn decode_vote(
-    payload: &[u8],
-    from: NodeId,
-) -> Result<VoteRequest<TypeConfig>, CodecError> {
+pub(crate) fn decode_vote(payload: &[u8], from: NodeId) -> Result<VoteRequest, CodecError> {
     let data: VoteRequestData = decode("a vote request", payload)?;
     let vote = data.vote.into();
     signed_by(&vote, from)?;
@@ -243,7 +242,7 @@ pub(crate) fn decode_vote(
     Ok(request)
 }
 
-pub(crate) fn encode_vote_answer(answer: &VoteResponse<TypeConfig>) -> Vec<u8> {
+pub(crate) fn encode_vote_answer(answer: &VoteResponse) -> Vec<u8> {
     encode(&VoteAnswerData {
         vote: (&answer.vote).into(),
         last: ids(&answer.last_log_id),
@@ -251,7 +250,7 @@ pub(crate) fn encode_vote_answer(answer: &VoteResponse<TypeConfig>) -> Vec<u8> {
     })
 }
 
-pub(crate) fn decode_vote_answer(payload: &[u8]) -> Result<VoteResponse<TypeConfig>, CodecError> {
+pub(crate) fn decode_vote_answer(payload: &[u8]) -> Result<VoteResponse, CodecError> {
     let data: VoteAnswerData = decode("a vote response", payload)?;
     let vote: Vote = data.vote.into();
     Ok(VoteResponse::new(
@@ -264,7 +263,7 @@ pub(crate) fn decode_vote_answer(payload: &[u8]) -> Result<VoteResponse<TypeConf
 /// Encodes an append request. Returns the head (header and entry table) and the entry payloads,
 /// which follow the head in order.
 pub(crate) fn encode_append(
-    request: &AppendEntriesRequest<TypeConfig>,
+    request: &AppendEntriesRequest,
     stream: u64,
 ) -> (Vec<u8>, Vec<Checksummed>) {
     let mut head = encode(&AppendData {
@@ -306,7 +305,7 @@ fn encode_members(members: &Members) -> Bytes {
 pub(crate) fn decode_append(
     payload: &Checksummed,
     from: NodeId,
-) -> Result<(AppendEntriesRequest<TypeConfig>, u64), CodecError> {
+) -> Result<(AppendEntriesRequest, u64), CodecError> {
     const WHAT: &str = "an append request";
     let (data, used): (AppendData, usize) = decode_prefix(WHAT, payload)?;
     let vote: Vote = data.vote.into();
@@ -364,7 +363,7 @@ pub(crate) fn decode_append(
 pub(crate) fn decode_leader_append(
     payload: &Checksummed,
     from: NodeId,
-) -> Result<(AppendEntriesRequest<TypeConfig>, u64), CodecError> {
+) -> Result<(AppendEntriesRequest, u64), CodecError> {
     let (request, stream) = decode_append(payload, from)?;
     let last = request.entries.last().map(|entry| entry.id);
     let known = [request.prev_log_id, request.leader_commit, last].map(|id| ids(&id));
@@ -411,7 +410,7 @@ fn entry_content(
     }
 }
 
-pub(crate) fn encode_append_answer(answer: &StreamAppendResult<TypeConfig>) -> Vec<u8> {
+pub(crate) fn encode_append_answer(answer: &StreamAppendResult) -> Vec<u8> {
     encode(&match answer {
         Ok(matched) => AppendAnswerData::Matched(ids(matched)),
         Err(StreamAppendError::Conflict(id)) => AppendAnswerData::Conflict(entry_id(id)),
@@ -419,9 +418,7 @@ pub(crate) fn encode_append_answer(answer: &StreamAppendResult<TypeConfig>) -> V
     })
 }
 
-pub(crate) fn decode_append_answer(
-    payload: &[u8],
-) -> Result<StreamAppendResult<TypeConfig>, CodecError> {
+pub(crate) fn decode_append_answer(payload: &[u8]) -> Result<StreamAppendResult, CodecError> {
     Ok(match decode("an append response", payload)? {
         AppendAnswerData::Matched(id) => Ok(id.map(raft_log_id)),
         AppendAnswerData::Conflict(id) => Err(StreamAppendError::Conflict(raft_log_id(id))),
@@ -429,7 +426,7 @@ pub(crate) fn decode_append_answer(
     })
 }
 
-pub(crate) fn encode_transfer(request: &TransferLeaderRequest<TypeConfig>) -> Vec<u8> {
+pub(crate) fn encode_transfer(request: &TransferLeaderRequest) -> Vec<u8> {
     encode(&TransferData {
         from: request.from_leader().into(),
         to: *request.to_node_id(),
@@ -440,7 +437,7 @@ pub(crate) fn encode_transfer(request: &TransferLeaderRequest<TypeConfig>) -> Ve
 pub(crate) fn decode_transfer(
     payload: &[u8],
     from: NodeId,
-) -> Result<TransferLeaderRequest<TypeConfig>, CodecError> {
+) -> Result<TransferLeaderRequest, CodecError> {
     let data: TransferData = decode("a transfer request", payload)?;
     let vote = data.from.into();
     signed_by(&vote, from)?;
@@ -452,7 +449,7 @@ pub(crate) fn decode_transfer(
     ))
 }
 
-pub(crate) fn encode_transfer_answer(answer: &TransferLeaderResponse<TypeConfig>) -> Vec<u8> {
+pub(crate) fn encode_transfer_answer(answer: &TransferLeaderResponse) -> Vec<u8> {
     encode(&match answer {
         Ok(()) => TransferAnswerData::Accepted,
         Err(TransferLeaderError::VoteChanged { expected, actual }) => {
@@ -470,9 +467,7 @@ pub(crate) fn encode_transfer_answer(answer: &TransferLeaderResponse<TypeConfig>
     })
 }
 
-pub(crate) fn decode_transfer_answer(
-    payload: &[u8],
-) -> Result<TransferLeaderResponse<TypeConfig>, CodecError> {
+pub(crate) fn decode_transfer_answer(payload: &[u8]) -> Result<TransferLeaderResponse, CodecError> {
     Ok(match decode("a transfer response", payload)? {
         TransferAnswerData::Accepted => Ok(()),
         TransferAnswerData::VoteChanged { expected, actual } => {
@@ -542,6 +537,13 @@ pub(crate) fn decode_snapshot_answer(payload: &[u8]) -> Result<u64, CodecError> 
     decode("a snapshot response", payload)
 }
 
+/// Encodes an append request outside a stream, in one buffer.
+pub(crate) fn encode_single_append(request: &AppendEntriesRequest) -> Vec<u8> {
+    let (mut head, body) = encode_append(request, 0);
+    body.iter().for_each(|part| head.extend_from_slice(part));
+    head
+}
+
 pub(crate) fn encode_status(status: &PeerStatus) -> Vec<u8> {
     encode(status)
 }
@@ -550,9 +552,8 @@ pub(crate) fn decode_status(payload: &[u8]) -> Result<PeerStatus, CodecError> {
     decode("a status", payload)
 }
 
-pub(crate) fn encode_report(report: &Report) -> Result<Vec<u8>, String> {
-    let encoded = options(MAX_MEMBERS_BYTES).serialize(report);
-    encoded.map_err(|error| error.to_string())
+pub(crate) fn encode_report(report: &Report) -> bincode::Result<Vec<u8>> {
+    options(MAX_MEMBERS_BYTES).serialize(report)
 }
 
 pub(crate) fn decode_report(payload: &[u8]) -> Option<Report> {

@@ -151,7 +151,10 @@ pub(crate) enum HandshakeError {
     #[error("{0}")]
     Rejected(String),
     /// The peer has a later generation or another history, and has sent its own greeting.
-    #[error("the peer belongs to {}, and this node has an earlier generation or another history", .0.group)]
+    #[error(
+        "the peer belongs to {}, and this node has an earlier generation or another history",
+        .0.group
+    )]
     Mismatch(Box<Hello>),
     #[error(transparent)]
     Forked(#[from] Forked),
@@ -338,6 +341,19 @@ where
         .unwrap_or(Err(HandshakeError::Slow))
 }
 
+/// A caller has the id of another running process.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "node {us} is still connected to another process of node {caller} at {address}. If that \
+     process is running, one of the two has a copied data directory or a wrong dLegerSelfId: \
+     stop it"
+)]
+pub(crate) struct DuplicateNode {
+    pub us: NodeName,
+    pub caller: NodeName,
+    pub address: String,
+}
+
 /// Performs the accepting side of the handshake, and returns the peer's `Hello`. `check` can reject
 /// a valid `Hello` with a reason.
 pub(crate) async fn welcome<R, W>(
@@ -345,7 +361,7 @@ pub(crate) async fn welcome<R, W>(
     to: &mut W,
     us: &Identity,
     knows: impl Fn(NodeId) -> bool,
-    check: impl Fn(&Hello) -> Result<(), String>,
+    check: impl Fn(&Hello) -> Result<(), DuplicateNode>,
 ) -> Result<Hello, HandshakeError>
 where
     R: AsyncRead + Unpin,
@@ -354,7 +370,7 @@ where
     let exchange = async {
         let greeting = read_hello(&receive(from).await?)?;
         let admitted = admit(&greeting, us, knows).and_then(|()| match &greeting {
-            Greeting::Hello(hello) => check(hello),
+            Greeting::Hello(hello) => check(hello).map_err(|error| error.to_string()),
             Greeting::OtherVersion(_) => Ok(()),
         });
         // A rejected caller counts only if it is of another generation of this group.

@@ -200,7 +200,10 @@ pub(crate) async fn write_frames<W: AsyncWrite + Unpin>(
             Some(frame) = lanes.control.recv() => (frame, false),
             Some(frame) = lanes.appends.recv() => (frame, true),
             Some(frame) = lanes.calls.recv() => (frame, true),
-            else => return io::Error::new(io::ErrorKind::NotConnected, "the connection is no longer in use"),
+            else => {
+                let text = "the connection is no longer in use";
+                return io::Error::new(io::ErrorKind::NotConnected, text);
+            }
         };
         batch.add(first, bulk, &progress);
         gather(&mut batch, &mut lanes, &progress);

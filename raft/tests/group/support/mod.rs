@@ -224,7 +224,9 @@ impl Cluster {
     /// Shuts a node down gracefully.
     pub async fn stop_node(&mut self, node: NodeId) {
         if let Some(node) = self.nodes.remove(&node) {
+            let before = node.fatal.lock().unwrap().clone();
             node.group.shutdown().await;
+            assert_eq!(*node.fatal.lock().unwrap(), before, "a stop is not fatal");
         }
     }
 

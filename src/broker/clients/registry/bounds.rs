@@ -42,7 +42,7 @@ pub(super) fn subscription_bytes(data: &Subscription) -> u64 {
 pub(super) fn topic_list_bytes(subscriptions: &[Subscription]) -> u64 {
     subscriptions
         .iter()
-        .map(|it| 64 + it.topic.len() as u64)
+        .map(|data| 64 + data.topic.len() as u64)
         .sum()
 }
 

@@ -18,30 +18,25 @@ use crate::protocol::body::{ConsumeType, MessageModel, Subscription};
 const SMALL_GROUP: usize = 4;
 const NOTIFY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The part of a client connection that the registry uses. Tests provide their own implementation.
-pub(crate) trait Channel: Clone {
-    fn id(&self) -> u64;
-    fn is_closed(&self) -> bool;
-}
+pub(crate) type Channel = Arc<dyn ClientChannel>;
 
-impl Channel for Arc<dyn ClientChannel> {
-    fn id(&self) -> u64 {
-        ClientChannel::id(&**self)
-    }
-
-    fn is_closed(&self) -> bool {
-        ClientChannel::is_closed(&**self)
-    }
+/// The source of a registration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Location {
+    /// A connection to this node, by its id.
+    Local(u64),
+    /// A record that the nodes behind a group address share, by its number at this node.
+    Remote(u64),
 }
 
 /// A consumer group with at least one member.
-pub(super) struct Consumers<C> {
+pub(super) struct Consumers {
     pub consume_type: ConsumeType,
     pub message_model: MessageModel,
     pub consume_from_where: i32,
     /// The topics that at least one member subscribes to.
     pub topics: BTreeMap<String, Topic>,
-    pub members: BTreeMap<String, Member<C>>,
+    pub members: BTreeMap<String, Member>,
     /// The time of the last or the next scheduled rebalance notification.
     pub notified: Instant,
 }
@@ -56,37 +51,28 @@ pub(super) struct Topic {
 
 /// A client in a group. The client may have several connections, for example to the broker port and
 /// to the write front. It leaves the group when its last connection is removed.
-pub(super) struct Member<C> {
+#[derive(Default)]
+pub(super) struct Member {
     /// The values are boxed, because a map reserves space for eleven of them.
-    pub connections: BTreeMap<u64, Box<MemberConnection<C>>>,
+    pub connections: BTreeMap<Location, Box<MemberConnection>>,
     pub topics: BTreeSet<String>,
     pub topics_permit: Option<Permit>,
     /// The fingerprint of the heartbeat that supplied the member's subscriptions.
     pub fingerprint: Option<i64>,
 }
 
-pub(super) struct MemberConnection<C> {
-    pub channel: C,
+pub(super) struct MemberConnection {
+    /// `None` at a remote location.
+    pub channel: Option<Channel>,
     /// The sender of the latest heartbeat.
     pub caller: Caller,
     pub renewed: Instant,
 }
 
-impl<C> Default for Member<C> {
-    fn default() -> Self {
-        Member {
-            connections: BTreeMap::new(),
-            topics: BTreeSet::new(),
-            topics_permit: None,
-            fingerprint: None,
-        }
-    }
-}
-
 /// A topic stays subscribed while at least one member subscribes to it. RocketMQ instead applies
 /// the last heartbeat's topics to the whole group, so members with different topics overwrite each
 /// other.
-impl<C> Consumers<C> {
+impl Consumers {
     /// Adds the subscriptions of a member whose previous topics were `before`. Returns whether the
     /// group gained a topic.
     pub fn subscribe(
@@ -146,29 +132,42 @@ impl<C> Consumers<C> {
     }
 }
 
-impl<C: Channel> Member<C> {
-    pub fn newest(&self) -> Option<&MemberConnection<C>> {
-        let open = self
-            .connections
-            .values()
-            .filter(|connection| !connection.channel.is_closed());
-        open.max_by_key(|connection| connection.renewed)
-            .map(|it| &**it)
+/// A group member with one of its open connections to this node.
+pub(crate) struct Connected {
+    pub id: String,
+    pub channel: Channel,
+    pub caller: Caller,
+    pub renewed: Instant,
+}
+
+impl Member {
+    /// Returns the open connections of the member, whose client id is `id`.
+    pub fn open(&self, id: &str) -> impl Iterator<Item = Connected> {
+        self.connections.values().filter_map(move |connection| {
+            let channel = connection.channel.clone();
+            Some(Connected {
+                channel: channel.filter(|channel| !channel.is_closed())?,
+                id: id.to_string(),
+                caller: connection.caller,
+                renewed: connection.renewed,
+            })
+        })
     }
 
-    pub fn connection(&self) -> Option<C> {
-        self.newest().map(|connection| connection.channel.clone())
+    /// Returns the open connection that carried the latest heartbeat.
+    pub fn newest(&self, id: &str) -> Option<Connected> {
+        self.open(id).max_by_key(|open| open.renewed)
     }
 }
 
 /// Removes one connection of a member. If it was the last, removes and returns the member.
-pub(super) fn remove_connection<C>(
-    members: &mut BTreeMap<String, Member<C>>,
+pub(super) fn remove_connection(
+    members: &mut BTreeMap<String, Member>,
     client: &str,
-    connection_id: u64,
-) -> Option<Member<C>> {
+    location: Location,
+) -> Option<Member> {
     let member = members.get_mut(client)?;
-    member.connections.remove(&connection_id);
+    member.connections.remove(&location);
     if member.connections.is_empty() {
         members.remove(client)
     } else {

@@ -5,7 +5,7 @@
 //!
 //! Each node therefore keeps a record for each member of each consumer group, and the nodes
 //! exchange changed records. The record with the highest version wins, so the nodes converge in any
-//! order of delivery. Every record of a member is also registered in [`Clients`], without a
+//! order of delivery. Every record of a member is also registered in [`Registry`], without a
 //! connection.
 //!
 //! A member whose connection closes stays for a few seconds, because the load balancer may have
@@ -16,24 +16,21 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry as Slot;
-use std::net::SocketAddr;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use quorumlog_raft::NodeId;
 use tokio::time::Instant;
 
-use super::{Clients, EXPIRE_AFTER};
-use crate::api::{
-    Caller, ClientChannel, MemberCursor, MemberRecord, MembersResponse, Outcome, Presence, Process,
-    ServerCommand,
-};
+use super::group::Channel;
+use super::group::Location::{self, Local, Remote};
+use super::{EXPIRE_AFTER, Registry};
+use crate::api::{Caller, MemberCursor, MemberRecord, MembersResponse, Presence, Process};
 use crate::limits::Permit;
 use crate::protocol::body::Heartbeat;
 
-/// The age of the last heartbeat at which a member without a known connection is removed. Clients
+/// The age of the last heartbeat at which a member without a known connection is removed. Registry
 /// send a heartbeat every 30 s, and one may fail during a failover.
 const ORPHAN_AGE_MAX: Duration = Duration::from_secs(65);
 /// The time for which a member stays after its connection has closed. Clients reconnect within 5 s,
@@ -46,7 +43,6 @@ const ENTRY_BYTES: u64 = 512;
 
 /// A consumer group and a client id.
 type Key = (String, String);
-type Channel = Arc<dyn ClientChannel>;
 
 struct Entry {
     /// The record. Its `age` is that at the time `received`.
@@ -54,10 +50,10 @@ struct Entry {
     received: Instant,
     /// The number of the record's last change at this node.
     change: u64,
-    /// The id of the record's registration in [`Clients`].
-    placeholder: u64,
+    /// The location of the record's registration in [`Registry`].
+    location: Location,
     /// The local connections that were matched to the record without a heartbeat.
-    matched: Vec<u64>,
+    matched: Vec<Location>,
     /// The end of the [`RECONNECT_GRACE`], if the record's connection to this node has closed.
     grace_end: Option<Instant>,
     permit: Permit,
@@ -79,7 +75,7 @@ impl Entry {
 /// This node's copy of the member records.
 pub(crate) struct SharedMembers {
     own: Process,
-    clients: Arc<Clients>,
+    clients: Arc<Registry>,
     entries: BTreeMap<Key, Entry>,
     /// The key of each entry, by the number of its last change.
     changes: BTreeMap<u64, Key>,
@@ -91,7 +87,7 @@ pub(crate) struct SharedMembers {
 }
 
 impl SharedMembers {
-    pub fn new(own: Process, clients: Arc<Clients>) -> SharedMembers {
+    pub fn new(own: Process, clients: Arc<Registry>) -> SharedMembers {
         SharedMembers {
             own,
             clients,
@@ -114,16 +110,17 @@ impl SharedMembers {
     ) -> Vec<MemberRecord> {
         // The heartbeat identifies the connection, so a match to another client was wrong.
         for key in self.clients.consumers_on(connection) {
-            let is_matched = |it: &Entry| {
-                it.matched.contains(&connection)
-                    && it.record.presence == Presence::Connected(self.own, connection)
+            let is_matched = |entry: &Entry| {
+                entry.matched.contains(&Local(connection))
+                    && entry.record.presence == Presence::Connected(self.own, connection)
             };
             if key.1 != heartbeat.client_id && self.entries.get(&key).is_some_and(is_matched) {
                 self.demote(&key, Presence::Disconnected);
             }
         }
         // A heartbeat may name a group many times, and each would copy the known subscriptions.
-        let consumers = BTreeMap::from_iter(heartbeat.consumers.iter().map(|it| (&it.group, it)));
+        let consumers =
+            BTreeMap::from_iter(heartbeat.consumers.iter().map(|data| (&data.group, data)));
         let mut records = Vec::new();
         for consumer in consumers.into_values() {
             let known = self
@@ -159,12 +156,12 @@ impl SharedMembers {
             let Some(entry) = self.entries.get_mut(&key) else {
                 continue;
             };
-            entry.matched.retain(|id| *id != connection);
+            entry.matched.retain(|id| *id != Local(connection));
             if entry.record.presence == Presence::Connected(self.own, connection) {
                 self.demote(&key, Presence::Detached);
                 self.entries
                     .entry(key)
-                    .and_modify(|it| it.grace_end = Some(Instant::now() + RECONNECT_GRACE));
+                    .and_modify(|entry| entry.grace_end = Some(Instant::now() + RECONNECT_GRACE));
             }
         }
     }
@@ -179,11 +176,7 @@ impl SharedMembers {
         client_id: Option<&str>,
     ) {
         let is_candidate = |entry: &Entry| {
-            let MemberRecord {
-                caller: known,
-                presence,
-                ..
-            } = &entry.record;
+            let (known, presence) = (&entry.record.caller, &entry.record.presence);
             let is_same_client = match client_id {
                 Some(id) => id == entry.record.client_id,
                 None => known.address.ip() == caller.address.ip() && known.sdk == caller.sdk,
@@ -196,11 +189,8 @@ impl SharedMembers {
         };
         let of_group = self.entries.range((group.to_string(), String::new())..);
         let of_group = of_group.take_while(|(key, _)| key.0 == group);
-        let keys = Vec::from_iter(
-            of_group
-                .filter(|(_, it)| is_candidate(it))
-                .map(|(key, _)| key.clone()),
-        );
+        let candidates = of_group.filter(|(_, entry)| is_candidate(entry));
+        let keys: Vec<_> = candidates.map(|(key, _)| key.clone()).collect();
         let presence = match keys.len() {
             1 => Presence::Connected(self.own, channel.id()),
             _ => Presence::Detached,
@@ -213,7 +203,7 @@ impl SharedMembers {
                     .heartbeat(channel, caller, &heartbeat_of(&record))
                     .is_ok()
             {
-                entry.matched.push(channel.id());
+                entry.matched.push(Local(channel.id()));
             }
         }
     }
@@ -239,8 +229,8 @@ impl SharedMembers {
     /// Returns the next records that have changed after `cursor`.
     pub fn changes_after(&self, cursor: Option<MemberCursor>) -> MembersResponse {
         let mut change = cursor
-            .filter(|it| it.process == self.own)
-            .map_or(0, |it| it.change);
+            .filter(|cursor| cursor.process == self.own)
+            .map_or(0, |cursor| cursor.change);
         let (mut records, mut bytes) = (Vec::new(), 0);
         for (number, key) in self.changes.range((Excluded(change), Unbounded)) {
             if bytes > RESPONSE_BYTES {
@@ -265,11 +255,11 @@ impl SharedMembers {
     pub fn merge(&mut self, records: impl IntoIterator<Item = MemberRecord>) {
         for record in records {
             let key = (record.consumer.group.clone(), record.client_id.clone());
-            let version = |it: &MemberRecord| (it.counter, it.presence);
+            let version = |record: &MemberRecord| (record.counter, record.presence);
             let is_newer = self
                 .entries
                 .get(&key)
-                .is_none_or(|it| version(&it.record) < version(&record));
+                .is_none_or(|entry| version(&entry.record) < version(&record));
             if is_newer && !self.is_expired(record.presence, record.age) && self.store(&key, record)
             {
                 self.register(&key);
@@ -279,17 +269,17 @@ impl SharedMembers {
 
     /// Removes the members that have not reconnected, and the records whose heartbeat is overdue.
     pub fn expire(&mut self) {
-        let is_over = |it: &Entry| it.grace_end.is_some_and(|end| end <= Instant::now());
-        let gone = self.entries.iter().filter(|(_, it)| is_over(it));
+        let is_over = |entry: &Entry| entry.grace_end.is_some_and(|end| end <= Instant::now());
+        let gone = self.entries.iter().filter(|(_, entry)| is_over(entry));
         for key in Vec::from_iter(gone.map(|(key, _)| key.clone())) {
             self.demote(&key, Presence::Disconnected);
         }
         let all = self.entries.iter();
-        let expired = all.filter(|(_, it)| self.is_expired(it.record.presence, it.age()));
+        let expired = all.filter(|(_, entry)| self.is_expired(entry.record.presence, entry.age()));
         for key in Vec::from_iter(expired.map(|(key, _)| key.clone())) {
             if let Some(entry) = self.entries.remove(&key) {
                 self.changes.remove(&entry.change);
-                self.unregister(&key, entry.matched.into_iter().chain([entry.placeholder]));
+                self.unregister(&key, entry.matched.into_iter().chain([entry.location]));
             }
         }
     }
@@ -310,7 +300,7 @@ impl SharedMembers {
         process == self.own
             || self
                 .cursor(process.node)
-                .is_some_and(|it| it.process == process)
+                .is_some_and(|cursor| cursor.process == process)
     }
 
     /// Returns whether a record is too old to keep. The record of a former member is kept longest,
@@ -369,14 +359,12 @@ impl SharedMembers {
                 let Ok(permit) = self.clients.quota.acquire(record.caller.owner(), bytes) else {
                     return false;
                 };
-                // The ids of real connections count up from 1.
-                let (placeholder, matched) = (u64::MAX - change, Vec::new());
                 slot.insert(Entry {
                     record,
                     received,
                     change,
-                    placeholder,
-                    matched,
+                    location: Remote(change),
+                    matched: Vec::new(),
                     grace_end: None,
                     permit,
                 });
@@ -387,38 +375,37 @@ impl SharedMembers {
         true
     }
 
-    /// Makes [`Clients`] agree with a record that has just changed.
+    /// Makes [`Registry`] agree with a record that has just changed.
     fn register(&mut self, key: &Key) {
         let Some(entry) = self.entries.get_mut(key) else {
             return;
         };
-        let (record, placeholder) = (&entry.record, entry.placeholder);
+        let (record, location) = (&entry.record, entry.location);
         let (presence, mut obsolete) = (record.presence, Vec::new());
         if presence != Presence::Detached {
             obsolete = std::mem::take(&mut entry.matched);
-            obsolete.retain(|id| presence != Presence::Connected(self.own, *id));
+            let is_current = |id| presence == Presence::Connected(self.own, id);
+            obsolete.retain(|matched| !matches!(matched, Local(id) if is_current(*id)));
         }
         if presence < Presence::Disconnected {
-            let channel: Channel = Arc::new(Placeholder(placeholder, record.caller.address));
-            let registered =
-                self.clients
-                    .heartbeat(&channel, &record.caller, &heartbeat_of(record));
+            let (caller, heartbeat) = (&record.caller, &heartbeat_of(record));
+            let registered = self.clients.register(location, None, caller, heartbeat);
             self.changed.extend(registered.unwrap_or_default());
         } else {
-            obsolete.push(placeholder);
+            obsolete.push(location);
         }
         self.unregister(key, obsolete);
         // A client with two connections is still a member when one of them closes.
         if presence == Presence::Disconnected
-            && let Some((other, _)) = self.clients.member(&key.0, &key.1)
+            && let Some(other) = self.clients.member(&key.0, &key.1)
         {
-            self.advance(key, Presence::Connected(self.own, other.id()));
+            self.advance(key, Presence::Connected(self.own, other.channel.id()));
         }
     }
 
-    fn unregister(&mut self, (group, client): &Key, connections: impl IntoIterator<Item = u64>) {
-        for connection in connections {
-            if self.clients.unregister(connection, client, group, true) {
+    fn unregister(&mut self, (group, client): &Key, from: impl IntoIterator<Item = Location>) {
+        for location in from {
+            if self.clients.unregister(location, client, group, true) {
                 self.changed.push(group.clone());
             }
         }
@@ -430,43 +417,6 @@ fn heartbeat_of(record: &MemberRecord) -> Heartbeat {
         client_id: record.client_id.clone(),
         consumers: vec![record.consumer.clone()],
         ..Heartbeat::default()
-    }
-}
-
-/// The connection under which a record is registered. It counts as closed, so it receives nothing.
-struct Placeholder(u64, SocketAddr);
-
-impl ClientChannel for Placeholder {
-    fn id(&self) -> u64 {
-        self.0
-    }
-
-    fn address(&self) -> SocketAddr {
-        self.1
-    }
-
-    fn close(&self) {}
-
-    fn is_closed(&self) -> bool {
-        true
-    }
-
-    fn closed(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async {})
-    }
-
-    fn is_backlogged(&self) -> bool {
-        false
-    }
-
-    fn drained(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async {})
-    }
-
-    fn push(&self, _: ServerCommand) {}
-
-    fn call(&self, _: ServerCommand) -> BoxFuture<'_, Option<Outcome>> {
-        Box::pin(async { None })
     }
 }
 

@@ -4,19 +4,20 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::bounds::{ClientsError, REGISTRATION_BYTES, subscription_bytes, topic_list_bytes};
-use super::group::{Channel, Consumers, Member, MemberConnection, remove_connection};
+use super::group::{Consumers, Location, Member, MemberConnection, remove_connection};
 use crate::limits::{Exceeded, Permit};
 use crate::protocol::body::{ConsumerData, Heartbeat, Subscription};
 
-pub(super) struct State<C> {
-    pub consumers: BTreeMap<String, Consumers<C>>,
-    pub producers: BTreeMap<String, BTreeMap<String, Member<C>>>,
+#[derive(Default)]
+pub(super) struct State {
+    pub consumers: BTreeMap<String, Consumers>,
+    pub producers: BTreeMap<String, BTreeMap<String, Member>>,
     /// The groups of each producer, by its client id.
     pub producer_groups: BTreeMap<String, BTreeSet<String>>,
-    /// The registrations of each connection id, each with its memory in bytes.
-    pub registrations: BTreeMap<u64, BTreeMap<Registration, usize>>,
+    /// The registrations of each location, each with its memory in bytes.
+    pub registrations: BTreeMap<Location, BTreeMap<Registration, usize>>,
     /// The share of `maxRegistrationBytes` of each connection that has a registration.
-    pub permits: BTreeMap<u64, Permit>,
+    pub permits: BTreeMap<Location, Permit>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,22 +45,23 @@ pub(super) fn registrations_of(heartbeat: &Heartbeat) -> BTreeMap<Registration, 
     let producers = heartbeat.producer_groups.iter();
     let producers = producers.map(|group| (registration(Kind::Producer, group), base(group)));
     let consumers = heartbeat.consumers.iter();
-    let consumers = consumers.map(|it| (registration(Kind::Consumer, &it.group), base(&it.group)));
+    let consumers =
+        consumers.map(|data| (registration(Kind::Consumer, &data.group), base(&data.group)));
     producers.chain(consumers).collect()
 }
 
-impl<C: Channel> State<C> {
+impl State {
     /// Records the registrations of a connection, unless they exceed its owner's share.
     pub fn register(
         &mut self,
-        connection_id: u64,
+        location: Location,
         wanted: BTreeMap<Registration, usize>,
         acquire: impl FnOnce(u64) -> Result<Permit, Exceeded>,
     ) -> Result<(), ClientsError> {
         if wanted.is_empty() {
             return Ok(());
         }
-        let has = self.registrations.get(&connection_id);
+        let has = self.registrations.get(&location);
         let costs = wanted.iter().map(|(registration, cost)| {
             let before = has.and_then(|has| has.get(registration));
             (*cost, before.copied().unwrap_or(0))
@@ -68,14 +70,14 @@ impl<C: Channel> State<C> {
             (sum.0 + registration.0, sum.1 + registration.1)
         });
         // A renewal that adds no cost succeeds even if the registry is full.
-        match self.permits.entry(connection_id) {
+        match self.permits.entry(location) {
             Entry::Occupied(mut held) => {
                 let permit = held.get_mut();
                 permit.resize(permit.amount() - before as u64 + cost as u64)?;
             }
             Entry::Vacant(vacant) => _ = vacant.insert(acquire(cost as u64)?),
         }
-        let registrations = self.registrations.entry(connection_id).or_default();
+        let registrations = self.registrations.entry(location).or_default();
         registrations.extend(wanted);
         Ok(())
     }
@@ -84,13 +86,13 @@ impl<C: Channel> State<C> {
     pub fn growth(&self, heartbeat: &Heartbeat) -> u64 {
         let of_group = |data: &ConsumerData| {
             let group = self.consumers.get(&data.group);
-            let member = group.and_then(|it| it.members.get(&heartbeat.client_id));
+            let member = group.and_then(|group| group.members.get(&heartbeat.client_id));
             let held = member
-                .and_then(|it| it.topics_permit.as_ref())
+                .and_then(|member| member.topics_permit.as_ref())
                 .map_or(0, Permit::amount);
             let of_topic = |new: &Subscription| {
-                let known = group.and_then(|it| it.topics.get(&new.topic));
-                let held = known.map_or(0, |it| subscription_bytes(&it.subscription.data));
+                let known = group.and_then(|group| group.topics.get(&new.topic));
+                let held = known.map_or(0, |topic| subscription_bytes(&topic.subscription.data));
                 subscription_bytes(new).saturating_sub(held)
             };
             let of_topics: u64 = data.subscriptions.iter().map(of_topic).sum();
@@ -99,7 +101,7 @@ impl<C: Channel> State<C> {
         heartbeat.consumers.iter().map(of_group).sum()
     }
 
-    pub fn member(&self, registration: &Registration) -> Option<&Member<C>> {
+    pub fn member(&self, registration: &Registration) -> Option<&Member> {
         let members = match registration.kind {
             Kind::Producer => self.producers.get(&registration.group)?,
             Kind::Consumer => &self.consumers.get(&registration.group)?.members,
@@ -113,7 +115,8 @@ impl<C: Channel> State<C> {
         &mut self,
         data: &ConsumerData,
         heartbeat: &Heartbeat,
-        connection: Box<MemberConnection<C>>,
+        location: Location,
+        connection: Box<MemberConnection>,
         charge: impl Fn(u64) -> Permit,
     ) -> bool {
         let client = &heartbeat.client_id;
@@ -133,9 +136,7 @@ impl<C: Channel> State<C> {
         group.consume_from_where = data.consume_from_where;
         let new_member = !group.members.contains_key(client);
         let member = group.members.entry(client.to_string()).or_default();
-        member
-            .connections
-            .insert(connection.channel.id(), connection);
+        member.connections.insert(location, connection);
         if heartbeat.without_subscriptions {
             return new_member;
         }
@@ -149,21 +150,21 @@ impl<C: Channel> State<C> {
     }
 
     /// Removes one registration; returns whether a consumer group changed.
-    pub fn leave(&mut self, connection_id: u64, registration: &Registration) -> bool {
-        if let Some(registrations) = self.registrations.get_mut(&connection_id) {
+    pub fn leave(&mut self, location: Location, registration: &Registration) -> bool {
+        if let Some(registrations) = self.registrations.get_mut(&location) {
             let cost = registrations.remove(registration).unwrap_or(0);
-            if let Some(permit) = self.permits.get_mut(&connection_id) {
+            if let Some(permit) = self.permits.get_mut(&location) {
                 permit.release(cost as u64);
             }
             if registrations.is_empty() {
-                self.permits.remove(&connection_id);
-                self.registrations.remove(&connection_id);
+                self.permits.remove(&location);
+                self.registrations.remove(&location);
             }
         }
         match registration.kind {
             Kind::Producer => {
                 if let Some(members) = self.producers.get_mut(&registration.group) {
-                    if remove_connection(members, &registration.client, connection_id).is_some()
+                    if remove_connection(members, &registration.client, location).is_some()
                         && let Some(groups) = self.producer_groups.get_mut(&registration.client)
                         && groups.remove(&registration.group)
                         && groups.is_empty()
@@ -180,8 +181,7 @@ impl<C: Channel> State<C> {
                 let Some(group) = self.consumers.get_mut(&registration.group) else {
                     return false;
                 };
-                let gone =
-                    remove_connection(&mut group.members, &registration.client, connection_id);
+                let gone = remove_connection(&mut group.members, &registration.client, location);
                 if let Some(member) = &gone {
                     group.unsubscribe(&member.topics);
                 }
@@ -195,12 +195,12 @@ impl<C: Channel> State<C> {
 
     pub fn leave_all(
         &mut self,
-        connection_id: u64,
+        location: Location,
         registrations: impl IntoIterator<Item = Registration>,
     ) -> Vec<String> {
         let mut changed = Vec::new();
         for registration in registrations {
-            if self.leave(connection_id, &registration) {
+            if self.leave(location, &registration) {
                 changed.push(registration.group);
             }
         }

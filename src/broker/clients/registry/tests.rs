@@ -1,37 +1,16 @@
 //! Tests of group membership: heartbeats, multiple connections, unregistration and expiry.
 
-use std::cell::Cell;
-use std::rc::Rc;
-
 use proptest::prelude::*;
 
+use super::Location::Local;
 use super::bounds::{NAME_BYTES_MAX, TOPICS_PER_GROUP_MAX};
 use super::*;
 use crate::broker::clients::subscription::EXPRESSION_BYTES_MAX;
 use crate::limits::{Limits, Resource};
+use crate::server::remoting::client::Client;
 
-/// A connection that can be closed.
-#[derive(Clone, Debug)]
-struct FakeChannel {
-    id: u64,
-    closed: Rc<Cell<bool>>,
-}
-
-impl Channel for FakeChannel {
-    fn id(&self) -> u64 {
-        self.id
-    }
-
-    fn is_closed(&self) -> bool {
-        self.closed.get()
-    }
-}
-
-fn channel(id: u64) -> FakeChannel {
-    FakeChannel {
-        id,
-        closed: Rc::default(),
-    }
+fn channel(id: u64) -> Channel {
+    Client::local(id)
 }
 
 fn subscription(topic: &str, expression: &str, version: i64) -> Subscription {
@@ -62,15 +41,15 @@ fn heartbeat(client: &str, consumers: Vec<ConsumerData>) -> Heartbeat {
 
 const CALLER: &Caller = &Caller::NODE;
 
-fn registry() -> Clients<FakeChannel> {
+fn registry() -> Registry {
     let limits = Limits::new(&[(Resource::Registrations, 64 << 20)].into());
-    Clients::new(limits.registrations)
+    Registry::new(limits.registrations)
 }
 
 /// Registers a heartbeat of `client` for group `g`, and returns the groups that changed.
 fn beat(
-    clients: &Clients<FakeChannel>,
-    channel: &FakeChannel,
+    clients: &Registry,
+    channel: &Channel,
     client: &str,
     subscriptions: Vec<Subscription>,
 ) -> Vec<String> {
@@ -137,7 +116,7 @@ fn members_with_different_topics_do_not_overwrite_each_other() {
         assert!(beat(&clients, &b, "b", any("u")).is_empty());
     }
     assert_eq!(clients.consumer("g").unwrap().subscriptions.len(), 2);
-    assert_eq!(clients.closed(2), ["g"]);
+    assert_eq!(clients.closed(Local(2)), ["g"]);
     assert_eq!(
         clients.subscription("g", "u"),
         None,
@@ -182,10 +161,10 @@ proptest! {
                     member.1 = topics;
                 }
                 Action::Unregister => {
-                    clients.unregister(id, &name, "g", true);
+                    clients.unregister(Local(id), &name, "g", true);
                 }
                 Action::Close => {
-                    clients.closed(id);
+                    clients.closed(Local(id));
                 }
             }
             members.retain(|_, (connections, _)| !connections.is_empty());
@@ -214,7 +193,7 @@ fn a_heartbeat_does_not_scan_the_topics_of_other_members() {
         in_time();
     }
     for n in 1..=1_000 {
-        clients.closed(n);
+        clients.closed(Local(n));
         in_time();
     }
     assert_eq!(clients.members("g"), ["wide"]);
@@ -227,11 +206,11 @@ fn a_client_with_two_connections_is_one_member_until_the_last_is_gone() {
     assert_eq!(beat(&clients, &listener, "a", any("t")), ["g"]);
     assert!(beat(&clients, &front, "a", any("t")).is_empty());
     assert_eq!(clients.members("g"), ["a"]);
-    assert_eq!(clients.connections("g").len(), 1);
-    assert!(clients.closed(1).is_empty());
+    assert_eq!(clients.connected_consumers("g").len(), 1);
+    assert!(clients.closed(Local(1)).is_empty());
     assert_eq!(clients.members("g"), ["a"]);
-    assert_eq!(clients.connections("g")[0].id, 2);
-    assert_eq!(clients.closed(2), ["g"]);
+    assert_eq!(clients.connected_consumers("g")[0].channel.id(), 2);
+    assert_eq!(clients.closed(Local(2)), ["g"]);
     assert!(clients.members("g").is_empty());
     assert!(!clients.registered("g", "t").group);
 }
@@ -242,14 +221,17 @@ fn unregistering_affects_only_its_own_connection() {
     let (listener, front) = (channel(1), channel(2));
     beat(&clients, &listener, "a", any("t"));
     beat(&clients, &front, "a", any("t"));
-    assert!(!clients.unregister(1, "a", "g", true));
+    assert!(!clients.unregister(Local(1), "a", "g", true));
     assert_eq!(clients.members("g"), ["a"]);
-    assert!(clients.unregister(2, "a", "g", true));
+    assert!(clients.unregister(Local(2), "a", "g", true));
     assert!(clients.members("g").is_empty());
-    assert!(!clients.unregister(2, "a", "g", true), "already gone");
-    assert!(!clients.unregister(2, "never-seen", "no-group", true));
     assert!(
-        !clients.unregister(1, "a", "pg", false),
+        !clients.unregister(Local(2), "a", "g", true),
+        "already gone"
+    );
+    assert!(!clients.unregister(Local(2), "never-seen", "no-group", true));
+    assert!(
+        !clients.unregister(Local(1), "a", "pg", false),
         "producers change no consumer group"
     );
 }
@@ -260,15 +242,15 @@ fn a_member_is_notified_on_its_newest_open_connection() {
     let (listener, front) = (channel(1), channel(2));
     beat(&clients, &listener, "a", any("t"));
     beat(&clients, &front, "a", any("t"));
-    front.closed.set(true);
+    front.close();
     let notified: Vec<u64> = clients
-        .connections("g")
+        .connected_consumers("g")
         .iter()
-        .map(|channel| channel.id)
+        .map(|member| member.channel.id())
         .collect();
     assert_eq!(notified, [1]);
-    listener.closed.set(true);
-    assert!(clients.connections("g").is_empty());
+    listener.close();
+    assert!(clients.connected_consumers("g").is_empty());
 }
 
 #[tokio::test(start_paused = true)]
@@ -288,7 +270,10 @@ async fn clients_expire_after_two_minutes_without_a_heartbeat() {
         "the producer also expired"
     );
     assert!(clients.producer("b", |_| true).is_some());
-    assert!(clients.closed(1).is_empty(), "no registration remains");
+    assert!(
+        clients.closed(Local(1)).is_empty(),
+        "no registration remains"
+    );
 }
 
 #[test]
@@ -311,7 +296,7 @@ fn a_heartbeat_that_exceeds_a_limit_is_rejected() {
     let tags = "a".repeat(EXPRESSION_BYTES_MAX + 1);
     let expression = subscribed(subscription("t", &tags, 1));
     assert_eq!(refused(&expression), ClientsError::Expression);
-    assert!(clients.closed(1).is_empty());
+    assert!(clients.closed(Local(1)).is_empty());
     assert!(clients.members("g").is_empty());
 }
 
@@ -335,8 +320,8 @@ fn a_full_registry_rejects_new_clients_until_others_leave() {
     assert!(matches!(refused, Err(ClientsError::Full(_))));
     let again = clients.heartbeat(&channel(0), CALLER, &heartbeat(0));
     assert_eq!(again, Ok(Vec::new()), "a registered client can still renew");
-    clients.closed(0);
-    clients.closed(1);
+    clients.closed(Local(0));
+    clients.closed(Local(1));
     clients.heartbeat(&late, CALLER, &heartbeat(full)).unwrap();
 }
 
@@ -357,8 +342,8 @@ fn subscriptions_count_against_the_limit_until_the_connection_closes() {
     let refused = clients.heartbeat(&channel, CALLER, &heavy(groups));
     assert!(matches!(refused, Err(ClientsError::Full(_))));
     clients.heartbeat(&channel, CALLER, &heavy(0)).unwrap();
-    clients.closed(1);
-    assert!(clients.read().permits.is_empty());
+    clients.closed(Local(1));
+    assert!(clients.state.read().permits.is_empty());
 }
 
 #[test]
@@ -376,7 +361,7 @@ fn a_subscription_counts_for_as_long_as_the_group_keeps_it() {
             .and_then(|_| with(group, "*", 1))
             .is_err()
     }));
-    clients.closed(1);
+    clients.closed(Local(1));
     with(0, &large, 2).unwrap();
 }
 
@@ -386,14 +371,14 @@ fn producers_are_found_by_group_and_by_id_while_they_have_a_connection() {
     for (id, client) in [(1, "a"), (2, "a"), (3, "b")] {
         beat(&clients, &channel(id), client, any("t"));
     }
-    assert_eq!(clients.read().producers["pg"].len(), 2);
-    clients.closed(2);
+    assert_eq!(clients.state.read().producers["pg"].len(), 2);
+    clients.closed(Local(2));
     assert_eq!(
-        clients.producer("a", |_| true).map(|channel| channel.id),
+        clients.producer("a", |_| true).map(|channel| channel.id()),
         Some(1)
     );
-    clients.closed(1);
-    clients.unregister(3, "b", "pg", false);
-    assert!(clients.read().producers.is_empty() && clients.producer("a", |_| true).is_none());
-    assert!(clients.read().producer_groups.is_empty());
+    clients.closed(Local(1));
+    clients.unregister(Local(3), "b", "pg", false);
+    assert!(clients.state.read().producers.is_empty() && clients.producer("a", |_| true).is_none());
+    assert!(clients.state.read().producer_groups.is_empty());
 }

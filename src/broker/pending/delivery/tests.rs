@@ -6,21 +6,17 @@ use crate::protocol::names::SCHEDULE_TOPIC;
 
 #[test]
 fn a_delivery_goes_to_the_real_topic_and_keeps_its_properties() {
-    let properties = "TAGS\u{1}a\u{2}DELAY\u{1}3\u{2}REAL_TOPIC\u{1}t\u{2}REAL_QID\u{1}7\u{2}UNIQ_KEY\u{1}K\u{2}";
+    let properties = "TAGS\u{1}a\u{2}DELAY\u{1}3\u{2}REAL_TOPIC\u{1}t\u{2}REAL_QID\u{1}7\u{2}\
+         UNIQ_KEY\u{1}K\u{2}";
     let mut bytes = BytesMut::new();
     NewRecord {
         topic: SCHEDULE_TOPIC,
         queue_id: 2,
-        flag: 0,
-        sys_flag: 0,
         born_ms: 1,
-        born_host: "10.0.0.9:4000".parse().unwrap(),
         store_ms: 2,
-        store_host: "10.0.0.1:10911".parse().unwrap(),
-        reconsume_times: 0,
-        prepared_transaction_offset: 0,
         body: b"body",
         properties: properties.as_bytes(),
+        ..crate::protocol::message::tests::sample()
     }
     .encode(&mut bytes);
     let record = Record::parse(&bytes).unwrap();

@@ -60,16 +60,11 @@ fn record(topic: &str, properties: &str) -> BytesMut {
     NewRecord {
         topic,
         queue_id: 0,
-        flag: 0,
-        sys_flag: 0,
         born_ms: 1,
-        born_host: "10.0.0.9:4000".parse().unwrap(),
         store_ms: 2,
-        store_host: "10.0.0.1:10911".parse().unwrap(),
-        reconsume_times: 0,
-        prepared_transaction_offset: 0,
         body: b"body",
         properties: properties.as_bytes(),
+        ..crate::protocol::message::tests::sample()
     }
     .encode(&mut out);
     out
@@ -93,7 +88,8 @@ fn a_first_retry_records_the_origin_topic_and_message_id() {
     };
     assert_eq!(
         sent_back("t", "TAGS\u{1}a\u{2}WAIT\u{1}true\u{2}", &to),
-        "TAGS=a RETRY_TOPIC=t ORIGIN_MESSAGE_ID=ID WAIT=false DELAY=3 REAL_TOPIC=%RETRY%g REAL_QID=0 "
+        "TAGS=a RETRY_TOPIC=t ORIGIN_MESSAGE_ID=ID WAIT=false DELAY=3 REAL_TOPIC=%RETRY%g \
+         REAL_QID=0 "
     );
 }
 
@@ -104,7 +100,8 @@ fn a_later_retry_keeps_the_first_topic_and_message() {
         queue: 1,
         hold: Some(Hold::Level(4)),
     };
-    let earlier = "RETRY_TOPIC\u{1}t\u{2}ORIGIN_MESSAGE_ID\u{1}FIRST\u{2}REAL_TOPIC\u{1}%RETRY%g\u{2}REAL_QID\u{1}0\u{2}";
+    let earlier = "RETRY_TOPIC\u{1}t\u{2}ORIGIN_MESSAGE_ID\u{1}FIRST\u{2}\
+         REAL_TOPIC\u{1}%RETRY%g\u{2}REAL_QID\u{1}0\u{2}";
     assert_eq!(
         sent_back("%RETRY%g", earlier, &to),
         "RETRY_TOPIC=t ORIGIN_MESSAGE_ID=FIRST WAIT=false DELAY=4 REAL_TOPIC=%RETRY%g REAL_QID=1 "
@@ -121,6 +118,7 @@ fn a_dead_letter_records_its_origin_and_is_not_delayed() {
     let earlier = "RETRY_TOPIC\u{1}t\u{2}ORIGIN_MESSAGE_ID\u{1}FIRST\u{2}DELAY\u{1}3\u{2}";
     assert_eq!(
         sent_back("%RETRY%g", earlier, &to),
-        "RETRY_TOPIC=t ORIGIN_MESSAGE_ID=FIRST WAIT=false DELAY=0 DLQ_ORIGIN_TOPIC=t DLQ_ORIGIN_MESSAGE_ID=FIRST "
+        "RETRY_TOPIC=t ORIGIN_MESSAGE_ID=FIRST WAIT=false DELAY=0 DLQ_ORIGIN_TOPIC=t \
+         DLQ_ORIGIN_MESSAGE_ID=FIRST "
     );
 }

@@ -296,16 +296,11 @@ fn a_batch_of_very_many_small_messages_is_too_large_for_the_log() {
     let record = NewRecord {
         topic: "t",
         queue_id: 0,
-        flag: 0,
-        sys_flag: 0,
         born_ms: 0,
-        born_host: "10.0.0.9:4000".parse().unwrap(),
         store_ms: 0,
-        store_host: "10.0.0.1:10911".parse().unwrap(),
-        reconsume_times: 0,
-        prepared_transaction_offset: 0,
         body: b"x",
         properties: b"",
+        ..crate::protocol::message::tests::sample()
     };
     let fit = WRITE_BYTES_MAX / (record.encoded_len() + RECORD_PREFIX_BYTES);
     let records = vec![record; fit + 1];

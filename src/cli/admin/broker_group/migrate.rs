@@ -44,7 +44,8 @@ pub(in crate::cli) struct MigrateArgs {
     #[arg(long, value_name = "NAME", required_unless_present = "undo")]
     to: Option<String>,
     /// All name servers of both groups; NAMESRV_ADDR sets the default
-    #[arg(long, value_name = "HOST:PORT[;HOST:PORT]", default_value_t = client::default_name_servers())]
+    #[arg(long, value_name = "HOST:PORT[;HOST:PORT]")]
+    #[arg(default_value_t = client::default_name_servers())]
     namesrv: String,
     /// Do not create this topic in the new group; may be repeated
     #[arg(long, value_name = "TOPIC")]
@@ -57,10 +58,12 @@ pub(in crate::cli) struct MigrateArgs {
     #[arg(long, value_name = "GROUP")]
     accept_send_back_loss: Vec<String>,
     /// The time in which all clients refresh their routes
-    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "60s")]
+    #[arg(value_parser = humantime::parse_duration)]
     route_wait: Duration,
     /// The time for which the old group must stay empty
-    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "60s")]
+    #[arg(value_parser = humantime::parse_duration)]
     settle: Duration,
     /// Exit with 1 if the old group has not drained after this time [default: no limit]
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
@@ -136,7 +139,8 @@ fn say(text: &str) -> Result<(), CliError> {
 
 fn order_warning(plan: &copy::Plan) -> String {
     let ordered = plan.topics.iter();
-    let ordered = ordered.filter(|it| it.order || it.attributes.contains("message.type=FIFO"));
+    let ordered =
+        ordered.filter(|topic| topic.order || topic.attributes.contains("message.type=FIFO"));
     let ordered = Vec::from_iter(ordered.map(|topic| topic.name.as_str()));
     format!(
         "WARNING: the order per key is not kept. Keys move to other queues, and consumers read \
@@ -151,7 +155,7 @@ fn order_warning(plan: &copy::Plan) -> String {
 }
 
 fn table(backlog: &[Backlog]) -> String {
-    let rows = Vec::from_iter(backlog.iter().map(|row| json!(row)));
+    let rows: Vec<_> = backlog.iter().map(|row| json!(row)).collect();
     let mut text = output::table(&["what", "name", "group", "messages"], &rows, "no backlog");
     if backlog.iter().any(|row| row.name.is_some()) {
         text.push_str(
@@ -234,14 +238,19 @@ impl MigrateArgs {
         let deadline = Instant::now() + ROUTED_WITHIN;
         let is_writable = |perm: u32, queues: i32| perm & PERM_WRITE != 0 && queues > 0;
         let topics = plan.topics.iter();
-        for topic in topics.filter(|it| is_writable(it.perm, it.write_queues as i32)) {
+        for topic in topics.filter(|topic| is_writable(topic.perm, topic.write_queues as i32)) {
             let is_routed = |server: &&str| {
-                let route = async |it: &quorumlog::client::Connection| it.route(&topic.name).await;
+                let route =
+                    async |server: &quorumlog::client::Connection| server.route(&topic.name).await;
                 let route = client::call_first(server, CONNECT_TIMEOUT, route);
                 let mut queues = route.into_iter().flat_map(|route| route.queue_datas);
-                queues.any(|it| it.broker_name == to && is_writable(it.perm, it.write_queue_nums))
+                queues.any(|data| {
+                    data.broker_name == to && is_writable(data.perm, data.write_queue_nums)
+                })
             };
-            while let Some(server) = split_addresses(&self.namesrv).find(|it| !is_routed(it)) {
+            while let Some(server) =
+                split_addresses(&self.namesrv).find(|server| !is_routed(server))
+            {
                 if Instant::now() > deadline {
                     return Err(CliError::new(format!(
                         "the name server {server} does not route sends of {} to {to}. Check that \
@@ -300,7 +309,9 @@ impl MigrateArgs {
 }
 
 fn call(server: &str, request: &Request) -> Result<(), CliError> {
-    let result = client::call_first(server, REQUEST_TIMEOUT, async |it| it.call(request).await);
+    let result = client::call_first(server, REQUEST_TIMEOUT, async |node| {
+        node.call(request).await
+    });
     let failed = |error| format!("{error}. Correct the problem, and repeat the command");
     result
         .map(drop)

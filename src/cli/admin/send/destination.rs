@@ -46,13 +46,13 @@ impl Destination {
         Ok(())
     }
 
-    /// Sends one message, prints its place, and sets the queue. The inner error is the remark of a
-    /// broker that has definitely not stored the message.
+    /// Sends one message, prints its place, and sets the queue. The inner error means that the
+    /// broker has definitely not stored the message.
     pub fn send(
         &mut self,
         args: &SendArgs,
         message: &NewMessage<'_>,
-    ) -> Result<Result<(), String>, CliError> {
+    ) -> Result<Result<(), CliError>, CliError> {
         let mut properties = message.properties.iter();
         let id = properties.find(|(name, _)| *name == property::UNIQ_KEY);
         let id = output::cell(&json!(id.map(|(_, id)| id)));
@@ -61,7 +61,9 @@ impl Destination {
             .execute(async |node| Ok(node.send(message).await))?
         {
             Ok(stored) => stored,
-            Err(SendError::NotStored(remark)) => return Ok(Err(remark)),
+            Err(SendError::NotStored(remark)) => {
+                return Ok(Err(CliError::new(format!("not stored: {remark}"))));
+            }
             Err(SendError::Unknown(why)) => {
                 return Err(CliError::new(format!(
                     "{why}. Run `quorumlog query {id}` to check whether the message was stored"
@@ -91,8 +93,4 @@ impl Destination {
         let text = format!("sent to {topic}{on}: queue {queue}, offset {offset}, id {id}");
         output::print(args.common.json, &json, &text).map(Ok)
     }
-}
-
-pub(super) fn not_stored(remark: String) -> CliError {
-    CliError::new(format!("not stored: {remark}"))
 }

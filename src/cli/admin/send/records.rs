@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::destination::{Destination, PRODUCER_GROUP, not_stored};
+use super::destination::{Destination, PRODUCER_GROUP};
 use super::input::{SendArgs, lines};
 use crate::cli::CliError;
 use crate::cli::admin::broker::{Broker, CONNECT_TIMEOUT, no_such_topic};
@@ -72,8 +72,7 @@ impl Outcomes {
         } else {
             match queue_for(&to.broker, &record)? {
                 Ok(queue) => {
-                    to.send(args, &message(&record, queue))?
-                        .map_err(not_stored)?;
+                    to.send(args, &message(&record, queue))??;
                     self.sent += 1;
                     self.present += id.and_then(|id| self.undelivered.remove(id)).unwrap_or(0);
                 }

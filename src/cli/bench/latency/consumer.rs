@@ -183,7 +183,11 @@ fn receipt(popped: &Ext, broker: &str, queue: i32, offset: i64) -> Option<String
 }
 
 fn record_failure(ledger: &mut Ledger, request: &str, frame: &Frame) {
-    let remark = frame.header.remark.as_ref().map_or("", |it| it.as_str());
+    let remark = frame
+        .header
+        .remark
+        .as_ref()
+        .map_or("", |text| text.as_str());
     let kind = format!("a {request} failed with code {}", frame.header.code);
     ledger.record_error(kind, remark);
 }

@@ -106,7 +106,10 @@ impl Ledger {
         let acknowledged = &self.acknowledged.messages;
         acknowledged.len() + self.rejected.len() >= u64::from(self.schedule.total)
             && self.pending_pop_acks == 0
-            && (self.delivered.iter()).all(|group| group.messages.is_superset(acknowledged))
+            && self
+                .delivered
+                .iter()
+                .all(|group| group.messages.is_superset(acknowledged))
     }
 
     /// Returns the number of measured messages that were acknowledged but not delivered, summed
@@ -115,7 +118,7 @@ impl Ledger {
         let missing = |group: &Stage| &self.acknowledged.messages - &group.messages;
         let groups = self.delivered.iter().map(missing);
         groups
-            .map(|it| it.range_cardinality(self.schedule.measured()))
+            .map(|ids| ids.range_cardinality(self.schedule.measured()))
             .sum()
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use hdrhistogram::Histogram;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use super::ledger::Ledger;
 use crate::cli::bench::args::LatencyArgs;
@@ -20,8 +20,8 @@ const POINTS_PER_DECADE: f64 = 10.0;
 
 /// Latency percentiles in milliseconds. `None` is an infinite latency: the percentile falls among
 /// the messages that failed or never arrived.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(in crate::cli::bench) struct Percentiles {
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub(super) struct Percentiles {
     pub p50_ms: Option<f64>,
     pub p99_ms: Option<f64>,
     pub p999_ms: Option<f64>,
@@ -59,13 +59,13 @@ impl Percentiles {
 }
 
 /// Formats a value of [`Percentiles`].
-pub(in crate::cli::bench) fn milliseconds(latency: Option<f64>) -> String {
+fn milliseconds(latency: Option<f64>) -> String {
     latency.map_or_else(|| "inf".to_string(), |ms| format!("{ms:.3}"))
 }
 
 /// The outcomes of the measured messages. `scheduled` is the sum of the next four fields.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(in crate::cli::bench) struct Counts {
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub(super) struct Counts {
     pub scheduled: u64,
     pub acknowledged: u64,
     pub rejected: u64,
@@ -95,14 +95,13 @@ impl Counts {
 }
 
 /// The result of one rate. All latencies start at the scheduled send time.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(in crate::cli::bench) struct Measurement {
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub(super) struct Measurement {
     /// The name of the measured system.
     pub name: String,
     /// A description of the message size, the producers and the consumers.
     pub workload: String,
     /// The build profiles of the load generator and the brokers.
-    #[serde(default)]
     pub profiles: String,
     /// The target rate, in messages per second.
     pub rate: u32,
@@ -172,7 +171,9 @@ impl Measurement {
             end_to_end: slowest.map(|_| Percentiles::new(&ledger.end_to_end_us, deliveries)),
             send_lag: Percentiles::new(&ledger.send_lag_us, messages.scheduled),
             messages,
-            errors: (ledger.errors.iter())
+            errors: ledger
+                .errors
+                .iter()
                 .map(|(kind, (count, detail))| (format!("{kind}: {detail}"), *count))
                 .collect(),
             ..Measurement::default()
@@ -202,7 +203,8 @@ impl Measurement {
 
     /// Returns the throughput of the producers or of the slowest group, whichever is lower.
     pub fn achieved_per_s(&self) -> f64 {
-        (self.acknowledged_per_s).min(self.delivered_per_s.unwrap_or(f64::INFINITY))
+        self.acknowledged_per_s
+            .min(self.delivered_per_s.unwrap_or(f64::INFINITY))
     }
 
     fn text(&self) -> String {
@@ -230,7 +232,11 @@ impl Measurement {
             "  send lag (included above), ms: {}",
             self.send_lag.text()
         ));
-        lines.extend(self.problems.iter().map(|it| format!("  PROBLEM: {it}")));
+        lines.extend(
+            self.problems
+                .iter()
+                .map(|problem| format!("  PROBLEM: {problem}")),
+        );
         lines.extend(
             self.errors
                 .iter()
@@ -284,7 +290,10 @@ mod tests {
             (1000, 1000.0)
         );
         let latencies = [&result.send_lag, &result.ack, &result.end_to_end.unwrap()];
-        assert_eq!(latencies.map(|it| it.max_ms), [0.02, 0.5, 0.8].map(Some));
+        assert_eq!(
+            latencies.map(|kind| kind.max_ms),
+            [0.02, 0.5, 0.8].map(Some)
+        );
     }
 
     #[test]

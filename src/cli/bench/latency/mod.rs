@@ -28,7 +28,7 @@ use tokio::task::LocalSet;
 use self::consumer::Consumer;
 use self::groups::Groups;
 use self::ledger::Ledger;
-pub(super) use self::measurement::{Measurement, Percentiles, milliseconds};
+use self::measurement::Measurement;
 use self::producer::Producer;
 use self::schedule::Schedule;
 use super::args::LatencyArgs;
@@ -77,7 +77,8 @@ fn measure(args: &LatencyArgs, targets: &[Target], rate: u32) -> Result<Measurem
     let watcher = std::thread::spawn(move || window::watch(schedule.window(), &pids, json));
     tasks.block_on(&runtime, settle(&ledger, deadline));
     drop(tasks);
-    let window = (watcher.join())
+    let window = watcher
+        .join()
         .map_err(|_| CliError::new("a thread of the load generator panicked"))??;
     Ok(Measurement::new(args, targets, &ledger.borrow(), &window))
 }

@@ -9,7 +9,7 @@ use super::*;
 use quorumlog::config::Config;
 use quorumlog::node::{self, StartOptions};
 use quorumlog::protocol::message::{NewRecord, property, push_property};
-use quorumlog::store::{EntryBuilder, TopicConfig, WriteOutcome};
+use quorumlog::store::{Command, Deduplication, EntryBuilder, TopicConfig, WriteOutcome};
 use quorumlog_raft::env::{Env, WriterMode, seeded_tokio};
 use tokio::sync::oneshot;
 
@@ -41,18 +41,12 @@ async fn written_log(dir: &Path) {
     let cluster = &running.router().node.cluster;
     let mut view = cluster.group.view();
     let leads = view.wait_for(|view| view.ready && view.leader == Some(1));
-    tokio::time::timeout(Duration::from_secs(20), leads)
-        .await
-        .unwrap()
-        .unwrap();
+    let leads = tokio::time::timeout(Duration::from_secs(20), leads);
+    leads.await.unwrap().unwrap();
+    let proposer = running.router().proposer();
     let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
     let command = Command::PutTopic(topic("T"));
-    running
-        .router()
-        .proposer()
-        .command(deadline, &command)
-        .await
-        .unwrap();
+    proposer.command(deadline, &command).await.unwrap();
     let host = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 1);
     let mut properties = Vec::new();
     push_property(&mut properties, property::KEYS, "k1");
@@ -73,17 +67,11 @@ async fn written_log(dir: &Path) {
     };
     let (done, outcome) = oneshot::channel();
     let encode = |(): &(), entry: &mut EntryBuilder| {
-        entry.push_send(
-            &[record.clone(), record],
-            quorumlog::store::Deduplication::Off,
-        )
+        entry.push_send(&[record.clone(), record], Deduplication::Off)
     };
     let done = move |(), result| done.send(result).unwrap();
     let write_kind = quorumlog_raft::WriteKind::Messages;
-    running
-        .router()
-        .proposer()
-        .put(write_kind, deadline, (), encode, done);
+    proposer.put(write_kind, deadline, (), encode, done);
     let stored = outcome.await.unwrap().unwrap();
     assert!(matches!(
         stored,

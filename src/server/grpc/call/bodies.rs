@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use quorumlog_raft::tasks::detach;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -13,7 +14,7 @@ use super::Call;
 use crate::limits::{DecompressionPool, MeasuredBatch, Reservation};
 use crate::protocol::grpc::{Code, Message, Status};
 use crate::protocol::message::{BODY_BYTES_MAX, DecompressError};
-use crate::server::grpc::framing::{Charge, Memory, Use};
+use crate::server::grpc::framing::{Charge, Use};
 use crate::server::grpc::message::{is_compressed, set_plain_body, too_large};
 use crate::server::grpc::status::require;
 
@@ -35,7 +36,7 @@ impl Call {
             .measure(messages, self.node().config.message_bytes_max)
             .await;
         let reservation = self.pool().reserve(self.caller.owner(), &batch).await;
-        let charge = self.charge(&batch)?;
+        let charge = self.charge_batch(&batch)?;
         let bodies = match reservation {
             Some(_) => {
                 self.pool()
@@ -66,14 +67,14 @@ impl Call {
         let batch = self.measure(messages, BODY_BYTES_MAX).await;
         let reservation = self.pool().reserve(self.caller.owner(), &batch).await;
         if reservation.is_some() && awaits_client {
-            let waited = timeout(RESERVATION_TIME, written(&self.connection.memory)).await;
+            let waited = timeout(RESERVATION_TIME, self.connection.memory.drained()).await;
             require(
                 waited.is_ok(),
                 Code::TooManyRequests,
                 "earlier responses are unread",
             )?;
         }
-        let charge = self.charge(&batch)?;
+        let charge = self.charge_batch(&batch)?;
         let finish = || {
             for (message, plain) in compressed(messages).zip(batch.finish()) {
                 set_plain_body(message, plain.ok());
@@ -95,7 +96,7 @@ impl Call {
         self.pool().run(self.caller.owner(), measure).await
     }
 
-    fn charge(&self, batch: &MeasuredBatch) -> Result<Charge, Status> {
+    fn charge_batch(&self, batch: &MeasuredBatch) -> Result<Charge, Status> {
         let memory = &self.connection.memory;
         let charge = memory.charge(Use::Request, batch.bytes());
         let why = "the decompressed bodies exceed maxClientBufferBytes";
@@ -107,9 +108,9 @@ impl Call {
         let (in_use, dropped) = oneshot::channel();
         if let Some(reservation) = reservation {
             let memory = self.connection.memory.clone();
-            tokio::spawn(timeout(RESERVATION_TIME, async move {
+            detach(timeout(RESERVATION_TIME, async move {
                 let _ = dropped.await;
-                written(&memory).await;
+                memory.drained().await;
                 drop(reservation);
             }));
         }
@@ -122,15 +123,6 @@ impl Call {
 
 fn compressed(messages: &mut [Message]) -> impl Iterator<Item = &mut Message> {
     messages.iter_mut().filter(|message| is_compressed(message))
-}
-
-/// Waits until a connection has few unwritten responses.
-async fn written(memory: &Memory) {
-    let _ = memory
-        .is_backlogged
-        .subscribe()
-        .wait_for(|is_backlogged| !is_backlogged)
-        .await;
 }
 
 fn rejection(error: DecompressError) -> Status {

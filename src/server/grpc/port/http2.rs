@@ -95,7 +95,9 @@ pub(super) fn serve(
         pacer: connection.service.router.node.cluster.limits.pacer.clone(),
         lane: Arc::default(),
     };
-    (paced.clone()).run(Box::pin(accept_calls(read, write, connection, paced)))
+    paced
+        .clone()
+        .run(Box::pin(accept_calls(read, write, connection, paced)))
 }
 
 async fn accept_calls(
@@ -141,7 +143,7 @@ async fn accept_calls(
                 let call = stream::serve(connection, request, respond);
                 tasks.spawn(paced.clone().run(Box::pin(call)));
             }
-            () = once(&portion, |it| it.streams > calls + INVALID_STREAMS_MAX) => return Ok(()),
+            () = once(&portion, |read| read.streams > calls + INVALID_STREAMS_MAX) => return Ok(()),
             () = refill(&portion, connection, calls) => {}
             () = &mut silent => return Ok(()),
         }
@@ -167,7 +169,7 @@ async fn once(portion: &Mutex<Portion>, condition: impl Fn(&Portion) -> bool) {
 
 /// Grants the next portion when it is due. Must be polled after each poll of the socket.
 async fn refill(portion: &Mutex<Portion>, connection: &Connection, calls: usize) {
-    once(portion, |it| it.bytes == 0).await;
+    once(portion, |read| read.bytes == 0).await;
     yield_now().await;
     if connection.admission.is_stranger() {
         if calls >= STRANGER_CALLS_MAX {

@@ -59,16 +59,20 @@ fn reading_pauses_until_the_backlog_of_replies_is_written() {
 
 #[test]
 fn reading_pauses_while_too_many_requests_wait_for_their_reply() {
-    let connection = connection();
-    let mut slots = Vec::from_iter(
-        (0..IN_FLIGHT_MAX).map(|_| ReplySlot::new(&connection, false, Cost::default())),
-    );
-    let mut paused = Box::pin(connection.may_read());
-    assert!((&mut paused).now_or_never().is_none());
-    connection.send_frame(Bytes::from_static(b"a push answers nothing"));
-    assert!((&mut paused).now_or_never().is_none());
-    slots.pop().unwrap().send(Reply::new(0));
-    assert!(paused.now_or_never().is_some());
+    for one_way in [false, true] {
+        let connection = connection();
+
+        let slot = |_| ReplySlot::new(&connection, one_way, Cost::default());
+        let mut slots: Vec<_> = (0..IN_FLIGHT_MAX).map(slot).collect();
+        let mut paused = Box::pin(connection.may_read());
+        assert!((&mut paused).now_or_never().is_none());
+        connection.send_frame(Bytes::from_static(b"a push answers nothing"));
+        assert!((&mut paused).now_or_never().is_none());
+        taken(&connection);
+        slots.pop().unwrap().send(Reply::new(0));
+        assert!(paused.now_or_never().is_some());
+        assert_eq!(matches!(connection.take(), Outgoing::Nothing), one_way);
+    }
 }
 
 #[test]
@@ -105,17 +109,4 @@ fn a_writer_is_woken_once_for_many_replies() {
         connection.wait_queued().now_or_never().is_none(),
         "no wake-up is left over"
     );
-}
-
-#[test]
-fn one_way_requests_count_as_in_flight_until_they_are_done() {
-    let connection = connection();
-    let mut slots = Vec::from_iter(
-        (0..IN_FLIGHT_MAX).map(|_| ReplySlot::new(&connection, true, Cost::default())),
-    );
-    let mut paused = Box::pin(connection.may_read());
-    assert!((&mut paused).now_or_never().is_none());
-    slots.pop().unwrap().send(Reply::new(0));
-    assert!(paused.now_or_never().is_some());
-    assert!(matches!(connection.take(), Outgoing::Nothing));
 }

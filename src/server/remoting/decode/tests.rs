@@ -47,6 +47,16 @@ const NAMES: [&str; 14] = [
     "bname",
 ];
 
+fn pull_fields<'a>(more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
+    let queue = [("consumerGroup", "g"), ("topic", "T"), ("queueId", "1")];
+    [
+        &queue[..],
+        &[("queueOffset", "7"), ("maxMsgNums", "32")],
+        more,
+    ]
+    .concat()
+}
+
 fn header(code: i32, fields: &[(&str, &str)]) -> Header {
     Header {
         code,
@@ -103,11 +113,13 @@ fn a_batch_is_known_by_its_code_or_by_its_field() {
 
 #[test]
 fn a_send_requires_the_fields_that_rocketmq_requires() {
+    let without = |missing| {
+        let mut fields = LETTERS.to_vec();
+        fields.retain(|(letter, _)| *letter != missing);
+        send::decode(&header(310, &fields), Bytes::new())
+    };
     for (missing, name) in [("e", "queueId"), ("f", "sysFlag"), ("g", "bornTimestamp")] {
-        let fields: Vec<_> = (LETTERS.iter().copied())
-            .filter(|(letter, _)| *letter != missing)
-            .collect();
-        let error = send::decode(&header(310, &fields), Bytes::new()).unwrap_err();
+        let error = without(missing).unwrap_err();
         assert_eq!(error, FieldError::Missing(name));
         assert_eq!(
             error.to_string(),
@@ -115,13 +127,7 @@ fn a_send_requires_the_fields_that_rocketmq_requires() {
         );
     }
     for missing in ["a", "b", "c", "d", "h", "i", "j", "k", "l", "m", "n"] {
-        let fields: Vec<_> = (LETTERS.iter().copied())
-            .filter(|(letter, _)| *letter != missing)
-            .collect();
-        assert!(
-            send::decode(&header(310, &fields), Bytes::new()).is_ok(),
-            "{missing}"
-        );
+        assert!(without(missing).is_ok(), "{missing}");
     }
 }
 
@@ -143,19 +149,14 @@ fn an_unreadable_number_is_an_error_that_quotes_its_beginning() {
 
 #[test]
 fn a_pull_of_any_client_is_read() {
-    let fields = ext(&[
-        ("consumerGroup", "g"),
-        ("topic", "T"),
-        ("queueId", "1"),
-        ("queueOffset", "7"),
-        ("maxMsgNums", "32"),
+    let fields = ext(&pull_fields(&[
         ("sysFlag", "6"),
         ("commitOffset", "-1"),
         ("suspendTimeoutMillis", "15000"),
         ("subVersion", "9"),
         ("subscription", ""),
         ("maxMsgBytes", "2147483647"),
-    ]);
+    ]));
     let pull = super::pull(&fields).unwrap();
     assert_eq!((&*pull.group, &*pull.topic), ("g", "T"));
     assert_eq!((pull.queue, pull.offset), (1, 7));
@@ -172,14 +173,7 @@ fn a_pull_of_any_client_is_read() {
 
 #[test]
 fn a_pull_without_commit_offset_commits_nothing() {
-    let fields = ext(&[
-        ("consumerGroup", "g"),
-        ("topic", "T"),
-        ("queueId", "1"),
-        ("queueOffset", "7"),
-        ("maxMsgNums", "32"),
-        ("sysFlag", "1"),
-    ]);
+    let fields = ext(&pull_fields(&[("sysFlag", "1")]));
     assert_eq!(super::pull(&fields).unwrap().commit_offset, None);
     let error = super::pull(&Ext::new()).unwrap_err();
     assert_eq!(error, FieldError::Missing("consumerGroup"));
@@ -229,15 +223,7 @@ fn a_pull_waits_only_as_long_as_it_asks_and_never_beyond_the_bound() {
         ("2", "-5", Duration::ZERO),
         ("0", "15000", Duration::ZERO),
     ] {
-        let fields = [
-            ("consumerGroup", "g"),
-            ("topic", "T"),
-            ("queueId", "1"),
-            ("queueOffset", "7"),
-            ("maxMsgNums", "32"),
-            ("sysFlag", flags),
-            ("suspendTimeoutMillis", timeout),
-        ];
+        let fields = pull_fields(&[("sysFlag", flags), ("suspendTimeoutMillis", timeout)]);
         assert_eq!(decoded(11, &fields).unwrap().long_poll(), expected);
     }
 }

@@ -146,6 +146,22 @@ impl Half {
 }
 
 impl OpenTransactions {
+    /// Panics unless the indexes match the first `rows` transactions.
+    pub(crate) fn check_invariants(&self, rows: usize) {
+        assert_eq!(self.all.len(), self.by_offset.len(), "wrong schedule size");
+        for half in self.by_offset.values().take(rows) {
+            let (key, producers) = (half.schedule_key(), half.producers());
+            let is_in = |scope| self.schedule(scope).is_some_and(|keys| keys.contains(&key));
+            let is_indexed = is_in(TransactionScope::All)
+                && is_in(TransactionScope::Group(&half.group))
+                && is_in(TransactionScope::Producers(&producers))
+                && is_in(TransactionScope::Orphaned) == half.orphaned
+                && self.count_by_topic.contains_key(&half.topic)
+                && self.offset_of(half.id) == half.offset;
+            assert!(is_indexed, "the indexes do not match {half:?}");
+        }
+    }
+
     /// Returns the transactions by the current queue offsets of their half messages.
     pub(crate) fn by_offset(&self) -> &BTreeMap<i64, Half> {
         &self.by_offset
@@ -375,7 +391,7 @@ impl Serialize for OpenTransactions {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         let names = self.by_group.keys().chain(self.count_by_topic.keys());
         let owners = self.by_producers.keys().flat_map(|key| &key.owner);
-        let mut names = Vec::from_iter(names.chain(owners).map(|name| &**name));
+        let mut names: Vec<_> = names.chain(owners).map(|name| &**name).collect();
         names.sort_unstable();
         names.dedup();
         let index_of = |name: &str| names.partition_point(|other| *other < name);

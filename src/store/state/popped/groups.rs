@@ -63,7 +63,8 @@ impl PopGroups {
     /// Iterates over the groups and topics whose retries move to the ordinary retry topic.
     pub(crate) fn pulling_retries(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.iter().flat_map(|(group, topics)| {
-            let moves = |(_, it): &(_, &Entry)| it.consumption == Consumption::PullWithRetries;
+            let moves =
+                |(_, entry): &(_, &Entry)| entry.consumption == Consumption::PullWithRetries;
             let pulled = topics.iter().filter(moves);
             pulled.map(move |(topic, _)| (group.as_str(), topic.as_str()))
         })

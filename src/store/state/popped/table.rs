@@ -46,6 +46,20 @@ struct Holder {
 }
 
 impl PopTable {
+    /// Panics unless the weights and the sizes of the indexes match the batches.
+    pub(crate) fn check_invariants(&self) {
+        let mut total = 0;
+        for (group, topic, _, popped) in self.iter() {
+            let batches = popped.batches.len();
+            assert_eq!(popped.by_time.len(), batches, "{group} in {topic}");
+            let sizes = [popped.by_attempt.len().max(1), batches, popped.len];
+            assert!(sizes.is_sorted(), "attempts, batches, messages: {sizes:?}");
+            total += weight(popped);
+        }
+        let of_groups = self.groups.values().map(|holder| holder.weight).sum();
+        assert_eq!([self.weight, of_groups], [total; 2], "wrong POP weights");
+    }
+
     pub(crate) fn get(&self, group: &str, topic: &str, queue: i32) -> Option<&Popped> {
         self.queues(group, topic)?.get(&queue)
     }
@@ -121,20 +135,20 @@ impl PopTable {
     pub(crate) fn update_where(
         &mut self,
         selects: impl Fn(&str, &str) -> bool,
-        change: impl Fn(&str, i32, &mut Popped),
+        change: impl Fn(&mut Popped),
     ) {
         let keys = self
             .iter()
             .filter(|(group, topic, ..)| selects(group, topic));
         let keys = keys.map(|(group, topic, id, _)| (group.to_string(), topic.to_string(), id));
         for (group, topic, id) in Vec::from_iter(keys) {
-            self.update(&group, &topic, id, |popped| change(&topic, id, popped));
+            self.update(&group, &topic, id, &change);
         }
     }
 
     /// Removes the entries whose group and topic `selects` accepts.
     pub(crate) fn remove_where(&mut self, selects: impl Fn(&str, &str) -> bool) {
-        self.update_where(selects, |_, _, popped| *popped = Popped::default());
+        self.update_where(selects, |popped| *popped = Popped::default());
     }
 }
 

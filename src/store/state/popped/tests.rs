@@ -48,7 +48,7 @@ fn after(first: &Pop) -> Popped {
 /// Returns the offset and the number of failed deliveries of each due message.
 fn due(popped: &Popped, now_ms: i64) -> Vec<(i64, i32)> {
     let due = popped.due(now_ms, true, 100).into_iter();
-    due.map(|(at, it)| (at, it.next_retries())).collect()
+    due.map(|(at, held)| (at, held.next_retries())).collect()
 }
 
 #[test]

@@ -21,8 +21,7 @@ fn keyed(topic: &str, number: usize) -> Message {
 
 /// Returns a node whose window spans many segments, and no longer has the first keys.
 fn node() -> Node {
-    let mut node = Node::new(2_000);
-    node.command(Command::PutTopic(topic("orders", 1)));
+    let mut node = Node::with_topics(2_000, &["orders"], 1);
     for number in 0..SENDS {
         node.now_ms += 300;
         stored(node.send(&keyed("orders", number)));
@@ -37,13 +36,13 @@ fn checkpoints_stay_small_and_each_key_is_written_once() {
         Vec::from_iter(
             node.paths(suffix)
                 .iter()
-                .map(|it| node.file_bytes(it).len()),
+                .map(|path| node.file_bytes(path).len()),
         )
     };
     let (checkpoints, keys) = (sizes(".ckpt"), sizes(".keys"));
     assert!(checkpoints.len() > 10);
     assert!(
-        checkpoints.iter().all(|it| *it < checkpoints[0] + 48),
+        checkpoints.iter().all(|bytes| *bytes < checkpoints[0] + 48),
         "{checkpoints:?}"
     );
     assert!(keys.iter().sum::<usize>() <= 48 * SENDS + 4 * keys.len());

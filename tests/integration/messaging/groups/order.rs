@@ -1,13 +1,8 @@
 //! The order of a consumer's requests without faults.
 
-use std::time::Duration;
-
 use futures_util::future::try_join_all;
-use quorumlog_chaos::wire::{Connection, Frame, Pull};
-use tokio::time::sleep;
 
-use crate::common::requests::{QueueRef, lock, unregister};
-use crate::common::{BROKER, Cluster, Setup, apply, simulated};
+use crate::common::prelude::*;
 use crate::security::fixture::named;
 
 /// The name of the topic and of the group.
@@ -22,11 +17,10 @@ fn request(code: i32) -> Frame {
 /// Returns a cluster, and connections to its leader and to a follower.
 async fn start() -> (Cluster, [Connection; 2]) {
     let setup = Setup::default().with("useServerSideResetOffset", "false");
-    let cluster = Cluster::start_with(setup.with_slow_elections()).await;
-    cluster.create_topic(NAME, 1).await;
+    let cluster = setup.with_slow_elections().start(NAME, 1).await;
     let leader = cluster.connect_leader().await;
     leader.call(request(200)).await.unwrap();
-    let follower = cluster.connect(cluster.followers().await[0]).await;
+    let follower = cluster.connect_follower().await;
     (cluster, [leader, follower])
 }
 
@@ -83,11 +77,7 @@ async fn pulls_do_not_undo_a_reset() {
 #[apply(simulated)]
 async fn unregistering_at_a_follower_releases_the_latest_lock() {
     let (_cluster, [_, follower]) = &start().await;
-    let queues = [QueueRef {
-        broker_name: BROKER.into(),
-        queue_id: 0,
-        topic: NAME.into(),
-    }];
+    let queues = [QueueRef::new(NAME, 0)];
     for client in (0..5 * ROUNDS).map(|round| format!("c{round}")) {
         let locked = lock(follower, NAME, &client, &queues).await.unwrap();
         assert_eq!(locked, queues, "the queue stays locked");

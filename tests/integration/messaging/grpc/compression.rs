@@ -4,12 +4,12 @@ use std::io::Write;
 
 use futures_util::future::join_all;
 use quorumlog::protocol::grpc::{self, Code};
-use quorumlog_chaos::wire::{self, Pull, SendOptions};
+use quorumlog_chaos::wire;
 
 use super::renewal::create_group;
-use super::{GROUP, TOPIC, client, ids, single, start};
+use super::{GROUP, TOPIC, client, ids, start};
 use crate::common::grpc::{Client, message, named, poll, system};
-use crate::common::{Cluster, apply, simulated};
+use crate::common::prelude::*;
 use crate::security::fixture::{add_user, password, secured};
 
 const MIB: usize = 1 << 20;
@@ -40,14 +40,14 @@ async fn store(cluster: &Cluster, bodies: Vec<Vec<u8>>) {
     let remoting = cluster.connect(0).await;
     for (index, body) in bodies.into_iter().enumerate() {
         let message = wire::Message::new(TOPIC, 0, &index.to_string(), body);
-        let request = SendOptions::default().request(&message).with("f", 1);
+        let request = send_request(&message).with("f", 1);
         remoting.call(request).await.unwrap();
     }
 }
 
 #[apply(simulated)]
 async fn a_send_is_authorized_before_its_body_is_decompressed_within_limits() {
-    let cluster = secured(single()).await;
+    let cluster = secured(Setup::single()).await;
     cluster.create_topic(TOPIC, 1).await;
     let root = cluster.connect(0).await;
     add_user(&root, "nobody", None).await;
@@ -94,7 +94,7 @@ async fn a_send_is_authorized_before_its_body_is_decompressed_within_limits() {
 
 #[apply(simulated)]
 async fn messages_that_do_not_fit_a_response_follow_in_order_and_use_no_attempt() {
-    let cluster = start(single(), 1).await;
+    let cluster = start(Setup::single(), 1).await;
     store(&cluster, vec![zeros(9 * MIB); 3]).await;
     let client = client(&cluster, 0).await;
     for (group, is_orderly) in [("any", false), ("orderly", true)] {
@@ -113,7 +113,7 @@ async fn messages_that_do_not_fit_a_response_follow_in_order_and_use_no_attempt(
 
 #[apply(simulated)]
 async fn a_stored_body_beyond_the_budget_is_kept_and_does_not_block_its_queue() {
-    let cluster = start(single(), 1).await;
+    let cluster = start(Setup::single(), 1).await;
     create_group(&cluster, GROUP, true).await;
     store(&cluster, vec![empty_blocks(), zeros(7)]).await;
     let client = client(&cluster, 0).await;
@@ -122,14 +122,7 @@ async fn a_stored_body_beyond_the_budget_is_kept_and_does_not_block_its_queue() 
         system(&costly).body_digest.as_ref().unwrap().checksum,
         "0".repeat(32)
     );
-    let request = grpc::ForwardMessageToDeadLetterQueueRequest {
-        group: named(GROUP),
-        topic: named(TOPIC),
-        receipt_handle: system(&costly).receipt_handle().into(),
-    };
-    client
-        .status("ForwardMessageToDeadLetterQueue", &request)
-        .await;
+    client.dead_letter(GROUP, &costly).await;
     assert_eq!(ids(&client.receive(&poll(GROUP, TOPIC)).await), ["1"]);
     let remoting = cluster.connect(0).await;
     let dead = remoting
@@ -141,7 +134,7 @@ async fn a_stored_body_beyond_the_budget_is_kept_and_does_not_block_its_queue() 
 
 #[apply(simulated)]
 async fn a_transaction_check_has_the_decompressed_body() {
-    let cluster = start(single().with("transactionTimeOut", "100"), 1).await;
+    let cluster = start(Setup::single().with("transactionTimeOut", "100"), 1).await;
     let client = client(&cluster, 0).await;
     let publishing = grpc::Publishing {
         topics: Vec::from_iter(named(TOPIC)),
@@ -151,10 +144,7 @@ async fn a_transaction_check_has_the_decompressed_body() {
     let half = wire::Message::new(TOPIC, 0, "half", zeros(2 * MIB))
         .with_property("TRAN_MSG", "true")
         .with_property("PGROUP", TOPIC);
-    let request = SendOptions::default()
-        .request(&half)
-        .with("a", TOPIC)
-        .with("f", 5);
+    let request = send_request(&half).with("a", TOPIC).with("f", 5);
     cluster.connect(0).await.call(request).await.unwrap();
     loop {
         let command: grpc::TelemetryCommand = stream.next().await.unwrap();
@@ -182,7 +172,7 @@ async fn receive_one(client: &Client) -> usize {
 #[ignore = "measures a real process"]
 async fn concurrent_receives_of_expanding_bodies_stay_within_the_memory_limit() {
     const MESSAGES: usize = 40;
-    let cluster = start(single(), 1).await;
+    let cluster = start(Setup::single(), 1).await;
     store(&cluster, vec![zeros(15 * MIB); MESSAGES]).await;
     let clients = join_all((0..MESSAGES).map(|_| client(&cluster, 0))).await;
     let before = cluster.peak_resident(0);

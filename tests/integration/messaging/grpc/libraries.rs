@@ -1,17 +1,15 @@
 //! The differences between client libraries: authorities, routes and retries.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use quorumlog::protocol::grpc::{self, AddressScheme, Code, Message, SystemProperties};
 use quorumlog_chaos::simulator;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use super::{TOPIC, client, plain, single, start, stored};
+use super::{TOPIC, client, plain, start, stored};
 use crate::common::grpc::{Client, address, message, named, prepare};
-use crate::common::pair::until;
-use crate::common::{Setup, apply, simulated};
+use crate::common::prelude::*;
 
 /// The version that the Go module 5.1.2 reports.
 const GO_5_1_2: &str = "5.0.1-rc1";
@@ -44,7 +42,7 @@ async fn route(client: &Client, access_point: &[SocketAddr]) -> Vec<SocketAddr> 
 
 #[apply(simulated)]
 async fn a_huffman_coded_list_of_addresses_is_accepted_as_the_authority() {
-    let cluster = start(single(), 1).await;
+    let cluster = start(Setup::single(), 1).await;
     client(&cluster, 0).await;
     let mut socket = simulator::connect(address(&cluster, 0)).await.unwrap();
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -116,7 +114,7 @@ async fn a_client_that_needs_every_address_gets_no_dead_or_paused_node() {
 
 #[apply(simulated)]
 async fn the_single_address_of_another_group_is_a_running_node() {
-    let mut first = prepare(single().with("brokerName", "other")).await;
+    let mut first = prepare(Setup::single().with("brokerName", "other")).await;
     first.restart_dead().await;
     let name_server = first.name_server(0).to_string();
     let mut second = start(Setup::default().with("namesrvAddr", &name_server), 1).await;
@@ -131,7 +129,7 @@ async fn the_single_address_of_another_group_is_a_running_node() {
 
 #[apply(simulated)]
 async fn libraries_that_can_repeat_a_message_id_have_every_send_stored() {
-    let cluster = start(single(), 1).await;
+    let cluster = start(Setup::single(), 1).await;
     let java = client(&cluster, 0).await.with("grpc-timeout", "3S");
     for (language, version, copies) in [
         ("PYTHON", "5.1.2", 2),
@@ -150,7 +148,7 @@ async fn libraries_that_can_repeat_a_message_id_have_every_send_stored() {
 
 #[apply(simulated)]
 async fn the_key_covers_every_field_that_the_application_sets() {
-    let cluster = start(single(), 1).await;
+    let cluster = start(Setup::single(), 1).await;
     let java = client(&cluster, 0).await;
     let changed = |change: fn(&mut SystemProperties)| message(TOPIC, "id", change);
     let messages = [

@@ -1,16 +1,12 @@
 //! Renewal for push consumers: a lost response is repeated soon, and a slow consumer is not
 //! disturbed.
 
-use std::time::Duration;
-
 use quorumlog::protocol::grpc;
-use quorumlog_chaos::wire::Frame;
-use serde_json::json;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use super::{GROUP, client, ids, plain, push_poll, single, start};
+use super::{GROUP, client, ids, plain, push_poll, start};
 use crate::common::grpc::{Client, named};
-use crate::common::{Cluster, Setup, apply, simulated};
+use crate::common::prelude::*;
 
 const GO: [&str; 2] = ["GOLANG", "5.1.4"];
 const JAVA: [&str; 2] = ["JAVA", "5.2.2"];
@@ -91,7 +87,7 @@ async fn a_response_that_misses_its_deadline_is_repeated_within_a_minute() {
 
 #[apply(simulated)]
 async fn a_slow_consumer_keeps_its_message_also_if_its_cache_is_full() {
-    let cluster = start(single(), 1).await;
+    let cluster = start(Setup::single(), 1).await;
     for (library, pause) in [(GO, 0), (GO, 5), (GO, 30), (JAVA, 12), (JAVA, 1000)] {
         let seconds = redelivery(&cluster, 0, library, pause, 70).await;
         assert_eq!(seconds, None, "{library:?} polls after {pause} s");
@@ -100,7 +96,7 @@ async fn a_slow_consumer_keeps_its_message_also_if_its_cache_is_full() {
 
 #[apply(simulated)]
 async fn an_unknown_library_keeps_its_message_for_five_minutes() {
-    let cluster = start(single(), 1).await;
+    let cluster = start(Setup::single(), 1).await;
     let seconds = redelivery(&cluster, 0, UNKNOWN, 0, 360).await;
     assert!(matches!(seconds, Some(300..=304)), "{seconds:?}");
 }

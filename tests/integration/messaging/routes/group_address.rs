@@ -1,28 +1,23 @@
 //! A group behind a group address. The tests take the part of the load balancer: each client
 //! connects to one node, and to another one after a failure.
 
-use std::time::Duration;
-
 use bytes::BytesMut;
 use quorumlog::protocol::header::LANGUAGE_GO;
 use quorumlog_chaos::simulator::{Stream, connect};
-use quorumlog_chaos::wire::{
-    self, Connection, Consumer, Frame, HeaderKind, Message, Pull, SendOptions, code, decode_records,
-};
+use quorumlog_chaos::wire::{self, HeaderKind, decode_records};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::sleep;
 
 use super::{PATIENCE, TOPIC, route_at};
-use crate::common::pair::{Pair, until};
-use crate::common::requests::{consumer_list, registered_pull, unregister};
-use crate::common::{BROKER, Cluster, Setup, apply, simulated};
+use crate::common::prelude::*;
+use crate::messaging::semantics::send;
 
 const ADDRESS: &str = "balancer.example:10911";
 
 async fn start(setup: Setup) -> Cluster {
-    let cluster = Cluster::start_with(setup.with("brokerGroupAddress", ADDRESS)).await;
-    cluster.create_topic(TOPIC, 1).await;
-    cluster
+    setup
+        .with("brokerGroupAddress", ADDRESS)
+        .start(TOPIC, 1)
+        .await
 }
 
 async fn join(cluster: &Cluster, at: usize, client: &str) -> Connection {
@@ -55,8 +50,8 @@ async fn routes_have_only_the_group_address_and_the_cluster_table_has_the_nodes(
     let (leader, follower) = (cluster.leader().await, cluster.followers().await[0]);
     let servers = [cluster.name_server(follower), apart.name_server];
     for server in servers {
-        until("the topic has a route", async || {
-            route_at(server, TOPIC).await.is_ok()
+        until_ok("the topic has a route", async || {
+            route_at(server, TOPIC).await
         })
         .await;
         let naming = Connection::open(server, PATIENCE).await.unwrap();
@@ -71,7 +66,7 @@ async fn routes_have_only_the_group_address_and_the_cluster_table_has_the_nodes(
     cluster.kill(&[leader]);
     for server in servers.repeat(20) {
         let brokers = route_at(server, TOPIC).await.unwrap().broker_datas;
-        let addresses = brokers.into_iter().flat_map(|it| it.broker_addrs);
+        let addresses = brokers.into_iter().flat_map(|broker| broker.broker_addrs);
         assert_eq!(Vec::from_iter(addresses), [(0, ADDRESS.to_string())]);
     }
 }
@@ -86,13 +81,7 @@ async fn a_consumer_keeps_its_membership_and_its_filter_when_its_node_dies() {
     );
     for tag in ["unwanted", "wanted"] {
         let message = Message::new(TOPIC, 0, tag, tag).with_property("TAGS", tag);
-        assert!(
-            moved
-                .send(&message, &SendOptions::default())
-                .await
-                .stored()
-                .is_some()
-        );
+        send(&moved, &message).await;
     }
     // The client returns to the restarted node, which has to learn of it from its peers.
     cluster.kill(&[leader]);
@@ -102,10 +91,7 @@ async fn a_consumer_keeps_its_membership_and_its_filter_when_its_node_dies() {
     );
     cluster.restart_dead().await;
     let moved = cluster.connect(leader).await;
-    let pulled = moved
-        .call(registered_pull("g", TOPIC, "TAG"))
-        .await
-        .unwrap();
+    let pulled = call_ok(&moved, registered_pull("g", TOPIC, "TAG")).await;
     assert_eq!(decode_records(pulled.body).unwrap().len(), 1);
 
     // The new connection is matched to its client: it is notified, and its end counts.
@@ -127,17 +113,11 @@ async fn a_consumer_keeps_its_membership_and_its_filter_when_its_node_dies() {
 #[apply(simulated)]
 async fn a_producer_without_a_heartbeat_receives_transaction_checks() {
     let cluster = start(Setup::default().with("transactionTimeOut", "100")).await;
-    let producer = cluster.connect(cluster.followers().await[0]).await;
+    let producer = cluster.connect_follower().await;
     let half = Message::new(TOPIC, 0, "k", "half")
         .with_property("TRAN_MSG", "true")
         .with_property("PGROUP", "p");
-    assert!(
-        producer
-            .send(&half, &SendOptions::default())
-            .await
-            .stored()
-            .is_some()
-    );
+    send(&producer, &half).await;
     assert_eq!(
         producer
             .server_request(PATIENCE)
@@ -152,9 +132,9 @@ async fn a_producer_without_a_heartbeat_receives_transaction_checks() {
 #[apply(simulated)]
 async fn a_follower_names_the_leader_as_the_store_host_of_a_queried_message() {
     let cluster = start(Setup::default()).await;
-    let follower = cluster.connect(cluster.followers().await[0]).await;
+    let follower = cluster.connect_follower().await;
     let message = Message::new(TOPIC, 0, "id", "body").with_property("KEYS", "k");
-    let sent = follower.send(&message, &SendOptions::default()).await;
+    let sent = send_once(&follower, &message).await;
     assert!(sent.stored().is_some(), "{sent:?}");
     let found = follower.query_messages(TOPIC, "k").await.unwrap();
     assert_eq!(found[0].store_host, cluster.address(cluster.leader().await));

@@ -2,34 +2,32 @@
 
 use std::net::SocketAddr;
 
-use quorumlog_chaos::wire::{Connection, Frame, Topic, code};
-
 use super::{PATIENCE, TOPIC, route_at};
-use crate::common::pair::{Pair, until};
-use crate::common::{BROKER, Cluster, Setup, apply, simulated};
+use crate::common::prelude::*;
 
 fn single(cluster: &str, name: &str) -> String {
     format!(
-        "brokerClusterName={cluster}\nbrokerName={name}\nbrokerIP1=127.0.0.1\nlistenPort=LISTEN\nvipChannelEnabled=false\nmetricsExporterType=DISABLE\nstorePathRootDir=STORE"
+        "brokerClusterName={cluster}\nbrokerName={name}\nbrokerIP1=127.0.0.1\nlistenPort=LISTEN\n\
+         vipChannelEnabled=false\nmetricsExporterType=DISABLE\nstorePathRootDir=STORE"
     )
 }
 
 async fn create_topic(brokers: &Pair, at: usize) {
     let topic = Topic::new(TOPIC, 4);
-    until("the topic is created", async || {
-        brokers.connect(at).await.create_topic(&topic).await.is_ok()
+    until_ok("the topic is created", async || {
+        brokers.connect(at).await.create_topic(&topic).await
     })
     .await;
 }
 
 async fn names(server: SocketAddr) -> Option<Vec<String>> {
     let brokers = route_at(server, TOPIC).await.ok()?.broker_datas;
-    Some(brokers.into_iter().map(|it| it.broker_name).collect())
+    Some(brokers.into_iter().map(|data| data.broker_name).collect())
 }
 
 async fn until_routed(server: SocketAddr, wanted: &[&str]) {
     until(&format!("the route has {wanted:?}"), async || {
-        names(server).await.is_some_and(|it| it == wanted)
+        names(server).await.is_some_and(|names| names == wanted)
     })
     .await;
 }
@@ -51,17 +49,13 @@ async fn a_built_in_name_server_routes_another_group_and_then_has_no_fronts() {
     let fronts = [0, 1, 2].map(|at| format!("{BROKER}-front-n{at}"));
     until_routed(server, &[BROKER, &fronts[0], &fronts[1], &fronts[2]]).await;
     let naming = cluster.connect_name_server(0).await;
-    let table = naming
-        .call(Frame::request(code::CLUSTER_INFO))
-        .await
-        .unwrap();
+    let table = call_ok(&naming, Frame::request(code::CLUSTER_INFO)).await;
     assert_eq!(table.ext["lostBrokers"], "DefaultCluster/other");
 }
 
 #[apply(simulated)]
 async fn a_built_in_name_server_rejects_another_group_with_its_own_broker_name() {
-    let cluster = Cluster::start().await;
-    cluster.create_topic(TOPIC, 4).await;
+    let cluster = Setup::default().start(TOPIC, 4).await;
     let naming = cluster.connect_name_server(0).await;
     let registration = |address: &str| {
         Frame::request(103)
@@ -105,11 +99,11 @@ async fn deleting_a_topic_in_one_cluster_keeps_the_route_of_another() {
 async fn a_restarted_name_server_returns_no_route_before_brokers_can_have_registered() {
     let mut brokers = two_clusters().await;
     (0..2).for_each(|at| brokers.pause(at));
-    brokers.stop_name_server();
-    brokers.start_name_server();
+    brokers.kill_name_server();
+    brokers.start_name_server("").unwrap();
     let server = brokers.name_server;
-    until("the name server listens", async || {
-        Connection::open(server, PATIENCE).await.is_ok()
+    until_ok("the name server listens", async || {
+        Connection::open(server, PATIENCE).await
     })
     .await;
     let naming = Connection::open(server, PATIENCE).await.unwrap();

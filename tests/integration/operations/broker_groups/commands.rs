@@ -2,11 +2,11 @@
 
 use quorumlog_chaos::cluster::Deployment;
 use rustix::process::Signal;
-use serde_json::json;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::{Shell, UNKNOWN, deployment};
 use crate::common::demo_group::DemoGroup;
+use crate::common::prelude::*;
 
 const SINGLE_A: &str = "brokerName=a";
 const SINGLE_B: &str = "brokerName=b";
@@ -201,7 +201,10 @@ async fn a_change_needs_a_selection_if_the_name_server_has_two_clusters() {
 #[tokio::test]
 async fn the_cluster_command_starts_several_groups_and_bench_loads_all_of_them() {
     let demo = DemoGroup::start("cluster --groups 2 --nodes 1");
-    let rows = demo.output.lines().filter(|it| it.starts_with("RaftNode"));
+    let rows = demo
+        .output
+        .lines()
+        .filter(|row| row.starts_with("RaftNode"));
     let servers = Vec::from_iter(rows.map(|row| row.split_whitespace().nth(5).unwrap()));
     assert_eq!(servers.len(), 2, "{}", demo.output);
     for server in &servers {

@@ -99,6 +99,30 @@ async fn a_cluster_is_set_up_and_a_group_is_added_drained_and_removed() {
     }
 
     // Drain and remove it.
+    drain(&shell).await;
+    brokers.stop(2).await.unwrap();
+
+    // Remove the lost group.
+    shell
+        .until(
+            "status",
+            UNKNOWN,
+            &["broker-c is unknown", "forget broker-c"],
+        )
+        .await;
+    shell
+        .run("broker-group forget broker-c", 1, &["--config FILE"])
+        .await;
+    let file = brokers[0].file.display().to_string();
+    let forget = command("forget").replace("/etc/quorumlog/broker.conf", &file);
+    shell.run(&forget, 0, &["removed broker-c"]).await;
+    shell
+        .run("status", 0, &["healthy: 2 of 2 broker groups"])
+        .await;
+}
+
+/// Drains `broker-c` until it has no backlog.
+async fn drain(shell: &Shell) {
     let backlog = command("backlog");
     shell.run(backlog, 1, &["producers can still send"]).await;
     shell.run(command("drain"), 0, &[]).await;
@@ -134,23 +158,4 @@ async fn a_cluster_is_set_up_and_a_group_is_added_drained_and_removed() {
         )
         .await;
     shell.run(backlog, 0, &["no backlog"]).await;
-    brokers.stop(2).await.unwrap();
-
-    // Remove the lost group.
-    shell
-        .until(
-            "status",
-            UNKNOWN,
-            &["broker-c is unknown", "forget broker-c"],
-        )
-        .await;
-    shell
-        .run("broker-group forget broker-c", 1, &["--config FILE"])
-        .await;
-    let file = brokers[0].file.display().to_string();
-    let forget = command("forget").replace("/etc/quorumlog/broker.conf", &file);
-    shell.run(&forget, 0, &["removed broker-c"]).await;
-    shell
-        .run("status", 0, &["healthy: 2 of 2 broker groups"])
-        .await;
 }

@@ -1,7 +1,6 @@
 //! Attacks on the gRPC port.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -11,6 +10,7 @@ use tokio::time::timeout;
 
 use super::MIB;
 use crate::common::grpc::{Client, framed, message, poll};
+use crate::common::prelude::*;
 
 /// The call that an attack repeats.
 #[derive(Clone, Copy, PartialEq)]
@@ -58,7 +58,9 @@ pub(super) async fn misbehave(client: Client, calls: usize, call: Call, count: &
         } else {
             600_000
         });
-        timeout(limit, opened).await.map_or(true, |it| it.is_some())
+        timeout(limit, opened)
+            .await
+            .map_or(true, |call| call.is_some())
     };
     stream::repeat(())
         .map(one)

@@ -4,7 +4,6 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -14,11 +13,11 @@ use quorumlog::protocol::grpc::{Encoding, PATH_PREFIX, SendMessageRequest, Statu
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, sink};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::{ATTACKER, MIB, RESIDENT_MAX, connect_as_attacker, grpc, is_debug_server, terms};
 use crate::common::grpc::{Client, address, framed, message};
-use crate::common::{Cluster, Setup};
+use crate::common::prelude::*;
 use crate::security::fixture::*;
 
 const ATTACK_TIME: Duration = Duration::from_secs(3);

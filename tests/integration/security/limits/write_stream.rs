@@ -92,8 +92,7 @@ async fn rate(producer: &wire::Connection, time: Duration, failures: &mut Vec<St
 
 /// Attacks a node with `role` beside a producer at the same node, and returns the failures.
 async fn withstand_flood(flood: &Flood, role: &str, time: Duration) -> Vec<String> {
-    let cluster = Cluster::start().await;
-    cluster.create_topic("victim", 1).await;
+    let cluster = Setup::default().start("victim", 1).await;
     cluster.create_topic("big", 1).await;
     let at = match role {
         "leader" => cluster.leader().await,

@@ -7,8 +7,8 @@ use quorumlog::protocol::grpc::{self, Code};
 use quorumlog_chaos::wire::Subject;
 
 use super::{CONTENT, FOREIGN};
-use crate::common::Cluster;
 use crate::common::grpc::{Client, address, framed, message, named, poll};
+use crate::common::prelude::*;
 use crate::security::fixture::password;
 
 /// The methods that name only a topic, and those that name only a group.
@@ -27,7 +27,7 @@ fn methods() -> Vec<&'static str> {
     let methods = table
         .lines()
         .filter_map(|line| line.trim().strip_prefix('"')?.split_once("\" =>"));
-    Vec::from_iter(methods.map(|(name, _)| name))
+    methods.map(|(name, _)| name).collect()
 }
 
 /// Encodes a request. The transaction id and the recall handle are those of foreign messages.
@@ -147,7 +147,7 @@ pub(super) async fn walk_port(cluster: &Cluster, at: usize, subjects: &[Subject]
             passing(client, topic, group, subjects)
                 .await
                 .into_iter()
-                .map(|it| it.0),
+                .map(|row| row.0),
         )
     };
     for stranger in [
@@ -174,13 +174,13 @@ pub(super) async fn walk_port(cluster: &Cluster, at: usize, subjects: &[Subject]
     assert_eq!(own.len(), methods().len() - 2, "{own:?}");
     assert!(
         own.contains(&("RecallMessage", Code::BadRequest as i32))
-            && own.iter().all(|it| it.0 != "EndTransaction")
+            && own.iter().all(|row| row.0 != "EndTransaction")
     );
     let read = user("root")
         .receive(&poll(&format!("reader-{at}"), FOREIGN))
         .await;
     assert_eq!(
-        Vec::from_iter(read.iter().map(|it| &it.body[..])),
+        Vec::from_iter(read.iter().map(|message| &message.body[..])),
         [CONTENT.as_bytes()]
     );
 }

@@ -2,19 +2,17 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
-use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::common::{Setup, free_port, other_server};
+use crate::common::prelude::*;
 
 pub const PATIENCE: Duration = Duration::from_secs(60);
 pub const POLL: Duration = Duration::from_millis(50);
 
 /// Returns a command for the program under test.
 pub fn quorumlog() -> Command {
-    Command::new(other_server().unwrap_or_else(|| env!("CARGO_BIN_EXE_quorumlog").into()))
+    Command::new(server_program())
 }
 
 /// Returns the parameters of a group that tolerates a busy machine and keeps old messages.

@@ -47,7 +47,10 @@ impl Generator<'_> {
     /// field of the slot.
     pub fn append(&mut self, (topic, queue): (&str, i32), body: &[u8], properties: &str, tag: i64) {
         let mut encoded = Vec::new();
-        for (name, value) in properties.split(' ').filter_map(|it| it.split_once('=')) {
+        for (name, value) in properties
+            .split(' ')
+            .filter_map(|pair| pair.split_once('='))
+        {
             push_property(&mut encoded, name, value);
         }
         let mut record = BytesMut::new();

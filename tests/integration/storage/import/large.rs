@@ -67,7 +67,7 @@ fn a_killed_import_leaves_nothing_that_can_start() {
         let has_log = new.join("log").read_dir().into_iter().flatten();
         let has_log = has_log
             .flatten()
-            .any(|it| it.path().extension() == Some("seg".as_ref()));
+            .any(|file| file.path().extension() == Some("seg".as_ref()));
         if new.join("node.id").exists() && has_log {
             // The kill came after the last write.
             let files = quorumlog_chaos::offline::read(&new).unwrap();
@@ -108,8 +108,12 @@ fn memory_does_not_grow_with_the_store() {
     let (begun, mut peak_kib) = (Instant::now(), 0);
     let mut import = site.command("").stdout(Stdio::null()).spawn().unwrap();
     while import.try_wait().unwrap().is_none() {
-        let status = procfs::process::Process::new(import.id() as i32).and_then(|it| it.status());
-        peak_kib = status.ok().and_then(|it| it.vmhwm).unwrap_or(peak_kib);
+        let status =
+            procfs::process::Process::new(import.id() as i32).and_then(|process| process.status());
+        peak_kib = status
+            .ok()
+            .and_then(|status| status.vmhwm)
+            .unwrap_or(peak_kib);
         sleep(POLL);
     }
     let import_s = begun.elapsed().as_secs_f64();

@@ -33,7 +33,7 @@ fn replace(site: &Site, name: &str, old: &str, new: &str) {
 
 fn range_of(report: &Value, topic: &str) -> Value {
     let mut queues = report["queues"].as_array().unwrap().iter();
-    let queue = queues.find(|it| it["topic"] == topic && it["queue"] == 0);
+    let queue = queues.find(|row| row["topic"] == topic && row["queue"] == 0);
     queue.map_or(Value::Null, |queue| queue["old"].clone())
 }
 
@@ -47,10 +47,10 @@ fn a_dry_run_reports_the_recorded_ranges_and_writes_nothing() {
         let queues = expected["queues"].as_object().unwrap().iter();
         let queues =
             queues.map(|(name, queue)| (name.clone(), json!([queue["min"], queue["max"]])));
-        let reported = report["queues"].as_array().unwrap().iter().map(|it| {
+        let reported = report["queues"].as_array().unwrap().iter().map(|row| {
             (
-                format!("{}/{}", it["topic"].as_str().unwrap(), it["queue"]),
-                it["old"].clone(),
+                format!("{}/{}", row["topic"].as_str().unwrap(), row["queue"]),
+                row["old"].clone(),
             )
         });
         assert_eq!(Vec::from_iter(reported), Vec::from_iter(queues));
@@ -76,7 +76,7 @@ fn an_import_only_reads_the_source_and_never_replaces_a_finished_directory() {
     // The reader that is based only on the format specification finds the same offsets.
     let files = quorumlog_chaos::offline::read(&site.path("new")).unwrap();
     let messages = files.queue("Orders", 0, u64::MAX).unwrap();
-    assert!(messages.iter().map(|it| it.off).eq(115..125));
+    assert!(messages.iter().map(|message| message.off).eq(115..125));
     let before = listing(&site.path("new"));
     assert_line(&site.import("")["obstacles"], &["is not empty"]);
     assert_eq!(listing(&site.path("new")), before);
@@ -158,57 +158,60 @@ fn damage_is_reported_with_its_file_and_position() {
     type Damage = fn(&Site);
     let table: [(Damage, [&str; 2]); 10] = [
         (
-            |it| it.edit(FIRST_FILE, |bytes| bytes[100] ^= 1),
+            |site| site.edit(FIRST_FILE, |bytes| bytes[100] ^= 1),
             ["262144 is damaged at byte 0", "checksum"],
         ),
         // The damaged record is in the last file, so the log seems to end there.
         (
-            |it| it.edit(LAST_FILE, |bytes| bytes[100] ^= 1),
+            |site| site.edit(LAST_FILE, |bytes| bytes[100] ^= 1),
             ["524288 is damaged at byte 0", "more messages"],
         ),
         (
-            |it| it.edit(FIRST_FILE, |bytes| bytes.truncate(1000)),
+            |site| site.edit(FIRST_FILE, |bytes| bytes.truncate(1000)),
             ["262144 is damaged at byte 1000", "next file"],
         ),
         (
-            |it| std::fs::remove_file(it.path(LAST_FILE)).unwrap(),
+            |site| std::fs::remove_file(site.path(LAST_FILE)).unwrap(),
             ["at byte 262144", "more messages"],
         ),
         // No checksum covers the name of the topic.
         (
-            |it| {
-                it.edit(FIRST_FILE, |bytes| {
-                    let at = bytes.windows(5).position(|it| it == b"\x04Bulk").unwrap();
+            |site| {
+                site.edit(FIRST_FILE, |bytes| {
+                    let at = bytes
+                        .windows(5)
+                        .position(|window| window == b"\x04Bulk")
+                        .unwrap();
                     bytes[at + 1] = b'H';
                 })
             },
             ["consumequeue/Bulk/0/", "log position 262144"],
         ),
         (
-            |it| {
-                for file in it.path(BULK).read_dir().unwrap() {
+            |site| {
+                for file in site.path(BULK).read_dir().unwrap() {
                     let path = file.unwrap().path();
-                    it.edit(path.to_str().unwrap(), |bytes| bytes.fill(0));
+                    site.edit(path.to_str().unwrap(), |bytes| bytes.fill(0));
                 }
             },
             ["consumequeue/Bulk/0/", "no slot names"],
         ),
         (
-            |it| std::fs::remove_dir_all(it.path("n0/consumequeue")).unwrap(),
+            |site| std::fs::remove_dir_all(site.path("n0/consumequeue")).unwrap(),
             ["consumequeue", "missing"],
         ),
         (
-            |it| std::fs::remove_dir_all(it.path("n0/commitlog")).unwrap(),
+            |site| std::fs::remove_dir_all(site.path("n0/commitlog")).unwrap(),
             ["commitlog", "missing"],
         ),
         (
-            |it| replace(it, "n0/config/topics.json", r#""Paid":{"#, r#""Said":{"#),
+            |site| replace(site, "n0/config/topics.json", r#""Paid":{"#, r#""Said":{"#),
             ["Paid", "topics.json does not list it"],
         ),
         (
-            |it| {
-                replace(it, "n0/config/consumerOffset.json", "0:125", "0:x");
-                it.write("n0/config/consumerOffset.json.bak", "");
+            |site| {
+                replace(site, "n0/config/consumerOffset.json", "0:125", "0:x");
+                site.write("n0/config/consumerOffset.json.bak", "");
             },
             ["consumerOffset.json is damaged at line", "expected value"],
         ),
@@ -230,8 +233,8 @@ fn the_traces_of_a_crash_are_repaired_and_reported() {
     }
     store.finish();
     site.write("n0/abort", "");
-    site.edit("n0/consumequeue/Slotless/0/00000000000000000000", |it| {
-        it.truncate(20)
+    site.edit("n0/consumequeue/Slotless/0/00000000000000000000", |slots| {
+        slots.truncate(20)
     });
     std::fs::remove_dir_all(site.path("n0/consumequeue/New")).unwrap();
     site.write("n0/config/consumerOffset.json", r#"{"offsetTable":{"To"#);
@@ -239,7 +242,8 @@ fn the_traces_of_a_crash_are_repaired_and_reported() {
         "n0/config/consumerOffset.json.bak",
         r#"{"offsetTable":{"Torn@g":{0:2}}}"#,
     );
-    let ranges = |report: &Value| json!(["Slotless", "Torn", "New"].map(|it| range_of(report, it)));
+    let ranges =
+        |report: &Value| json!(["Slotless", "Torn", "New"].map(|topic| range_of(report, topic)));
     let report = site.import("--dry-run");
     assert_eq!(ranges(&report), json!([[0, 2], [0, 2], [0, 1]]));
     assert_line(
@@ -249,7 +253,10 @@ fn the_traces_of_a_crash_are_repaired_and_reported() {
 
     // A power loss has kept the slot of a record, but not its end.
     site.edit("n0/commitlog/00000000000000000000", |bytes| {
-        let at = bytes.windows(5).rposition(|it| it == b"\x04Torn").unwrap();
+        let at = bytes
+            .windows(5)
+            .rposition(|window| window == b"\x04Torn")
+            .unwrap();
         bytes[at + 10..].fill(0);
     });
     assert_line(&site.import("")["obstacles"], &["--accept-loss log.end"]);

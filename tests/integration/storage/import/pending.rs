@@ -2,20 +2,15 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use quorumlog::config::Config;
 use quorumlog::import::{BrokerConf, Import};
-use quorumlog_chaos::retry::retry;
 use quorumlog_chaos::simulator::wall_ms;
-use quorumlog_chaos::wire::{Frame, Pull};
 use quorumlog_raft::env::{Clock, Env};
-use serde_json::json;
 
 use super::fixture::{PATIENCE, POLL, Site};
 use super::generator::Generator;
-use crate::common::requests::min_offset;
-use crate::common::{Cluster, Setup, apply, read_at_least, simulated};
+use crate::common::prelude::*;
 
 const HOUR_MS: i64 = 3_600_000;
 const REVIVE: &str = "REAL_TOPIC=rmq_sys_REVIVE_LOG_Old REAL_QID=0";
@@ -102,7 +97,7 @@ fn import(site: &Site, conf: &Path) {
 async fn import_and_wait(mut cluster: Cluster) {
     let (site, due_ms) = (Site::empty(), wall_ms() + 6_000);
     generate(&site, due_ms);
-    let conf = cluster[0].write_configuration().unwrap().to_owned();
+    let conf = cluster[0].file.clone();
     import(&site, &conf);
     cluster.restart_dead().await;
     let node = cluster.connect(0).await;
@@ -126,29 +121,16 @@ async fn import_and_wait(mut cluster: Cluster) {
             .with("offset", 1)
             .with("invisibleTime", HOUR_MS);
         let change = change.with("extraInfo", format!("1 {pop_ms} 0 0 0 broker-a 0 1"));
-        assert_eq!(
-            node.request(change).await.unwrap().code == 0,
-            is_valid,
-            "{pop_ms}"
-        );
+        assert_eq!(code_of(&node, change).await == 0, is_valid, "{pop_ms}");
     }
 
     // Only the segments with messages older than fileReservedTime expire.
     node.call(Frame::request(329)).await.unwrap();
-    let expired = async || {
-        min_offset(&node, "Old", 0)
-            .await
-            .ok()
-            .filter(|min| *min > 0)
-            .ok_or(())
-    };
-    retry(PATIENCE, POLL, expired)
-        .await
-        .expect("expired messages");
+    let has_expired = async || matches!(min_offset(&node, "Old", 0).await, Ok(1..));
+    until("the old messages expire", has_expired).await;
     assert_eq!(min_offset(&node, "Recent", 0).await.unwrap(), 0);
 
-    cluster.kill(&Vec::from_iter(0..cluster.len()));
-    cluster.restart_dead().await;
+    cluster.restart_all().await;
     tokio::time::sleep(Duration::from_millis(200)).await;
     let node = cluster.connect_leader().await;
     for (topic, end) in [("Later", 2), ("%RETRY%g+Popped", 1), ("Recent", 256)] {
@@ -158,11 +140,8 @@ async fn import_and_wait(mut cluster: Cluster) {
 }
 
 fn small_segments(nodes: usize) -> Setup {
-    let setup = Setup {
-        nodes,
-        ..Setup::default()
-    };
-    (setup.with("fileReservedTime", "72")).with("mappedFileSizeCommitLog", "1048576")
+    let setup = Setup::of(nodes).with("fileReservedTime", "72");
+    setup.with("mappedFileSizeCommitLog", "1048576")
 }
 
 #[apply(simulated)]
@@ -175,9 +154,7 @@ async fn the_new_group_can_be_in_controller_mode() {
     let setup = small_segments(3).with("enableDLegerCommitLog", "false");
     let mut cluster = Cluster::prepare(setup.with("enableControllerMode", "true")).await;
     let peers = Vec::from_iter(cluster.iter().map(|node| node.peer.to_string())).join(";");
-    for at in 0..3 {
-        cluster.configure(at, &format!("controllerAddr={peers}"));
-    }
+    cluster.configure_all(&format!("controllerAddr={peers}"));
     import_and_wait(cluster).await;
 }
 
@@ -187,17 +164,11 @@ async fn the_new_group_can_be_a_master_and_a_slave() {
         Cluster::prepare(small_segments(2).with("enableDLegerCommitLog", "false")).await;
     for (at, role) in ["SYNC_MASTER", "SLAVE"].into_iter().enumerate() {
         let (naming, port) = (cluster.name_server(0), cluster[at].peer.port());
-        for line in [
-            format!("brokerRole={role}"),
-            format!("brokerId={at}"),
-            format!("namesrvAddr={naming}"),
-            format!("haListenPort={port}"),
-            "dLegerGroup=".to_string(),
-            "dLegerPeers=".to_string(),
-            "dLegerSelfId=".to_string(),
-        ] {
-            cluster.configure(at, &line);
-        }
+        let keys = format!(
+            "brokerRole={role}\nbrokerId={at}\nnamesrvAddr={naming}\nhaListenPort={port}\n\
+             dLegerGroup=\ndLegerPeers=\ndLegerSelfId="
+        );
+        cluster.configure(at, &keys);
     }
     import_and_wait(cluster).await;
 }

@@ -1,17 +1,12 @@
 //! A group of three serves an imported store exactly as the real broker reported it.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use quorumlog_chaos::retry::retry;
 use quorumlog_chaos::simulator::wall_ms;
-use quorumlog_chaos::wire::{Connection, Frame, Pull, Record};
 use ring::digest::{SHA256, digest};
-use serde_json::{Value, json};
 
 use super::fixture::{PATIENCE, POLL, Site, quorumlog, recorded, report_of, setup};
-use crate::common::Cluster;
-use crate::common::requests::min_offset;
+use crate::common::prelude::*;
 
 #[tokio::test]
 #[ignore]
@@ -45,7 +40,7 @@ async fn import_and_serve(name: &str, options: &str, chosen: &str) {
     // The empty nodes run first, and must not start a group of their own.
     cluster.spawn(0);
     cluster.spawn(2);
-    let conf = cluster[1].write_configuration().unwrap().to_owned();
+    let conf = cluster[1].file.clone();
     let report = report_of(&mut site.command_for(&conf, options));
     assert_eq!(report["imported"], true, "{report:#}");
     assert!(
@@ -53,8 +48,8 @@ async fn import_and_serve(name: &str, options: &str, chosen: &str) {
         "{report:#}"
     );
     let counts =
-        ["delayed", "timers", "halves", "pops"].map(|it| list(&expected["pending"][it]).len());
-    let reported = ["delayed", "timers", "transactions", "popped"].map(|it| report[it].clone());
+        ["delayed", "timers", "halves", "pops"].map(|kind| list(&expected["pending"][kind]).len());
+    let reported = ["delayed", "timers", "transactions", "popped"].map(|kind| report[kind].clone());
     assert_eq!(reported, counts.map(Value::from));
     cluster.restart_dead().await;
     assert_eq!(cluster.leader().await, 1);
@@ -64,22 +59,15 @@ async fn import_and_serve(name: &str, options: &str, chosen: &str) {
     check_queues(&cluster.connect(1).await, &expected, &additions).await;
     // Both followers must have the log before the imported node may fail.
     for follower in [0, 2] {
-        let filled = async || {
-            (!cluster.store(follower).join("unfilled").exists())
-                .then_some(())
-                .ok_or(())
-        };
-        retry(PATIENCE, POLL, filled).await.expect("a resync");
+        let marker = cluster.store(follower).join("unfilled");
+        until("the resync ends", async || !marker.exists()).await;
     }
     cluster.kill(&[1]);
     let leader = cluster.leader().await;
     let mut commit = quorumlog();
     commit.args(["transaction", "commit", "Deciders", "--all", "--broker"]);
-    let committed = commit
-        .arg(cluster.address(leader).to_string())
-        .output()
-        .unwrap();
-    assert!(committed.status.success(), "{committed:?}");
+    commit.arg(cluster.address(leader).to_string());
+    commit.finish().into_result().unwrap();
     for half in list(&expected["pending"]["halves"]) {
         add(&mut additions, half);
     }
@@ -130,7 +118,7 @@ fn due_messages(expected: &Value) -> Additions {
         let queue = &expected["queues"][format!("{topic}/{}", pop["queue"])];
         let message = list(&queue["messages"])
             .iter()
-            .find(|it| it[0] == pop["offset"]);
+            .find(|message| message[0] == pop["offset"]);
         let retry_topic = format!("%RETRY%{group}_{topic}");
         add(
             &mut additions,
@@ -153,10 +141,8 @@ fn stored_name(topic: &str) -> String {
 }
 
 async fn table(node: &Connection, code: i32, name: &str) -> Value {
-    let reply = retry(PATIENCE, POLL, async || {
-        node.call(Frame::request(code)).await
-    });
-    serde_json::from_slice::<Value>(&reply.await.unwrap().body).unwrap()[name].take()
+    let reply = until_ok(name, async || node.call(Frame::request(code)).await).await;
+    serde_json::from_slice::<Value>(&reply.body).unwrap()[name].take()
 }
 
 async fn check_metadata(node: &Connection, expected: &Value) {
@@ -170,7 +156,7 @@ async fn check_metadata(node: &Connection, expected: &Value) {
             "attributes",
         ];
         assert_eq!(
-            json!(fields.map(|it| &topics[stored_name(name)][it])),
+            json!(fields.map(|key| &topics[stored_name(name)][key])),
             *settings,
             "{name}"
         );
@@ -236,12 +222,7 @@ async fn check_queues(node: &Connection, expected: &Value, additions: &Additions
             Ok(reached) if reached >= end => Ok(reached),
             other => Err(other),
         };
-        let reached = retry(PATIENCE, POLL, reached).await;
-        assert_eq!(
-            reached.unwrap_or_else(|it| panic!("{name}: {it:?}")),
-            end,
-            "{name}"
-        );
+        assert_eq!(until_ok(name, reached).await, end, "{name}");
         assert_eq!(min_offset(node, &topic, id).await.unwrap(), first, "{name}");
         // The queue is beyond the topic's read queues.
         if queue["messages"].is_null() {
@@ -252,7 +233,7 @@ async fn check_queues(node: &Connection, expected: &Value, additions: &Additions
         let (old, new) = records.split_at(records.len() - added.len());
         let recorded = list(&queue["messages"])
             .iter()
-            .map(|it| json!(list(it)[..4]));
+            .map(|message| json!(list(message)[..4]));
         assert_eq!(
             Vec::from_iter(old.iter().map(describe)),
             Vec::from_iter(recorded),
@@ -267,7 +248,9 @@ async fn check_queues(node: &Connection, expected: &Value, additions: &Additions
                 .await
                 .unwrap();
             assert!(
-                found.iter().any(|it| describe(it) == describe(last)),
+                found
+                    .iter()
+                    .any(|record| describe(record) == describe(last)),
                 "{name}"
             );
         }
@@ -283,8 +266,8 @@ async fn check_pops(node: &Connection, expected: &Value) {
         let (topic, id) = name.split_once('/').unwrap();
         let offset = expected["offsets"][format!("{topic}@Poppers")][id].as_i64();
         let messages = list(&queue["messages"]).iter();
-        let unread = messages.filter(|it| offset.is_some() && it[0].as_i64() >= offset);
-        wanted.extend(unread.map(|it| it[2].as_str().unwrap().to_string()));
+        let unread = messages.filter(|message| offset.is_some() && message[0].as_i64() >= offset);
+        wanted.extend(unread.map(|message| message[2].as_str().unwrap().to_string()));
     }
     let mut keys = Vec::new();
     loop {
@@ -293,7 +276,11 @@ async fn check_pops(node: &Connection, expected: &Value) {
         if popped.is_empty() {
             break;
         }
-        keys.extend(popped.iter().map(|it| it.record.key().unwrap().to_string()));
+        keys.extend(
+            popped
+                .iter()
+                .map(|popped| popped.record.key().unwrap().to_string()),
+        );
     }
     keys.sort();
     wanted.sort();

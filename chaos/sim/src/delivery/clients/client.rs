@@ -1,19 +1,19 @@
 //! A client with one connection, which moves to another node after a failure.
 
 use std::cell::{RefCell, RefMut};
-use std::net::SocketAddr;
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
 use quorumlog_chaos::rng::Rng;
-use quorumlog_chaos::wire::{Connection, Frame, Message, SendOptions, code};
+use quorumlog_chaos::wire::{Connection, Frame, code};
 use tokio::time::sleep;
 
 use crate::clients::{REQUEST_TIMEOUT, connect};
-use crate::delivery::ledger::{Ledger, Phase};
+use crate::delivery::ledger::Ledger;
+use crate::driver::Phase;
 use crate::host::tcp::Interface;
-use crate::member::NODES;
+use crate::member::{NODES, address};
 use crate::plan::between;
 
 /// Pause in milliseconds before a failed request is repeated.
@@ -22,7 +22,6 @@ pub(super) const RETRY_DELAY_MS: u64 = 300;
 pub(super) struct Client {
     pub rng: Rng,
     pub interface: Interface,
-    pub brokers: [SocketAddr; NODES],
     /// Index of the broker that receives the next request.
     broker: usize,
     connection: Option<Connection>,
@@ -33,29 +32,13 @@ pub(super) async fn sleep_ms(ms: u64) {
     sleep(Duration::from_millis(ms)).await;
 }
 
-/// Builds the request that sends a message.
-pub(super) fn send_request(message: &Message) -> Frame {
-    let options = SendOptions {
-        // The default is the time of the real machine.
-        born_ms: Some(1),
-        ..SendOptions::default()
-    };
-    options.request(message)
-}
-
 impl Client {
-    pub fn new(
-        interface: Interface,
-        brokers: [SocketAddr; NODES],
-        ledger: Rc<RefCell<Ledger>>,
-        seed: u64,
-    ) -> Client {
+    pub fn new(interface: Interface, ledger: Rc<RefCell<Ledger>>, seed: u64) -> Client {
         let mut rng = Rng::new(seed);
         Client {
             broker: rng.below(NODES),
             rng,
             interface,
-            brokers,
             connection: None,
             ledger,
         }
@@ -64,7 +47,7 @@ impl Client {
     /// Returns another client, which starts at a random node.
     pub fn fork(&mut self) -> Client {
         let (interface, seed) = (self.interface.clone(), self.between(0..1 << 32));
-        Client::new(interface, self.brokers, self.ledger.clone(), seed)
+        Client::new(interface, self.ledger.clone(), seed)
     }
 
     /// Borrows the ledger. The borrow must end before the next `await`.
@@ -91,7 +74,9 @@ impl Client {
 
     /// Sends a request once, and returns its response if the code is `SUCCESS`.
     pub async fn call(&mut self, request: Frame) -> Option<Frame> {
-        (self.request(request).await).filter(|response| response.code == code::SUCCESS)
+        self.request(request)
+            .await
+            .filter(|response| response.code == code::SUCCESS)
     }
 
     /// Sends a request that the broker may hold for `hold_ms`. Returns `None` if no response
@@ -105,10 +90,13 @@ impl Client {
             Some(connection) => connection.request_within(request, limit).await.ok(),
             None => None,
         };
-        let answer = response.as_ref().map(|it| (it.code, it.remark_text()));
+        let answer = response
+            .as_ref()
+            .map(|frame| (frame.code, frame.remark_text()));
         if answer.is_none_or(|(code, _)| code != code::SUCCESS) {
             let broker = self.broker;
-            (self.ledger()).note(format_args!("request {asked} at n{broker}: {answer:?}"));
+            self.ledger()
+                .note(format_args!("request {asked} at n{broker}: {answer:?}"));
         }
         // Negative codes, SYSTEM_ERROR and SYSTEM_BUSY can mean that the node has no leader.
         if answer.is_none_or(|(code, _)| code != code::SUCCESS && code <= code::SYSTEM_BUSY) {
@@ -120,14 +108,14 @@ impl Client {
     /// Returns the next request from the broker, or `None` if none arrives within `wait_ms`.
     pub async fn server_request(&self, wait_ms: u64) -> Option<Frame> {
         let connection = self.connection.as_ref()?;
-        (connection.server_request(Duration::from_millis(wait_ms))).await
+        connection
+            .server_request(Duration::from_millis(wait_ms))
+            .await
     }
 
     async fn connect(&mut self) -> Option<&Connection> {
         if self.connection.is_none() {
-            self.connection = connect(&self.interface, self.brokers[self.broker])
-                .await
-                .ok();
+            self.connection = connect(&self.interface, address(self.broker)).await.ok();
         }
         self.connection.as_ref()
     }

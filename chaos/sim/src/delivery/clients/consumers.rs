@@ -44,7 +44,8 @@ async fn pull_queue(mut client: Client, group: Group, topic: String, queue: i32)
         };
         let asked_ms = client.now_ms();
         let reply = client.poll(pull.request(), PULL_POLL_MS).await;
-        let Some((next, reply)) = reply.and_then(|it| Some((it.number("nextBeginOffset")?, it)))
+        let Some((next, reply)) =
+            reply.and_then(|frame| Some((frame.number("nextBeginOffset")?, frame)))
         else {
             sleep_ms(PULL_RETRY_DELAY_MS).await;
             continue;
@@ -145,7 +146,9 @@ impl PopConsumer {
                 _ => sleep_ms(RETRY_DELAY_MS).await,
             }
         };
-        let batch = (reply.popped(group.name())).expect("a pop returns valid records");
+        let batch = reply
+            .popped(group.name())
+            .expect("a pop returns valid records");
         for queue in by_queue(&batch) {
             client.ledger().pop(group, queue, asked_ms, invisible_ms);
         }
@@ -194,7 +197,9 @@ impl PopConsumer {
         let until_ms = self.client.now_ms() + for_ms;
         let request = popped.hide_for(Duration::from_millis(for_ms));
         let reply = self.client.call(request).await;
-        (self.client.ledger()).hide(self.group, &popped.record, until_ms, reply.is_some());
+        self.client
+            .ledger()
+            .hide(self.group, &popped.record, until_ms, reply.is_some());
         if let Some(pop_ms) = reply.and_then(|reply| reply.number("popTime")) {
             popped.pop_ms = pop_ms;
         }

@@ -19,7 +19,7 @@ use crate::clients::{CONNECT_TIMEOUT, REQUEST_TIMEOUT};
 use crate::delivery::grpc_messages::{GROUP, Held, TOPIC};
 use crate::delivery::message::Expectation;
 use crate::delivery::plan::{Fault, Plan, QUEUES};
-use crate::member::NODES;
+use crate::member::{NODES, address};
 
 /// The default of `grpcServerPort`.
 const GRPC_PORT: u16 = 8081;
@@ -36,7 +36,7 @@ pub(super) async fn start(client: &mut Client, plan: &Plan) {
     let may_delay = !plan
         .faults
         .iter()
-        .any(|(_, it)| matches!(it, Fault::SetClocks(..)));
+        .any(|(_, fault)| matches!(fault, Fault::SetClocks(..)));
     insist(client, Topic::new(TOPIC, QUEUES).request()).await;
     spawn_local(produce(
         Channel::new(client.fork(), "producer".into()),
@@ -108,7 +108,7 @@ impl Channel {
     /// Returns the body of the response, or `None` if the connection fails.
     async fn exchange(&mut self, request: Request<Full<Bytes>>) -> Option<Bytes> {
         if self.connection.as_ref().is_none_or(SendRequest::is_closed) {
-            let address = SocketAddr::new(self.client.brokers[self.node].ip(), GRPC_PORT);
+            let address = SocketAddr::new(address(self.node).ip(), GRPC_PORT);
             let dialled = timeout(CONNECT_TIMEOUT, self.client.interface.dial(address)).await;
             let socket = TokioIo::new(dialled.ok()?.ok()?);
             let (connection, driver) = handshake(TokioExecutor::new(), socket).await.ok()?;
@@ -155,7 +155,11 @@ async fn send(channel: &mut Channel, id: usize, may_delay: bool) -> Expectation 
     for _ in 0..3 {
         let mut response: Vec<grpc::SendMessageResponse> =
             channel.call("SendMessage", &request, REQUEST_TIMEOUT).await;
-        match response.pop().and_then(|it| it.status).map(|it| it.code()) {
+        match response
+            .pop()
+            .and_then(|reply| reply.status)
+            .map(|status| status.code())
+        {
             Some(Code::Ok) if channel.client.rng.percent(70) => return Expectation::Required,
             Some(Code::Ok) => {
                 channel.client.ledger().counts.add("grpc_repeated_sends");
@@ -199,7 +203,7 @@ async fn consume(mut channel: Channel) {
         }
         let now_ms = channel.client.now_ms();
         for (_, id, handle) in
-            Vec::from_iter(in_progress.extract_if(.., |it| is_draining || it.0 <= now_ms))
+            Vec::from_iter(in_progress.extract_if(.., |work| is_draining || work.0 <= now_ms))
         {
             finish(&mut channel, id, handle).await;
         }
@@ -246,7 +250,7 @@ async fn receive(channel: &mut Channel, attempt: u64) -> Vec<(usize, String)> {
         .await;
     let is_served = |status: &Status| matches!(status.code(), Code::Ok | Code::MessageNotFound);
     let mut received = Vec::new();
-    for content in items.into_iter().filter_map(|it| it.content) {
+    for content in items.into_iter().filter_map(|item| item.content) {
         match content {
             Content::Status(status) if !is_served(&status) => channel.move_on(),
             Content::Message(message) => {
@@ -305,8 +309,10 @@ async fn finish(channel: &mut Channel, id: usize, receipt_handle: String) {
             }
             false => channel.call("AckMessage", &ack, REQUEST_TIMEOUT).await,
         };
-        if let Some(Code::Ok | Code::InvalidReceiptHandle) =
-            response.pop().and_then(|it| it.status).map(|it| it.code())
+        if let Some(Code::Ok | Code::InvalidReceiptHandle) = response
+            .pop()
+            .and_then(|reply| reply.status)
+            .map(|status| status.code())
         {
             return;
         }

@@ -7,7 +7,6 @@ mod operator;
 mod producer;
 
 use std::cell::RefCell;
-use std::net::SocketAddr;
 use std::rc::Rc;
 
 use tokio::task::spawn_local;
@@ -16,16 +15,10 @@ use self::client::Client;
 use super::ledger::Ledger;
 use super::plan::{Group, Plan, Retention};
 use crate::host::tcp::Interface;
-use crate::member::NODES;
 
 /// Sets the group up, starts the other clients, and acts as the operator.
-pub(super) async fn run(
-    plan: Plan,
-    interface: Interface,
-    brokers: [SocketAddr; NODES],
-    ledger: Rc<RefCell<Ledger>>,
-) {
-    let mut client = Client::new(interface, brokers, ledger, plan.seed);
+pub(super) async fn run(plan: Plan, interface: Interface, ledger: Rc<RefCell<Ledger>>) {
+    let mut client = Client::new(interface, ledger, plan.seed);
     operator::set_up(&mut client).await;
     let distant_timer = producer::send_distant_timer(&mut client).await;
     spawn_local(producer::run(client.fork()));

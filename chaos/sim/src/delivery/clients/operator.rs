@@ -5,10 +5,12 @@ use quorumlog::protocol::codes::request;
 use quorumlog_chaos::wire::{Frame, Message, Topic, code};
 use serde_json::json;
 
-use super::client::{Client, RETRY_DELAY_MS, send_request, sleep_ms};
+use super::client::{Client, RETRY_DELAY_MS, sleep_ms};
 use super::producer::{self, Handle};
-use crate::delivery::ledger::{DROPPED, LAG, Phase, UNBOUNDED};
+use crate::clients::send_request;
+use crate::delivery::ledger::{DROPPED, LAG, UNBOUNDED};
 use crate::delivery::plan::{Action, Group, Plan, QUEUES, RETRIES_MAX, Retention, TOPIC};
+use crate::driver::Phase;
 
 /// The topic of the messages that only fill the log.
 const FILLER: &str = "filler";
@@ -49,10 +51,13 @@ pub(super) async fn run(client: &mut Client, plan: &Plan, distant_timer: Handle)
     }
     // Every transaction is decided and every recall is sent by then.
     sleep_ms(producer::WAIT_MAX_MS + STRAGGLER_MS).await;
-    require(client, DROPPED, async |it| it.ledger().undelivered()).await;
+    require(client, DROPPED, async |client| {
+        client.ledger().undelivered()
+    })
+    .await;
     require(client, LAG, remaining_lag).await;
     perform(client, Action::Flood).await;
-    require(client, UNBOUNDED, async |it| excess_log(it, plan)).await;
+    require(client, UNBOUNDED, async |client| excess_log(client, plan)).await;
     producer::recall(client, &distant_timer).await;
     client.ledger().phase = Phase::Done;
 }
@@ -170,7 +175,9 @@ async fn lag(client: &mut Client, group: Group, topic: &str) -> Option<i64> {
     let body = String::from_utf8_lossy(&reply.body);
     let sum = |field: &str| -> Option<i64> {
         let values = body.split(field).skip(1);
-        (values.map(|rest| rest.split([',', '}']).next()?.parse::<i64>().ok())).sum()
+        values
+            .map(|rest| rest.split([',', '}']).next()?.parse::<i64>().ok())
+            .sum()
     };
     let lag = sum("\"brokerOffset\":")? - sum("\"consumerOffset\":")?;
     reply.remark_text().is_empty().then_some(lag)

@@ -10,7 +10,8 @@ use quorumlog_chaos::wire::{Frame, Message, SendOutcome, classify, code, decode_
 use serde_json::json;
 use tokio::task::spawn_local;
 
-use super::client::{Client, RETRY_DELAY_MS, send_request, sleep_ms};
+use super::client::{Client, RETRY_DELAY_MS, sleep_ms};
+use crate::clients::send_request;
 use crate::delivery::ledger::{MessageId, id_of};
 use crate::delivery::message::{Expectation, Kind};
 use crate::delivery::plan::{LEVELS_MS, TOPIC};

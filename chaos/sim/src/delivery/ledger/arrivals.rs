@@ -81,7 +81,9 @@ impl Ledger {
         let message = &self.messages[id];
         let due_ms = match message.kind {
             Kind::TimerAt(due_ms) => Some(due_ms),
-            _ => (record.property("TIMER_OUT_MS")).and_then(|due_ms| due_ms.parse().ok()),
+            _ => record
+                .property("TIMER_OUT_MS")
+                .and_then(|due_ms| due_ms.parse().ok()),
         };
         let invariant = if message.has_arrived || message.expectation == Expectation::Forbidden {
             UNWANTED

@@ -27,7 +27,7 @@ impl Ledger {
         self.note(format_args!("m{id} is copied to {place:?}"));
         self.counts.add("retries");
         let obligation = self.obligations.get(&(group, id));
-        let may_be_early = obligation.is_some_and(|it| self.may_retry_early(group, it));
+        let may_be_early = obligation.is_some_and(|owed| self.may_retry_early(group, owed));
         self.change(group, id, |obligation, now_ms| {
             obligation.retry_at(place, now_ms);
             if may_be_early {
@@ -82,8 +82,8 @@ impl Ledger {
         self.note(format_args!("the log is trimmed to {position}"));
         self.counts.add("trims");
         let deleted = self.log.0 as i64..position as i64;
-        let mut open = self.obligations.values().filter(|it| it.is_open());
-        if open.any(|it| deleted.contains(&it.original.position)) {
+        let mut open = self.obligations.values().filter(|owed| owed.is_open());
+        if open.any(|owed| deleted.contains(&owed.original.position)) {
             self.counts.add("trims_of_unacknowledged");
         }
         self.log.0 = position;
@@ -182,7 +182,7 @@ impl Ledger {
     /// the message itself, as RocketMQ's clients do.
     pub fn send_back_failed(&mut self, group: Group, record: &Record) {
         self.consume(group, record);
-        self.change(group, id_of(record), |it, _| it.may_repeat = true);
+        self.change(group, id_of(record), |owed, _| owed.may_repeat = true);
     }
 
     /// Checks the lag in the response to a request that began at `asked_ms`.
@@ -197,7 +197,7 @@ impl Ledger {
         }
         if !(least..=most).contains(&lag) {
             let of_group = self.obligations.range((group, 0)..=(group, usize::MAX));
-            let counted = of_group.filter(|(_, it)| it.lag_bounds(asked_ms).1 > 0);
+            let counted = of_group.filter(|(_, owed)| owed.lag_bounds(asked_ms).1 > 0);
             let ids = Vec::from_iter(counted.map(|((_, id), _)| id));
             let evidence = format!("{group:?} has a lag of {lag}, not {least} to {most}: {ids:?}");
             self.violate(LAG, evidence);

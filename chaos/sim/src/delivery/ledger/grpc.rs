@@ -46,8 +46,9 @@ impl Ledger {
         let (mut lost, renewed_ms) = (None, store.clock().log_time_ms + RENEWED_MS);
         for (id, held) in &mut self.grpc.held {
             let delivery = store.in_flight(GROUP, &held.topic, held.queue, held.offset);
-            let is_renewed =
-                delivery.is_some_and(|it| it.pop_ms == held.pop_ms && it.until_ms > renewed_ms);
+            let is_renewed = delivery.is_some_and(|current| {
+                current.pop_ms == held.pop_ms && current.until_ms > renewed_ms
+            });
             match (
                 std::mem::replace(&mut held.is_renewed, is_renewed),
                 is_renewed,

@@ -20,7 +20,8 @@ use super::message::Message;
 use super::obligation::Obligation;
 use super::plan::{Action, Group, QUEUES, Retention};
 use crate::check::counts::Counters;
-use crate::check::step::{Violation, violated};
+use crate::check::verdict::{Violation, violated};
+use crate::driver::Phase;
 use crate::trace::Trace;
 
 pub(super) const DROPPED: &str = "I-28 no message is dropped";
@@ -39,20 +40,8 @@ pub(super) type MessageId = usize;
 /// Returns the number of the message in a record of the topic, or in a copy of such a record.
 pub(super) fn id_of(record: &Record) -> MessageId {
     let id = str::from_utf8(&record.body).ok();
-    (id.and_then(|id| id.trim_end().parse().ok())).expect("a message's body is its number")
-}
-
-/// The phases of a run, in order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Phase {
-    /// The operator creates the topics and the groups.
-    Setup,
-    /// Producers send, and faults occur.
-    Faults,
-    /// All faults have ended. Consumers acknowledge every message.
-    Drain,
-    /// The operator has made the final checks.
-    Done,
+    id.and_then(|id| id.trim_end().parse().ok())
+        .expect("a message's body is its number")
 }
 
 /// The offsets of the queues of the topic that [`Group::Pull`] has not consumed.
@@ -123,7 +112,10 @@ impl Ledger {
     /// Records a violation, unless there is an earlier one.
     pub fn violate(&mut self, invariant: &str, evidence: impl Display) {
         let evidence = format!("at {} ms: {evidence}", self.now_ms);
-        self.violation = (self.violation.take()).or(violated(invariant, evidence).err());
+        self.violation = self
+            .violation
+            .take()
+            .or(violated(invariant, evidence).err());
     }
 
     /// Records that the operator is about to send the requests of an action.
@@ -166,7 +158,7 @@ impl Ledger {
     pub fn undelivered(&self) -> Option<String> {
         let mut obligations = self.obligations.iter();
         let open = obligations.find(|(_, obligation)| obligation.is_open());
-        let open = open.map(|((group, id), it)| format!("m{id} is owed to {group:?}: {it:?}"));
+        let open = open.map(|((group, id), owed)| format!("m{id} is owed to {group:?}: {owed:?}"));
         open.or_else(|| self.grpc.undelivered()).or_else(|| {
             let id = (0..self.messages.len()).find(|id| self.is_awaited(*id))?;
             Some(format!("m{id} has not arrived: {:?}", self.messages[id]))

@@ -2,135 +2,56 @@ use super::*;
 
 const LEASE: Duration = Duration::from_millis(300);
 
-fn answered(since_ms: Option<u64>, has_majority_lease: bool) -> Quorum {
-    Quorum {
-        since: since_ms.map(Duration::from_millis),
-        has_majority_lease,
-    }
-}
-
-#[test]
-fn the_gate_opens_only_for_a_ready_leader_with_a_fresh_lease() {
-    let since = |ms| answered(Some(ms), true);
-    let leading = GateInput {
+/// Returns the input of a ready leader whose majority responded `since_ms` ago, if ever.
+fn leader(since_ms: Option<u64>, has_majority_lease: bool) -> GateInput {
+    GateInput {
         role: Role::Leader,
         leader: Some(1),
         ready: true,
-        quorum: since(50),
+        quorum: Quorum {
+            since: since_ms.map(Duration::from_millis),
+            has_majority_lease,
+        },
         lease: LEASE,
         alone: false,
         transfer_started: false,
         stopping: false,
-    };
+    }
+}
+
+fn with(mut input: GateInput, change: impl Fn(&mut GateInput)) -> GateInput {
+    change(&mut input);
+    input
+}
+
+fn no_lease(since_ms: u64, lease_ms: u64) -> Result<(), Refusal> {
+    Err(Refusal::NoLease { since_ms, lease_ms })
+}
+
+#[test]
+fn the_gate_opens_only_for_a_ready_leader_with_a_fresh_lease() {
+    let (since, unheard) = (|ms| leader(Some(ms), true), leader(None, false));
+    let stopping = with(since(50), |gate| gate.stopping = true);
+    let alone = with(unheard, |gate| gate.alone = true);
+    let new = |input| with(input, |gate| gate.ready = false);
+    let other = |role, leader| with(since(50), |gate| (gate.role, gate.leader) = (role, leader));
     let not_leader = |leader| Err(Refusal::NotLeader { leader });
-    let no_lease = |since_ms| {
-        Err(Refusal::NoLease {
-            since_ms,
-            lease_ms: 300,
-        })
-    };
     let table = [
-        (leading, Ok(())),
-        (
-            GateInput {
-                stopping: true,
-                ..leading
-            },
-            Err(Refusal::Stopping),
-        ),
-        (
-            GateInput {
-                role: Role::Follower,
-                leader: Some(2),
-                ..leading
-            },
-            not_leader(Some(2)),
-        ),
-        (
-            GateInput {
-                role: Role::Candidate,
-                leader: None,
-                ..leading
-            },
-            not_leader(None),
-        ),
-        (
-            GateInput {
-                role: Role::Stopped,
-                leader: None,
-                ..leading
-            },
-            not_leader(None),
-        ),
-        (
-            GateInput {
-                quorum: since(299),
-                ..leading
-            },
-            Ok(()),
-        ),
-        (
-            GateInput {
-                quorum: since(300),
-                ..leading
-            },
-            no_lease(300),
-        ),
-        (
-            GateInput {
-                quorum: since(1000),
-                ..leading
-            },
-            no_lease(1000),
-        ),
+        (since(50), Ok(())),
+        (stopping, Err(Refusal::Stopping)),
+        (other(Role::Follower, Some(2)), not_leader(Some(2))),
+        (other(Role::Candidate, None), not_leader(None)),
+        (other(Role::Stopped, None), not_leader(None)),
+        (since(299), Ok(())),
+        (since(300), no_lease(300, 300)),
+        (since(1000), no_lease(1000, 300)),
         // A lost lease is reported in preference to `NotReady`, because it is the cause.
-        (
-            GateInput {
-                quorum: since(1000),
-                ready: false,
-                ..leading
-            },
-            no_lease(1000),
-        ),
-        (
-            GateInput {
-                quorum: answered(None, false),
-                ..leading
-            },
-            no_lease(300),
-        ),
-        (
-            GateInput {
-                quorum: answered(None, false),
-                ready: false,
-                ..leading
-            },
-            Err(Refusal::NotReady),
-        ),
-        (
-            GateInput {
-                ready: false,
-                ..leading
-            },
-            Err(Refusal::NotReady),
-        ),
-        (
-            GateInput {
-                quorum: answered(None, false),
-                alone: true,
-                ..leading
-            },
-            Ok(()),
-        ),
-        (
-            GateInput {
-                quorum: answered(None, false),
-                alone: true,
-                ready: false,
-                ..leading
-            },
-            Err(Refusal::NotReady),
-        ),
+        (new(since(1000)), no_lease(1000, 300)),
+        (unheard, no_lease(300, 300)),
+        (new(unheard), Err(Refusal::NotReady)),
+        (new(since(50)), Err(Refusal::NotReady)),
+        (alone, Ok(())),
+        (new(alone), Err(Refusal::NotReady)),
     ];
     for (input, expected) in table {
         assert_eq!(lead(&input), expected, "{input:?}");
@@ -139,62 +60,25 @@ fn the_gate_opens_only_for_a_ready_leader_with_a_fresh_lease() {
 
 #[test]
 fn reads_are_rejected_without_a_read_lease_and_during_a_transfer() {
-    let since = |ms| answered(Some(ms), true);
-    let leading = GateInput {
-        role: Role::Leader,
-        leader: Some(1),
-        ready: true,
-        quorum: since(149),
-        lease: LEASE,
-        alone: false,
-        transfer_started: false,
-        stopping: false,
-    };
-    let no_lease = |since_ms| {
-        Err(Refusal::NoLease {
-            since_ms,
-            lease_ms: 150,
-        })
-    };
-    let gave_away = GateInput {
-        transfer_started: true,
-        ..leading
-    };
-    let old = |ms| GateInput {
-        quorum: answered(Some(ms), false),
-        ..leading
-    };
-    let unheard = GateInput {
-        quorum: answered(None, false),
-        ..leading
-    };
-    let alone = GateInput {
-        alone: true,
-        ..unheard
-    };
+    let (leading, unheard) = (leader(Some(149), true), leader(None, false));
+    let gave_away = with(leading, |gate| gate.transfer_started = true);
+    let alone = with(unheard, |gate| gate.alone = true);
     let follower = GateInput {
         role: Role::Follower,
         leader: Some(2),
         ..gave_away
     };
-    let new = GateInput {
-        ready: false,
-        ..unheard
-    };
+    let new = with(unheard, |gate| gate.ready = false);
     // Columns: input, expected result of a read, expected result of a write.
     let table = [
         (leading, Ok(()), Ok(())),
-        (old(150), no_lease(150), Ok(())),
-        (old(299), no_lease(299), Ok(())),
+        (leader(Some(150), false), no_lease(150, 150), Ok(())),
+        (leader(Some(299), false), no_lease(299, 150), Ok(())),
         (unheard, lead(&unheard), lead(&unheard)),
         (alone, Ok(()), Ok(())),
         (new, Err(Refusal::NotReady), Err(Refusal::NotReady)),
         (gave_away, Err(Refusal::NotReady), Err(Refusal::NotReady)),
-        (
-            follower,
-            lead(&follower),
-            lead(&leading).and(lead(&follower)),
-        ),
+        (follower, lead(&follower), lead(&follower)),
     ];
     for (input, of_a_read, of_a_write) in table {
         assert_eq!(read(&input), of_a_read, "{input:?}");

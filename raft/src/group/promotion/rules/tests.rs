@@ -88,7 +88,9 @@ impl Case {
 
     fn promised(&mut self) -> &mut Case {
         self.attempt.ballot = Some(BALLOT);
-        (self.reports.values_mut()).for_each(|report| report.term = BALLOT);
+        self.reports
+            .values_mut()
+            .for_each(|report| report.term = BALLOT);
         self
     }
 
@@ -151,10 +153,12 @@ fn a_takeover_collects_promises_then_fetches_the_best_log_then_leads() {
     check(|c| { c.lists(silent(Some(TERM))); }, Step::ChooseBallot(TERM));
     check(|c| c.attempt.ballot = Some(BALLOT), Step::RequestPromise(2));
     check(|c| { c.attempt.ballot = Some(BALLOT); c.of(1).leads = true }, Step::RequestPromise(1));
-    check(|c| { let r = c.promised().of(3); (r.term, r.last) = (TERM, id(TERM, 99)) }, Step::RequestPromise(3));
+    check(|c| { let r = c.promised().of(3); (r.term, r.last) = (TERM, id(TERM, 99)) },
+        Step::RequestPromise(3));
     check(|c| c.promised().of(3).last = id(TERM, 91), Step::Fetch(3));
     // A later term wins over a longer log.
-    check(|c| { c.promised().of(1).last = id(TERM, 99); c.of(3).last = id(TERM + 2, 80) }, Step::Fetch(3));
+    check(|c| { c.promised().of(1).last = id(TERM, 99); c.of(3).last = id(TERM + 2, 80) },
+        Step::Fetch(3));
     check(|c| { c.promised(); }, leads(&[], false));
     check(|c| c.promised().of(3).term = BALLOT + 2, Step::Yield(BALLOT + 2));
     check(|c| { c.promised().lists(silent(Some(BALLOT + 3))); }, Step::Yield(BALLOT + 3));
@@ -169,8 +173,14 @@ fn every_replica_in_the_best_log_or_at_a_name_server_must_respond() {
     check(|c| { c.lists(silent(None)); }, waits_for("silent"));
     check(|c| { c.lists(silent(Some(TERM + 2))); }, waits_for("silent"));
     // The best log decides who is a member.
-    check(|c| { let r = c.down(3).of(1); r.last = id(TERM, 91); r.members.nodes.remove(&3) }, Step::ChooseBallot(TERM));
-    check(|c| { let r = c.of(3); r.last = id(TERM, 91); r.members = report(3).members; r.members.nodes.insert(4, Peer { address: address(4) }) }, waits_for("peer4"));
+    check(|c| { let r = c.down(3).of(1); r.last = id(TERM, 91); r.members.nodes.remove(&3) },
+        Step::ChooseBallot(TERM));
+    check(|c| {
+        let r = c.of(3);
+        r.last = id(TERM, 91);
+        r.members = report(3).members;
+        r.members.nodes.insert(4, Peer { address: address(4) })
+    }, waits_for("peer4"));
     check(|c| { c.down(3).accepted().promised(); }, leads(&[3], true));
     check(|c| c.down(3).accepted().elapsed = SKIP_AFTER / 2, waits_for("peer3"));
 }
@@ -197,11 +207,15 @@ fn some_blockers_hold_even_if_the_operator_accepts_a_loss() {
     check(|c| { c.accepted().lists(listed(2, 77, "g")); }, duplicate(2));
     check(|c| { c.restart().lists(listed(1, 77, "g")); }, Step::ChooseBallot(TERM));
     check(|c| c.restart().lists(listed(1, 77, "g")).of(1).address.push('x'), duplicate(1));
-    check(|c| { c.lists(listed(3, 77, "g")); }, Step::Wait(Blocker::CopiedReplica("client3".into())));
-    check(|c| { let r = c.accepted().of(3); (r.last, r.purged) = (id(TERM, 99), id(TERM, 91)) }, Step::Wait(Blocker::TooFarBehind(address(3))));
+    check(|c| { c.lists(listed(3, 77, "g")); },
+        Step::Wait(Blocker::CopiedReplica("client3".into())));
+    check(|c| { let r = c.accepted().of(3); (r.last, r.purged) = (id(TERM, 99), id(TERM, 91)) },
+        Step::Wait(Blocker::TooFarBehind(address(3))));
     check(|c| *c.accepted().down(1).down(3).of(2) = Report::default(), Step::Wait(Blocker::NoData));
-    check(|c| c.accepted().of(2).members.voters = vec![vec![1, 2, 3]], Step::Wait(Blocker::ElectedGroup));
-    check(|c| { let r = c.of(1); (r.leads, r.last) = (true, id(TERM, 9000)) }, Step::Wait(Blocker::CatchingUp));
+    check(|c| c.accepted().of(2).members.voters = vec![vec![1, 2, 3]],
+        Step::Wait(Blocker::ElectedGroup));
+    check(|c| { let r = c.of(1); (r.leads, r.last) = (true, id(TERM, 9000)) },
+        Step::Wait(Blocker::CatchingUp));
 }
 
 /// The candidate may be an outdated copy, and the listed slave may run on the original directory.
@@ -222,14 +236,16 @@ fn a_master_without_a_recorded_address_waits_for_a_process_with_its_identity() {
 fn a_restarting_master_yields_to_any_later_term_of_another_node() {
     let patience = Some(Duration::from_secs(30));
     check(|c| { c.restart(); }, Step::ChooseBallot(TERM));
-    check(|c| { let r = c.restart().of(3); (r.term, r.voted_for) = (BALLOT, 2) }, Step::Yield(BALLOT));
+    check(|c| { let r = c.restart().of(3); (r.term, r.voted_for) = (BALLOT, 2) },
+        Step::Yield(BALLOT));
     check(|c| { c.restart().lists(silent(Some(BALLOT))); }, Step::Yield(BALLOT));
     check(|c| c.restart().of(1).voted_for = 2, Step::Yield(TERM));
     check(|c| c.restart().node = 2, Step::Yield(TERM));
     // The master's directory is an old copy.
     check(|c| c.restart().of(3).term = TERM + 2, Step::ChooseBallot(TERM + 2));
     check(|c| c.restart().down(3).attempt.claim.patience = patience, waits_for("peer3"));
-    check(|c| { c.restart().down(3).promised().attempt.claim.patience = patience; c.elapsed *= 10 }, leads(&[3], true));
+    check(|c| { c.restart().down(3).promised().attempt.claim.patience = patience; c.elapsed *= 10 },
+        leads(&[3], true));
 }
 
 #[test]
@@ -242,7 +258,11 @@ fn offsets_continue_only_if_the_old_master_has_the_best_log_at_its_old_address()
     check(|c| c.promised().of(1).address.push('x'), leads(&[], true));
     check(|c| c.promised().attempt.began_with = id(TERM, 80), leads(&[], false));
     // The candidate was promoted earlier, and the master that it replaced has kept its own log.
-    check(|c| { let r = c.promised().of(2); (r.last, r.members.voters) = (id(TERM + 2, 90), vec![vec![2]]); c.attempt.began_with = id(TERM + 2, 90) }, leads(&[], true));
+    check(|c| {
+        let r = c.promised().of(2);
+        (r.last, r.members.voters) = (id(TERM + 2, 90), vec![vec![2]]);
+        c.attempt.began_with = id(TERM + 2, 90)
+    }, leads(&[], true));
 }
 
 #[test]
@@ -270,7 +290,9 @@ fn accepting_a_loss_does_not_start_a_takeover_that_cannot_finish() {
     let damaged = || Step::Wait(Blocker::Damaged(address(3)));
     check(|c| c.accepted().of(2).is_full = true, Step::Wait(Blocker::DiskFull));
     check(|c| c.restart().of(1).is_full = true, Step::ChooseBallot(TERM));
-    check(|c| { let r = c.accepted().of(1); (r.leads, r.last) = (true, id(TERM, 9000)) }, Step::Wait(Blocker::CatchingUp));
-    check(|c| { let r = c.accepted().of(3); (r.is_damaged, r.last) = (true, id(TERM, 91)) }, damaged());
+    check(|c| { let r = c.accepted().of(1); (r.leads, r.last) = (true, id(TERM, 9000)) },
+        Step::Wait(Blocker::CatchingUp));
+    check(|c| { let r = c.accepted().of(3); (r.is_damaged, r.last) = (true, id(TERM, 91)) },
+        damaged());
     check(|c| c.of(3).is_damaged = true, Step::ChooseBallot(TERM));
 }

@@ -6,7 +6,7 @@ use super::*;
 use crate::storage::entry::RaftLogId;
 use crate::types::Peer;
 
-type AppendRequest = AppendEntriesRequest<TypeConfig>;
+type AppendRequest = AppendEntriesRequest;
 
 fn vote(term: u64, node: NodeId, committed: bool) -> Vote {
     Vote::from_leader_id(RaftLeaderId::new(term, node), committed)
@@ -85,7 +85,9 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_bytes_never_panic_a_decoder(bytes in proptest::collection::vec(any::<u8>(), 0..200), version in any::<bool>()) {
+    fn arbitrary_bytes_never_panic_a_decoder(
+        bytes in proptest::collection::vec(any::<u8>(), 0..200), version in any::<bool>()
+    ) {
         let mut bytes = bytes;
         if version && !bytes.is_empty() {
             bytes[0] = VERSION;
@@ -201,11 +203,13 @@ fn a_request_that_no_leader_can_send_is_rejected() {
         decode_leader_append(&wire(&request, 0).into(), 1).is_ok()
     };
     assert!(accepts(|_| {}));
-    assert!(!accepts(|it| it.vote = vote(9, 1, false)));
-    assert!(!accepts(|it| it.vote = vote(u64::MAX, 1, true)));
-    assert!(!accepts(|it| it.vote = vote(2, 1, true)));
-    assert!(!accepts(|it| it.leader_commit = Some(log_id(10, 5))));
-    assert!(!accepts(|it| it.leader_commit = Some(log_id(2, u64::MAX))));
+    assert!(!accepts(|sent| sent.vote = vote(9, 1, false)));
+    assert!(!accepts(|sent| sent.vote = vote(u64::MAX, 1, true)));
+    assert!(!accepts(|sent| sent.vote = vote(2, 1, true)));
+    assert!(!accepts(|sent| sent.leader_commit = Some(log_id(10, 5))));
+    assert!(!accepts(
+        |sent| sent.leader_commit = Some(log_id(2, u64::MAX))
+    ));
     let committed = VoteRequest::new(vote(3, 1, true), None);
     assert!(decode_vote(&encode_vote(&committed), 1).is_err());
 }
@@ -225,7 +229,7 @@ fn votes_transfers_and_responses_round_trip() {
             assert_eq!(read, request);
         }
     }
-    let answers: [StreamAppendResult<TypeConfig>; 4] = [
+    let answers: [StreamAppendResult; 4] = [
         Ok(None),
         Ok(Some(log_id(1, 2))),
         Err(StreamAppendError::Conflict(log_id(3, 4))),
@@ -235,7 +239,7 @@ fn votes_transfers_and_responses_round_trip() {
         let read = decode_append_answer(&encode_append_answer(&answer)).unwrap();
         assert_eq!(read, answer);
     }
-    let answers: [TransferLeaderResponse<TypeConfig>; 3] = [
+    let answers: [TransferLeaderResponse; 3] = [
         Ok(()),
         Err(TransferLeaderError::VoteChanged {
             expected: vote(1, 2, true),

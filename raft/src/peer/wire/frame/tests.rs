@@ -64,7 +64,9 @@ proptest! {
     }
 
     #[test]
-    fn random_bytes_are_never_accepted_as_a_frame(noise in proptest::collection::vec(any::<u8>(), 0..2000)) {
+    fn random_bytes_are_never_accepted_as_a_frame(
+        noise in proptest::collection::vec(any::<u8>(), 0..2000)
+    ) {
         // Random bytes are very unlikely to have a matching checksum.
         match read_all(&noise) {
             Ok(frames) => prop_assert!(frames.is_empty()),

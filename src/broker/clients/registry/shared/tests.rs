@@ -11,7 +11,7 @@ use crate::server::remoting::client::Client;
 struct Nodes(Vec<SharedMembers>);
 
 fn node(node: NodeId, incarnation: u64) -> SharedMembers {
-    let clients = Clients::new(Limits::new(&Default::default()).registrations.clone());
+    let clients = Registry::new(Limits::new(&Default::default()).registrations.clone());
     SharedMembers::new(Process { node, incarnation }, Arc::new(clients))
 }
 
@@ -58,7 +58,7 @@ impl Nodes {
 
     fn close(&mut self, at: usize, connection: u64) {
         let consumers = self.0[at].clients.consumers_on(connection);
-        self.0[at].clients.closed(connection);
+        self.0[at].clients.closed(Local(connection));
         self.0[at].closed(connection, consumers);
     }
 
@@ -195,6 +195,6 @@ async fn repeated_heartbeats_and_departed_clients_leave_nothing_behind() {
         nodes
             .0
             .iter()
-            .all(|it| it.entries.is_empty() && it.changes.is_empty())
+            .all(|node| node.entries.is_empty() && node.changes.is_empty())
     );
 }

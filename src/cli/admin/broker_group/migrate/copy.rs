@@ -30,13 +30,15 @@ impl Plan {
         CliError::join(findings.obstacles.into_iter().map(CliError::of)).map_or(Ok(()), Err)?;
         let mut topics = Vec::from_iter(catalog.topics.into_values());
         // The new group creates its own built-in topics and POP retry topics.
-        topics.retain(|it| {
-            !is_built_in(&it.name, &conf) && names::pop_retry_origin(&it.name).is_none()
+        topics.retain(|topic| {
+            !is_built_in(&topic.name, &conf) && names::pop_retry_origin(&topic.name).is_none()
         });
         let groups = catalog.groups.into_keys();
         Ok(Plan {
             topics,
-            groups: groups.filter(|it| !names::is_system_group(it)).collect(),
+            groups: groups
+                .filter(|name| !names::is_system_group(name))
+                .collect(),
             tables,
         })
     }
@@ -58,7 +60,7 @@ impl Plan {
         for topic in &self.topics {
             if !existing.contains(&topic.name) {
                 let created = new.submit(&create_topic(topic));
-                created.map_err(|error| error.reworded(|it| format!("{}: {it}", topic.name)))?;
+                created.map_err(|error| error.reworded(|why| format!("{}: {why}", topic.name)))?;
             }
             for group in readers.get(topic.name.as_str()).into_iter().flatten() {
                 start_at_zero(new, topic, group)?;
@@ -105,7 +107,7 @@ fn create_topic(topic: &TopicConfig) -> Request {
 fn start_at_zero(new: &Broker, topic: &TopicConfig, group: &str) -> Result<(), CliError> {
     let queues = new
         .find_topic(&topic.name)?
-        .map_or(0, |it| it.read_queue_nums);
+        .map_or(0, |topic| topic.read_queue_nums);
     for queue in 0..queues {
         let request = |code| {
             let request = Request::new(code).with("consumerGroup", group);

@@ -1,0 +1,7 @@
+//! Drills that start their own deployment, and measure it through an application.
+
+pub mod applications;
+mod guarantees;
+mod pauses;
+pub mod procedures;
+pub mod rig;

@@ -1,0 +1,222 @@
+//! Drills of the procedures that an operator performs: the manual switch, the planned handover, and
+//! the recovery from the last survivor.
+//!
+//! Each drill runs the commands of the runbook on a temporary deployment, while an application
+//! sends and consumes through the name server. It measures the RTO up to the first `SEND_OK`, and
+//! the RPO by reading all messages back. The times exclude the reaction of a human operator.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Instant;
+
+use clap::ValueEnum;
+use futures_util::TryFutureExt as _;
+use tokio::time::sleep;
+
+use super::guarantees::{self, Kept};
+use super::rig::{AFTERWARDS, Layout, Rig};
+use crate::cluster::ClusterError;
+use crate::drill::error::DrillError;
+use crate::drill::expectations::{service, slowest};
+use crate::drill::kind::Named;
+use crate::drill::phase::Settings;
+use crate::drill::report::{self, Drill, Run, Verdict, ms};
+use crate::drill::run::{Findings, Steps, run, seen};
+use crate::drill::scripts::{Done, From, millis};
+use crate::rng::Rng;
+use crate::wire::{Connection, Pull};
+use crate::workload::{Application, Audit, SendResult, Sent};
+
+/// Limit in milliseconds for the time without `SEND_OK`.
+const RECOVERS_WITHIN_MS: f64 = 30_000.0;
+/// Name of the fault in the timeline.
+const FAULT: &str = "procedure";
+
+/// A drill of an operator procedure. The doc comment of each variant is shown in the report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Procedure {
+    /// The master of a SYNC_MASTER pair is killed, and its slave is promoted with `quorumlog
+    /// promote`. Sends return SEND_OK once the old master has restarted as a slave.
+    ManualSwitch,
+    /// The slave of a SYNC_MASTER pair is promoted with `quorumlog promote` while the master is
+    /// running, and the master hands over.
+    Handover,
+    /// The leader and one follower of a group of three are destroyed with their disks. The group is
+    /// rebuilt from the other follower with `quorumlog recover`.
+    LastSurvivor,
+}
+
+impl Named for Procedure {}
+
+impl Procedure {
+    /// Runs the drill with the broker program `server`, and calls `progress` after each repetition.
+    /// Unless all guarantees hold, the brokers' logs are copied to the output directory.
+    pub async fn drill(self, server: &Path, settings: &Settings, progress: &dyn Fn(&Run)) -> Drill {
+        let brokers = match self {
+            Procedure::LastSurvivor => Rig::start(server, Layout::Group, 3, "slaveReadEnable=true"),
+            _ => Rig::start(server, Layout::MasterSlave, 2, "brokerRole=SYNC_MASTER"),
+        };
+        let mut rig = match brokers.and_then(Rig::with_clients).await {
+            Ok(rig) => rig,
+            Err(error) => return self.not_run(Verdict::Unjudged, error),
+        };
+        rig.observe();
+        let mut running = Running {
+            procedure: self,
+            rig,
+            started: Instant::now(),
+            audit: Audit::default(),
+            replicated: BTreeMap::new(),
+            lost_by_survivor: Vec::new(),
+        };
+        let drill = run(self, &mut running, settings, progress).await;
+        running.rig.close(drill, settings)
+    }
+}
+
+/// A drill in progress.
+struct Running {
+    procedure: Procedure,
+    rig: Rig,
+    started: Instant,
+    /// The latest audit, which covers all earlier repetitions.
+    audit: Audit,
+    /// The highest offset of each queue that the latest survivor is known to have stored.
+    replicated: BTreeMap<i32, i64>,
+    /// Keys of the lost messages that a survivor had stored.
+    lost_by_survivor: Vec<String>,
+}
+
+impl Steps for Running {
+    fn limit_ms(&self) -> f64 {
+        RECOVERS_WITHIN_MS
+    }
+
+    async fn repetition(&mut self, _: u32, _: &mut Rng) -> Result<(Run, Done), DrillError> {
+        let from = Instant::now();
+        let leader = self.rig.wait_in_sync().await?;
+        let successor = (leader + 1) % self.rig.brokers.len();
+        self.rig.calibrate().await?;
+        if self.procedure == Procedure::LastSurvivor {
+            self.wait_replicated(successor, from).await?;
+        }
+        let mut done = self.inject(leader, successor)?;
+        let outcome = self.operate(leader, successor, &mut done).await;
+        sleep(AFTERWARDS).await;
+        let rig = &self.rig;
+        rig.conclude(&mut done, outcome);
+        let mut run = seen(&done, &rig.measured(rig.samples(from)));
+        (done.outage_ms, done.speed) = (run.rto_write_ms.or(run.write_gap_ms), rig.speed());
+        run.from_ms = ms(rig.meter.at(from));
+        if self.procedure == Procedure::ManualSwitch {
+            let mut sends = rig.application.sends_since(rig.fault_at).into_iter();
+            let stored = sends.find(|sent| sent.begun >= rig.fault_at && sent.place.is_some());
+            run.first_stored_ms = stored.map(|sent| ms(rig.meter.at(sent.done) - done.begun));
+        }
+        Ok((run, done))
+    }
+
+    async fn audit(&mut self, run: &mut Run) -> Result<(), DrillError> {
+        let earlier = std::mem::replace(&mut self.audit, self.rig.audit().await?).lost;
+        let is_new = |sent: &&Sent| earlier.iter().all(|known| known.key != sent.key);
+        let lost: Vec<_> = self.audit.lost.iter().filter(is_new).collect();
+        let was_replicated = |(queue, offset)| self.replicated.get(&queue) >= Some(&offset);
+        for sent in &lost {
+            if sent.place.is_some_and(was_replicated) {
+                self.lost_by_survivor.push(sent.key.clone());
+            }
+        }
+        let age = |oldest: &&Sent| millis(self.rig.fault_at.saturating_duration_since(oldest.done));
+        (run.lost, run.rpo_ms) = (Some(lost.len() as u64), Some(lost.first().map_or(0.0, age)));
+        Ok(())
+    }
+
+    fn findings(&self, runs: &[Run], done: &[Done]) -> Findings {
+        let speed = slowest(done).slowest(self.rig.speed());
+        let kept = match self.procedure {
+            Procedure::LastSurvivor => Kept::OnSurvivor(&self.lost_by_survivor),
+            _ => Kept::All,
+        };
+        let mut guarantees = guarantees::of_procedure(&self.audit, &kept, speed);
+        guarantees.insert(1, service(RECOVERS_WITHIN_MS, done));
+        Findings {
+            guarantees,
+            figures: report::figures(runs, "Fault to the first SEND_OK (RTO)", None, None),
+            totals: guarantees::totals(&self.audit),
+            measured: self.rig.measured(self.rig.samples(self.started)),
+            nodes: self.rig.nodes(),
+            speed,
+            probe_timeout: Application::TIMEOUT,
+        }
+    }
+}
+
+impl Running {
+    /// Waits until `follower` serves the latest acknowledged message of each queue.
+    async fn wait_replicated(&mut self, follower: usize, since: Instant) -> Result<(), DrillError> {
+        let sends = self.rig.application.sends_since(since);
+        let acknowledged = sends.iter().filter(|sent| sent.result == SendResult::Ok);
+        self.replicated = acknowledged.filter_map(|sent| sent.place).collect();
+        let address = self.rig.brokers[follower].address;
+        for (queue, offset) in &self.replicated {
+            let pull = Pull::new("drill", Application::TOPIC, *queue, *offset);
+            let read = async || {
+                let follower = Connection::open(address, Application::TIMEOUT).await?;
+                follower.pull(&pull).await
+            };
+            let attempt = async |_: &mut Rig| match read().await {
+                Ok(pulled) if !pulled.records.is_empty() => Ok(()),
+                other => Err(ClusterError::wrong("a follower lags", format!("{other:?}"))),
+            };
+            self.rig.patiently(RECOVERS_WITHIN_MS, attempt).await?;
+        }
+        Ok(())
+    }
+
+    /// Injects the fault from which the procedure recovers.
+    fn inject(&mut self, leader: usize, successor: usize) -> Result<Done, ClusterError> {
+        let rig = &mut self.rig;
+        let others = Vec::from_iter((0..rig.brokers.len()).filter(|at| *at != successor));
+        let next = &rig.brokers[successor].name;
+        let mut done = rig.announce(FAULT, &others, |names| match self.procedure {
+            Procedure::ManualSwitch => format!("kill {names} (master), promote {next}"),
+            Procedure::Handover => format!("hand over from {names} to {next}"),
+            Procedure::LastSurvivor => format!("destroy {names}, recover from {next}"),
+        });
+        if self.procedure != Procedure::Handover {
+            rig.kill(&[leader]);
+            rig.kill(&others);
+            let (start, effective) = (done.begun, rig.meter.now());
+            done.recovers = Some(From { start, effective });
+        }
+        if self.procedure == Procedure::LastSurvivor {
+            others.iter().try_for_each(|at| rig.brokers.destroy(*at))?;
+        }
+        rig.fault_at = Instant::now();
+        Ok(done)
+    }
+
+    /// Performs the runbook's steps, and waits until the group has recovered.
+    async fn operate(
+        &mut self,
+        leader: usize,
+        successor: usize,
+        done: &mut Done,
+    ) -> Result<(), ClusterError> {
+        if self.procedure == Procedure::LastSurvivor {
+            let file = self.rig.brokers[successor].file.display().to_string();
+            self.rig.brokers.stop(successor).await?;
+            let arguments = ["recover", "-c", &file, "--reason", "drill", "--yes"];
+            self.rig.brokers.run(&arguments).await?;
+            self.rig.observe();
+        } else {
+            self.rig.promote(successor, leader, "SYNC_MASTER").await?;
+        }
+        let repaired = Instant::now();
+        self.rig.start_all()?;
+        self.rig.recorder.fault_end(FAULT);
+        self.rig.wait_in_sync().await?;
+        done.rejoin = Some(self.rig.meter.now() - self.rig.meter.at(repaired));
+        self.rig.wait_send_ok(repaired, RECOVERS_WITHIN_MS).await
+    }
+}

@@ -1,0 +1,33 @@
+//! The state of the admin handlers: the features that they query or control.
+
+use std::sync::Arc;
+
+use crate::broker::clients::Clients;
+use crate::broker::context::{Context, impl_feature};
+use crate::broker::pending::Pending;
+use crate::broker::retention::Retention;
+
+pub(crate) struct Admin {
+    context: Arc<Context>,
+    pub(super) clients: Arc<Clients>,
+    pub(super) pending: Arc<Pending>,
+    pub(super) retention: Arc<Retention>,
+}
+
+impl_feature!(Admin);
+
+impl Admin {
+    pub fn new(
+        context: Arc<Context>,
+        clients: Arc<Clients>,
+        pending: Arc<Pending>,
+        retention: Arc<Retention>,
+    ) -> Self {
+        Admin {
+            context,
+            clients,
+            pending,
+            retention,
+        }
+    }
+}

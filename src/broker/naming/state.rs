@@ -1,0 +1,35 @@
+//! The state of the built-in name server and of the lookups of other broker groups.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::registry::Registry;
+use crate::api::{GroupLayout, GrpcAddresses};
+use crate::broker::context::{Context, impl_feature};
+
+pub(crate) struct Naming {
+    context: Arc<Context>,
+    /// The other broker groups that have registered with the built-in name server.
+    pub(super) brokers: Mutex<Registry>,
+    /// The gRPC addresses of other broker groups by name, each with the time of the last query.
+    pub(super) grpc_addresses: Mutex<BTreeMap<String, (Instant, GrpcAddresses)>>,
+    /// The other broker groups of recently requested topics, each with the time of the lookup.
+    pub(super) remote_layouts: Mutex<BTreeMap<String, (Instant, Vec<GroupLayout>)>>,
+}
+
+impl_feature!(Naming);
+
+impl Naming {
+    pub fn new(context: Arc<Context>) -> Self {
+        Naming {
+            brokers: Mutex::default(),
+            grpc_addresses: Mutex::default(),
+            remote_layouts: Mutex::default(),
+
+            context,
+        }
+    }
+}

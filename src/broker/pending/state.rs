@@ -1,0 +1,30 @@
+//! The state of pending messages that is not replicated.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use crate::broker::clients::Clients;
+use crate::broker::context::{Context, impl_feature};
+
+pub(crate) struct Pending {
+    context: Arc<Context>,
+    pub(super) clients: Arc<Clients>,
+    /// The limit that the disk sets for the size of all pending messages, in bytes. Each retention
+    /// round updates it.
+    pub(super) disk_limit: AtomicU64,
+    /// The size in bytes of the pending messages that are admitted but not applied yet.
+    pub(super) in_flight: Arc<AtomicU64>,
+}
+
+impl_feature!(Pending);
+
+impl Pending {
+    pub fn new(context: Arc<Context>, clients: Arc<Clients>) -> Self {
+        Pending {
+            disk_limit: AtomicU64::new(u64::MAX),
+            in_flight: Arc::default(),
+            context,
+            clients,
+        }
+    }
+}

@@ -1,0 +1,25 @@
+//! The state of POP consumption that is not replicated.
+
+use std::sync::Arc;
+
+use super::claims::PopClaims;
+use crate::broker::clients::Clients;
+use crate::broker::context::{Context, impl_feature};
+
+pub(crate) struct Pops {
+    context: Arc<Context>,
+    pub(super) clients: Arc<Clients>,
+    pub(super) claims: PopClaims,
+}
+
+impl_feature!(Pops);
+
+impl Pops {
+    pub fn new(context: Arc<Context>, clients: Arc<Clients>) -> Self {
+        Pops {
+            claims: PopClaims::default(),
+            context,
+            clients,
+        }
+    }
+}

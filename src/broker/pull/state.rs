@@ -1,0 +1,28 @@
+//! The state of pull consumption that is not replicated.
+
+use std::sync::Arc;
+
+use super::offset_commits::PullOffsets;
+use crate::broker::clients::Clients;
+use crate::broker::context::{Context, impl_feature};
+use crate::broker::naming::Naming;
+
+pub(crate) struct Pulls {
+    context: Arc<Context>,
+    pub(super) clients: Arc<Clients>,
+    pub(super) naming: Arc<Naming>,
+    pub(super) offsets: Arc<PullOffsets>,
+}
+
+impl_feature!(Pulls);
+
+impl Pulls {
+    pub fn new(context: Arc<Context>, clients: Arc<Clients>, naming: Arc<Naming>) -> Self {
+        Pulls {
+            offsets: PullOffsets::new(context.cluster.clone()),
+            context,
+            clients,
+            naming,
+        }
+    }
+}

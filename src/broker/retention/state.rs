@@ -1,0 +1,26 @@
+//! The state of retention that is not replicated.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use crate::broker::context::{Context, impl_feature};
+use crate::broker::pending::Pending;
+
+pub(crate) struct Retention {
+    context: Arc<Context>,
+    pub(super) pending: Arc<Pending>,
+    /// Whether an admin has requested the deletion of expired segments, and it is incomplete.
+    pub(super) expiry_requested: AtomicBool,
+}
+
+impl_feature!(Retention);
+
+impl Retention {
+    pub fn new(context: Arc<Context>, pending: Arc<Pending>) -> Self {
+        Retention {
+            expiry_requested: AtomicBool::new(false),
+            context,
+            pending,
+        }
+    }
+}
