@@ -630,8 +630,9 @@ async fn recall_relays(fault: Fault) -> usize {
 
 #[test]
 fn a_recall_for_another_broker_group_is_relayed_once() {
-    let counts = FAULTS.map(|fault| run(recall_relays(fault)));
-    assert_eq!(counts, [1; 4], "relays after {FAULTS:?}");
+    for fault in FAULTS {
+        assert_eq!(run(recall_relays(fault)), 1, "relays after {fault:?}");
+    }
 }
 
 impl Server {
