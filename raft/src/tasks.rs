@@ -94,7 +94,7 @@ impl Spawner {
     }
 }
 
-/// Runs work that ends by itself with one request or log entry, and therefore needs no owner.
+/// Spawns a short task without an owner. It must end with one request, log entry or timer.
 pub fn detach<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
     tokio::spawn(work)
 }

@@ -30,7 +30,7 @@ pub(crate) trait Driver {
     /// Returns the simulated time in milliseconds.
     fn now_ms(&self) -> u64;
 
-    /// Ends and starts what is due, runs every process for one step, and checks the outcome.
+    /// Applies the due events, runs every process for one step, and checks the outcome.
     fn step(&mut self) -> Verdict;
 
     /// Steps until the time is at least `until_ms`.

@@ -16,7 +16,7 @@
 //! - [`driver`] steps every world, and `member` has the voters of the last four.
 //! - [`scripted`] runs integration tests on virtual time.
 //! - [`trace`] records the events of a run.
-//! - [`sweep`] runs many seeds, and [`report`] sums up their coverage.
+//! - [`sweep`] runs many seeds, and sums up their coverage.
 
 mod check;
 pub mod clients;
@@ -28,7 +28,6 @@ pub mod links;
 pub mod master_slave;
 mod member;
 pub mod plan;
-pub mod report;
 pub mod scripted;
 pub mod sweep;
 pub mod trace;

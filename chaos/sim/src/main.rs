@@ -11,7 +11,7 @@ use clap::{Parser, Subcommand};
 use quorumlog_sim::driver::Outcome;
 use quorumlog_sim::host::scheduler::elapsed;
 use quorumlog_sim::plan::Plan;
-use quorumlog_sim::report::SeedResult;
+use quorumlog_sim::sweep::report::SeedResult;
 use quorumlog_sim::sweep::{self, Settings, Sweep, World};
 use quorumlog_sim::trace::Trace;
 use quorumlog_sim::{delivery, forks, links, master_slave, writes};

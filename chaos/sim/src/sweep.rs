@@ -1,12 +1,14 @@
 //! Runs a range of seeds. Each seed gets its own process, so no state carries over between seeds.
 
+pub mod report;
+
 use std::io;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use crate::report::{FLOORS, SeedResult, Totals};
+use self::report::{FLOORS, SeedResult, Totals};
 use crate::{delivery, forks, links, master_slave, writes};
 
 /// The kind of group that a run simulates.

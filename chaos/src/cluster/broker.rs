@@ -9,11 +9,21 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
+use super::ClusterError;
 use super::host::process::ServerProcess;
 use super::host::usage::Usage;
-use super::{ClusterError, Launch};
 use crate::retry::retry;
 use crate::workload::Node;
+
+/// Settings for starting a node's process.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Launch {
+    /// A command prefix, such as `strace -D ...`. The started process must become the server
+    /// itself, because signals are sent to it.
+    pub wrapper: Vec<String>,
+    /// Additional environment variables.
+    pub environment: Vec<(String, String)>,
+}
 
 /// A broker, which may or may not be running.
 pub struct Broker {

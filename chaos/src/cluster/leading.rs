@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use tokio::time::{Instant, sleep};
+
 use super::ClusterError;
 use super::processes::Cluster;
 use super::view::{View, Views, agreed_leader, newest_leader, views};
@@ -23,16 +25,18 @@ impl Cluster {
     ///
     /// Fails if a node exits unexpectedly, or the nodes do not agree within 30 s.
     pub async fn wait_serving(&mut self) -> Result<(), ClusterError> {
-        let agreed = async || {
-            // An exit ends the wait at once.
-            if let Err(exited) = self.all_alive() {
-                return Ok(Err(exited));
-            }
+        let begun = Instant::now();
+        loop {
+            self.all_alive()?;
             let views = self.views().await;
-            let leader = agreed_leader(&views).ok_or_else(|| not_serving(&views));
-            leader.map(|_| Ok(()))
-        };
-        retry(SERVING_WITHIN, POLL, agreed).await?
+            if agreed_leader(&views).is_some() {
+                return Ok(());
+            }
+            if begun.elapsed() > SERVING_WITHIN {
+                return Err(not_serving(&views));
+            }
+            sleep(POLL).await;
+        }
     }
 
     /// Waits for a leader and returns its index.

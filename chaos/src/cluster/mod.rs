@@ -25,7 +25,7 @@ mod processes;
 mod setup;
 mod view;
 
-pub use broker::Broker;
+pub use broker::{Broker, Launch};
 pub use deployment::Deployment;
 pub use error::ClusterError;
 pub use faults::clock::WallClock;
@@ -49,5 +49,5 @@ pub use network::switch;
 pub use observe::Observed;
 pub(crate) use observe::observe_all;
 pub use processes::{Cluster, Ended};
-pub use setup::{BROKER, Launch, Setup};
+pub use setup::{BROKER, Setup};
 pub use view::{View, Views, agreed_leader, newest_leader, views};

@@ -5,21 +5,11 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::{Broker, ClusterError, Network, Site};
+use super::{Broker, ClusterError, Launch, Network, Site};
 use crate::history::Recorder;
 
 /// The broker name of every test group.
 pub const BROKER: &str = "broker-a";
-
-/// Settings for starting a node's process.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Launch {
-    /// A command prefix, such as `strace -D ...`. The started process must become the server
-    /// itself, because signals are sent to it.
-    pub wrapper: Vec<String>,
-    /// Additional environment variables.
-    pub environment: Vec<(String, String)>,
-}
 
 /// The settings of one cluster.
 #[derive(Clone, Debug)]

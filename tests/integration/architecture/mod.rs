@@ -17,8 +17,31 @@ const TEST_FOLDERS: [&str; 3] = ["tests", "raft/tests", "chaos/sim/tests"];
 /// The folders of `src/broker`: the shared context, and then the features.
 const BROKER: &str = "context clients naming pending retention produce pull pop admin status";
 
-/// Modules that start tasks without a `Tasks` or a `JoinSet`.
-const DETACHING: &[&str] = &["tasks"];
+/// Modules that start tasks without a `Tasks` or a `JoinSet`, by what ends those tasks.
+const DETACHING: &[&str] = &[
+    "tasks",
+    // The end of one request, log entry or file operation.
+    "cluster::proposer",
+    "cluster::router::reads",
+    "cluster::router::state",
+    "cluster::router::writes",
+    "server::web::cluster",
+    "env",
+    "group::leadership::transfer",
+    "group::promotion::replica",
+    // One timer.
+    "broker::clients::notifications",
+    "cluster::router::sender",
+    "server::grpc::call::bodies",
+    "group::inbound",
+    // The closing of the log. In the simulation, this task replaces the writer's thread.
+    "log::writer::run",
+    // The exit of the command.
+    "cli::drill::watching",
+];
+
+/// Serialized fields whose error is a remark for the client, which no code interprets.
+const REMARKS: [&str; 2] = ["api/consume.rs: queues", "api/pop.rs: receipt"];
 
 /// Layers of `src/` and of its large folders. A layer may import only the layers before it.
 const LAYERS: [(&[&str], &str); 3] = [
@@ -121,7 +144,9 @@ fn every_long_lived_task_has_an_owner() {
 #[test]
 fn no_string_error_crosses_a_module_boundary() {
     check(&[&CRATES[..], &TEST_FOLDERS].concat(), |folder| {
-        rules::string_errors(&files(folder))
+        let mut found = rules::string_errors(&files(folder));
+        found.retain(|item| !REMARKS.contains(&item.as_str()));
+        found
     });
 }
 

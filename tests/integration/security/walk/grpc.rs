@@ -18,7 +18,7 @@ const OF_GROUP: [&str; 2] = ["Heartbeat", "NotifyClientTermination"];
 fn methods() -> Vec<&'static str> {
     let source = include_str!("../../../../src/server/grpc/methods.rs");
     let table = source
-        .split_once("match method {")
+        .split_once("unary! {")
         .unwrap()
         .1
         .split_once("_ => Err(")
@@ -26,7 +26,7 @@ fn methods() -> Vec<&'static str> {
         .0;
     let methods = table
         .lines()
-        .filter_map(|line| line.trim().strip_prefix('"')?.split_once("\" =>"));
+        .filter_map(|line| line.trim().strip_prefix('"')?.split_once('"'));
     methods.map(|(name, _)| name).collect()
 }
 
