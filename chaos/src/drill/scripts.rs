@@ -13,7 +13,6 @@ use super::state::{DrillState, HEALTHY_WITHIN};
 use crate::history::QUORUM_LOSS;
 use crate::measure::speed::Speed;
 use crate::measure::{self, LABEL, Measured, NODES};
-use crate::retry::retry;
 
 /// The interval in which a fault or a repair took effect. Recovery is measured from it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -286,11 +285,13 @@ async fn wait_acknowledged(state: &DrillState, since: u64) -> Option<String> {
 /// Returns false after giving up.
 async fn wait_until(state: &DrillState, limit_ms: f64, holds: impl Fn(&Measured) -> bool) -> bool {
     let begun = Instant::now();
-    let ended = async || match state.meter.look_at_all(&holds) {
-        false if may_wait(state.speed(), begun, limit_ms) => Err(()),
-        held => Ok(held),
-    };
-    retry(Duration::MAX, POLL_INTERVAL, ended).await == Ok(true)
+    while !state.meter.look_at_all(&holds) {
+        if !may_wait(state.speed(), begun, limit_ms) {
+            return false;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    true
 }
 
 /// Returns whether a wait that started at `begun` continues. It ends only when the machine's speed

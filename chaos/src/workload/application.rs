@@ -184,17 +184,17 @@ impl Application {
     /// Reads the topic from the master, waits until the consumers have passed the end of that read,
     /// and audits all sends that completed before this call. The clients keep running.
     ///
-    /// A consumer that has not reached the end after `within` counts as having missed the rest.
+    /// A consumer that has not reached the end after `catch_up` counts as having missed the rest.
     ///
     /// # Errors
     ///
     /// Returns the last error if the topic cannot be read within `within`.
-    pub async fn audit(&self, within: Duration) -> Result<Audit, WireError> {
+    pub async fn audit(&self, within: Duration, catch_up: Duration) -> Result<Audit, WireError> {
         let sends = self.ledger.lock().sends.len();
         let stored = retry(within, POLL_INTERVAL, async || self.read_topic().await).await?;
         let passed = async || self.ledger().has_passed(&stored).then_some(()).ok_or(());
         // The audit reports a consumer that lags.
-        let _passed = retry(within, POLL_INTERVAL, passed).await;
+        let _passed = retry(catch_up, POLL_INTERVAL, passed).await;
         Ok(self.ledger().audit(sends, &stored))
     }
 

@@ -117,7 +117,7 @@ pub(super) fn summary(report: &Report) -> String {
             let row = ["", "", text, &count, "", "", &most.to_string()];
             rows.push(row.map(str::to_owned).to_vec());
         }
-        // The first figure has taken the name, if there is any figure.
+        // A drill without statistics has no row with its name yet.
         if !name.is_empty() {
             rows.push(vec![
                 name,

@@ -271,6 +271,7 @@ impl Pair {
     }
 
     pub fn resume(&self, at: usize) {
+        assert!(self[at].is_started(), "broker {at} is not running");
         done(self[at].signal(Signal::CONT));
     }
 

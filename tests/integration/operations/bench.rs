@@ -37,7 +37,9 @@ async fn single_node() -> Cluster {
 }
 
 async fn wait_for_messages(cluster: &Cluster, count: u64) {
-    until("enough is sent", async || stored(cluster, 0)[0] >= count).await;
+    let attempt = async || (stored(cluster, 0)[0] >= count).then_some(()).ok_or(count);
+    let sent = retry(Duration::from_secs(30), Duration::from_millis(20), attempt).await;
+    sent.expect("enough messages are sent");
 }
 
 #[tokio::test(flavor = "multi_thread")]

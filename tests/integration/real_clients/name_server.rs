@@ -19,7 +19,8 @@ async fn route_to(name_server: &Connection, leader: &str) -> Route {
         Ok(route) if master(&route).as_deref() == Some(leader) => Ok(route),
         other => Err(other),
     };
-    until_ok(&format!("the route lists {leader}"), attempt).await
+    let route = retry(PATIENCE, Duration::from_millis(20), attempt).await;
+    route.expect(leader)
 }
 
 /// Waits until the name server listens on `port`, and connects to it.
@@ -41,12 +42,14 @@ async fn a_real_name_server_knows_the_leader_and_its_successor() {
         .with("writeFronts", "true");
     let mut cluster = setup.start(TOPIC, 4).await;
     let leader = cluster.leader().await;
+    let begun = Instant::now();
     let name_server = connect(port).await.with_timeout(Duration::from_secs(3));
     let route = async || name_server.route(TOPIC).await.expect("a route");
     let names = async || route().await.broker_datas.len();
     route_to(&name_server, &cluster.address(leader).to_string()).await;
     // Each broker name is registered separately.
     until("all names are routed", async || names().await >= 4).await;
+    assert!(begun.elapsed() < PATIENCE);
     assert_eq!(route().await.queues(BROKER).unwrap().write_queue_nums, 4);
 
     let mut client = Script::java("JavaSends.java", &[&address, TOPIC], dir.path());
@@ -63,6 +66,7 @@ async fn a_real_name_server_knows_the_leader_and_its_successor() {
     );
     // The dead node's write front is also removed from the route.
     until("the front is removed", async || names().await <= 3).await;
+    assert!(killed.elapsed() < PATIENCE);
     client.wait_acknowledged(PATIENCE, 101);
     client.finish();
     shares_a_topic_with_a_real_broker(&cluster, &name_server, dir.path()).await;

@@ -142,7 +142,8 @@ async fn brokers_find_their_own_address_in_controller_addr() {
             let is_complete = reply.ext["peers"].split(';').count() == 3;
             is_complete.then(|| reply.ext.clone()).ok_or(reply)
         };
-        until_ok("all nodes are listed", attempt).await
+        let listed = retry(Duration::from_secs(30), Duration::from_millis(20), attempt).await;
+        listed.expect("all nodes are listed")
     };
     let before = metadata(&cluster).await;
     assert_eq!(before["isLeader"], "true");

@@ -199,7 +199,7 @@ impl Site {
     pub async fn audit(&self) -> Audit {
         let audit = self
             .application
-            .audit(PATIENCE)
+            .audit(PATIENCE, PATIENCE)
             .await
             .expect("all messages");
         for (what, keys) in [

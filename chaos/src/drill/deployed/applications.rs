@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::guarantees::{self, Tally};
 use super::pauses::{Pauses, still_paused};
-use super::rig::{AFTERWARDS, Layout, Rig, stalled};
+use super::rig::{AFTERWARDS, Layout, Rig, failed, stalled};
 use crate::cluster::ClusterError;
 use crate::drill::error::DrillError;
 use crate::drill::expectations::{service, slowest};
@@ -33,6 +33,10 @@ const PAUSE_LIMIT_MS: f64 = 5_000.0;
 const PAUSE_GOAL_MS: f64 = 1_500.0;
 /// Name of the fault in the timeline.
 const FAULT: &str = "kill";
+/// Time in milliseconds for the consumer to catch up. It includes one route refresh.
+const CATCHES_UP_WITHIN_MS: f64 = 40_000.0;
+/// Time allowed for each step without a fault. It is generous, because the machine may be slow.
+const STEP_WITHIN: Duration = Duration::from_secs(120);
 
 /// A drill with applications. The doc comment of each variant is shown in the help and the report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -63,6 +67,7 @@ impl Outage {
             Ok(rig) => rig,
             Err(error) => return self.not_run(Verdict::Unjudged, error),
         };
+        rig.in_sync_within = STEP_WITHIN;
         rig.observe();
         let mut running = Running {
             outage: self,
@@ -138,7 +143,10 @@ impl Steps for Running {
     }
 
     async fn audit(&mut self, run: &mut Run) -> Result<(), DrillError> {
-        let audit = self.rig.audit().await?;
+        let catch_up_ms = self.rig.speed().allowance_ms(CATCHES_UP_WITHIN_MS);
+        let catch_up = Duration::from_secs_f64(catch_up_ms / 1000.0);
+        let audit = self.rig.application.audit(STEP_WITHIN, catch_up).await;
+        let audit = audit.map_err(failed("reading the messages back"))?;
         run.lost = Some(audit.lost.len() as u64);
         self.tally
             .add(audit, &self.rig.application.ledger(), self.rig.fault_at);

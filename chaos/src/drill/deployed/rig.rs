@@ -73,6 +73,8 @@ pub struct Rig {
     observers: Vec<JoinSet<()>>,
     /// The time at which the latest fault had taken effect.
     pub fault_at: Instant,
+    /// Time for the brokers to get in sync. A slow machine extends it.
+    pub in_sync_within: Duration,
     /// The machine's speed during the latest calibration.
     baseline: Speed,
     _dir: TempDir,
@@ -117,6 +119,7 @@ impl Rig {
             meter,
             observers: Vec::new(),
             fault_at: Instant::now(),
+            in_sync_within: HEALTHY_WITHIN,
             baseline: Speed::default(),
             _dir: dir,
         })
@@ -131,8 +134,8 @@ impl Rig {
         Ok(self)
     }
 
-    /// Creates `topic` on every group, and replaces the application with one that has the complete
-    /// route and no clients. The balancer then prefers the leader, which is the worst case.
+    /// Creates `topic` on every group, and a new application with the complete route and no
+    /// clients. The balancer then prefers the leader, which is the worst case.
     pub async fn new_application(&mut self, topic: &str) -> Result<(), ClusterError> {
         let config = Topic::new(topic, Application::QUEUES);
         for group in self.spared.iter_mut().chain([&mut self.brokers]) {
@@ -254,20 +257,16 @@ impl Rig {
         mut attempt: impl AsyncFnMut(&mut Rig) -> Result<T, ClusterError>,
     ) -> Result<T, ClusterError> {
         let begun = Instant::now();
-        // The outer error causes a retry, and the inner error is final.
-        let attempt = async || {
-            let spared = self.spared.as_mut().map_or(Ok(()), Deployment::check_alive);
-            let outcome = match spared.and_then(|()| self.brokers.check_alive()) {
-                Ok(()) => attempt(self).await,
-                Err(error) => Err(error),
-            };
-            match outcome {
-                Err(ClusterError::Ended { .. }) => Ok(outcome),
-                Err(error) if may_wait(self.speed(), begun, limit_ms) => Err(error),
-                _ => Ok(outcome),
+        loop {
+            for group in self.spared.iter_mut().chain([&mut self.brokers]) {
+                group.check_alive()?;
             }
-        };
-        retry(Duration::MAX, POLL_INTERVAL, attempt).await?
+            match attempt(self).await {
+                Err(exited @ ClusterError::Ended { .. }) => return Err(exited),
+                Err(_) if may_wait(self.speed(), begun, limit_ms) => sleep(POLL_INTERVAL).await,
+                outcome => return outcome,
+            }
+        }
     }
 
     /// Waits until all started brokers are in sync, and returns the leader's index.
@@ -278,7 +277,7 @@ impl Rig {
             }
             rig.brokers.wait_in_sync(Duration::from_secs(1)).await
         };
-        self.patiently(millis(HEALTHY_WITHIN), attempt).await
+        self.patiently(millis(self.in_sync_within), attempt).await
     }
 
     /// Waits until a send that began at or after `since` returns `SEND_OK`.
@@ -332,7 +331,7 @@ impl Rig {
     pub async fn audit(&self) -> Result<Audit, ClusterError> {
         let within_ms = self.speed().allowance_ms(millis(HEALTHY_WITHIN));
         let within = Duration::from_secs_f64(within_ms / 1000.0);
-        let audit = self.application.audit(within).await;
+        let audit = self.application.audit(within, within).await;
         audit.map_err(failed("reading the messages back"))
     }
 

@@ -146,7 +146,8 @@ pub struct Audit {
     pub acknowledged: u64,
     /// Number of sends that a broker refused.
     pub refused: u64,
-    /// Number of sends with an unknown result.
+    /// Number of sends with an unknown result. It includes `FLUSH_SLAVE_TIMEOUT` and
+    /// `SLAVE_NOT_AVAILABLE`, because a failover may lose such a message.
     pub unknown: u64,
     /// Number of sends with an unknown result whose message is stored.
     pub unknown_found: u64,
@@ -186,7 +187,7 @@ pub struct Ledger {
     pub failed_sends: Vec<Instant>,
     /// The keys of the ordered producer that were stored in more than one queue.
     pub moved_keys: BTreeSet<usize>,
-    /// All consumer groups, including those that have received nothing.
+    /// All consumer groups, including the groups that have received nothing.
     pub(super) groups: BTreeMap<String, Consumed>,
 }
 
@@ -231,12 +232,15 @@ impl Ledger {
         });
         let lost = with(SendResult::Ok).filter(|sent| !is_stored(sent));
         let refused_but_stored = with(SendResult::Refused).filter(is_stored);
+        let unknown = with(SendResult::Unknown)
+            .chain(with(SendResult::FlushSlaveTimeout))
+            .chain(with(SendResult::SlaveNotAvailable));
         let duplicates = copies.iter().filter(|(_, copies)| **copies > 1);
         Audit {
             acknowledged: with(SendResult::Ok).count() as u64,
             refused: with(SendResult::Refused).count() as u64,
-            unknown: with(SendResult::Unknown).count() as u64,
-            unknown_found: with(SendResult::Unknown).filter(is_stored).count() as u64,
+            unknown: unknown.clone().count() as u64,
+            unknown_found: unknown.filter(is_stored).count() as u64,
             stored: copies.len() as u64,
             lost: lost.cloned().collect(),
             missed: missed.map(|message| message.key.clone()).collect(),
