@@ -147,7 +147,8 @@ impl<'a> Source<'a> {
 
     /// Like [`Source::error`], for a problem that starts with `key=value`.
     pub fn invalid(&self, key: &str, problem: &str, fix: &str) -> ConfigError {
-        self.error(key, &format!("{key}={} {problem}", self.text(key)), fix)
+        let value = self.value(key).unwrap_or_default();
+        self.error(key, &format!("{key}={value} {problem}"), fix)
     }
 
     /// Formats a warning about a key. The value is included only for public keys,
