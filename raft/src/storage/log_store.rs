@@ -292,10 +292,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<RaftLogId>) -> Result<(), io::Error> {
-        let (id, applied) = (committed.as_ref().map(entry_id), self.applied.borrow().id);
-        let order = [applied, id, self.log.appended()].map(|id| id.map(|id| id.index));
+        let id = committed.as_ref().map(entry_id);
         // The commit index comes from a peer, so release builds do not assert it.
-        debug_assert!(order.is_sorted(), "applied, committed, appended: {order:?}");
+        if cfg!(debug_assertions) {
+            let applied = self.applied.borrow().id;
+            let order = [applied, id, self.log.appended()].map(|id| id.map(|id| id.index));
+            assert!(order.is_sorted(), "applied, committed, appended: {order:?}");
+        }
         self.log.set_committed(id);
         if !self.is_master_slave {
             self.history

@@ -322,9 +322,9 @@ impl Registry {
         let state = self.state.read();
         let groups = state.producer_groups.get(client_id)?.iter();
         let members = groups.filter_map(|group| state.producers.get(group)?.get(client_id));
-        let connections = members.flat_map(|member| member.open(client_id));
-        let usable = connections.filter(|open| is_allowed(&open.caller));
-        Some(usable.max_by_key(|open| open.renewed)?.channel)
+        let connections = members.flat_map(|member| member.connections.values());
+        let usable = connections.filter(|known| known.is_open() && is_allowed(&known.caller));
+        usable.max_by_key(|open| open.renewed)?.channel.clone()
     }
 
     /// Returns the locations with a registration that `is_allowed` rejects. Its arguments are the

@@ -140,13 +140,20 @@ pub(crate) struct Connected {
     pub renewed: Instant,
 }
 
+impl MemberConnection {
+    /// Returns whether the connection is open and ends at this node.
+    pub fn is_open(&self) -> bool {
+        matches!(&self.channel, Some(channel) if !channel.is_closed())
+    }
+}
+
 impl Member {
     /// Returns the open connections of the member, whose client id is `id`.
     pub fn open(&self, id: &str) -> impl Iterator<Item = Connected> {
-        self.connections.values().filter_map(move |connection| {
-            let channel = connection.channel.clone();
+        let open = self.connections.values().filter(|known| known.is_open());
+        open.filter_map(move |connection| {
             Some(Connected {
-                channel: channel.filter(|channel| !channel.is_closed())?,
+                channel: connection.channel.clone()?,
                 id: id.to_string(),
                 caller: connection.caller,
                 renewed: connection.renewed,
