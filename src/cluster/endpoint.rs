@@ -312,6 +312,7 @@ impl<N> Endpoint<N> {
         Endpoint { time_limit, ..self }
     }
 
+    /// Marks a handler whose time grows with the size of the state.
     pub(crate) const fn expensive(self) -> Endpoint<N> {
         Endpoint {
             is_expensive: true,
@@ -373,6 +374,7 @@ impl<F: Send + Sync> Endpoint<F> {
 /// [`needs`] and, for a read, its [`Placement`].
 ///
 /// A `read` or an `action` returns `Result<Reply, Refusal>`, and a `write` is a [`Prepare`].
+/// Append [`Endpoint::expensive`] to the row of a read that lists or scans state.
 macro_rules! admin {
     ($code:ident => read async $handler:path, $who:ident $(($rule:ident))?, $at:expr) => {
         admin!(@read, $code, { use Placement::*; $at }, Audience::$who $((needs::$rule))?,

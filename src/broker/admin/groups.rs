@@ -37,6 +37,9 @@ pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
     admin!(GET_ALL_MESSAGE_REQUEST_MODE => read all_request_modes,
         Observer(list_topics_and_groups), FreshOrLastKnown)
     .expensive(),
+    admin!(QUERY_TOPICS_BY_CONSUMER => read topics_of_group,
+        Observer(read_group), FreshOrLastKnown)
+    .expensive(),
     admin!(GET_SUBSCRIPTIONGROUP_CONFIG => read one_group, Client(read_group), FreshRead),
 ];
 
@@ -79,6 +82,14 @@ fn one_group(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     let name = name.map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
     let group = node.group_or_new(name)?;
     Ok(Reply::new(response::SUCCESS).with_body(json(&settings(group))))
+}
+
+/// Lists the topics in which a group has offsets.
+fn topics_of_group(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+    let group = request.frame().header.ext.required("group")?;
+    let topics = node.store.topics_of(group);
+    let body = json!({"brokerAddr": node.address().to_string(), "topicList": topics});
+    Ok(Reply::new(response::SUCCESS).with_body(body.to_string()))
 }
 
 fn all_groups(node: &Admin, request: &Request) -> Result<Reply, Refusal> {

@@ -146,7 +146,7 @@ pub(super) fn valid(code: i32) -> Option<(Vec<(&'static str, &'static str)>, Str
         }
         200 => (Vec::new(), body("{\"groupName\":\"g\"}")),
         201 => (vec![("groupSeq", "0"), ("maxGroupNum", "5")], body("")),
-        352 => (vec![("group", "g")], body("")),
+        343 | 352 => (vec![("group", "g")], body("")),
         30001 => (vec![("node", "n0"), ("votes", "true")], body("")),
         323 => (vec![("topic", "t"), ("msgId", "")], body("")),
         30002 | 30003 => {

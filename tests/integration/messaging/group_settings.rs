@@ -9,6 +9,25 @@ async fn update(broker: &Connection, settings: &Value) -> Frame {
 }
 
 #[apply(simulated)]
+async fn the_topics_of_a_group_are_those_in_which_it_has_offsets() {
+    let cluster = Setup::default().start("t", 1).await;
+    cluster.create_topic("u", 1).await;
+    let broker = cluster.connect_follower().await;
+    for (group, topic) in [("g", "u"), ("g", "t"), ("h", "u")] {
+        let commit = Frame::request(15)
+            .with("consumerGroup", group)
+            .with("topic", topic)
+            .with("queueId", 0)
+            .with("commitOffset", 0);
+        call_ok(&broker, commit).await;
+    }
+    for (group, topics) in [("g", &["t", "u"][..]), ("h", &["u"]), ("unknown", &[])] {
+        let body = json_of(&broker, Frame::request(343).with("group", group)).await;
+        assert_eq!(body["topicList"], json!(topics), "{group}");
+    }
+}
+
+#[apply(simulated)]
 async fn group_settings_are_validated_and_survive_a_failover() {
     let mut cluster = Setup::default().start("t", 1).await;
     let broker = cluster.connect_follower().await;

@@ -24,7 +24,7 @@ const UNSUPPORTED: i32 = 3;
 /// The request that every user may send: the addresses of the brokers.
 const CLUSTER_INFO: i32 = 106;
 /// The requests that a user may send for its own topic and group.
-const OF_CLIENTS: [i32; 34] = [
+const OF_CLIENTS: [i32; 35] = [
     10,
     11,
     12,
@@ -47,6 +47,7 @@ const OF_CLIENTS: [i32; 34] = [
     309,
     310,
     320,
+    343,
     351,
     352,
     361,
@@ -62,7 +63,7 @@ const OF_CLIENTS: [i32; 34] = [
 ];
 /// The requests that name only a topic, and those that name only a group.
 const OF_TOPIC: [i32; 12] = [10, 12, 29, 30, 31, 32, 46, 105, 310, 320, 351, 370];
-const OF_GROUP: [i32; 3] = [35, 38, 352];
+const OF_GROUP: [i32; 4] = [35, 38, 343, 352];
 /// The requests that name a message by its position or by a handle.
 const BY_POSITION: [i32; 5] = [33, 36, 37, 309, 370];
 const PAGES: [&str; 18] = [
