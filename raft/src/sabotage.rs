@@ -174,6 +174,8 @@ registry! {
     /// A node truncates committed entries for a majority with another history, also with
     /// `SYNC_FLUSH`.
     ForkCut = "fork-cut";
+    /// A leader keeps its term although a replica follows another leader of that term.
+    RepeatedTermKept = "repeated-term-kept";
     /// The uncommitted entries of a deposed leader count as another history.
     StaleTailIsFork = "stale-tail-is-fork";
     /// An empty node follows one of two peers that have different histories.

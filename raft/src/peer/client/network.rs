@@ -22,6 +22,7 @@ use super::links::Links;
 use crate::env::DEAD_AFTER;
 use crate::peer::wire::codec::{self, CodecError};
 use crate::peer::wire::frame::Kind;
+use crate::sabotage::{self, Sabotage};
 use crate::storage::SnapshotData;
 use crate::storage::entry::{
     AppendEntriesRequest, AppendEntriesResponse, RaftLogId, RaftVote, StreamAppendResult,
@@ -126,7 +127,7 @@ impl Client {
             .await?;
         let term = request.vote.leader_id.term;
         self.link()?.answered(term, sent, 0, &answer);
-        Ok(self.checked(answer))
+        Ok(end_repeated_term(term, self.checked(answer)))
     }
 
     /// Checks a response in a replication stream. Aborts the stream of a replica that is delaying a
@@ -179,14 +180,34 @@ impl Client {
     fn checked(&self, answer: StreamAppendResult) -> StreamAppendResult {
         match answer {
             Err(StreamAppendError::HigherVote(vote)) if self.is_master_slave => {
-                let unknown = RaftLeaderId::new(vote.leader_id.term, UNKNOWN_CANDIDATE);
-                Err(StreamAppendError::HigherVote(RaftVote::from_leader_id(
-                    unknown, false,
-                )))
+                rejection(vote.leader_id.term)
             }
             answer => answer,
         }
     }
+}
+
+/// Makes the leader of `term` step down if a replica follows another leader of the same term.
+///
+/// A term repeats after a majority was rolled back. If the replica has no entry of that term, the
+/// logs have no fork. Neither vote is greater, so only a later term lets the replica rejoin.
+fn end_repeated_term(term: u64, answer: StreamAppendResult) -> StreamAppendResult {
+    match answer {
+        Err(StreamAppendError::HigherVote(vote))
+            if vote.committed
+                && vote.leader_id.term == term
+                && !sabotage::on(Sabotage::RepeatedTermKept) =>
+        {
+            rejection(term.saturating_add(1))
+        }
+        answer => answer,
+    }
+}
+
+/// Returns the response of a replica that has voted for an unknown candidate in `term`.
+fn rejection(term: u64) -> StreamAppendResult {
+    let vote = RaftVote::from_leader_id(RaftLeaderId::new(term, UNKNOWN_CANDIDATE), false);
+    Err(StreamAppendError::HigherVote(vote))
 }
 
 impl RaftNetworkV2<TypeConfig> for Client {
@@ -286,5 +307,20 @@ impl RaftNetworkV2<TypeConfig> for Client {
         );
         self.ask(Kind::Transfer, head, option.hard_ttl(), decode)
             .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_another_leader_of_the_same_term_ends_the_term() {
+        for (term, elected, ends) in [(3, true, true), (3, false, false), (4, true, false)] {
+            let vote = RaftVote::from_leader_id(RaftLeaderId::new(term, 2), elected);
+            let answer = || Err(StreamAppendError::HigherVote(vote));
+            let expected = if ends { rejection(4) } else { answer() };
+            assert_eq!(end_repeated_term(3, answer()), expected);
+        }
     }
 }
