@@ -14,6 +14,7 @@ async fn the_topics_of_a_group_are_those_in_which_it_has_offsets() {
     cluster.create_topic("u", 1).await;
     let broker = cluster.connect_follower().await;
     for (group, topic) in [("g", "u"), ("g", "t"), ("h", "u")] {
+        assert_eq!(update(&broker, &json!({"groupName": group})).await.code, 0);
         let commit = Frame::request(15)
             .with("consumerGroup", group)
             .with("topic", topic)

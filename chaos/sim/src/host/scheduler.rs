@@ -103,6 +103,12 @@ impl Scheduler {
         }
     }
 
+    /// Calls `read` on the clock of a process. Between steps, it would otherwise see the real time.
+    pub fn inspect<T>(&self, id: ProcessId, read: impl FnOnce() -> T) -> T {
+        let _entered = self.processes[&id].runtime.enter();
+        read()
+    }
+
     /// Pauses or resumes a process. As after SIGSTOP, the clock of a paused process keeps running.
     pub fn set_paused(&mut self, id: ProcessId, is_paused: bool) {
         if let Some(process) = self.processes.get_mut(&id) {

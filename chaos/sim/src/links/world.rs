@@ -223,11 +223,7 @@ impl World {
             LIVENESS,
             "a failed transfer returns OK",
         )?;
-        while must_serve
-            && self.voters.nodes[self.voters.leader]
-                .running()
-                .is_none_or(|node| node.group.lease_read().is_err())
-        {
+        while must_serve && !self.leader_has_lease() {
             let evidence = format!("no leader after the transfer: {response:?}");
             require(self.voters.now_ms < deadline_ms, LIVENESS, evidence)?;
             self.step()?;
@@ -239,6 +235,15 @@ impl World {
                 (false, false) => "refused_transfers",
             });
         Ok(())
+    }
+
+    fn leader_has_lease(&self) -> bool {
+        let leader = &self.voters.nodes[self.voters.leader];
+        let (Some(process), Some(node)) = (&leader.process, leader.running()) else {
+            return false;
+        };
+        let scheduler = &self.voters.simulation.scheduler;
+        scheduler.inspect(process.id, || node.group.lease_read().is_ok())
     }
 
     /// Checks all nodes. No leader may be elected after `stable_term`.
