@@ -184,3 +184,16 @@ async fn admin_requests_report_the_in_sync_set() {
     let gone = format!("n{follower} (not connected)");
     assert!(changes.contains(&gone), "{changes}");
 }
+
+#[apply(simulated)]
+async fn a_send_after_an_idle_period_is_not_delayed() {
+    let cluster = Setup::default().start(TOPIC, 1).await;
+    let leader = cluster.connect(cluster.leader().await).await;
+    for idle_s in 1..8 {
+        sleep(Duration::from_secs(idle_s)).await;
+        let begun = Instant::now();
+        put(&leader, &Message::new(TOPIC, 0, &idle_s.to_string(), "b")).await;
+        let took = begun.elapsed();
+        assert!(took.as_millis() < 25, "{took:?} after {idle_s} s");
+    }
+}

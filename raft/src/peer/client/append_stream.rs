@@ -128,11 +128,8 @@ where
 
     async fn next(&mut self) -> Option<AnswerResult> {
         loop {
-            if self.window.is_empty() {
-                if self.input_ended && self.held.is_none() {
-                    return None;
-                }
-                self.progress = Instant::now();
+            if self.window.is_empty() && self.input_ended && self.held.is_none() {
+                return None;
             }
             let room = self.window.len() < APPEND_FRAMES && self.window_bytes < WINDOW_BYTES;
             let holds = self.held.is_some();
@@ -234,6 +231,9 @@ where
             ticket: None,
             stream: self.id,
         });
+        if self.window.is_empty() {
+            self.progress = sent.at;
+        }
         self.window_bytes += sent.bytes;
         self.window.push_back(sent);
         Ok(())
