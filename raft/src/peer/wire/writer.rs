@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::frame::OutFrame;
 use super::handshake::history_frame;
+use crate::env::DEAD_AFTER;
 use crate::history::Summary;
 
 /// Capacity in frames of a connection's queue for control frames. The next two constants apply to
@@ -111,6 +112,14 @@ impl Progress {
     pub(crate) fn since_received(&self) -> Duration {
         let since = self.now_ms() - self.received_ms.load(Ordering::Relaxed).min(self.now_ms());
         Duration::from_millis(since)
+    }
+
+    /// Records a write, unless the connection has already timed out. Otherwise the retries of a
+    /// replication stream, which the socket buffer accepts, would hide a peer that hangs.
+    fn bulk_written(&self) {
+        if self.since_received().min(self.since_bulk_written()) < DEAD_AFTER {
+            self.bulk_written_ms.store(self.now_ms(), Ordering::Relaxed);
+        }
     }
 
     pub(crate) fn since_bulk_written(&self) -> Duration {
@@ -261,9 +270,7 @@ async fn write_batch<W: AsyncWrite + Unpin>(
             return Err(io::ErrorKind::WriteZero.into());
         }
         if batch.bulk {
-            progress
-                .bulk_written_ms
-                .store(progress.now_ms(), Ordering::Relaxed);
+            progress.bulk_written();
         }
         advance(&mut batch.pieces, written);
     }

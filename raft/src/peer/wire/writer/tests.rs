@@ -124,3 +124,14 @@ async fn a_stalled_write_closes_the_connection() {
     let error = write_frames(near, ends, Arc::new(Progress::new())).await;
     assert_eq!(error.kind(), io::ErrorKind::TimedOut);
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_a_response_revives_a_connection_that_has_timed_out() {
+    let progress = Progress::new();
+    tokio::time::advance(DEAD_AFTER).await;
+    progress.bulk_written();
+    assert_eq!(progress.since_bulk_written(), DEAD_AFTER);
+    progress.received();
+    progress.bulk_written();
+    assert_eq!(progress.since_bulk_written(), Duration::ZERO);
+}
