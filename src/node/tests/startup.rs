@@ -88,8 +88,8 @@ async fn no_task_survives_a_shutdown_and_no_exit_is_fatal() {
         for node in nodes {
             node.unwrap().shutdown().await;
         }
-        // The runtime must run once more to drop the aborted tasks.
-        tokio::time::sleep(ms(1)).await;
+        // Detached tasks end with their timers, such as the delay before a campaign.
+        tokio::time::sleep(ms(1000)).await;
         let runtime = tokio::runtime::Handle::current();
         assert_eq!(runtime.metrics().num_alive_tasks(), 0, "{mode:?}");
         assert_eq!(reasons.try_recv().ok(), None, "{mode:?}");
