@@ -114,4 +114,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.consumer_group }} is sending messages to its dead-letter queue"
-          description: "The messages are in the topic %DLQ%{{ $labels.consumer_group }}."
+          description: "See `quorumlog dead-letter list {{ $labels.consumer_group }}`."
+      - alert: QuorumlogDeadLettersWaiting
+        expr: max by (cluster, consumer_group) (max_over_time(quorumlog_dead_letters[5m])) > 0
+        for: 12h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.consumer_group }} has had dead letters for 12 hours"
+          description: "Retention will delete them. Resend or purge them with `quorumlog dead-letter`."

@@ -355,18 +355,6 @@ fn first_end(
         .min()
 }
 
-/// Returns OpenChaos's recovery time: from the start of the first failed attempt in `start..until`
-/// to the first acknowledgement of a later attempt. Returns `None` if no attempt failed, or none
-/// succeeded afterwards.
-pub(crate) fn first_failure_to_success(samples: &[Sample], start: u64, until: u64) -> Option<u64> {
-    let failed = samples
-        .iter()
-        .filter(|sample| !sample.is_acknowledged() && (start..until).contains(&sample.begun))
-        .map(|sample| sample.begun)
-        .min()?;
-    recovery(samples, failed, failed)
-}
-
 /// An interval without an acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Window {

@@ -165,6 +165,10 @@ registry! {
     LostResponseRenewed = "lost-response-renewed";
     /// Group wall time follows the latest system clock instead of the median.
     LatestClockWins = "latest-clock-wins";
+    /// A dead letter keeps waiting after it was resent.
+    ResentLetterKept = "resent-letter-kept";
+    /// A purge removes all dead letters of the group, including those that arrived later.
+    PurgeTakesAll = "purge-takes-all";
     /// The lag omits popped messages that are not acknowledged.
     LagOmitsInFlight = "lag-omits-in-flight";
     /// Pending messages are not copied forward, so one distant timer blocks retention.
@@ -196,8 +200,16 @@ registry! {
     RejectedIsStopped = "rejected-is-stopped";
     /// Routes offer the write front of a node that cannot dial the leader.
     CutOffFront = "cut-off-front";
+    /// A name server offers a registered write front whose node reaches no leader.
+    RegisteredCutOff = "registered-cut-off";
+    /// A name server routes the write fronts that have registered, instead of those of the voters.
+    RemovedFrontStays = "removed-front-stays";
+    /// A node behind a group address ignores the consumers of the other nodes.
+    MembersNotShared = "members-not-shared";
     /// The health of a group ignores the links between its nodes.
     LinksIgnored = "links-ignored";
+    /// A leader ignores the earlier transfers to the preferred leader.
+    NoTransferBackOff = "no-transfer-back-off";
     /// The offset in a pull takes effect behind a later commit, reset or deletion.
     LatePullOffset = "late-pull-offset";
     /// A pop is refused although the leader may have applied it.

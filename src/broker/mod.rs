@@ -12,6 +12,7 @@ pub mod context;
 pub(crate) mod naming;
 mod node;
 mod pending;
+pub mod placement;
 mod pop;
 mod produce;
 mod pull;
@@ -49,6 +50,7 @@ pub(crate) fn endpoints() -> Endpoints<Node> {
             lift(pop::ENDPOINTS, |node| &node.pop),
             lift(admin::ENDPOINTS, |node| &node.admin),
             lift(status::ENDPOINTS, |node| &node.status),
+            lift(placement::ENDPOINTS, |node| &node.placement),
         ];
         features.into_iter().flatten().collect()
     });
@@ -110,5 +112,6 @@ pub(crate) fn start(
     pop::start_tasks(node.with(&node.pop), tasks);
     admin::start_tasks(node.with(&node.admin), tasks);
     status::start_tasks(node.status.clone(), tasks);
+    placement::start_tasks(node.with(&node.placement), tasks);
     router
 }

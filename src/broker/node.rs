@@ -7,6 +7,7 @@ use super::clients::Clients;
 use super::context::{Context, impl_feature};
 use super::naming::Naming;
 use super::pending::Pending;
+use super::placement::Placing;
 use super::pop::Pops;
 use super::produce::Produce;
 use super::pull::Pulls;
@@ -25,6 +26,7 @@ pub struct Node {
     pub(super) pop: Arc<Pops>,
     pub(super) admin: Arc<Admin>,
     pub(super) status: Arc<Reporting>,
+    pub(super) placement: Arc<Placing>,
 }
 
 impl_feature!(Node);
@@ -48,6 +50,7 @@ impl Node {
             )
             .into(),
             status: Reporting::new(shared()).into(),
+            placement: Placing::new(shared()).into(),
             context,
             clients,
             naming,

@@ -4,6 +4,7 @@
 //! `drill` and `cluster` commands import the test harness (`quorumlog_chaos`).
 
 mod admin;
+mod args;
 mod bench;
 mod client;
 mod cluster;
@@ -11,7 +12,6 @@ mod diagnostics;
 mod drill;
 mod error;
 mod logging;
-mod manual;
 mod namesrv;
 mod promote;
 mod recover;
@@ -22,8 +22,9 @@ mod table;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
+use self::args::manual;
 pub use self::error::CliError;
 use self::error::{CliResult, runtime};
 
@@ -66,6 +67,12 @@ enum Command {
     Import(recover::import::ImportArgs),
     /// Move the traffic of a running RocketMQ broker group to a quorumlog group, without downtime
     Migrate(admin::broker_group::migrate::MigrateArgs),
+    /// Move the leadership to another node
+    #[command(subcommand)]
+    Leader(admin::leader::LeaderCommand),
+    /// Move the leadership and the clients off a node, and check that it can stop
+    #[command(subcommand)]
+    Maintenance(admin::leader::maintenance::MaintenanceCommand),
     /// Add a voter to a running Raft group, or remove a voter
     Voter(admin::voter::VoterArgs),
     /// Drain a broker group before its removal, or remove a lost group from the name servers
@@ -82,29 +89,40 @@ enum Command {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         _options: Vec<String>,
     },
-    /// Validate and explain a configuration file without starting a broker
+    /// Validate a configuration file, or read and change the settings of running brokers
     #[command(subcommand)]
     Config(diagnostics::config::ConfigCommand),
     /// Start a local cluster, test it with 1,000 messages, and keep it running
     Cluster(cluster::ClusterArgs),
     /// Show the health of a running cluster, and each node's role and replication progress
     Status(admin::status::StatusArgs),
-    /// List, create, show and delete topics
+    /// List, create, show, update and delete topics
     #[command(subcommand)]
     Topic(admin::topic::TopicCommand),
     /// Send messages to a topic
     Send(admin::send::SendArgs),
-    /// Print the messages of a topic, or consume them as a consumer group (--group)
+    /// Print the messages of a topic, follow it live, or consume it as a consumer group
     Read(admin::read::ReadArgs),
-    /// List consumer groups, show their lag, and reset their offsets
+    /// Manage consumer groups: their lag, offsets and settings
     #[command(subcommand)]
     Group(admin::group::GroupCommand),
+    /// List, show, resend and purge the messages that have used up their retries
+    #[command(subcommand)]
+    DeadLetter(admin::dead_letter::DeadLetterCommand),
+    /// List the connected producers and consumers
+    Clients(admin::group::clients::ClientsArgs),
+    /// Delete expired messages now, to free disk space
+    #[command(subcommand)]
+    Retention(admin::broker_group::cleanup::RetentionCommand),
+    /// Remove a lost slave or learner from its group
+    #[command(subcommand)]
+    Replica(admin::broker_group::cleanup::ReplicaCommand),
     /// List open transactions, and commit, roll back or abandon them
     #[command(subcommand)]
     Transaction(admin::transaction::TransactionCommand),
     /// List, create, change and delete users
     #[command(subcommand)]
-    User(admin::user::UserCommand),
+    User(admin::acl::user::UserCommand),
     /// List and change the policies of users, and import a plain_acl.yml
     #[command(subcommand)]
     Acl(admin::acl::AclCommand),
@@ -160,9 +178,17 @@ struct DataDirArgs {
     /// Read the log even if the node is running; the last entries may appear damaged
     #[arg(long)]
     force: bool,
+    #[command(flatten)]
+    format: args::Format,
 }
 
 impl Cli {
+    /// Parses the arguments of this process. Exits after a usage error or a help page.
+    pub fn of_process() -> Cli {
+        let matches = manual::grouped_by_task(Cli::command()).get_matches();
+        Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
+    }
+
     /// Runs the command and returns the exit code of the process.
     ///
     /// # Errors
@@ -184,6 +210,8 @@ impl Cli {
             Command::Recover(args) => recover::recover(&args),
             Command::Import(args) => recover::import::run(&args),
             Command::Migrate(args) => admin::broker_group::migrate::run(&args),
+            Command::Leader(command) => admin::leader::run(&command),
+            Command::Maintenance(command) => admin::leader::maintenance::run(&command),
             Command::Voter(args) => admin::voter::run(&args),
             Command::BrokerGroup(command) => {
                 admin::broker_group::run(command).map(|()| ExitCode::SUCCESS)
@@ -202,14 +230,20 @@ impl Cli {
             Command::Send(args) => admin::send::run(&args).map(|()| ExitCode::SUCCESS),
             Command::Read(args) => admin::read::run(&args).map(|()| ExitCode::SUCCESS),
             Command::Group(command) => admin::group::run(command).map(|()| ExitCode::SUCCESS),
+            Command::DeadLetter(command) => {
+                admin::dead_letter::run(command).map(|()| ExitCode::SUCCESS)
+            }
+            Command::Clients(args) => args.run().map(|()| ExitCode::SUCCESS),
+            Command::Retention(command) => command.run().map(|()| ExitCode::SUCCESS),
+            Command::Replica(command) => command.run().map(|()| ExitCode::SUCCESS),
             Command::Transaction(command) => {
                 admin::transaction::run(command).map(|()| ExitCode::SUCCESS)
             }
-            Command::User(command) => admin::user::run(command).map(|()| ExitCode::SUCCESS),
+            Command::User(command) => admin::acl::user::run(command).map(|()| ExitCode::SUCCESS),
             Command::Acl(command) => admin::acl::run(command).map(|()| ExitCode::SUCCESS),
             Command::Secret(args) => secure::secret::run(&args),
             Command::Secure(command) => secure::run(&command).map(|()| ExitCode::SUCCESS),
-            Command::Query(args) => Ok(admin::query::run(&args)),
+            Command::Query(args) => admin::query::run(&args),
             Command::Bench(command) => bench::run(command),
             Command::Drill(command) => drill::run(command),
             Command::Doctor(args) => Ok(diagnostics::doctor::run(&args)),
@@ -220,9 +254,9 @@ impl Cli {
                 data,
                 messages,
                 from_entry,
-            }) => diagnostics::log::dump(&data.dir, data.force, messages, from_entry),
+            }) => diagnostics::log::dump(&data.dir, data.force, messages, from_entry, data.format),
             Command::Log(LogCommand::Verify { data }) => {
-                diagnostics::log::verify(&data.dir, data.force)
+                diagnostics::log::verify(&data.dir, data.force, data.format)
             }
         }
     }

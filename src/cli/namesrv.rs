@@ -15,7 +15,12 @@ use quorumlog::server::{listener, name_server::Service};
 pub(super) struct NamesrvArgs {
     /// A RocketMQ namesrv.conf. The supported keys include listenPort (default 9876), bindAddress,
     /// adminWhitelist, peerWhitelist, clusterSecretFile and the tls.* keys
-    #[arg(short = 'c', long = "configFile", value_name = "FILE")]
+    #[arg(
+        short = 'c',
+        long = "config",
+        alias = "configFile",
+        value_name = "FILE"
+    )]
     config: Option<PathBuf>,
 }
 

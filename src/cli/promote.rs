@@ -28,7 +28,7 @@ use super::serve::RESTART_SIGNAL;
 use quorumlog::broker::status::health::NodeReport;
 use quorumlog::broker::status::report;
 use quorumlog::client::{ClientError, Connector, Request};
-use quorumlog::config::{BrokerRole, Config, Variables, promoted};
+use quorumlog::config::{BrokerRole, Config, Inspection, Variables, promoted};
 use quorumlog::node::role::RoleFiles;
 use quorumlog::protocol::codes::request as code;
 
@@ -45,16 +45,22 @@ pub(super) struct PromoteArgs {
     #[arg(long)]
     alone: bool,
     /// Undo the change if the broker has not become the master within this time
-    #[arg(long, value_name = "SECONDS", default_value_t = 30)]
-    #[arg(value_parser = clap::value_parser!(u64).range(2..=86_400))]
-    wait: u64,
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = time_limit)]
+    timeout: Duration,
+}
+
+fn time_limit(text: &str) -> Result<Duration, String> {
+    match super::args::duration(text).map_err(|why| why.to_string())? {
+        limit if limit.as_secs() >= 2 => Ok(limit),
+        _ => Err("a promotion needs at least 2s".to_string()),
+    }
 }
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) fn run(args: &PromoteArgs) -> CliResult {
     let owner_of = |dir: &Path| identity_of(dir).map(|identity| identity.node);
-    let config = Config::load(&args.file, "", &owner_of).map_err(CliError::of)?;
+    let config = Config::load(&args.file, "", &Inspection(owner_of)).map_err(CliError::of)?;
     if !matches!(
         config.role,
         Some(BrokerRole::Slave { .. } | BrokerRole::Master)
@@ -146,14 +152,14 @@ async fn promote(args: &PromoteArgs, config: &Config) -> Result<NodeReport, CliE
     }
     println!("updated {file}; waiting for the broker to become the master");
     let mut blocker = None;
-    let wait = Duration::from_secs(args.wait);
+    let wait = args.timeout;
     if let Ok(report) = timeout(wait, wait_until_master(&connector, &address, &mut blocker)).await {
         return Ok(report);
     }
     let reason = blocker.unwrap_or_else(|| "see its log for the reason".to_string());
     let late = format!(
         "the broker is not serving as the master after {} s: {reason}",
-        args.wait
+        wait.as_secs()
     );
     if has_begun_a_term(&config.dir, old_vote) {
         return Err(CliError::new(format!(

@@ -1,18 +1,16 @@
 //! `quorumlog backup` and `quorumlog recover`. [`quorumlog::node::recover`] implements both.
 
 pub(super) mod import;
-mod progress;
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use quorumlog_raft::env::Env;
-
+use serde_json::json;
 use tokio::runtime::Builder;
 
-use self::progress::ProgressDisplay;
-use super::admin::output::confirmed;
+use super::args::{Confirm, Format, ProgressLine};
 use super::error::{CliError, CliResult, runtime};
 use super::serve;
 use quorumlog::config::Config;
@@ -35,6 +33,8 @@ pub(super) struct BackupArgs {
     /// The node's configuration file, for the limits of a backup on the node's own disk
     #[arg(short = 'c', long = "config", value_name = "FILE")]
     config: Option<PathBuf>,
+    #[command(flatten)]
+    format: Format,
 }
 
 #[derive(clap::Args, Debug)]
@@ -49,12 +49,11 @@ pub(super) struct RecoverArgs {
     /// Salvage the intact messages of damaged directories into a new log, and list the losses
     #[arg(long)]
     accept_loss: bool,
-    /// Explanation for the audit record, which `quorumlog status` shows
+    /// Explanation for the audit record, which `quorumlog status --verbose` shows
     #[arg(long, value_name = "TEXT", value_parser = one_line)]
     reason: Option<String>,
-    /// Accept the loss of messages without a prompt
-    #[arg(long)]
-    yes: bool,
+    #[command(flatten)]
+    confirm: Confirm,
 }
 
 fn one_line(text: &str) -> Result<String, String> {
@@ -71,8 +70,19 @@ fn failed(error: RecoverError) -> CliError {
 pub(super) fn backup(args: &BackupArgs) -> CliResult {
     serve::keep_new_files_private();
     check_backup_space(args)?;
-    let summary = recover::backup(&Env::real(), &args.from, &args.to).map_err(failed)?;
-    println!(
+    let summary = recover::backup(
+        &Env::real(),
+        &args.from,
+        &args.to,
+        &mut ProgressLine::of_log("copying"),
+    )
+    .map_err(failed)?;
+    let json = json!({
+        "backup": args.to.to_string_lossy(), "group": summary.log.identity.group,
+        "bytes": summary.log.bytes, "last_entry": summary.log.last.index,
+        "newest_message_ms": summary.newest_message_ms,
+    });
+    let text = format!(
         "{to} is a verified backup of {}: {} bytes up to {}.\nTo restore it, run `quorumlog \
          recover -c FILE --from {to}`.",
         summary.log.identity,
@@ -80,6 +90,7 @@ pub(super) fn backup(args: &BackupArgs) -> CliResult {
         summary.end(),
         to = args.to.display()
     );
+    args.format.print(&json, &text)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -121,15 +132,28 @@ pub(super) fn recover(args: &RecoverArgs) -> CliResult {
             "only a salvage combines directories. Pass one backup, or add --accept-loss",
         )),
     }?;
-    println!("\n{done}. Start this node{others}.");
+    match done {
+        Some(done) => println!("\n{done}. Start this node{others}."),
+        None => println!("\ndry run: no data was changed"),
+    }
     Ok(ExitCode::SUCCESS)
 }
 
-fn recover_intact(args: &RecoverArgs, config: &Config, env: &Env) -> Result<String, CliError> {
+/// Returns a description of the result, or `None` after a dry run.
+fn recover_intact(
+    args: &RecoverArgs,
+    config: &Config,
+    env: &Env,
+) -> Result<Option<String>, CliError> {
     let runtime = runtime(&mut Builder::new_current_thread())?;
     let from = args.from.first().map(PathBuf::as_path);
     let recovery = runtime
-        .block_on(Recovery::plan(config.clone(), env, from))
+        .block_on(Recovery::plan(
+            config.clone(),
+            env,
+            from,
+            &mut ProgressLine::of_log("reading"),
+        ))
         .map_err(failed)?;
     // A recovery in place adds no messages, so the limits of the node must not prevent it.
     let demand = Demand::of_log(config, recovery.summary().log.bytes);
@@ -139,35 +163,33 @@ fn recover_intact(args: &RecoverArgs, config: &Config, env: &Env) -> Result<Stri
             .map_err(CliError::of)?;
     }
     print_loss(recovery.summary());
+    if args.confirm.dry_run {
+        return Ok(None);
+    }
     let group = runtime
-        .block_on(recovery.execute(&confirm(args)?))
+        .block_on(recovery.execute(&confirm(args)?, &mut ProgressLine::of_log("copying")))
         .map_err(unfinished)?;
-    Ok(format!("Recovered as the group {group}"))
+    Ok(Some(format!("Recovered as the group {group}")))
 }
 
-fn salvage(args: &RecoverArgs, config: Config, env: &Env) -> Result<String, CliError> {
-    let (runtime, mut display) = (
-        runtime(&mut Builder::new_current_thread())?,
-        ProgressDisplay::new(),
-    );
-    let mut show = |progress| display.show(progress);
-    let planned = runtime.block_on(Salvage::plan(config, env, &args.from, &mut show));
-    display.clear();
+/// Like [`recover_intact`], for damaged directories.
+fn salvage(args: &RecoverArgs, config: Config, env: &Env) -> Result<Option<String>, CliError> {
+    let runtime = runtime(&mut Builder::new_current_thread())?;
+    let progress = || ProgressLine::of_log("reading");
+    let planned = runtime.block_on(Salvage::plan(config, env, &args.from, &mut progress()));
     let salvage = planned.map_err(failed)?;
     print_holes(salvage.report());
-    let executed = salvage.execute(&confirm(args)?, &mut |progress| display.show(progress));
-    display.clear();
+    if args.confirm.dry_run {
+        return Ok(None);
+    }
+    let executed = salvage.execute(&confirm(args)?, &mut progress());
     executed.map_err(unfinished)?;
-    Ok("Salvaged into a new log".to_string())
+    Ok(Some("Salvaged into a new log".to_string()))
 }
 
 /// Asks for confirmation, and returns the reason and the user for the audit record.
 fn confirm(args: &RecoverArgs) -> Result<String, CliError> {
-    if !args.yes && !confirmed("recover") {
-        return Err(CliError::new(
-            "the recovery was not confirmed, and nothing was changed. In a script, use --yes",
-        ));
-    }
+    args.confirm.require_word("recover")?;
     let uid = || format!("uid {}", rustix::process::getuid().as_raw());
     let user = std::env::var("SUDO_USER").or_else(|_| std::env::var("USER"));
     let reason = args.reason.as_deref().unwrap_or("no reason given");

@@ -37,7 +37,8 @@ pub(super) struct ServeArgs {
     /// Name servers to register with; overrides the key namesrvAddr
     #[arg(
         short = 'n',
-        long = "namesrvAddr",
+        long = "namesrv",
+        alias = "namesrvAddr",
         value_name = "HOST:PORT[;HOST:PORT]"
     )]
     name_servers: Option<String>,

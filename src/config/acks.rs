@@ -34,6 +34,17 @@ pub struct AckPolicy {
     pub wait: Duration,
 }
 
+impl AckPolicy {
+    /// Returns the lowest number of in-sync replicas with which the policy returns `SEND_OK`.
+    pub(crate) fn copies_min(&self) -> usize {
+        match self.copies {
+            _ if !self.is_enabled => 1,
+            Copies::Exactly(copies) => copies.max(self.in_sync_min),
+            Copies::AtMost(_) | Copies::AllInSync => self.in_sync_min,
+        }
+    }
+}
+
 impl Default for AckPolicy {
     fn default() -> AckPolicy {
         AckPolicy {

@@ -35,6 +35,26 @@ pub trait LocalMachine {
     fn claim(&self, address: &str) -> Claim {
         claim(address)
     }
+
+    /// Returns whether a voter keeps the address at which it last ran.
+    fn keeps(&self, address: &str) -> bool {
+        self.claim(address) == Claim::Ours
+    }
+}
+
+/// The real machine, for a command that inspects a node and does not start it. The node may be
+/// running, so it keeps an address that is in use.
+pub struct Inspection<F>(pub F);
+
+impl<F: Fn(&Path) -> Option<u64>> LocalMachine for Inspection<F> {
+    fn owner_of(&self, dir: &Path) -> Option<u64> {
+        self.0(dir)
+    }
+
+    fn keeps(&self, address: &str) -> bool {
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+        TcpListener::bind(format!("{host}:0")).is_ok()
+    }
 }
 
 impl<F: Fn(&Path) -> Option<u64>> LocalMachine for F {
@@ -172,7 +192,7 @@ fn place(
     };
     // Brokers that share a machine keep their addresses, in whatever order they start.
     let last_listed = listed.values().find(|address| *address == last);
-    let own = last_listed.filter(|last| machine.claim(last) == Claim::Ours);
+    let own = last_listed.filter(|last| machine.keeps(last));
     let own = own.or_else(|| find_own_id(machine, ip, &listed).map(|at| &listed[&at]));
     let Some(own) = own.or(last_listed) else {
         return Err(source.error(

@@ -10,6 +10,8 @@ use super::keys;
 use super::properties::Property;
 use super::read::{ConfigError, Source};
 
+/// The key that lists the preferred leaders.
+pub(crate) const PREFERRED_LEADER: &str = "preferredLeaderId";
 /// The maximum number of voters in a group.
 pub(super) const MEMBERS_MAX: usize = 9;
 const PEERS_FORM: &str =
@@ -87,6 +89,45 @@ pub(super) fn read(
         names,
         peers,
     })
+}
+
+/// Reads the preferred leaders, and returns them in the canonical form `n1;n0`.
+///
+/// An id that is not among `peers` causes only a warning, so that the removal of a voter does not
+/// prevent the next start.
+pub(super) fn preferred_leaders(
+    source: &Source<'_>,
+    peers: &BTreeMap<u64, String>,
+    warnings: &mut Vec<String>,
+) -> Result<String, ConfigError> {
+    const ALIAS: &str = "preferredLeaderIds";
+    let (key, text) = match (source.value(PREFERRED_LEADER), source.value(ALIAS)) {
+        (Some(text), Some(other)) if text != other => {
+            let problem = format!("{PREFERRED_LEADER} and {ALIAS} differ");
+            return Err(source.error(ALIAS, &problem, "Remove one of them"));
+        }
+        (Some(text), _) => (PREFERRED_LEADER, text),
+        (None, text) => (ALIAS, text.unwrap_or_default()),
+    };
+    let mut names = Vec::new();
+    for name in text
+        .split(';')
+        .map(str::trim)
+        .filter(|name| !name.is_empty())
+    {
+        let id = node_id(name).ok_or_else(|| {
+            let problem = format!("{key}: {name} is not the id of a node");
+            source.error(key, &problem, "Separate the ids by semicolons, as in n0;n1")
+        })?;
+        if peers.len() > 1 && !peers.contains_key(&id) {
+            warnings.push(source.warn(key, &format!("names {name}, which is not a voter")));
+        }
+        names.push(format!("n{}", id - 1));
+    }
+    if peers.len() == 1 && !names.is_empty() {
+        warnings.push(source.warn(key, "has no effect: this broker takes part in no election"));
+    }
+    Ok(names.join(";"))
 }
 
 /// Fails if a broker without DLedger mode has a key that suggests replication.

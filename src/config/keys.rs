@@ -157,6 +157,10 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
             "The ids and peer addresses of 1 to 9 nodes, the same on all nodes. An id is a letter \
              and a number."),
         key("dLegerSelfId", Text("id"), Unset, "The id of this node in `dLegerPeers`."),
+        live("preferredLeaderId", Text("ids, separated by `;`"), Unset,
+            "The [preferred leaders](leadership.md#prefer-a-leader), best first."),
+        key("preferredLeaderIds", Text("ids, separated by `;`"), Unset,
+            "DLedger's other name for `preferredLeaderId`."),
         key("enableControllerMode", Flag, Fixed("false"),
             "Selects [controller mode](deployment.md#deploy-controller-mode), which requires \
              `controllerAddr`."),
@@ -477,7 +481,6 @@ pub(super) const IGNORED: &[(&str, &[&str])] = &[
           "aclCacheExpiredSecond", "aclCacheRefreshSecond", "statefulAuthenticationCacheMaxNum",
           "statefulAuthenticationCacheExpiredSecond", "statefulAuthorizationCacheMaxNum",
           "statefulAuthorizationCacheExpiredSecond"]),
-    ("leader preference is not implemented", &["preferredLeaderId", "preferredLeaderIds"]),
     ("entries are always replicated in batches", &["isEnableBatchPush", "enableBatchPush"]),
     ("there is no controller, because the brokers elect their leader with Raft",
         &["brokerElectionPriority", "controllerType", "fetchControllerAddrByDnsLookup",

@@ -15,18 +15,26 @@ use crate::protocol::names::TRACE_TOPIC;
 
 const VALUE_BYTES_MAX: usize = 128;
 
+/// Extension field of `GET_BROKER_CONFIG`. If a request has the field, the response has it too: a
+/// properties text with the startup value of each key that was set at run time.
+pub const OVERRIDDEN: &str = "overridden";
+
 /// Configuration values as text, by key.
-pub(crate) type Values = BTreeMap<String, String>;
+pub type Values = BTreeMap<String, String>;
 
 /// The reason why a run-time change is rejected, as a message for the operator.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ChangeError {
+pub enum ChangeError {
+    /// The request is not a properties text.
     #[error("line {0} contains an invalid escape sequence")]
     Escape(usize),
+    /// The key is unknown, or is read only at startup.
     #[error("{}", rejection_reason(.0))]
     NotLive(String),
+    /// The value of this key is too long.
     #[error("the value of {0} is longer than {VALUE_BYTES_MAX} bytes")]
     TooLong(String),
+    /// A value is invalid.
     #[error("{}. {}", .0.problem, .0.fix)]
     Value(ConfigError),
 }
@@ -44,7 +52,16 @@ pub(crate) fn read_changes(text: &str) -> Result<Values, ChangeError> {
         .into_iter()
         .map(|asked| (asked.key, asked.value.trim().to_string()))
         .collect();
-    for (key, value) in &changes {
+    check_changes(&changes).map(|()| changes)
+}
+
+/// Validates run-time changes.
+///
+/// # Errors
+///
+/// Fails if any key cannot be changed at run time, or if any value is invalid.
+pub fn check_changes(changes: &Values) -> Result<(), ChangeError> {
+    for (key, value) in changes {
         if !live_keys().any(|live| live == key) {
             return Err(ChangeError::NotLive(key.clone()));
         }
@@ -52,7 +69,7 @@ pub(crate) fn read_changes(text: &str) -> Result<Values, ChangeError> {
             return Err(ChangeError::TooLong(key.clone()));
         }
     }
-    parse_values(&changes).map(|_| changes)
+    parse_values(changes).map(drop)
 }
 
 /// Returns the names of the keys that can be changed at run time.
@@ -83,7 +100,7 @@ fn parse_values(values: &Values) -> Result<Config, ChangeError> {
 }
 
 /// Formats values as a Java properties file, with non-ASCII characters escaped.
-pub(crate) fn as_properties(values: &Values) -> String {
+pub fn as_properties(values: &Values) -> String {
     let escaped = |unit: u16| match u8::try_from(unit) {
         Ok(plain @ b' '..=b'~') if plain != b'\\' => char::from(plain).to_string(),
         _ => format!("\\u{unit:04x}"),
@@ -132,6 +149,7 @@ impl Config {
             auto_create_group: new.auto_create_group,
             auto_create_topic: new.auto_create_topic,
             permission: new.permission,
+            preferred_leaders: new.preferred_leaders,
             request_mode: new.request_mode,
             property_filter: new.property_filter,
             pull_messages_max: new.pull_messages_max,
@@ -201,6 +219,7 @@ impl Config {
         let mut all = values(&[
             ("storePathRootDir", &self.dir.display()),
             ("enableDLegerCommitLog", &is_dledger),
+            ("enableElectUncleanMaster", &false),
             ("enableControllerMode", &self.controllers.is_some()),
             (
                 "controllerAddr",
@@ -265,6 +284,7 @@ impl Config {
         let (transactions, mode) = (&self.transactions, self.request_mode);
         values(&[
             ("brokerPermission", &self.permission),
+            ("preferredLeaderId", &self.preferred_leaders),
             ("brokerDeduplication", &self.deduplicate),
             ("slaveReadEnable", &self.slave_read),
             ("enablePropertyFilter", &self.property_filter),
@@ -330,6 +350,7 @@ mod tests {
                 "false" => "true",
                 "PULL" => "POP",
                 "6" => "4",
+                _ if key == "preferredLeaderId" => "n1;n0",
                 _ => "17",
             };
             let changes = read_changes(&format!("{key}={other}")).unwrap();

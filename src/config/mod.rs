@@ -10,7 +10,7 @@ mod durability_settings;
 mod group;
 mod keys;
 mod kinds;
-pub(crate) mod live;
+pub mod live;
 mod network;
 mod node;
 mod operations;
@@ -23,8 +23,9 @@ mod tests;
 
 pub use acks::{AckPolicy, Copies, ReplicaConfig};
 pub use controller::{
-    CONTROLLERS_FILE, Claim, LocalMachine, assign_voters, voters as controller_voters,
+    CONTROLLERS_FILE, Claim, Inspection, LocalMachine, assign_voters, voters as controller_voters,
 };
+pub(crate) use group::PREFERRED_LEADER;
 pub use group::{AddressError, MembershipConfig, check_address, node_id};
 pub use kinds::{TimerConfig, TransactionConfig};
 pub use network::Access;
@@ -34,7 +35,7 @@ pub use network::security_dir;
 pub use network::tls::{ClientTlsConfig, IdentityFiles, ServerTlsConfig, TlsMode};
 pub use node::{Config, NameServerConfig};
 pub use operations::{LoggingConfig, WebConfig, without_secrets};
-pub use pair::BrokerRole;
+pub use pair::{BrokerRole, standby_broker_id};
 pub use properties::variables::Variables;
 pub use properties::{promoted, raw_properties};
 pub use read::{ConfigError, ConfigErrors};

@@ -66,6 +66,8 @@ pub struct Config {
     pub role: Option<BrokerRole>,
     /// In controller mode, the addresses of `controllerAddr`, sorted and joined with `;`.
     pub controllers: Option<String>,
+    /// The preferred leaders in the form `n1;n0`, or an empty string (`preferredLeaderId`).
+    pub preferred_leaders: String,
     /// The replicas that must store a message before it is acknowledged.
     pub acks: AckPolicy,
     /// Whether entries are fsynced before they count as durable (`flushDiskType=SYNC_FLUSH`).
@@ -254,6 +256,7 @@ impl Config {
             },
             name_servers,
             dir: source.data_dir(),
+            preferred_leaders: replication.preferred_leaders,
             group: replication.group,
             role,
             controllers: replication.controllers,
@@ -341,11 +344,7 @@ impl Config {
     pub fn broker_id(&self) -> u64 {
         match self.role {
             Some(BrokerRole::Slave { broker_id }) => broker_id,
-            // A master that waits or was replaced must not displace a slave at the name server, nor
-            // a process on a copy of its directory. Its id therefore depends on its address.
-            Some(BrokerRole::Master) => {
-                1001 + u64::from(crc32c::crc32c(self.address().as_bytes()) % 1_000_000)
-            }
+            Some(BrokerRole::Master) => pair::standby_broker_id(&self.address()),
             Some(BrokerRole::Learner) | None => self.group.node,
         }
     }
@@ -399,6 +398,7 @@ struct Replication {
     group: MembershipConfig,
     role: Option<BrokerRole>,
     controllers: Option<String>,
+    preferred_leaders: String,
     acks: AckPolicy,
 }
 
@@ -445,6 +445,7 @@ impl Replication {
             Shape::Single => AckPolicy::default(),
         };
         Ok(Replication {
+            preferred_leaders: group::preferred_leaders(source, &group.peers, warnings)?,
             shape,
             group,
             role,

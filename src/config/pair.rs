@@ -89,3 +89,11 @@ pub(super) fn group(
         format!("{host}:{port}"),
     ))
 }
+
+/// Returns the id under which the master at `address` registers while it waits or is replaced.
+///
+/// Such a broker must not displace a slave at the name server, nor a process on a copy of its
+/// directory. The id therefore depends on the address. It means nothing to an operator.
+pub fn standby_broker_id(address: &str) -> u64 {
+    1001 + u64::from(crc32c::crc32c(address.as_bytes()) % 1_000_000)
+}

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+pub use quorumlog_raft::offline::Progress;
 use serde::Serialize;
 
 /// The data that an import has copied, or that a dry run would copy.
@@ -89,15 +90,4 @@ pub struct QueueReport {
     pub old: (i64, i64),
     /// The offsets that were read back from the new directory. `None` in a dry run.
     pub new: Option<(i64, i64)>,
-}
-
-/// The progress of one pass over a log.
-#[derive(Clone, Copy, Debug)]
-pub struct Progress {
-    /// Whether the pass reads the new log back. Otherwise it reads RocketMQ's log.
-    pub is_verifying: bool,
-    /// Bytes that the pass has read.
-    pub done: u64,
-    /// The estimated length of the pass in bytes.
-    pub total: u64,
 }

@@ -10,7 +10,7 @@ use chrono::DateTime;
 use quorumlog_raft::env::Env;
 use quorumlog_raft::env::HANDSHAKE_FAILED;
 use quorumlog_raft::log::identity_in;
-use quorumlog_raft::offline::{self, Contents, OfflineError};
+use quorumlog_raft::offline::{self, Contents, OfflineError, OnProgress};
 use tokio::time::timeout;
 
 use super::lookup::Lookup;
@@ -105,10 +105,15 @@ fn check_payload(
 /// # Errors
 ///
 /// See [`offline::backup`].
-pub fn backup(env: &Env, from: &Path, to: &Path) -> Result<Summary, RecoverError> {
+pub fn backup(
+    env: &Env,
+    from: &Path,
+    to: &Path,
+    progress: OnProgress<'_>,
+) -> Result<Summary, RecoverError> {
     let mut newest_message_ms = None;
     let mut check = |payload: &[u8]| check_payload(payload, &mut newest_message_ms);
-    let log = offline::backup(&*env.files, from, to, &mut check)?;
+    let log = offline::backup(&*env.files, from, to, &mut check, progress)?;
     Ok(Summary {
         log,
         newest_message_ms,
@@ -136,6 +141,7 @@ impl Recovery {
         mut config: Config,
         env: &Env,
         from: Option<&Path>,
+        progress: OnProgress<'_>,
     ) -> Result<Recovery, RecoverError> {
         let owner = identity_in(&*env.files, from.unwrap_or(&config.dir));
         check_role(&config)?;
@@ -146,7 +152,8 @@ impl Recovery {
         }
         let mut newest_message_ms = None;
         let mut check = |payload: &[u8]| check_payload(payload, &mut newest_message_ms);
-        let log = offline::Recovery::plan(raft_config(&config), env, from, &mut check).await?;
+        let log =
+            offline::Recovery::plan(raft_config(&config), env, from, &mut check, progress).await?;
         check_unregistered(&config, env).await?;
         let summary = Summary {
             log: log.contents().clone(),
@@ -171,7 +178,11 @@ impl Recovery {
     /// # Errors
     ///
     /// See [`offline::Recovery::execute`].
-    pub async fn execute(self, reason: &str) -> Result<String, RecoverError> {
+    pub async fn execute(
+        self,
+        reason: &str,
+        progress: OnProgress<'_>,
+    ) -> Result<String, RecoverError> {
         let record = format!(
             "recovered from the log of {}, everything after {} may be lost: {reason}",
             self.summary.log.identity,
@@ -179,7 +190,7 @@ impl Recovery {
         );
         let payload = begin_epoch_payload(self.env.clock.wall_ms(), &record);
         let prepare = || forget_old_group(&self.config, &self.env);
-        Ok(self.log.execute(payload, prepare).await?)
+        Ok(self.log.execute(payload, prepare, progress).await?)
     }
 }
 

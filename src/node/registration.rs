@@ -7,13 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorumlog_raft::Role;
+use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::lookup::version_request;
 use crate::broker::Node;
 use crate::broker::naming::{
-    ALL_TOPICS, BrokerName, GROUP_ADDRESS, IS_QUORUMLOG, LOST_MAJORITY, Registration, ServerKind,
-    TOPICS_BEFORE, TOPICS_FROM, registration,
+    ALL_TOPICS, BrokerName, CLAIM, CLAIM_INTERVAL, CONFLICT, Claim, GROUP_ADDRESS, IS_QUORUMLOG,
+    LOST_MAJORITY, MEMBERSHIP, OFFERS_READS, Registration, ServerKind, TOPICS_BEFORE, TOPICS_FROM,
+    registration,
 };
 use crate::client::{ClientError, Connection, Connector, Request};
 use crate::cluster::wait_for_change;
@@ -43,6 +45,9 @@ pub(super) async fn run(node: Arc<Node>, server: String, name: BrokerName) {
         match stay_registered(&node, &connector, &server, name, &mut logged).await {
             Ok(()) => sleep(REFRESH_INTERVAL).await,
             Err(error) => {
+                if name == BrokerName::Group {
+                    node.name_conflicts.write().remove(&server);
+                }
                 warn_once(&server, error, &mut logged);
                 sleep(RETRY_INTERVAL).await;
             }
@@ -88,6 +93,7 @@ async fn stay_registered(
         POLL_INTERVAL
     };
     let mut next_heartbeat = (kind == ServerKind::Quorumlog).then(Instant::now);
+    let mut next_claim = next_heartbeat.filter(|_| name == BrokerName::Group);
     loop {
         view.borrow_and_update();
         let is_registered = |current: &Registration| {
@@ -103,8 +109,8 @@ async fn stay_registered(
                     }
                     last = Some((current, Instant::now()));
                 }
-                // The name server drops the previous routes if their connection closes.
-                Err(error @ ClientError::Code { .. }) if last.is_some() => {
+                // The name server drops the previous routes and the claim if the connection closes.
+                Err(error @ ClientError::Code { .. }) if last.is_some() || next_claim.is_some() => {
                     warn_once(server, error, logged);
                 }
                 Err(error) => return Err(error),
@@ -113,6 +119,7 @@ async fn stay_registered(
         if let Some((own, _)) = &last {
             keep_alive(node, &connection, name, own, &mut next_heartbeat).await?;
         }
+        claim(node, &connection, server, &mut next_claim).await;
         tokio::select! {
             biased;
             // A restarted name server has lost all registrations.
@@ -144,6 +151,30 @@ async fn keep_alive(
     Ok(())
 }
 
+/// Sends this node's claim if it is due, and records the conflict that the name server reports.
+async fn claim(node: &Node, connection: &Connection, server: &str, next: &mut Option<Instant>) {
+    if next.is_none_or(|due| due > Instant::now()) {
+        return;
+    }
+    *next = Some(Instant::now() + CLAIM_INTERVAL);
+    let request = version_request(&node.config, &node.config.address())
+        .with(CLAIM, json!(Claim::of(node)).to_string());
+    // A slow response is no reason to close the connection, which would remove the routes.
+    let response = connection.call(&request).await.ok();
+    let mut known = node.name_conflicts.write();
+    let Some(conflict) = response
+        .as_ref()
+        .and_then(|response| response.ext.text(CONFLICT))
+    else {
+        known.remove(server);
+        return;
+    };
+    if !known.values().any(|logged| logged == conflict) {
+        tracing::error!("{conflict}");
+    }
+    known.insert(server.to_string(), conflict.to_string());
+}
+
 async fn kind_of(node: &Node, connection: &Connection) -> Result<ServerKind, ClientError> {
     let request = version_request(&node.config, &node.config.address());
     let response = connection.call(&request).await?;
@@ -167,6 +198,7 @@ async fn register(
     connection: &Connection,
     registration: &Registration,
 ) -> Result<(), ClientError> {
+    let membership = registration.membership.as_ref();
     // RocketMQ's name server skips a part whose data version equals that of the previous part.
     for (time_ms, (range, topics)) in (node.system_time_ms()..).zip(registration.parts()) {
         let mut request = broker_request(code::REGISTER_BROKER, node, registration)
@@ -176,10 +208,15 @@ async fn register(
             .with("compressed", false)
             .with(ALL_TOPICS, true)
             .with(LOST_MAJORITY, registration.lost_majority)
+            .with(OFFERS_READS, registration.offers_reads)
             // A body checksum of 0 makes the name server skip its verification.
             .with("bodyCrc32", 0)
             .with_body(registration.body(topics, node.store.applied_index(), time_ms));
         for (field, value) in [
+            (
+                MEMBERSHIP,
+                membership.map(|members| json!(members).to_string()),
+            ),
             (TOPICS_FROM, range.from),
             (TOPICS_BEFORE, range.before),
             (GROUP_ADDRESS, node.config.group_address.clone()),

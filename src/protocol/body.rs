@@ -4,6 +4,7 @@
 //! missing. Output is compact, and has quoted keys unless a function documents otherwise.
 
 pub mod connections;
+pub mod dead_letters;
 pub mod groups;
 mod lenient;
 pub mod offsets;

@@ -207,6 +207,11 @@ pub fn dlq_topic(group: &str) -> String {
     format!("{DLQ_PREFIX}{group}")
 }
 
+/// Returns the group of a dead-letter topic, or `None` for any other topic.
+pub fn dlq_owner(topic: &str) -> Option<&str> {
+    topic.strip_prefix(DLQ_PREFIX)
+}
+
 /// Returns the name of a cluster's topic for reply messages.
 pub fn reply_topic(cluster: &str) -> String {
     format!("{cluster}_REPLY_TOPIC")

@@ -20,9 +20,6 @@ fn reason(code: i32) -> Option<&'static str> {
         }
         100..=102 | 219 => "only the nodes' built-in name servers store key-value configuration",
         225 => "update one group at a time with updateSubGroup",
-        306 => {
-            "there is nothing to do, because a queue index is deleted together with its messages"
-        }
         318 => "the name server has no run-time settings",
         354 | 355 | 200_056 => {
             "RocksDB is not used; exportMetadata writes topics and groups to a file"

@@ -7,7 +7,7 @@ use quorumlog_raft::sabotage::{self, Sabotage};
 
 use super::persist::shared::Shared;
 use super::state::State;
-use crate::protocol::names::{TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
+use crate::protocol::names::{TIMER_TOPIC, TRANSACTION_HALF_TOPIC, dlq_topic};
 
 impl Shared {
     /// Panics in a debug build if the state is inconsistent. The check examines at most `rows` rows
@@ -70,6 +70,10 @@ fn check_consumers(state: &State, rows: usize) {
     for topic in consumed.take(rows).chain(queues.map(|queue| &queue.topic)) {
         let exists = state.topics.by_name(topic).is_some();
         assert!(exists, "a group refers to the deleted topic {topic}");
+    }
+    for group in metadata.dead_letters.groups().take(rows) {
+        let first = metadata.dead_letters.iter_from(group, 0).next();
+        check_retained(state, &dlq_topic(group), 0, first.expect("no set is empty"));
     }
     for (group, topic, queue, popped) in metadata.popped.iter().take(rows) {
         let has_offset = state.pop_offset(group, topic, queue).is_some();

@@ -48,7 +48,8 @@ use crate::protocol::filter::Filter;
 use crate::protocol::message::Record;
 
 pub use self::format::command::{
-    Command, CommandOutcome, NodeInfo, SettingsSource, SubscriptionGroupConfig, TopicConfig,
+    Command, CommandOutcome, NodeInfo, PlacementChange, SettingsSource, SubscriptionGroupConfig,
+    TopicConfig,
 };
 pub use self::format::entry::{Deduplication, EntryBuilder, WriteOutcome, begin_epoch_payload};
 pub use self::format::pending::{PendingMessage, TimerKind};

@@ -56,3 +56,15 @@ tests:
         eval_time: 20m
         exp_samples:
           - {labels: '{alertname="QuorumlogWriteOutage",node_id="a"}', value: 1}
+
+  - name: waiting dead letters are reported across a failover, but resent dead letters are not
+    interval: 1m
+    input_series:
+      - {series: 'quorumlog_dead_letters{consumer_group="a",node="n0"}', values: 7x400 stale}
+      - {series: 'quorumlog_dead_letters{consumer_group="a",node="n1"}', values: _x403 7x400}
+      - {series: 'quorumlog_dead_letters{consumer_group="b",node="n0"}', values: 7x300 stale}
+    promql_expr_test:
+      - expr: count by (consumer_group) (ALERTS{alertname="QuorumlogDeadLettersWaiting",alertstate="firing"})
+        eval_time: 13h
+        exp_samples:
+          - {labels: '{consumer_group="a"}', value: 1}

@@ -33,7 +33,7 @@ export async function open(t, url, dir, options) {
       await page.setViewportSize({ width, height: 800 });
       await page.emulateMedia({ colorScheme });
       await page.screenshot({ path: `${dir}/${name}-${width}-${colorScheme}.png`, fullPage: true });
-      const tooWide = await page.$$eval("html, section, .scroll, .node, .card", all => all.filter(one => one.scrollWidth > one.clientWidth).map(one => one.innerText));
+      const tooWide = await page.$$eval("html, section, .tile, .node, .card", all => all.filter(one => one.scrollWidth > one.clientWidth).map(one => one.innerText));
       assert.deepEqual(tooWide, []);
     }
     assert.deepEqual(errors, []);

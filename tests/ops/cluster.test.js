@@ -32,13 +32,16 @@ test("the page of two broker groups", async t => {
     await says("#cluster", "covers only broker-a");
     await click("broker-b");
     await page.waitForURL(`${master.url}?topic=orders`);
-    await says("#view", "Topic orders\\s+messages\\s+1\\s");
+    await says("#view", "Topic orders\\s+Browse messages\\s+messages\\s+1\\s");
     await page.goto(own.url);
   });
 
   await t.test("without a login, the message browser reveals no content, key or id", async () => {
-    const { rows } = JSON.parse((await own.get("page/queue?topic=orders&queue=0&offset=0")).text);
-    assert.deepEqual(Object.keys(rows[0]).sort(), ["body_bytes", "offset", "stored_ms"]);
+    for (const start of ["queue=0&offset=0", "queue=all&time=0"]) {
+      const { text } = await own.get(`page/queue?topic=orders&${start}`);
+      assert.deepEqual(Object.keys(JSON.parse(text).rows[0]).sort(), ["body_bytes", "offset", "queue", "stored_ms"]);
+      assert.doesNotMatch(text, /position|order-/);
+    }
     await page.goto(`${own.url}?topic=orders&queue=0`);
     await says("#view", "content is hidden.*\\d+ B");
     await pictures("hidden-content", LOOKS.slice(3));

@@ -54,5 +54,5 @@ await patiently(() => {
   console.log(beside("curl", "--fail", "--noproxy", "*", "http://127.0.0.1:5557/readyz") + beside(...program, "status", "--namesrv", "broker:9876"));
 });
 for (const port of stage.ports) beside("bash", "-c", `: </dev/tcp/127.0.0.1/${port}`);
-console.log(beside(inside(stage.program[0]), "bench", "produce", "--warm-up", 0, "-d", 1));
+console.log(beside(inside(stage.program[0]), "bench", "produce", "--warm-up", 0, "-d", "1s"));
 stopAll();

@@ -28,7 +28,7 @@ async function measure(metricsExporterType, topics) {
   const group = await Group.prepare("cost", () => ({ metricsExporterType }));
   const [leader] = await group.start();
   const pids = group.nodes.map(node => node.process.pid).join();
-  const load = seconds => succeeds(leader.bench("-c", 64, "-i", 16, "-d", seconds, "--pids", pids, ...topics));
+  const load = seconds => succeeds(leader.bench("--connections", 64, "-i", 16, "-d", `${seconds}s`, "--pids", pids, ...topics));
   const scrape = () => metricsExporterType === "PROM" && Promise.all(group.nodes.map(node => node.get("metrics")));
   // Wait until all topics are created.
   await patiently(async () => assert.ok(JSON.parse(await load(3)).messages > 15000, "the machine is too busy"));

@@ -101,9 +101,9 @@ export class Node {
 
   report = async () => JSON.parse((await this.call(28, { report: "group" })).body);
 
-  send(topic, body, properties = {}, sysFlag = 0) {
+  send(topic, body, properties = {}, sysFlag = 0, queue = 0) {
     const i = Object.entries(properties).map(pair => `${pair.join("\x01")}\x02`).join("");
-    return this.call(310, { a: "shop", b: topic, c: "TBW102", d: 4, e: 0, f: sysFlag, g: Date.now(), h: 0, i }, body);
+    return this.call(310, { a: "shop", b: topic, c: "TBW102", d: 4, e: queue, f: sysFlag, g: Date.now(), h: 0, i }, body);
   }
 
   // Pulls from queue 0, and commits the next offset.
@@ -129,7 +129,7 @@ export class Node {
   // out on a busy machine, and the benchmark would start again at the first topic.
   makeManyTopics(seconds = 8) {
     return patiently(async () => {
-      await this.bench("--topic", "device", "--topics-each", 1000, "-c", 10, "-i", 100, "-s", 16, "-d", (seconds *= 2));
+      await this.bench("--topic", "device", "--topics-each", 1000, "--connections", 10, "-i", 100, "-s", 16, "-d", `${(seconds *= 2)}s`);
       const { count } = JSON.parse((await this.get("page/topics?q=device-")).text);
       if (count !== 10000) throw new Error(`${count} topics`);
     }, 180e3);

@@ -87,7 +87,7 @@ test("Prometheus scrapes a group under load", async t => {
   const [leader, follower, other] = await group.start();
   await everyKind(follower);
   t.after(await shop(leader));
-  await patiently(async () => assert.equal((await leader.bench("-c", 8, "-i", 8, "-d", 3)).status, 0));
+  await patiently(async () => assert.equal((await leader.bench("--connections", 8, "-i", 8, "-d", "3s")).status, 0));
 
   await t.test("sums over the nodes match the generated traffic", async () => {
     for (const [series, value] of Object.entries(TRUTHS)) await gives(`sum(${series}) == ${value}`);

@@ -98,7 +98,7 @@ export class Network {
     const log = `${this.dir}/${name}.log`;
     const child = this.start("unshare", ["--net", "--mount", "sh", "-ec", script, "sh", ...variables, ...command], log);
     return {
-      name, ip, log, pid: child.pid,
+      name, ip, log, link, pid: child.pid,
       filter: (...rules) => filter(child, rules),
       exec: (...args) => run("nsenter", ["--net", "--mount", "--target", child.pid, "env", "-i", ...variables, PROGRAM, ...args]),
       // Ends only the process. An open file keeps the namespace, which then refuses connections.

@@ -13,7 +13,7 @@ test("the page", async t => {
   t.after(stopAll);
   const group = await Group.prepare("page", () => ({ webShowMessages: true }));
   const [leader, own, other] = await group.start();
-  const { page, errors, says, pictures, click } = await open(t, own.url, group.dir);
+  const { page, errors, says, pictures, click } = await open(t, own.url, group.dir, { permissions: ["clipboard-read"] });
   // Checks the current view, and that its URL alone leads to the same view.
   const hasUrl = async (query, pattern) => {
     await says("#view", pattern);
@@ -30,7 +30,7 @@ test("the page", async t => {
 
   await t.test("empty", async () => {
     await says("#health", `Healthy.*${leader.name} leads, 3 of 3 in sync`);
-    await says("main", "None since.*median no sends.*None yet");
+    await says("main", "None since.*No consumer group is behind.*median no sends.*None yet");
     await pictures("empty", LOOKS.slice(2));
     await click("Topics");
     await says("#view", "No topic yet");
@@ -42,7 +42,8 @@ test("the page", async t => {
   t.after(await shop(own));
   await t.test("healthy", async () => {
     await says(".node.leader", `^${leader.name}`);
-    await says("#worst", "^invoicing is [0-9,]+ messages behind");
+    await says("#worst", "invoicing [0-9,]+ ▲ up [0-9,]+ in \\d+ s");
+    await says("#dead", "None waiting");
     await says("#rates", "Messages in\\s+[1-9].*Messages out\\s+[1-9].*Failed writes\\s+0");
     await says("#latency", "\\d m?s\\s.*\\s0 ms\\s+(\\d\\d:\\d\\d:\\d\\d\\s+){3}median [\\d.]+ m?s\\s+99th percentile [\\d.]+ m?s");
     await says("#lag .legend", [own, other].map(({ name }) => `${name} [\\d.]+ (Ki)?B`).sort().join("\\s+"));
@@ -88,6 +89,27 @@ test("the page", async t => {
     assert.equal((await own.get("page/queue?topic=parcels&offset=x")).status, 400);
   });
 
+  await t.test("a whole topic is browsed by time", async () => {
+    for (let n = 0; n < 45; n++) await own.send("scans", `scan ${n}`, {}, 0, (n * n) % 7 % 4);
+    const scans = (first, last) => patiently(async () =>
+      assert.deepEqual(await page.locator("summary code").allInnerTexts(), Array.from({ length: last - first + 1 }, (_, at) => `scan ${first + at}`)));
+    await page.goto(`${own.url}?topic=scans`);
+    await says("#view", "messages\\s+45");
+    for (const [name, ...range] of [["Browse messages", 25, 44], ["Older", 5, 24], ["Oldest", 0, 19], ["Newer", 20, 39], ["Newer", 40, 44]]) {
+      await click(name);
+      await scans(...range);
+    }
+    await pictures("whole-topic", LOOKS.slice(2));
+    const from = async time => JSON.parse((await own.get(`page/queue?topic=scans&queue=all&time=${time}`)).text).rows;
+    const first = await from(0);
+    assert.deepEqual((await from(first[10].stored_ms))[0], first.find(row => row.stored_ms === first[10].stored_ms));
+    await page.getByLabel("Time").fill("2999-01-01T00:00");
+    await page.getByText("Go to time").click();
+    await says("#view", "no message at or after");
+    await click("Older");
+    await scans(25, 44);
+  });
+
   await t.test("a consumer group opens to its members, lag, retries and dead letters", async () => {
     const sockets = [own.join("packer-1", "packing", "parcels", "*"), other.join(MARKUP, "packing", "parcels", "*")];
     await patiently(() => own.consume("packing", "parcels", 0, 5));
@@ -103,9 +125,46 @@ test("the page", async t => {
     await says(".dead", "1 dead letter in %DLQ%packing");
     await pictures("consumer-group", LOOKS.slice(2));
     await click("%DLQ%packing");
-    await click("Queue 0");
     await says("summary", "damaged");
     sockets.forEach(socket => socket.destroy());
+  });
+
+  await t.test("dead letters are on the overview, and the copied commands work in a shell", async () => {
+    const runCopied = async (words, more = "") => {
+      await page.locator(".command:visible", { hasText: words }).getByRole("button").click();
+      const line = await page.evaluate(() => navigator.clipboard.readText());
+      assert.doesNotMatch(line, /\n/, "a pasted line break would run the command");
+      const { status, text } = await run("sh", ["-c", line.replace("quorumlog", '"$0"').replace("--broker", `${more} --broker`), PROGRAM]);
+      assert.equal(status, 0, `${line}: ${text}`);
+      return text;
+    };
+    const name = "-y|false";
+    const consumer = leader.join("sorter", name, `%RETRY%${name}`, "*");
+    for (const body of ["torn", "wet", "lost"]) {
+      const { msgId } = await own.send("parcels", body);
+      await own.call(36, { group: name, offset: BigInt(`0x${msgId.slice(16)}`), delayLevel: -1, maxReconsumeTimes: 16 });
+    }
+    await click("Overview");
+    await says("#dead", "4 dead letters in 2 consumer groups");
+    await pictures("dead-letters", LOOKS.slice(2));
+    assert.match(await runCopied("dead-letter list"), /packing/);
+    await click("2 consumer groups");
+    await says("tbody", "^-y.*3 dead letters.*packing.*invoicing");
+    await click(name);
+    await runCopied("dead-letter list");
+    await click(`%DLQ%${name}`);
+    await page.click("#view summary");
+    await runCopied("dead-letter resend", "--yes");
+    await patiently(async () => assert.match((await own.get(`page/queue${new URL(page.url()).search}`)).text, /"is_waiting_letter":false/));
+    await page.reload();
+    await says("#view summary", "resent or purged");
+    await page.locator("#view summary").last().click();
+    await pictures("dead-letter", LOOKS.slice(2));
+    await page.goBack();
+    await says(".dead", "2 dead letters");
+    await runCopied("dead-letter purge", "--yes");
+    await says(".dead", "None waiting");
+    consumer.destroy();
   });
 
   await t.test("a message is found by keyboard, by key and by id, and its markup stays text", async () => {
@@ -163,6 +222,10 @@ test("the page", async t => {
     await says("#health", `Degraded.*leads, 2 of 3 in sync.*Start ${leader.name}`);
     await says(`#${leader.name}`, "unreachable");
     await says("#changes", "2 of 3 in sync.*refused.*3 of 3 in sync");
+    for (const chart of ["#latency", "#lag", "#worst", "#rates"]) {
+      await says(chart, `new leader: .*(${own.name}|${other.name}) at \\d`);
+      assert.ok(await page.locator(`${chart} path.mark`).count());
+    }
     await pictures("leader-killed");
     assert.match((await own.get("metrics")).text, /^quorumlog_leader_changes_total{.*} [1-9]/m);
   });
@@ -172,6 +235,7 @@ test("the page", async t => {
     await says("#health", "Unavailable.*Writes are refused because the majority is lost");
     await says("#refusals", "^Refused: too few replicas");
     await says("#rates", "Failed writes\\s+[1-9]");
+    assert.equal(await page.locator("#health .command").count(), 0, "recover is a last resort");
     await pictures("majority-lost");
   });
 
@@ -192,19 +256,50 @@ test("the page", async t => {
   });
 });
 
+test("the page of an idle group", async t => {
+  t.after(stopAll);
+  const group = await Group.prepare("idle");
+  const [leader, follower] = await group.start();
+  const { page, says, pictures } = await open(t, leader.url, group.dir);
+  await says("#lag .legend", `${follower.name} 0 B`);
+  await follower.kill();
+  await says(`#${follower.name}`, "unreachable");
+
+  await t.test("a dead follower is never shown without lag", async () => {
+    assert.doesNotMatch(await page.locator(`.branch:has(#${follower.name})`).innerText(), /no lag/);
+    await says("#lag .legend", `${follower.name} (unknown|[1-9])`);
+    await pictures("dead-follower", LOOKS.slice(2));
+  });
+
+  await t.test("no event is cut off", async () => {
+    follower.start();
+    await says("#health", "Healthy");
+    assert.equal(await page.$eval("#changes", list => list.scrollHeight - list.clientHeight), 0);
+  });
+
+  await t.test("a node in maintenance is marked", async () => {
+    const { text } = await run(PROGRAM, ["maintenance", "begin", follower.name, "--timeout", "1s", "--broker", `127.0.0.1:${leader.port}`]);
+    await says(`#${follower.name}`, "in maintenance").catch(() => assert.fail(text));
+    await says("#health .command", `maintenance end ${follower.name} --broker`);
+    await pictures("maintenance", LOOKS.slice(2));
+  });
+});
+
 test("the page of a master and a slave", async t => {
   t.after(stopAll);
   const { address } = await nameServer("pair-namesrv");
   const { dir, nodes: [master, slave] } = await Group.prepare("pair", store => ({ ...masterSlave(store), brokerName: "broker-a", namesrvAddr: address }));
   [master, slave].forEach(node => node.start());
-  const { page } = await open(t, slave.url, dir, { viewport: { width: 1280, height: 800 } });
+  const { page, errors, pictures } = await open(t, slave.url, dir, { viewport: { width: 1280, height: 800 } });
   const shows = async (name, pattern) => {
     const text = await patiently(async () => {
       const text = await page.locator("body").innerText();
       assert.match(text, new RegExp(pattern, "s"));
       return text;
     });
-    await page.screenshot({ path: `${dir}/${name}.png`, fullPage: true });
+    // Requests fail while the node starts, and a promotion restarts it.
+    assert.deepEqual(errors.splice(0).filter(error => !error.startsWith("Failed to load resource")), []);
+    await pictures(name, LOOKS.slice(2));
     assert.doesNotMatch(text.split("Last drill")[0], /\b(leader|learner|follower|term|n\d)\b(?!\.conf)/i);
   };
 

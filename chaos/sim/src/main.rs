@@ -14,7 +14,7 @@ use quorumlog_sim::plan::Plan;
 use quorumlog_sim::sweep::report::SeedResult;
 use quorumlog_sim::sweep::{self, Settings, Sweep, World};
 use quorumlog_sim::trace::Trace;
-use quorumlog_sim::{delivery, forks, links, master_slave, writes};
+use quorumlog_sim::worlds::{delivery, forks, groups, links, master_slave, writes};
 use tracing_subscriber::fmt::format::Writer;
 
 /// Path of the running executable. It stays valid after the file is replaced by a new build.
@@ -94,10 +94,11 @@ fn run_seed(args: Seed) -> std::io::Result<ExitCode> {
     let Seed { seed, settings, .. } = args;
     let trace = Arc::new(Trace::new(args.trace.as_deref())?);
     let line = match settings.world {
-        World::Raft => args.run(Plan::new, quorumlog_sim::world::run, &trace),
+        World::Raft => args.run(Plan::new, quorumlog_sim::worlds::raft::run, &trace),
         World::Delivery => args.run(delivery::plan::Plan::new, delivery::run, &trace),
         World::Writes => args.run(writes::plan::Plan::new, writes::run, &trace),
         World::Forks => args.run(forks::Plan::new, forks::run, &trace),
+        World::Groups => args.run(groups::Plan::new, groups::run, &trace),
         World::Links => args.run(links::Plan::new, links::run, &trace),
         World::MasterSlave => args.run(master_slave::plan::Plan::new, master_slave::run, &trace),
     };

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use self::report::{FLOORS, SeedResult, Totals};
-use crate::{delivery, forks, links, master_slave, writes};
+use crate::worlds::{delivery, forks, groups, links, master_slave, writes};
 
 /// The kind of group that a run simulates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -26,6 +26,8 @@ pub enum World {
     Forks,
     /// A group with one-way links, slow name lookups and leadership transfers
     Links,
+    /// Two groups with built-in and standalone name servers, and a group address
+    Groups,
 }
 
 /// Settings that determine a run together with its seed.
@@ -35,7 +37,7 @@ pub struct Settings {
     #[arg(long, value_enum, default_value_t = World::Raft)]
     pub world: World,
     /// Minimum length of a run in simulated seconds [default: 20 for raft, 40 for master-slave, 30
-    /// for delivery, 8 for writes, 6 for forks, 30 for links]
+    /// for delivery, 8 for writes, 6 for forks, 30 for links, 20 for groups]
     #[arg(long)]
     seconds: Option<u64>,
 }
@@ -50,6 +52,7 @@ impl Settings {
             World::Writes => 8,
             World::Forks => 6,
             World::Links => 30,
+            World::Groups => 20,
         })
     }
 
@@ -77,6 +80,7 @@ impl Settings {
             World::Delivery => totals.missing(delivery::FLOORS, &[]),
             World::Writes => totals.missing(writes::FLOORS, &[]),
             World::Forks => totals.missing(forks::FLOORS, &[]),
+            World::Groups => totals.missing(groups::FLOORS, &[]),
             World::Links => totals.missing(links::FLOORS, &[]),
         }
     }

@@ -11,7 +11,7 @@ use quorumlog::protocol::codes::request;
 use quorumlog_chaos::wire::{Connection, Frame, Message, Topic, code};
 use quorumlog_sim::clients::{connect, send_request};
 use quorumlog_sim::host::tcp::Buffers;
-use quorumlog_sim::writes::testbed::Testbed;
+use quorumlog_sim::worlds::writes::testbed::Testbed;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 

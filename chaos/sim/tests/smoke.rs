@@ -7,7 +7,7 @@ use quorumlog_sim::driver::Outcome;
 use quorumlog_sim::host::tcp::Firewall;
 use quorumlog_sim::plan::{Fault, FaultKind, LostFile, MAX_RATE, NORMAL_RATE, Plan};
 use quorumlog_sim::trace::Trace;
-use quorumlog_sim::{delivery, links, master_slave, world, writes};
+use quorumlog_sim::worlds::{delivery, groups, links, master_slave, raft, writes};
 
 /// Runs a plan that must have no violation, and returns its counters.
 fn passes<P, C>(run: fn(P, Arc<Trace>) -> Outcome<C>, plan: P) -> C {
@@ -29,7 +29,7 @@ fn light_plan(seed: u64, seconds: u64) -> Plan {
 
 #[test]
 fn a_short_raft_run_has_no_violation() {
-    let counts = passes(world::run, light_plan(2, 8));
+    let counts = passes(raft::run, light_plan(2, 8));
     assert!(counts.coverage.acknowledged > 50, "{counts:?}");
     assert!(counts.simulated_ms >= 8000, "{counts:?}");
 }
@@ -84,7 +84,7 @@ fn an_isolated_leader_with_a_slow_clock_serves_no_stale_reads() {
         faults: (1500..7000).step_by(1100).map(isolate_leader).collect(),
         ..light_plan(1, 12)
     };
-    let counts = passes(world::run, plan);
+    let counts = passes(raft::run, plan);
     assert!(counts.stranded >= 5, "{counts:?}");
     assert!(counts.coverage.leader_changes >= 5, "{counts:?}");
 }
@@ -112,7 +112,7 @@ fn a_node_that_loses_files_recovers_them() {
             .collect(),
         ..light_plan(50, 10)
     };
-    let counts = passes(world::run, plan);
+    let counts = passes(raft::run, plan);
     assert!(counts.ended_by_disk > 0, "{counts:?}");
 }
 
@@ -126,4 +126,11 @@ fn every_set_of_missing_links_that_drop_packets() {
 #[ignore]
 fn every_set_of_missing_links_that_reject_packets() {
     passes(links::run, links::Plan::of_all_links(Firewall::Rejects));
+}
+
+#[test]
+fn all_name_servers_agree_while_a_follower_is_cut_off_from_the_leader() {
+    for slave_read in [false, true] {
+        passes(groups::run, groups::Plan::of_cut_followers(slave_read));
+    }
 }

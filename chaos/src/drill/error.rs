@@ -52,7 +52,7 @@ pub enum DrillError {
     #[error("no name server responds: {0}")]
     Unreachable(WireError),
     /// No broker group matches the selection. Holds the registered broker names.
-    #[error("no such broker group; the name servers list [{0}]. Check --namesrv and --broker")]
+    #[error("no such broker group; the name servers list [{0}]. Check -n and --broker-name")]
     WhichBroker(String),
     /// All nodes of the named broker group have vanished from the name server.
     #[error("no node of broker {0} is registered, so its state is unknown; start its nodes")]

@@ -6,6 +6,9 @@
 //!
 //! A delay or a timeout is a violation only if the machine's speed does not explain it. A wrong
 //! response is a violation on any machine.
+//!
+//! The descriptions contain no downtime and no count of refusals, because the report states each of
+//! these figures once.
 
 use super::kind::Kind;
 use super::report::{Guarantee, Verdict, ms};
@@ -20,7 +23,11 @@ mod tests;
 
 /// Evaluates all guarantees specific to `kind`.
 pub fn promises(kind: Kind, done: &[Done], writes: &[Sample]) -> Vec<Guarantee> {
-    let mut promises = vec![service(kind.recovers_within_ms(), done)];
+    let mut resumes = service(kind.recovers_within_ms(), done);
+    if kind.ends_service() {
+        resumes.text = resumes.text.replace(", and", " of the repair, and");
+    }
+    let mut promises = vec![resumes];
     match kind {
         Kind::MajorityLoss => {
             promises.extend([writes_continue(done, writes), in_sync(done, writes)])
@@ -71,23 +78,13 @@ pub fn service(limit_ms: f64, done: &[Done]) -> Guarantee {
         [] => Verdict::Unjudged,
         _ => Verdict::of(done.iter().map(|one| recovery(limit_ms, one))),
     };
-    let away = done
+    let timely = done
         .iter()
-        .filter_map(|one| one.outage_ms)
-        .fold(0.0, f64::max);
-    let rejoin = done
-        .iter()
-        .filter_map(|one| one.rejoin)
-        .max()
-        .map_or(0.0, ms);
+        .filter(|one| recovery(limit_ms, one) == Verdict::Held);
     let found = match done.iter().find_map(|one| one.problem.as_ref()) {
         Some(problem) => problem.clone(),
         None if done.is_empty() => "no repetition completed".to_owned(),
-        None => format!(
-            "{0} of {0} repetitions recovered; the slowest took {away:.0} ms, and every node \
-             rejoined within {rejoin:.0} ms",
-            done.len()
-        ),
+        None => format!("in {} of {} repetitions", timely.count(), done.len()),
     };
     let text = format!(
         "Writes resume within {:.0} s, and every node rejoins",
@@ -124,14 +121,15 @@ fn writes_continue(done: &[Done], writes: &[Sample]) -> Guarantee {
     };
     let sum = sum(&times);
     let mut found = format!(
-        "{} writes acknowledged and {} refused during the fault",
-        sum.acknowledged, sum.refused
+        "in {} of {} repetitions",
+        times.len() - without_result,
+        times.len()
     );
-    if without_result > 0 {
-        found.push_str(&format!(
-            "; {without_result} of {} repetitions without an acknowledgement",
-            times.len()
-        ));
+    if sum.refused > 0 {
+        found += &format!(
+            "; {} of these writes were refused",
+            share(sum.refused, &sum)
+        );
     }
     let text = "Writes continue while a majority is available";
     Guarantee::new("unnoticed", text, verdict, found)
@@ -169,19 +167,18 @@ fn in_sync(done: &[Done], writes: &[Sample]) -> Guarantee {
         _ => Verdict::Held,
     };
     let mut found = format!(
-        "after the first refusal, {right} of {} writes were refused with the expected code and \
-         remark",
-        sum.total()
+        "{} of the writes after the first refusal",
+        share(right, &sum)
     );
-    if right < sum.total() {
-        found.push_str(&format!(
-            "; {} were acknowledged, {} were refused with another error, {} timed out, {} could \
-             not connect",
-            sum.acknowledged,
-            sum.refused - right,
-            sum.unknown,
-            sum.unreachable
-        ));
+    for (count, outcome) in [
+        (sum.acknowledged, "were acknowledged"),
+        (sum.refused - right, "got another error"),
+        (sum.unknown, "timed out"),
+        (sum.unreachable, "could not connect"),
+    ] {
+        if count > 0 {
+            found += &format!("; {} {outcome}", share(count, &sum));
+        }
     }
     if without_result > 0 {
         found.push_str(&format!("; {without_result} repetitions without a refusal"));
@@ -220,16 +217,27 @@ fn full(done: &[Done], writes: &[Sample]) -> Guarantee {
         0 => Verdict::Unjudged,
         _ => Verdict::Held,
     };
-    let mut found = format!("{all} writes refused with code 14");
+    let mut found = format!(
+        "in {} of {} repetitions",
+        refused.len() - none,
+        refused.len()
+    );
     if none > 0 {
-        found.push_str(&format!(
-            "; no refusal in {none} of {} repetitions: the leader had already transferred \
-             leadership, or its disk was not full enough",
-            refused.len()
-        ));
+        found += "; otherwise the leader had already transferred leadership, or its disk was not \
+                  full enough";
     }
     let text = "A leader with a full disk refuses writes and does not store them (code 14)";
     Guarantee::new("full", text, verdict, found)
+}
+
+/// Formats a part of all attempts as a percentage, which is 0 or 100 only if that is exact.
+fn share(part: u64, all: &Counts) -> String {
+    let percent = 100.0 * part as f64 / all.total() as f64;
+    match part {
+        0 => "0 %".to_owned(),
+        _ if part == all.total() => "100 %".to_owned(),
+        _ => format!("{:.1} %", percent.clamp(0.1, 99.9)),
+    }
 }
 
 fn is_refused_with(sample: &Sample, expected: i32) -> bool {

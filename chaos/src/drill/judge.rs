@@ -10,6 +10,7 @@ use self::claims::Claims;
 use super::report::{Guarantee, Totals, Verdict};
 use crate::checker::{self, Invariant, Options};
 use crate::history::{Event, Reply, What};
+use crate::measure::{Counts, Measured};
 
 /// How long a leader may still acknowledge writes after it loses its majority: the lease plus a
 /// margin.
@@ -81,7 +82,7 @@ pub fn judge(events: &[Event], claims: Claims, slowdown: f64, judged: &mut Judge
     judged.lost += report.lost as u64;
     let totals = &mut judged.totals;
     totals.acknowledged += report.coverage.acknowledged as u64;
-    totals.refused += refused(events);
+    totals.refused += Counts::of(&Measured::of(events).writes).refused;
     totals.unknown += report.coverage.unknown as u64;
     totals.unknown_found += report.coverage.unknown_found as u64;
     totals.read_back += report.coverage.records_drained as u64;
@@ -99,12 +100,6 @@ pub fn judge(events: &[Event], claims: Claims, slowdown: f64, judged: &mut Judge
         }
     }
     report.is_green()
-}
-
-/// Counts the refusals that a node sent. Failed connection attempts (code -1) are excluded.
-fn refused(events: &[Event]) -> u64 {
-    let answered = |event: &&Event| matches!(event.what, What::Fail { code, .. } if code != -1);
-    events.iter().filter(answered).count() as u64
 }
 
 fn commits(events: &[Event]) -> u64 {
@@ -193,8 +188,8 @@ impl Judged {
                  read back"
             ),
             "refusals" => format!(
-                "{wrong} of {refused} refusals incorrect; {unknown} attempts had an unknown \
-                 outcome, and {unknown_found} of them were stored"
+                "{wrong} incorrect responses; {refused} writes were refused; {unknown} had an \
+                 unknown outcome, and {unknown_found} of those were stored"
             ),
             "duplicates" => format!("{wrong} messages stored more often than allowed"),
             "order" => format!("{wrong} gaps or reorderings"),

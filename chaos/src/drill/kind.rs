@@ -132,23 +132,14 @@ impl Kind {
         [&[damage], damage.repaired_by()].concat()
     }
 
-    /// Returns whether the drill measures the longest gap between acknowledgements instead of the
-    /// time since the fault. This applies to drills in which service may be uninterrupted.
-    pub(crate) fn gap_counts(self) -> bool {
-        matches!(
-            self,
-            Kind::Transfer | Kind::RollingRestart | Kind::SlowDisk | Kind::FollowerLag
-        )
-    }
-
     /// Returns whether writes can resume only after the fault is repaired.
     pub(crate) fn ends_service(self) -> bool {
         matches!(self, Kind::MajorityLoss | Kind::PowerCut | Kind::DiskFull)
     }
 
-    /// Returns the limit for the write outage. It is measured from the fault, or from the start of
-    /// the repair if [`Kind::ends_service`]. The limit is generous: [`Kind::recovery_goal_ms`] is
-    /// the expected value.
+    /// Returns the limit for the downtime, or for the time from the start of the repair if
+    /// [`Kind::ends_service`]. The limit is generous: [`Kind::recovery_goal_ms`] is the expected
+    /// value.
     pub(crate) fn recovers_within_ms(self) -> f64 {
         match self {
             Kind::PowerCut => 30_000.0,

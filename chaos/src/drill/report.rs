@@ -1,5 +1,6 @@
 //! The drill report: `report.json` for programs and the self-contained `report.html` for operators.
-//! Both contain the same data. All times are in milliseconds.
+//! All times are in milliseconds. Each measured time has one name and one definition, which are
+//! stated here and copied to every output.
 
 mod html;
 #[cfg(test)]
@@ -19,7 +20,7 @@ use crate::measure::speed::Speed;
 use crate::measure::{Counts, End, Sample, percentile};
 
 /// Version of the report format. It increases with every incompatible change.
-pub const VERSION: u32 = 2;
+pub const VERSION: u32 = 3;
 
 /// The results of one invocation of `quorumlog drill`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -183,6 +184,8 @@ pub struct Statistic {
     pub id: String,
     /// Label shown to operators.
     pub text: String,
+    /// The definition of the measured time, which is the same in every drill.
+    pub definition: String,
     /// Number of repetitions in which this recovery time was measured.
     pub n: usize,
     /// Median of the measured times, in milliseconds.
@@ -215,9 +218,11 @@ pub struct Run {
     pub to_ms: f64,
     /// The affected nodes and their roles, such as `n1 (leader)`.
     pub hit: String,
-    /// Time in milliseconds from the start of the fault to the first acknowledged write that began
-    /// after the fault.
-    pub rto_write_ms: Option<f64>,
+    /// The downtime (RTO): the longest time without an acknowledged write, in milliseconds.
+    pub downtime_ms: Option<f64>,
+    /// Time in milliseconds from the start of the repair to the first acknowledged write. It is
+    /// measured only if writes may depend on the repair.
+    pub after_repair_ms: Option<f64>,
     /// Time in milliseconds from the start of the fault until a master stored a write again, with
     /// or without `SEND_OK`. Only a manual switch measures it.
     pub first_stored_ms: Option<f64>,
@@ -227,17 +232,11 @@ pub struct Run {
     /// Time in milliseconds from the acknowledgement of the oldest lost message until the fault had
     /// taken effect, or 0 if no message was lost.
     pub rpo_ms: Option<f64>,
-    /// Time in milliseconds from the first failed write to the next acknowledged write (OpenChaos's
-    /// RTO).
-    pub rto_openchaos_ms: Option<f64>,
-    /// Time in milliseconds from the start of the fault to the first successful linearizable read
-    /// that began after the fault.
-    pub rto_read_ms: Option<f64>,
+    /// Longest time without a successful linearizable read, in milliseconds.
+    pub read_pause_ms: Option<f64>,
     /// Time in milliseconds from the loss of the majority to the first refusal of a write that
     /// began after the loss.
     pub refusal_ms: Option<f64>,
-    /// Longest time without an acknowledged write, in milliseconds.
-    pub write_gap_ms: Option<f64>,
     /// Time in milliseconds from the start of the repair until all nodes have rejoined and caught
     /// up.
     pub rejoin_ms: Option<f64>,
@@ -250,7 +249,7 @@ pub struct Run {
     /// Number of sends for which an unordered producer returned an error after its retries.
     pub failed_sends: Option<u64>,
     /// Numbers of the probe's sends by outcome.
-    #[serde(flatten)]
+    #[serde(rename = "probe")]
     pub counts: Counts,
     /// Description of the failure, if the group did not recover in time.
     pub problem: Option<String>,
@@ -274,7 +273,7 @@ pub struct Answer {
 pub struct Totals {
     /// Number of acknowledged messages.
     pub acknowledged: u64,
-    /// Number of requests that a node refused.
+    /// Number of send attempts that a node refused.
     pub refused: u64,
     /// Number of send attempts with an unknown outcome.
     pub unknown: u64,
@@ -305,119 +304,105 @@ impl Report {
     }
 }
 
-/// Target in milliseconds for the time until the first refusal: `writeHoldTimeout`, which is how
-/// long a leader waits for an unreachable majority, plus 100 ms.
-const REFUSAL_GOAL_MS: f64 = 1_100.0;
-
-type Field = fn(&Run) -> Option<f64>;
-
-/// Computes the percentiles of every time that at least one repetition measured. `write` is the
-/// label for `rto_write_ms`. The goals are p99 targets for `rto_write_ms` and `write_gap_ms`.
-pub fn figures(
-    runs: &[Run],
-    write: &str,
-    write_goal: Option<f64>,
-    gap_goal: Option<f64>,
-) -> Vec<Statistic> {
-    let all: [(&str, &str, Field, Option<f64>); 8] = [
-        ("rto_write_ms", write, |run| run.rto_write_ms, write_goal),
-        (
-            "rpo_ms",
-            "Age of the oldest lost message at the fault (RPO)",
-            |run| run.rpo_ms,
-            None,
-        ),
-        (
-            "first_stored_ms",
-            "Fault to the first stored write, with or without SEND_OK",
-            |run| run.first_stored_ms,
-            None,
-        ),
-        (
-            "refusal_ms",
-            "Loss of the majority to the first refusal",
-            |run| run.refusal_ms,
-            Some(REFUSAL_GOAL_MS),
-        ),
-        (
-            "write_gap_ms",
-            "Longest time without an acknowledged write",
-            |run| run.write_gap_ms,
-            gap_goal,
-        ),
-        (
-            "rto_openchaos_ms",
-            "First failed write to the next acknowledged write (OpenChaos)",
-            |run| run.rto_openchaos_ms,
-            None,
-        ),
-        (
-            "rto_read_ms",
-            "Fault to the first up-to-date read",
-            |run| run.rto_read_ms,
-            None,
-        ),
-        (
-            "rejoin_ms",
-            "Repair until all nodes have caught up",
-            |run| run.rejoin_ms,
-            None,
-        ),
-    ];
-    let figure = |(id, text, field, goal)| figure(id, text, runs, field, goal);
-    all.into_iter().filter_map(figure).collect()
+/// A time that drills measure.
+pub struct Quantity {
+    /// The name of the field of [`Run`].
+    id: &'static str,
+    /// Label shown to operators.
+    pub name: &'static str,
+    definition: &'static str,
+    /// Returns the time in one repetition, if it was measured.
+    pub of: fn(&Run) -> Option<f64>,
 }
 
-/// Computes the percentiles of the applications' pauses. The goals are p99 targets for the
-/// unordered producer, and for the other applications.
-pub fn pauses(runs: &[Run], producer_goal: f64, goal: Option<f64>) -> Vec<Statistic> {
-    let all: [(&str, &str, Field, Option<f64>); 3] = [
-        (
-            "producer_pause_ms",
-            "Pause of the producer",
-            |run| run.producer_pause_ms,
-            Some(producer_goal),
-        ),
-        (
-            "ordered_pause_ms",
-            "Pause of the ordered producer",
-            |run| run.ordered_pause_ms,
-            goal,
-        ),
-        (
-            "consumer_pause_ms",
-            "Pause of the consumer",
-            |run| run.consumer_pause_ms,
-            goal,
-        ),
-    ];
-    let figure = |(id, text, field, goal)| figure(id, text, runs, field, goal);
-    all.into_iter().filter_map(figure).collect()
+/// All measured times, in the order of the output.
+pub const QUANTITIES: [Quantity; 10] = [
+    Quantity {
+        id: "downtime_ms",
+        name: "Downtime (RTO)",
+        definition: "the longest time without an acknowledged write",
+        of: |run| run.downtime_ms,
+    },
+    Quantity {
+        id: "producer_pause_ms",
+        name: "Producer pause",
+        definition: "the longest time without a successful unordered send",
+        of: |run| run.producer_pause_ms,
+    },
+    Quantity {
+        id: "ordered_pause_ms",
+        name: "Ordered producer pause",
+        definition: "the longest time without a successful send of one key",
+        of: |run| run.ordered_pause_ms,
+    },
+    Quantity {
+        id: "consumer_pause_ms",
+        name: "Consumer pause",
+        definition: "the longest time without a delivery from one queue",
+        of: |run| run.consumer_pause_ms,
+    },
+    Quantity {
+        id: "refusal_ms",
+        name: "Time to refuse",
+        definition: "from the loss of the majority to the first refusal",
+        of: |run| run.refusal_ms,
+    },
+    Quantity {
+        id: "after_repair_ms",
+        name: "Time to resume",
+        definition: "from the start of the repair to the first acknowledged write",
+        of: |run| run.after_repair_ms,
+    },
+    Quantity {
+        id: "first_stored_ms",
+        name: "Time to store",
+        definition: "from the fault to the first stored write, with or without SEND_OK",
+        of: |run| run.first_stored_ms,
+    },
+    Quantity {
+        id: "rpo_ms",
+        name: "Age of the loss",
+        definition: "from the acknowledgement of the oldest lost message to the fault",
+        of: |run| run.rpo_ms,
+    },
+    Quantity {
+        id: "read_pause_ms",
+        name: "Read pause",
+        definition: "the longest time without an up-to-date read",
+        of: |run| run.read_pause_ms,
+    },
+    Quantity {
+        id: "rejoin_ms",
+        name: "Time to catch up",
+        definition: "from the start of the repair until all nodes have caught up",
+        of: |run| run.rejoin_ms,
+    },
+];
+
+/// Computes the percentiles of every time that at least one repetition measured. Each time in
+/// `goals` is the target for the 99th percentile of that field.
+pub fn figures(runs: &[Run], goals: &Run) -> Vec<Statistic> {
+    let figure = |quantity| figure(quantity, runs, goals);
+    QUANTITIES.iter().filter_map(figure).collect()
 }
 
-/// Computes the percentiles of one field, or returns `None` if no repetition measured it.
-fn figure(
-    id: &str,
-    text: &str,
-    runs: &[Run],
-    field: impl Fn(&Run) -> Option<f64>,
-    goal_p99_ms: Option<f64>,
-) -> Option<Statistic> {
+fn figure(quantity: &Quantity, runs: &[Run], goals: &Run) -> Option<Statistic> {
     let micros: Vec<u64> = runs
         .iter()
-        .filter_map(field)
+        .filter_map(quantity.of)
         .map(|ms| (ms * 1000.0).round() as u64)
         .collect();
     let at = |percent| percentile(&micros, percent).map(|micros| micros as f64 / 1000.0);
     let p99_ms = at(99.0)?;
     Some(Statistic {
-        id: id.to_owned(),
-        text: text.to_owned(),
+        id: quantity.id.to_owned(),
+        text: quantity.name.to_owned(),
+        definition: quantity.definition.to_owned(),
         n: micros.len(),
         p50_ms: at(50.0)?,
         p99_ms,
         max_ms: at(100.0)?,
-        goal: goal_p99_ms.map(|goal| Goal {
+        goal: (quantity.of)(goals).map(|goal| Goal {
             p99_ms: goal,
             met: p99_ms <= goal,
         }),

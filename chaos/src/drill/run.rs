@@ -21,6 +21,9 @@ const BASELINE: Duration = Duration::from_millis(300);
 /// Maximum random extension, in milliseconds, of the fault-free time before each repetition, so
 /// that faults hit every point of the heartbeat interval.
 const JITTER_MS: usize = 200;
+/// Target in milliseconds for the time until the first refusal: `writeHoldTimeout`, which is how
+/// long a leader waits for an unreachable majority, plus 100 ms.
+const REFUSAL_GOAL_MS: f64 = 1_100.0;
 
 /// The steps in which drills differ. An error of any step aborts the drill.
 pub(super) trait Steps {
@@ -147,13 +150,10 @@ impl Steps for DrillState {
         done.by_command = self.group.by_commands();
         done.speed = self.speed();
         self.slowest = self.slowest.slowest(done.speed);
-        let by_all = self.meter.look_at_all(|all| seen(&done, all));
-        done.outage_ms = if self.kind.gap_counts() {
-            by_all.write_gap_ms
-        } else {
-            by_all.rto_write_ms
-        };
-        let run = self.meter.look(|measured| seen(&done, measured));
+        // The report shows the same times that the verdict uses.
+        let mut run = self.meter.look_at_all(|all| seen(&done, all));
+        done.outage_ms = run.after_repair_ms.or(run.downtime_ms);
+        run.counts = self.meter.look(|probe| seen(&done, probe)).counts;
         Ok((Run { from_ms, ..run }, done))
     }
 
@@ -178,46 +178,43 @@ impl Steps for DrillState {
     }
 }
 
-/// Computes the measurements of one repetition from the probe's samples since the fault.
+/// Computes the measurements of one repetition from the samples since the fault.
 pub(super) fn seen(done: &Done, measured: &Measured) -> Run {
     let to = done.until;
     let writes = since(&measured.writes, done.begun);
     let reads = since(&measured.reads, done.begun);
     // A command may run for a long time before and after its fault takes effect. Assume that the
     // fault happened at the start of the longest gap.
-    let damaged = |samples: &[Sample], from: From, to| {
+    let damaged = |from: From, to| {
         if done.by_command {
-            measure::longest_window(samples, from.start, to).map(|lost| lost.start.into())
+            measure::longest_window(writes, from.start, to).map(|lost| lost.start.into())
         } else {
             Some(from)
         }
     };
-    let recovery = |samples| {
-        let from = damaged(samples, done.recovers?, to)?;
-        measure::recovery(samples, from.start, from.effective).map(ms)
+    let after_repair = |repair: u64| {
+        let from = damaged(repair.into(), to)?;
+        measure::recovery(writes, from.start, from.effective).map(ms)
     };
     let refusal = |lost: &Lost| {
-        let from = damaged(writes, lost.from, lost.until)?;
+        let from = damaged(lost.from, lost.until)?;
         measure::time_to_refusal(writes, from.start, from.effective).map(ms)
-    };
-    let first_failure = || {
-        let from = damaged(writes, done.begun.into(), to)?;
-        measure::first_failure_to_success(writes, from.start, to).map(ms)
     };
     let counts = match &done.lost {
         Some(lost) => measure::counts(writes, lost.from.effective, lost.until),
         None => measure::counts(writes, done.begun, to),
     };
-    let gap = measure::longest_window(writes, done.begun, to);
+    let gap = |samples| {
+        measure::longest_window(samples, done.begun, to).map_or(0.0, |gap| ms(gap.length()))
+    };
     Run {
         from_ms: ms(done.begun),
         to_ms: ms(to),
         hit: done.hit.clone(),
-        rto_write_ms: recovery(writes),
-        rto_openchaos_ms: done.is_outage.then(first_failure).flatten(),
-        rto_read_ms: recovery(reads),
+        downtime_ms: Some(gap(writes)),
+        after_repair_ms: done.needed_repair.and_then(after_repair),
+        read_pause_ms: (!reads.is_empty()).then(|| gap(reads)),
         refusal_ms: done.lost.as_ref().and_then(refusal),
-        write_gap_ms: Some(gap.map_or(0.0, |gap| ms(gap.length()))),
         rejoin_ms: done.rejoin.map(ms),
         counts,
         problem: done.problem.clone(),
@@ -230,21 +227,16 @@ fn since(samples: &[Sample], from: u64) -> &[Sample] {
     &samples[samples.partition_point(|sample| sample.done < from)..]
 }
 
-/// Computes the statistics of all repetitions, with the labels and goals of `kind`.
+/// Computes the statistics of all repetitions, with the goals of `kind`.
 fn figures(kind: Kind, runs: &[Run]) -> Vec<Statistic> {
-    let write = if kind.ends_service() {
-        "Repair to the first acknowledged write"
-    } else {
-        "Fault to the first acknowledged write (RTO)"
-    };
     let goal = kind.recovery_goal_ms();
-    let gap_counts = kind.gap_counts();
-    report::figures(
-        runs,
-        write,
-        goal.filter(|_| !gap_counts),
-        goal.filter(|_| gap_counts),
-    )
+    let goals = Run {
+        downtime_ms: goal.filter(|_| !kind.ends_service()),
+        after_repair_ms: goal,
+        refusal_ms: Some(REFUSAL_GOAL_MS),
+        ..Run::default()
+    };
+    report::figures(runs, &goals)
 }
 
 #[cfg(test)]
@@ -254,26 +246,24 @@ mod tests {
     const MS: u64 = 1_000_000;
 
     #[test]
-    fn the_run_time_of_a_command_is_no_downtime() {
-        // The command runs from 100 to 5600 ms. Writes are unavailable from 1000 to 1400 ms.
+    fn downtime_is_the_time_without_writes_whenever_the_fault_and_the_repair_begin() {
+        // The fault begins at 100 ms. Writes are unavailable from 1000 to 1400 ms.
         let times = (0..=1000).step_by(10).chain((1400..=7000).step_by(10));
         let mut measured = measure::acknowledged_at(times);
         measured.reads = measured.writes.clone();
-        for (by_command, expected) in [(true, 400.0), (false, 5510.0)] {
-            let done = Done {
-                begun: 100 * MS,
-                recovers: Some(From {
-                    start: 100 * MS,
-                    effective: 5600 * MS,
-                }),
-                until: 7001 * MS,
-                by_command,
-                ..Done::default()
-            };
-            let run = seen(&done, &measured);
-            assert_eq!(run.write_gap_ms, Some(400.0));
-            assert_eq!(run.rto_write_ms, Some(expected), "{by_command}");
-            assert_eq!(run.rto_read_ms, Some(expected), "{by_command}");
+        for by_command in [true, false] {
+            for (needed_repair, after_repair_ms) in [(None, None), (Some(1300 * MS), Some(100.0))] {
+                let done = Done {
+                    begun: 100 * MS,
+                    needed_repair,
+                    until: 7001 * MS,
+                    by_command,
+                    ..Done::default()
+                };
+                let run = seen(&done, &measured);
+                assert_eq!([run.downtime_ms, run.read_pause_ms], [Some(400.0); 2]);
+                assert_eq!(run.after_repair_ms, after_repair_ms);
+            }
         }
     }
 }

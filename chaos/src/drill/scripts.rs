@@ -14,7 +14,7 @@ use crate::history::QUORUM_LOSS;
 use crate::measure::speed::Speed;
 use crate::measure::{self, LABEL, Measured, NODES};
 
-/// The interval in which a fault or a repair took effect. Recovery is measured from it.
+/// The interval in which a fault or a repair took effect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct From {
     /// Time just before the fault or repair was started, in nanoseconds since the history began.
@@ -50,14 +50,11 @@ pub struct Done {
     pub hit: String,
     /// Start of the first fault, in nanoseconds since the history began.
     pub begun: u64,
-    /// The event from which recovery is measured: the fault, or its repair if the service cannot
-    /// recover earlier.
-    pub recovers: Option<From>,
+    /// Start of the repair, if writes may be unable to resume without it.
+    pub needed_repair: Option<u64>,
     pub lost: Option<Lost>,
     /// The interval in which the fault was active and a majority was still available.
     pub damaged: Option<(u64, u64)>,
-    /// Whether the fault is expected to interrupt writes on all nodes.
-    pub is_outage: bool,
     /// Time in nanoseconds from the start of the repair until all nodes had caught up.
     pub rejoin: Option<u64>,
     /// End of the repetition, in nanoseconds since the history began.
@@ -137,16 +134,11 @@ async fn strike(
             _ => format!("{} ({who})", names(state, nodes)),
         },
         begun: damage.start,
-        is_outage: matches!(
-            kind,
-            Kind::LeaderKill | Kind::LeaderPause | Kind::LeaderIsolate | Kind::PowerCut
-        ),
         ..Done::default()
     };
     // A rolling restart starts each node again immediately.
     if !kind.ends_service() && kind != Kind::RollingRestart {
         done.problem = wait_acknowledged(state, damage.effective).await;
-        done.recovers = (!kind.gap_counts()).then_some(damage);
         sleep(AFTERWARDS).await;
     }
     sleep(hold.saturating_sub(begun.elapsed())).await;
@@ -154,7 +146,7 @@ async fn strike(
     done.damaged = Some((damage.effective, back));
     repair(state, kind.damage(), nodes, &mut done).await?;
     if kind.ends_service() {
-        done.recovers = Some(back.into());
+        done.needed_repair = Some(back);
         let waited = wait_acknowledged(state, back).await;
         done.problem = done.problem.or(waited);
     }
@@ -189,7 +181,7 @@ async fn majority_loss(state: &mut DrillState, leader: usize) -> Result<Done, Dr
     let mut done = Done {
         hit: format!("{} (followers)", names(state, &others)),
         begun: minority.start,
-        recovers: Some(back.into()),
+        needed_repair: Some(back),
         lost: Some(Lost {
             from: majority,
             until: back,

@@ -65,25 +65,6 @@ fn recovery_counts_only_acknowledgements_of_attempts_begun_after_the_fault() {
 }
 
 #[test]
-fn openchaos_measures_from_the_first_failure_to_the_next_success() {
-    for (name, of, expected) in [
-        ("nothing failed", vec![(11, 12, OK), (20, 21, OK)], None),
-        ("failed before", vec![(5, 6, LOST), (20, 21, OK)], None),
-        (
-            "failed, then acknowledged",
-            vec![(12, 62, LOST), (50, 51, OK), (60, 61, OK)],
-            Some(39),
-        ),
-        ("begun before it", vec![(12, 62, LOST), (11, 70, OK)], None),
-        ("a refusal", vec![(15, 16, NO), (20, 25, OK)], Some(10)),
-        ("after the run", vec![(100, 101, NO), (110, 111, OK)], None),
-    ] {
-        let got = first_failure_to_success(&samples(&of), 10, 100);
-        assert_eq!(got, expected, "{name}");
-    }
-}
-
-#[test]
 fn windows_are_the_times_without_an_acknowledgement() {
     let of = samples(&[
         (0, 2, OK),

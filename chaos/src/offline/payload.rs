@@ -57,6 +57,7 @@ pub enum Expected {
     /// Holds the pop time and the end of the invisible time.
     InFlight(i64, i64),
     Waiting,
+    DeadLetter,
 }
 
 /// The idempotency key of a write, with its session's window and its deadline.
@@ -76,6 +77,14 @@ pub struct WriteId {
 pub struct Placed {
     pub at: usize,
     pub record: Record,
+}
+
+/// The argument of [`Command::Place`].
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub enum PlacementChange {
+    BeginMaintenance(Vec<u64>),
+    EndMaintenance,
+    Transfer,
 }
 
 /// A state machine command. Only commands about topics, sessions and pending messages affect
@@ -128,6 +137,8 @@ pub enum Command {
     UnlockAll(String, String, Vec<String>),
     CommitPulled(String, (String, i64), i64, u64),
     Undecided(i64),
+    PurgeDeadLetters(String, Vec<i64>),
+    Place(u64, PlacementChange),
 }
 
 /// A value that fails to decode.
@@ -361,7 +372,7 @@ fn record(content: &Bytes, start: usize, fields: &mut Fields<'_>) -> Result<Plac
 /// Decodes a value that follows the version of the commands.
 fn versioned<T: DeserializeOwned>(content: &[u8]) -> Option<T> {
     let (version, command) = content.split_first()?;
-    decode(command).filter(|_| *version == 7)
+    decode(command).filter(|_| *version == 8)
 }
 
 /// A membership entry: its version, the sets of voters, and the address of each member.

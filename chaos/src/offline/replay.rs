@@ -193,7 +193,7 @@ impl Replay {
     fn requeue(&mut self, entry: &Entry, from: Requeue, copy: Placed) {
         let (pop_ms, until_ms) = match from.expected {
             Expected::InFlight(pop_ms, until_ms) => (Some(pop_ms), until_ms),
-            Expected::Waiting => (None, 0),
+            Expected::Waiting | Expected::DeadLetter => (None, 0),
         };
         let delivery = (from.message, pop_ms);
         let is_current = |changed: i64| until_ms == changed || until_ms == i64::MIN;

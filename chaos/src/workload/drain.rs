@@ -67,6 +67,9 @@ pub struct Drainer {
 }
 
 impl Drainer {
+    /// The consumer group of the pulls. A broker creates it at the first pull.
+    pub const GROUP: &str = "chaos_drain";
+
     /// Creates a drainer with a request timeout of 5 s and a `settle` time of 40 s.
     pub fn new(nodes: Vec<Node>, topic: &str, queues: i32) -> Drainer {
         Drainer {
@@ -164,7 +167,7 @@ impl Drainer {
             return Ok(ends);
         }
         for queue in 0..self.queues {
-            let pull = Pull::new("chaos_drain", &self.topic, queue, i64::from(i32::MAX));
+            let pull = Pull::new(Self::GROUP, &self.topic, queue, i64::from(i32::MAX));
             ends.push(connection.pull(&pull).await?.max);
         }
         Ok(ends)
@@ -208,7 +211,7 @@ impl Drainer {
         let connection = (environment.dial)(node.address, self.timeout)
             .await
             .map_err(wire)?;
-        let mut pull = Pull::new("chaos_drain", &self.topic, queue, i64::from(i32::MAX));
+        let mut pull = Pull::new(Self::GROUP, &self.topic, queue, i64::from(i32::MAX));
         let ends = connection.pull(&pull).await.map_err(wire)?;
         pull.offset = ends.min;
         let records = connection.pull_up_to(pull, ends.max).await.map_err(wire)?;

@@ -155,6 +155,11 @@ impl Group {
         self.inner.links.history().forks.subscribe()
     }
 
+    /// Returns the random id that all replicas of this log share, if this node knows it.
+    pub fn log_id(&self) -> Option<u64> {
+        self.inner.links.history().summary().log.map(|log| log.id)
+    }
+
     /// Returns whether a voter has another history, and the connected voters with this node's
     /// history are no majority. Such a node must not serve clients from its own state.
     pub fn is_forked_off(&self) -> bool {
@@ -538,6 +543,17 @@ impl Group {
         };
         let limit = (2 * self.inner.config.timers.election_max).clamp(HANDOVER, 4 * HANDOVER);
         let _ = timeout(limit, transfer).await;
+    }
+
+    /// Sets the voters that this node avoids as its successor when it stops or has a full disk.
+    /// They can still win an election.
+    pub fn avoid_successors(&self, nodes: BTreeSet<NodeId>) {
+        self.inner.transfers.avoided.send_replace(nodes);
+    }
+
+    /// Returns whether this node has lost data, and may not vote until its resync is complete.
+    pub fn needs_resync(&self) -> bool {
+        self.inner.log.needs_resync()
     }
 
     /// Transfers leadership to the voter `node`.

@@ -27,6 +27,7 @@ use bytes::BytesMut;
 use super::contents::{self, CheckPayload, Contents, has};
 use super::damaged;
 use super::error::{OfflineError, at};
+use super::progress::{Extent, OnProgress};
 use crate::env::{Files, LogFile};
 use crate::log::format::header::{self, HEADER_BYTES, Header, Mark};
 use crate::log::format::names::{
@@ -60,6 +61,7 @@ pub fn backup(
     from: &Path,
     to: &Path,
     check: CheckPayload<'_>,
+    progress: OnProgress<'_>,
 ) -> Result<Contents, OfflineError> {
     if let Err(error @ (OfflineError::NoLog(_) | OfflineError::Incomplete(_))) =
         contents::owner(files, from)
@@ -78,7 +80,7 @@ pub fn backup(
     check_target()?;
     let _lock = contents::lock(files, to)?;
     check_target()?;
-    let what = match copy(files, from, to, check) {
+    let what = match copy(files, from, to, check, progress) {
         Err(OfflineError::Damaged { what, .. }) => what,
         Err(OfflineError::Open(error)) if is_damage_in(from, &error) => error.to_string(),
         copied => return copied,
@@ -124,6 +126,7 @@ pub(super) fn copy(
     from: &Path,
     to: &Path,
     check: CheckPayload<'_>,
+    progress: OnProgress<'_>,
 ) -> Result<Contents, OfflineError> {
     let owner = contents::owner(files, from)?;
     contents::mark_unrecovered(files, to)?;
@@ -134,8 +137,9 @@ pub(super) fn copy(
             return Err(OfflineError::Resyncing(from.into()));
         }
         attempts.next();
-        copier.copy_log()?;
-        match contents::verify(files, to, owner.clone(), NODE_ID, check) {
+        let extent = Extent::of(files, from);
+        copier.copy_log(&mut |position| progress(extent.copied(position)))?;
+        match contents::verify(files, to, owner.clone(), NODE_ID, check, progress) {
             Err(OfflineError::Damaged { .. }) if !attempts.is_empty() => {}
             Err(OfflineError::Damaged { what, .. }) => {
                 let dir = from.into();
@@ -159,7 +163,8 @@ struct Copier<'a> {
 
 impl Copier<'_> {
     /// Makes one unverified copy, which replaces any earlier content of the target.
-    fn copy_log(&self) -> Result<(), OfflineError> {
+    /// `reached` receives the log position after each chunk.
+    fn copy_log(&self, reached: &mut dyn FnMut(Position)) -> Result<(), OfflineError> {
         let log = self.to.join(LOG);
         self.files.create_dir_all(&log).map_err(at(&log))?;
         self.remove_segments_except(&[]).map_err(at(&log))?;
@@ -175,7 +180,7 @@ impl Copier<'_> {
             let mut firsts = segment::list(self.files, &source).map_err(at(&source))?;
             let covered = firsts.partition_point(|first| *first <= start);
             firsts.drain(..covered.saturating_sub(1));
-            let is_complete = covered > 0 && self.copy_segments(&firsts, &mut sealed)?;
+            let is_complete = covered > 0 && self.copy_segments(&firsts, &mut sealed, reached)?;
             let newest = self.snapshot()?;
             let end = |snapshot: &Option<Checkpoint>| snapshot.as_ref().map(|found| found.mark.end);
             // If the snapshot is unchanged, retention is not the cause of a missing segment.
@@ -214,6 +219,7 @@ impl Copier<'_> {
         &self,
         firsts: &[Position],
         sealed: &mut BTreeSet<Position>,
+        reached: &mut dyn FnMut(Position),
     ) -> Result<bool, OfflineError> {
         for (number, &first) in firsts.iter().enumerate() {
             if sealed.contains(&first) {
@@ -231,7 +237,9 @@ impl Copier<'_> {
                 Some(next) => (*next, None),
                 None => valid_end(&source, &block, first).map_err(at(&path))?,
             };
-            self.copy_file(&name, &*source, &block, HEADER_BYTES + (end - first))?;
+            let len = HEADER_BYTES + (end - first);
+            let mut copied = |offset: u64| reached(first + offset.saturating_sub(HEADER_BYTES));
+            self.copy_file(&name, &*source, &block, len, &mut copied)?;
             if next.is_none() {
                 let path = self.to.join(&name);
                 self.raise_mark(&path, &block, end, last)
@@ -241,7 +249,7 @@ impl Copier<'_> {
             if next.is_some() {
                 sealed.insert(first);
                 if let Some(source) = self.open_source(&table)? {
-                    self.copy_file(&table, &*source, &[], u64::MAX)?;
+                    self.copy_file(&table, &*source, &[], u64::MAX, &mut |_| {})?;
                 }
             }
         }
@@ -290,6 +298,7 @@ impl Copier<'_> {
         source: &dyn LogFile,
         head: &[u8],
         len: u64,
+        copied: &mut dyn FnMut(u64),
     ) -> Result<(), OfflineError> {
         let (from, to) = (self.from.join(name), self.to.join(name));
         let copy = self.create(&to, head).map_err(at(&to))?;
@@ -302,6 +311,7 @@ impl Copier<'_> {
             }
             copy.write_all_at(&[&bytes], offset).map_err(at(&to))?;
             offset += bytes.len() as u64;
+            copied(offset);
         }
         // Drop the cached pages, so that verification reads what the disk has stored.
         let synced = copy.sync_data().and_then(|()| copy.forget_cached());

@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use super::error::{OfflineError, at};
+use super::progress::{Extent, OnProgress};
 use crate::env::{DirLock, Files};
 use crate::log::Identity;
 use crate::log::format::codec::decode_members;
@@ -82,6 +83,7 @@ pub(super) fn verify(
     identity: Identity,
     ignored: &str,
     check: CheckPayload<'_>,
+    progress: OnProgress<'_>,
 ) -> Result<Contents, OfflineError> {
     let (mut members, mut invalid) = (snapshot::members(files, dir), None);
     let mut visit = |entry: &Inspected<'_>| match entry.kind {
@@ -92,7 +94,11 @@ pub(super) fn verify(
         }
         _ => {}
     };
-    let report = inspect(dir, files, &mut visit)?;
+    let extent = Extent::of(files, dir);
+    let report = inspect(dir, files, &mut |entry| {
+        visit(entry);
+        progress(extent.verified(entry));
+    })?;
     let mut findings = report.findings.iter();
     let fatal = findings.find(|finding| finding.fatal && finding.path != dir.join(ignored));
     let marked = has(files, dir, DAMAGED)?.then(|| "it is a copy of a damaged log".to_string());

@@ -9,6 +9,7 @@ mod contents;
 mod damaged;
 mod error;
 mod new_log;
+mod progress;
 mod recovery;
 mod salvage;
 #[cfg(test)]
@@ -18,5 +19,6 @@ pub use self::backup::backup;
 pub use self::contents::{CheckPayload, Contents};
 pub use self::error::OfflineError;
 pub use self::new_log::NewLog;
+pub use self::progress::{Extent, OnProgress, Progress};
 pub use self::recovery::Recovery;
 pub use self::salvage::{DamagedLog, IntactEntry, read_intact};

@@ -16,6 +16,7 @@ use super::backup;
 use super::contents::{self, CheckPayload, Contents, has};
 use super::damaged;
 use super::error::{OfflineError, at};
+use super::progress::OnProgress;
 use crate::env::{DirLock, Env};
 use crate::group::RaftConfig;
 use crate::log::format::codec::{Kind, encode_members};
@@ -56,6 +57,7 @@ impl Recovery {
         env: &Env,
         source: Option<&Path>,
         check: CheckPayload<'_>,
+        progress: OnProgress<'_>,
     ) -> Result<Recovery, OfflineError> {
         let (files, dir) = (&*env.files, source.unwrap_or(&config.dir).to_path_buf());
         let owner = contents::owner(files, &dir)?;
@@ -76,7 +78,7 @@ impl Recovery {
         }
         config.group.clone_from(&owner.group);
         // The new generation needs no vote of the old one.
-        let contents = contents::verify(files, &dir, owner, VOTE, check)?;
+        let contents = contents::verify(files, &dir, owner, VOTE, check, progress)?;
         // Only the log names a master's slaves. A backup may be restored next to its running group.
         let members = (config.peers.len() == 1 && !is_copy).then_some(&contents.members);
         check_peers(&config, env, members, contents.last).await?;
@@ -107,10 +109,11 @@ impl Recovery {
         self,
         payload: Bytes,
         prepare: impl FnOnce() -> std::io::Result<()>,
+        progress: OnProgress<'_>,
     ) -> Result<String, OfflineError> {
         let (config, files, dir) = (&self.config, &*self.env.files, &self.config.dir);
         match &self.source {
-            Some(source) => drop(backup::copy(files, source, dir, &mut |_| Ok(()))?),
+            Some(source) => drop(backup::copy(files, source, dir, &mut |_| Ok(()), progress)?),
             None => contents::mark_unrecovered(files, dir)?,
         }
         damaged::set_backup_stamp(files, dir, false)?;

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-use super::{OfflineError, Recovery, backup};
+use super::{OfflineError, Progress, Recovery, backup};
 use crate::env::Files;
 use crate::env::faulty::FaultyFiles;
 use crate::group::RaftConfig;
@@ -19,7 +19,14 @@ const COPY: &str = "/data/backup";
 const RESTORED: &str = "/data/restored";
 
 fn back_up(files: &FaultyFiles) -> Result<(), OfflineError> {
-    backup(files, Path::new(DIR), Path::new(COPY), &mut |_| Ok(())).map(drop)
+    backup(
+        files,
+        Path::new(DIR),
+        Path::new(COPY),
+        &mut |_| Ok(()),
+        &mut |_| {},
+    )
+    .map(drop)
 }
 
 async fn recover(files: &FaultyFiles, dir: &str, from: Option<&str>) -> Result<(), OfflineError> {
@@ -27,9 +34,19 @@ async fn recover(files: &FaultyFiles, dir: &str, from: Option<&str>) -> Result<(
     let mut config = RaftConfig::voter("g", 2, &peers, "", Path::new(dir));
     config.segment_bytes = 1000;
     let env = env(files);
-    let planned = Recovery::plan(config, &env, from.map(Path::new), &mut |_| Ok(())).await?;
-    let executed = planned.execute(Bytes::from_static(b"epoch"), || Ok(()));
-    executed.await.map(drop)
+    let planned = Recovery::plan(
+        config,
+        &env,
+        from.map(Path::new),
+        &mut |_| Ok(()),
+        &mut |_| {},
+    )
+    .await?;
+    let payload = Bytes::from_static(b"epoch");
+    planned
+        .execute(payload, || Ok(()), &mut |_| {})
+        .await
+        .map(drop)
 }
 
 fn has(files: &FaultyFiles, dir: &str, name: &str) -> bool {
@@ -192,4 +209,26 @@ async fn damage_to_the_newest_entry_of_a_backup_is_not_taken_for_a_torn_tail() {
         matches!(restored, Err(OfflineError::Damaged { .. })),
         "{restored:?}"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backup_and_a_restore_report_each_pass_from_start_to_end() {
+    let (files, mut steps) = (intact_node().await, Vec::<Progress>::new());
+    let (copy, record) = (Path::new(COPY), &mut |step| steps.push(step));
+    let log = backup(&files, Path::new(DIR), copy, &mut |_| Ok(()), record).unwrap();
+    let peers = BTreeMap::from([(2, String::new())]);
+    let mut config = RaftConfig::voter("g", 2, &peers, "", Path::new(RESTORED));
+    config.segment_bytes = 1000;
+    let planned = Recovery::plan(config, &env(&files), Some(copy), &mut |_| Ok(()), record).await;
+    let executed = planned.unwrap().execute("epoch".into(), || Ok(()), record);
+    executed.await.unwrap();
+
+    let passes: Vec<_> = steps.chunk_by(|a, b| a.done < b.done).collect();
+    let verifies: Vec<_> = passes.iter().map(|pass| pass[0].is_verifying).collect();
+    assert_eq!(verifies, [false, true, true, false, true]);
+    for pass in passes {
+        let (first, last) = (pass[0], pass[pass.len() - 1]);
+        assert!(first.done < first.total, "{pass:?}");
+        assert_eq!((last.done, last.total), (log.bytes, log.bytes));
+    }
 }

@@ -73,6 +73,10 @@ async fn elect(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     };
     let to = to.ok_or_else(|| failed("no member of the group has this brokerId".to_string()))?;
     if to != node.id() {
+        if node.store.nodes_in_maintenance().contains(&to) {
+            let why = "the successor is in maintenance. Run `quorumlog maintenance end` first";
+            return Err(failed(why.to_string()));
+        }
         let group = &node.cluster.group;
         group
             .transfer_to(to)

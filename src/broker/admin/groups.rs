@@ -2,6 +2,9 @@
 //!
 //! A group that a consumer creates implicitly has the default settings.
 
+pub(super) mod dead_letters;
+mod resend_rules;
+
 use std::collections::BTreeMap;
 
 use serde_json::json;

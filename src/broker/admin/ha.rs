@@ -82,8 +82,8 @@ async fn add_slave(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
         && members.len() > SLAVES_MAX + replaced.len()
     {
         return Err(refuse(format!(
-            "the limit of {SLAVES_MAX} slaves is reached: remove lost slaves with mqadmin \
-             cleanBrokerMetadata"
+            "the limit of {SLAVES_MAX} slaves is reached: remove lost slaves with `quorumlog \
+             replica remove BROKER_ID`"
         ))
         .into());
     }

@@ -28,6 +28,7 @@ pub(super) const ENDPOINTS: &[&[Endpoint<Admin>]] = &[
     consume_stats::ENDPOINTS,
     controller::ENDPOINTS,
     groups::ENDPOINTS,
+    groups::dead_letters::ENDPOINTS,
     ha::ENDPOINTS,
     node_commands::ENDPOINTS,
     query_message::ENDPOINTS,

@@ -8,7 +8,7 @@ use super::Admin;
 use crate::api::Refusal;
 use crate::cluster::endpoint::{Endpoint, Prepared, admin};
 use crate::cluster::request::Request;
-use crate::config::live::{as_properties, read_changes};
+use crate::config::live::{OVERRIDDEN, as_properties, read_changes};
 use crate::protocol::codes::response;
 use crate::protocol::frame::Reply;
 use crate::store::Command;
@@ -25,7 +25,7 @@ fn update_config(_: &Admin, request: &Request) -> Result<Prepared, Refusal> {
     Ok(Command::SetConfig { changes, caller }.into())
 }
 
-fn config(node: &Admin, _: &Request) -> Result<Reply, Refusal> {
+fn config(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     let mut values = node.live().values();
     let leads = node.cluster.group.view().borrow().leader == Some(node.id());
     values.insert("brokerRole".into(), node.config.role(leads).into());
@@ -35,7 +35,12 @@ fn config(node: &Admin, _: &Request) -> Result<Reply, Refusal> {
     let text = as_properties(&values);
     let counter = crc32c::crc32c(text.as_bytes());
     let version = json!({"counter": counter, "stateVersion": 0, "timestamp": node.boot_ms});
-    Ok(Reply::new(response::SUCCESS)
-        .with("version", version)
-        .with_body(text))
+    let mut reply = Reply::new(response::SUCCESS).with("version", version);
+    if request.frame().header.ext.text(OVERRIDDEN).is_some() {
+        let changed = node.store.settings(|settings| settings.config.clone());
+        let mut configured = node.config.values();
+        configured.retain(|key, _| changed.contains_key(key));
+        reply = reply.with(OVERRIDDEN, as_properties(&configured));
+    }
+    Ok(reply.with_body(text))
 }

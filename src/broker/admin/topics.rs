@@ -10,9 +10,7 @@ use crate::api::{Cause, Refusal, RequestKind};
 use crate::broker::context::attributes;
 use crate::broker::context::topic_settings::settings;
 use crate::broker::retention::deletion::delete_expired;
-use crate::cluster::endpoint::{
-    Audience, Endpoint, Placement, Prepared, admin, admin_read, done, needs,
-};
+use crate::cluster::endpoint::{Audience, Endpoint, Prepared, admin, done, needs};
 use crate::cluster::request::Request;
 use crate::config::Config;
 use crate::protocol::body::{TopicSettings, from_json, json, topic_list, topic_table};
@@ -39,19 +37,19 @@ pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
     admin!(UPDATE_AND_CREATE_TOPIC => write create, Admin(create_topic)),
     admin!(DELETE_TOPIC_IN_BROKER => write delete, Admin(delete_topic)),
     admin!(UPDATE_AND_CREATE_TOPIC_LIST => write create_all, Admin(create_topics)),
-    // This is a no-op: queues are deleted with their topic, so there are never unused queues.
-    Endpoint::read(
-        RequestKind::Admin(code::CLEAN_UNUSED_TOPIC),
-        Placement::ThisNode,
-        Audience::Admin(needs::update_cluster),
-        &|_, _| admin_read(async { Ok(Reply::new(response::SUCCESS)) }),
-    ),
+    admin!(CLEAN_EXPIRED_CONSUMEQUEUE => read clean, Admin(update_cluster), ThisNode),
+    admin!(CLEAN_UNUSED_TOPIC => read clean, Admin(update_cluster), ThisNode),
     admin!(GET_SYSTEM_TOPIC_LIST_FROM_BROKER => read system_topics,
         Observer(list_topics), StaleRead)
     .expensive(),
     admin!(GET_ALL_TOPIC_CONFIG => read all_topics, Observer(list_topics), StaleRead).expensive(),
     admin!(GET_TOPIC_CONFIG => read one_topic, Client(use_topic), FreshOrLastKnown),
 ];
+
+/// Does nothing: a queue is deleted with its topic, and a queue index with its messages.
+fn clean(_: &Admin, _: &Request) -> Result<Reply, Refusal> {
+    Ok(Reply::new(response::SUCCESS))
+}
 
 fn create(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
     let asked = CreateTopic::read(&request.frame().header.ext)

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorumlog_raft::NodeId;
+use quorumlog_raft::sabotage::{self, Sabotage};
 use tokio::time::{Instant, sleep};
 
 use super::Clients;
@@ -54,6 +55,7 @@ pub(super) async fn push(node: &Clients, records: Vec<MemberRecord>) {
 
 fn exchange(node: &Clients, request: &MembersRequest) -> Outcome {
     let response = update(node, |shared| match request {
+        _ if sabotage::on(Sabotage::MembersNotShared) => ClientResponse::Done,
         MembersRequest::Push(records) => {
             shared.merge(records.iter().cloned());
             ClientResponse::Done

@@ -1,5 +1,6 @@
 //! The context of all handlers: configuration, replicated state, cluster access and reads.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,6 +59,15 @@ macro_rules! impl_feature {
 }
 pub(crate) use impl_feature;
 
+/// The findings of leader placement.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PlacementStatus {
+    /// The names of the group's preferred leaders, best first.
+    pub preferred: Vec<String>,
+    /// The reason why the leadership does not move, if it should move.
+    pub obstacle: Option<String>,
+}
+
 /// The part of a node that all features share.
 pub struct Context {
     /// The configuration from the file, without run-time changes. `Context::live` includes them.
@@ -71,6 +81,10 @@ pub struct Context {
     pub(crate) long_polls: Arc<LongPolls>,
     pub(crate) disk_reads: DiskReads,
     pub(crate) traffic: Arc<Traffic>,
+    /// The latest findings of leader placement, for the status report of a leader.
+    pub(crate) placement_status: RwLock<PlacementStatus>,
+    /// The conflict with another broker group that each name server reports, by its address.
+    pub(crate) name_conflicts: RwLock<BTreeMap<String, String>>,
     blocking_threads: Semaphore,
     /// The start time of this node, in ms since the Unix epoch.
     pub(crate) boot_ms: i64,
@@ -88,6 +102,8 @@ impl Context {
                 cluster.limits.queued_reads.clone(),
             ),
             traffic: Arc::default(),
+            name_conflicts: RwLock::default(),
+            placement_status: RwLock::default(),
             boot_ms,
             started: Instant::now(),
             store: cluster.store.clone(),

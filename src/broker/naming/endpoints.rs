@@ -5,11 +5,14 @@
 use std::collections::BTreeSet;
 
 use quorumlog_raft::WriteKind;
+use serde::de::DeserializeOwned;
 use serde_json::json;
 use tokio::time::Instant;
 
 use super::Naming;
-use super::registry::{Registrant, TopicRange, group_of};
+use super::claims::Claim;
+use super::registry::{Registrant, TopicRange};
+use super::rule::{LEADER_ID, group_of};
 use super::server::NameServer;
 use super::{key_values, local_group};
 use crate::api::{Cause, ClientResponse, Listener, Outcome, Refusal, RequestKind, RouteRequest};
@@ -33,6 +36,16 @@ pub(crate) const TOPICS_BEFORE: &str = "topicsBefore";
 pub(crate) const LOST_MAJORITY: &str = "lostMajority";
 /// Extension field of a registration that sets [`Registrant::group_address`].
 pub(crate) const GROUP_ADDRESS: &str = "groupAddress";
+/// Extension field of a registration that sets [`Registrant::offers_reads`].
+pub(crate) const OFFERS_READS: &str = "offersReads";
+/// Extension field of a registration with [`Registrant::membership`] as JSON.
+pub(crate) const MEMBERSHIP: &str = "membership";
+/// Extension field of `QUERY_DATA_VERSION` with a [`Claim`] as JSON.
+pub(crate) const CLAIM: &str = "claim";
+/// Extension field of the reply to a claim, with the description of a conflict.
+pub(crate) const CONFLICT: &str = "conflict";
+/// The maximum length of a field with JSON, in bytes.
+const JSON_FIELD_BYTES_MAX: usize = 16 * 1024;
 /// Extension field of the reply to `QUERY_DATA_VERSION`, which RocketMQ's name server does not
 /// send.
 pub(crate) const IS_QUORUMLOG: &str = "quorumlog";
@@ -230,13 +243,29 @@ fn config(server: &impl NameServer, _: &Request) -> Result<Reply, Refusal> {
 
 /// Removes a topic from the routes of remote brokers only. The local group's route is removed with
 /// the topic itself.
+///
+/// Tools send this request after they have deleted the topic at each listed master. It fails if
+/// they have missed a group, because the topic would return with that group.
 fn delete_topic(server: &impl NameServer, request: &Request) -> Result<Reply, Refusal> {
     let ext = &request.frame().header.ext;
     let cluster = ext.text("clusterName").filter(|name| !name.is_empty());
     server
         .registry()
         .delete_topic(ext.text("topic").unwrap_or_default(), cluster);
-    Ok(success())
+    let mut missed = server.registry().lost();
+    let brokers = server.brokers().into_iter();
+    let leaderless = brokers.filter(|broker| !broker.addresses.contains_key(&LEADER_ID));
+    missed.extend(leaderless.map(|broker| format!("{}/{}", broker.cluster, broker.name)));
+    missed.retain(|group| cluster.is_none_or(|name| group.starts_with(&format!("{name}/"))));
+    if missed.is_empty() {
+        return Ok(success());
+    }
+    let remark = format!(
+        "the topic can return, because these broker groups are down or have no master: {}. Delete \
+         it again when they are back, or remove a lost group with `quorumlog broker-group forget`",
+        missed.join(", ")
+    );
+    Err((response::SYSTEM_ERROR, remark).into())
 }
 
 /// Removes or restores a broker's write permission. The local group stores the change in its log
@@ -286,6 +315,16 @@ fn permission_set(request: &Request, topic_count: usize) -> Reply {
     success().with(field, topic_count)
 }
 
+/// Decodes an optional extension field that contains JSON.
+fn json_field<T: DeserializeOwned>(request: &Request, name: &str) -> Result<Option<T>, Refusal> {
+    let invalid = || Cause::Malformed.refusal(format!("the field {name} is invalid or too long"));
+    match request.frame().header.ext.text(name) {
+        None => Ok(None),
+        Some(text) if text.len() > JSON_FIELD_BYTES_MAX => Err(invalid()),
+        Some(text) => serde_json::from_str(text).map_err(|_| invalid()),
+    }
+}
+
 fn registrant(request: &Request) -> Result<Registrant, Refusal> {
     let ext = &request.frame().header.ext;
     let text = |name| ext.required(name).map(str::to_string);
@@ -302,6 +341,8 @@ fn registrant(request: &Request) -> Result<Registrant, Refusal> {
         },
         lost_majority: ext.bool(LOST_MAJORITY)?.unwrap_or(false),
         group_address: text(GROUP_ADDRESS).ok(),
+        offers_reads: ext.bool(OFFERS_READS)?.unwrap_or(true),
+        membership: json_field(request, MEMBERSHIP)?,
     })
 }
 
@@ -377,7 +418,15 @@ fn data_version(server: &impl NameServer, request: &Request) -> Result<Reply, Re
         .term_of(text("brokerName"), text("brokerAddr"));
     let body =
         term.map(|term| json!({"counter": 0, "stateVersion": term, "timestamp": 0}).to_string());
-    Ok(success()
+    let mut reply = success();
+    if let (Some(claim), Some(client)) = (json_field(request, CLAIM)?, &request.channel) {
+        let (local, now) = (server.local_group().map(Claim::of), Instant::now());
+        let claims = &mut server.registry().claims;
+        if let Some(conflict) = claims.record(client.id(), claim, local.as_ref(), now) {
+            reply = reply.with(CONFLICT, conflict);
+        }
+    }
+    Ok(reply
         .with("changed", "true")
         .with(IS_QUORUMLOG, true)
         .with_body(body.unwrap_or_default()))

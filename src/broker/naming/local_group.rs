@@ -99,6 +99,7 @@ impl ClusterSnapshot {
         if let Some(leader) = group.connectivity().active_leader() {
             view.leader = Some(leader);
             cut_off = &group.connectivity().cut_off_from(leader) | &unreachable;
+            cut_off.extend(node.store.nodes_in_maintenance());
             for nodes in [&mut unreachable, &mut stopped, &mut cut_off] {
                 nodes.remove(&leader);
             }

@@ -9,9 +9,11 @@
 //! - Remote brokers (`naming::registry`) register over a connection, as they do with RocketMQ.
 //!
 //! The built-in name server has both kinds, and `quorumlog namesrv` has only remote brokers.
+//! `rule` chooses the addresses for both kinds, and `claims` detects groups that share a name.
 //! `endpoints` holds the request table for both. `registration` and `queues` are the broker's side
 //! of the name servers in `namesrvAddr`.
 
+mod claims;
 mod endpoints;
 mod key_values;
 mod layout;
@@ -20,6 +22,7 @@ mod queues;
 mod registration;
 mod registry;
 mod route;
+mod rule;
 mod server;
 mod state;
 pub(super) mod system_topics;
@@ -28,9 +31,11 @@ use std::sync::Arc;
 
 use quorumlog_raft::tasks::Tasks;
 
+pub(crate) use self::claims::{CLAIM_INTERVAL, Claim};
 pub(crate) use self::endpoints::{
-    ALL_TOPICS, ALLOWS_PARTIAL, GROUP_ADDRESS, IS_QUORUMLOG, LOCAL_GROUP_ENDPOINTS, LOST_MAJORITY,
-    TOPICS_BEFORE, TOPICS_FROM, WAS_REPLICATED, common_endpoints,
+    ALL_TOPICS, ALLOWS_PARTIAL, CLAIM, CONFLICT, GROUP_ADDRESS, IS_QUORUMLOG,
+    LOCAL_GROUP_ENDPOINTS, LOST_MAJORITY, MEMBERSHIP, OFFERS_READS, TOPICS_BEFORE, TOPICS_FROM,
+    WAS_REPLICATED, common_endpoints,
 };
 pub(crate) use self::layout::relay_recall;
 pub(crate) use self::queues::read_queues;

@@ -8,7 +8,7 @@ use futures_util::future::select_ok;
 use tokio::time::timeout;
 
 use super::Naming;
-use super::registry::group_of;
+use super::rule::group_of;
 use crate::client::{ClientError, Connector, TopicRoute};
 use crate::protocol::body::{MessageQueue, RouteBroker};
 use crate::protocol::codes::response;

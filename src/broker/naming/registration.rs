@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::local_group::ClusterSnapshot;
-use super::registry::{TopicRange, UNREACHABLE_AFTER};
+use super::registry::{Membership, TopicRange, UNREACHABLE_AFTER};
 use super::route::RouteInputs;
 use crate::broker::context::Context;
 use crate::broker::context::topic_settings::settings;
@@ -39,15 +39,19 @@ pub(crate) struct Registration {
     /// Whether the node was the last leader, and has given up broker 0 for lack of a majority. For
     /// a write front, whether the node reaches no leader.
     pub lost_majority: bool,
+    /// Whether routes list this follower beside a serving leader.
+    pub offers_reads: bool,
+    /// The group's members, if this node is an elected leader.
+    pub membership: Option<Membership>,
     /// The number of peers that have been unreachable for each of several times. A change causes a
     /// new registration.
     lost_peers: [usize; 3],
     term: u64,
     /// The topics, sorted by name.
     topics: Arc<[TopicSettings]>,
-    /// The version of the store's topics, the broker permission and the number of voters that
-    /// `topics` was built from.
-    source: (u64, u32, usize),
+    /// The version of the store's topics, the broker permission, `autoCreateTopicEnable` and the
+    /// number of voters that `topics` was built from.
+    source: (u64, u32, bool, usize),
 }
 
 impl Registration {
@@ -60,7 +64,8 @@ impl Registration {
         previous: Option<&Registration>,
     ) -> Registration {
         let version = node.store.topics_version();
-        let source = (version, node.live().permission, inputs.voters().len());
+        let (config, voters) = (inputs.config, inputs.voters().len());
+        let source = (version, config.permission, config.auto_create_topic, voters);
         Registration {
             broker: match name {
                 BrokerName::Group => node.config.broker_name.clone(),
@@ -69,6 +74,8 @@ impl Registration {
             id,
             address: address.to_string(),
             lost_majority: false,
+            offers_reads: true,
+            membership: None,
             lost_peers: [0; 3],
             term: inputs.view.term,
             // Listing 100,000 topics takes too long to repeat it, or to do it on the runtime.
@@ -171,6 +178,8 @@ pub(crate) fn registration(
     // The leader's topics replace the name server's list, so they must be up to date.
     (!leads || view.ready).then(|| Registration {
         lost_majority: led && !has_majority,
+        offers_reads: inputs.offers_reads(own, inputs.is_cut_off()),
+        membership: (leads && !node.config.is_master_slave()).then(|| inputs.membership()),
         ..build(if leads { 0 } else { own.broker_id }, &own.address)
     })
 }
@@ -178,6 +187,7 @@ pub(crate) fn registration(
 /// Returns the topics to register under a broker name, sorted by name.
 fn topics_of(node: &Context, inputs: &RouteInputs<'_>, name: BrokerName) -> Arc<[TopicSettings]> {
     let mut topics = node.store.topics();
+    topics.retain(|topic| inputs.is_routed(&topic.name));
     if name == BrokerName::Front {
         topics.retain(|topic| inputs.has_fronts(topic));
         topics.iter_mut().for_each(|topic| topic.perm = PERM_WRITE);

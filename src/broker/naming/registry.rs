@@ -1,14 +1,18 @@
 //! The registry of remote brokers and their topics. Pure state, without I/O.
 //!
 //! It follows RocketMQ's `RouteInfoManager`, and also understands write fronts: while a group has a
-//! live front, all of its fronts stay in the routes, so that queue selectors keep their mapping.
+//! live front, the fronts of all its voters stay in the routes. [`rule`] chooses the addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::time::Duration;
 
+use quorumlog_raft::sabotage::{self, Sabotage};
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use super::claims::Claims;
+use super::rule::{self, Condition, Follower, Front, Leader, group_of};
 use crate::protocol::body::{RegisteredTopic, RegisteredTopics, RouteBroker};
 use crate::protocol::names::FRONT;
 use crate::protocol::permission::PERM_WRITE;
@@ -35,6 +39,18 @@ pub(crate) struct TopicRange {
     pub before: Option<String>,
 }
 
+/// The members of a group that elects its leader, according to that leader. A removed node may not
+/// know of its removal, and a node that is down cannot register.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Membership {
+    /// The client addresses of the voters and the learners.
+    pub addresses: BTreeSet<String>,
+    /// The names of the voters' write fronts.
+    pub fronts: BTreeSet<String>,
+    pub leader_front: String,
+}
+
 /// The identity that a broker sends with its registration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Registrant {
@@ -54,6 +70,9 @@ pub(crate) struct Registrant {
     pub lost_majority: bool,
     /// The address that routes contain instead of the members' addresses (`brokerGroupAddress`).
     pub group_address: Option<String>,
+    /// See [`Follower::offers_reads`].
+    pub offers_reads: bool,
+    pub membership: Option<Membership>,
 }
 
 /// The reason for the rejection of a registration.
@@ -84,10 +103,21 @@ struct Member {
     /// See [`Registrant::lost_majority`].
     lost_majority: bool,
     group_address: Option<String>,
+    offers_reads: bool,
     sends_heartbeats: bool,
     /// Whether the member's heartbeats stopped [`SILENT_AFTER`] ago, for example because its
     /// machine is off.
     is_silent: bool,
+}
+
+impl Member {
+    fn condition(&self) -> Condition {
+        match (self.is_unreachable, self.lost_majority) {
+            (true, _) => Condition::Unreachable,
+            (false, true) if !sabotage::on(Sabotage::RegisteredCutOff) => Condition::CutOff,
+            (false, _) => Condition::Serving,
+        }
+    }
 }
 
 /// All members that share a broker name.
@@ -100,6 +130,41 @@ struct Broker {
     read_only: bool,
     /// The connection of the broker's first registration, until its last part has arrived.
     first_connection: Option<u64>,
+    /// The membership in the latest registration of broker 0.
+    membership: Option<Membership>,
+}
+
+impl Broker {
+    /// Returns the addresses for a topic's route. Silent members are omitted unless all members are
+    /// silent, because consumers turn to a slave only when the route has no master.
+    fn routed_addresses(&self) -> BTreeMap<u64, String> {
+        let all_silent = self.members.values().all(|member| member.is_silent);
+        let is_present = |member: &Member| all_silent || !member.is_silent;
+        let master = self
+            .members
+            .get(&MASTER)
+            .filter(|member| is_present(member));
+        let former_leaders = self.members.values().filter(|member| member.lost_majority);
+        let leader = master.or(former_leaders.max_by_key(|member| member.term));
+        let leader = leader.map(|member| Leader {
+            address: &member.address,
+            is_serving: member.condition() == Condition::Serving,
+        });
+        let membership = self.membership.as_ref();
+        let followers = self
+            .members
+            .iter()
+            .filter(|(id, member)| **id != MASTER && is_present(member))
+            .map(|(id, member)| Follower {
+                id: *id,
+                address: &member.address,
+                offers_reads: member.offers_reads
+                    && membership.is_none_or(|known| known.addresses.contains(&member.address)),
+            });
+        let first = self.members.values().next();
+        let group_address = first.and_then(|member| member.group_address.as_deref());
+        rule::addresses(group_address, leader, followers)
+    }
 }
 
 /// Topic settings, keyed by topic name and then by broker name.
@@ -114,6 +179,7 @@ pub(crate) struct Registry {
     lost: BTreeMap<String, String>,
     /// The broker names that have had several concurrent members, at most [`LOST_MAX`].
     replicated: BTreeSet<String>,
+    pub(super) claims: Claims,
 }
 
 impl Registry {
@@ -131,6 +197,9 @@ impl Registry {
         let broker = self.brokers.entry(registrant.name.clone()).or_default();
         self.lost.remove(&registrant.name);
         broker.cluster = registrant.cluster;
+        if registrant.id == MASTER {
+            broker.membership = registrant.membership;
+        }
         // Remove the address's old entry if a master became a slave, or a slave became the master.
         broker
             .members
@@ -144,6 +213,7 @@ impl Registry {
             is_unreachable: false,
             lost_majority: registrant.lost_majority,
             group_address: registrant.group_address,
+            offers_reads: registrant.offers_reads,
             // A quorumlog node sends heartbeats from its first registration on.
             sends_heartbeats: registrant.lists_all_topics,
             is_silent: false,
@@ -233,6 +303,7 @@ impl Registry {
     /// Removes the brokers that registered on a connection that has closed.
     pub fn connection_closed(&mut self, connection: u64) {
         self.retain(|_, member| member.connection != connection);
+        self.claims.connection_closed(connection);
     }
 
     /// Records a heartbeat for the brokers that registered on `connection`.
@@ -270,8 +341,9 @@ impl Registry {
         }
         let gone = self
             .brokers
-            .keys()
-            .filter(|name| self.serving(name).is_none());
+            .iter()
+            .filter(|(name, broker)| broker.members.is_empty() && self.serving(name).is_none())
+            .map(|(name, _)| name);
         for name in Vec::from_iter(gone.cloned()) {
             if let Some(broker) = self.brokers.remove(&name)
                 && group_of(&name) == name
@@ -309,8 +381,13 @@ impl Registry {
 
     /// Returns the sorted names of the topics that have a route in one cluster, or in any.
     pub fn topics(&self, cluster: Option<&str>) -> Vec<String> {
-        let is_wanted =
-            |name: &&String| cluster.is_none_or(|wanted| self.brokers[*name].cluster == wanted);
+        let served: BTreeSet<String> = self
+            .brokers()
+            .into_iter()
+            .filter(|broker| cluster.is_none_or(|wanted| broker.cluster == wanted))
+            .map(|broker| broker.name)
+            .collect();
+        let is_wanted = |name: &&String| served.contains(*name);
         let has_route = |topic: &&String| self.settings_by_broker(topic).keys().any(is_wanted);
         self.topics.keys().filter(has_route).cloned().collect()
     }
@@ -334,17 +411,31 @@ impl Registry {
                 settings_by_broker.insert(name, settings);
             } else if let Some(settings) = brokers.get(group).filter(|topic| accepts_writes(topic))
             {
-                settings_by_broker
-                    .extend(self.fronts_of(group).map(|(front, _)| (front, settings)));
+                settings_by_broker.extend(
+                    self.fronts_of(group)
+                        .into_iter()
+                        .map(|front| (front, settings)),
+                );
             }
         }
         settings_by_broker
     }
 
-    fn fronts_of(&self, group: &str) -> impl Iterator<Item = (&String, &Broker)> + use<'_> {
+    fn membership(&self, group: &str) -> Option<&Membership> {
+        self.brokers.get(group)?.membership.as_ref()
+    }
+
+    /// Returns the names of a group's write fronts. Until a leader has registered, they are the
+    /// names that the nodes have registered.
+    fn fronts_of(&self, group: &str) -> Vec<&String> {
+        if let Some(membership) = self.membership(group)
+            && !sabotage::on(Sabotage::RemovedFrontStays)
+        {
+            return membership.fronts.iter().collect();
+        }
         let prefix = format!("{group}{FRONT}");
-        let from_there = self.brokers.range(prefix.clone()..);
-        from_there.take_while(move |(name, _)| name.starts_with(&prefix))
+        let names = self.brokers.range(prefix.clone()..).map(|(name, _)| name);
+        names.take_while(|name| name.starts_with(&prefix)).collect()
     }
 
     /// Returns the route of a topic, which is empty if no broker has the topic.
@@ -353,21 +444,8 @@ impl Registry {
             .settings_by_broker(topic)
             .into_iter()
             .filter_map(|(name, topic)| {
-                let mut broker = self.broker(name)?;
-                self.omit_silent(&mut broker);
-                let members = self.serving(name)?.members.values();
-                let former_leaders = members.filter(|member| member.lost_majority);
-                if let Some(latest) = former_leaders.max_by_key(|member| member.term) {
-                    let master = broker.addresses.entry(MASTER);
-                    master.or_insert_with(|| latest.address.clone());
-                }
-                let mut members = self.serving(name)?.members.values();
-                if let Some(address) = members
-                    .next()
-                    .and_then(|member| member.group_address.clone())
-                {
-                    broker.addresses = BTreeMap::from([(MASTER, address)]);
-                }
+                let serving = self.serving(name)?;
+                let mut broker = entry(name, serving, serving.routed_addresses());
                 broker.read_queue_nums = topic.read_queues;
                 broker.write_queue_nums = topic.write_queues;
                 let is_front = group_of(name) != name;
@@ -389,54 +467,56 @@ impl Registry {
         named.collect()
     }
 
-    /// Removes the silent members from a route, unless all members are silent. Consumers turn to a
-    /// slave only when the route has no master.
-    fn omit_silent(&self, broker: &mut RouteBroker) {
-        let members = self.serving(&broker.name).map(|broker| &broker.members);
-        if let Some(members) = members.filter(|all| all.values().any(|one| !one.is_silent)) {
-            broker.addresses.retain(|id, _| !members[id].is_silent);
-        }
-    }
-
     /// Returns the entries of the cluster table.
     pub fn brokers(&self) -> Vec<RouteBroker> {
-        let names = self.brokers.keys();
-        names.filter_map(|name| self.broker(name)).collect()
+        let fronts = self.brokers.keys().flat_map(|name| self.fronts_of(name));
+        let names: BTreeSet<_> = self.brokers.keys().chain(fronts).collect();
+        let entries = names.into_iter().filter_map(|name| {
+            let broker = self.serving(name)?;
+            let members = broker.members.iter();
+            let addresses = members.map(|(id, member)| (*id, member.address.clone()));
+            Some(entry(name, broker, addresses.collect()))
+        });
+        entries.collect()
     }
 
-    /// Returns the broker with this name. For a write front whose node is removed, unreachable or
-    /// cut off from the leader, returns another front of the same group.
+    /// Returns the broker that receives the requests for `name`, or `None` if routes omit the name.
     fn serving(&self, name: &str) -> Option<&Broker> {
         let group = group_of(name);
-        let fronts = self.fronts_of(group).filter(|_| name != group);
-        let all = self
-            .brokers
-            .get(name)
-            .into_iter()
-            .chain(fronts.map(|(_, front)| front));
-        all.filter(|broker| !broker.members.is_empty())
-            .min_by_key(|broker| {
-                let members = broker.members.values();
-                members
-                    .map(|member| (member.is_unreachable, member.lost_majority))
-                    .min()
+        if name == group {
+            return self
+                .brokers
+                .get(name)
+                .filter(|broker| !broker.members.is_empty());
+        }
+        let (names, membership) = (self.fronts_of(group), self.membership(group));
+        if !names.iter().any(|front| *front == name) {
+            return None;
+        }
+        let registered = names.into_iter().filter_map(|front| {
+            let member = self.brokers.get(front)?.members.values().next()?;
+            Some(Front {
+                name: front.clone(),
+                address: &member.address,
+                condition: member.condition(),
+                leads: membership.is_some_and(|known| known.leader_front == *front),
             })
+        });
+        let fronts: Vec<_> = registered.collect();
+        self.brokers.get(&rule::serving_front(name, &fronts)?.name)
     }
+}
 
-    fn broker(&self, name: &str) -> Option<RouteBroker> {
-        let broker = self.serving(name)?;
-        let members = broker.members.iter();
-        Some(RouteBroker {
-            name: name.to_string(),
-            cluster: broker.cluster.clone(),
-            addresses: members
-                .map(|(id, member)| (*id, member.address.clone()))
-                .collect(),
-            read_queue_nums: 0,
-            write_queue_nums: 0,
-            perm: 0,
-            topic_sys_flag: 0,
-        })
+/// Returns an entry without queues.
+fn entry(name: &str, broker: &Broker, addresses: BTreeMap<u64, String>) -> RouteBroker {
+    RouteBroker {
+        name: name.to_string(),
+        cluster: broker.cluster.clone(),
+        addresses,
+        read_queue_nums: 0,
+        write_queue_nums: 0,
+        perm: 0,
+        topic_sys_flag: 0,
     }
 }
 
@@ -451,292 +531,5 @@ fn remove_topics_of(broker: &str, range: &TopicRange, topics: &mut Topics) {
     emptied.for_each(drop);
 }
 
-/// Returns the group's broker name for the name of a write front, and any other name unchanged.
-pub(crate) fn group_of(name: &str) -> &str {
-    name.rsplit_once(FRONT).map_or(name, |(group, _)| group)
-}
-
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn broker(id: u64, port: u16) -> Registrant {
-        Registrant {
-            cluster: "c".into(),
-            name: "b".into(),
-            id,
-            address: format!("h:{port}"),
-            ha_address: format!("h:{}", port + 1),
-            lists_all_topics: false,
-            range: TopicRange::default(),
-            lost_majority: false,
-            group_address: None,
-        }
-    }
-
-    fn topics(term: i64, names: &[&str]) -> RegisteredTopics {
-        let topic = |name: &&str| RegisteredTopic {
-            name: name.to_string(),
-            read_queues: 4,
-            write_queues: 2,
-            perm: 6,
-            sys_flag: 0,
-        };
-        RegisteredTopics {
-            term,
-            topics: names.iter().map(topic).collect(),
-        }
-    }
-
-    /// Formats the members of the only broker as `id=address ...`.
-    fn members(registry: &Registry) -> String {
-        let brokers = registry.brokers();
-        let members = brokers.iter().flat_map(|broker| &broker.addresses);
-        let members: Vec<_> = members.map(|(id, at)| format!("{id}={at}")).collect();
-        members.join(" ")
-    }
-
-    #[test]
-    fn a_lagging_broker_does_not_restore_a_deleted_topic() {
-        let mut registry = Registry::default();
-        let front = format!("b{FRONT}n0");
-        let (before, after) = (&["A", "B"][..], &["A"][..]);
-        for (name, id, port, term, settings, routed) in [
-            ("b", 0, 1, 1, before, before),
-            (&front, 0, 2, 1, before, before),
-            ("b", 0, 11, 2, after, after),
-            // The old leader resumes.
-            ("b", 0, 1, 1, before, after),
-            (&front, 0, 2, 1, before, after),
-            // There is no leader.
-            ("b", 2, 11, 3, after, after),
-            ("b", 1, 1, 3, before, after),
-            ("another", 0, 21, 1, before, before),
-            ("b", 0, 11, 4, after, before),
-        ] {
-            let registrant = Registrant {
-                name: name.into(),
-                lists_all_topics: true,
-                ..broker(id, port)
-            };
-            let taken = registry.register(
-                registrant,
-                topics(term, settings),
-                port.into(),
-                Instant::now(),
-            );
-            assert_eq!(
-                registry.topics(None),
-                routed,
-                "{name} {id} in term {term}: {taken:?}"
-            );
-        }
-        assert_eq!(
-            (registry.route("A").len(), registry.route("B").len()),
-            (3, 1)
-        );
-    }
-
-    #[test]
-    fn a_leader_without_a_majority_is_broker_0_only_in_routes() {
-        let mut registry = Registry::default();
-        for (id, port, lost_majority, listed, routed) in [
-            (0, 1, false, "0=h:1", "h:1"),
-            (1, 1, true, "1=h:1", "h:1"),
-            (0, 2, false, "0=h:2 1=h:1", "h:2"),
-        ] {
-            let registrant = Registrant {
-                lost_majority,
-                ..broker(id, port)
-            };
-            let topics = topics(port.into(), &["A", "B"]);
-            let registered = registry.register(registrant, topics, port.into(), Instant::now());
-            registered.unwrap();
-            assert_eq!(members(&registry), listed);
-            assert_eq!(registry.route("A")[0].addresses[&MASTER], routed);
-        }
-    }
-
-    /// Registers broker 0 of `name` in `cluster`, on the connection with the number `port`.
-    fn add(registry: &mut Registry, cluster: &str, name: &str, port: u16, lost_majority: bool) {
-        let registrant = Registrant {
-            cluster: cluster.into(),
-            name: name.into(),
-            lost_majority,
-            ..broker(0, port)
-        };
-        registry
-            .register(
-                registrant,
-                topics(1, &["A", "B"]),
-                port.into(),
-                Instant::now(),
-            )
-            .unwrap();
-    }
-
-    #[test]
-    fn a_front_that_is_cut_off_from_the_leader_is_served_by_another_node() {
-        let mut registry = Registry::default();
-        add(&mut registry, "c", "b", 9, false);
-        for (cut_off, wanted) in [
-            ([false, false], "h:0 h:1"),
-            ([true, false], "h:1 h:1"),
-            ([true, true], "h:0 h:1"),
-        ] {
-            for (at, is_cut_off) in cut_off.into_iter().enumerate() {
-                add(
-                    &mut registry,
-                    "c",
-                    &format!("b{FRONT}n{at}"),
-                    at as u16,
-                    is_cut_off,
-                );
-            }
-            let route = registry.route("A");
-            let fronts =
-                Vec::from_iter(route[1..].iter().map(|broker| &*broker.addresses[&MASTER]));
-            assert_eq!(fronts.join(" "), wanted);
-        }
-    }
-
-    #[test]
-    fn a_group_is_lost_until_it_returns_or_is_unregistered() {
-        let mut registry = Registry::default();
-        for (at, name) in ["a", "b", "c", "c-front-n0"].into_iter().enumerate() {
-            add(&mut registry, "x", name, at as u16, false);
-        }
-        registry.unregister("a", "h:0");
-        (0..4).for_each(|connection| registry.connection_closed(connection));
-        assert_eq!(registry.lost(), ["x/b", "x/c"]);
-        add(&mut registry, "x", "b", 1, false);
-        registry.unregister("c", "");
-        assert_eq!(registry.lost(), [""; 0]);
-    }
-
-    #[test]
-    fn a_route_keeps_its_queues_when_a_node_disconnects() {
-        let mut registry = Registry::default();
-        let names = [
-            "b".to_string(),
-            format!("b{FRONT}n0"),
-            format!("b{FRONT}n1"),
-        ];
-        let register = |registry: &mut Registry, at: usize, topics| {
-            let registrant = Registrant {
-                name: names[at].clone(),
-                lists_all_topics: true,
-                ..broker(0, at as u16)
-            };
-            registry
-                .register(registrant, topics, at as u64, Instant::now())
-                .unwrap();
-        };
-        let addresses = |registry: &Registry, topic| {
-            let all = registry
-                .route(topic)
-                .into_iter()
-                .flat_map(|broker| broker.addresses);
-            Vec::from_iter(all.map(|(_, address)| address)).join(" ")
-        };
-        (0..3).for_each(|at| register(&mut registry, at, topics(1, &["A", "B"])));
-        assert_eq!(addresses(&registry, "A"), "h:0 h:1 h:2");
-        registry.connection_closed(2);
-        let mut later = topics(1, &["A", "B", "new"]);
-        later.topics[1].perm = 4;
-        register(&mut registry, 0, later);
-        register(&mut registry, 1, topics(1, &["A", "new"]));
-        let routes = ["A", "B", "new"].map(|topic| addresses(&registry, topic));
-        assert_eq!(routes, ["h:0 h:1 h:1", "h:0", "h:0 h:1 h:1"]);
-        registry.connection_closed(1);
-        assert_eq!(addresses(&registry, "A"), "h:0");
-        assert_eq!(registry.brokers.len(), 1);
-    }
-
-    #[test]
-    fn a_route_omits_a_silent_broker_while_another_one_responds() {
-        let (mut registry, start) = (Registry::default(), Instant::now());
-        for id in 0..3 {
-            let all = topics(1, &["A", "B"]);
-            let registered = registry.register(broker(id, id as u16), all, id, start);
-            registered.unwrap();
-        }
-        // Broker 2 never sends heartbeats, like a RocketMQ broker with default settings.
-        for (seconds, heartbeats, unregistered, routed) in [
-            (0, &[0, 1][..], None, &[0, 1, 2][..]),
-            (9, &[1], None, &[0, 1, 2]),
-            (10, &[1], None, &[1, 2]),
-            (11, &[1], Some("h:2"), &[1]),
-            (30, &[], None, &[0, 1]),
-            (31, &[0], None, &[0]),
-        ] {
-            let now = start + Duration::from_secs(seconds);
-            heartbeats
-                .iter()
-                .for_each(|id| registry.heartbeat(*id, now));
-            registry.unregister("b", unregistered.unwrap_or_default());
-            registry.expire(now);
-            let ids = Vec::from_iter(registry.route("A")[0].addresses.keys().copied());
-            assert_eq!(ids, routed, "after {seconds} s");
-            assert!(members(&registry).starts_with("0=h:0 1=h:1"));
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn masters_and_slaves_register_swap_roles_and_expire() {
-        let mut registry = Registry::default();
-        let now = Instant::now();
-        let both = || topics(1, &["A", "B"]);
-        let register = |registry: &mut Registry, registrant, topics| {
-            let connection = match &registrant {
-                Registrant { address, .. } if address == "h:1" => 1,
-                _ => 2,
-            };
-            registry.register(registrant, topics, connection, now)
-        };
-        let partly = register(&mut registry, broker(0, 1), topics(1, &["A"]));
-        assert_eq!(partly, Err(Rejection::Incremental));
-        assert_eq!(register(&mut registry, broker(0, 1), both()), Ok(None));
-        let master = Some(("h:1".to_string(), "h:2".to_string()));
-        assert_eq!(
-            register(&mut registry, broker(1, 11), topics(1, &["A", "C"])),
-            Ok(master)
-        );
-        assert_eq!(members(&registry), "0=h:1 1=h:11");
-        // Only the master's topics are used, and it may later register a single topic.
-        assert_eq!(registry.topics(None), ["A", "B"]);
-        register(&mut registry, broker(0, 1), topics(1, &["D"])).unwrap();
-        assert_eq!(registry.topics(None), ["A", "B", "D"]);
-        let route = registry.route("D");
-        assert_eq!((route.len(), route[0].write_queue_nums), (1, 2));
-        assert_eq!(registry.route("C"), []);
-        for (read_only, perm) in [(true, 4), (false, 6)] {
-            assert_eq!(registry.set_read_only("b", read_only), 3);
-            register(&mut registry, broker(0, 1), both()).unwrap();
-            assert_eq!(registry.route("A")[0].perm, perm);
-        }
-
-        // The slave becomes the master in a later term, so the old master's claim is rejected.
-        register(&mut registry, broker(0, 11), topics(2, &["A", "B"])).unwrap();
-        assert_eq!(members(&registry), "0=h:11");
-        let late = register(&mut registry, broker(0, 1), both());
-        assert!(late.unwrap_err().to_string().contains("later term"));
-        register(&mut registry, broker(7, 1), both()).unwrap();
-        assert_eq!(members(&registry), "0=h:11 7=h:1");
-
-        registry.unregister("b", "h:1");
-        assert_eq!(members(&registry), "0=h:11");
-        registry.delete_topic("A", None);
-        assert_eq!(registry.topics(None), ["B", "D"]);
-        registry.expire(now + EXPIRES_AFTER / 2);
-        assert_eq!(members(&registry), "0=h:11");
-        registry.connection_closed(2);
-        assert_eq!(
-            (members(&registry), registry.topics(None)),
-            (String::new(), Vec::new())
-        );
-        register(&mut registry, broker(0, 1), both()).unwrap();
-        registry.expire(now + EXPIRES_AFTER);
-        assert_eq!(members(&registry), "");
-    }
-}
+mod tests;

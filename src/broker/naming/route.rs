@@ -1,4 +1,4 @@
-//! Computes the local group's topic routes. Pure functions, without I/O.
+//! Computes the local group's topic routes with [`rule`]. Pure functions, without I/O.
 //!
 //! A route has the group's broker name, which points at the leader, and one write front per voter.
 //! A write front is a write-only broker alias that forwards to the leader, so that a producer's
@@ -13,15 +13,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorumlog_raft::{NodeId, View};
 
+use super::registry::Membership;
+use super::rule::{self, Condition, Follower, Front, LEADER_ID, Leader};
 use crate::api::GrpcAddresses;
 use crate::config::Config;
 use crate::protocol::body::{RouteBroker, TopicRoute};
 use crate::protocol::names::{self, FRONT};
 use crate::protocol::permission::{PERM_INHERIT, PERM_READ, PERM_WRITE};
 use crate::store::{NodeInfo, TopicConfig};
-
-/// The broker id that producers send to and consumers pull from.
-const LEADER_ID: u64 = 0;
 
 /// The inputs of a route computation.
 #[derive(Clone, Copy)]
@@ -33,7 +32,8 @@ pub(super) struct RouteInputs<'a> {
     pub unreachable: &'a BTreeSet<NodeId>,
     /// The unreachable nodes that are known not to be running.
     pub stopped: &'a BTreeSet<NodeId>,
-    /// While a leader works, the nodes that are unreachable or cannot forward requests to it.
+    /// While a leader works, the other nodes that are unreachable, cannot forward requests to it,
+    /// or are in maintenance.
     pub cut_off: &'a BTreeSet<NodeId>,
 }
 
@@ -63,7 +63,7 @@ impl RouteInputs<'_> {
         }
         let expected;
         let topic = match known {
-            Some(_) if name == names::AUTO_CREATE_TOPIC && !self.config.auto_create_topic => None,
+            Some(_) if !self.is_routed(name) => None,
             Some(topic) => Some(topic),
             None => {
                 expected = self.expected(name, group_known);
@@ -79,8 +79,12 @@ impl RouteInputs<'_> {
         if self.has_fronts(topic) {
             brokers.extend(self.fronts(topic));
         }
-        brokers.sort_by(|a, b| a.name.cmp(&b.name));
-        Some(TopicRoute { brokers })
+        rule::merge(brokers)
+    }
+
+    /// Returns whether a stored topic has a route. The template outlasts `autoCreateTopicEnable`.
+    pub fn is_routed(&self, name: &str) -> bool {
+        name != names::AUTO_CREATE_TOPIC || self.config.auto_create_topic
     }
 
     /// Returns a topic's permissions, restricted by `brokerPermission`.
@@ -110,16 +114,48 @@ impl RouteInputs<'_> {
     /// A leader that may have been replaced and has `slaveReadEnable` lists only itself, under its
     /// own id. Producers then use the write fronts, and consumers read committed messages here.
     fn group(&self) -> Option<RouteBroker> {
-        if let Some(address) = &self.config.group_address {
-            return Some(self.entry(BTreeMap::from([(LEADER_ID, address.clone())])));
-        }
         let own = self.nodes.get(&self.view.node);
-        let replaced = self.may_be_replaced();
-        let addresses = match own.filter(|own| replaced && own.slave_read) {
-            Some(own) => BTreeMap::from([(own.broker_id, own.address.clone())]),
-            None => self.leader_and_followers()?,
+        let (leader, followers) = match own.filter(|own| own.slave_read && self.may_be_replaced()) {
+            Some(own) => (None, BTreeSet::from([own.node])),
+            None => (Some(self.leader()?), &self.members() - self.unavailable()),
         };
-        Some(self.entry(addresses))
+        let followers = followers
+            .iter()
+            .filter(|id| leader.is_none_or(|leader| leader.node != **id))
+            .filter_map(|id| self.nodes.get(id))
+            .map(|node| Follower {
+                id: node.broker_id,
+                address: &node.address,
+                offers_reads: self.offers_reads(node, self.cut_off.contains(&node.node)),
+            });
+        let leader = leader.map(|node| Leader {
+            address: &node.address,
+            is_serving: true,
+        });
+        let group_address = self.config.group_address.as_deref();
+        Some(self.entry(rule::addresses(group_address, leader, followers)))
+    }
+
+    /// Returns [`Follower::offers_reads`] for a node. As in RocketMQ, routes list every slave.
+    pub fn offers_reads(&self, node: &NodeInfo, is_cut_off: bool) -> bool {
+        self.config.is_master_slave() || (node.slave_read && !is_cut_off)
+    }
+
+    /// Returns the membership that this node registers while it leads.
+    pub fn membership(&self) -> Membership {
+        let members = self
+            .members()
+            .into_iter()
+            .filter_map(|id| self.nodes.get(&id));
+        Membership {
+            addresses: members.map(|node| node.address.clone()).collect(),
+            fronts: self
+                .voter_fronts()
+                .into_iter()
+                .map(|front| front.name)
+                .collect(),
+            leader_front: self.front_name(self.view.node),
+        }
     }
 
     /// Returns the entries of the cluster table. Tools look up every broker name of a route there,
@@ -163,9 +199,10 @@ impl RouteInputs<'_> {
 
     /// Returns the gRPC addresses of the group.
     pub fn grpc_addresses(&self) -> GrpcAddresses {
+        let avoided = self.unavailable() | self.cut_off;
         GrpcAddresses {
             all: self.grpc_addresses_of(&self.members()),
-            reachable: self.grpc_addresses_of(&(&self.members() - self.unavailable())),
+            reachable: self.grpc_addresses_of(&(&self.members() - &avoided)),
         }
     }
 
@@ -211,21 +248,6 @@ impl RouteInputs<'_> {
 
     fn uses_fronts(&self) -> bool {
         self.config.write_fronts && self.config.group_address.is_none()
-    }
-
-    fn leader_and_followers(&self) -> Option<BTreeMap<u64, String>> {
-        let leader = self.leader()?;
-        let followers = self
-            .members()
-            .into_iter()
-            .filter(|member| *member != leader.node && !self.unavailable().contains(member));
-        let mut addresses: BTreeMap<u64, String> = followers
-            .filter_map(|member| self.nodes.get(&member))
-            .filter(|node| node.slave_read)
-            .map(|node| (node.broker_id, node.address.clone()))
-            .collect();
-        addresses.insert(LEADER_ID, leader.address.clone());
-        Some(addresses)
     }
 
     /// Returns the node to list as broker 0.
@@ -282,47 +304,47 @@ impl RouteInputs<'_> {
     ///
     /// A front has no read permission, so no client consumes from it. It still has the topic's read
     /// queues, because the Java client derives the queues of a new topic from the template's.
-    ///
-    /// The front of an unreachable node keeps its name but gets another node's address. Otherwise
-    /// each send to a powered-off machine would use up its whole timeout.
     fn fronts(&self, topic: &TopicConfig) -> impl Iterator<Item = RouteBroker> {
-        let voters = self.voters().into_iter();
-        let nodes = voters.filter_map(|voter| self.nodes.get(&voter));
-        nodes.map(move |node| RouteBroker {
-            name: self.front_name(node.node),
-            cluster: self.config.cluster.clone(),
-            addresses: BTreeMap::from([(
-                LEADER_ID,
-                self.substitute_for(node).front_address.clone(),
-            )]),
-            read_queue_nums: queues(topic.read_queues),
-            write_queue_nums: queues(topic.write_queues),
-            perm: self.permitted(PERM_WRITE) as i32,
-            topic_sys_flag: topic.sys_flag,
-        })
+        let fronts = self.voter_fronts();
+        let entries = fronts.iter().map(|front| {
+            let serving = rule::serving_front(&front.name, &fronts).unwrap_or(front);
+            RouteBroker {
+                name: front.name.clone(),
+                cluster: self.config.cluster.clone(),
+                addresses: BTreeMap::from([(LEADER_ID, serving.address.to_string())]),
+                read_queue_nums: queues(topic.read_queues),
+                write_queue_nums: queues(topic.write_queues),
+                perm: self.permitted(PERM_WRITE) as i32,
+                topic_sys_flag: topic.sys_flag,
+            }
+        });
+        entries.collect::<Vec<_>>().into_iter()
     }
 
-    /// Returns the node that serves the write front of `node`: the node itself if it is available,
-    /// and otherwise the next voter that is reachable and accepts sends.
-    ///
-    /// Followers are preferred. A client tries three broker names, and a single failure must not
-    /// affect all three.
-    fn substitute_for<'n>(&'n self, node: &'n NodeInfo) -> &'n NodeInfo {
-        if !self.unavailable().contains(&node.node) && !self.cut_off.contains(&node.node) {
-            return node;
+    fn voter_fronts(&self) -> Vec<Front<'_>> {
+        let nodes = self
+            .voters()
+            .into_iter()
+            .filter_map(|voter| self.nodes.get(&voter));
+        let fronts = nodes.map(|node| Front {
+            name: self.front_name(node.node),
+            address: &node.front_address,
+            condition: self.condition(node.node),
+            leads: self.view.leader == Some(node.node),
+        });
+        fronts.collect()
+    }
+
+    fn condition(&self, node: NodeId) -> Condition {
+        if self.unavailable().contains(&node) {
+            Condition::Unreachable
+        } else if self.cut_off.contains(&node) {
+            Condition::CutOff
+        } else if self.unreachable.contains(&node) {
+            Condition::Unknown
+        } else {
+            Condition::Serving
         }
-        let voters = self.voters();
-        let reached = || {
-            voters
-                .iter()
-                .filter(|voter| !self.unreachable.contains(voter) && !self.cut_off.contains(voter))
-        };
-        let follows = || reached().filter(|voter| Some(**voter) != self.view.leader);
-        let next = follows().find(|voter| **voter > node.node);
-        let next = next
-            .or_else(|| follows().next())
-            .or_else(|| reached().next());
-        next.and_then(|next| self.nodes.get(next)).unwrap_or(node)
     }
 
     /// Returns the nodes that routes avoid. If this node reaches no majority, it may be the node

@@ -2,7 +2,6 @@
 //!
 //! Nothing here depends on a transport.
 
-use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -11,7 +10,8 @@ use tokio::time::{Instant, sleep};
 
 use super::Naming;
 use super::local_group;
-use super::registry::{Registry, group_of};
+use super::registry::Registry;
+use super::rule;
 use crate::broker::context::Context;
 use crate::protocol::body::{RouteBroker, TopicRoute};
 
@@ -46,14 +46,7 @@ pub(crate) trait NameServer: Send + Sync + 'static {
         let local = local.and_then(|node| local_group::route(node, topic));
         let mut route = local.unwrap_or_default();
         route.brokers.extend(self.registry().route(topic));
-        // A producer retries under another broker name, which must then belong to another group.
-        if BTreeSet::from_iter(route.brokers.iter().map(|broker| group_of(&broker.name))).len() > 1
-        {
-            route
-                .brokers
-                .retain(|broker| group_of(&broker.name) == broker.name);
-        }
-        (!route.brokers.is_empty()).then_some(route)
+        rule::merge(route.brokers)
     }
 
     /// Returns the entries of the cluster table.

@@ -14,7 +14,7 @@ use super::Naming;
 use crate::broker::context::topic_settings;
 use crate::cluster::request::REPLY_WITHIN;
 use crate::cluster::wait_for_change;
-use crate::config::Config;
+use crate::config::{Config, PREFERRED_LEADER};
 use crate::protocol::names;
 use crate::protocol::permission::{PERM_INHERIT, PERM_READ_WRITE};
 use crate::store::{Command, NodeInfo, SettingsSource, TopicConfig};
@@ -58,7 +58,7 @@ fn overridden_keys(node: &Naming) -> Vec<String> {
     let warning = |(key, value)| {
         format!(
             "{key}={value} was set at run time and overrides the configuration file. To remove \
-             the override, run `mqadmin updateBrokerConfig -k {key} -v ''`"
+             the override, run `quorumlog config unset {key}`"
         )
     };
     differs.map(warning).collect()
@@ -156,6 +156,12 @@ fn system_topics(config: &Config) -> Vec<TopicConfig> {
 /// Returns the addresses and settings that this node announces to the group.
 pub(crate) fn node_info(config: &Config) -> NodeInfo {
     let at = |port: u16| format!("{}:{port}", config.broker_host);
+    let preferred = match config.preferred_leaders.as_str() {
+        "" => "-",
+        names => names,
+    };
+    let mut settings = config.durability_settings.clone();
+    settings.push((PREFERRED_LEADER.into(), preferred.into()));
     NodeInfo {
         node: config.group.node,
         broker_id: config.broker_id(),
@@ -164,7 +170,7 @@ pub(crate) fn node_info(config: &Config) -> NodeInfo {
         namesrv_address: at(config.namesrv_port),
         grpc_address: grpc_address(config).map_or_else(String::new, |address| address.to_string()),
         slave_read: config.slave_read,
-        settings: config.durability_settings.clone(),
+        settings,
         settings_source: SettingsSource {
             file: config.file_and_owner.clone(),
             note: config.change_note.clone(),

@@ -221,7 +221,7 @@ async fn late_dead_letter(node: &Pops, popped: &AckRequest) -> Result<Prepared, 
     let found = read(node, &due).await?;
     let message = found.unwrap_or_default().pop().ok_or_else(gone)?;
     let record = Record::stored(&message);
-    if has_copy(node, &dlq, &record).await? {
+    if has_copy(node, &popped.group, &record).await? {
         return Ok(ClientResponse::Done.into());
     }
     let origin = names::pop_retry_origin(record.topic()).unwrap_or(record.topic());
@@ -235,11 +235,11 @@ async fn late_dead_letter(node: &Pops, popped: &AckRequest) -> Result<Prepared, 
     }))
 }
 
-/// Returns whether a query finds a copy of `record` in `topic`. A failed query costs a duplicate.
-async fn has_copy(node: &Pops, topic: &str, record: &Record<'_>) -> Result<bool, Refusal> {
+/// Returns whether a query finds a dead letter of `record`. A failed query costs a duplicate.
+async fn has_copy(node: &Pops, group: &str, record: &Record<'_>) -> Result<bool, Refusal> {
     let key = record.properties().hot().unique_key;
     let query = KeyQuery {
-        topic: Some(topic.to_string()),
+        topic: Some(names::dlq_topic(group)),
         kind: KeyKind::Key,
         key: key.unwrap_or_default().to_string(),
         stored_ms: 0..=i64::MAX,
@@ -249,7 +249,12 @@ async fn has_copy(node: &Pops, topic: &str, record: &Record<'_>) -> Result<bool,
     let found = node
         .blocking(move |store| store.messages_by_key(&query, host))
         .await?;
-    let mut copies = found.iter().flatten().map(|copy| Record::stored(copy));
+    let copies = found.iter().flatten().map(|copy| Record::stored(copy));
+    // The dead letter from which `record` was resent belongs to an earlier failure.
+    let mut copies = copies.filter(|copy| {
+        copy.physical_offset() > record.physical_offset()
+            || node.store.is_dead_letter(group, copy.queue_offset())
+    });
     Ok(copies.any(|copy| (copy.born_ms(), copy.body()) == (record.born_ms(), record.body())))
 }
 

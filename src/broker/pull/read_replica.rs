@@ -25,11 +25,16 @@ pub(crate) fn recent_bytes(config: &Config) -> u64 {
 }
 
 impl Pulls {
+    /// Returns whether consumers should move to another node.
+    fn is_leaving(&self) -> bool {
+        self.cluster.is_stopping() || self.store.nodes_in_maintenance().contains(&self.id())
+    }
+
     /// Returns the `suggestWhichBrokerId` that directs a consumer's next pull to the leader.
     ///
     /// The id is normally 0. Shortly after a leader change, clients may have stale routes in which
     /// 0 is the old leader. With `slaveReadEnable`, the result is then this node's own broker id,
-    /// or the new leader's id if this node is stopping.
+    /// or the new leader's id if this node is leaving.
     pub(crate) fn suggested_broker(&self) -> u64 {
         let view = self.cluster.group.view();
         let view = view.borrow();
@@ -39,8 +44,11 @@ impl Pulls {
         {
             return 0;
         }
-        if self.cluster.is_stopping() {
-            view.leader.unwrap_or_default()
+        // Apply reads the view while it has locked the state.
+        let leader = view.leader;
+        drop(view);
+        if self.is_leaving() {
+            leader.unwrap_or_default()
         } else {
             self.config.broker_id()
         }
@@ -89,11 +97,11 @@ impl Pulls {
     /// itself.
     fn serving_followers(&self) -> Vec<u64> {
         if self.cluster.group.view().borrow().role != Role::Leader {
-            let stays = !self.cluster.is_stopping();
+            let stays = !self.is_leaving();
             let serves = stays && matches!(self.cluster.freshness(), Freshness::Current);
             return Vec::from_iter(serves.then(|| self.config.broker_id()));
         }
-        let in_sync = self.cluster.acks.in_sync();
+        let in_sync = &self.cluster.acks.in_sync() - &self.store.nodes_in_maintenance();
         let nodes = self.store.nodes().into_iter();
         let followers = nodes.filter(|node| {
             node.node != self.id() && node.slave_read && in_sync.contains(&node.node)

@@ -50,6 +50,10 @@ pub struct NodeReport {
     pub leader: Option<String>,
     /// Whether the node answers reads from its own state.
     pub serves_reads: bool,
+    /// The number of dead letters that have been neither resent nor purged.
+    pub dead_letters: u64,
+    /// The number of consumer groups that have such dead letters.
+    pub dead_letter_groups: u64,
     /// The position of the oldest retained log entry.
     pub first_position: u64,
     /// The position up to which the log is applied to the state machine.
@@ -128,19 +132,41 @@ pub struct NodeReport {
     pub addresses: Vec<String>,
     /// On a master or slave that does not lead, the prospects of its promotion.
     pub promotion: Option<Promotion>,
-    /// Problems between the brokers of a master/slave group that only an operator can resolve.
+    /// Problems between brokers, or between broker groups, that only an operator can resolve.
     pub conflicts: Vec<String>,
     /// A description of both logs, by the name of each node that has another history than this
     /// node.
     pub forks: BTreeMap<String, String>,
     /// Recent checksums of the applied state, by the index of the last applied entry.
     pub digests: BTreeMap<u64, u32>,
+    /// Whether the node has lost data, and may not vote until its resync is complete.
+    pub needs_resync: bool,
+    /// The lowest number of in-sync replicas with which the node's policy returns `SEND_OK`.
+    pub copies_min: usize,
+    /// Whether the node's acknowledgement policy asks for more than one copy.
+    pub wants_copies: bool,
+    /// The members in maintenance, by name. The value is the time in ms since the maintenance began
+    /// or the leader changed, whichever is shorter.
+    pub maintenance: BTreeMap<String, u64>,
+    /// On a leader: the names of the group's preferred leaders, best first.
+    pub preferred_leaders: Vec<String>,
+    /// On a leader that should hand over: the reason why the leadership does not move.
+    pub placement: Option<String>,
 }
 
 impl NodeReport {
     /// Returns whether the node considers itself the leader.
     pub fn leads(&self) -> bool {
         self.role == Role::Leader
+    }
+
+    /// Returns whether this leader's lease is valid. A leader without a lease rejects writes.
+    pub fn has_majority(&self) -> bool {
+        match self.since_quorum_ms {
+            Some(since) => since <= self.lease_ms,
+            // A new leader can accept sends before its report contains a response of the quorum.
+            None => self.refuses.is_none(),
+        }
     }
 }
 
@@ -187,12 +213,16 @@ pub struct Member {
     pub name: String,
     /// The name under which operators know the member. See [`NodeReport::label`].
     pub label: String,
-    /// The member's `brokerId`, if it is known. It is 0 for the leader or master.
+    /// The member's `brokerId`, if it is known. It is 0 for the leader or master, and a former
+    /// master has none.
     pub broker_id: Option<u64>,
     /// The address that clients connect to, if the member has announced it.
     pub address: Option<String>,
     /// Whether the member is a Raft voter.
     pub votes: bool,
+    /// Whether an operator has put the member into maintenance.
+    #[serde(default)]
+    pub in_maintenance: bool,
     /// The member's own report, or `None` if the member did not respond.
     pub report: Option<NodeReport>,
 }
@@ -256,6 +286,18 @@ impl GroupReport {
     /// Returns the report of the node that collected this group report.
     pub fn own(&self) -> Option<&NodeReport> {
         self.reports().find(|report| report.name == self.seen_from)
+    }
+
+    /// Returns the report of the leader with the highest term.
+    pub fn leader_report(&self) -> Option<&NodeReport> {
+        leader(&self.members)
+    }
+
+    /// Returns whether the collecting node is in maintenance while another node leads.
+    pub fn is_drained(&self) -> bool {
+        self.leader_report().is_some_and(|leader| {
+            leader.name != self.seen_from && leader.maintenance.contains_key(&self.seen_from)
+        })
     }
 
     /// Returns the report of the leader, if the collecting node follows it.
@@ -399,6 +441,13 @@ fn missing_links(members: &[Member]) -> Vec<String> {
         .collect()
 }
 
+/// Returns a warning if a leader that should have replicas stores messages without them.
+fn single_copy(leader: &NodeReport) -> Option<&'static str> {
+    let is_replicated = leader.wants_copies || !leader.replicas.is_empty();
+    let is_alone = leader.master_slave && leader.in_sync == Some(1) && leader.refuses.is_none();
+    (is_replicated && is_alone).then_some("new messages have only one copy")
+}
+
 /// Derives the group's health from the members' reports.
 pub(crate) fn assess(members: &[Member]) -> Health {
     let leader = leader(members);
@@ -424,6 +473,16 @@ pub(crate) fn assess(members: &[Member]) -> Health {
         };
         summary.push(format!("{names} {what}"));
         advice.push(to_do.replace("{}", &names));
+    }
+    summary.extend(leader.and_then(single_copy).map(String::from));
+    for member in members.iter().filter(|member| member.in_maintenance) {
+        let is_named = member.label == member.name;
+        let address = member.address.as_ref().filter(|_| !is_named);
+        let node = address.unwrap_or(&member.name);
+        summary.push(format!("{} is in maintenance", member.label));
+        advice.push(format!(
+            "When the work is done, run `quorumlog maintenance end {node}`."
+        ));
     }
     let links = missing_links(members);
     if !links.is_empty() && !sabotage::on(Sabotage::LinksIgnored) {
@@ -547,6 +606,7 @@ mod tests {
             broker_id: None,
             address: None,
             votes: letter != 's',
+            in_maintenance: false,
             report: (letter != '-').then(|| NodeReport {
                 name: format!("n{at}"),
                 label: format!("n{at}"),

@@ -2,7 +2,7 @@
 //!
 //! A report is requested with `GET_BROKER_RUNTIME_INFO` and the extension field `report`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorumlog_raft::group::{Blocker, Standing};
 use quorumlog_raft::{NodeId, NodeName, ReplicaStatus, Role, Status, epoch_of};
@@ -15,6 +15,7 @@ use crate::api::{ClientRequest, ClientResponse, NodeReportRequest, Refusal, Requ
 use crate::broker::context::Context;
 use crate::cluster::Freshness;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement};
+use crate::config::standby_broker_id;
 use crate::protocol::codes::response;
 use crate::protocol::frame::Reply;
 use crate::protocol::permission::PERM_READ_WRITE;
@@ -76,6 +77,7 @@ pub async fn of_node(node: &Context) -> NodeReport {
     let send_results = cluster.stats.send_results.by_status().into_iter();
     let leads = status.role == Role::Leader;
     let connectivity = cluster.group.connectivity();
+    let dead_letters = node.store.dead_letter_counts();
     NodeReport {
         label: cluster.names.of(status.node),
         address: node.config.address(),
@@ -105,6 +107,8 @@ pub async fn of_node(node: &Context) -> NodeReport {
         refuses: refusal(node).filter(|_| leads),
         lacks_slaves: cluster.acks.lacks_slaves(),
         replicas: replicas(node, &status),
+        dead_letters: dead_letters.iter().map(|(_, count)| count).sum(),
+        dead_letter_groups: dead_letters.len() as u64,
         messages_in: node.store.stored_total().count.messages,
         messages_out: node.traffic.served_total().messages,
         refused: cluster.stats.send_results.failures(),
@@ -126,9 +130,49 @@ pub async fn of_node(node: &Context) -> NodeReport {
             .map(|now| promotion(node, now)),
         forks: divergence::forks(node),
         digests: node.store.recent_digests(),
-        conflicts: standing.map(|now| now.conflicts).unwrap_or_default(),
-        ..of_raft(&status)
+        conflicts: conflicts(node, standing),
+        ..with_placement(node, of_raft(&status))
     }
+}
+
+/// Adds the fields that leader placement and maintenance need.
+fn with_placement(node: &Context, mut report: NodeReport) -> NodeReport {
+    if report.leads() {
+        let status = node.placement_status.read().clone();
+        (report.preferred_leaders, report.placement) = (status.preferred, status.obstacle);
+    }
+    NodeReport {
+        needs_resync: node.cluster.group.needs_resync(),
+        copies_min: node.config.acks.copies_min(),
+        wants_copies: node.config.acks.is_enabled,
+        maintenance: maintenance(node),
+        ..report
+    }
+}
+
+fn maintenance(node: &Context) -> BTreeMap<String, u64> {
+    let led_ms = node
+        .cluster
+        .group
+        .view()
+        .borrow()
+        .led_since
+        .elapsed()
+        .as_millis() as u64;
+    let begun = node
+        .store
+        .settings(|settings| settings.placement.maintenance.clone());
+    let age = |(id, begun_ms)| {
+        let age_ms = u64::try_from(node.log_time_ms().saturating_sub(begun_ms)).unwrap_or(0);
+        (name(id), age_ms.min(led_ms))
+    };
+    begun.into_iter().map(age).collect()
+}
+
+fn conflicts(node: &Context, standing: Option<Standing>) -> Vec<String> {
+    let mut conflicts = standing.map(|now| now.conflicts).unwrap_or_default();
+    conflicts.extend(node.name_conflicts.read().values().min().cloned());
+    conflicts
 }
 
 /// Returns a report with only the fields that come from Raft's status.
@@ -211,7 +255,7 @@ fn refusal(node: &Context) -> Option<String> {
         }
         Err(refusal) => Some(refusal.to_string()),
         Ok(()) if node.live().permission & PERM_READ_WRITE != PERM_READ_WRITE => Some(
-            "brokerPermission does not allow writes (restore it with mqadmin addWritePerm)".into(),
+            "brokerPermission does not allow writes (see `quorumlog broker-group resume`)".into(),
         ),
         Ok(()) => None,
     }
@@ -241,21 +285,27 @@ pub(crate) async fn of_group(node: &Context) -> GroupReport {
         .chain([node.id()])
         .collect();
     let names = &node.cluster.names;
+    let newest = reports.iter().max_by_key(|report| report.applied);
     let member = |id: NodeId| {
         let report = reports.iter().find(|report| report.name == name(id));
         let votes = view.voters.contains(&id);
         let is_master = votes && node.config.is_master_slave();
         let info = names.announced(id);
-        let announced_id = info.as_ref().map(|info| info.broker_id);
+        let announced_id = info
+            .as_ref()
+            .filter(|info| info.broker_id != standby_broker_id(&info.address))
+            .map(|info| info.broker_id);
         Member {
             name: name(id),
             label: names.of(id),
             broker_id: report
+                .filter(|report| report.broker_id != standby_broker_id(&report.address))
                 .map(|report| report.broker_id)
                 .or(is_master.then_some(0))
                 .or(announced_id),
             address: info.map(|info| info.address),
             votes,
+            in_maintenance: newest.is_some_and(|newest| newest.maintenance.contains_key(&name(id))),
             report: report.cloned(),
         }
     };

@@ -1,13 +1,16 @@
 //! `quorumlog acl`: lists and changes the policies of users, and imports RocketMQ 4's accounts.
 
+pub(in crate::cli) mod user;
+
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
 use super::broker::Broker;
 use super::cluster::{Cluster, Common};
-use super::{output, user};
+use super::output;
 use crate::cli::CliError;
+use crate::cli::args::Confirm;
 use quorumlog::access::plain::{self, Account};
 use quorumlog::access::wire::{self, AclInfo, EntryInfo, PolicyInfo, UserInfo};
 use quorumlog::access::{Pattern, password};
@@ -39,6 +42,8 @@ pub(in crate::cli) enum AclCommand {
         /// The resource, as `quorumlog acl list` shows it
         resource: Pattern,
         #[command(flatten)]
+        confirm: Confirm,
+        #[command(flatten)]
         common: Common,
     },
     /// Create the users and policies of a RocketMQ 4 plain_acl.yml. No right is widened
@@ -64,7 +69,7 @@ pub(in crate::cli) struct EntryArgs {
     resources: Vec<String>,
     /// Apply the entries only to clients at these addresses or networks
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
-    from: Vec<String>,
+    source_ip: Vec<String>,
     #[command(flatten)]
     common: Common,
 }
@@ -77,8 +82,9 @@ pub(in crate::cli) fn run(command: AclCommand) -> Result<(), CliError> {
         AclCommand::Remove {
             user,
             resource,
+            confirm,
             common,
-        } => common.change(|cluster| remove(cluster, &user, &resource.to_string())),
+        } => common.change(|cluster| remove(cluster, &user, &resource.to_string(), confirm)),
         AclCommand::Import {
             file,
             dry_run,
@@ -141,7 +147,7 @@ fn put(args: &EntryArgs, decision: &str) -> Result<(), CliError> {
     let entry = |resource: &String| EntryInfo {
         resource: resource.clone(),
         actions: args.actions.split(',').map(String::from).collect(),
-        source_ips: Some(args.from.clone()),
+        source_ips: Some(args.source_ip.clone()),
         decision: decision.to_string(),
     };
     let acl = AclInfo {
@@ -157,7 +163,7 @@ fn put(args: &EntryArgs, decision: &str) -> Result<(), CliError> {
     })
 }
 
-fn remove(cluster: &Cluster, name: &str, resource: &str) -> Result<(), CliError> {
+fn remove(cluster: &Cluster, name: &str, resource: &str, confirm: Confirm) -> Result<(), CliError> {
     user::find(cluster, name)?;
     let matching = |broker: &Broker| {
         let mut rows = entries(broker, Some(name))?;
@@ -165,7 +171,13 @@ fn remove(cluster: &Cluster, name: &str, resource: &str) -> Result<(), CliError>
         Ok(Some(rows).filter(|rows| !rows.is_empty()))
     };
     let absent = format!("{name} has no entry for {resource}. See `quorumlog acl list {name}`");
-    cluster.apply_to(&mut cluster.find(matching, absent)?, |broker, rows| {
+    let mut found = cluster.find(matching, absent)?;
+    let plan = json!({"user": name, "resource": resource});
+    let action = format!("remove the entries of {name} for {resource}");
+    if !cluster.confirm(confirm, &found, plan, &action)? {
+        return Ok(());
+    }
+    cluster.apply_to(&mut found, |broker, rows| {
         rows.iter().try_for_each(|row| {
             let request = Request::new(code::AUTH_DELETE_ACL)
                 .with("subject", wire::subject(name))

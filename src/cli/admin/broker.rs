@@ -185,6 +185,13 @@ impl Broker {
         self.rows(Request::new(code::GET_TOPIC_STATS_INFO).with("topic", topic))
     }
 
+    /// Returns the offset of the first message in a queue that was stored at or after `ms`.
+    pub fn offset_at(&self, topic: &str, queue_id: i32, ms: i64) -> Result<i64, CliError> {
+        let search = Request::new(code::SEARCH_OFFSET_BY_TIMESTAMP).with("topic", topic);
+        let found = self.call(search.with("queueId", queue_id).with("timestamp", ms))?;
+        found.number("offset").map_err(unreadable)
+    }
+
     /// Returns a group's offsets per queue in `topic`, or in all topics that the group consumes.
     pub fn progress(
         &self,

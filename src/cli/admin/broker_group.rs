@@ -1,7 +1,9 @@
 //! `quorumlog broker-group`: drains a broker group, shows its backlog, and removes a lost group
 //! from the name servers.
 
+pub(in crate::cli) mod cleanup;
 pub(in crate::cli) mod migrate;
+pub(in crate::cli) mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -16,7 +18,7 @@ use super::output::{self, time};
 use crate::cli::CliError;
 use crate::cli::client::{self, Identity, ServerArgs, concurrently, groups_of};
 use quorumlog::client::{ClientError, Connection, Connector, Request, split_addresses};
-use quorumlog::config::Config;
+use quorumlog::config::{Config, Inspection};
 use quorumlog::protocol::codes::{request as code, response};
 use quorumlog::protocol::names::{TRANSACTION_GIVEN_UP_TOPIC, is_system_topic};
 use quorumlog::protocol::permission::{PERM_READ, PERM_READ_WRITE, PERM_WRITE};
@@ -44,7 +46,7 @@ pub(in crate::cli) struct Which {
     /// The brokerName of the group
     name: String,
     /// Name server addresses; NAMESRV_ADDR sets the default
-    #[arg(long, value_name = "HOST:PORT[;HOST:PORT]")]
+    #[arg(short, long, value_name = "HOST:PORT[;HOST:PORT]")]
     #[arg(default_value_t = client::default_name_servers())]
     namesrv: String,
     /// Print JSON instead of text
@@ -281,7 +283,7 @@ async fn forget_at(server: &Connection, name: &str) -> Result<Listed, ClientErro
 /// Returns a connector with the identity of the node in `file`, and the node's name servers.
 fn name_servers_of(file: &Path) -> Result<(Connector, String), CliError> {
     let owner_of = |dir: &Path| identity_of(dir).map(|identity| identity.node);
-    let config = Config::load(file, "", &owner_of).map_err(CliError::of)?;
+    let config = Config::load(file, "", &Inspection(owner_of)).map_err(CliError::of)?;
     if config.name_servers.is_empty() {
         return Err(CliError::new(format!(
             "{} has no namesrvAddr. Pass the file of a node that registers with the name servers",

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::broker::{Broker, CONNECT_TIMEOUT};
 use super::output;
 use crate::cli::CliError;
+use crate::cli::args::Confirm;
 use crate::cli::client::{BrokerGroup, ServerArgs, concurrently, only_group};
 
 #[derive(clap::Args, Debug)]
@@ -171,6 +172,31 @@ impl Cluster {
     /// Fails unless exactly one group is selected. `what` names the option that requires this.
     pub fn require_one(&self, what: &str) -> Result<(), CliError> {
         only_group(&self.groups, what).map(drop)
+    }
+
+    /// Fails if a selected group has not responded. A deletion calls this first, because the object
+    /// would return with that group.
+    pub fn require_all(&self) -> Result<(), CliError> {
+        if self.is_complete() {
+            return Ok(());
+        }
+        Err(CliError::unknown(format!(
+            "nothing was changed, because there is no response from {}. Repeat the command later, \
+             or select one broker group with --broker-name",
+            self.failed().join(", ")
+        )))
+    }
+
+    /// Like [`Confirm::ask`], for an action on the groups in `found`.
+    pub fn confirm<T>(
+        &self,
+        confirm: Confirm,
+        found: &PerGroup<'_, T>,
+        mut plan: Value,
+        action: &str,
+    ) -> Result<bool, CliError> {
+        let on = self.on(found, &mut plan);
+        confirm.ask(self.json, &plan, &format!("{action}{on}"))
     }
 
     /// Returns the groups that have not failed.

@@ -1,14 +1,18 @@
 //! `quorumlog group`: lists consumer groups, shows their lag, and resets their offsets.
 
+pub(in crate::cli) mod clients;
+mod manage;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
 use super::broker::{Broker, lag, no_such_topic};
 use super::cluster::{Cluster, Common, PerGroup};
+use super::dead_letter;
 use super::output::counted;
-use super::when;
 use crate::cli::CliError;
+use crate::cli::args::{Confirm, when};
 use quorumlog::client::Request;
 use quorumlog::protocol::body::MessageQueue;
 use quorumlog::protocol::body::stats::Progress;
@@ -42,7 +46,11 @@ pub(in crate::cli) enum GroupCommand {
         to_offsets: Vec<i64>,
         #[command(flatten)]
         which: Which,
+        #[command(flatten)]
+        confirm: Confirm,
     },
+    #[command(flatten)]
+    Manage(manage::ManageCommand),
 }
 
 #[derive(clap::Args, Debug)]
@@ -64,9 +72,11 @@ pub(in crate::cli) fn run(command: GroupCommand) -> Result<(), CliError> {
             to,
             to_offsets,
             which,
+            confirm,
         } => which
             .common
-            .change(|cluster| reset(cluster, &which, to, &to_offsets)),
+            .change(|cluster| reset(cluster, &which, to, &to_offsets, confirm)),
+        GroupCommand::Manage(command) => command.run(),
     }
 }
 
@@ -112,10 +122,14 @@ fn list(cluster: &Cluster) -> Result<(), CliError> {
         let has_offsets = queues.iter().any(|(_, queues)| !queues.is_empty());
         let lag = has_offsets.then(|| cluster.total(total_lag(&queues)));
         let consumers = consumers(cluster, &group)?;
-        rows.push(json!({"group": group, "consumers": consumers, "lag": lag, "topics": topics}));
+        let dead = dead_letter::count_of(cluster, &group)?.map(|count| cluster.total(count));
+        rows.push(json!({
+            "group": group, "consumers": consumers, "lag": lag, "dead_letters": dead,
+            "topics": topics,
+        }));
     }
     let empty = format!("no consumer groups yet. {GROUP_CREATION_HINT}");
-    let columns = ["group", "consumers", "lag", "topics"];
+    let columns = ["group", "consumers", "lag", "dead_letters", "topics"];
     cluster.print(&json!(rows), &cluster.table(&columns, &rows, &empty))
 }
 
@@ -181,14 +195,21 @@ fn show_lag(cluster: &Cluster, which: &Which) -> Result<(), CliError> {
         "end_offset",
         "lag",
     ];
-    let text = format!(
+    let dead = dead_letter::count_of(cluster, group)?;
+    let mut text = format!(
         "group {group} is {} behind, with {} connected\n\n{}",
         cluster.counted(lag, "message"),
         counted(consumers as i64, "consumer"),
         cluster.table(&columns, &rows, "no queues"),
     );
-    let lag = cluster.total(lag);
-    let json = json!({"group": group, "lag": lag, "consumers": consumers, "queues": rows});
+    if let Some(count @ 1..) = dead {
+        let count = cluster.counted(count, "dead letter");
+        text += &format!("\n{count}: see `quorumlog dead-letter list {group}`");
+    }
+    let json = json!({
+        "group": group, "lag": cluster.total(lag), "consumers": consumers, "queues": rows,
+        "dead_letters": dead.map(|count| cluster.total(count)),
+    });
     cluster.print(&json, &text)
 }
 
@@ -197,12 +218,27 @@ fn reset(
     which: &Which,
     to_ms: Option<i64>,
     to_offsets: &[i64],
+    confirm: Confirm,
 ) -> Result<(), CliError> {
     if to_ms.is_none() {
         cluster.require_one("--to-offsets")?;
     }
-    let group = &which.group;
-    for topic in selected_topics(cluster, which)? {
+    let (group, topics) = (&which.group, selected_topics(cluster, which)?);
+    // A script with `--yes` needs neither the preview nor the rights for it.
+    if confirm.dry_run || !confirm.yes {
+        let mut rows = Vec::new();
+        for topic in &topics {
+            let preview = |broker: &Broker| planned_moves(broker, group, topic, to_ms, to_offsets);
+            for (broker, moves) in cluster.ask(preview)? {
+                rows.extend(moves.into_iter().map(|row| cluster.row(broker, row)));
+            }
+        }
+        if !confirm_moves(cluster, confirm, group, &rows)? {
+            return Ok(());
+        }
+    }
+    for topic in topics {
+        manage::extend_to_topic(cluster, group, &topic)?;
         let done = cluster.apply(|broker| reset_topic(broker, group, &topic, to_ms, to_offsets))?;
         for (broker, json) in done {
             let Some(json) = json else { continue };
@@ -222,6 +258,53 @@ fn reset(
         }
     }
     Ok(())
+}
+
+/// Returns one row for each queue that a reset would move in one broker group.
+fn planned_moves(
+    broker: &Broker,
+    group: &str,
+    topic: &str,
+    to_ms: Option<i64>,
+    to_offsets: &[i64],
+) -> Result<Vec<Value>, CliError> {
+    let Some(settings) = broker.find_topic(topic)? else {
+        return Ok(Vec::new());
+    };
+    let (readable, mut rows) = (settings.read_queue_nums as usize, Vec::new());
+    if to_ms.is_none() {
+        check_offsets(broker, topic, readable, to_offsets)?;
+    }
+    for (queue, at) in broker.progress(group, Some(topic))?.iter().take(readable) {
+        let new = match to_ms {
+            Some(ms) => broker.offset_at(topic, queue.queue_id, ms)?,
+            None => to_offsets[rows.len()],
+        };
+        rows.push(json!({
+            "topic": topic, "queue": queue.queue_id, "group_offset": at.consumer_offset,
+            "new_offset": new,
+        }));
+    }
+    Ok(rows)
+}
+
+fn confirm_moves(
+    cluster: &Cluster,
+    confirm: Confirm,
+    group: &str,
+    rows: &[Value],
+) -> Result<bool, CliError> {
+    let plan = json!({"group": group, "queues": rows});
+    if !cluster.json {
+        let columns = ["topic", "broker", "queue", "group_offset", "new_offset"];
+        cluster.print(&plan, &cluster.table(&columns, rows, "no queues"))?;
+    }
+    let queues = counted(rows.len() as i64, "queue");
+    confirm.ask(
+        cluster.json,
+        &plan,
+        &format!("reset group {group} in {queues}"),
+    )
 }
 
 /// Resets the offsets in one broker group. Returns the object to print, or `None` if the broker

@@ -1,24 +1,10 @@
 //! Output of the admin commands, as text for a terminal or as JSON.
 
-use std::io::{ErrorKind, Write};
-
 use chrono::{DateTime, SecondsFormat};
 use serde_json::Value;
 
-use crate::cli::{CliError, table};
-
-/// Prints `json` or `text` and a newline. Exits with status 141, like SIGPIPE, on a closed pipe.
-pub(in crate::cli) fn print(as_json: bool, json: &Value, text: &str) -> Result<(), CliError> {
-    let written = if as_json {
-        writeln!(std::io::stdout(), "{json}")
-    } else {
-        writeln!(std::io::stdout(), "{}", text.trim_end_matches('\n'))
-    };
-    written.map_err(|error| match error.kind() {
-        ErrorKind::BrokenPipe => std::process::exit(141),
-        _ => CliError::new(format!("cannot write the output: {error}")),
-    })
-}
+pub(in crate::cli) use crate::cli::args::print;
+use crate::cli::table;
 
 /// Renders the fields `columns` of JSON objects as a table, or returns `empty` if there are no
 /// rows.
@@ -71,13 +57,4 @@ pub(in crate::cli) fn counted(count: i64, what: &str) -> String {
         table::thousands(count.unsigned_abs()),
         if count == 1 { "" } else { "s" }
     )
-}
-
-/// Asks the operator to type `word`, and returns whether the answer matches.
-pub(in crate::cli) fn confirmed(word: &str) -> bool {
-    print!("\nType `{word}` to continue: ");
-    let mut answer = String::new();
-    let asked = std::io::stdout().flush();
-    let read = asked.and_then(|()| std::io::stdin().read_line(&mut answer));
-    read.is_ok() && answer.trim() == word
 }

@@ -5,9 +5,12 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use chrono::{DateTime, SecondsFormat};
+use serde_json::{Value, json};
 
+use super::output;
+use crate::cli::args::Format;
 use crate::cli::client::{self, BrokerGroup, RequestError, ServerArgs, concurrently};
-use crate::cli::error::UNKNOWN;
+use crate::cli::error::{CliResult, UNKNOWN};
 use quorumlog::client::{ClientError, Connection, StoredMessage, resolves_to};
 use quorumlog::protocol::message::{Record, parse_offset_message_id, property};
 use quorumlog::protocol::names::is_pending_topic;
@@ -23,8 +26,10 @@ pub(in crate::cli) struct QueryArgs {
     /// A message key, a unique id (UNIQ_KEY), or the offset message id that the broker returned
     key: String,
     /// Search only this topic
-    #[arg(long)]
+    #[arg(short, long)]
     topic: Option<String>,
+    #[command(flatten)]
+    format: Format,
     #[command(flatten)]
     servers: ServerArgs,
 }
@@ -40,26 +45,24 @@ const NAME_SERVER_TIMEOUT: Duration = Duration::from_secs(2);
 const FIND_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-pub(in crate::cli) fn run(args: &QueryArgs) -> ExitCode {
+pub(in crate::cli) fn run(args: &QueryArgs) -> CliResult {
     let started = Instant::now();
     let mut search = search(args);
     while search.found.is_empty() && search.can_retry && started.elapsed() <= FIND_TIMEOUT {
         std::thread::sleep(RETRY_INTERVAL);
         search = self::search(args);
     }
-    search.found.iter().for_each(|line| println!("{line}"));
-    search
-        .unknown
-        .iter()
-        .for_each(|why| println!("unknown: {why}"));
-    if !search.found.is_empty() {
-        ExitCode::SUCCESS
-    } else if search.unknown.is_empty() {
-        println!("not stored");
-        ExitCode::from(NOT_STORED)
-    } else {
-        ExitCode::from(UNKNOWN)
-    }
+    let (result, status) = match (search.found.is_empty(), search.unknown.is_empty()) {
+        (false, _) => ("stored", 0),
+        (true, true) => ("not stored", NOT_STORED),
+        (true, false) => ("unknown", UNKNOWN),
+    };
+    let json = json!({"result": result, "messages": search.locations, "unknown": search.unknown});
+    let mut lines = search.found;
+    lines.extend(search.unknown.iter().map(|why| format!("unknown: {why}")));
+    lines.extend((status == NOT_STORED).then(|| result.to_string()));
+    args.format.print(&json, &lines.join("\n"))?;
+    Ok(ExitCode::from(status))
 }
 
 /// The result of one search in all selected groups.
@@ -67,6 +70,8 @@ pub(in crate::cli) fn run(args: &QueryArgs) -> ExitCode {
 struct Search {
     /// One line for each matching message.
     found: Vec<String>,
+    /// One object for each matching message.
+    locations: Vec<Value>,
     /// The reasons why a message may exist although it was not found.
     unknown: Vec<String>,
     /// Whether a server did not respond at all. A node that responds with an error has already
@@ -101,10 +106,14 @@ fn search(args: &QueryArgs) -> Search {
     let mut issuers = Vec::new();
     for (group, answer) in groups.iter().zip(concurrently(&groups, ask)) {
         match answer {
-            Ok(Answer::Messages(messages)) => search.found.extend(messages.iter().map(|message| {
+            Ok(Answer::Messages(messages)) => {
                 let name = (groups.len() > 1).then(|| format!(", broker group {}", group.name));
-                describe(&message.record()) + &name.unwrap_or_default()
-            })),
+                let name = name.unwrap_or_default();
+                for record in messages.iter().map(StoredMessage::record) {
+                    search.found.push(describe(&record) + &name);
+                    search.locations.push(location(group, &record));
+                }
+            }
             Ok(Answer::ForeignId(host)) => issuers.push(host),
             Ok(Answer::Unknown(why)) => search.unknown.push(group.label(why)),
             Err(error) => {
@@ -183,6 +192,20 @@ async fn current_location(
     let id = record.properties().hot().unique_key.unwrap_or_default();
     let now = node.query_messages(record.real_topic(), id).await?;
     Ok(if now.is_empty() { vec![message] } else { now })
+}
+
+fn location(group: &BrokerGroup, message: &Record<'_>) -> Value {
+    let (state, offset) = match message.queue_offset() {
+        _ if is_pending_topic(message.topic()) => ("cancelled", None),
+        i64::MAX => ("pending", None),
+        offset => ("queued", Some(offset)),
+    };
+    json!({
+        "state": state, "broker": (!group.name.is_empty()).then_some(&group.name),
+        "topic": message.topic(), "queue": message.queue_id(), "offset": offset,
+        "position": message.physical_offset(), "stored": output::time(message.store_ms()),
+        "unique_id": message.properties().value(property::UNIQ_KEY),
+    })
 }
 
 fn describe(message: &Record<'_>) -> String {

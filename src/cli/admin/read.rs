@@ -1,21 +1,25 @@
 //! `quorumlog read`: prints a topic's messages in commit log order, optionally as a consumer group.
 //!
 //! The messages of several broker groups are merged by their store time.
+//!
+//! `--follow` reads in sessions. Each session finds the brokers and the queues again, and continues
+//! at the saved offsets. It therefore survives a failover, and includes new queues and groups.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::broker::{Broker, lag, no_such_topic};
 use super::cluster::{Cluster, Common, PerGroup};
 use super::output::{cell, counted};
-use super::when;
 use crate::cli::CliError;
-use quorumlog::client::{Pull, Request, StoredMessage};
-use quorumlog::protocol::codes::{request as code, response};
+use crate::cli::args::when;
+use quorumlog::client::{Pull, StoredMessage};
+use quorumlog::protocol::codes::response;
 use quorumlog::protocol::message::{Record, record_json};
 use quorumlog::protocol::names;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const SESSION_LENGTH: Duration = Duration::from_secs(10);
 /// RocketMQ's consumer group for tools, used without `--group`. No offsets are committed for it.
 pub(super) const NO_GROUP: &str = "TOOLS_CONSUMER";
 
@@ -25,15 +29,15 @@ pub(in crate::cli) struct ReadArgs {
     topic: String,
     /// Consume as this group: start at its offsets and commit new offsets. A group that does not
     /// exist is created and starts at the first message
-    #[arg(short, long, conflicts_with = "from")]
+    #[arg(short, long, conflicts_with = "since")]
     group: Option<String>,
     #[arg(long, value_name = "WHEN", value_parser = when::parse)]
     #[arg(help = format!("The position to start at: {} [default: earliest]", when::HELP))]
-    from: Option<i64>,
+    since: Option<i64>,
     /// Stop after this number of messages
-    #[arg(short = 'n', long)]
+    #[arg(long)]
     count: Option<u64>,
-    /// Keep waiting for new messages until Ctrl-C
+    /// Keep waiting for new messages until Ctrl-C, also during a failover
     #[arg(short, long)]
     follow: bool,
     /// Read only this queue of one broker group
@@ -55,6 +59,37 @@ struct Cursor {
 
 type Cursors = BTreeMap<i32, Cursor>;
 
+/// The state that outlasts a session.
+#[derive(Default)]
+struct Reading {
+    printed: u64,
+    /// The next offset to print, by broker group and queue.
+    offsets: BTreeMap<String, BTreeMap<i32, i64>>,
+    /// The value of `--since` for a broker group that has not been read yet.
+    since: Option<i64>,
+    /// The broker groups that had failed at the last check.
+    failed: Vec<String>,
+}
+
+impl Reading {
+    fn offsets_in(&mut self, broker: &Broker) -> &mut BTreeMap<i32, i64> {
+        self.offsets.entry(broker.group.name.clone()).or_default()
+    }
+
+    fn save(&mut self, readers: &PerGroup<'_, Cursors>) {
+        for (broker, cursors) in readers {
+            let offsets = cursors
+                .iter()
+                .map(|(id, cursor)| (*id, cursor.next_offset()));
+            self.offsets_in(broker).extend(offsets);
+        }
+    }
+
+    fn is_finished(&self, args: &ReadArgs) -> bool {
+        !args.follow || Some(self.printed) == args.count
+    }
+}
+
 pub(in crate::cli) fn run(args: &ReadArgs) -> Result<(), CliError> {
     let (topic, group) = (&args.topic, args.group.as_deref().unwrap_or(NO_GROUP));
     names::check_group(group).map_err(CliError::of)?;
@@ -67,28 +102,63 @@ pub(in crate::cli) fn run(args: &ReadArgs) -> Result<(), CliError> {
              another group with --group, or grant the rights with `quorumlog acl allow`"
         )
     };
-    let result = args.common.run(|cluster| read(cluster, args));
-    result.map_err(|error| error.reworded(with_remedy))
+    read_in_sessions(args).map_err(|error| error.reworded(with_remedy))
 }
 
-fn read(cluster: &Cluster, args: &ReadArgs) -> Result<(), CliError> {
+fn read_in_sessions(args: &ReadArgs) -> Result<(), CliError> {
+    let (started_ms, mut warning) = (chrono::Utc::now().timestamp_millis(), String::new());
+    let mut reading = Reading {
+        since: args.since,
+        ..Reading::default()
+    };
+    loop {
+        let mut has_connected = false;
+        let result = args.common.run(|cluster| {
+            has_connected = true;
+            read(cluster, args, &mut reading)
+        });
+        if reading.is_finished(args) || reading.offsets.is_empty() {
+            return result;
+        }
+        match result {
+            Ok(()) => warning.clear(),
+            Err(error) if has_connected && !error.is_unknown() => return Err(error),
+            Err(error) if warning == error.to_string() => {}
+            Err(error) => {
+                warning = error.to_string();
+                eprintln!("retrying: {warning}");
+            }
+        }
+        reading.since = args.since.map(|ms| ms.min(started_ms));
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// Runs one session. With `--follow`, it ends early if another broker group fails.
+fn read(cluster: &Cluster, args: &ReadArgs, reading: &mut Reading) -> Result<(), CliError> {
     if args.queue.is_some() {
         cluster.require_one("--queue")?;
     }
-    let mut readers = cluster.find(|broker| begin(broker, args), no_such_topic(&args.topic))?;
-    let (mut printed, mut warned) = (0, Vec::new());
+    let absent = no_such_topic(&args.topic);
+    let mut readers = cluster.find(|broker| begin(broker, args, reading), absent)?;
+    let started = Instant::now();
+    reading.save(&readers);
     loop {
         advance(cluster, &mut readers, |broker, cursors| {
             find_ends(broker, cursors, &args.topic)
         });
-        while Some(printed) != args.count {
+        while Some(reading.printed) != args.count {
             advance(cluster, &mut readers, fill);
             let Some((broker, message)) = oldest(&mut readers) else {
                 break;
             };
-            print(cluster, broker, &message.record(), printed == 0)?;
-            printed += 1;
+            let record = message.record();
+            print(cluster, broker, &record, reading.printed == 0)?;
+            reading.printed += 1;
+            let offsets = reading.offsets_in(broker);
+            offsets.insert(record.queue_id(), record.queue_offset() + 1);
         }
+        reading.save(&readers);
         if args.group.is_some() {
             advance(cluster, &mut readers, |broker, cursors| {
                 cursors
@@ -96,15 +166,19 @@ fn read(cluster: &Cluster, args: &ReadArgs) -> Result<(), CliError> {
                     .try_for_each(|cursor| cursor.commit(broker))
             });
         }
-        if !args.follow || Some(printed) == args.count || readers.is_empty() {
-            break;
+        if reading.is_finished(args) {
+            return print_total(cluster, args, reading.printed);
         }
-        if warned != cluster.failed() {
-            warned = cluster.failed();
-            eprintln!("unknown: continuing without {}", warned.join(", "));
+        let has_changed =
+            std::mem::replace(&mut reading.failed, cluster.failed()) != reading.failed;
+        if has_changed || readers.is_empty() || started.elapsed() > SESSION_LENGTH {
+            return Ok(());
         }
         std::thread::sleep(POLL_INTERVAL);
     }
+}
+
+fn print_total(cluster: &Cluster, args: &ReadArgs, printed: u64) -> Result<(), CliError> {
     let read = counted(printed as i64, "message");
     match &args.group {
         _ if cluster.json => {}
@@ -133,7 +207,7 @@ fn advance(
 }
 
 /// Returns the cursors in one broker group, or `None` if the group does not have the topic.
-fn begin(broker: &Broker, args: &ReadArgs) -> Result<Option<Cursors>, CliError> {
+fn begin(broker: &Broker, args: &ReadArgs, reading: &Reading) -> Result<Option<Cursors>, CliError> {
     let (topic, group) = (&args.topic, args.group.as_deref().unwrap_or(NO_GROUP));
     let Some(settings) = broker.find_topic(topic)? else {
         return Ok(None);
@@ -157,17 +231,17 @@ fn begin(broker: &Broker, args: &ReadArgs) -> Result<Option<Cursors>, CliError> 
     }
     let mut cursors = Cursors::new();
     for (&queue_id, &offset) in start_offsets(broker, args)?.range(wanted) {
-        let mut pull = Pull {
+        let offset = match (reading.offsets.get(&broker.group.name), reading.since) {
+            (Some(saved), _) => saved.get(&queue_id).copied().unwrap_or(offset),
+            (None, Some(ms)) => broker.offset_at(topic, queue_id, ms)?,
+            (None, None) => offset,
+        };
+        let pull = Pull {
             group: group.to_string(),
             topic: topic.clone(),
             queue_id,
             offset,
         };
-        if let Some(ms) = args.from {
-            let search = Request::new(code::SEARCH_OFFSET_BY_TIMESTAMP).with("topic", topic);
-            let found = broker.call(search.with("queueId", pull.queue_id).with("timestamp", ms))?;
-            pull.offset = found.number("offset").unwrap_or(pull.offset);
-        }
         let mut cursor = Cursor {
             pull,
             records: VecDeque::new(),
@@ -238,9 +312,14 @@ impl Cursor {
         Ok(pulled.code)
     }
 
-    fn commit(&mut self, broker: &Broker) -> Result<(), CliError> {
+    /// Returns the offset of the first message that has not been printed.
+    fn next_offset(&self) -> i64 {
         let unprinted = self.records.front().map(StoredMessage::record);
-        let next = unprinted.map_or(self.pull.offset, |record| record.queue_offset());
+        unprinted.map_or(self.pull.offset, |record| record.queue_offset())
+    }
+
+    fn commit(&mut self, broker: &Broker) -> Result<(), CliError> {
+        let next = self.next_offset();
         if self.committed.replace(next) == Some(next) {
             return Ok(());
         }

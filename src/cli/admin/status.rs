@@ -14,9 +14,10 @@ use super::output;
 use crate::cli::client::{self, BrokerGroup, RequestError, ServerArgs, concurrently, connector};
 use crate::cli::error::UNKNOWN;
 use crate::cli::{CliResult, table};
-use quorumlog::broker::status::health::{GroupReport, Member, NodeReport, Replica, State};
+use quorumlog::broker::status::health::{GroupReport, Health, Member, NodeReport, Replica, State};
 use quorumlog::broker::status::report;
 use quorumlog::client::{ClientError, Request};
+use quorumlog::config::standby_broker_id;
 use quorumlog::protocol::codes::request as code;
 
 #[derive(clap::Args, Debug)]
@@ -30,9 +31,14 @@ pub(in crate::cli) struct StatusArgs {
     /// Print a JSON array with one object per node
     #[arg(long)]
     json: bool,
+    /// Also print log indexes, the lease, send results, outages and audit records
+    #[arg(long)]
+    verbose: bool,
 }
 
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// The length up to which the clauses of a summary share a line.
+const LINE_MAX: usize = 100;
 
 /// The report of one node, or the reason why the node did not return one.
 struct NodeStatus {
@@ -61,12 +67,14 @@ impl NodeStatus {
             "applied_position": node.applied_position, "lease_ms": node.lease_ms,
             "since_quorum_ms": node.since_quorum_ms, "in_sync": node.in_sync,
             "replicas": Value::from_iter(node.replicas.iter().map(replica)),
-            "role_name": role_name(node), "mode": node.mode, "broker_id": node.broker_id,
+            "role_name": role_name(node), "mode": node.mode, "broker_id": broker_id(node),
             "epoch": node.epoch,
             "seconds_without_writes": node.outages.map(|outages| outages.seconds()),
             "send_results": node.send_results, "setting_changes": node.setting_changes,
             "in_sync_changes": node.in_sync_changes, "addresses": node.addresses,
-            "clock_skew_ms": node.clock_skew_ms,
+            "clock_skew_ms": node.clock_skew_ms, "preferred_leaders": node.preferred_leaders,
+            "in_maintenance": node.maintenance.contains_key(&node.name),
+            "dead_letters": node.dead_letters,
         })
     }
 }
@@ -80,7 +88,7 @@ struct GroupStatus {
     name: String,
     /// The health, or `None` if it is unknown.
     state: Option<State>,
-    /// The first line of the group's output, which starts with the state.
+    /// The first lines of the group's output, which start with the state.
     summary: String,
     nodes: Vec<NodeStatus>,
     members: Vec<Member>,
@@ -97,7 +105,9 @@ impl GroupStatus {
             nodes.extend(fetch_reports(&missing));
         }
         let (state, summary, members) = match fetch_group_report(group, &nodes) {
-            Ok(it) => (Some(it.health.state), it.health.to_string(), it.members),
+            Ok(GroupReport {
+                health, members, ..
+            }) => (Some(health.state), verdict(&health), members),
             Err((state, summary)) => (state, summary, Vec::new()),
         };
         GroupStatus {
@@ -128,10 +138,10 @@ impl GroupStatus {
         objects
     }
 
-    fn text(&self) -> String {
+    fn text(&self, verbose: bool) -> String {
         let mut text = format!("{}\n", self.summary);
         if !self.nodes.is_empty() {
-            text += &format!("\n{}", render(&self.nodes, &self.members));
+            text += &format!("\n{}", render(&self.nodes, &self.members, verbose));
         }
         for why in &self.indirect {
             text += &format!("unreachable from this machine: {why}\n");
@@ -143,15 +153,18 @@ impl GroupStatus {
 pub(in crate::cli) fn run(args: &StatusArgs) -> CliResult {
     let groups = concurrently(&args.servers.groups(TIMEOUT)?, GroupStatus::fetch);
     let text = match &groups[..] {
-        [only] => only.text(),
+        [only] => only.text(args.verbose),
         several => {
-            let section = |group: &GroupStatus| format!("\n== {} ==\n{}", group.name, group.text());
+            let section = |group: &GroupStatus| {
+                format!("\n== {} ==\n{}", group.name, group.text(args.verbose))
+            };
             cluster_summary(several) + &String::from_iter(several.iter().map(section))
         }
     };
     let json = Value::from_iter(groups.iter().flat_map(GroupStatus::json));
     output::print(args.json, &json, &text)?;
-    let has_leader = |group: &GroupStatus| leader(&group.nodes).is_some_and(has_majority);
+    let has_leader =
+        |group: &GroupStatus| leader(&group.nodes).is_some_and(NodeReport::has_majority);
     Ok(if groups.iter().any(|group| group.state.is_none()) {
         ExitCode::from(UNKNOWN)
     } else if groups.iter().all(has_leader) {
@@ -159,6 +172,32 @@ pub(in crate::cli) fn run(args: &StatusArgs) -> CliResult {
     } else {
         ExitCode::FAILURE
     })
+}
+
+/// Formats the summary in short lines, and then each sentence of the advice on its own line.
+fn verdict(health: &Health) -> String {
+    let summary = Health {
+        advice: String::new(),
+        ..health.clone()
+    }
+    .to_string();
+    let mut lines: Vec<String> = Vec::new();
+    for clause in summary.split("; ") {
+        match lines.last_mut() {
+            Some(line) if line.len() + 2 + clause.len() <= LINE_MAX => {
+                *line += &format!("; {clause}")
+            }
+            _ => lines.push(clause.into()),
+        }
+    }
+    let sentences = health.advice.split_inclusive(". ");
+    lines.extend(sentences.map(|sentence| sentence.trim_end().to_string()));
+    lines.join("\n  ")
+}
+
+/// Returns the node's `brokerId`. A configured master has none unless it leads.
+fn broker_id(node: &NodeReport) -> Option<u64> {
+    (node.broker_id != standby_broker_id(&node.address)).then_some(node.broker_id)
 }
 
 /// Returns the first line for several groups. It starts with the worst state of any group.
@@ -277,15 +316,6 @@ fn decode(body: &[u8]) -> Result<NodeReport, ClientError> {
         })
 }
 
-/// Returns whether the leader's lease is valid. A leader without a lease rejects writes.
-fn has_majority(leader: &NodeReport) -> bool {
-    match leader.since_quorum_ms {
-        Some(since) => since <= leader.lease_ms,
-        // A new leader can accept sends before its report contains a response of the quorum.
-        None => leader.refuses.is_none(),
-    }
-}
-
 /// Returns the leader with the highest term. An isolated former leader may still report that role.
 fn leader(nodes: &[NodeStatus]) -> Option<&NodeReport> {
     reports(nodes)
@@ -297,7 +327,7 @@ fn leader(nodes: &[NodeStatus]) -> Option<&NodeReport> {
 const LOG_COLUMNS: [&str; 6] = ["APPENDED", "DURABLE", "COMMITTED", "APPLIED", "END", "LAG"];
 
 /// Formats the table of nodes and the details below it. `members` identifies unreachable nodes.
-fn render(nodes: &[NodeStatus], members: &[Member]) -> String {
+fn render(nodes: &[NodeStatus], members: &[Member], verbose: bool) -> String {
     let leader = leader(nodes);
     let master_slave = reports(nodes).any(|node| node.master_slave);
     let heading: &[&str] = if master_slave {
@@ -305,7 +335,7 @@ fn render(nodes: &[NodeStatus], members: &[Member]) -> String {
     } else {
         &["NODE", "ADDRESS", "ROLE", "STATE", "TERM", "LEADER"]
     };
-    let heading = [heading, &LOG_COLUMNS].concat();
+    let mut heading = [heading, &LOG_COLUMNS].concat();
     let mut rows = Vec::from_iter(nodes.iter().map(|node| {
         let mut row = match &node.report {
             Ok(own) => row(&node.address, own, leader),
@@ -315,8 +345,53 @@ fn render(nodes: &[NodeStatus], members: &[Member]) -> String {
         row
     }));
     rows.sort_by_key(|row| (row[0] == "-", row[0].len(), row.clone()));
-    let mut text = table::render(&heading, &rows);
-    text.push('\n');
+    if !verbose {
+        // These columns are between STATE and LAG.
+        let hidden = 4..heading.len() - 1;
+        for row in &mut rows {
+            row.drain(hidden.clone());
+        }
+        heading.drain(hidden);
+    }
+    let mut text = table::render(&heading, &rows) + "\n";
+    if verbose {
+        text += &details(nodes, master_slave);
+    } else if let Some((_, best)) = best_informed(nodes) {
+        text += &format!("group {}, mode {}\n", best.group, best.mode);
+    }
+    text.extend(leader.map(notices));
+    text.extend(reports(nodes).filter_map(skew_line));
+    for why in nodes.iter().filter_map(|node| node.report.as_ref().err()) {
+        text.push_str(&format!("unreachable: {why}\n"));
+    }
+    text
+}
+
+/// Formats the findings of the leader that need attention, but do not affect the group's health.
+fn notices(leader: &NodeReport) -> String {
+    let mut text = String::new();
+    if !leader.preferred_leaders.is_empty() {
+        text += &format!(
+            "preferred leader: {}\n",
+            leader.preferred_leaders.join(", then ")
+        );
+    }
+    if let Some(why) = &leader.placement {
+        text += &format!("the leadership does not move: {why}\n");
+    }
+    if leader.dead_letters > 0 {
+        text += &format!(
+            "{} in {}: see `quorumlog dead-letter list`\n",
+            output::counted(leader.dead_letters as i64, "dead letter"),
+            output::counted(leader.dead_letter_groups as i64, "consumer group")
+        );
+    }
+    text
+}
+
+/// Formats the lines that only `--verbose` prints.
+fn details(nodes: &[NodeStatus], master_slave: bool) -> String {
+    let (leader, mut text) = (leader(nodes), String::new());
     if let (None, Some((_, best))) = (leader, best_informed(nodes)) {
         text.push_str(&format!("group {}, mode {}\n", best.group, best.mode));
     }
@@ -334,10 +409,6 @@ fn render(nodes: &[NodeStatus], members: &[Member]) -> String {
     }
     if let Some((_, best)) = best_informed(nodes) {
         text.push_str(&statistics_lines(best, nodes));
-    }
-    text.extend(reports(nodes).filter_map(skew_line));
-    for why in nodes.iter().filter_map(|node| node.report.as_ref().err()) {
-        text.push_str(&format!("unreachable: {why}\n"));
     }
     text
 }
@@ -363,12 +434,15 @@ fn role_name(node: &NodeReport) -> &str {
 
 fn state(own: &NodeReport, leader: Option<&NodeReport>) -> &'static str {
     match leader {
-        Some(leader) if !has_majority(leader) => "no majority",
+        Some(leader) if !leader.has_majority() => "no majority",
         Some(leader) if (own.term, &own.leader) == (leader.term, &leader.leader) => {
-            if own.ready {
-                "serving"
-            } else {
+            let is_behind = |replica: &Replica| replica.name == own.name && !replica.in_sync;
+            if !own.ready || leader.replicas.iter().any(is_behind) {
                 "catching up"
+            } else if leader.maintenance.contains_key(&own.name) {
+                "maintenance"
+            } else {
+                "serving"
             }
         }
         _ if own.master_slave => "no master",
@@ -393,7 +467,8 @@ fn unreachable_row(address: &str, members: &[Member], master_slave: bool) -> Vec
 
 fn row(address: &str, own: &NodeReport, leader: Option<&NodeReport>) -> Vec<String> {
     let (id, term) = if own.master_slave {
-        (own.broker_id.to_string(), vec![own.epoch.to_string()])
+        let id = broker_id(own).map_or("-".into(), |id| id.to_string());
+        (id, vec![own.epoch.to_string()])
     } else {
         let leader = own.leader.clone().unwrap_or("none".to_string());
         (own.name.clone(), vec![own.term.to_string(), leader])
@@ -446,7 +521,7 @@ fn leader_lines(leader: &NodeReport) -> String {
 fn lease(leader: &NodeReport) -> String {
     let duration = format!("lease duration {} ms", leader.lease_ms);
     match leader.since_quorum_ms {
-        Some(since) if has_majority(leader) => {
+        Some(since) if leader.has_majority() => {
             format!("lease valid (last quorum response {since} ms ago, {duration})")
         }
         Some(since) => format!(
@@ -522,6 +597,7 @@ mod tests {
             broker_id: Some(broker_id),
             address: Some(address.into()),
             votes,
+            in_maintenance: false,
             report: None,
         }
     }
@@ -556,7 +632,7 @@ mod tests {
             unreachable("h:3"),
         ];
         assert_eq!(
-            render(&nodes, &[member("n2", "h:3", 3, true)]),
+            render(&nodes, &[member("n2", "h:3", 3, true)], true),
             "\
 NODE  ADDRESS  ROLE      STATE        TERM  LEADER  APPENDED  DURABLE  COMMITTED  APPLIED  END   \
              LAG
@@ -586,7 +662,7 @@ unreachable: h:3 cannot be reached: connection refused
             "outages":{"total_ms":1000,"last_ms":1000,"current_ms":6000}}"#;
         let nodes = [node("h:1", slave), unreachable("h:2")];
         assert_eq!(
-            render(&nodes, &[member("n1", "h:2", 0, true)]),
+            render(&nodes, &[member("n1", "h:2", 0, true)], true),
             "\
 brokerId  ADDRESS  ROLE    STATE        EPOCH  APPENDED  DURABLE  COMMITTED  APPLIED  END   LAG
 0         h:2      master  unreachable  -      -         -        -          -        -     -
@@ -605,7 +681,7 @@ unreachable: h:2 cannot be reached: connection refused
     #[test]
     fn a_missing_leader_is_reported() {
         let follower = FOLLOWER.replace(r#""leader":"n1""#, r#""leader":null"#);
-        let text = render(&[node("h:1", &follower), unreachable("h:2")], &[]);
+        let text = render(&[node("h:1", &follower), unreachable("h:2")], &[], true);
         assert!(text.contains("no leader: writes are rejected"), "{text}");
         assert!(text.contains("none"), "{text}");
     }
@@ -613,13 +689,13 @@ unreachable: h:2 cannot be reached: connection refused
     #[test]
     fn an_expired_lease_is_reported() {
         let old = LEADER.replace(":12,", ":900,");
-        let text = render(&[node("h:2", &old)], &[]);
+        let text = render(&[node("h:2", &old)], &[], true);
         assert!(
             text.contains("lease EXPIRED (last quorum response 900 ms ago"),
             "{text}"
         );
-        assert!(!has_majority(&decode(old.as_bytes()).unwrap()));
-        assert!(has_majority(&decode(LEADER.as_bytes()).unwrap()));
+        assert!(!decode(old.as_bytes()).unwrap().has_majority());
+        assert!(decode(LEADER.as_bytes()).unwrap().has_majority());
     }
 
     #[test]
@@ -662,7 +738,7 @@ unreachable: h:2 cannot be reached: connection refused
         }];
         let mut nodes = vec![node("h:2", &candidate)];
         assert!(complete(&mut nodes, &members).is_empty());
-        let text = render(&nodes, &members);
+        let text = render(&nodes, &members, true);
         assert!(!text.contains("no leader"), "{text}");
     }
 
@@ -670,9 +746,9 @@ unreachable: h:2 cannot be reached: connection refused
     fn a_new_leader_has_a_majority_if_it_accepts_sends() {
         let mut new = decode(LEADER.as_bytes()).unwrap();
         new.since_quorum_ms = None;
-        assert!(has_majority(&new));
+        assert!(new.has_majority());
         new.refuses = Some("the leader is changing".into());
-        assert!(!has_majority(&new));
+        assert!(!new.has_majority());
     }
 
     #[test]

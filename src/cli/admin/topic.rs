@@ -1,13 +1,17 @@
-//! `quorumlog topic`: lists, creates, shows and deletes topics.
+//! `quorumlog topic`: lists, creates, shows, updates and deletes topics.
+
+mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
+use self::settings::{MessageType, UpdateArgs, permission};
 use super::broker::{Broker, lag, messages, no_such_topic};
 use super::cluster::{Cluster, Common, PerGroup};
 use super::output::{counted, time};
 use crate::cli::CliError;
+use crate::cli::args::Confirm;
 use quorumlog::client::Request;
 use quorumlog::protocol::body::stats::QueueEnds;
 use quorumlog::protocol::body::{MessageQueue, TopicSettings};
@@ -35,6 +39,8 @@ pub(in crate::cli) enum TopicCommand {
         #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(i32).range(1..))]
         queues: i32,
         #[command(flatten)]
+        message_type: MessageType,
+        #[command(flatten)]
         common: Common,
     },
     /// Show the queues of a topic, and the groups that consume it
@@ -44,13 +50,15 @@ pub(in crate::cli) enum TopicCommand {
         #[command(flatten)]
         common: Common,
     },
+    /// Change the number of queues, the permission or the message type of a topic
+    #[command(visible_alias = "alter")]
+    Update(UpdateArgs),
     /// Delete a topic and its messages
     Delete {
         /// The topic name
         topic: String,
-        /// Delete the topic even if it contains messages
-        #[arg(long)]
-        yes: bool,
+        #[command(flatten)]
+        confirm: Confirm,
         #[command(flatten)]
         common: Common,
     },
@@ -62,12 +70,16 @@ pub(in crate::cli) fn run(command: TopicCommand) -> Result<(), CliError> {
         TopicCommand::Create {
             topic,
             queues,
+            message_type,
             common,
-        } => common.change(|cluster| create(cluster, &topic, queues)),
+        } => common.change(|cluster| create(cluster, &topic, queues, &message_type)),
+        TopicCommand::Update(args) => args.run(),
         TopicCommand::Show { topic, common } => common.run(|cluster| show(cluster, &topic)),
-        TopicCommand::Delete { topic, yes, common } => {
-            common.change(|cluster| delete(cluster, &topic, yes))
-        }
+        TopicCommand::Delete {
+            topic,
+            confirm,
+            common,
+        } => common.change(|cluster| delete(cluster, &topic, confirm)),
     }
 }
 
@@ -108,7 +120,12 @@ fn list(cluster: &Cluster, all: bool) -> Result<(), CliError> {
     cluster.print(&json!(rows), &cluster.table(&columns, &rows, empty))
 }
 
-fn create(cluster: &Cluster, name: &str, queues: i32) -> Result<(), CliError> {
+fn create(
+    cluster: &Cluster,
+    name: &str,
+    queues: i32,
+    message_type: &MessageType,
+) -> Result<(), CliError> {
     let found = cluster.ask(|broker| broker.find_topic(name))?;
     // More groups would change the queue of each key, so a topic is never extended implicitly.
     if let Some(existing) = found.iter().find_map(|(_, topic)| topic.as_ref()) {
@@ -119,12 +136,12 @@ fn create(cluster: &Cluster, name: &str, queues: i32) -> Result<(), CliError> {
             format!(", or add --broker-name {name} to extend it to that broker group")
         });
         return Err(CliError::new(format!(
-            "topic {name} already exists with {queues}. Use `mqadmin updateTopic` to change \
+            "topic {name} already exists with {queues}. Use `quorumlog topic update` to change \
              it{extend}"
         )));
     }
-    let created = cluster
-        .apply(|broker| broker.change(async |node| node.create_topic(name, queues).await))?;
+    let request = settings::creation(name, queues.unsigned_abs(), message_type);
+    let created = cluster.apply(|broker| broker.submit(&request))?;
     let mut json = json!({"topic": name, "queues": queues});
     let (queues, on) = (
         counted(queues.into(), "queue"),
@@ -173,10 +190,6 @@ fn consumer_groups(cluster: &Cluster, topic: &str) -> Result<Vec<Value>, CliErro
         rows.push(json!({"group": group, "consumers": consumers, "lag": lag}));
     }
     Ok(rows)
-}
-
-fn permission(topic: &TopicSettings) -> &'static str {
-    ["closed", "write only", "read only", "read and write"][(topic.perm as usize >> 1) & 3]
 }
 
 fn show(cluster: &Cluster, name: &str) -> Result<(), CliError> {
@@ -228,14 +241,15 @@ fn show(cluster: &Cluster, name: &str) -> Result<(), CliError> {
     cluster.print(&json, &text)
 }
 
-fn delete(cluster: &Cluster, name: &str, yes: bool) -> Result<(), CliError> {
+fn delete(cluster: &Cluster, name: &str, confirm: Confirm) -> Result<(), CliError> {
     let absent = format!("topic {name} does not exist. See `quorumlog topic list`");
     let mut found = find(cluster, name, absent)?;
-    if message_count(&found) > 0 && !yes {
-        let held = cluster.counted(message_count(&found), "message");
-        return Err(CliError::new(format!(
-            "topic {name} contains {held}. Add --yes to delete it permanently"
-        )));
+    cluster.require_all()?;
+    let count = message_count(&found);
+    let plan = json!({"topic": name, "messages": count});
+    let action = format!("delete topic {name} with {}", counted(count, "message"));
+    if !cluster.confirm(confirm, &found, plan, &action)? {
+        return Ok(());
     }
     let request = Request::new(code::DELETE_TOPIC_IN_BROKER).with("topic", name);
     cluster.apply_to(&mut found, |broker, _| broker.submit(&request))?;

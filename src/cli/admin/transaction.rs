@@ -1,5 +1,6 @@
 //! `quorumlog transaction`: lists open transactions, ends them, and resumes abandoned transactions.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use serde::Deserialize;
@@ -9,6 +10,7 @@ use super::broker::Broker;
 use super::cluster::{Cluster, Common};
 use super::output::{counted, time};
 use crate::cli::CliError;
+use crate::cli::args::Confirm;
 use quorumlog::client::Request;
 use quorumlog::protocol::codes::{request as code, response};
 use quorumlog::protocol::message::{offset_message_id, records};
@@ -21,7 +23,12 @@ pub(in crate::cli) enum TransactionCommand {
         /// The producer group
         group: Option<String>,
         /// Start the list at this transaction id
-        #[arg(long, value_name = "ID", requires = "group", default_value_t = 0)]
+        #[arg(
+            long = "from-id",
+            value_name = "ID",
+            requires = "group",
+            default_value_t = 0
+        )]
         from: i64,
         #[command(flatten)]
         common: Common,
@@ -52,6 +59,8 @@ pub(in crate::cli) struct Selection {
     /// Select all transactions of the group that are open when the command starts
     #[arg(long, conflicts_with = "ids")]
     all: bool,
+    #[command(flatten)]
+    confirm: Confirm,
     #[command(flatten)]
     common: Common,
 }
@@ -128,7 +137,7 @@ fn list_groups(cluster: &Cluster) -> Result<(), CliError> {
 
 fn list_transactions(cluster: &Cluster, group: &str, from: i64) -> Result<(), CliError> {
     if from != 0 {
-        cluster.require_one("--from")?;
+        cluster.require_one("--from-id")?;
     }
     let request = of_group(code::LIST_TRANSACTIONS, group, from..i64::MAX);
     let (mut open, mut rows, mut hints) = (0, Vec::new(), String::new());
@@ -151,7 +160,7 @@ fn list_transactions(cluster: &Cluster, group: &str, from: i64) -> Result<(), Cl
             .last()
             .and_then(|row| row["id"].as_i64());
         if let Some(last) = last.filter(|_| more > 0) {
-            hints += &format!("and {more} more: continue with --from {}", last + 1);
+            hints += &format!("and {more} more: continue with --from-id {}", last + 1);
             if cluster.names_groups {
                 hints += &format!(" --broker-name {}\n", broker.group.name);
             }
@@ -181,7 +190,24 @@ fn resolve(selection: &Selection, outcome: &str, participle: &str) -> Result<(),
         if !selection.all {
             cluster.require_one("a transaction id")?;
         }
-        let done = cluster.apply(|broker| resolve_in(broker, selection, outcome))?;
+        let open = cluster.ask(|broker| selected(broker, selection))?;
+        let count = open.iter().map(|(_, listed)| listed.open).sum();
+        let plan = json!({"group": group, "outcome": outcome, "open": count});
+        let verb = outcome.replace("rollback", "roll back");
+        let action = format!(
+            "{verb} {} of group {group}",
+            counted(count, "open transaction")
+        );
+        if !cluster.confirm(selection.confirm, &open, plan, &action)? {
+            return Ok(());
+        }
+        // Transactions that began during the prompt were not confirmed.
+        let ends: BTreeMap<_, _> = open
+            .iter()
+            .map(|(broker, listed)| (&broker.group.name, listed.end_id))
+            .collect();
+        let done = cluster
+            .apply(|broker| resolve_in(broker, selection, ends[&broker.group.name], outcome))?;
         let resolved = done.iter().map(|(_, (resolved, _))| resolved).sum();
         let mut json = json!({"group": group, "outcome": outcome, "resolved": resolved});
         let (count, on) = (
@@ -201,11 +227,30 @@ fn resolve(selection: &Selection, outcome: &str, participle: &str) -> Result<(),
     })
 }
 
+/// Counts the selected transactions that are open in one broker group.
+fn selected(broker: &Broker, selection: &Selection) -> Result<Listing, CliError> {
+    let list = |ids| {
+        listing(
+            broker,
+            of_group(code::LIST_TRANSACTIONS, &selection.group, ids),
+        )
+    };
+    if selection.all {
+        return list(0..i64::MAX);
+    }
+    let mut named = Listing::default();
+    for &id in &selection.ids {
+        named.open += list(id..id + 1)?.open;
+    }
+    Ok(named)
+}
+
 /// Ends the selected transactions of one broker group. Returns their number, and the named ids that
-/// were not open.
+/// were not open. `--all` selects the ids below `end_id`.
 fn resolve_in(
     broker: &Broker,
     selection: &Selection,
+    end_id: i64,
     outcome: &str,
 ) -> Result<(i64, Vec<String>), CliError> {
     let group = selection.group.as_str();
@@ -222,7 +267,6 @@ fn resolve_in(
     };
     let (mut resolved, mut missing) = (0, Vec::new());
     if selection.all {
-        let end_id = listing(broker, of_group(code::LIST_TRANSACTIONS, group, 0..0))?.end_id;
         resolved = resolve_range(0..end_id)?;
     }
     for &id in &selection.ids {

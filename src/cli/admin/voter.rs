@@ -5,6 +5,7 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use crate::cli::args::positive_duration;
 use crate::cli::client::{ServerArgs, call_first};
 use crate::cli::{CliError, CliResult};
 use quorumlog::client::Request;
@@ -26,9 +27,9 @@ pub(in crate::cli) struct VoterArgs {
     change: Change,
     /// The node's dLegerSelfId, such as n3
     node: String,
-    /// Timeout in seconds. Run the same command again to resume an unfinished change
-    #[arg(long, default_value_t = 600)]
-    wait: u64,
+    /// The time limit. Run the same command again to resume an unfinished change
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = positive_duration)]
+    timeout: Duration,
     #[command(flatten)]
     servers: ServerArgs,
 }
@@ -39,7 +40,7 @@ pub(in crate::cli) fn run(args: &VoterArgs) -> CliResult {
     let request = Request::new(request::SET_VOTER)
         .with("node", &args.node)
         .with("votes", args.change == Change::Add);
-    while started.elapsed().as_secs() <= args.wait {
+    while started.elapsed() <= args.timeout {
         let answer = call_first(&nodes[0], REQUEST_TIMEOUT, async |node| {
             node.call(&request).await
         });

@@ -4,13 +4,15 @@ use std::path::PathBuf;
 
 use clap::Args;
 
+use crate::cli::args::duration;
 use crate::cli::client::default_name_servers;
 
 /// The options that `produce`, `consume` and `latency` share.
 #[derive(Args, Debug)]
 pub(super) struct Common {
     /// Name server addresses; NAMESRV_ADDR sets the default
-    #[arg(long, value_name = "HOST:PORT[;HOST:PORT]", default_value_t = default_name_servers())]
+    #[arg(short, long, value_name = "HOST:PORT[;HOST:PORT]")]
+    #[arg(default_value_t = default_name_servers())]
     pub(super) namesrv: String,
     /// Connect to this broker instead of using a name server
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "namesrv")]
@@ -19,13 +21,13 @@ pub(super) struct Common {
     #[arg(long, value_name = "NAME", conflicts_with = "broker")]
     pub(super) broker_name: Option<String>,
     /// The topic; `produce` and `latency` create it if it does not exist
-    #[arg(long, default_value = "BenchTopic")]
+    #[arg(short, long, default_value = "BenchTopic")]
     pub(super) topic: String,
     /// Number of queues of a new topic; also assumed if --broker cannot report the topic's route
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub(super) queues: u32,
     /// Number of connections; each broker group gets at least one
-    #[arg(long, short = 'c', default_value_t = 1)]
+    #[arg(long, default_value_t = 1)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=4096))]
     pub(super) connections: u32,
     /// Process ids of the brokers, to report their CPU time and memory
@@ -63,11 +65,11 @@ pub(in crate::cli) struct ProduceArgs {
     #[arg(long, value_name = "N", conflicts_with = "topics_each")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=200_000))]
     pub(super) topics: Option<u32>,
-    /// Duration of the measurement, in seconds
-    #[arg(long, short = 'd', default_value_t = 10.0, value_parser = seconds)]
+    /// Duration of the measurement
+    #[arg(long, short = 'd', default_value = "10s", value_parser = seconds)]
     pub(super) duration: f64,
-    /// Duration of the warm-up before the measurement, in seconds
-    #[arg(long, default_value_t = 2.0, value_parser = seconds)]
+    /// Duration of the warm-up before the measurement
+    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = seconds)]
     pub(super) warm_up: f64,
     /// Number of load generator threads
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=16))]
@@ -79,11 +81,11 @@ pub(in crate::cli) struct ConsumeArgs {
     #[command(flatten)]
     pub(super) common: Common,
     /// Maximum number of messages per pull
-    #[arg(long, short = 'n', default_value_t = 32)]
+    #[arg(long, short = 'b', default_value_t = 32)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1024))]
-    pub(super) messages: u32,
-    /// Time limit in seconds; the run ends earlier when the backlog is consumed
-    #[arg(long, short = 'd', default_value_t = 60.0, value_parser = seconds)]
+    pub(super) batch: u32,
+    /// Time limit; the run ends earlier when the backlog is consumed
+    #[arg(long, short = 'd', default_value = "60s", value_parser = seconds)]
     pub(super) duration: f64,
 }
 
@@ -92,7 +94,7 @@ pub(in crate::cli) struct LatencyArgs {
     #[command(flatten)]
     pub(super) common: Common,
     /// Send rates in messages per second, which are measured one after the other
-    #[arg(long = "rate", short = 'r', required = true, value_delimiter = ',')]
+    #[arg(long = "rate", required = true, value_delimiter = ',')]
     #[arg(value_name = "RATE,RATE", value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) rates: Vec<u32>,
     /// Size of a message body, in bytes
@@ -100,20 +102,20 @@ pub(in crate::cli) struct LatencyArgs {
     #[arg(value_parser = clap::value_parser!(u32).range(1..=4_194_304))]
     pub(super) size: u32,
     /// Number of consumer groups; each group receives every message over its own connection
-    #[arg(long, short = 'g', default_value_t = 1)]
+    #[arg(long = "consumer-groups", value_name = "N", default_value_t = 1)]
     #[arg(value_parser = clap::value_parser!(u32).range(0..=1000))]
     pub(super) groups: u32,
     /// Pop and acknowledge the messages instead of pulling them
     #[arg(long)]
     pub(super) pop: bool,
-    /// Duration of the measurement at each rate, in seconds
-    #[arg(long, short = 'd', default_value_t = 10.0, value_parser = seconds)]
+    /// Duration of the measurement at each rate
+    #[arg(long, short = 'd', default_value = "10s", value_parser = seconds)]
     pub(super) duration: f64,
-    /// Duration of the warm-up at each rate, in seconds
-    #[arg(long, default_value_t = 2.0, value_parser = seconds)]
+    /// Duration of the warm-up at each rate
+    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = seconds)]
     pub(super) warm_up: f64,
-    /// Time limit for outstanding responses and messages after each measurement, in seconds
-    #[arg(long, default_value_t = 5.0, value_parser = seconds)]
+    /// Time limit for outstanding responses and messages after each measurement
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = seconds)]
     pub(super) drain: f64,
     /// Name of the measured system in the results [default: the broker addresses]
     #[arg(long)]
@@ -125,18 +127,18 @@ pub(in crate::cli) struct DiskArgs {
     /// A directory on the disk to measure; the test file is removed afterwards
     #[arg(long, default_value = ".")]
     pub(super) dir: PathBuf,
-    /// Duration of each of the two measurements, in seconds
-    #[arg(long, short = 'd', default_value_t = 3.0, value_parser = seconds)]
+    /// Duration of each of the two measurements
+    #[arg(long, short = 'd', default_value = "3s", value_parser = seconds)]
     pub(super) duration: f64,
     /// Print the result as one JSON object
     #[arg(long)]
     pub(super) json: bool,
 }
 
-/// Parses a number of seconds, from zero to one day.
+/// Parses a duration of at most one day into seconds.
 fn seconds(text: &str) -> Result<f64, String> {
-    match text.parse::<f64>() {
-        Ok(number) if (0.0..=86_400.0).contains(&number) => Ok(number),
-        _ => Err("expected a number of seconds from 0 to 86400".to_string()),
+    match duration(text).map_err(|why| why.to_string())?.as_secs_f64() {
+        seconds @ ..=86_400.0 => Ok(seconds),
+        _ => Err("the duration must be at most 24h".to_string()),
     }
 }

@@ -75,7 +75,7 @@ pub(super) fn run(args: &ConsumeArgs) -> CliResult {
         brokers: targets.iter().map(|t| t.address.clone()).collect(),
         connections: common.connections,
         in_flight: 1,
-        messages_a_request: args.messages,
+        messages_a_request: args.batch,
         body_bytes: tally.body_bytes / tally.messages.max(1),
         seconds,
         messages: tally.messages,
@@ -143,7 +143,7 @@ fn read_all(
     let local = tokio::task::LocalSet::new();
     for (address, queues) in lanes {
         let (tally, bar) = (Rc::clone(tally), bar.clone());
-        let (topic, count) = (args.common.topic.clone(), args.messages as usize);
+        let (topic, count) = (args.common.topic.clone(), args.batch as usize);
         local.spawn_local(async move {
             if let Err(error) = read_queues(&address, &topic, queues, count, &tally, &bar).await {
                 let text = format!("{address}: {error}");

@@ -18,7 +18,8 @@ const GRACE: Duration = Duration::from_millis(300);
 #[derive(clap::Args, Clone, Debug)]
 pub(in crate::cli) struct ServerArgs {
     /// Name server addresses; NAMESRV_ADDR sets the default
-    #[arg(long, value_name = "HOST:PORT[;HOST:PORT]", default_value_t = default_name_servers())]
+    #[arg(short, long, value_name = "HOST:PORT[;HOST:PORT]")]
+    #[arg(default_value_t = default_name_servers())]
     pub namesrv: String,
     /// Addresses (listenPort) of one broker group, to use instead of a name server
     #[arg(long, value_name = "HOST:PORT,HOST:PORT", value_delimiter = ',')]

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quorumlog::client::{ClientError, Connection, Request};
+use quorumlog::protocol::codes::request as code;
 use quorumlog_chaos::checker::{self, Options, Report};
 use quorumlog_chaos::cluster::{View, agreed_leader};
 use quorumlog_chaos::history::{Call, Event, Recorder, Reply, What};
@@ -26,6 +28,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(30);
 const SEND_TIMEOUT: Duration = Duration::from_secs(120);
 /// The key prefix of the test messages.
 const PREFIX: &str = "check";
+const TOPIC_PREFIX: &str = "ClusterCheck-";
 
 /// The result of the self-test.
 pub(super) struct Checked {
@@ -41,18 +44,62 @@ impl Checked {
     }
 }
 
-/// Tests each broker group, and then waits until every name server lists all groups.
-pub(super) async fn check(nodes: &[Node], topic: &str) -> Result<Vec<Checked>, CliError> {
+/// Tests each broker group, and then waits until every name server lists all groups. If the test
+/// passes, its topic and its consumer group are deleted.
+pub(super) async fn check(nodes: &[Node]) -> Result<Vec<Checked>, CliError> {
+    // The name is unique, so that a reused data directory does not affect the test.
+    let now = chrono::Utc::now().timestamp_millis();
+    let topic = format!("{TOPIC_PREFIX}{}-{now}", std::process::id());
     let mut results = Vec::new();
     for group in nodes.chunk_by(|a, b| a.group == b.group) {
-        results.push(check_group(group, topic).await?);
+        results.push(check_group(group, &topic).await?);
     }
     if results.len() > 1 {
         for node in nodes {
             wait_registered(node, results.len()).await?;
         }
     }
+    if results.iter().all(Checked::passed) {
+        let connector = client::connector(READY_TIMEOUT);
+        for group in nodes.chunk_by(|a, b| a.group == b.group) {
+            let address = group[0].address();
+            let started = Instant::now();
+            // A request fails during an election.
+            while let Err(error) = connector.first_response([&*address], clean_up).await {
+                if started.elapsed() > READY_TIMEOUT {
+                    return Err(CliError::new(format!(
+                        "cannot delete topic {topic}: {error}"
+                    )));
+                }
+                sleep(PAUSE).await;
+            }
+        }
+    }
     Ok(results)
+}
+
+/// Deletes the consumer group of the test, and the topics of this run and of interrupted runs.
+async fn clean_up(broker: &Connection) -> Result<(), ClientError> {
+    let listed = broker
+        .call(&Request::new(code::GET_ALL_TOPIC_CONFIG))
+        .await?;
+    let listed: serde_json::Value = listed.json()?;
+    for (topic, _) in listed["topicConfigTable"].as_object().into_iter().flatten() {
+        if is_test_topic(topic) {
+            let delete = Request::new(code::DELETE_TOPIC_IN_BROKER).with("topic", topic);
+            broker.call(&delete).await?;
+        }
+    }
+    let delete = Request::new(code::DELETE_SUBSCRIPTIONGROUP).with("groupName", Drainer::GROUP);
+    broker.call(&delete.with("cleanOffset", true)).await?;
+    Ok(())
+}
+
+fn is_test_topic(topic: &str) -> bool {
+    let numbers = topic
+        .strip_prefix(TOPIC_PREFIX)
+        .and_then(|rest| rest.split_once('-'));
+    numbers.is_some_and(|(pid, time)| pid.parse::<u32>().is_ok() && time.parse::<u64>().is_ok())
 }
 
 /// Waits until the name server of `node`, if it has one, lists the leaders of `count` groups.

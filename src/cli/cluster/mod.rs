@@ -1,35 +1,50 @@
-//! `quorumlog cluster`: starts Raft groups of node processes on this machine and tests them.
+//! `quorumlog cluster`: a demonstration that runs Raft groups of node processes on this machine.
 //!
 //! The nodes never outlive this command.
 
+mod actions;
 mod check;
+mod control;
+mod directory;
 mod nodes;
+mod page;
 mod plan;
 
-use std::path::{Path, PathBuf};
+use std::convert::Infallible;
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::task::Poll;
+use std::time::Duration;
 
 use quorumlog_chaos::cluster::View;
+use tokio::net::{TcpListener, UnixListener};
 use tokio::runtime::Builder;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use self::actions::Action;
 use self::check::{Checked, check};
+use self::directory::Directory;
 use self::nodes::Nodes;
+use self::page::PageProxy;
 use self::plan::Node;
-use super::{CliError, CliResult, client, runtime, table};
+use super::error::exit_status;
+use super::{CliError, CliResult, runtime, serve, table};
 
 /// The interval between checks for node processes that have exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(clap::Args, Debug)]
+#[command(args_conflicts_with_subcommands = true)]
 pub(super) struct ClusterArgs {
+    #[command(subcommand)]
+    action: Option<Action>,
     /// Keep configuration, logs and data in this directory, and reuse existing data [default: a
     /// temporary directory that is removed on exit]
     #[arg(long)]
     dir: Option<PathBuf>,
     /// Client port of the first node. All other ports are derived from it
-    #[arg(long, value_name = "P", default_value_t = plan::BASE_PORT)]
+    #[arg(long, value_name = "P", global = true, default_value_t = plan::BASE_PORT)]
     #[arg(value_parser = clap::value_parser!(u16).range(1024..))]
     base_port: u16,
     /// Number of broker groups. They find each other through their built-in name servers
@@ -46,110 +61,102 @@ pub(super) struct ClusterArgs {
 
 pub(super) fn run(args: &ClusterArgs) -> CliResult {
     let runtime = runtime(&mut Builder::new_current_thread())?;
-    let count = args.nodes.parse().unwrap_or(3);
-    // A temporary directory is removed when it is dropped, after the nodes have stopped.
-    let (dir, _temporary) = directory(args.dir.as_deref())?;
-    let mut planned = plan::plan(args.groups, count, args.base_port, &dir)?;
-    planned.iter_mut().for_each(Node::avoid_taken_grpc_port);
-    nodes::check_ports(&planned)?;
-    runtime.block_on(async {
-        // Install the signal handlers first, so that a signal cannot leave a node running.
-        let mut interrupted = Interrupted::new()?;
-        let mut group = Nodes::start(planned)?;
-        let outcome = supervise(&mut group, &mut interrupted, args.check).await;
-        // Blocking is harmless here, because no other task runs on this runtime.
-        group.stop();
-        outcome
-    })
+    let Some(action) = &args.action else {
+        return runtime.block_on(demonstrate(args));
+    };
+    print(&runtime.block_on(control::request(args.base_port, action))?);
+    Ok(ExitCode::SUCCESS)
 }
 
-/// Runs the self-test. Unless `check_only` is set, then reports node exits until a signal arrives.
-async fn supervise(
-    group: &mut Nodes,
-    interrupted: &mut Interrupted,
-    check_only: bool,
-) -> CliResult {
-    println!(
+/// Starts the nodes and tests them. Without `--check`, then keeps them running until a signal.
+async fn demonstrate(args: &ClusterArgs) -> CliResult {
+    // The signal handlers come first, so that a signal cannot leave a node or a file behind.
+    let mut interrupted = Interrupted::new()?;
+    let control = control::listen(args.base_port)?;
+    // The directory is dropped after the nodes have stopped.
+    let dir = Directory::open(args.dir.as_deref())?;
+    let count = args.nodes.parse().unwrap_or(3);
+    let mut planned = plan::plan(args.groups, count, args.base_port, &dir.path)?;
+    planned.iter_mut().for_each(Node::avoid_taken_grpc_port);
+    nodes::check_ports(&planned)?;
+    let port = plan::page_port(args.base_port);
+    let browsers = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
+    let browsers = browsers.map_err(|error| nodes::port_error(port, "the web page", &error))?;
+    let first_group = planned.iter().take(usize::from(count));
+    let page = PageProxy::new(first_group.map(|node| node.http_port).collect());
+
+    let mut nodes = Nodes::start(planned)?;
+    let pids: Vec<String> = nodes.pids().iter().map(u32::to_string).collect();
+    print(&format!(
         "starting {} nodes (pids {}), files in {}",
-        group.nodes.len(),
-        group
-            .pids()
-            .iter()
-            .map(u32::to_string)
-            .collect::<Vec<_>>()
-            .join(", "),
-        group.nodes[0]
-            .dir
-            .parent()
-            .unwrap_or(Path::new("/"))
-            .display()
-    );
-    let nodes = group.nodes.clone();
-    let topic = topic_name();
-    let mut checking = std::pin::pin!(check(&nodes, &topic));
+        pids.len(),
+        pids.join(", "),
+        dir.path.display()
+    ));
+    let passed = tokio::select! {
+        passed = self_test(&mut nodes) => passed?,
+        () = interrupted.wait() => return Err(CliError::new("interrupted")),
+    };
+    if args.check || !passed {
+        return Ok(exit_status(passed));
+    }
+    print(&format!(
+        "\n{}",
+        how_to_connect(&nodes.nodes, args.base_port)
+    ));
+    tokio::select! {
+        biased;
+        () = interrupted.wait() => Ok(ExitCode::SUCCESS),
+        never = supervise(&mut nodes, &control, &page) => match never {},
+        never = page.serve(browsers) => match never {},
+    }
+}
+
+/// Runs the self-test, prints its results, and returns whether it has passed.
+async fn self_test(nodes: &mut Nodes) -> Result<bool, CliError> {
+    let planned = nodes.nodes.clone();
+    let mut checking = std::pin::pin!(check(&planned));
     let checked = loop {
         tokio::select! {
             done = &mut checking => break done?,
-            () = interrupted.wait() => return Err(CliError::new("interrupted")),
             () = tokio::time::sleep(POLL_INTERVAL) => {
-                if let Some(line) = group.newly_exited().pop() {
+                if let Some(line) = nodes.newly_exited().pop() {
                     return Err(CliError::new(line));
                 }
             }
         }
     };
-    print!("{}", render(&nodes, &checked));
-    if let Some(failed) = checked.iter().find(|group| !group.passed()) {
-        print!("{}", failed.report);
-        return Ok(ExitCode::FAILURE);
+    print(render(&planned, &checked).trim_end());
+    let failed = checked.iter().find(|group| !group.passed());
+    if let Some(failed) = failed {
+        print(failed.report.to_string().trim_end());
     }
-    if check_only {
-        return Ok(ExitCode::SUCCESS);
-    }
-    let first = nodes[0].address();
-    if let Ok(Some(pages)) = tokio::task::spawn_blocking(move || web_pages(&first)).await {
-        println!("\nweb pages (metrics at /metrics):  {pages}");
-    }
-    println!("\n{}", how_to_connect(&group.nodes));
+    Ok(failed.is_none())
+}
+
+/// Reports the exits of nodes, and performs the actions from the control socket one at a time.
+async fn supervise(nodes: &mut Nodes, control: &UnixListener, page: &PageProxy) -> Infallible {
     loop {
-        tokio::select! {
-            () = interrupted.wait() => return Ok(ExitCode::SUCCESS),
-            () = tokio::time::sleep(POLL_INTERVAL) => {
-                for line in group.newly_exited() {
-                    println!("{line}");
-                }
-            }
+        let accepted = tokio::time::timeout(POLL_INTERVAL, control.accept()).await;
+        for line in nodes.newly_exited() {
+            print(&line);
+        }
+        if let Ok(Ok((stream, _))) = accepted {
+            let perform = async |action: Action| {
+                action
+                    .perform(nodes, page)
+                    .await
+                    .inspect(|output| print(output))
+            };
+            // The other command reports a failed connection.
+            let _ = control::respond(stream, perform).await;
         }
     }
 }
 
-fn directory(dir: Option<&Path>) -> Result<(PathBuf, Option<tempfile::TempDir>), CliError> {
-    match dir {
-        Some(dir) => {
-            let absolute = std::path::absolute(dir)
-                .map_err(|e| CliError::new(format!("--dir {}: {e}", dir.display())))?;
-            Ok((absolute, None))
-        }
-        None => {
-            let made = tempfile::Builder::new()
-                .prefix("quorumlog-cluster-")
-                .tempdir()
-                .map_err(|e| {
-                    CliError::new(format!(
-                        "cannot create a temporary directory: {e}. Specify a directory with --dir"
-                    ))
-                })?;
-            Ok((made.path().to_path_buf(), Some(made)))
-        }
-    }
-}
-
-/// Returns a unique topic name, so that a reused data directory does not affect the self-test.
-fn topic_name() -> String {
-    let now = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
-    format!("ClusterCheck-{}-{}", std::process::id(), now.as_millis())
+/// Prints a line. A closed terminal is not an error, because the command must still clean up.
+fn print(line: &str) {
+    serve::print_line(std::io::stdout(), line);
 }
 
 /// Renders the table of nodes with their roles and self-test results.
@@ -186,17 +193,13 @@ fn render(nodes: &[Node], checked: &[Checked]) -> String {
     table::render(&heading[first..], &rows)
 }
 
-/// Lists the URL of each node's web page. The ports must be queried: each node picks a free port.
-fn web_pages(address: &str) -> Option<String> {
-    let group = client::group_report(&client::connector(Duration::from_secs(2)), address).ok()?;
-    let pages = group
-        .reports()
-        .filter_map(|node| Some(format!("{} http://{}/", node.name, node.web.as_ref()?)));
-    pages.reduce(|all, page| format!("{all}  {page}"))
-}
-
 /// Returns connection snippets for the common clients, and commands to try next.
-fn how_to_connect(nodes: &[Node]) -> String {
+fn how_to_connect(nodes: &[Node], base_port: u16) -> String {
+    let page = plan::page_port(base_port);
+    let base = match base_port {
+        plan::BASE_PORT => String::new(),
+        _ => format!(" --base-port {base_port}"),
+    };
     let servers = plan::name_servers(nodes);
     let list = servers.join(";");
     let quoted: Vec<String> = servers.iter().map(|s| format!("\"{s}\"")).collect();
@@ -212,9 +215,11 @@ fn how_to_connect(nodes: &[Node]) -> String {
          C++      producer.setNamesrvAddr(\"{list}\");\n  \
          Python   producer.set_name_server_address(\"{list}\")\n  \
          gRPC     endpoints \"{}\"\n\
+         web page:      http://127.0.0.1:{page}/\n\
          status:        quorumlog status{option}\n\
-         topics:        quorumlog topic list{option}\n\
-         benchmark:     quorumlog bench produce{option} -c 64 -i 16\n\
+         failover:      quorumlog cluster kill leader{base}\n\
+         recovery:      quorumlog cluster restart{base}\n\
+         benchmark:     quorumlog bench produce{option} --connections 64 -i 16\n\
          Press Ctrl-C to stop the cluster.",
         quoted.join(", "),
         Vec::from_iter(
@@ -226,33 +231,41 @@ fn how_to_connect(nodes: &[Node]) -> String {
     )
 }
 
-/// A listener for SIGINT and SIGTERM.
-struct Interrupted {
-    interrupt: tokio::signal::unix::Signal,
-    terminate: tokio::signal::unix::Signal,
-}
+/// A listener for the signals that stop the cluster.
+struct Interrupted(Vec<Signal>);
 
 impl Interrupted {
     fn new() -> Result<Interrupted, CliError> {
-        let listen = |kind| {
-            signal(kind).map_err(|e| CliError::new(format!("cannot install a signal handler: {e}")))
-        };
-        Ok(Interrupted {
-            interrupt: listen(SignalKind::interrupt())?,
-            terminate: listen(SignalKind::terminate())?,
-        })
+        let mut kinds = vec![
+            SignalKind::interrupt(),
+            SignalKind::terminate(),
+            SignalKind::quit(),
+        ];
+        // A terminal sends SIGHUP when it closes. Under `nohup`, that signal must stay ignored.
+        let status = procfs::process::Process::myself().and_then(|process| process.status());
+        let ignored = status.map_or(0, |status| status.sigign);
+        if ignored & (1 << (SignalKind::hangup().as_raw_value() - 1)) == 0 {
+            kinds.push(SignalKind::hangup());
+        }
+        let signals: std::io::Result<_> = kinds.into_iter().map(signal).collect();
+        signals
+            .map(Interrupted)
+            .map_err(|error| CliError::new(format!("cannot install a signal handler: {error}")))
     }
 
     async fn wait(&mut self) {
-        tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
-        }
+        std::future::poll_fn(|context| {
+            let mut polled = self.0.iter_mut().map(|signal| signal.poll_recv(context));
+            polled.find(Poll::is_ready).unwrap_or(Poll::Pending)
+        })
+        .await;
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
 
     #[test]
@@ -280,7 +293,7 @@ mod tests {
     #[test]
     fn the_client_snippets_list_all_name_servers() {
         let nodes = plan::plan(1, 3, plan::BASE_PORT, Path::new("/d")).unwrap();
-        let text = how_to_connect(&nodes);
+        let text = how_to_connect(&nodes, plan::BASE_PORT);
         assert!(text.contains("setNamesrvAddr(\"127.0.0.1:9876;127.0.0.1:9877;127.0.0.1:9878\")"));
         assert!(
             text.contains("[]string{\"127.0.0.1:9876\", \"127.0.0.1:9877\", \"127.0.0.1:9878\"}")

@@ -1,6 +1,7 @@
 //! Starts, monitors and stops the node processes of a local cluster.
 
 use std::net::{Ipv4Addr, TcpListener};
+use std::os::unix::process::ExitStatusExt;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -12,6 +13,7 @@ use crate::cli::CliError;
 
 /// The time between SIGTERM and SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(6);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The running nodes. Dropping this value stops them. If this process is killed instead, the nodes
 /// detect the end of their standard input and stop.
@@ -25,16 +27,17 @@ pub(super) struct Nodes {
 pub(super) fn check_ports(nodes: &[Node]) -> Result<(), CliError> {
     for node in nodes {
         for (key, port) in node.ports() {
-            TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|error| {
-                CliError::new(format!(
-                    "port {port} ({key} of {}) cannot be used: {error}. Choose other ports with \
-                     --base-port",
-                    node.name
-                ))
-            })?;
+            TcpListener::bind((Ipv4Addr::LOCALHOST, port))
+                .map_err(|error| port_error(port, &format!("{key} of {}", node.label), &error))?;
         }
     }
     Ok(())
+}
+
+pub(super) fn port_error(port: u16, purpose: &str, error: &std::io::Error) -> CliError {
+    CliError::new(format!(
+        "port {port} ({purpose}) cannot be used: {error}. Choose other ports with --base-port"
+    ))
 }
 
 impl Nodes {
@@ -45,7 +48,8 @@ impl Nodes {
             children: Vec::new(),
         };
         for node in &started.nodes {
-            let child = start_node(node, &started.nodes)?;
+            write_config(node, &started.nodes)?;
+            let child = spawn(node)?;
             started.children.push(Some(child));
         }
         Ok(started)
@@ -59,28 +63,66 @@ impl Nodes {
             .collect()
     }
 
-    /// Returns one line for each node that has exited since the last call, with its last log line.
+    /// Returns whether node `at` was running at the last call of [`Nodes::newly_exited`].
+    pub fn is_running(&self, at: usize) -> bool {
+        self.children[at].is_some()
+    }
+
+    /// Returns the positions of the nodes in the broker group of node `at`.
+    pub fn group_of(&self, at: usize) -> Vec<usize> {
+        let is_member = |other: &usize| self.nodes[*other].group == self.nodes[at].group;
+        (0..self.nodes.len()).filter(is_member).collect()
+    }
+
+    /// Returns whether a majority is running in the broker group of node `at`.
+    pub fn has_majority(&self, at: usize) -> bool {
+        let members = self.group_of(at);
+        let running = members.iter().filter(|member| self.is_running(**member));
+        running.count() * 2 > members.len()
+    }
+
+    /// Kills node `at` with SIGKILL. Returns its process id, or `None` if it was not running.
+    pub fn kill(&mut self, at: usize) -> Option<u32> {
+        self.children[at].take().map(|child| child.id())
+    }
+
+    /// Stops node `at` if it is running, and starts it with its existing configuration file.
+    /// Returns the new process id.
+    pub async fn restart(&mut self, at: usize) -> Result<u32, CliError> {
+        if let Some(mut child) = self.children[at].take() {
+            // The signal is ignored if the node has already exited.
+            let _ = child.signal(Signal::TERM);
+            let deadline = Instant::now() + STOP_TIMEOUT;
+            while matches!(child.try_wait(), Ok(None)) && Instant::now() < deadline {
+                tokio::time::sleep(EXIT_POLL_INTERVAL).await;
+            }
+        }
+        Ok(self.children[at].insert(spawn(&self.nodes[at])?).id())
+    }
+
+    /// Returns one line for each node that has exited since the last call. The line ends with the
+    /// node's last log line, unless the node was killed.
     pub fn newly_exited(&mut self) -> Vec<String> {
         let mut lines = Vec::new();
         for (node, slot) in self.nodes.iter().zip(&mut self.children) {
-            let Some(child) = slot else { continue };
-            if let Ok(Some(exit)) = child.try_wait() {
-                *slot = None;
+            let Some(Ok(Some(exit))) = slot.as_mut().map(ServerProcess::try_wait) else {
+                continue;
+            };
+            *slot = None;
+            lines.push(if exit.signal() == Some(Signal::KILL.as_raw()) {
+                format!("{} was killed", node.label)
+            } else {
                 let log = std::fs::read_to_string(node.log_file()).unwrap_or_default();
-                let last = log.lines().rev().find(|l| !l.trim().is_empty());
-                lines.push(format!(
-                    "node {} of {} exited ({exit}): {}",
-                    node.name,
-                    node.group,
-                    last.unwrap_or("its log is empty")
-                ));
-            }
+                let last = log.lines().rev().find(|line| !line.trim().is_empty());
+                let last = last.unwrap_or("its log is empty");
+                format!("{} exited ({exit}): {last}", node.label)
+            });
         }
         lines
     }
 
     /// Sends SIGTERM to all nodes, waits for them, and kills the nodes that do not exit in time.
-    pub fn stop(&mut self) {
+    fn stop(&mut self) {
         for child in self.children.iter().flatten() {
             // The signal is ignored if the node has already exited.
             let _ = child.signal(Signal::TERM);
@@ -88,7 +130,7 @@ impl Nodes {
         let deadline = Instant::now() + STOP_TIMEOUT;
         for child in self.children.iter_mut().flatten() {
             while matches!(child.try_wait(), Ok(None)) && Instant::now() < deadline {
-                std::thread::sleep(Duration::from_millis(20));
+                std::thread::sleep(EXIT_POLL_INTERVAL);
             }
         }
         self.children.clear();
@@ -101,7 +143,7 @@ impl Drop for Nodes {
     }
 }
 
-fn start_node(node: &Node, nodes: &[Node]) -> Result<ServerProcess, CliError> {
+fn write_config(node: &Node, nodes: &[Node]) -> Result<(), CliError> {
     let fail = |what: &str, error: std::io::Error| {
         CliError::new(format!(
             "cannot {what} {}: {error}. Choose another directory with --dir",
@@ -109,8 +151,10 @@ fn start_node(node: &Node, nodes: &[Node]) -> Result<ServerProcess, CliError> {
         ))
     };
     std::fs::create_dir_all(&node.dir).map_err(|e| fail("create", e))?;
-    std::fs::write(node.config_file(), config_text(node, nodes))
-        .map_err(|e| fail("write to", e))?;
+    std::fs::write(node.config_file(), config_text(node, nodes)).map_err(|e| fail("write to", e))
+}
+
+fn spawn(node: &Node) -> Result<ServerProcess, CliError> {
     let program = std::env::current_exe()
         .map_err(|e| CliError::new(format!("cannot find the quorumlog executable: {e}")))?;
     let mut command = Command::new(program);
@@ -118,7 +162,7 @@ fn start_node(node: &Node, nodes: &[Node]) -> Result<ServerProcess, CliError> {
         .args(["serve", "--with-parent", "-c"])
         .arg(node.config_file());
     ServerProcess::spawn(&mut command, &node.log_file())
-        .map_err(|e| CliError::new(format!("cannot start node {}: {e}", node.name)))
+        .map_err(|e| CliError::new(format!("cannot start node {}: {e}", node.label)))
 }
 
 #[cfg(test)]

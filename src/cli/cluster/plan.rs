@@ -10,20 +10,42 @@ use crate::cli::CliError;
 /// The default client port of the first node, as in RocketMQ's DLedger quick start.
 pub(super) const BASE_PORT: u16 = 30911;
 /// The difference between the client ports of consecutive nodes.
-const STEP: u32 = 10;
-/// The distance from the base port to the first peer port (by default 40911, 40912, 40913).
-const PEER_DISTANCE: u32 = 10_000;
-/// The first name server port when the base port is the default.
-const NAMESRV_PORT: u32 = 9876;
-/// The first gRPC port when the base port is the default.
-const GRPC_PORT: u32 = 8081;
-/// The distance from the client port to the gRPC port with any other base port.
-const GRPC_DISTANCE: u32 = 2;
-/// The distance from any other base port to the first name server port.
-const NAMESRV_DISTANCE: u32 = 20_000;
+const STEP: u16 = 10;
 /// The number of groups whose nodes are name servers. Every node keeps two connections to every
 /// name server, so more name servers would slow down the start of a large cluster.
-const NAMESRV_GROUPS: u32 = 2;
+const NAMESRV_GROUPS: u16 = 2;
+
+/// The rule for one kind of port.
+struct Port {
+    /// The port of the first node with the default base port. The other nodes follow it.
+    default: u16,
+    /// The distance from a node's client port with any other base port.
+    distance: u16,
+}
+
+const GRPC: Port = Port::new(8081, 2);
+const NAMESRV: Port = Port::new(9876, 3);
+const PEER: Port = Port::new(40911, 4);
+const HTTP: Port = Port::new(5558, 5);
+const PAGE: Port = Port::new(5557, 6);
+
+impl Port {
+    const fn new(default: u16, distance: u16) -> Port {
+        Port { default, distance }
+    }
+
+    fn of_node(&self, number: u16, base: u16) -> u16 {
+        match base {
+            BASE_PORT => self.default + number,
+            _ => base + STEP * number + self.distance,
+        }
+    }
+}
+
+/// Returns the port of the web page that belongs to no node. [`plan`] must have accepted `base`.
+pub(super) fn page_port(base: u16) -> u16 {
+    PAGE.of_node(0, base)
+}
 
 /// The name, ports and directory of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,11 +54,14 @@ pub(super) struct Node {
     pub group: String,
     /// The node's `dLegerSelfId`: `n0`, `n1`, etc.
     pub name: String,
+    /// The name that is unique in the cluster: `n0` in the first group, then `RaftNode01-n0`, etc.
+    pub label: String,
     pub client_port: u16,
     pub peer_port: u16,
     /// The port of the built-in name server, or 0 if it is disabled.
     pub namesrv_port: u16,
     pub grpc_port: u16,
+    pub http_port: u16,
     pub dir: PathBuf,
 }
 
@@ -61,7 +86,7 @@ impl Node {
     /// Moves the gRPC port next to the client port if it is taken. Many other programs use 8081.
     pub fn avoid_taken_grpc_port(&mut self) {
         if std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, self.grpc_port)).is_err() {
-            self.grpc_port = self.client_port + GRPC_DISTANCE as u16;
+            self.grpc_port = self.client_port + GRPC.distance;
         }
     }
 
@@ -81,6 +106,7 @@ impl Node {
             ("namesrvListenPort", self.namesrv_port),
             ("dLegerPeers", self.peer_port),
             ("grpcServerPort", self.grpc_port),
+            ("metricsPromExporterPort", self.http_port),
         ];
         ports.into_iter().filter(|(_, port)| *port != 0).collect()
     }
@@ -91,56 +117,40 @@ impl Node {
 ///
 /// The nodes are numbered across the groups. The files of the first group are directly in `dir`, so
 /// a later start with more groups finds its data.
-///
-/// With base port P, node n uses client port P + 10n and peer port P + 10000 + n. Its name server
-/// port is 9876 + n for the default base port, P + 20000 + n if P is below 21024, and P - 20000 + n
-/// otherwise. Its gRPC port is 8081 + n for the default base port, and P + 10n + 2 otherwise.
 pub(super) fn plan(groups: u16, count: u16, base: u16, dir: &Path) -> Result<Vec<Node>, CliError> {
-    let wide = u32::from(base);
-    let namesrv = match base {
-        BASE_PORT => NAMESRV_PORT,
-        _ if wide >= NAMESRV_DISTANCE + 1024 => wide - NAMESRV_DISTANCE,
-        _ => wide + NAMESRV_DISTANCE,
-    };
-    let port = |number: u32| {
-        u16::try_from(number).map_err(|_| {
-            CliError::new(format!(
-                "--base-port {base} requires port {number}, which exceeds 65535 (peer ports are \
-                 {PEER_DISTANCE} above the base port). Choose a base port below 55000"
-            ))
-        })
-    };
-    let count = u32::from(count);
-    (0..u32::from(groups) * count)
-        .map(|n| {
-            let (group, name) = (
-                format!("RaftNode{:02}", n / count),
-                format!("n{}", n % count),
-            );
-            let folder = if n < count {
-                name.clone()
-            } else {
-                format!("{group}-{name}")
-            };
-            let namesrv_port = if n / count < NAMESRV_GROUPS {
-                port(namesrv + n)?
+    let highest_base = u16::MAX - STEP * groups * count;
+    if base > highest_base {
+        return Err(CliError::new(format!(
+            "--base-port {base} leaves too few ports, because each node needs {STEP}. Choose a \
+             base port up to {highest_base}"
+        )));
+    }
+    let node = |number: u16| {
+        let group = format!("RaftNode{:02}", number / count);
+        let name = format!("n{}", number % count);
+        let label = if number < count {
+            name.clone()
+        } else {
+            format!("{group}-{name}")
+        };
+        let is_name_server = number / count < NAMESRV_GROUPS;
+        Node {
+            dir: dir.join(&label),
+            group,
+            name,
+            label,
+            client_port: base + STEP * number,
+            peer_port: PEER.of_node(number, base),
+            namesrv_port: if is_name_server {
+                NAMESRV.of_node(number, base)
             } else {
                 0
-            };
-            Ok(Node {
-                group,
-                name,
-                client_port: port(wide + STEP * n)?,
-                peer_port: port(wide + PEER_DISTANCE + n)?,
-                namesrv_port,
-                grpc_port: port(match base {
-                    BASE_PORT => GRPC_PORT + n,
-                    _ => wide + STEP * n + GRPC_DISTANCE,
-                })?,
-                dir: dir.join(folder),
-            })
-        })
-        .collect()
+            },
+            grpc_port: GRPC.of_node(number, base),
+            http_port: HTTP.of_node(number, base),
+        }
+    };
+    Ok((0..groups * count).map(node).collect())
 }
 
 /// Returns the contents of the configuration file of `node`.
@@ -166,6 +176,8 @@ pub(super) fn config_text(node: &Node, nodes: &[Node]) -> String {
          listenPort={}\n\
          namesrvListenPort={}\n\
          grpcServerPort={}\n\
+         metricsPromExporterPort={}\n\
+         webShowMessages=true\n\
          {registration}\
          storePathRootDir={}\n\
          enableDLegerCommitLog=true\n\
@@ -179,6 +191,7 @@ pub(super) fn config_text(node: &Node, nodes: &[Node]) -> String {
         node.client_port,
         node.namesrv_port,
         node.grpc_port,
+        node.http_port,
         escaped(&node.dir.join("store")),
         peers.join(";"),
         node.name,
@@ -218,22 +231,25 @@ mod tests {
                 (30931, 40913, 9878)
             ]
         );
+        assert_eq!((page_port(BASE_PORT), nodes[2].http_port), (5557, 5560));
         assert_eq!(nodes[2].dir, Path::new("/d/n2"));
     }
 
     #[test]
     fn all_ports_are_derived_from_the_base_port() {
-        let high = plan(1, 2, 31000, Path::new("/d")).unwrap();
-        assert_eq!(ports(&high), [(31000, 41000, 11000), (31010, 41001, 11001)]);
-        let low = plan(1, 1, 12000, Path::new("/d")).unwrap();
-        assert_eq!(ports(&low), [(12000, 22000, 32000)]);
+        let nodes = plan(1, 2, 31000, Path::new("/d")).unwrap();
+        assert_eq!(
+            ports(&nodes),
+            [(31000, 31004, 31003), (31010, 31014, 31013)]
+        );
+        assert_eq!((page_port(31000), nodes[1].http_port), (31006, 31015));
     }
 
     #[test]
     fn a_base_port_that_is_too_high_is_rejected() {
-        let error = plan(1, 3, 60000, Path::new("/d")).unwrap_err().to_string();
+        let error = plan(1, 3, 65510, Path::new("/d")).unwrap_err().to_string();
         assert!(
-            error.starts_with("--base-port 60000 requires port 70000"),
+            error.starts_with("--base-port 65510 leaves too few ports"),
             "{error}"
         );
     }
@@ -243,6 +259,7 @@ mod tests {
         for base in [BASE_PORT, 1024, 5000, 12000, 21024, 30000, 50000] {
             let nodes = plan(16, 5, base, Path::new("/d")).unwrap();
             let mut all = Vec::from_iter(nodes.iter().flat_map(Node::ports).map(|(_, p)| p));
+            all.push(page_port(base));
             let count = all.len();
             all.sort_unstable();
             all.dedup();

@@ -4,9 +4,12 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use quorumlog_raft::log::identity_of;
+use serde_json::json;
 
+use crate::cli::admin::broker_group::settings::SettingsCommand;
+use crate::cli::args::Format;
 use crate::cli::{CliError, CliResult};
-use quorumlog::config::{BrokerRole, Config, Copies, Variables};
+use quorumlog::config::{BrokerRole, Config, Copies, Inspection, Variables};
 use quorumlog::tls::Acceptor;
 
 #[derive(clap::Subcommand, Debug)]
@@ -16,28 +19,56 @@ pub(in crate::cli) enum ConfigCommand {
         /// The broker configuration file
         #[arg(value_name = "FILE")]
         file: PathBuf,
+        #[command(flatten)]
+        format: Format,
     },
+    #[command(flatten)]
+    Running(SettingsCommand),
 }
 
 pub(in crate::cli) fn run(command: &ConfigCommand) -> CliResult {
-    let ConfigCommand::Check { file } = command;
-    // The node's identity is irrelevant here, and the file may be intended for another machine.
-    let owner_of = |dir: &Path| identity_of(dir).map_or(Some(1), |identity| Some(identity.node));
-    let config = Config::load(file, "", &owner_of).map_err(CliError::of)?;
-    for (what, meaning) in explain(&config) {
-        println!("{what:<24}{meaning}");
-    }
-    if let Some(names) = Variables::of_process().names() {
-        println!("{:<24}{names}", "environment");
-    }
-    for warning in config.warnings.iter().chain(&config.exposures()) {
-        println!("warning: {warning}");
-    }
-    // The file may be intended for another machine, so a missing file is not an error.
-    if let Err(error) = Acceptor::new(&config.security) {
-        println!("warning: {error}");
+    match command {
+        ConfigCommand::Check { file, format } => check(file, *format)?,
+        ConfigCommand::Running(command) => command.run()?,
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn check(file: &Path, format: Format) -> Result<(), CliError> {
+    // The node's identity is irrelevant here, and the file may be intended for another machine.
+    let owner_of = |dir: &Path| identity_of(dir).map_or(Some(1), |identity| Some(identity.node));
+    let loaded = Config::load(file, "", &Inspection(owner_of));
+    if let (Err(errors), true) = (&loaded, format.json) {
+        let errors: Vec<_> = errors.0.iter().map(ToString::to_string).collect();
+        format.print(&json!({"valid": false, "errors": errors}), "")?;
+    }
+    let config = loaded.map_err(CliError::of)?;
+    let mut rows = explain(&config);
+    rows.extend(
+        Variables::of_process()
+            .names()
+            .map(|names| row("environment", names)),
+    );
+    let exposures = config.exposures();
+    let warnings = config.warnings.iter().chain(&exposures);
+    let mut warnings: Vec<_> = warnings.map(ToString::to_string).collect();
+    // The file may be intended for another machine, so a missing file is not an error.
+    warnings.extend(
+        Acceptor::new(&config.security)
+            .err()
+            .map(|error| error.to_string()),
+    );
+    let (mut json, mut text) = (json!({"valid": true, "warnings": warnings}), String::new());
+    for (what, meaning) in rows {
+        text += &format!("{what:<24}{meaning}\n");
+        json["explanation"][what] = meaning.into();
+    }
+    text.extend(
+        warnings
+            .iter()
+            .map(|warning| format!("warning: {warning}\n")),
+    );
+    format.print(&json, &text)
 }
 
 /// A subject and its explanation.

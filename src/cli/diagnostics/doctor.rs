@@ -16,12 +16,13 @@ use quorumlog_raft::log::identity_of;
 use tokio::runtime::Builder;
 use tokio::time::timeout;
 
+use crate::cli::args::Format;
 use crate::cli::bench;
 use crate::cli::client::{Identity, group_report};
 use crate::cli::{runtime, serve};
 use quorumlog::broker::status::health::{GroupReport, State};
 use quorumlog::client::Connector;
-use quorumlog::config::{BrokerRole, Config};
+use quorumlog::config::{BrokerRole, Config, Inspection, node_id};
 use quorumlog::node::data_dir::holds_rocketmq;
 use quorumlog::node::listeners::client_ports;
 use quorumlog::tls::{Acceptor, SecureNet, certificate_expiry};
@@ -38,6 +39,8 @@ pub(in crate::cli) struct DoctorArgs {
     /// Treat warnings as failures
     #[arg(long)]
     strict: bool,
+    #[command(flatten)]
+    format: Format,
 }
 
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -50,13 +53,15 @@ const RENEW_WITHIN_DAYS: u64 = 14;
 /// needed to collect the node reports.
 const CLOCKS_APART_MS: u64 = 1000;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
+#[serde(rename_all = "lowercase")]
 enum Level {
     Ok,
     Warn,
     Fail,
 }
 
+#[derive(serde::Serialize)]
 pub(in crate::cli) struct Finding {
     level: Level,
     check: &'static str,
@@ -100,8 +105,12 @@ pub(in crate::cli) struct Examined {
 
 pub(in crate::cli) fn run(args: &DoctorArgs) -> ExitCode {
     let findings = examine(&args.config).findings;
-    for finding in &findings {
-        serve::print_line(io::stdout(), &finding.to_string());
+    if args.format.json {
+        serve::print_line(io::stdout(), &serde_json::json!(findings).to_string());
+    } else {
+        for finding in &findings {
+            serve::print_line(io::stdout(), &finding.to_string());
+        }
     }
     let fails = if args.strict {
         Level::Warn
@@ -115,7 +124,7 @@ pub(in crate::cli) fn run(args: &DoctorArgs) -> ExitCode {
 
 pub(in crate::cli) fn examine(file: &Path) -> Examined {
     let owner_of = |dir: &Path| identity_of(dir).map(|identity| identity.node);
-    let config = match Config::load(file, "", &owner_of) {
+    let config = match Config::load(file, "", &Inspection(owner_of)) {
         Ok(config) => config,
         Err(errors) => {
             let findings = errors
@@ -167,7 +176,7 @@ pub(in crate::cli) fn examine(file: &Path) -> Examined {
     findings.extend(mismatched_secrets(&config, own));
     findings.extend(disk(&config));
     findings.extend([clock(live), open_files(live), ports(&config, live)]);
-    findings.extend(peers(&config));
+    findings.extend(peers(&config, live));
     findings.extend(live.map(|GroupReport { health, .. }| match health.state {
         State::Healthy => Level::Ok.finding("group", health, ""),
         State::Degraded => Level::Warn.finding("group", health, ""),
@@ -481,7 +490,11 @@ fn ports(config: &Config, group: Option<&GroupReport>) -> Finding {
     }
 }
 
-fn peers(config: &Config) -> Vec<Finding> {
+fn peers(config: &Config, live: Option<&GroupReport>) -> Vec<Finding> {
+    let is_silent = |name: &str| {
+        let mut members = live.into_iter().flat_map(|group| &group.members);
+        members.any(|member| node_id(&member.name) == node_id(name) && member.report.is_none())
+    };
     let group = &config.group;
     let nodes = group.peers.iter().filter(|(node, _)| **node != group.node);
     let nodes =
@@ -491,6 +504,11 @@ fn peers(config: &Config) -> Vec<Finding> {
         .iter()
         .map(|address| ("name server", address, TIMEOUT));
     let look = |(name, address, within): (&str, &String, Duration)| match round_trip(address) {
+        Ok(_) if is_silent(name) => Level::Warn.finding(
+            "peer",
+            format!("{name} at {address}: the port is open, but the node does not respond"),
+            "Check that the node is not paused, and that no other process has its port",
+        ),
         Ok(took) => {
             let fact = format!(
                 "{name} at {address}: round trip {:.1} ms",

@@ -6,8 +6,10 @@ use std::path::Path;
 
 use quorumlog_raft::env::Env;
 use quorumlog_raft::log::inspect::{Inspected, Report, inspect};
-use quorumlog_raft::offline::read_intact;
+use quorumlog_raft::offline::{Extent, read_intact};
+use serde_json::{Value, json};
 
+use crate::cli::args::{Format, ProgressLine};
 use crate::cli::error::exit_status;
 use crate::cli::table;
 use crate::cli::{CliError, CliResult};
@@ -16,7 +18,13 @@ use quorumlog::store::format::describe::{Described, command_text, describe};
 
 /// Prints one line per entry from the index `first` on, followed by any damage found. With
 /// `messages`, prints one JSON line per message instead, and reports damage on standard error.
-pub(in crate::cli) fn dump(dir: &Path, force: bool, messages: bool, first: u64) -> CliResult {
+pub(in crate::cli) fn dump(
+    dir: &Path,
+    force: bool,
+    messages: bool,
+    first: u64,
+    format: Format,
+) -> CliResult {
     let mut out = std::io::BufWriter::new(std::io::stdout().lock());
     let mut written = Ok(());
     let mut damaged = 0;
@@ -30,7 +38,11 @@ pub(in crate::cli) fn dump(dir: &Path, force: bool, messages: bool, first: u64) 
         }
         damaged += u64::from(units.is_err());
         if written.is_ok() {
-            written = out.write_all(entry_lines(entry, &units, messages).as_bytes());
+            written = if format.json && !messages {
+                writeln!(out, "{}", entry_json(entry, &units))
+            } else {
+                out.write_all(entry_lines(entry, &units, messages).as_bytes())
+            };
         }
     };
     // A verification skips the rest of a damaged segment, whose messages are needed here.
@@ -45,7 +57,7 @@ pub(in crate::cli) fn dump(dir: &Path, force: bool, messages: bool, first: u64) 
         _ => read(dir, force, &mut print)?,
     };
     let mut findings = findings_text(&report);
-    if messages {
+    if messages || format.json {
         eprint!("{}", std::mem::take(&mut findings));
     }
     let written = written
@@ -61,11 +73,30 @@ pub(in crate::cli) fn dump(dir: &Path, force: bool, messages: bool, first: u64) 
 }
 
 /// Verifies all entries and messages, and prints the segments, the totals and any damage found.
-pub(in crate::cli) fn verify(dir: &Path, force: bool) -> CliResult {
+pub(in crate::cli) fn verify(dir: &Path, force: bool, format: Format) -> CliResult {
     let mut counts = Counts::default();
-    let report = read(dir, force, &mut |entry| counts.take(entry))?;
-    print!("{}", verdict(&report, &counts));
-    Ok(exit_status(report.sound() && counts.damaged.is_empty()))
+    let extent = Extent::of(&*Env::real().files, dir);
+    let mut show = ProgressLine::of_log("verifying");
+    let report = read(dir, force, &mut |entry| {
+        counts.take(entry);
+        show(extent.verified(entry));
+    })?;
+    drop(show);
+    let findings = |fatal: bool| {
+        let found = report
+            .findings
+            .iter()
+            .filter(move |found| found.fatal == fatal);
+        found.map(ToString::to_string)
+    };
+    let damage: Vec<_> = findings(true).chain(counts.damaged.clone()).collect();
+    let json = json!({
+        "intact": damage.is_empty(), "damage": damage,
+        "repairable": findings(false).collect::<Vec<_>>(), "segments": report.segments.len(),
+        "entries": counts.entries, "messages": counts.messages, "body_bytes": counts.body_bytes,
+    });
+    format.print(&json, &verdict(&report, &counts))?;
+    Ok(exit_status(damage.is_empty()))
 }
 
 /// Calls `visit` for each log entry. Unless `force` is set, fails if a node holds the directory.
@@ -113,6 +144,15 @@ fn units<'a>(entry: &'a Inspected<'_>) -> Result<Vec<Described<'a>>, String> {
         "normal" => describe(&entry.payload).map_err(|error| error.to_string()),
         _ => Ok(Vec::new()),
     }
+}
+
+fn entry_json(entry: &Inspected<'_>, units: &Result<Vec<Described<'_>>, String>) -> Value {
+    let operations = units_text(units.as_deref().unwrap_or_default());
+    json!({
+        "entry": entry.id.index, "term": entry.id.term, "kind": entry.kind,
+        "position": entry.position, "bytes": entry.payload.len(),
+        "operations": operations.strip_prefix(": "), "damage": units.as_ref().err(),
+    })
 }
 
 fn entry_lines(

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::io::Write as _;
 
-use quorumlog_chaos::drill::report::{Drill, Report, Run, Verdict};
+use quorumlog_chaos::drill::report::{Drill, QUANTITIES, Report, Run, Verdict};
 
 use crate::cli::table;
 
@@ -27,17 +27,9 @@ pub(super) fn word(verdict: Verdict) -> &'static str {
 /// Formats the measurements of one repetition. `of` is the total number of repetitions.
 pub(super) fn run_line(run: &Run, of: u32) -> String {
     let mut line = format!("{}/{of}  {}", run.number, run.hit);
-    for (name, value) in [
-        ("first rejection after", run.refusal_ms),
-        ("first stored after", run.first_stored_ms),
-        ("first write after", run.rto_write_ms),
-        ("longest gap", run.write_gap_ms),
-        ("producer paused", run.producer_pause_ms),
-        ("ordered producer paused", run.ordered_pause_ms),
-        ("consumer paused", run.consumer_pause_ms),
-        ("caught up after", run.rejoin_ms),
-    ] {
-        if let Some(value) = value {
+    for quantity in &QUANTITIES {
+        if let Some(value) = (quantity.of)(run) {
+            let name = quantity.name.trim_end_matches(" (RTO)").to_lowercase();
             // Writing to a `String` cannot fail.
             let _ = write!(line, ", {name} {}", time(value));
         }
@@ -85,14 +77,8 @@ pub(super) fn drill_lines(drill: &Drill) -> String {
 pub(super) fn summary(report: &Report) -> String {
     let mut rows = Vec::new();
     for drill in &report.drills {
-        let figures = drill.figures.iter().filter(|figure| {
-            figure.goal.is_some()
-                || figure.id.ends_with("_pause_ms")
-                || matches!(
-                    figure.id.as_str(),
-                    "rto_write_ms" | "rpo_ms" | "write_gap_ms"
-                )
-        });
+        let is_minor = |id: &str| matches!(id, "first_stored_ms" | "read_pause_ms" | "rejoin_ms");
+        let figures = drill.figures.iter().filter(|figure| !is_minor(&figure.id));
         let mut name = drill.name.clone();
         let mut verdict = word(drill.verdict).to_owned();
         for figure in figures {
@@ -113,7 +99,7 @@ pub(super) fn summary(report: &Report) -> String {
         }
         let lost = Vec::from_iter(drill.runs.iter().filter_map(|run| run.lost));
         if let Some(most) = lost.iter().max() {
-            let (text, count) = ("Acknowledged messages lost (RPO)", lost.len().to_string());
+            let (text, count) = ("Lost messages (RPO)", lost.len().to_string());
             let row = ["", "", text, &count, "", "", &most.to_string()];
             rows.push(row.map(str::to_owned).to_vec());
         }
@@ -176,13 +162,13 @@ mod tests {
         let run = Run {
             number: 2,
             hit: "n1 (leader)".to_owned(),
-            rto_write_ms: Some(412.0),
+            downtime_ms: Some(412.0),
             problem: Some("n1 does not come back".to_owned()),
             ..Run::default()
         };
         assert_eq!(
             run_line(&run, 5),
-            "2/5  n1 (leader), first write after 412 ms, VIOLATED: n1 does not come back"
+            "2/5  n1 (leader), downtime 412 ms, VIOLATED: n1 does not come back"
         );
     }
 }

@@ -10,23 +10,25 @@ use tokio::runtime::Builder;
 
 use super::report::{Clock, create_output_dir, finish, places};
 use super::terminal::{self, print_line};
+use crate::cli::args::positive_duration;
 use crate::cli::client::default_name_servers;
 use crate::cli::{CliError, CliResult, runtime};
 
 #[derive(Args, Debug)]
 pub(in crate::cli) struct WatchArgs {
     /// Name server addresses of the cluster; NAMESRV_ADDR sets the default
-    #[arg(long, value_name = "HOST:PORT[;HOST:PORT]", default_value_t = default_name_servers())]
+    #[arg(short, long, value_name = "HOST:PORT[;HOST:PORT]")]
+    #[arg(default_value_t = default_name_servers())]
     namesrv: String,
     /// Measure only the broker group with this brokerName [default: all groups]
-    #[arg(long)]
-    broker: Option<String>,
+    #[arg(long, value_name = "NAME")]
+    broker_name: Option<String>,
     /// The topic to create and use; it must not exist [default: a generated name]
-    #[arg(long)]
+    #[arg(short, long)]
     topic: Option<String>,
-    /// Duration of the measurement, such as 90, 60s or 5m
-    #[arg(long = "for", value_name = "TIME", default_value = "60s", value_parser = time)]
-    length: Duration,
+    /// Duration of the measurement
+    #[arg(short, long, default_value = "60s", value_parser = length)]
+    duration: Duration,
     /// A shell command that injects a fault. Repeatable; the commands run at even intervals
     #[arg(long, value_name = "COMMAND")]
     hook: Vec<String>,
@@ -36,28 +38,19 @@ pub(in crate::cli) struct WatchArgs {
     /// Probe messages per second, in total across the nodes of each group
     #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u32).range(200..=5000))]
     rate: u32,
-    /// Lowest timeout of each probe request, in milliseconds; raised if the cluster is slow
-    #[arg(long, value_name = "MS", default_value_t = 50)]
-    #[arg(value_parser = clap::value_parser!(u64).range(1..=10_000))]
-    probe_timeout: u64,
+    /// Lowest timeout of each probe request; raised if the cluster is slow
+    #[arg(long, value_name = "DURATION", default_value = "50ms", value_parser = positive_duration)]
+    probe_timeout: Duration,
     /// Random seed for the message contents
     #[arg(long, default_value_t = 1)]
     seed: u64,
 }
 
-/// Parses a duration such as `90`, `90s` or `5m`, from one second to one day.
-fn time(text: &str) -> Result<Duration, String> {
-    let (number, factor) = match text.strip_suffix('m') {
-        Some(number) => (number, 60),
-        None => (text.strip_suffix('s').unwrap_or(text), 1),
-    };
-    match number
-        .parse::<u64>()
-        .ok()
-        .and_then(|number| number.checked_mul(factor))
-    {
-        Some(seconds) if (1..=86_400).contains(&seconds) => Ok(Duration::from_secs(seconds)),
-        _ => Err("expected a duration from 1s to 1440m".to_owned()),
+/// Parses a duration from one second to one day.
+fn length(text: &str) -> Result<Duration, String> {
+    match positive_duration(text).map_err(|why| why.to_string())? {
+        length if (1..=86_400).contains(&length.as_secs()) => Ok(length),
+        _ => Err("the duration must be from 1s to 24h".to_owned()),
     }
 }
 
@@ -66,14 +59,14 @@ pub(super) fn run(args: &WatchArgs) -> CliResult {
     let clock = Clock::start();
     let what = Watch {
         name_servers: args.namesrv.clone(),
-        broker: args.broker.clone(),
+        broker: args.broker_name.clone(),
         topic: args.topic.clone(),
-        length: args.length,
+        length: args.duration,
         hooks: args.hook.clone(),
         settings: Settings {
             repeat: 1,
             rate: args.rate,
-            probe_timeout: Duration::from_millis(args.probe_timeout),
+            probe_timeout: args.probe_timeout,
             seed: args.seed,
             out: args.out.clone(),
             keep_histories: true,
@@ -117,19 +110,4 @@ async fn interrupted() {
             std::process::exit(i32::from(Verdict::Unjudged.exit_code()));
         }
     });
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn durations_are_parsed_with_and_without_a_unit() {
-        assert_eq!(time("90"), Ok(Duration::from_secs(90)));
-        assert_eq!(time("60s"), Ok(Duration::from_secs(60)));
-        assert_eq!(time("5m"), Ok(Duration::from_secs(300)));
-        for wrong in ["", "m", "0s", "-1", "1h", "100000000000000000000m", "2000m"] {
-            assert!(time(wrong).is_err(), "{wrong}");
-        }
-    }
 }

@@ -7,9 +7,9 @@ use std::time::Duration;
 use quorumlog_raft::env::Env;
 use serde_json::{Value, json};
 
-use super::progress::ProgressDisplay;
 use super::{check_user, load, other_nodes};
 use crate::cli::admin::output::{self, counted};
+use crate::cli::args::ProgressLine;
 use crate::cli::client::{call_first, concurrently};
 use crate::cli::error::{CliError, CliResult};
 use crate::cli::serve;
@@ -57,11 +57,8 @@ pub(in crate::cli) fn run(args: &ImportArgs) -> CliResult {
         check_unregistered(&import.conf)?;
     }
     serve::keep_new_files_private();
-    let mut display = ProgressDisplay::new();
-    let (report, findings) = import.run(&config, &Env::real(), &mut |progress| {
-        display.show(progress)
-    });
-    display.clear();
+    let (report, findings) =
+        import.run(&config, &Env::real(), &mut ProgressLine::of_log("reading"));
     let outcome = match (findings.obstacles.len(), args.dry_run) {
         (0, true) => Ok("The store can be imported. Nothing was written.".to_string()),
         (0, false) => Ok(format!(

@@ -146,6 +146,23 @@ rules! {
     consume_directly => grant.group(field(request, "consumerGroup"), Actions::SUB);
     get_progress => both(grant, field(request, "group"), field(request, "topic"), Actions::GET);
     reset_offsets => both(grant, field(request, "group"), field(request, "topic"), Actions::UPDATE);
+    resend_dead_letters => dead_letters(request, grant, Actions::UPDATE, READ);
+    purge_dead_letters => dead_letters(request, grant, Actions::UPDATE, Actions::DELETE);
+}
+
+/// The dead letters of one group, or their numbers in all groups.
+pub(crate) fn list_dead_letters(request: &Request, grant: &Grant<'_>) -> Verdict {
+    match request.frame().header.ext.text("group") {
+        Some(_) => dead_letters(request, grant, Actions::GET, READ),
+        None => list_topics_and_groups(request, grant),
+    }
+}
+
+/// A dead-letter topic is an ordinary topic, which the right on its group does not cover.
+fn dead_letters(request: &Request, grant: &Grant<'_>, group: Actions, topic: Actions) -> Verdict {
+    let name = field(request, "group");
+    grant.group(name, group)?;
+    grant.topic(&names::dlq_topic(name), topic)
 }
 
 /// The lag of a group, in the listed topics or in all topics that it consumes.

@@ -152,6 +152,7 @@ fn state_of(store: &Store) -> String {
         "x",
         "l",
         "%RETRY%g",
+        "%RETRY%pops+t",
         "%DLQ%pops",
         "SCHEDULE_TOPIC_XXXX",
     ] {
@@ -172,6 +173,7 @@ fn state_of(store: &Store) -> String {
     add(&(store.locked_by("g", "c1"), store.request_modes()));
     let transactions = store.open_transactions(TransactionScope::All);
     add(&(store.pending_timers(), transactions));
+    add(&store.dead_letters("pops", 0, 9));
     store.settings(|settings| add(settings));
     for user in store.users().borrow().iter() {
         add(&(&user.name, user.password.expose(), &user.policies));
@@ -390,9 +392,16 @@ fn admin_case(code: i32) -> (Call, Vec<Call>, Vec<Call>) {
         code::RESOLVE_TRANSACTIONS => {
             return (with(code, &[("outcome", "rollback")]), half(), half());
         }
+        code::RESEND_DEAD_LETTERS | code::PURGE_DEAD_LETTERS => {
+            let fields = [("topic", "%DLQ%pops"), ("properties", "RETRY_TOPIC\u{1}t")];
+            let letter = with(code::SEND_MESSAGE, &fields);
+            let setup = vec![of_topic(17, "%DLQ%pops"), letter.clone()];
+            return (plain(code), setup, vec![letter]);
+        }
         // These requests leave no trace in the state of this test.
         code::DELETE_EXPIRED_COMMITLOG
         | code::SET_VOTER
+        | code::SET_MAINTENANCE
         | code::CONTROLLER_ELECT_MASTER
         | code::CONTROLLER_CLEAN_BROKER_DATA => (plain(code), vec![]),
         _ => panic!("the request {code} has no case"),

@@ -148,6 +148,7 @@ pub(super) fn valid(code: i32) -> Option<(Vec<(&'static str, &'static str)>, Str
         201 => (vec![("groupSeq", "0"), ("maxGroupNum", "5")], body("")),
         343 | 352 => (vec![("group", "g")], body("")),
         30001 => (vec![("node", "n0"), ("votes", "true")], body("")),
+        30020 => (vec![("node", "n0"), ("begins", "false")], body("")),
         323 => (vec![("topic", "t"), ("msgId", "")], body("")),
         30002 | 30003 => {
             let fields = [
@@ -169,7 +170,7 @@ pub(super) fn valid(code: i32) -> Option<(Vec<(&'static str, &'static str)>, Str
 
 fn valid_of_tools(code: i32) -> Option<(Vec<(&'static str, &'static str)>, String)> {
     let fields = match code {
-        18 | 25 | 26 | 304 | 305 | 316 | 319 | 328 | 402 => Vec::new(),
+        18 | 25 | 26 | 304 | 305 | 306 | 316 | 319 | 328 | 402 => Vec::new(),
         100 | 101 | 219 => vec![("namespace", "n"), ("key", "k"), ("value", "v")],
         102 => vec![("namespace", "n"), ("key", "other")],
         202 | 300 => vec![("topic", "t")],
@@ -187,6 +188,7 @@ fn valid_of_tools(code: i32) -> Option<(Vec<(&'static str, &'static str)>, Strin
             ("index", "0"),
             ("count", "2"),
         ],
+        30010..=30012 => vec![("group", "pops"), ("offsets", "0"), ("firstOffset", "0")],
         3001..=3005 => vec![("username", "bob")],
         3006..=3010 => vec![("subject", "User:ann")],
         _ => return None,

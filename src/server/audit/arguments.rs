@@ -21,7 +21,7 @@ use crate::protocol::pop::SetRequestMode;
 const FIELDS: &[&str] = &[
     "topic", "readQueueNums", "writeQueueNums", "perm", "order", "topicSysFlag", "attributes",
     "group", "groupName", "consumerGroup", "cleanOffset", "removeOffset", "clientId",
-    "timestamp", "isForce", "queueId", "offset",
+    "timestamp", "isForce", "queueId", "offset", "offsets", "outOfOrder",
     "producerGroup", "outcome", "firstId", "endId", "msgId",
     "username", "subject", "policyType", "resource", ALLOW_WEAK,
     "clusterName", "brokerName", "brokerId", "node", "votes",

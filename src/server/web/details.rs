@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use super::login::Rights;
 use super::query::{PAGE_ROWS, Query, QueryError};
 use super::tables::{self, age_ms};
+use super::trend::LagTrend;
 use crate::access::Actions;
 use crate::api::{ClientRequest, ClientResponse};
 use crate::broker::Node;
@@ -76,6 +77,7 @@ pub(super) fn group(
     query: &Query,
     rights: &Rights<'_>,
     members: Value,
+    trend: &LagTrend,
 ) -> Result<Value, QueryError> {
     let name = query.text("group");
     let config = node.store.group(name);
@@ -98,13 +100,14 @@ pub(super) fn group(
     // The dead-letter topic is an ordinary topic, which the right on the group does not cover.
     let dead = names::dlq_topic(name);
     let is_visible = rights.on_topic(&dead, Actions::GET);
-    let dead_letters = is_visible.then(|| tables::stored(node, &dead));
+    let dead_letters = is_visible.then(|| node.store.dead_letter_count(name));
     Ok(json!({
         "members": members,
         "consume_enable": config.consume_enable,
         "retries_max": config.retry_max_times,
         "lag": queues.iter().map(|queue| queue.lag).sum::<i64>(),
         "queues": query.page(&queues, queue)?,
+        "trend": trend.of(name),
         "retries": retries(node, name),
         "dead_letters": {"topic": dead, "messages": dead_letters},
     }))

@@ -1,4 +1,4 @@
-//! Recent message rates, send latencies, replica lag and health changes of the group.
+//! Recent message rates, send latencies, replica lag, leaders and health changes of the group.
 //!
 //! Every node samples the whole group, so the history survives the loss of the leader.
 
@@ -12,7 +12,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use crate::broker::Node;
-use crate::broker::status::health::{GroupReport, Health, NodeReport, State};
+use crate::broker::status::health::{GroupReport, Health, NodeReport, Replica, State};
 use crate::broker::status::report;
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(2);
@@ -42,8 +42,11 @@ struct Sample {
     rates: [f64; 3],
     /// The median and the 99th percentile of the send latency, or `None` if there was no send.
     latency_us: [Option<u64>; 2],
-    /// The lag of each replica by its label, as far as a leader knows it.
+    /// The lag of each replica by its label, as far as a leader knows it. An unreachable replica
+    /// never has the lag 0, because its last confirmation says nothing about its present state.
     lag_bytes: BTreeMap<String, Option<u64>>,
+    /// The label of the leader, if an earlier sample had the leader of another term.
+    new_leader: Option<String>,
 }
 
 #[derive(Default)]
@@ -54,6 +57,8 @@ struct Samples {
     last: Option<(Instant, Arc<GroupReport>)>,
     /// The counters of each node, keyed by node name.
     counted: BTreeMap<String, Counted>,
+    /// The term of the last sampled leader.
+    term: Option<u64>,
     recent: VecDeque<Sample>,
     changes: VecDeque<Change>,
 }
@@ -132,11 +137,16 @@ impl Samples {
             }
             self.counted.insert(report.name.clone(), now);
         }
+        let leader = reports.iter().find(|node| Some(&node.name) == leader);
+        let previous_term = leader.and_then(|leader| self.term.replace(leader.term));
         if is_first {
             return;
         }
-        let leader = reports.iter().filter(|node| Some(&node.name) == leader);
-        let replicas = leader.flat_map(|leader| &leader.replicas);
+        let replicas = leader.into_iter().flat_map(|leader| &leader.replicas);
+        let lag = |replica: &Replica| {
+            let responds = reports.iter().any(|node| node.name == replica.name);
+            replica.lag_bytes.filter(|lag| responds || *lag > 0)
+        };
         if self.recent.len() == SAMPLES_MAX {
             self.recent.pop_front();
         }
@@ -145,8 +155,11 @@ impl Samples {
             rates: rates.map(|rate| (rate * 10.0).round() / 10.0),
             latency_us: [50, 99].map(|percent| percentile(&latencies, percent)),
             lag_bytes: replicas
-                .map(|replica| (replica.label.clone(), replica.lag_bytes))
+                .map(|replica| (replica.label.clone(), lag(replica)))
                 .collect(),
+            new_leader: leader
+                .filter(|leader| previous_term.is_some_and(|term| term != leader.term))
+                .map(|leader| leader.label.clone()),
         });
     }
 }
@@ -218,6 +231,26 @@ mod tests {
             (2.0, [Some(200); 2]),
         ];
         assert_eq!(Vec::from_iter(found), expected);
+    }
+
+    #[test]
+    fn each_new_term_is_marked_once_also_after_a_time_without_a_leader() {
+        let (mut samples, mut at) = (Samples::default(), Instant::now());
+        // The term 0 stands for a sample without a leader.
+        for term in [0, 1, 1, 0, 1, 0, 2, 2, 4] {
+            let report = NodeReport {
+                term,
+                label: term.to_string(),
+                ..NodeReport::default()
+            };
+            at += SAMPLE_EVERY;
+            samples.sample(&[&report], (term > 0).then_some(&report.name), at, 0);
+        }
+        let marks = samples
+            .recent
+            .into_iter()
+            .filter_map(|sample| sample.new_leader);
+        assert_eq!(Vec::from_iter(marks), ["2", "4"]);
     }
 
     #[test]

@@ -17,6 +17,7 @@ use crate::protocol::message::{
     Record, SYS_FLAG_COMPRESSED, decompress, offset_message_id, parse_offset_message_id,
     split_records,
 };
+use crate::protocol::names;
 use crate::store::{
     KeyKind, KeyQuery, PendingMessage, QueueLag, ReadLimits, ReadOutcome, StoreError, Wait,
 };
@@ -26,6 +27,8 @@ const LIMITS: ReadLimits = ReadLimits {
     bytes_max: 16 << 20,
 };
 const BODY_BYTES_SHOWN: usize = 1024;
+/// Maximum number of queues with messages that the browser merges. Each queue costs a search.
+const MERGED_QUEUES_MAX: usize = 256;
 const GROUPS_SHOWN: usize = 20;
 
 /// Finds messages by key, unique id or offset message id, newest first. Blocks on disk reads.
@@ -42,7 +45,7 @@ pub(super) fn messages(node: &Node, asked: &str, rights: &Rights<'_>) -> Result<
 }
 
 /// Returns consecutive messages of a queue: from `offset`, from `time`, or else the newest
-/// messages. Blocks on disk reads.
+/// messages. The queue `all` is the [whole topic](whole_topic). Blocks on disk reads.
 ///
 /// Without `has_content`, the rows omit everything that a producer has written. They also omit the
 /// ids, because the search returns the body of a message to any visitor who knows its id.
@@ -51,6 +54,68 @@ pub(super) fn queue(
     query: &Query,
     rights: &Rights<'_>,
     has_content: bool,
+) -> Result<Value, QueryError> {
+    let row = |message: Bytes| match Record::stored(&message) {
+        record if has_content => describe_content(node, &record, rights),
+        record => outline(&record),
+    };
+    let mut page = match query.text("queue") {
+        "all" => whole_topic(node, query, row)?,
+        _ => one_queue(node, query, row)?,
+    };
+    page["has_content"] = has_content.into();
+    Ok(page)
+}
+
+/// Returns messages of all queues in the order of the log: from `offset` of the queue `from`, from
+/// `time`, or else the newest messages. If that offset has expired, the oldest messages follow.
+fn whole_topic(
+    node: &Node,
+    query: &Query,
+    row: impl Fn(Bytes) -> Value,
+) -> Result<Value, QueryError> {
+    let (store, topic, count) = (&node.store, query.text("topic"), LIMITS.messages_max);
+    if store.topic(topic).is_none() {
+        return Err(QueryError::NotFound(format!("topic {topic}")));
+    }
+    let mut queues = store.lag("", topic);
+    queues.retain(|queue| queue.lag > 0);
+    if queues.len() > MERGED_QUEUES_MAX {
+        return Err(QueryError::TooManyQueues(MERGED_QUEUES_MAX));
+    }
+    // Positions are offset message ids, which reveal the content. Links use queue offsets instead.
+    let from = match (query.number("from")?, query.number("time")?) {
+        (Some(queue), _) => Some(
+            store
+                .position_at(topic, queue, query.number("offset")?.unwrap_or(0))?
+                .unwrap_or(0),
+        ),
+        (None, Some(ms)) => store.position_by_time(&queues, ms)?,
+        (None, None) => store.position_before(&queues, u64::MAX, count)?,
+    };
+    let from = from.unwrap_or(u64::MAX);
+    let positions = store.positions_from(&queues, from, count + 1)?;
+    let read = |position| store.message_at(position, node.address());
+    let mut rows = Vec::new();
+    for position in positions.iter().take(count) {
+        rows.extend(read(*position)?.map(&row));
+    }
+    let place = |position: Option<u64>| -> Result<_, StoreError> {
+        let message = position.map(read).transpose()?.flatten();
+        Ok(message.map(|message| outline(&Record::stored(&message))))
+    };
+    Ok(json!({
+        "rows": rows,
+        "messages": queues.iter().map(|queue| queue.lag).sum::<i64>(),
+        "older": place(store.position_before(&queues, from, count)?)?,
+        "newer": place(positions.get(count).copied())?,
+    }))
+}
+
+fn one_queue(
+    node: &Node,
+    query: &Query,
+    row: impl Fn(Bytes) -> Value,
 ) -> Result<Value, QueryError> {
     let (store, topic) = (&node.store, query.text("topic"));
     let id = query.number("queue")?.unwrap_or(0);
@@ -76,16 +141,12 @@ pub(super) fn queue(
         ReadOutcome::Found { records, next, .. } => (records, next),
         _ => (Bytes::new(), from),
     };
-    let rows = split_records(records).map(|message| match Record::stored(&message) {
-        record if has_content => describe_content(node, &record, rights),
-        record => outline(&record),
-    });
+    let rows = split_records(records).map(row);
     let (older, left) = (page_before(node, &queue, from), |at| {
         store.messages_from(topic, id, at)
     });
     Ok(json!({
         "rows": Value::from_iter(rows),
-        "has_content": has_content,
         "min": queue.min.to_string(),
         "end": queue.end.to_string(),
         "older": (left(older) > left(from)).then(|| older.to_string()),
@@ -155,6 +216,7 @@ fn all_copies(node: &Node, message: Bytes) -> Result<Vec<Bytes>, StoreError> {
 /// Returns the place, the time and the size of a message.
 fn outline(record: &Record<'_>) -> Value {
     json!({
+        "queue": record.queue_id(),
         "offset": record.queue_offset().to_string(),
         "stored_ms": record.store_ms(),
         "body_bytes": record.body().len(),
@@ -196,6 +258,8 @@ fn describe(node: &Node, record: &Record<'_>, rights: &Rights<'_>) -> Value {
             .consumer_offset(&group, record.topic(), record.queue_id())?;
         Some(json!({"name": group, "passed": offset > record.queue_offset()}))
     });
+    let failed_group = names::dlq_owner(record.topic());
+    let is_waiting = |group| node.store.is_dead_letter(group, record.queue_offset());
     let (body, hot) = (record.body(), record.properties().hot());
     let shown = &body[..body.len().min(BODY_BYTES_SHOWN)];
     let is_plain = record.sys_flag() & SYS_FLAG_COMPRESSED == 0;
@@ -205,6 +269,7 @@ fn describe(node: &Node, record: &Record<'_>, rights: &Rights<'_>) -> Value {
         "offset": record.queue_offset().to_string(),
         "position": record.physical_offset(),
         "held": held,
+        "is_waiting_letter": failed_group.map(is_waiting),
         "stored_ms": record.store_ms(),
         "sender": record.born_host(),
         "id": offset_message_id(record.store_host(), record.physical_offset() as u64),

@@ -14,6 +14,7 @@ mod scrape;
 mod series;
 mod slots;
 mod tables;
+mod trend;
 
 use std::convert::Infallible;
 use std::io;

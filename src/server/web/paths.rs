@@ -22,6 +22,7 @@ use super::login::{self, Rights, Visitor};
 use super::query::{Query, QueryError};
 use super::scrape::Scraper;
 use super::slots::Slot;
+use super::trend::LagTrend;
 use super::{details, lookup, tables};
 use crate::api::Caller;
 use crate::broker::Node;
@@ -70,6 +71,7 @@ pub struct Site {
     tls: Arc<Acceptor>,
     node: OnceLock<Arc<Node>>,
     history: Arc<History>,
+    trend: Arc<LagTrend>,
     other_groups: Arc<OtherGroups>,
     scraper: Arc<Mutex<Scraper>>,
     /// A lock that lets only one table query or message search run at a time.
@@ -85,6 +87,7 @@ impl Site {
             tls,
             node: OnceLock::new(),
             history: Arc::default(),
+            trend: Arc::default(),
             other_groups: Arc::default(),
             reader: Arc::default(),
         }
@@ -100,6 +103,8 @@ impl Site {
         let node = self.node.get_or_init(|| node.clone());
         let history = self.history.clone().run(node.clone());
         node.cluster.tasks.spawn("web history", history);
+        let trend = self.trend.clone().run(node.clone());
+        node.cluster.tasks.spawn("lag trend", trend);
     }
 
     /// Performs a TLS handshake, within the node's time budget for clients.
@@ -197,7 +202,7 @@ impl Site {
         let node = node.ok_or_else(|| {
             unavailable("starting: this node is reading its log or waiting for its peers")
         })?;
-        let query = Query::of(request);
+        let (query, trend) = (Query::of(request), self.trend.clone());
         match path {
             "/metrics" => {
                 let report = report::of_node(&node).await;
@@ -210,15 +215,20 @@ impl Site {
             "/page/now" => as_json(&self.history.with_group(&node).await),
             "/page/cluster" => as_json(&self.other_groups.get(node).await.map_err(unavailable)?),
             "/page/topics" => self.read(move || tables::topics(&node, &query)).await,
-            "/page/groups" => self.read(move || tables::groups(&node, &query)).await,
+            "/page/groups" => {
+                self.read(move || tables::groups(&node, &query, &trend))
+                    .await
+            }
             "/page/topic" => {
                 self.read(move || details::topic(&node, &query, &rights(&node, &caller)))
                     .await
             }
             "/page/group" => {
                 let members = details::members(&node, query.text("group")).await;
-                self.read(move || details::group(&node, &query, &rights(&node, &caller), members))
-                    .await
+                self.read(move || {
+                    details::group(&node, &query, &rights(&node, &caller), members, &trend)
+                })
+                .await
             }
             "/page/queue" => {
                 let has_content = self.keys.needs_login || self.keys.shows_messages;
@@ -296,6 +306,9 @@ fn is_own_name(host: &[u8], keys: &WebConfig) -> bool {
 /// kind (`write` or `read`). For `replica`, it succeeds if this node has caught up since its start.
 fn ready(group: &GroupReport, wanted: &str) -> Answer {
     let why = match wanted {
+        "" | "write" | "read" if group.is_drained() => {
+            return Err(unavailable("not ready: this node is in maintenance"));
+        }
         "" | "write" => group
             .is_ready_for_writes()
             .then(|| group.health.summary.clone()),

@@ -18,6 +18,8 @@ pub(super) enum QueryError {
     NotANumber(&'static str),
     #[error("this node has no {0}: check the name, or open the page of another broker group")]
     NotFound(String),
+    #[error("more than {0} queues of this topic hold messages: browse one queue at a time")]
+    TooManyQueues(usize),
     #[error(transparent)]
     Store(#[from] StoreError),
 }
@@ -25,7 +27,7 @@ pub(super) enum QueryError {
 impl QueryError {
     pub fn status(&self) -> StatusCode {
         match self {
-            QueryError::NotANumber(_) => StatusCode::BAD_REQUEST,
+            QueryError::NotANumber(_) | QueryError::TooManyQueues(_) => StatusCode::BAD_REQUEST,
             QueryError::NotFound(_) => StatusCode::NOT_FOUND,
             QueryError::Store(_) => StatusCode::SERVICE_UNAVAILABLE,
         }

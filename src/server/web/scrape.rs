@@ -91,6 +91,7 @@ impl Scraper {
         if report.leads() {
             replicas(&mut out, report);
             lags(&mut out, node, self.keys.topics_max);
+            dead_letters(&mut out, node, self.keys.topics_max);
             waiting(&mut out, node);
         }
         if let Some(metrics) = node.cluster.stats.metrics.get() {
@@ -389,6 +390,19 @@ fn lags(out: &mut Series, node: &Node, named_max: usize) {
             put("rocketmq_consumer_lag_latency_milliseconds", unconsumed);
             put("rocketmq_consumer_queueing_latency_milliseconds", unread);
         }
+    }
+}
+
+/// Exports the `named_max` largest numbers of waiting dead letters by group, and the rest as one
+/// sum. That sum is also exported if it is 0.
+fn dead_letters(out: &mut Series, node: &Node, named_max: usize) {
+    let mut counts = node.store.dead_letter_counts();
+    counts.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+    let rest = counts.split_off(named_max.min(counts.len()));
+    counts.push((OTHER.into(), rest.iter().map(|(_, count)| count).sum()));
+    for (group, count) in &counts {
+        let labels = [("consumer_group", group.as_str())];
+        out.put("quorumlog_dead_letters", &labels, *count as f64);
     }
 }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use super::query::{Query, QueryError};
+use super::trend::LagTrend;
 use crate::broker::Node;
 use crate::protocol::names;
 use crate::store::QueueLag;
@@ -96,8 +97,9 @@ fn matches(name: &str, filter: &str) -> bool {
         .contains(&filter.to_ascii_lowercase())
 }
 
-/// Returns a page of the consumer groups whose name contains `q`, by lag or by name.
-pub(super) fn groups(node: &Node, query: &Query) -> Result<Value, QueryError> {
+/// Returns a page of the consumer groups whose name contains `q`, by lag, by dead letters or by
+/// name.
+pub(super) fn groups(node: &Node, query: &Query, trend: &LagTrend) -> Result<Value, QueryError> {
     let filter = query.text("q");
     let total = |lags: &[Lag]| lags.iter().map(|lag| lag.messages).sum::<i64>();
     let groups = node
@@ -109,8 +111,12 @@ pub(super) fn groups(node: &Node, query: &Query) -> Result<Value, QueryError> {
         .map(|group| (lags_of(node, &group.name), group.name))
         .collect();
     groups.retain(|(lags, name)| !lags.is_empty() || !names::is_system_group(name));
-    if query.text("sort") != "name" {
-        groups.sort_by_cached_key(|(lags, _)| Reverse(total(lags)));
+    match query.text("sort") {
+        "name" => {}
+        "dead" => {
+            groups.sort_by_cached_key(|(_, name)| Reverse(node.store.dead_letter_count(name)))
+        }
+        _ => groups.sort_by_cached_key(|(lags, _)| Reverse(total(lags))),
     }
     let row = |(lags, name): &(Vec<Lag>, String)| {
         let is_shown = |lag: &&Lag| lag.messages > 0 || !names::is_retry_topic(&lag.topic);
@@ -118,11 +124,12 @@ pub(super) fn groups(node: &Node, query: &Query) -> Result<Value, QueryError> {
         json!({
             "name": name,
             "lag": total(lags),
+            "trend": trend.of(name),
             "topic": worst.map(|lag| &*lag.topic),
             "topics": lags.iter().filter(is_shown).count(),
             "age_ms": worst.and_then(|lag| lag.age_ms(node, |queue| queue.next)),
             "consumers": node.clients.registry().members(name).len(),
-            "dead_letters": stored(node, &names::dlq_topic(name)),
+            "dead_letters": node.store.dead_letter_count(name),
         })
     };
     query.page(&groups, row)

@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// Version byte that starts every encoded value.
-const VERSION: u8 = 7;
+const VERSION: u8 = 8;
 
 /// A decoding error. The cause is a bug, corruption or a newer format, so a retry cannot help.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -10,6 +10,17 @@ use crate::access::Change;
 pub use crate::protocol::pop::RequestMode;
 use crate::store::index::queue_item::QueueKey;
 
+/// The change that a [`Command::Place`] makes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PlacementChange {
+    /// Puts the node into maintenance, if a majority of these voters stays out of maintenance.
+    BeginMaintenance(Vec<u64>),
+    /// Ends the node's maintenance.
+    EndMaintenance,
+    /// Records that the leader is about to transfer the leadership to the node.
+    Transfer,
+}
+
 /// Configuration of a topic, corresponding to RocketMQ's `TopicConfig`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicConfig {
@@ -408,6 +419,15 @@ pub enum Command {
     },
     /// Records that a producer has answered the check of this transaction id with "unknown".
     Undecided(i64),
+    /// Discards dead letters, provided that all of them are waiting. Their topic is unchanged.
+    PurgeDeadLetters {
+        /// Consumer group.
+        group: String,
+        /// Queue offsets in the group's dead-letter topic.
+        offsets: Vec<i64>,
+    },
+    /// Changes the state of leader placement for the node with this id.
+    Place(u64, PlacementChange),
 }
 
 /// The result of applying a [`Command`].

@@ -60,6 +60,9 @@ pub fn command_text(command: &Command) -> String {
         Command::BeginEpoch { record, .. } => record.clone(),
         Command::Recall { offset, .. } => format!("recall timer {offset}"),
         Command::RollBack { id: offset, .. } => format!("roll back half message {offset}"),
+        Command::PurgeDeadLetters { group, offsets } => {
+            format!("purge {} dead letters of {group}", offsets.len())
+        }
         Command::Undecided(id) => format!("transaction {id} is undecided"),
         Command::CheckHalves { halves, .. } => format!("check {} transactions", halves.len()),
         Command::EnsureOffsets { group, topic, .. } => {
@@ -107,6 +110,7 @@ pub fn command_text(command: &Command) -> String {
         Command::DeleteGroup { name, .. } => format!("delete group {name}"),
         Command::SetConfig { changes, caller } => format!("set {changes:?} for {caller}"),
         Command::SetKeyValue { namespace, key, .. } => format!("set {key:?} of {namespace:?}"),
+        Command::Place(node, change) => format!("{change:?} for {}", NodeName(*node)),
         Command::AnnounceNode(node) => format!("node {} at {}", NodeName(node.node), node.address),
     }
 }

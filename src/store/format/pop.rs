@@ -110,6 +110,8 @@ pub enum Expected {
     },
     /// The message is the next one in a POP retry queue.
     Waiting,
+    /// The message is a dead letter of the group that has been neither resent nor purged.
+    DeadLetter,
 }
 
 /// The end of the invisible time of a message whose segment retention waits to delete. It precedes

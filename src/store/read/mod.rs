@@ -4,10 +4,12 @@
 //! Every record is verified against its CRC32C and its index entry. A record that fails the check
 //! causes an error and is never returned.
 
+mod dead_letters;
 pub(super) mod handle;
 pub(super) mod key_lookup;
 pub(super) mod locate;
 pub(super) mod lookup;
+mod merged;
 pub(super) mod pending;
 pub(super) mod pops;
 pub(super) mod rebuild;

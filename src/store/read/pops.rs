@@ -36,16 +36,20 @@ impl Store {
         self.shared.read().pop_offset(group, topic, queue)
     }
 
+    /// Returns the way in which a group last consumed a topic, or `None` if it never popped it.
+    pub(crate) fn consumption(&self, group: &str, topic: &str) -> Option<Consumption> {
+        let pop_groups = &self.shared.read().metadata.pop_groups;
+        pop_groups.consumption(group, topic)
+    }
+
     /// Returns whether a group has popped a topic, and has not switched to pull since.
     pub fn is_popping(&self, group: &str, topic: &str) -> bool {
-        let pop_groups = &self.shared.read().metadata.pop_groups;
-        pop_groups.consumption(group, topic) == Some(Consumption::Pop)
+        self.consumption(group, topic) == Some(Consumption::Pop)
     }
 
     /// Returns whether a group's retries of a popped topic go to its ordinary retry topic.
     pub fn pulls_retries(&self, group: &str, topic: &str) -> bool {
-        let groups = &self.shared.read().metadata.pop_groups;
-        groups.consumption(group, topic) == Some(Consumption::PullWithRetries)
+        self.consumption(group, topic) == Some(Consumption::PullWithRetries)
     }
 
     /// Returns whether a pull must be recorded with [`Command::SwitchToPull`].

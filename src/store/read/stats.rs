@@ -267,6 +267,11 @@ impl Store {
         look(&self.shared.read().metadata.settings)
     }
 
+    /// Returns the ids of the nodes that an operator has put into maintenance.
+    pub fn nodes_in_maintenance(&self) -> BTreeSet<u64> {
+        self.settings(|settings| settings.placement.maintenance.keys().copied().collect())
+    }
+
     /// Returns the request modes that were set explicitly, by topic and group.
     pub fn request_modes(&self) -> BTreeMap<String, BTreeMap<String, RequestMode>> {
         self.shared.read().metadata.request_modes.clone()

@@ -82,6 +82,7 @@ impl State {
             for (&id, queue) in &mut topic.queues {
                 if let Some(min) = min_of(mins, (topic.incarnation, id)) {
                     queue.trim(min, position);
+                    self.metadata.dead_letters.trim(&topic.name, id, queue.min);
                 }
             }
         }

@@ -199,17 +199,17 @@ impl State {
         }
     }
 
-    /// Replaces a popped message with its copy, unless the message has left the expected state.
+    /// Replaces a popped message or a dead letter with its copy, if it has the expected state.
     fn requeue(
         &mut self,
         from: &Requeue,
         copy: PlacedRecord<'_>,
         context: &mut EntryContext<'_>,
     ) -> Result<WriteOutcome, EntryOpError> {
-        if !self.may_requeue(from) {
+        let topic = copy.record.topic();
+        if !self.may_requeue(from, topic) {
             return Ok(WriteOutcome::NotNext);
         }
-        let topic = copy.record.topic();
         let config = TopicConfig::plain(topic, 1, PERM_READ_WRITE);
         self.command(Command::EnsureTopic(config));
         let outcome = self.send(Deduplication::Off, std::iter::once(Ok(copy)), context)?;
@@ -264,6 +264,8 @@ impl State {
         queue.note_store_time(first.record.store_ms());
         items.into_iter().for_each(|item| queue.push(item));
         context.grew(&topic.name, queue_id, queue);
+        let dead_letters = &mut self.metadata.dead_letters;
+        dead_letters.add(&topic.name, queue_id, queue_offset..queue.next());
         self.add_pending(&first.record, queue_offset, position);
         let place = StoredAt {
             queue: queue_id,

@@ -54,6 +54,10 @@ impl State {
                 self.metadata.settings.set_key_value(namespace, key, value);
                 CommandOutcome::Done
             }
+            Command::Place(node, change) => {
+                let now_ms = self.metadata.clock.log_time_ms;
+                self.metadata.settings.placement.apply(node, change, now_ms)
+            }
             Command::DeleteTopic { name } => self.delete_topic(&name),
             Command::PutGroup(config) => self.put_group(config),
             Command::EnsureGroup(config) => {
@@ -187,6 +191,12 @@ impl State {
                 let modes = self.metadata.request_modes.entry(topic).or_default();
                 modes.insert(group, mode);
                 CommandOutcome::Done
+            }
+            Command::PurgeDeadLetters { group, offsets } => {
+                match self.metadata.dead_letters.purge(&group, &offsets) {
+                    true => CommandOutcome::Done,
+                    false => CommandOutcome::Gone,
+                }
             }
             Command::BeginQueues { topic, firsts } => self.begin_queues(&topic, &firsts),
             Command::Trim { position, mins } => self.trim(position, &mins),
@@ -341,6 +351,7 @@ impl State {
             return CommandOutcome::Done;
         };
         self.add_tombstone(&topic);
+        self.metadata.dead_letters.trim(name, 0, i64::MAX);
         self.metadata.halves.orphan_topic(name);
         for retry_topic in self.remove_pops(|_, topic| topic == name) {
             self.delete_topic(&retry_topic);

@@ -246,8 +246,9 @@ impl State {
         }
     }
 
-    /// Returns whether the message of a requeue operation is still in the expected state.
-    pub(super) fn may_requeue(&self, from: &Requeue) -> bool {
+    /// Returns whether the message of a requeue operation is still in the expected state. `to` is
+    /// the topic of its copy.
+    pub(super) fn may_requeue(&self, from: &Requeue, to: &str) -> bool {
         let table = &self.metadata.popped;
         match from.expected {
             Expected::InFlight { pop_ms, until_ms } => table
@@ -255,6 +256,14 @@ impl State {
                 .and_then(|popped| popped.get(from.offset))
                 .is_some_and(|delivery| (delivery.pop_ms, delivery.until_ms) == (pop_ms, until_ms)),
             Expected::Waiting => self.next_retry(&from.group, &from.topic) == Some(from.offset),
+            // The group or the original topic may have been deleted since the leader chose `to`.
+            Expected::DeadLetter => {
+                let (metadata, group) = (&self.metadata, &from.group);
+                let has_popped = |origin| metadata.pop_groups.consumption(group, origin).is_some();
+                metadata.dead_letters.contains(group, from.offset)
+                    && metadata.groups.contains_key(group)
+                    && pop_retry_origin(to).is_none_or(has_popped)
+            }
         }
     }
 
@@ -262,15 +271,23 @@ impl State {
     /// copy, or `None` for a dead letter. The group gets an offset in that topic, so that the copy
     /// counts in its lag.
     pub(super) fn end_requeue(&mut self, from: &Requeue, copy: Option<(&str, i64)>) {
-        let (group, origin) = (&from.group, &from.topic);
-        let is_orderly = self.change_popped(group, origin, from.queue, |popped, next| {
-            popped.remove(from.offset);
-            if copy.is_none() {
-                popped.restart_orderly_attempts();
+        let group = &from.group;
+        let is_orderly = if from.expected == Expected::DeadLetter {
+            // Fault injection: skipping this step lets a repeated request resend the letter again.
+            if !sabotage::on(Sabotage::ResentLetterKept) {
+                self.metadata.dead_letters.remove(group, from.offset);
             }
-            *next = from.offset.saturating_add(1).max(*next);
-            popped.is_orderly()
-        });
+            None
+        } else {
+            self.change_popped(group, &from.topic, from.queue, |popped, next| {
+                popped.remove(from.offset);
+                if copy.is_none() {
+                    popped.restart_orderly_attempts();
+                }
+                *next = from.offset.saturating_add(1).max(*next);
+                popped.is_orderly()
+            })
+        };
         let Some((topic, offset)) = copy else {
             return;
         };
@@ -278,7 +295,7 @@ impl State {
         let topics = self.metadata.offsets.entry(group.clone()).or_default();
         let offsets = topics.entry(topic.to_string()).or_default();
         offsets.entry(0).or_insert(min);
-        if pop_retry_origin(topic) == Some(origin) {
+        if let Some(origin) = pop_retry_origin(topic).filter(|_| topic != from.topic) {
             let is_only = self.metadata.popped.get(group, topic, 0).is_none()
                 && self.next_retry(group, topic) == Some(offset);
             let queue = (is_orderly == Some(true)).then_some(from.queue);

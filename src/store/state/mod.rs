@@ -38,6 +38,7 @@ use self::popped::groups::PopGroups;
 use self::popped::requeued::Requeued;
 use self::popped::table::PopTable;
 use self::queue::Queue;
+use self::queue::dead_letters::DeadLetters;
 use self::sessions::Sessions;
 use self::sessions::replacements::Replacements;
 use self::settings::Settings;
@@ -213,6 +214,7 @@ pub(crate) struct Metadata {
     pub first_offset: i64,
     /// Tombstones of deleted topics, oldest first, at most [`TOMBSTONES_MAX`].
     pub tombstones: VecDeque<TopicTombstone>,
+    pub dead_letters: DeadLetters,
 }
 
 /// The end offsets of a deleted topic's queues. A new topic of the same name continues from them,

@@ -1,16 +1,22 @@
 //! Replicated settings that operators change through requests.
 
+mod placement;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// Configuration overrides and the name server's key-value table.
+use self::placement::PlacementState;
+
+/// Configuration overrides, leader placement and the name server's key-value table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
     /// Configuration values, by key, that override the nodes' configuration files.
     pub config: BTreeMap<String, String>,
     /// The name server's values, by namespace and key.
     pub key_values: BTreeMap<String, BTreeMap<String, String>>,
+    /// The nodes in maintenance, and the back-off of automatic transfers.
+    pub placement: PlacementState,
 }
 
 impl Settings {

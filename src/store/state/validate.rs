@@ -109,6 +109,8 @@ impl State {
             | Command::Recall { .. }
             | Command::RollBack { .. }
             | Command::Undecided(_)
+            | Command::Place(..)
+            | Command::PurgeDeadLetters { .. }
             | Command::CheckHalves { .. }
             | Command::Acknowledge(_)
             | Command::SetRequestMode { .. }

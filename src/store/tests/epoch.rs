@@ -185,3 +185,31 @@ fn an_offset_of_a_discarded_branch_skips_no_message() {
         assert_eq!(node.store.lag(group, "orders")[0].lag, lag);
     }
 }
+
+#[test]
+fn merged_queues_are_paged_across_epochs_and_equal_or_decreasing_store_times() {
+    let (mut node, mut all) = (new_node(), Vec::new());
+    node.command(Command::PutTopic(topic("orders", 4)));
+    for (epoch, time) in [(1, 200), (2, 100), (3, 300)] {
+        for queue in [0, 2, 2, 1, 0, 0, 0, 0] {
+            stored(node.send(&Message::new("orders", queue, "m").at(time)));
+            let (_, end) = node.store.queue_bounds("orders", queue).unwrap();
+            all.push(
+                node.store
+                    .position_at("orders", queue, end - 1)
+                    .unwrap()
+                    .unwrap(),
+            );
+        }
+        begin(&mut node, epoch);
+    }
+    let (store, queues) = (&node.store, node.store.lag("", "orders"));
+    for (at, position) in all.iter().copied().chain([u64::MAX]).enumerate() {
+        let page = store.positions_from(&queues, position, 3).unwrap();
+        assert_eq!(page, all[at..all.len().min(at + 3)], "{at}");
+        let older = store.position_before(&queues, position, 3).unwrap();
+        assert_eq!(older, (at > 0).then(|| all[at.saturating_sub(3)]), "{at}");
+    }
+    let found = [150, 201, 301].map(|time| store.position_by_time(&queues, time).unwrap());
+    assert_eq!(found, [Some(all[0]), Some(all[16]), None]);
+}

@@ -15,7 +15,8 @@ const CRATES: [&str; 4] = ["src", "raft/src", "chaos/src", "chaos/sim/src"];
 const TEST_FOLDERS: [&str; 3] = ["tests", "raft/tests", "chaos/sim/tests"];
 
 /// The folders of `src/broker`: the shared context, and then the features.
-const BROKER: &str = "context clients naming pending retention produce pull pop admin status";
+const BROKER: &str =
+    "context clients naming pending retention produce pull pop admin status placement";
 
 /// Modules that start tasks without a `Tasks` or a `JoinSet`, by what ends those tasks.
 const DETACHING: &[&str] = &[

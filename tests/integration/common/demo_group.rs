@@ -1,11 +1,11 @@
 //! Runs `quorumlog cluster` on ports that nothing else uses.
 //!
-//! The command derives its ports from one base port, and some are 10,000 or more away from it. The
-//! harness cannot reserve those, so a start that finds a port in use is repeated with another base.
+//! The command derives its ports from one base port. The harness cannot reserve that many ports, so
+//! a start that finds a port in use is repeated with another base.
 
 use std::fs::File;
 use std::path::Path;
-use std::process::Child;
+use std::process::{Child, Command};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -22,6 +22,7 @@ static STARTS: AtomicU32 = AtomicU32::new(0);
 /// A running `quorumlog cluster`. Dropping it stops the nodes.
 pub struct DemoGroup {
     process: Child,
+    pub base_port: u32,
     /// The command's output, up to the point where the group was ready.
     pub output: String,
 }
@@ -31,11 +32,15 @@ impl DemoGroup {
     pub fn start(arguments: &str) -> DemoGroup {
         let log = tempfile::NamedTempFile::new().expect("a temporary file");
         for attempt in 0.. {
-            // These base ports keep all ports of the group above the range of the harness.
+            // These ports are above the ephemeral range, so a restarted node finds them free.
             let seed = std::process::id() + STARTS.fetch_add(1, Ordering::Relaxed);
-            let base_port = 52_100 + seed % 20 * 30;
+            let base_port = 61_010 + seed % 100 * 40;
             let file = File::create(log.path()).expect("the output file");
-            let process = super::cli::cli(arguments)
+            let process = Command::new("env")
+                // The command would inherit an ignored SIGHUP from a test run under `nohup`.
+                .arg("--default-signal=HUP")
+                .arg(super::cli::server_program())
+                .args(arguments.split(' '))
                 .args(["--base-port", &base_port.to_string()])
                 .stderr(file.try_clone().expect("the output file"))
                 .stdout(file)
@@ -43,6 +48,7 @@ impl DemoGroup {
                 .expect("the binary starts");
             let mut group = DemoGroup {
                 process,
+                base_port,
                 output: String::new(),
             };
             if group.wait_until_ready(log.path()) {
@@ -53,6 +59,28 @@ impl DemoGroup {
             assert!(port_in_use && attempt < 10, "{}", group.output);
         }
         unreachable!("the attempts are bounded")
+    }
+
+    /// Returns the process ids of the nodes at their first start.
+    pub fn pids(&self) -> Vec<u32> {
+        let (_, pids) = self.output.split_once("(pids ").expect("the process ids");
+        let (pids, _) = pids.split_once(')').expect("the end of the list");
+        pids.split(", ").map(|pid| pid.parse().unwrap()).collect()
+    }
+
+    /// Returns the addresses in the table's column NAME SERVER, separated by `;`.
+    pub fn name_servers(&self) -> String {
+        let rows = self.output.lines().filter(|row| row.ends_with("/ 1,000"));
+        let servers = rows.filter_map(|row| row.split_whitespace().nth_back(3));
+        servers.collect::<Vec<_>>().join(";")
+    }
+
+    /// Sends a signal to the command, and waits for its exit.
+    pub fn stop(&mut self, signal: Signal) {
+        if let Ok(None) = self.process.try_wait() {
+            let _ = kill_process(Pid::from_child(&self.process), signal);
+            let _ = self.process.wait();
+        }
     }
 
     /// Returns false if the command has exited instead.
@@ -72,9 +100,6 @@ impl DemoGroup {
 
 impl Drop for DemoGroup {
     fn drop(&mut self) {
-        if let Ok(None) = self.process.try_wait() {
-            let _ = kill_process(Pid::from_child(&self.process), Signal::TERM);
-            let _ = self.process.wait();
-        }
+        self.stop(Signal::TERM);
     }
 }

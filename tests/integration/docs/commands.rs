@@ -35,33 +35,18 @@ fn shell_commands(page: &str) -> Vec<String> {
 }
 
 impl DemoGroup {
-    /// Returns the columns of the printed table: node, role, term, address and name server.
-    fn rows(&self) -> impl Iterator<Item = Vec<&str>> {
-        let rows = self
-            .output
-            .lines()
-            .map(|line| Vec::from_iter(line.split_whitespace()));
-        rows.filter(|row| matches!(row.first(), Some(&("n0" | "n1" | "n2"))))
-    }
-
-    /// Finds the process id of the leader in the output, as the getting-started page describes.
-    fn leader_pid(&self) -> &str {
-        let leader = self.rows().position(|row| row[1] == "leader");
-        let (_, pids) = self.output.split_once("pids ").expect("the process ids");
-        let mut pids = pids.split([',', ')']).map(str::trim);
-        pids.nth(leader.expect("a leader")).expect("a process id")
-    }
-
     fn shell(&self, command: &str) -> Output {
-        let name_servers = Vec::from_iter(self.rows().map(|row| row[4])).join(";");
+        let mut command = command.to_owned();
+        if command.starts_with("quorumlog cluster ") {
+            command += &format!(" --base-port {}", self.base_port);
+        }
         let directory = Path::new(PROGRAM).parent().expect("a directory").display();
         let path = format!("{directory}:{}", std::env::var("PATH").unwrap_or_default());
         Command::new("sh")
-            .args(["-c", command])
+            .args(["-c", &command])
             .current_dir(root())
             .env("PATH", path)
-            .env("NAMESRV_ADDR", name_servers)
-            .env("LEADER_PID", self.leader_pid())
+            .env("NAMESRV_ADDR", self.name_servers())
             .stdin(Stdio::null())
             .output()
             .expect("the shell starts")
@@ -82,15 +67,6 @@ impl DemoGroup {
 }
 
 #[test]
-fn the_translations_have_the_same_commands() {
-    for page in ["README", "docs/getting-started", "docs/migration"] {
-        let [english, chinese] =
-            ["md", "zh-CN.md"].map(|end| shell_commands(&format!("{page}.{end}")));
-        assert_eq!(chinese, english, "{page}");
-    }
-}
-
-#[test]
 fn the_commands_of_the_readme_and_the_tutorial_work() {
     let tutorial = shell_commands("docs/getting-started.md");
     let [start, test] = &shell_commands("README.md")[..] else {
@@ -107,8 +83,11 @@ fn the_commands_of_the_readme_and_the_tutorial_work() {
     );
     let group = DemoGroup::start(start.strip_prefix("cargo run -- ").expect(start));
     let outputs = Vec::from_iter(tutorial[2..].iter().map(|command| group.run(command)));
-    // The last command reads the topic after the leader was killed.
-    let messages = outputs.last().expect("more commands");
+    // The last commands read the topic after the leader was killed, and restart that node.
+    let [.., messages, restarted, _status] = &outputs[..] else {
+        panic!("the tutorial has too few commands");
+    };
+    assert!(restarted.contains("it has caught up"), "{restarted}");
     for body in ["one", "two", "three", "four"] {
         assert!(messages.contains(body), "{body} is missing:\n{messages}");
     }

@@ -1,35 +1,11 @@
 //! Checks that links in Markdown files, and references to `docs/` in other files, name existing
 //! files and headings. External URLs are not checked.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
-use super::{read, root};
-
-/// Returns the files below `dir`, except for build output and hidden directories other than CI's.
-fn files(dir: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    for entry in std::fs::read_dir(dir).expect("a readable directory") {
-        let entry = entry.expect("a directory entry");
-        let name = entry.file_name().to_string_lossy().into_owned();
-        let is_hidden = name.starts_with('.') && ![".ci", ".github"].contains(&name.as_str());
-        if is_hidden || ["target", "node_modules"].contains(&name.as_str()) {
-            continue;
-        }
-        let kind = entry.file_type().expect("a file type");
-        if kind.is_dir() {
-            found.extend(files(&entry.path()));
-        } else if kind.is_file() {
-            found.push(entry.path());
-        }
-    }
-    found
-}
-
-fn is_markdown(path: &Path) -> bool {
-    path.extension().is_some_and(|extension| extension == "md")
-}
+use super::{files, is_markdown, read, root};
 
 /// Returns the anchor of each heading, as GitHub generates it.
 fn anchors(markdown: &str) -> Vec<String> {

@@ -1,6 +1,8 @@
 //! Messages that a consumer sends back. They are delayed, redelivered through the group's retry
 //! topic, and finally moved to the dead-letter queue.
 
+mod dead_letters;
+
 use tokio::time::Instant;
 
 use super::assert_elapsed;

@@ -1,6 +1,8 @@
 //! Topic routes from the name servers: new topics, and nodes that are unresponsive without closing
 //! their connections, as after a power cut.
 
+mod agreement;
+mod conflicts;
 mod group_address;
 mod several_groups;
 
@@ -66,11 +68,14 @@ async fn a_standalone_name_server_moves_write_fronts_to_live_nodes() {
         .await;
     };
     served_by([0, 1, 2]).await;
-    cluster.pause(2);
-    served_by([0, 1, 0]).await;
-    cluster.resume(2);
-    cluster.kill(&[0]);
-    served_by([1, 1, 2]).await;
+    // The other follower is the substitute.
+    let followers = cluster.followers().await;
+    let moved = |from: usize, to: usize| [0, 1, 2].map(|at| if at == from { to } else { at });
+    cluster.pause(followers[0]);
+    served_by(moved(followers[0], followers[1])).await;
+    cluster.resume(followers[0]);
+    cluster.kill(&followers[1..]);
+    served_by(moved(followers[1], followers[0])).await;
 }
 
 /// A client has time for the next name server only if the first one fails quickly.

@@ -106,19 +106,19 @@ impl Group {
         until_served(&self.brokers.connect(0).await, TOPIC, &self.sent).await;
         let hosts = BTreeSet::from_iter(self.hosts.iter().map(|host| format!("127.0.0.{host}")));
         // Brokers also answer route queries themselves, as their built-in name servers do.
-        let servers = [
-            (self.brokers.name_server, self.hosts.len()),
-            (self.brokers.address(0), VOTERS),
-        ];
-        for (server, listed) in servers {
+        for server in [self.brokers.name_server, self.brokers.address(0)] {
             until("the route lists the new addresses", async || {
                 let naming = Connection::open(server, Duration::from_secs(4)).await;
-                let route = naming.expect("a name server").route(TOPIC).await;
+                let naming = naming.expect("a name server");
+                let (route, table) = (naming.route(TOPIC).await, naming.cluster().await);
                 let brokers = route.unwrap_or_default().broker_datas;
-                let addresses = brokers.iter().flat_map(|data| data.broker_addrs.values());
+                // A learner that serves no reads is only in the cluster table.
+                let table = table.unwrap_or_default().broker_addr_table;
+                let entries = brokers.iter().chain(table.values());
+                let addresses = entries.flat_map(|data| data.broker_addrs.values());
                 let routed = addresses.filter_map(|address| address.split(':').next());
                 let routed = BTreeSet::from_iter(routed.map(String::from));
-                brokers.len() == 1 + VOTERS && routed.len() == listed && routed.is_subset(&hosts)
+                brokers.len() == 1 + VOTERS && routed == hosts
             })
             .await;
         }

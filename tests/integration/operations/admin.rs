@@ -1,6 +1,8 @@
 //! Administration: the CLI's admin commands, settings that survive a failover, and the addresses of
 //! a node.
 
+mod leadership;
+
 use std::net::{Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 
 use crate::common::prelude::*;
@@ -37,21 +39,25 @@ async fn the_cli_creates_a_topic_sends_reads_and_resets_a_group() {
         ("send orders c -q 0 --key k", "/queue", json!([0])),
         ("topic list", "/0/messages", json!([3])),
         ("read orders", "/body", json!(["a", "b", "c"])),
-        ("read orders -q 0 --from 1h", "/key", json!(["k"])),
-        ("read orders --from latest", "/body", json!([])),
-        ("read orders -g billing -n 1", "/body", json!(["a"])),
+        ("read orders -q 0 --since 1h", "/key", json!(["k"])),
+        ("read orders --since latest", "/body", json!([])),
+        ("read orders -g billing --count 1", "/body", json!(["a"])),
         ("group lag billing", "/lag", json!([2])),
         ("read orders -g billing", "/body", json!(["b", "c"])),
-        ("group reset billing --to earliest", "/lag", json!([3])),
-        ("read orders -g billing -n 2 -f", "/body", json!(["a", "b"])),
+        ("group reset billing --to earliest -y", "/lag", json!([3])),
+        (
+            "read orders -g billing --count 2 -f",
+            "/body",
+            json!(["a", "b"]),
+        ),
         ("group list", "/0/lag", json!([1])),
         (
-            "group reset billing -t orders --to-offsets 1,0",
+            "group reset billing -t orders --to-offsets 1,0 -y",
             "/offsets_before",
             json!([[0, 2]]),
         ),
         ("group lag billing", "/lag", json!([2])),
-        ("group reset billing --to latest", "/lag", json!([0])),
+        ("group reset billing --to latest -y", "/lag", json!([0])),
         ("send orders \u{1b}[2J -q 0", "/offset", json!([1])),
         ("topic show orders", "/groups/0/lag", json!([1])),
     ] {
@@ -70,18 +76,20 @@ async fn the_cli_creates_a_topic_sends_reads_and_resets_a_group() {
     for (words, advice) in [
         ("send order a", "quorumlog topic create order"),
         ("topic create orders", "already exists"),
-        ("topic delete orders", "contains 4 messages. Add --yes"),
+        ("topic delete orders", "with 4 messages. Add --yes"),
         ("group lag biling", "group biling does not exist"),
         (
             "group reset billing -t orders --to-offsets 0,9",
             "takes 2 offsets",
         ),
+        ("group delete busy -y", "has running consumers"),
         ("read orders -q 2", "has 2 queues"),
         ("read orders -g busy", "has running consumers"),
     ] {
         let error = run(&cluster, words).unwrap_err();
         assert!(error.contains(advice), "{words}: {error}");
     }
+    assert_eq!(each(&cluster, "clients", "/0/client"), json!(["c1"]));
     // The commands still work when the first name server in the list is down.
     cluster.kill(&[0]);
     cluster.wait_serving().await;
@@ -122,7 +130,7 @@ async fn settings_survive_a_failover() {
 #[ignore]
 async fn the_cli_reports_lag_and_lists_all_nodes_without_a_majority() {
     let mut cluster = Cluster::start().await;
-    for words in ["topic create t", "send t a b c", "read t -g g -n 1"] {
+    for words in ["topic create t", "send t a b c", "read t -g g --count 1"] {
         run(&cluster, words).unwrap();
     }
     let (leader, followers) = (cluster.leader().await, cluster.followers().await);

@@ -103,7 +103,15 @@ async fn a_watch_covers_every_group_and_does_not_overlook_a_lost_group() {
     }
     let watch = |length: &str| {
         let mut command = Command::new(PROGRAM);
-        command.args(["drill", "watch", "--rate", "200", "--for", length, "--out"]);
+        command.args([
+            "drill",
+            "watch",
+            "--rate",
+            "200",
+            "--duration",
+            length,
+            "--out",
+        ]);
         command.arg(dir.path()).stdout(Stdio::piped());
         command.env("NAMESRV_ADDR", first.name_server.to_string());
         command
@@ -122,7 +130,7 @@ async fn a_watch_covers_every_group_and_does_not_overlook_a_lost_group() {
     assert_eq!(names, ["watch broker-a", "watch broker-b"]);
     assert_eq!(both.verdict, Verdict::Held);
     let mut outages = both.drills[1].runs.iter();
-    assert!(outages.any(|run| run.write_gap_ms >= Some(500.0)));
+    assert!(outages.any(|run| run.downtime_ms >= Some(500.0)));
 
     second.kill(0);
     let output = watch("1s").args(["--hook", "true"]).output();

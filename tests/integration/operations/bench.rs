@@ -47,7 +47,7 @@ async fn wait_for_messages(cluster: &Cluster, count: u64) {
 async fn a_paused_broker_raises_the_corrected_percentiles() {
     let mut cluster = single_node().await;
 
-    let open = start(&cluster, 0, "bench latency --rate 100 --warm-up 0 -d 4");
+    let open = start(&cluster, 0, "bench latency --rate 100 --warm-up 0 -d 4s");
     wait_for_messages(&cluster, 20).await;
     cluster.pause(0);
     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -66,7 +66,7 @@ async fn a_killed_broker_fails_the_run_and_the_report_shows_it() {
     let run = start(
         &cluster,
         0,
-        "bench latency --rate 100 --warm-up 0 -d 3 --drain 0",
+        "bench latency --rate 100 --warm-up 0 -d 3s --drain 0",
     );
     wait_for_messages(&cluster, 1).await;
     cluster.kill(&[0]);
@@ -96,7 +96,10 @@ async fn every_group_pulls_or_pops_every_message_at_a_follower() {
     let cluster = Cluster::start_with(Setup::default().with_slow_elections()).await;
     let (leader, follower) = (cluster.leader().await, cluster.followers().await[0]);
     for mode in ["", " --pop"] {
-        let words = format!("bench latency -r 100 -c 2 -g 3 --warm-up 0.2 -d 0.5 --drain 20{mode}");
+        let words = format!(
+            "bench latency --rate 100 --connections 2 --consumer-groups 3 --warm-up 0.2s -d 0.5s \
+             --drain 20s{mode}"
+        );
         let (_, result) = finish(start(&cluster, follower, &words));
         assert_eq!(result["messages"]["acknowledged"], 50, "{result}");
         assert!(result["end_to_end"]["max_ms"].is_number(), "{result}");
@@ -114,7 +117,7 @@ async fn every_group_pulls_or_pops_every_message_at_a_follower() {
 async fn produce_creates_many_topics_and_sends_to_all_queues_at_a_follower() {
     let cluster = Cluster::start_with(Setup::default().with_slow_elections()).await;
     let (leader, follower) = (cluster.leader().await, cluster.followers().await[0]);
-    let words = "bench produce --topics 20 --queues 3 -c 4 -i 15 --warm-up 0 -d 4";
+    let words = "bench produce --topics 20 --queues 3 --connections 4 -i 15 --warm-up 0 -d 4s";
     let (succeeded, result) = finish(start(&cluster, follower, words));
     assert!(succeeded, "{result}");
     let profiles = format!("bench: {PROFILE} profile, broker: {PROFILE} profile");

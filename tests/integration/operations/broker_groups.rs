@@ -1,6 +1,8 @@
 //! The commands in a cluster of several broker groups.
 
 mod commands;
+mod daily;
+mod dead_letters;
 mod how_to;
 
 use std::process::Stdio;

@@ -49,8 +49,8 @@ fn the_leader_kill_drill_reports_downtime_and_no_loss() {
     safety_held(drill, &output);
     assert_eq!(drill.runs.len(), 2, "{output}");
     for run in &drill.runs {
-        let rto = run.rto_write_ms.expect("a first write");
-        assert!(run.write_gap_ms.expect("a gap") <= run.to_ms - run.from_ms);
+        let rto = run.downtime_ms.expect("a downtime");
+        assert!(rto <= run.to_ms - run.from_ms);
         assert!(rto > 1.0 && run.counts.acknowledged > 0, "{run:?}");
     }
     assert!(drill.totals.acknowledged > 0 && drill.totals.commits > 0);
@@ -94,7 +94,7 @@ fn the_drills_of_operator_procedures_report_rpo_and_rto() {
         let run = &report.drills[0].runs[0];
         assert!(run.rpo_ms.is_some(), "{run:?}");
         assert!(run.lost == Some(0) || name == "last-survivor", "{run:?}");
-        assert!(run.rto_write_ms.is_some() || name == "handover", "{run:?}");
+        assert!(run.downtime_ms.is_some(), "{run:?}");
     }
 }
 

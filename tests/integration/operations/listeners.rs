@@ -66,10 +66,7 @@ async fn bind_address_applies_to_every_listener() {
 #[ignore]
 async fn the_cluster_command_listens_on_loopback_only() {
     let group = DemoGroup::start("cluster --nodes 1");
-    let (_, pids) = group.output.split_once("(pids ").expect("the process ids");
-    let (pid, _) = pids.split_once(')').expect("the end of the list");
-    // The client port, the write front, the name server and the peer port. The web page and the VIP
-    // ports are checked too if they are open. They are optional, and the VIP ports of this group
-    // are in the ephemeral range, where an outgoing connection of another test may hold them.
-    assert_listens_on(pid.parse().unwrap(), 4, [127, 0, 0, 1]).await;
+    // The client port, the write front, the name server, the peer port, gRPC and HTTP. The optional
+    // VIP ports are checked too if they are open.
+    assert_listens_on(group.pids()[0], 6, [127, 0, 0, 1]).await;
 }

@@ -216,7 +216,7 @@ async fn sends_that_lack_a_slave_are_counted_and_fail_the_send_command() {
     assert_eq!(failed, unknown("slave_not_available").await);
     let error = sent.into_result().unwrap_err();
     assert!(error.contains("SLAVE_NOT_AVAILABLE"), "{error}");
-    let status = cli(&format!("status {broker}")).finish();
+    let status = cli(&format!("status --verbose {broker}")).finish();
     for expected in [
         "sends return SLAVE_NOT_AVAILABLE".to_string(),
         format!("{failed} SLAVE_NOT_AVAILABLE"),
@@ -240,7 +240,7 @@ fn assert_master_slave_terms(text: &str) {
 async fn a_manual_switch_is_measured_audited_and_shown_in_master_slave_terms() {
     let (mut pair, web) = pair_with(1, "").await;
     let (old, new) = (pair.address(0), pair.address(1));
-    let words = format!("status --broker {old},{new}");
+    let words = format!("status --verbose --broker {old},{new}");
     let status = || cli(&words).finish().to_string();
     let total = async || metric(web, "quorumlog_unwritable_seconds_total", "").await;
     // An idle group is not an outage, and neither is the restart of its slave.

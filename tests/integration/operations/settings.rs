@@ -117,3 +117,12 @@ async fn max_transfer_count_limits_a_pull() {
     let key = "maxTransferCountOnMessageInMemory";
     alternate(&broker, key, [("100", 50), ("10", 10)], count).await;
 }
+
+#[apply(simulated)]
+async fn unclean_elections_are_reported_as_disabled_and_cleaning_expired_queues_succeeds() {
+    let cluster = Setup::single().start(TOPIC, 1).await;
+    let broker = cluster.connect_leader().await;
+    let config = call_ok(&broker, Frame::request(26)).await.body;
+    assert!(String::from_utf8_lossy(&config).contains("enableElectUncleanMaster=false"));
+    call_ok(&broker, Frame::request(306)).await;
+}

@@ -38,7 +38,7 @@ async fn an_admin_lists_resolves_and_resumes_transactions_through_a_follower() {
     }
     let groups = json!([{"group": "many", "open": 600}, {"group": "few", "open": 3}]);
     assert_eq!(run("list").unwrap()["groups"], groups);
-    let listed = run("list few --from 1").unwrap();
+    let listed = run("list few --from-id 1").unwrap();
     let first = &listed["transactions"][0];
     assert_eq!(
         json!([
@@ -49,7 +49,7 @@ async fn an_admin_lists_resolves_and_resumes_transactions_through_a_follower() {
         ]),
         json!([2, 1, "rolled-back", TOPIC])
     );
-    let error = run("commit many 0").unwrap_err();
+    let error = run("commit many 0 -y").unwrap_err();
     assert!(
         error.contains("no open transaction with the id 0"),
         "{error}"
@@ -60,13 +60,17 @@ async fn an_admin_lists_resolves_and_resumes_transactions_through_a_follower() {
         ("rollback few 1", 1),
         ("abandon few 2", 1),
     ] {
-        assert_eq!(run(words).unwrap()["resolved"], resolved, "{words}");
+        assert_eq!(
+            run(&format!("{words} -y")).unwrap()["resolved"],
+            resolved,
+            "{words}"
+        );
     }
     // The count is local to a node, and the leader may have changed.
     assert_eq!(open_count(&cluster.connect_leader().await).await, 0);
     assert!(run("resume committed").is_err());
     run("resume abandoned").unwrap();
-    assert_eq!(run("commit few --all").unwrap()["resolved"], 1);
+    assert_eq!(run("commit few --all -y").unwrap()["resolved"], 1);
     assert_eq!(keys_in(&to, TOPIC, 2).await, ["committed", "abandoned"]);
 }
 
@@ -165,7 +169,7 @@ async fn abandoned_transactions_neither_block_other_groups_nor_keep_a_node_busy(
         cpu_ticks(cluster.pid(0)).await <= 2 * idle_ticks + 5
     })
     .await;
-    let resolved = transaction(&cluster, 0, "rollback a --all").unwrap();
+    let resolved = transaction(&cluster, 0, "rollback a --all -y").unwrap();
     assert_eq!(resolved["resolved"], 50_000);
     send(&to, message("again").half("a")).await;
 }

@@ -57,8 +57,8 @@ impl Old {
     async fn master(&self, name: &str, replicas: usize) -> Connection {
         let connect = async || {
             let naming = Connection::open(self.name_server.parse()?, PATIENCE).await?;
-            let route = naming.route(name).await?;
-            let addresses = &route.broker(name).ok_or("no route")?.broker_addrs;
+            let table = naming.cluster().await?.broker_addr_table;
+            let addresses = &table.get(name).ok_or("not registered")?.broker_addrs;
             let master = addresses.get(&0).filter(|_| addresses.len() == replicas);
             let master = master.ok_or("a replica is missing")?.parse()?;
             Ok::<_, Box<dyn std::error::Error>>(Connection::open(master, PATIENCE).await?)
@@ -264,15 +264,19 @@ async fn a_broker_is_drained_without_a_failed_send() {
 
     let migrate = |options| old.migrate(options);
     for (options, status, part) in [
-        ("--from broker-a --to old --yes", 1, "is a quorumlog group"),
-        ("--from old --to broker-a", 1, "not confirmed"),
         (
-            "--from old --to broker-a --dry-run",
+            "--from broker-a --into old --yes",
+            1,
+            "is a quorumlog group",
+        ),
+        ("--from old --into broker-a", 1, "not confirmed"),
+        (
+            "--from old --into broker-a --dry-run",
             0,
             "order per key is not kept",
         ),
         (
-            "--from old --to broker-a --yes --timeout 0s",
+            "--from old --into broker-a --yes --timeout 0s",
             1,
             "no consumer group",
         ),
@@ -295,7 +299,7 @@ async fn a_broker_is_drained_without_a_failed_send() {
         };
         to_old.filter(later).count() >= 6
     });
-    let (code, text) = migrate("--from old --to broker-a --yes --abandon unread --timeout 3m");
+    let (code, text) = migrate("--from old --into broker-a --yes --abandon unread --timeout 3m");
     assert!(
         code == Some(0) && text.contains("safe to shut it down"),
         "{code:?} {text}"
@@ -354,7 +358,7 @@ async fn a_drain_loses_only_what_the_operator_has_named() {
         call_ok(&master, send_request(&message)).await;
     }
     let expect = |options: &str, status, part: &str| {
-        let (code, text) = old.migrate(&format!("--from old --to broker-a --yes {options}"));
+        let (code, text) = old.migrate(&format!("--from old --into broker-a --yes {options}"));
         assert!(code == Some(status) && text.contains(part), "{text}");
     };
     let _consumer = go_consumer(master.peer());

@@ -95,7 +95,11 @@ async fn mqadmin_reports_the_lag_without_a_majority() {
     let mut cluster = Cluster::start().await;
     let left = cluster.leader().await;
     let name_server = cluster.name_server(left).to_string();
-    for words in ["topic create t", "send t a b c d e", "read t -g g -n 1"] {
+    for words in [
+        "topic create t",
+        "send t a b c d e",
+        "read t -g g --count 1",
+    ] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlog"));
         command
             .args(words.split(' '))

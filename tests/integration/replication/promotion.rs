@@ -187,7 +187,7 @@ async fn a_promotion_that_times_out_is_rolled_back() {
     .await;
     pair.kill(1);
     let before = pair.file_text(2);
-    let output = pair.run_promote(2, &["--wait", "4"]);
+    let output = pair.run_promote(2, &["--timeout", "4s"]);
     let said = output.into_result().unwrap_err().stderr;
     assert!(said.contains("restarts in its previous role"), "{said}");
     assert_eq!(pair.file_text(2), before);

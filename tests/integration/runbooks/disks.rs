@@ -68,9 +68,6 @@ async fn replace_the_disks_of_a_slave_and_then_of_its_master() {
     site.finish().await;
 }
 
-const UPDATE_BROKER_CONFIG: i32 = 25;
-const DELETE_EXPIRED_COMMITLOG: i32 = 329;
-
 /// Stores large messages in another topic until the master refuses them.
 async fn fill_log(site: &Site) {
     let master = site.connect(0).await;
@@ -118,14 +115,13 @@ async fn free_disk_space() {
     site.sends_return(10, SendResult::Refused).await;
     let consumed = begun..Instant::now();
     assert!(site.audit().await.lost.is_empty());
-    let master = site.connect(0).await;
-    let expire = format!("{}=0", runbook.code("fileReservedTime"));
-    let update = Frame::request(UPDATE_BROKER_CONFIG).with_body(expire);
-    master.call(update).await.expect("the setting is changed");
-    runbook.code("mqadmin deleteExpiredCommitLog");
-    let delete = Frame::request(DELETE_EXPIRED_COMMITLOG);
-    master.call(delete).await.expect("the deletion is accepted");
+    let expire = runbook.code("quorumlog config set").replace("=24", "=0");
+    site.run(0, &format!("{expire} --yes")).await;
+    let delete = runbook.code("quorumlog retention");
+    site.run(0, &format!("{delete} --yes")).await;
     site.load().await;
+    let restore = runbook.code("quorumlog config unset");
+    site.run(0, &format!("{restore} --yes")).await;
 
     // The free space is too small even for the deletion.
     for at in [1, 0] {

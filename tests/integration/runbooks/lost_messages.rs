@@ -130,7 +130,7 @@ async fn every_kind_of_message_returns_unchanged() {
     assert_eq!(new.run(0, due).await, old.run(0, due).await);
 
     // A committed message does not become a half message again.
-    new.run(0, "quorumlog transaction commit chaos_producers --all")
+    new.run(0, "quorumlog transaction commit chaos_producers --all -y")
         .await;
     new.run(0, "quorumlog topic create copy").await;
     new.run(0, "quorumlog read t --json | quorumlog send --records copy")

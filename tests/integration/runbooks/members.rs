@@ -138,5 +138,17 @@ async fn add_a_learner() {
     site.kill(leader);
     assert_ne!(site.in_sync().await, learner);
     done(site.start(leader));
+    site.in_sync().await;
+
+    // A lost learner degrades the group until it is removed.
+    let status = site.run(0, "quorumlog status --json").await;
+    let nodes: Vec<serde_json::Value> = serde_json::from_str(&status).expect("JSON");
+    let node = nodes.iter().find(|node| node["role"] == "learner");
+    let id = node.expect("the learner")["broker_id"].to_string();
+    done(site.stop(learner).await);
+    site.status("degraded").await;
+    let remove = runbook.code("quorumlog replica remove");
+    site.run(0, &remove.replace("BROKER_ID", &id)).await;
+    site.healthy().await;
     site.finish().await;
 }

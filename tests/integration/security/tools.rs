@@ -65,7 +65,7 @@ async fn the_commands_use_credentials_and_tls() {
         ("root", "acl remove shop Topic:order", false, "no entry"),
         (
             "root",
-            "acl remove shop Topic:orders",
+            "acl remove shop Topic:orders -y",
             true,
             "Group:billing*",
         ),
@@ -73,8 +73,13 @@ async fn the_commands_use_credentials_and_tls() {
         ("root", "user update shop --status disable", true, "saved"),
         ("root", "user list", true, "disable"),
         ("root", "user delete shopp", false, "does not exist"),
-        ("root", "user delete root", false, "last enabled Super user"),
-        ("root", "user delete shop", true, "deleted"),
+        (
+            "root",
+            "user delete root -y",
+            false,
+            "last enabled Super user",
+        ),
+        ("root", "user delete shop -y", true, "deleted"),
         (
             "root",
             "acl import plain_acl.yml",
@@ -88,13 +93,13 @@ async fn the_commands_use_credentials_and_tls() {
         (
             "root",
             "bench produce --namesrv NAMING --topic other --connections 2 --in-flight 2 \
-             --duration 4 --warm-up 0",
+             --duration 4s --warm-up 0",
             true,
             "msg/s",
         ),
         (
             "root",
-            "bench consume --namesrv NAMING --topic other --duration 10",
+            "bench consume --namesrv NAMING --topic other --duration 10s",
             true,
             "msg/s",
         ),
@@ -105,7 +110,10 @@ async fn the_commands_use_credentials_and_tls() {
             "{user}: {words}: {output}"
         );
     }
-    let (_, output) = call("root", &format!("drill watch --namesrv {naming} --for 2s"));
+    let (_, output) = call(
+        "root",
+        &format!("drill watch --namesrv {naming} --duration 2s"),
+    );
     let watch = read_report(&dir.join("drill-report")).drills.remove(0);
     let no_loss = watch.promises.iter().find(|promise| promise.id == "rpo");
     assert_eq!(no_loss.expect(&output).verdict, Verdict::Held, "{output}");

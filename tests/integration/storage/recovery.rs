@@ -113,6 +113,10 @@ async fn a_group_is_recovered_from_one_node_and_excludes_its_old_nodes() {
     assert_refused(recover(&cluster[old].file), "running and has data");
     cluster.kill(&[survivor]);
     assert_refused(quorumlog(&[&"recover", &"-c", &own]), "not confirmed");
+    let identity = || std::fs::read(cluster[survivor].store.join("node.id")).unwrap();
+    let before = identity();
+    quorumlog(&[&"recover", &"-c", &own, &"--dry-run", &"--yes"]).unwrap();
+    assert_eq!(identity(), before);
     recover(&own).unwrap();
 
     // The old node finds the empty node first, and must not resync it.

@@ -2,6 +2,7 @@
 
 pub(crate) mod broker;
 pub mod limits;
+pub(crate) mod name_server;
 pub mod panics;
 pub(crate) mod process;
 pub mod scheduler;

@@ -160,9 +160,15 @@ impl Steps for Running {
         resumes.text = resumes.text.replace("Writes", "All clients");
         guarantees.insert(1, resumes);
         let goal = (self.outage == Outage::GroupAddress).then_some(PAUSE_GOAL_MS);
+        let goals = Run {
+            producer_pause_ms: Some(PAUSE_GOAL_MS),
+            ordered_pause_ms: goal,
+            consumer_pause_ms: goal,
+            ..Run::default()
+        };
         Findings {
             guarantees,
-            figures: report::pauses(runs, PAUSE_GOAL_MS, goal),
+            figures: report::figures(runs, &goals),
             totals: guarantees::totals(&self.tally.audit),
             measured: self.rig.measured(self.writes.clone()),
             nodes: self.rig.nodes(),

@@ -22,7 +22,7 @@ use crate::drill::kind::Named;
 use crate::drill::phase::Settings;
 use crate::drill::report::{self, Drill, Run, Verdict, ms};
 use crate::drill::run::{Findings, Steps, run, seen};
-use crate::drill::scripts::{Done, From, millis};
+use crate::drill::scripts::{Done, millis};
 use crate::rng::Rng;
 use crate::wire::{Connection, Pull};
 use crate::workload::{Application, Audit, SendResult, Sent};
@@ -106,7 +106,7 @@ impl Steps for Running {
         let rig = &self.rig;
         rig.conclude(&mut done, outcome);
         let mut run = seen(&done, &rig.measured(rig.samples(from)));
-        (done.outage_ms, done.speed) = (run.rto_write_ms.or(run.write_gap_ms), rig.speed());
+        (done.outage_ms, done.speed) = (run.downtime_ms, rig.speed());
         run.from_ms = ms(rig.meter.at(from));
         if self.procedure == Procedure::ManualSwitch {
             let mut sends = rig.application.sends_since(rig.fault_at).into_iter();
@@ -141,7 +141,7 @@ impl Steps for Running {
         guarantees.insert(1, service(RECOVERS_WITHIN_MS, done));
         Findings {
             guarantees,
-            figures: report::figures(runs, "Fault to the first SEND_OK (RTO)", None, None),
+            figures: report::figures(runs, &Run::default()),
             totals: guarantees::totals(&self.audit),
             measured: self.rig.measured(self.rig.samples(self.started)),
             nodes: self.rig.nodes(),
@@ -178,7 +178,7 @@ impl Running {
         let rig = &mut self.rig;
         let others = Vec::from_iter((0..rig.brokers.len()).filter(|at| *at != successor));
         let next = &rig.brokers[successor].name;
-        let mut done = rig.announce(FAULT, &others, |names| match self.procedure {
+        let done = rig.announce(FAULT, &others, |names| match self.procedure {
             Procedure::ManualSwitch => format!("kill {names} (master), promote {next}"),
             Procedure::Handover => format!("hand over from {names} to {next}"),
             Procedure::LastSurvivor => format!("destroy {names}, recover from {next}"),
@@ -186,8 +186,6 @@ impl Running {
         if self.procedure != Procedure::Handover {
             rig.kill(&[leader]);
             rig.kill(&others);
-            let (start, effective) = (done.begun, rig.meter.now());
-            done.recovers = Some(From { start, effective });
         }
         if self.procedure == Procedure::LastSurvivor {
             others.iter().try_for_each(|at| rig.brokers.destroy(*at))?;

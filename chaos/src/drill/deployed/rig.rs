@@ -304,7 +304,7 @@ impl Rig {
         let file = self.brokers[slave].file.display().to_string();
         // On a slow machine, the command's own request to the slave can time out.
         let attempt = async |rig: &mut Rig| {
-            let arguments = ["promote", &file, "--role", role, "--wait", "180"];
+            let arguments = ["promote", &file, "--role", role, "--timeout", "180s"];
             rig.brokers.run(&arguments).await
         };
         self.patiently(0.0, attempt).await?;

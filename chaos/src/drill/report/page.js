@@ -2,6 +2,7 @@
 const R = JSON.parse(document.getElementById("data").textContent);
 const $ = (id) => document.getElementById(id);
 const esc = (s) => String(s).replace(/[&<>"]/g, (c) => ({ "&": "&amp;", "<": "&lt;", ">": "&gt;", '"': "&quot;" }[c]));
+const prose = (s) => esc(s).replace(/`([^`]+)`/g, "<code>$1</code>");
 const WORD = { held: "held", broken: "violated", slow: "slow machine", unjudged: "inconclusive", skipped: "skipped" };
 const SIGN = { held: "✓", broken: "✗", slow: "…", unjudged: "?", skipped: "–" };
 
@@ -19,118 +20,69 @@ const count = (n) => Number(n || 0).toLocaleString("en");
 function chip(verdict, word) {
   return `<span class="chip ${verdict}">${SIGN[verdict]} ${esc(word || WORD[verdict])}</span>`;
 }
-const RANK = { broken: 4, slow: 3, held: 2, unjudged: 1, skipped: 0 };
-const worst = (all) => all.reduce((a, b) => (RANK[b] > RANK[a] ? b : a), "skipped");
-const judged = (id) => R.drills.flatMap((d) => d.promises.filter((p) => p.id === id).map((p) => ({ d, p })));
-const promiseVerdict = (id) => R.overall[id]?.verdict ?? "skipped";
-/* Names the drills that could not check a guarantee. They do not change its verdict. */
-const unchecked = (id) => (R.overall[id]?.unchecked_in.length ? `; not checked in ${R.overall[id].unchecked_in.map(esc).join(", ")}` : "");
-const sum = (f) => R.drills.reduce((a, d) => a + f(d), 0);
-const figureOf = (d, id) => (d ? d.figures.find((f) => f.id === id) : undefined);
-const named = (name) => R.drills.find((d) => d.name === name && d.verdict !== "skipped");
+const figureOf = (d, id) => d.figures.find((f) => f.id === id);
+const promiseOf = (d, id) => d.promises.find((p) => p.id === id);
+const rpoOf = (d) => promiseOf(d, "rpo") ?? promiseOf(d, "rpo_survivor");
+/* A recovery may lose messages without violating its guarantee. */
+const lostIn = (d) => (rpoOf(d)?.wrong == null ? "–" : count(promiseOf(d, "rpo")?.wrong ?? d.runs.reduce((a, r) => a + r.lost, 0)));
+/* These times are shown as tiles, and all others in a table. */
+const isHeadline = (f) => ["downtime_ms", "producer_pause_ms", "ordered_pause_ms", "consumer_pause_ms"].includes(f.id);
+const goalOf = (f) => (f.goal ? chip(f.goal.met ? "held" : "slow", `goal ${f.goal.met ? "met" : "missed"}: p99 ≤ ${time(f.goal.p99_ms)}`) : "");
 
-function tile(name, verdict, big, small) {
-  return `<div class="tile ${verdict}"><div class="name"><span>${esc(name)}</span><span class="mark">${SIGN[verdict]} ${WORD[verdict]}</span></div>` +
-    `<div class="big">${big}</div><div class="small soft">${small}</div></div>`;
+function tile(name, promise, big, definition, more = "") {
+  return `<div class="tile ${promise?.verdict === "broken" ? "broken" : ""}"><div class="name">${esc(name)}</div>` +
+    `<div class="big">${big}</div><div class="small soft">${esc(definition)}</div><div class="small">${more}</div></div>`;
 }
 
-const outageOf = (d) => figureOf(d, "rto_write_ms") || figureOf(d, "write_gap_ms");
-const longest = (all) => all.filter((x) => x.f).sort((a, b) => b.f.max_ms - a.f.max_ms)[0];
-/* Returns the watched broker group with the longest outage. */
-const watched = () => longest(R.drills.filter((d) => d.name.startsWith("watch")).map((d) => ({ d, f: outageOf(d) })))?.d;
-
-/* Selects the headline outage: that of leader-kill, of any other drill, or of the worst application. */
-function downtime() {
-  const d = [named("leader-kill"), watched(), ...R.drills].find(outageOf);
-  return d ? { d, f: outageOf(d) } : longest(R.drills.flatMap((d) => d.figures.filter((f) => f.id.endsWith("_pause_ms")).map((f) => ({ d, f }))));
-}
-
-function tiles() {
-  const t = (k) => sum((d) => d.totals[k]);
-  const down = downtime();
-  // A recovery may lose messages. Its loss is the headline only if the report has no other drill.
-  const rpo = R.overall.rpo || !R.overall.rpo_survivor ? "rpo" : "rpo_survivor";
-  const checked = (k) => judged(rpo).reduce((a, x) => a + x.d.totals[k], 0);
-  const runs = judged(rpo).flatMap((x) => x.d.runs);
-  const lost = rpo === "rpo" ? null : count(runs.reduce((a, r) => a + r.lost, 0));
-  const inSync = named("majority-loss");
-  const refused = inSync ? inSync.runs.reduce((a, r) => a + r.refused, 0) : t("refused");
-  const right = inSync ? inSync.runs.reduce((a, r) => a + r.refused_by_contract, 0) : null;
-  const refusals = worst([promiseVerdict("refusals"), promiseVerdict("in_sync")]);
-  const number = (id) => {
-    const all = judged(id).map((x) => x.p.wrong).filter((n) => n !== null);
-    return all.length ? count(all.reduce((a, n) => a + n, 0)) : "–";
-  };
+function tiles(d) {
+  if (!d.promises.length) return "";
+  const t = d.totals, checked = (n) => (t.acknowledged ? count(n) : "–");
+  // Up to 99 repetitions, the 99th percentile is the maximum.
+  const spread = (f) => (f.n > 1 ? `<p>worst of ${f.n}; median ${time(f.p50_ms)}${f.p99_ms < f.max_ms ? `, p99 ${time(f.p99_ms)}` : ""}</p>` : "");
+  const waits = figureOf(d, "after_repair_ms") ? ", including any wait for the drill's repair" : "";
   return `<div class="tiles">` + [
-    tile("Lost (RPO)", promiseVerdict(rpo), lost ?? number(rpo), `of ${count(checked("acknowledged"))} acknowledged messages; ${count(checked("read_back"))} records read back${unchecked(rpo)}`),
-    tile("Downtime (RTO)", promiseVerdict("rto"), down ? time(down.f.p50_ms) : "–",
-      down ? `${esc(down.d.name)}: p99 ${time(down.f.p99_ms)}, longest ${time(down.f.max_ms)}, n = ${down.f.n}${unchecked("rto")}` : "not measured"),
-    tile("Refusals", refusals, right === null ? count(refused) : `${count(right)} / ${count(refused)}`,
-      right === null ? "writes refused and not stored" : "without a majority: code 1, in-sync replicas not enough"),
-    tile("Duplicates", promiseVerdict("duplicates"), number("duplicates"), "messages stored more often than allowed"),
-    tile("Order", promiseVerdict("order"), number("order"), "gaps, reorderings or reused offsets"),
-    R.overall.offsets || !R.overall.delivery
-      ? tile("Offsets", promiseVerdict("offsets"), number("offsets"), `stale consumer offsets after ${count(t("commits"))} commits`)
-      : tile("Missed", promiseVerdict("delivery"), number("delivery"), "stored messages that a consumer did not receive"),
+    tile("Lost messages (RPO)", rpoOf(d), lostIn(d), t.acknowledged ? `of ${count(t.acknowledged)} acknowledged messages` : "not checked"),
+    ...d.figures.filter(isHeadline).map((f) => tile(f.text, promiseOf(d, "rto"), time(f.max_ms), f.definition + waits, spread(f) + goalOf(f))),
+    tile("Refused writes", null, checked(t.refused), "send attempts that a node refused"),
+    tile("Unknown outcomes", null, checked(t.unknown), "send attempts without a definite response", t.unknown ? `${count(t.unknown_found)} of them stored` : ""),
   ].join("") + `</div>`;
 }
 
-function checklist() {
-  const kill = named("leader-kill") || watched();
-  const f = outageOf(kill);
-  const loss = named("majority-loss");
-  const inSync = loss && loss.promises.find((p) => p.id === "in_sync");
-  const refusal = figureOf(loss, "refusal_ms");
-  const everywhere = (id) => {
-    const all = judged(id).filter((x) => x.p.verdict === "held").map((x) => x.d.name);
-    return all.length ? `checked after ${all.map(esc).join(", ")}${unchecked(id)}` : "not checked";
-  };
-  const procedure = (title, name) => {
-    const d = named(name), rto = outageOf(d), rpo = figureOf(d, "rpo_ms");
-    if (!d || !rto || !rpo) return [title, d ? d.verdict : "skipped", d ? esc(d.reason || "not measured") : "no such drill in this report"];
-    const lost = d.runs.reduce((a, r) => a + r.lost, 0);
-    return [title, d.verdict, `${d.runs.length} × ${esc(name)}: <b>RPO</b> ${count(lost)} of ${count(d.totals.acknowledged)} acknowledged messages lost` +
-      `${lost ? `, at most ${time(rpo.max_ms)} old` : ""}; <b>RTO</b> p50 ${time(rto.p50_ms)}, longest ${time(rto.max_ms)}`];
-  };
-  const pauses = (title, name) => {
-    const d = named(name), all = d?.figures.map((f) => `${esc(f.text.replace("Pause of the ", ""))} ${time(f.max_ms)}`) ?? [];
-    return d ? [[title, d.verdict, all.length ? `longest pauses: ${all.join(", ")}` : esc(d.reason || "not measured")]] : [];
-  };
-  const rows = [
-    ...pauses("Kill the leader of applications without a group address", "direct"),
-    ...pauses("Kill the leader of applications with a group address", "group-address"),
-    ...pauses("Kill one of two broker groups", "group-loss"),
-    ["Kill the leader and measure the downtime", f ? kill.promises.find((p) => p.id === "rto").verdict : "skipped",
-      f ? `${kill.runs.length} × ${esc(kill.name)}: p50 ${time(f.p50_ms)}, p99 ${time(f.p99_ms)}, longest ${time(f.max_ms)}` : "no such drill in this report"],
-    ["Kill two of three nodes and get IN_SYNC_REPLICAS_NOT_ENOUGH", inSync ? inSync.verdict : "skipped",
-      inSync ? esc(inSync.found) + (refusal ? `; first refusal after p50 ${time(refusal.p50_ms)}, p99 ${time(refusal.p99_ms)}` : "") : "no such drill in this report"],
-    ["Committed consumer offsets are not lost", promiseVerdict("offsets"), everywhere("offsets")],
-    ["Every acknowledged message is present", promiseVerdict("rpo"), everywhere("rpo")],
-    procedure("Kill the master and promote the slave", "manual-switch"),
-    procedure("Hand over from a running master", "handover"),
-    procedure("Recover a group from its last survivor", "last-survivor"),
-  ];
-  return `<h2>Checklist</h2><div class="card"><table>` +
-    rows.map(([a, v, b]) => `<tr><td>${chip(v, v === "skipped" ? "not run" : "")}</td><td><b>${esc(a)}</b></td><td class="soft">${b}</td></tr>`).join("") + `</table></div>`;
-}
+const CHECKLIST = {
+  "leader-kill": "Kill the leader and measure the downtime",
+  "majority-loss": "Kill two of three nodes and get IN_SYNC_REPLICAS_NOT_ENOUGH",
+  "manual-switch": "Kill the master and promote the slave",
+  handover: "Hand over from a running master",
+  "last-survivor": "Recover a group from its last survivor",
+  direct: "Kill the leader of applications without a group address",
+  "group-address": "Kill the leader of applications with a group address",
+  "group-loss": "Kill one of two broker groups",
+};
+const check = (verdict, text, found) => `<div class="check"><div>${chip(verdict)}</div><div>${esc(text)}</div><div class="soft">${found}</div></div>`;
 
-/* Warns about the slowest machine that any drill measured. */
-function slowness() {
-  const slow = R.drills.filter((d) => d.warning);
-  if (!slow.length) return "";
-  return `<p class="slow" style="margin-top:12px">The machine was slow during ${slow.map((d) => esc(d.name)).join(", ")}. ` +
-    `The measured times include its delays. Checks for lost, duplicated and refused messages are not affected.</p>`;
+/* Lists the verdicts across all drills. The figures are in the drills' tabs. */
+function checklist() {
+  const ran = R.drills.filter((d) => d.verdict !== "skipped");
+  const everywhere = (id, text) => {
+    const { verdict = "skipped", unchecked_in = [] } = R.overall[id] ?? {};
+    const names = ran.filter((d) => promiseOf(d, id)?.verdict === verdict && !unchecked_in.includes(d.name)).map((d) => d.name);
+    const parts = [names.join(", "), unchecked_in.length && `not checked in ${unchecked_in.join(", ")}`];
+    return check(verdict, text, esc(parts.filter(Boolean).join("; ") || "not checked"));
+  };
+  const missing = Object.keys(CHECKLIST).filter((name) => !ran.some((d) => d.name === name));
+  return `<h2>Checklist</h2><div class="card">` +
+    everywhere("rpo", "Every acknowledged message is present") + everywhere("offsets", "Committed consumer offsets are not lost") +
+    ran.filter((d) => CHECKLIST[d.name]).map((d) => check(d.verdict, CHECKLIST[d.name], esc(d.name))).join("") +
+    (missing.length ? `<p class="small soft">Not run: ${missing.join(", ")}</p>` : "") + `</div>`;
 }
 
 function headline() {
   const titles = { held: "All guarantees held", broken: "A guarantee was violated", slow: "The machine was too slow", unjudged: "Inconclusive", skipped: "No drill was run" };
   const begun = new Date(R.begun_ms).toISOString().replace("T", " ").slice(0, 19) + " UTC";
-  const skipped = R.drills.filter((d) => d.verdict === "skipped");
   return `<div class="top"><div><h1>Drill report</h1><p class="soft">${esc(R.target.what)}${R.target.nodes.length ? ": " : ""}` +
     R.target.nodes.map((n) => `${esc(n.name)}${n.name === n.address ? "" : " (" + esc(n.address) + ")"}`).join(", ") +
     `</p><p class="soft small">${begun}, took ${time(R.took_ms)} · ${esc(R.tool)} · <code>${esc(R.command)}</code></p></div>` +
-    `<div class="verdict ${R.verdict}">${SIGN[R.verdict]} ${titles[R.verdict]}</div></div>` + slowness() + tiles() + checklist() +
-    (skipped.length ? `<p class="small soft" style="margin-top:10px">Skipped: ${skipped.map((d) => `${esc(d.name)} (${esc(d.reason)})`).join("; ")}</p>` : "");
+    `<div class="verdict ${R.verdict}">${SIGN[R.verdict]} ${titles[R.verdict]}</div></div>`;
 }
 
 let chosen = R.focus;
@@ -142,18 +94,21 @@ function tabs() {
 
 function draw() {
   const d = R.drills[chosen];
-  $("page").innerHTML = headline() + `<h2>${R.drills.length > 1 ? "Drills" : "Drill"}</h2>` + tabs() + (d ? drill(d) : "");
+  $("page").innerHTML = headline() + (R.drills.length > 1 ? tabs() : "") + (d ? drill(d) : "") + checklist();
+  window.onresize = null;
   for (const b of document.querySelectorAll("[data-drill]")) {
     b.onclick = () => { chosen = Number(b.dataset.drill); draw(); };
   }
-  if (d && d.runs.length + d.timeline.acks.length) chart(d);
+  if (d?.timeline.acks.length) chart(d);
 }
 
 function drill(d) {
-  const promises = d.promises.length ? `<h3>Guarantees</h3><table>` + d.promises.map((p) =>
-    `<tr><td>${chip(p.verdict)}</td><td>${esc(p.text)}</td><td class="soft">${esc(p.found)}</td></tr>`).join("") + `</table>` : "";
-  return `<div class="card"><p><b>${esc(d.name)}</b> ${chip(d.verdict)}</p><p>${esc(d.what)}</p>` +
+  // The tiles have the counts of these guarantees, so their text is needed only as evidence.
+  const found = (p) => (p.verdict === "held" && /^(rpo|refusals)/.test(p.id) ? "no violation" : esc(p.found));
+  const promises = d.promises.length ? `<h3>Guarantees</h3>` + d.promises.map((p) => check(p.verdict, p.text, found(p))).join("") : "";
+  return `<div class="card"><p><b>${esc(d.name)}</b> ${chip(d.verdict)}</p><p>${prose(d.what)}</p>` +
     (d.reason ? `<p class="${d.verdict}">${esc(d.reason)}</p>` : "") +
-    (d.warning ? `<p class="slow">${esc(d.warning)}. The probe's timeout was ${time(d.probe_timeout_ms)}.</p>` : "") +
-    (d.timeline.acks.length ? timelineHtml(d) : "") + promises + figuresHtml(d) + runsHtml(d) + answersHtml(d) + `</div>`;
+    (d.warning ? `<p class="slow small">${esc(d.warning)}. The probe's timeout was ${time(d.probe_timeout_ms)}. ` +
+      `The times include these delays. Checks for lost, duplicated and refused messages are not affected.</p>` : "") +
+    tiles(d) + (d.timeline.acks.length ? timelineHtml(d) : "") + promises + figuresHtml(d) + runsHtml(d) + answersHtml(d) + `</div>`;
 }

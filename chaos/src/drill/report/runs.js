@@ -1,10 +1,21 @@
 /* The report's tables: statistics, repetitions and error responses. */
+
+/* Renders a table of [heading, class, cell] columns. A narrow screen shows each row as a block. */
+function table(columns, rows, attributes = () => "") {
+  const cells = (row) => columns.map(([head, kind, cell]) => `<td class="${kind}" data-head="${esc(head)}">${cell(row)}</td>`).join("");
+  return `<table class="rows"><thead><tr>${columns.map(([head, kind]) => `<th class="${kind}">${esc(head)}</th>`).join("")}</tr></thead>` +
+    `<tbody>${rows.map((row, i) => `<tr ${attributes(i)}>${cells(row)}</tr>`).join("")}</tbody></table>`;
+}
+
 function figuresHtml(d) {
-  if (!d.figures.length) return "";
-  return `<h3>Measurements</h3><table><thead><tr><th>quantity</th><th class="n">n</th><th class="n">p50</th><th class="n">p99</th><th class="n">max</th><th>goal</th><th>all repetitions</th></tr></thead><tbody>` +
-    d.figures.map((f) => `<tr><td>${esc(f.text)}</td><td class="n">${count(f.n)}</td><td class="n">${time(f.p50_ms)}</td><td class="n">${time(f.p99_ms)}</td>` +
-      `<td class="n">${time(f.max_ms)}</td><td>${f.goal ? chip(f.goal.met ? "held" : "unjudged", `p99 ≤ ${time(f.goal.p99_ms)} ${f.goal.met ? "met" : "missed"}`) : ""}</td>` +
-      `<td>${strip(d, f)}</td></tr>`).join("") + `</tbody></table>`;
+  const figures = d.figures.filter((f) => !isHeadline(f)), several = d.runs.length > 1;
+  return !figures.length ? "" : `<h3>Other times</h3>` + table([
+    ["", "", (f) => `${esc(f.text)} ${goalOf(f)}<div class="small soft">${esc(f.definition)}</div>`],
+    several && ["Median", "n", (f) => time(f.p50_ms)],
+    figures.some((f) => f.p99_ms < f.max_ms) && ["p99", "n", (f) => time(f.p99_ms)],
+    [several ? "Worst" : "Measured", "n", (f) => time(f.max_ms)],
+    several && ["All repetitions", "strip", (f) => strip(d, f)],
+  ].filter(Boolean), figures);
 }
 
 /* Draws one dot per repetition on a scale from zero to the maximum, and a line at the goal. */
@@ -18,31 +29,25 @@ function strip(d, f) {
     `<line x1="4" x2="${W - 4}" y1="12" y2="12" stroke="var(--line)"></line>${dots}${line}</svg>`;
 }
 
-const RUN_COLUMNS = [["refusal_ms", "first refusal"], ["rpo_ms", "oldest lost (RPO)"], ["first_stored_ms", "first stored"],
-  ["rto_write_ms", "first write (RTO)"], ["rto_openchaos_ms", "OpenChaos RTO"],
-  ["rto_read_ms", "first read"], ["write_gap_ms", "longest gap"], ["rejoin_ms", "all caught up"],
-  ["producer_pause_ms", "producer"], ["ordered_pause_ms", "ordered producer"], ["consumer_pause_ms", "consumer"]];
 function runsHtml(d) {
   if (!d.runs.length) return "";
-  const shown = RUN_COLUMNS.filter(([id]) => d.runs.some((r) => r[id] !== null && r[id] !== undefined));
-  const problem = d.runs.some((r) => r.problem), lost = d.runs.some((r) => r.lost !== null), failed = d.runs.some((r) => r.failed_sends != null);
-  return `<h3>Repetitions</h3><div class="scroll"><table><thead><tr><th class="n">#</th><th>affected nodes</th>` + shown.map(([, t]) => `<th class="n">${t}</th>`).join("") +
-    `${failed ? `<th class="n">failed sends</th>` : ""}${lost ? `<th class="n">lost</th>` : ""}<th class="n">acknowledged</th><th class="n">refused</th><th class="n">unknown</th><th class="n">unreachable</th>${problem ? "<th>problem</th>" : ""}</tr></thead><tbody>` +
-    d.runs.map((r, i) => `<tr data-run="${i}" tabindex="0"><td class="n">${r.number}</td><td>${esc(r.hit)}</td>` +
-      shown.map(([id]) => `<td class="n">${time(r[id])}</td>`).join("") +
-      (failed ? `<td class="n">${count(r.failed_sends)}</td>` : "") +
-      (lost ? `<td class="n">${r.lost === null ? "–" : count(r.lost)}</td>` : "") +
-      `<td class="n">${count(r.acknowledged)}</td><td class="n">${count(r.refused)}</td><td class="n">${count(r.unknown)}</td><td class="n">${count(r.unreachable)}</td>` +
-      (problem ? `<td class="${r.slow ? "slow" : "broken"}">${esc(r.problem || "")}</td>` : "") + `</tr>`).join("") + `</tbody></table></div>`;
+  // The figures of a single repetition are those of the drill.
+  const several = d.runs.length > 1, has = (id) => d.runs.some((r) => r[id] !== null);
+  return `<h3>Repetitions</h3>` + table([
+    ["", "", (r) => `${r.number}. ${esc(r.hit)}` + (r.problem ? `<div class="${r.slow ? "slow" : "broken"}">${esc(r.problem)}</div>` : "")],
+    several && has("lost") && ["Lost messages (RPO)", "n", (r) => (r.lost === null ? "–" : count(r.lost))],
+    ...d.figures.map((f) => several && [f.text, "n", (r) => time(r[f.id])]),
+    has("failed_sends") && ["Sends that failed after all retries", "n", (r) => count(r.failed_sends)],
+  ].filter(Boolean), d.runs, (i) => `data-run="${i}" tabindex="0"`);
 }
 
+/* The length at which the probe truncates a remark. */
+const REMARK_CHARS = 48;
 function answersHtml(d) {
-  const t = d.totals;
-  const all = d.answers.length ? `<table><tbody>` + d.answers.slice(0, 12).map((a) =>
-    `<tr><td class="n">${count(a.count)} ×</td><td>code ${a.code}</td><td><code>${esc(a.remark)}</code></td></tr>`).join("") + `</tbody></table>` : "";
-  return `<h3>Error responses to the probe</h3>` + (all || `<p class="soft">none</p>`) +
-    `<p class="small soft">Probe and ordinary clients together: ${count(t.acknowledged)} acknowledged, ${count(t.refused)} refused, ` +
-    `${count(t.unknown)} unknown, of which ${count(t.unknown_found)} were found stored.</p>`;
+  const all = d.answers.reduce((a, answer) => a + answer.count, 0);
+  const share = (a) => (a.count * 100 < all ? "&lt; 1" : Math.floor((100 * a.count) / all));
+  return !all ? "" : `<h3>Error responses to the probe</h3>` + d.answers.slice(0, 12).map((a) =>
+    `<p>${share(a)} %: code ${a.code}, <code>${esc(a.remark)}${a.remark.length < REMARK_CHARS ? "" : "…"}</code></p>`).join("");
 }
 
 draw();

@@ -59,7 +59,7 @@ fn report() -> Report {
         number: 1,
         to_ms: 1000.0,
         hit: "n1 (leader) </script><script>alert(1)</script>".to_owned(),
-        rto_write_ms: Some(201.0),
+        downtime_ms: Some(201.0),
         ..Run::default()
     }];
     Report {
@@ -74,7 +74,7 @@ fn report() -> Report {
         overall: BTreeMap::new(),
         drills: vec![Drill {
             name: "leader-kill".to_owned(),
-            figures: figures(&runs, "RTO", Some(700.0), None),
+            figures: figures(&runs, &Run::default()),
             answers: answers(&measured().writes),
             timeline: Timeline::build(&measured(), &names, 0, 1_000_000_000),
             runs,
@@ -102,9 +102,6 @@ fn the_timeline_counts_every_attempt_once() {
         .map(|span| span.role.as_str())
         .collect();
     assert_eq!(roles, ["leader", "silent", "follower"]);
-    let gap = timeline.gaps[0];
-    // The last acknowledgement before the fault arrives at 301 ms, and the next at 504.3 ms.
-    assert_eq!((gap.from_ms.round(), gap.to_ms.round()), (301.0, 504.0));
 }
 
 #[test]
@@ -170,17 +167,20 @@ fn the_report_opens_on_the_worst_drill_and_an_inconclusive_drill_hides_no_result
 fn a_statistic_has_percentiles_and_compares_p99_with_the_goal() {
     let runs: Vec<Run> = (1..=100u32)
         .map(|number| Run {
-            rto_write_ms: (number > 1).then(|| f64::from(number)),
+            downtime_ms: (number > 1).then(|| f64::from(number)),
             ..Run::default()
         })
         .collect();
-    let found = figure("x", "x", &runs, |run| run.rto_write_ms, Some(98.5)).unwrap();
+    let goals = Run {
+        downtime_ms: Some(98.5),
+        ..Run::default()
+    };
+    let [found] = <[Statistic; 1]>::try_from(figures(&runs, &goals)).unwrap();
     assert_eq!(
         (found.n, found.p50_ms, found.p99_ms, found.max_ms),
         (99, 51.0, 100.0, 100.0)
     );
     assert!(!found.goal.unwrap().met);
-    assert!(figure("x", "x", &runs, |run| run.refusal_ms, None).is_none());
 }
 
 #[test]
@@ -243,4 +243,24 @@ fn the_pages_data_is_the_report() {
     assert!(read.drills[0].runs[0].hit.ends_with("</script>"));
     let answer = &read.drills[0].answers[0];
     assert_eq!((answer.remark.as_str(), answer.count), ("{{DATA}}", 30));
+}
+
+#[test]
+fn every_quantity_is_a_field_of_a_repetition_and_is_documented() {
+    let page = include_str!("../../../../docs/drills.md")
+        .replace('`', "")
+        .to_lowercase();
+    for quantity in &QUANTITIES {
+        let Quantity {
+            id,
+            name,
+            definition,
+            of,
+        } = quantity;
+        let mut run = serde_json::to_value(Run::default()).unwrap();
+        run[*id] = 7.into();
+        assert_eq!(of(&serde_json::from_value(run).unwrap()), Some(7.0), "{id}");
+        let row = format!("| {name} | {id} | {definition} |").to_lowercase();
+        assert!(page.contains(&row), "{row}");
+    }
 }

@@ -5,9 +5,9 @@ const ROLE_COLOUR = { leader: "var(--lead)", follower: "var(--follow)", candidat
 
 function timelineHtml() {
   const item = (c, t) => `<span><i style="background:${c}"></i>${t}</span>`;
-  return `<h3>Timeline</h3><div class="bar"><div class="legend">` +
+  return `<h3>Timeline of the probe</h3><div class="bar"><div class="legend">` +
     item("var(--acks)", "acknowledged") + item("var(--refused)", "refused") + item("var(--unknown)", "unknown") + item("var(--unreach)", "unreachable") +
-    item("var(--lead)", "leader") + item("var(--follow)", "follower") + item("var(--silent)", "no response") + item("var(--fault)", "fault") +
+    item("var(--lead)", "leader") + item("var(--follow)", "follower") + item("var(--candidate)", "candidate") + item("var(--silent)", "no response") + item("var(--fault)", "fault") +
     `</div><div class="tools"><button id="in" title="zoom in">+</button><button id="out" title="zoom out">−</button>` +
     `<button id="all" title="show everything">all</button></div></div>` +
     `<div id="chart"></div><p class="small soft">Scroll to zoom, drag to pan, and double-click to show everything. Click a repetition below to jump to it.</p>`;
@@ -17,7 +17,7 @@ function chart(d) {
   const T = d.timeline, B = T.bucket_ms, box = $("chart");
   const total = Math.max(T.length_ms, B);
   let from = 0, to = total, W = 0;
-  const L = 74, RIGHT = 14, RATE = { y: 46, h: 128 }, LAT = { y: 196, h: 62 }, LANES = 282, LANE = 40;
+  const L = 74, RIGHT = 14, RATE = { y: 46, h: 128 }, LAT = { y: 204, h: 62 }, LANES = 282, LANE = 40;
   const H = LANES + T.nodes.length * LANE + 26;
   const peak = top();
 
@@ -64,7 +64,7 @@ function chart(d) {
   }
 
   function axis() {
-    const wanted = (to - from) / Math.max(2, Math.floor((W - L - RIGHT) / 110));
+    const wanted = (to - from) / Math.max(2, Math.floor((W - L - RIGHT) / 70));
     const steps = [1, 2, 5, 10, 20, 50, 100, 200, 500, 1e3, 2e3, 5e3, 1e4, 2e4, 6e4, 12e4, 3e5, 6e5, 12e5, 36e5];
     const step = steps.find((s) => s >= wanted) || 36e5;
     let out = "";
@@ -86,7 +86,8 @@ function chart(d) {
       const a = clampX(x(f.from_ms)), b = Math.max(a + 1.5, clampX(x(f.to_ms)));
       out += `<rect x="${a}" y="${RATE.y - 6}" width="${b - a}" height="${H - RATE.y - 16}" fill="var(--fault)"></rect>` +
         `<rect x="${a}" y="${RATE.y - 6}" width="${b - a}" height="3" fill="var(--fault-ink)"></rect>`;
-      const words = f.label.length > 46 ? f.label.slice(0, 45) + "…" : f.label, wide = words.length * 6.6 + 14;
+      const most = Math.min(46, Math.floor(W / 7.4) - 4);
+      const words = f.label.length > most ? f.label.slice(0, most - 1) + "…" : f.label, wide = words.length * 7.4 + 14;
       const row = ends.findIndex((e) => a >= e && a + wide - 14 < W);
       const left = row < 0 && a + wide > W ? ends.findIndex((e) => W - RIGHT - wide >= e) : -1;
       if (row >= 0) {
@@ -138,7 +139,7 @@ function chart(d) {
   }
 
   function render() {
-    W = Math.max(520, box.clientWidth);
+    W = Math.max(240, box.clientWidth);
     const cols = columns();
     const max = nice(Math.max(10, ...cols.map((c) => c.tops[3])));
     const y = (v) => RATE.y + RATE.h - (v / max) * RATE.h;
@@ -198,7 +199,7 @@ function chart(d) {
     const by = ((e.clientX - drag.x) / (W - L - RIGHT)) * (drag.to - drag.from);
     show(drag.from - by, drag.to - by);
   };
-  window.onpointerup = () => { drag = null; };
+  window.onpointerup = window.onpointercancel = () => { drag = null; };
   window.onresize = render;
 
   function hover(e) {
@@ -218,12 +219,10 @@ function chart(d) {
       out += row(esc(n.name), `${r ? r.role + (r.term ? ", term " + r.term : "") : "–"}; ${ANSWER[Number(n.answers[i] || 0)]}`);
     }
     for (const f of T.faults.filter((f) => t >= f.from_ms && t <= f.to_ms)) out += row("fault", esc(f.label));
-    const gap = T.gaps.find((g) => t >= g.from_ms && t <= g.to_ms);
-    if (gap) out += row("no acknowledgement for", time(gap.to_ms - gap.from_ms));
     tip.innerHTML = out + `</table>`;
     tip.hidden = false;
     const w = tip.offsetWidth, h = tip.offsetHeight;
-    tip.style.left = (e.clientX + 18 + w > window.innerWidth ? e.clientX - w - 18 : e.clientX + 18) + "px";
+    tip.style.left = (e.clientX + 18 + w > window.innerWidth ? Math.max(0, e.clientX - w - 18) : e.clientX + 18) + "px";
     tip.style.top = Math.max(6, Math.min(e.clientY + 14, window.innerHeight - h - 8)) + "px";
   }
 

@@ -1,9 +1,9 @@
 //! Converts the probe's samples into the data of the timeline chart: counts per time bucket, and
-//! spans for roles, faults and outages. Times are relative to the start of the timeline.
+//! spans for roles and faults. Times are relative to the start of the timeline.
 
 use serde::{Deserialize, Serialize};
 
-use crate::measure::{self, End, Measured, Sample, Span};
+use crate::measure::{End, Measured, Sample, Span};
 
 /// Maximum number of time buckets in the timeline: enough for zooming in, and few enough for a
 /// browser.
@@ -33,8 +33,6 @@ pub struct Timeline {
     pub nodes: Vec<NodeLane>,
     /// The injected faults.
     pub faults: Vec<FaultSpan>,
-    /// Intervals of at least 100 ms without an acknowledged write.
-    pub gaps: Vec<Gap>,
 }
 
 /// The roles and responses of one node over time.
@@ -75,15 +73,6 @@ pub struct FaultSpan {
     pub nodes: Vec<String>,
 }
 
-/// An interval without an acknowledged write.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Gap {
-    /// Start of the interval without an acknowledged write, in milliseconds on the timeline.
-    pub from_ms: f64,
-    /// End of the interval without an acknowledged write, in milliseconds on the timeline.
-    pub to_ms: f64,
-}
-
 impl Timeline {
     /// Builds the timeline between the history times `from` and `to` (nanoseconds), with one lane
     /// for each node in `names`.
@@ -117,13 +106,6 @@ impl Timeline {
             })
             .collect();
         timeline.faults = fault_spans(measured, from, to);
-        timeline.gaps = measure::windows(&measured.writes, from, to, GAP)
-            .into_iter()
-            .map(|gap| Gap {
-                from_ms: ms(gap.start - from),
-                to_ms: ms(gap.end - from),
-            })
-            .collect();
         timeline
     }
 
@@ -148,10 +130,6 @@ impl Timeline {
         }
     }
 }
-
-/// Minimum length of an interval without an acknowledged write that the timeline lists, in
-/// nanoseconds.
-const GAP: u64 = 100_000_000;
 
 struct Grid {
     from: u64,

@@ -59,7 +59,6 @@ pub(super) fn report(
     }
     promises.insert(1, resumed);
     let runs: Vec<Run> = damages.into_iter().map(|damage| damage.run).collect();
-    let write = "Fault to the first acknowledged write";
     Drill {
         what: format!(
             "The group was probed while {}. A write succeeds if any node acknowledges it. Nodes \
@@ -72,7 +71,7 @@ pub(super) fn report(
         verdict: verdict(&promises, reason.is_none()),
         reason,
         promises,
-        figures: figures(&runs, write, None, None),
+        figures: figures(&runs, &Run::default()),
         answers: answers(&measured.writes),
         totals: judged.totals,
         timeline: Timeline::build(measured, &names, 0, until),
@@ -111,8 +110,6 @@ fn damages(measured: &Measured, hooked: &[Hooked], until: u64) -> Vec<Damage> {
         let done = Done {
             hit: hook.label.clone(),
             begun: hook.start,
-            recovers: (!outages.is_empty()).then(|| hook.start.into()),
-            is_outage: !outages.is_empty(),
             until,
             by_command: true,
             problem: hook.failed.clone(),
@@ -135,10 +132,6 @@ fn damages(measured: &Measured, hooked: &[Hooked], until: u64) -> Vec<Damage> {
 
 /// Checks that writes resumed after each fault. No time limit is applied.
 fn service(damages: &[Damage], unprobed_master: Option<&str>) -> Guarantee {
-    let longest = damages
-        .iter()
-        .filter_map(|damage| damage.run.write_gap_ms)
-        .fold(0.0, f64::max);
     let failed = damages.iter().filter(|damage| damage.run.problem.is_some());
     let failed = failed.count();
     let away = damages.iter().filter(|damage| !damage.back).count();
@@ -155,11 +148,7 @@ fn service(damages: &[Damage], unprobed_master: Option<&str>) -> Guarantee {
             "no fault was observed: writes were never unavailable for {} ms",
             OUTAGE / 1_000_000
         ),
-        all => format!(
-            "recovered {} of {all} times; the longest time without an acknowledged write was \
-             {longest:.0} ms",
-            all - away
-        ),
+        all => format!("recovered {} of {all} times", all - away),
     };
     if failed > 0 {
         found.push_str(&format!("; {failed} hooks failed"));

@@ -15,12 +15,13 @@
 //! That vote elects nobody, and it fails if the node has already voted in that term.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 use tokio::time::{sleep, timeout};
 
 use super::connectivity::Connectivity;
@@ -88,6 +89,7 @@ struct Voter {
     accepts: Option<WriteKind>,
     /// Index of the last entry that the voter has acknowledged.
     matched: u64,
+    is_avoided: bool,
 }
 
 impl Voter {
@@ -121,6 +123,7 @@ fn choose(
         (
             without_leader,
             with_leader,
+            !voter.is_avoided,
             voter.matched,
             Reverse(voter.node),
         )
@@ -148,6 +151,8 @@ pub(crate) struct Transfers {
     running: Mutex<()>,
     /// The latest term in which this node may have started a transfer.
     term: AtomicU64,
+    /// The voters that become the successor only if no other voter could commit as much.
+    pub avoided: watch::Sender<BTreeSet<NodeId>>,
 }
 
 impl Transfers {
@@ -157,6 +162,7 @@ impl Transfers {
             disk_space,
             running: Mutex::default(),
             term: AtomicU64::new(0),
+            avoided: watch::Sender::default(),
         })
     }
 
@@ -219,6 +225,7 @@ impl Transfers {
                 reaches: status.contacts.reached_voters,
                 accepts: status.accepts,
                 matched: link.matched(view.term).unwrap_or_default().index,
+                is_avoided: self.avoided.borrow().contains(&node),
             })
         };
         let others: Vec<_> = join_all(view.voters.iter().copied().map(ask))
@@ -232,6 +239,7 @@ impl Transfers {
             reaches: u64::MAX,
             accepts: self.disk_space.accepts(),
             matched: 0,
+            is_avoided: false,
         };
         choose(reason, leader, &others, view.voters.len() / 2 + 1)
     }
@@ -280,7 +288,8 @@ mod tests {
     use super::*;
 
     /// Parses voters such as `012F`: the nodes that it reaches, `F` for a full disk, and `+` for a
-    /// longer log. `-` is a voter that has not reported. The first voter is the leader.
+    /// longer log. `-` is a voter that has not reported. The first voter is the leader. `A`
+    /// marks an avoided voter.
     fn voters(text: &str) -> Vec<Voter> {
         let voter = |(node, word): (u64, &str)| Voter {
             node,
@@ -291,6 +300,7 @@ mod tests {
                 .sum(),
             accepts: (!word.contains('F')).then_some(WriteKind::Messages),
             matched: word.contains('+').into(),
+            is_avoided: word.contains('A'),
         };
         (0..)
             .zip(text.split(' '))
@@ -306,6 +316,8 @@ mod tests {
             (Leaving, "012 012 012+", Ok(2)),
             (Leaving, "012 12 02+", Ok(1)),
             (Leaving, "012 012F+ 012", Ok(2)),
+            (Leaving, "012 012A+ 012", Ok(2)),
+            (Leaving, "012 012A -", Ok(1)),
             (Leaving, "012 01 -", Ok(1)),
             (Leaving, "012 1 2", Err(CutOff)),
             (Leaving, "012 - -", Err(Unavailable)),

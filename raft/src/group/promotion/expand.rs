@@ -83,8 +83,8 @@ pub(crate) async fn expand_to_voters(
 enum CannotExpand {
     #[error("{} is not running with the same dLegerGroup and dLegerPeers", NodeName(*.0))]
     Absent(NodeId),
-    #[error("slave {} is not in dLegerPeers: add it there, or remove it from the master (mqadmin \
-         cleanBrokerMetadata)", NodeName(*.0))]
+    #[error("slave {} is not in dLegerPeers: add it there, or remove it from the master with \
+         `quorumlog replica remove BROKER_ID`", NodeName(*.0))]
     LeftOut(NodeId),
     #[error(
         "{} has a log but is not a slave of this master: move its data directory to a safe place, \

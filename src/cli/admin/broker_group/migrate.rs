@@ -15,7 +15,8 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use crate::cli::admin::broker::{Broker, CONNECT_TIMEOUT};
-use crate::cli::admin::output::{self, confirmed, counted};
+use crate::cli::admin::output::{self, counted};
+use crate::cli::args::{Confirm, duration};
 use crate::cli::client::{self, BrokerGroup, ServerArgs};
 use crate::cli::error::{CliError, CliResult};
 
@@ -42,9 +43,9 @@ pub(in crate::cli) struct MigrateArgs {
     from: String,
     /// The brokerName of the quorumlog group
     #[arg(long, value_name = "NAME", required_unless_present = "undo")]
-    to: Option<String>,
+    into: Option<String>,
     /// All name servers of both groups; NAMESRV_ADDR sets the default
-    #[arg(long, value_name = "HOST:PORT[;HOST:PORT]")]
+    #[arg(short, long, value_name = "HOST:PORT[;HOST:PORT]")]
     #[arg(default_value_t = client::default_name_servers())]
     namesrv: String,
     /// Do not create this topic in the new group; may be repeated
@@ -58,30 +59,26 @@ pub(in crate::cli) struct MigrateArgs {
     #[arg(long, value_name = "GROUP")]
     accept_send_back_loss: Vec<String>,
     /// The time in which all clients refresh their routes
-    #[arg(long, value_name = "TIME", default_value = "60s")]
-    #[arg(value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "60s")]
+    #[arg(value_parser = duration)]
     route_wait: Duration,
     /// The time for which the old group must stay empty
-    #[arg(long, value_name = "TIME", default_value = "60s")]
-    #[arg(value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "60s")]
+    #[arg(value_parser = duration)]
     settle: Duration,
     /// Exit with 1 if the old group has not drained after this time [default: no limit]
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
     timeout: Option<Duration>,
-    /// Show what would be copied and the current backlog, and change nothing
-    #[arg(long)]
-    dry_run: bool,
     /// Let producers send to the RocketMQ group again
     #[arg(long, conflicts_with = "dry_run")]
     undo: bool,
-    /// Accept without a prompt that the order per key is not kept
-    #[arg(long)]
-    yes: bool,
+    #[command(flatten)]
+    confirm: Confirm,
 }
 
 pub(in crate::cli) fn run(args: &MigrateArgs) -> CliResult {
     let (from, old) = (&args.from, args.leader(&args.from, false)?);
-    let Some(to) = args.to.as_ref().filter(|_| !args.undo) else {
+    let Some(to) = args.into.as_ref().filter(|_| !args.undo) else {
         args.at_name_servers(code::ADD_WRITE_PERM_OF_BROKER)?;
         args.set_permission(PERM_READ_WRITE)?;
         say(&format!("{from} accepts sends again."))?;
@@ -95,18 +92,16 @@ pub(in crate::cli) fn run(args: &MigrateArgs) -> CliResult {
         counted(plan.groups.len() as i64, "consumer group"),
         order_warning(&plan)
     ))?;
-    if args.dry_run {
+    if args.confirm.dry_run {
         say(&table(&observe::observe(&old)?.backlog(&args.abandon)))?;
     }
     args.check_send_backs(&old)?;
-    if args.dry_run {
+    if args.confirm.dry_run {
         return Ok(ExitCode::SUCCESS);
     }
     let accepts_sends = super::is_writable(&old)?;
-    if accepts_sends && !args.yes && !confirmed("migrate") {
-        let text =
-            "the migration was not confirmed, and nothing was changed. In a script, use --yes";
-        return Err(CliError::new(text));
+    if accepts_sends {
+        args.confirm.require_word("migrate")?;
     }
     plan.copy_to(&new)?;
     args.wait_for_routes(&plan, to)?;
@@ -190,7 +185,7 @@ impl MigrateArgs {
         let info = broker.execute(async |node| node.runtime_info().await)?;
         match (is_quorumlog, info.contains_key("openTransactions")) {
             (true, false) => Err(CliError::new(format!(
-                "{name} is not a quorumlog group. Check --from and --to"
+                "{name} is not a quorumlog group. Check --from and --into"
             ))),
             (false, true) => Err(CliError::new(format!(
                 "{name} is a quorumlog group. Check --from, or use `quorumlog broker-group`"

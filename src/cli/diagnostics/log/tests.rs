@@ -173,7 +173,7 @@ fn a_directory_in_use_is_rejected_unless_forced() {
 
 #[test]
 fn the_error_for_a_missing_data_directory_names_the_path() {
-    let error = verify(Path::new("/no/such/dir"), false)
+    let error = verify(Path::new("/no/such/dir"), false, Format::default())
         .unwrap_err()
         .to_string();
     assert!(

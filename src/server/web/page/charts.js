@@ -1,11 +1,13 @@
 // Renders the charts of the last five minutes.
 
-import { bytes, h, note, number, time } from "./parts.js";
+import { bytes, h, link, note, number, span, time } from "./parts.js";
 import { axis, block, canvas } from "./pictures.js";
 
 const TONES = ["leader", "candidate", "ok", "warn", "plain"];
-// Samples are 2 s apart. A line is interrupted where samples are missing.
-const GAP_MS = 10e3;
+// A line is interrupted where samples are missing. Samples of the group are 2 s apart, and samples
+// of the consumer lag are 5 to 30 s apart.
+const [GAP_MS, TREND_GAP_MS] = [10e3, 40e3];
+const LEADER_CHANGES_NAMED = 3;
 
 // Returns a round number that is at least `peak`, and whose half is round too.
 function decimalTop(peak) {
@@ -16,21 +18,29 @@ function decimalTop(peak) {
 const UNITS = {
   rate: { text: value => `${number(value)} /s`, top: peak => decimalTop(Math.max(2, peak)) },
   ms: { text: value => (value < 1000 ? `${number(value)} ms` : `${number(value / 1000)} s`), top: peak => decimalTop(Math.max(1, peak)) },
+  messages: { text: number, top: peak => decimalTop(Math.max(2, peak)) },
   bytes: { text: bytes, top: peak => 2 ** Math.ceil(Math.log2(Math.max(1024, peak))) },
 };
 
 // Renders a line chart. Each series has a name, a tone, and a function that returns its value in a
 // sample. An absent value is drawn as a gap and described by the series' text `missing`, never as 0.
-function chart({ title, detail, unit, series, empty }, all, end) {
-  const length = 60e3 * Math.min(5, Math.max(1, Math.ceil((end - (all[0]?.at_ms ?? end)) / 60e3)));
+// All charts share the time axis and the leader changes of `now`.
+function chart({ title, detail, unit, series, empty, gap = GAP_MS }, now, all = now.samples) {
+  const end = now.now_ms;
+  const length = 60e3 * Math.min(5, Math.max(1, Math.ceil((end - (now.samples[0]?.at_ms ?? end)) / 60e3)));
   const x = ms => 1 - (end - ms) / length;
-  const samples = all.filter(({ at_ms }) => x(at_ms) >= 0 && x(at_ms) <= 1);
+  const isVisible = ({ at_ms }) => x(at_ms) >= 0 && x(at_ms) <= 1;
+  const samples = all.filter(isVisible);
+  const changes = now.samples.filter(sample => sample.new_leader && isVisible(sample));
+  const leader = now.group.members.some(member => member.report?.master_slave) ? "master" : "leader";
+  const change = ({ at_ms, new_leader }) => (leader === "master" ? time(at_ms) : `${new_leader} at ${time(at_ms)}`);
+  const mark = sample => h("path.mark", { d: `M${x(sample.at_ms).toFixed(4)},0V1` }, h("title", `new ${leader}: ${change(sample)}`));
   const peak = Math.max(0, ...series.flatMap(({ of }) => samples.map(sample => of(sample) ?? 0)));
   const top = unit.top(peak);
   const text = (one, sample) => (sample && one.of(sample) != null ? unit.text(one.of(sample)) : one.missing);
   const line = ({ of, tone }) => h(`path.line.${tone}`, { d: samples.map((sample, at) => {
     const before = samples[at - 1];
-    const continues = before && of(before) != null && sample.at_ms - before.at_ms < GAP_MS;
+    const continues = before && of(before) != null && sample.at_ms - before.at_ms < gap;
     return of(sample) == null ? "" : `${continues ? "L" : "M"}${x(sample.at_ms).toFixed(4)},${(1 - of(sample) / top).toFixed(3)}h0`;
   }).join("") });
   const spot = sample => block("spot", x(sample.at_ms - 1000), Math.min(1, x(sample.at_ms + 1000)),
@@ -40,27 +50,49 @@ function chart({ title, detail, unit, series, empty }, all, end) {
     h("div.head", h("h2", title, detail && [" ", h("small", detail)]), !detail && latest(series[0])),
     h("div.plot",
       h("div.scale", [top, top / 2, 0].map(value => h("small", unit.text(value)))),
-      canvas("chart", `${title}: at most ${unit.text(peak)}`, h("path.grid", { d: "M0,0H1M0,.5H1M0,1H1M0,0V1" }), series.map(line), samples.map(spot)),
+      canvas("chart", `${title}: at most ${unit.text(peak)}`, h("path.grid", { d: "M0,0H1M0,.5H1M0,1H1M0,0V1" }), series.map(line), samples.map(spot), changes.map(mark)),
       h("span"),
       axis(...[1, 0.5, 0].map(part => time(end - part * length)))),
-    detail && (series.length ? h("div.legend", series.map(one => h("small", h(`i.dot.${one.tone}`), ` ${one.name} `, latest(one)))) : note(empty)));
+    h("div.legend",
+      detail && (series.length ? series.map(one => h("small", h(`i.dot.${one.tone}`), " ", one.label?.() ?? [one.name, " ", latest(one)])) : note(empty)),
+      changes.length > 0 && h("small", h("i.mark"), ` new ${leader}: `, changes.length > LEADER_CHANGES_NAMED && "…, ", changes.slice(-LEADER_CHANGES_NAMED).map(change).join(", "))));
 }
 
-export const rates = ({ samples, now_ms }) => [["Messages in", "ok"], ["Messages out", "leader"], ["Failed writes", "bad"]].map(([title, tone], at) => {
+export const rates = now => [["Messages in", "ok"], ["Messages out", "leader"], ["Failed writes", "bad"]].map(([title, tone], at) => {
   const of = sample => sample.rates[at];
-  return chart({ title, unit: UNITS.rate, series: [{ name: title, missing: "–", tone: samples.some(of) ? tone : "plain", of }] }, samples, now_ms);
+  return chart({ title, unit: UNITS.rate, series: [{ name: title, missing: "–", tone: now.samples.some(of) ? tone : "plain", of }] }, now);
 });
 
-export function latency({ samples, now_ms }) {
+export function latency(now) {
   const series = [["median", "leader"], ["99th percentile", "candidate"]]
     .map(([name, tone], at) => ({ name, tone, missing: "no sends", of: ({ latency_us }) => latency_us[at] && latency_us[at] / 1000 }));
-  return chart({ title: "Send latency", detail: "from request to response", unit: UNITS.ms, series }, samples, now_ms);
+  return chart({ title: "Send latency", detail: "from request to response", unit: UNITS.ms, series }, now);
 }
 
-export function lag({ samples, now_ms, group }) {
+export function lag(now) {
+  const { samples, group } = now;
   const leader = group.members.find(member => member.name === group.leader);
   const series = [...new Set(samples.flatMap(sample => Object.keys(sample.lag_bytes)))].sort()
     .map((name, at) => ({ name, missing: name === leader?.label ? "leads now" : "unknown", tone: TONES[at % TONES.length], of: sample => sample.lag_bytes[name] }));
   const empty = group.members.length > 1 ? "The lag is not known yet." : "This group has no replicas.";
-  return chart({ title: "Replica lag", detail: "log bytes not stored yet", unit: UNITS.bytes, empty, series }, samples, now_ms);
+  return chart({ title: "Replica lag", detail: "log bytes not stored yet", unit: UNITS.bytes, empty, series }, now);
+}
+
+// Describes how a consumer group's lag has changed in the last minute.
+export function direction(trend, lag, { now_ms } = {}) {
+  const first = trend.find(({ at_ms }) => now_ms - at_ms < 61e3 && now_ms - at_ms > 1e3);
+  if (first?.lag == null) return null;
+  const [by, within] = [lag - first.lag, span(now_ms - first.at_ms)];
+  if (by === 0) return h("span.trend", `unchanged in ${within}`);
+  return h(`span.trend.toned.${by > 0 ? "warn" : "ok"}`, `${by > 0 ? "▲ up" : "▼ down"} ${number(Math.abs(by))} in ${within}`);
+}
+
+// Renders the lag of consumer groups. Their trends have the same sample times.
+export function consumerLag(now, groups, detail) {
+  const samples = (groups[0]?.trend ?? []).map(({ at_ms }, at) => ({ at_ms, at }));
+  const series = groups.map(({ name, lag, trend }, at) => ({
+    name, tone: TONES[at % TONES.length], of: sample => trend[sample.at]?.lag,
+    label: () => [link({ group: name }, name), " ", h("b", number(lag)), " ", direction(trend, lag, now)],
+  }));
+  return chart({ title: "Consumer lag", detail, unit: UNITS.messages, gap: TREND_GAP_MS, empty: "No consumer group is behind.", series }, now, samples);
 }

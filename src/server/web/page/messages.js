@@ -1,6 +1,6 @@
 // Renders the results of a search, and the message browser.
 
-import { bytes, count, date, facts, h, link, note, step } from "./parts.js";
+import { bytes, commandLine, copyable, count, date, facts, h, link, note, step } from "./parts.js";
 
 const PREVIEW_CHARS = 160;
 
@@ -11,6 +11,9 @@ function details(found, members) {
     "seen on nodes": members.filter(({ report }) => report?.applied_position > found.position).map(({ label }) => label).join(", "),
     "consumed or skipped by": groups(true),
     "not yet consumed by": groups(false),
+    "dead letter": found.is_waiting_letter
+      ? ["waiting", copyable(commandLine(members, "dead-letter resend", [found.topic.replace("%DLQ%", "")], ["--id", found.id]))]
+      : found.is_waiting_letter === false && "already resent or purged",
     retries: found.retries,
     keys: found.keys,
     tag: found.tag,
@@ -37,19 +40,24 @@ function jump({ topic, queue }, name, label, attributes) {
     h("input", { name, "aria-label": label, placeholder: label, required: "", ...attributes }), h("button", `Go to ${name}`));
 }
 
-export function queue({ rows, has_content, min, end, older, newer }, params, _, members) {
+// Renders a page of one queue, or of all queues of a topic.
+export function queue({ rows, has_content, messages, min, end, older, newer }, params, _, members) {
   const { topic, queue } = params;
-  const to = (text, isEnabled, offset) => step(text, { topic, queue }, isEnabled, { offset });
-  const cells = found => [h("b", found.offset), h("span", date(found.stored_ms)), h("small", bytes(found.body_bytes))];
+  const isAll = queue === "all";
+  const to = (text, isEnabled, start) => step(text, { topic, queue }, isEnabled, start);
+  const at = place => (isAll ? { from: place?.queue, offset: place?.offset } : { offset: place });
+  const cells = found => [h("b", isAll && `${found.queue} / `, found.offset), h("span", date(found.stored_ms)), h("small", bytes(found.body_bytes))];
+  const preview = found => h("code", found.is_waiting_letter === false && h("span.chip", "resent or purged"), found.body?.slice(0, PREVIEW_CHARS) ?? "compressed");
   const row = found => (has_content
-    ? h("details.message", h("summary.entry", cells(found), h("code", found.body?.slice(0, PREVIEW_CHARS) ?? "compressed")), details(found, members))
+    ? h("details.message", h("summary.entry", cells(found), preview(found)), details(found, members))
     : h("div.entry", cells(found)));
   return h("section",
-    h("h3", "Topic ", link({ topic }, topic), `, queue ${queue}`),
-    h("div.jumps", jump(params, "offset", "Offset", { inputmode: "numeric", pattern: "[0-9]{1,19}" }), jump(params, "time", "Time", { type: "datetime-local", step: 1 })),
+    h("h3", "Topic ", link({ topic }, topic), isAll ? ", all queues" : `, queue ${queue}`),
+    h("div.jumps", !isAll && jump(params, "offset", "Offset", { inputmode: "numeric", pattern: "[0-9]{1,19}" }), jump(params, "time", "Time", { type: "datetime-local", step: 1 })),
     !has_content && h("div.withheld", note("The content is hidden, because this page has no login. To browse it, enable authentication or set `webShowMessages=true`.")),
-    rows.length ? [h("div.entry.heads", ["Offset", "Stored", "Size", has_content && "Body"].map(text => h("small", text))), rows.map(row)]
-      : note(older ? "There is no message at or after this position." : "The queue holds no messages."),
-    h("div.pager", h("span.total", `First offset ${min}, next offset ${end}`),
-      h("nav", { "aria-label": "Pages" }, to("Oldest", older, min), to("Older", older, older), to("Newer", newer, newer), to("Newest", true))));
+    rows.length ? [h("div.entry.heads", [isAll ? "Queue / offset" : "Offset", "Stored", "Size", has_content && "Body"].map(text => h("small", text))), rows.map(row)]
+      : note(older ? "There is no message at or after this position." : `The ${isAll ? "topic" : "queue"} holds no messages.`),
+    h("div.pager", h("span.total", isAll ? `${count(messages, "message")}, in the order of storing` : `First offset ${min}, next offset ${end}`),
+      h("nav", { "aria-label": "Pages" }, to("Oldest", older, isAll ? { time: "1970-01-01" } : at(min)), to("Older", older, at(older)), to("Newer", newer, at(newer)), to("Newest", true))),
+    isAll && copyable(commandLine(members, "read", [topic], ["--follow"]), "Follow new messages in a terminal"));
 }

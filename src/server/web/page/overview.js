@@ -1,7 +1,7 @@
 // Renders the broker groups of the cluster, and the state of this node's group.
 
 import * as charts from "./charts.js";
-import { byId, count, h, link, note, number, prose, show, span, time } from "./parts.js";
+import { byId, commandLine, copyable, count, h, link, note, number, quoted, show, span, time } from "./parts.js";
 import * as pictures from "./pictures.js";
 
 export const STATES = { healthy: "✓ Healthy", degraded: "▲ Degraded", unavailable: "✕ Unavailable", unknown: "? Unknown" };
@@ -15,6 +15,7 @@ const REASONS = {
   flush_slave_timeout: "FLUSH_SLAVE_TIMEOUT",
 };
 const RECENT_MS = 60e3;
+const [ROWS_UNFOLDED, GROUPS_CHARTED] = [6, 3];
 
 // The latest response about the drill.
 let lastDrill;
@@ -53,7 +54,7 @@ function groupCard(summary) {
   const member = ({ name, broker_id, address, leads, role }) => {
     const [leader, other] = master_slave ? ["master", "slave"] : ["leader", role];
     return h("li", h(`i.dot.${leads ? "leader" : role ? "follower" : "bad"}`),
-      h("span", master_slave ? `brokerId ${broker_id ?? "unknown"}` : name, " ", leads ? leader : role === "leader" ? `former ${leader}` : role ? other : "unreachable"),
+      h("span", master_slave ? `brokerId ${broker_id ?? "–"}` : name, " ", leads ? leader : role === "leader" ? `former ${leader}` : role ? other : "unreachable"),
       h("small", address));
   };
   return h(`div.card.${state}`,
@@ -77,15 +78,30 @@ export function drawCluster(own, listing) {
 
 export function drawOverview(now) {
   const { members, health, leader, seen_from } = now.group;
-  show("nodes", pictures.nodes(now.group));
   show("refusals", refusals(members, health));
   show("rates", charts.rates(now));
   show("latency", charts.latency(now));
   show("lag", charts.lag(now));
   show("changes", changes(now));
   const { report } = members.find(member => member.name === (leader ?? seen_from));
+  show("nodes", pictures.nodes(now.group), report.placement && note(report.placement));
+  show("dead", deadLetters(report, members));
   show("outages", outages(report.outages));
-  show("audit", report.setting_changes.length ? h("ol.records", report.setting_changes.toReversed().map(line => h("li", line))) : note("No durability setting has changed."));
+  show("audit", report.setting_changes.length ? folded("ol.records", report.setting_changes.toReversed().map(line => h("li", line))) : note("No durability setting has changed."));
+}
+
+// Renders the first rows of a list, and the others on request.
+function folded(list, rows) {
+  const older = rows.slice(ROWS_UNFOLDED);
+  return [h(list, rows.slice(0, ROWS_UNFOLDED)), older.length > 0 && h("details.more", h("summary", `${older.length} older`), h(list, older))];
+}
+
+function deadLetters({ dead_letters, dead_letter_groups }, members) {
+  if (!dead_letters) return note("None waiting.");
+  return [
+    h("p", h("b.bad.toned", count(dead_letters, "dead letter")), " in ", link({ view: "groups", sort: "dead" }, count(dead_letter_groups, "consumer group"))),
+    copyable(commandLine(members, "dead-letter list")),
+  ];
 }
 
 function outages(known) {
@@ -100,7 +116,7 @@ function changes({ now_ms, changes, group }) {
   const starts = group.members.filter(member => member.report).map(({ label, report }) => [report.started_ms, "plain", `${label} started`]);
   const all = [...changes.map(({ at_ms, health }) => [at_ms, health.state, health.summary]), ...starts].sort(([a], [b]) => b - a);
   const when = ms => (now_ms - ms > 86400e3 ? `${span(now_ms - ms)} ago` : time(ms));
-  return h("ol", all.map(([ms, tone, text]) => h("li", h("small", when(ms)), h(`i.dot.${tone}`), text)));
+  return folded("ol", all.map(([ms, tone, text]) => h("li", h("small", when(ms)), h(`i.dot.${tone}`), text)));
 }
 
 function refusals(members, health) {
@@ -116,8 +132,11 @@ function refusals(members, health) {
   });
 }
 
-export function drawWorst({ rows: [first] }) {
-  show("worst", first?.lag > 0 ? h("p", link({ group: first.name }, h("b", first.name)), ` is ${count(first.lag, "message")} behind`) : note("No consumer group is behind."));
+// Renders the consumer groups with the largest lag. `listing` has their rows, or the field `error`.
+export function drawWorst(now, { rows, error }) {
+  const behind = rows?.filter(({ lag, trend }) => lag > 0 || trend.some(point => point.lag > 0)).slice(0, GROUPS_CHARTED);
+  show("worst", behind ? charts.consumerLag(now, behind, "unconsumed messages, largest first")
+    : h("section.graph", h("h2", "Consumer lag"), note(error ? `Unknown: ${error}` : "Loading …")));
 }
 
 export const drillStamp = () => lastDrill?.stamp ?? "";
@@ -130,7 +149,7 @@ export function drawDrill(answer, chosen) {
   show("drills", drills.map(drill => h("option", `${drill.name}: ${drill.verdict}`)));
   byId("drills").selectedIndex = drills[chosen] ? chosen : report?.focus ?? 0;
   byId("drills").hidden = drills.length < 2;
-  const none = problem ? `The report in ${dir} cannot be read: ${problem}`
-    : `None yet. \`quorumlog drill leader-kill --out ${dir}\` kills the leader of a temporary group; its timeline appears here.`;
-  show("drill", drills.length ? pictures.drill(report, drills[byId("drills").selectedIndex]) : note(none));
+  const none = problem ? note(`The report in ${dir} cannot be read: ${problem}`)
+    : copyable(`quorumlog drill leader-kill --out ${quoted(dir)}`, "None yet. This command kills the leader of a temporary group, and its timeline appears here.");
+  show("drill", drills.length ? pictures.drill(report, drills[byId("drills").selectedIndex]) : none);
 }

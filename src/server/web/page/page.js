@@ -2,7 +2,7 @@
 
 import * as messages from "./messages.js";
 import { STATES, drawCluster, drawDrill, drawOverview, drawWorst, drillStamp, pageOf, pageOfGroup } from "./overview.js";
-import { byId, h, note, prose, show, time, urlOf } from "./parts.js";
+import { byId, commandLine, copyable, h, note, prose, quoted, show, time, urlOf } from "./parts.js";
 import { ownLabel } from "./pictures.js";
 import * as tables from "./tables.js";
 
@@ -18,8 +18,9 @@ const VIEWS = [
 ];
 const TABS = { "": "Overview", topics: "Topics", groups: "Consumer groups" };
 
-// The URL's parameters and their view, and the latest responses about this and the other groups.
-let params, view, last, listing = {};
+// The URL's parameters and their view, and the latest responses about this broker group, the other
+// broker groups and the consumer groups.
+let params, view, last, listing = {}, consumers = {};
 const ownName = () => (last ? ownLabel(last.group) : "this node");
 
 function withTime({ time, ...rest }) {
@@ -51,7 +52,14 @@ async function every(ms, ask) {
   }
 }
 
-const banner = (tone, word, first, ...more) => h(`div.banner.${tone}`, h("strong", word), h("div", h("p", first), h("p", more)));
+const banner = (tone, word, first, ...more) => h(`div.banner.${tone}`, h("strong", word), h("div", h("p", first), h("div", more)));
+
+// Offers the routine commands of an advice. Commands that accept a loss of messages, such as `recover`
+// and `promote --alone`, stay in the text beside their conditions.
+const commandsIn = ({ health: { advice }, members }) => [
+  [...advice.matchAll(/`quorumlog promote (?!--)([^`]+)`/g)].map(([, file]) => copyable(`quorumlog promote ${quoted(file)}`)),
+  [...advice.matchAll(/`quorumlog maintenance end (\S+)`/g)].map(([, node]) => copyable(commandLine(members, "maintenance end", [node]))),
+];
 
 function drawNow(now) {
   last = now;
@@ -62,10 +70,11 @@ function drawNow(now) {
   document.title = [STATES[health.state], group, ...troubled].join(" · ");
   show("title", h("h1", `Broker ${group}`), note(`cluster ${cluster} · mode ${mode} · ${time(now.now_ms)}, reported by ${ownName()}`));
   const summary = others.length ? `${group}: ${health.summary}` : health.summary.replace(/^[wt]/, letter => letter.toUpperCase());
-  show("health", (!view || health.state !== "healthy") && banner(health.state, STATES[health.state], summary, prose(health.advice)));
+  show("health", (!view || health.state !== "healthy") && banner(health.state, STATES[health.state], summary, prose(health.advice), commandsIn(now.group)));
   if (view) return drawScope();
   drawCluster(now.group, listing);
   drawOverview(now);
+  drawWorst(now, consumers);
 }
 
 // States that a view covers one broker group, and links to the same view in the other groups.
@@ -94,10 +103,15 @@ function drawListing(answer) {
   redraw();
 }
 
+function drawConsumers(answer) {
+  consumers = answer;
+  redraw();
+}
+
 function drawView(answer) {
   show("problem");
   byId("view").classList.remove("outdated");
-  show("view", view.draw(answer, params, ownName(), last?.group.members ?? []));
+  show("view", view.draw(answer, params, ownName(), last?.group.members ?? [], last));
   const filter = byId("filter");
   if (filter && filter !== document.activeElement) filter.value = params.q ?? "";
 }
@@ -110,7 +124,7 @@ function drawProblem(error) {
 const askNow = fetcher(() => ["now"], drawNow, drawUnreachable);
 const askCluster = fetcher(() => ["cluster"], drawListing, error => drawListing({ error: error.message }));
 const askView = fetcher(() => view && [view.path, view.query?.(params) ?? params], drawView, drawProblem);
-const askWorst = fetcher(() => !view && ["groups"], drawWorst, error => show("worst", note(`Unknown: ${error.message}`)));
+const askWorst = fetcher(() => !view && ["groups"], drawConsumers, error => drawConsumers({ error: error.message }));
 const askDrill = fetcher(() => !view && ["drill", { q: drillStamp() }], answer => drawDrill(answer, params.drill),
   error => show("drill", note(`The report cannot be shown: ${error.message}`)));
 
@@ -152,6 +166,12 @@ addEventListener("click", event => {
   if (event.ctrlKey || event.metaKey || event.shiftKey || event.altKey) return;
   event.preventDefault();
   go(target.href);
+});
+// Browsers offer `navigator.clipboard` only over HTTPS and on localhost.
+addEventListener("click", ({ target }) => {
+  if (!target.matches(".copy")) return;
+  getSelection().selectAllChildren(target.previousSibling);
+  target.textContent = document.execCommand("copy") ? "Copied" : "Selected";
 });
 addEventListener("submit", event => {
   event.preventDefault();

@@ -22,12 +22,18 @@ export function show(id, ...children) {
   patch(byId(id), h("div", children));
 }
 
+// Compares two nodes without their children. A list that the visitor has unfolded stays open.
+function isSameShell(old, wanted) {
+  if (old.open && wanted.matches?.("details.more")) wanted.open = true;
+  return old.cloneNode().isEqualNode(wanted.cloneNode());
+}
+
 function patch(shown, wanted) {
   const children = [...wanted.childNodes];
   children.forEach((child, at) => {
     const old = shown.childNodes[at];
     if (!old) shown.append(child);
-    else if (old.cloneNode().isEqualNode(child.cloneNode())) patch(old, child);
+    else if (isSameShell(old, child)) patch(old, child);
     else old.replaceWith(child);
   });
   while (shown.childNodes.length > children.length) shown.lastChild.remove();
@@ -51,6 +57,22 @@ export function span(ms) {
 // Renders text between backticks as code.
 export const prose = text => text.split("`").map((part, at) => (at % 2 ? h("code", part) : part));
 export const note = text => h("p.note", prose(text));
+
+// Quotes a word for a POSIX shell. Names of topics and groups may contain "|".
+export const quoted = word => (/^[\w%@+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
+
+// Renders a command line with a button that copies it. The page never runs a command.
+export const copyable = (line, purpose) => h("div.command", purpose && h("small", purpose),
+  h("code", line.split(/(?<= )(--[a-z]{1,12})/).map((part, at) => (at % 2 ? h("span.flag", part) : part))), h("button.copy", { type: "button" }, "Copy"));
+
+// Returns a command line that acts only on this broker group. Clients choose the `names`, so a name
+// must never be read as an option.
+export function commandLine(members, words, names = [], options = []) {
+  const flags = [...options, "--broker", members.find(member => member.report)?.report.address ?? "HOST:PORT"];
+  const rest = names.some(name => name.startsWith("-")) ? [...flags, "--", ...names] : [...names, ...flags];
+  return `quorumlog ${words} ${rest.map(quoted).join(" ")}`;
+}
+
 export const meter = (share, tone) => h(`svg.meter.${tone}`, { "aria-hidden": true }, h("rect", { width: `${100 * Math.max(0, share)}%`, height: "100%" }));
 
 // Renders a definition list, omitting rows without a value.

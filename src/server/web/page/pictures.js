@@ -12,11 +12,13 @@ export function nodes(group) {
 
 export const ownLabel = group => group.members.find(member => member.name === group.seen_from).label;
 
-function node({ name, broker_id, address, report }, group) {
+function node({ name, broker_id, address, report, in_maintenance }, group) {
+  const isPreferred = group.members.some(member => member.report?.preferred_leaders?.includes(name));
   const masterSlave = group.members.some(member => member.report?.master_slave);
-  const title = masterSlave ? `brokerId ${broker_id ?? "unknown"}` : name;
+  const title = masterSlave ? `brokerId ${broker_id ?? "–"}` : name;
   const card = (tone, role, ...more) =>
-    h(`div.node.${tone}`, { id: name }, h("div.head", h("h3", title), h("span.chip", role)), note(address ?? "address unknown yet"), more);
+    h(`div.node.${tone}`, { id: name }, h("div.head", h("h3", title), h("span.chip", role)),
+      h("p.note", address ?? "address unknown yet", isPreferred && " · preferred leader", in_maintenance && [" · ", h("b.warn.toned", "in maintenance")]), more);
   if (!report) return card("bad", "unreachable", note(`The node is down, or ${ownLabel(group)} cannot reach it.`));
   const leads = name === group.leader;
   const used = 1 - report.disk_free / report.disk_bytes;
@@ -35,9 +37,10 @@ function node({ name, broker_id, address, report }, group) {
 
 function edge(member, leader) {
   const replica = leader.replicas.find(replica => replica.name === member.name) ?? {};
-  const tone = replica.in_sync ? "ok" : member.report ? "warn" : "bad";
+  const tone = replica.in_sync && member.report ? "ok" : replica.in_sync || member.report ? "warn" : "bad";
   const seconds = replica.lag_seconds >= 1 ? `, ${span(1000 * replica.lag_seconds)}` : "";
-  const lag = replica.lag_bytes == null ? "lag unknown"
+  // The last confirmation of an unreachable replica says nothing about its present state.
+  const lag = replica.lag_bytes == null || (!member.report && replica.lag_bytes === 0) ? "lag unknown"
     : replica.lag_bytes === 0 ? "no lag"
     : `${bytes(replica.lag_bytes)}${seconds} ${replica.in_sync ? "in flight" : "behind"}`;
   return h(`div.edge.${tone}`, h("b", replica.in_sync ? "in sync" : "not in sync"), h("i"), h("small", lag));

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use super::{PATIENCE, TOPIC, route_at};
 use crate::common::prelude::*;
 
-fn single(cluster: &str, name: &str) -> String {
+pub(super) fn single(cluster: &str, name: &str) -> String {
     format!(
         "brokerClusterName={cluster}\nbrokerName={name}\nbrokerIP1=127.0.0.1\nlistenPort=LISTEN\n\
          vipChannelEnabled=false\nmetricsExporterType=DISABLE\nstorePathRootDir=STORE"
@@ -25,7 +25,7 @@ async fn names(server: SocketAddr) -> Option<Vec<String>> {
     Some(brokers.into_iter().map(|data| data.broker_name).collect())
 }
 
-async fn until_routed(server: SocketAddr, wanted: &[&str]) {
+pub(super) async fn until_routed(server: SocketAddr, wanted: &[&str]) {
     until(&format!("the route has {wanted:?}"), async || {
         names(server).await.is_some_and(|names| names == wanted)
     })
@@ -73,7 +73,7 @@ async fn a_built_in_name_server_rejects_another_group_with_its_own_broker_name()
     naming.call(registration(&member)).await.unwrap();
 }
 
-async fn two_clusters() -> Pair {
+pub(super) async fn two_clusters() -> Pair {
     let brokers = Pair::of_files(vec![single("A", "a"), single("B", "b")]).await;
     for at in 0..2 {
         create_topic(&brokers, at).await;

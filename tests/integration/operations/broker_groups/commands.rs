@@ -71,6 +71,7 @@ async fn query_searches_every_group_and_is_unknown_while_a_group_is_lost() {
         .run("query in-a", 0, &["stored: topic t", "unknown: b: "])
         .await;
     for (words, status, expected) in [
+        ("topic delete t --yes", UNKNOWN, "--broker-name"),
         ("topic show t", UNKNOWN, "at least 1 message"),
         ("topic show other", UNKNOWN, "groups that responded"),
         ("read t --group g", UNKNOWN, "lag of group g is unknown"),
@@ -112,9 +113,9 @@ async fn commands_work_while_one_group_has_no_master() {
         ("send t three --broker-name b", "/offset", json!([1])),
         ("read t", "/body", json!(["one", "two", "three"])),
         ("read t --group g", "/broker", json!(["a", "b"])),
-        ("group reset g --to earliest", "/lag", json!([1, 2])),
+        ("group reset g --to earliest -y", "/lag", json!([1, 2])),
         ("topic create u", "/queues", json!([4])),
-        ("topic delete u", "/brokers", json!([["a", "b"]])),
+        ("topic delete u -y", "/brokers", json!([["a", "b"]])),
     ] {
         assert_eq!(shell.json(words, 0, pointer).await, expected, "{words}");
     }
@@ -214,7 +215,7 @@ async fn the_cluster_command_starts_several_groups_and_bench_loads_all_of_them()
     }
     let shell = Shell::of(servers[1]);
     shell
-        .run("bench produce --warm-up 0 --duration 3", 0, &[])
+        .run("bench produce --warm-up 0 --duration 3s", 0, &[])
         .await;
     for name in ["RaftNode00", "RaftNode01"] {
         let show = format!("topic show BenchTopic --broker-name {name}");
@@ -252,7 +253,7 @@ async fn commands_work_with_a_group_address() {
     assert!(!text.contains(&balancer), "{text}");
     shell
         .run(
-            "bench produce --warm-up 0 --duration 3 --json",
+            "bench produce --warm-up 0 --duration 3s --json",
             0,
             &[&balancer],
         )

@@ -86,7 +86,7 @@ async fn a_cluster_is_set_up_and_a_group_is_added_drained_and_removed() {
         .run(command("orders --broker-name"), 0, &["on broker-c"])
         .await;
     shell
-        .run("user delete shop", 0, &["on broker-a, broker-b\n"])
+        .run("user delete shop -y", 0, &["on broker-a, broker-b\n"])
         .await;
     for words in [
         "send orders one two",

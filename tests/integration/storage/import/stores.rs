@@ -65,7 +65,14 @@ async fn import_and_serve(name: &str, options: &str, chosen: &str) {
     cluster.kill(&[1]);
     let leader = cluster.leader().await;
     let mut commit = quorumlog();
-    commit.args(["transaction", "commit", "Deciders", "--all", "--broker"]);
+    commit.args([
+        "transaction",
+        "commit",
+        "Deciders",
+        "--all",
+        "-y",
+        "--broker",
+    ]);
     commit.arg(cluster.address(leader).to_string());
     commit.finish().into_result().unwrap();
     for half in list(&expected["pending"]["halves"]) {

@@ -1,0 +1,17 @@
+//! The simulated worlds. Each world derives a plan from the seed, runs it, and checks invariants.
+//!
+//! - [`raft`]: one group under faults of processes, disks, clocks and the network.
+//! - [`master_slave`]: a master, its slaves, name servers and an operator.
+//! - [`delivery`]: timers, transactions, retries and POP.
+//! - [`writes`]: pipelined writes under lost responses and late packets.
+//! - [`forks`]: volumes that are wiped or rolled back, and then return.
+//! - [`links`]: one-way links, name lookups and leadership transfers.
+//! - [`groups`]: two groups, their name servers, and the consumers behind a group address.
+
+pub mod delivery;
+pub mod forks;
+pub mod groups;
+pub mod links;
+pub mod master_slave;
+pub mod raft;
+pub mod writes;

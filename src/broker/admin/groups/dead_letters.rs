@@ -1,0 +1,225 @@
+//! Admin requests that list, resend and purge the dead letters of a consumer group.
+//!
+//! A resend or a purge names each dead letter by its queue offset. Offsets are never reused, so the
+//! request cannot affect a dead letter that arrived after the listing. A resend is one requeue
+//! operation for each dead letter: apply stores the copy and ends the wait in one step, and only if
+//! the dead letter is still waiting. Both requests are therefore safe to repeat.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::resend_rules::{self as rules, Obstacle, Readers};
+use crate::api::{Cause, Refusal};
+use crate::broker::admin::Admin;
+use crate::broker::context::Proposing;
+use crate::broker::context::errors::unreadable;
+use crate::broker::context::system_properties::reserved_value;
+use crate::broker::pending::delivery::{PIPELINE, deliver_by};
+use crate::cluster::endpoint::{Endpoint, admin};
+use crate::cluster::request::Request;
+use crate::cluster::write::{Change, Messages, Write};
+use crate::protocol::body::dead_letters::{BATCH_MAX, Letter, Page, Settled};
+use crate::protocol::body::json;
+use crate::protocol::codes::response;
+use crate::protocol::frame::Reply;
+use crate::protocol::message::{Record, offset_message_id, property};
+use crate::protocol::names;
+use crate::protocol::permission::PERM_READ;
+use crate::store::Command;
+use crate::store::format::pop::{Expected, Requeue};
+
+pub(in crate::broker::admin) const ENDPOINTS: &[Endpoint<Admin>] = &[
+    admin!(LIST_DEAD_LETTERS => read async list, Observer(list_dead_letters), FreshOrLastKnown),
+    admin!(RESEND_DEAD_LETTERS => action resend, Admin(resend_dead_letters)),
+    admin!(PURGE_DEAD_LETTERS => action purge, Admin(purge_dead_letters)),
+];
+
+/// The consumer group of a request.
+struct Group<'a> {
+    node: &'a Admin,
+    request: &'a Request,
+    name: &'a str,
+    /// Whether the group consumes in order, and the request does not waive that order.
+    keeps_order: bool,
+    /// See [`Readers::subscribes`].
+    subscribes: Option<bool>,
+}
+
+/// Lists a group's dead letters from `firstOffset` on, or counts those of all groups.
+async fn list(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+    let (ext, reply) = (&request.frame().header.ext, Reply::new(response::SUCCESS));
+    if ext.text("group").is_none() {
+        let counts = node.blocking(|store| json(&BTreeMap::from_iter(store.dead_letter_counts())));
+        return Ok(reply.with_body(counts.await?));
+    }
+    let group = Group::of(node, request)?;
+    let first = ext.i64("firstOffset")?.unwrap_or(0);
+    let offsets = node.store.dead_letters(group.name, first, BATCH_MAX);
+    let messages = group.read(offsets).await?;
+    let bounds = node.store.queue_bounds(&names::dlq_topic(group.name), 0);
+    Ok(reply.with_body(json(&Page {
+        exists: node.store.has_group(group.name),
+        waiting: node.store.dead_letter_count(group.name),
+        end: bounds.map_or(0, |(_, end)| end),
+        letters: messages
+            .iter()
+            .map(|message| group.describe(message))
+            .collect(),
+    })))
+}
+
+/// Resends the requested dead letters, as far as they fit into one batch.
+async fn resend(node: &Proposing<Admin>, request: &Request) -> Result<Reply, Refusal> {
+    let group = Group::of(node, request)?;
+    let offsets = group.requested()?;
+    let messages = group.read(offsets.clone()).await?;
+    let writes: Result<Vec<_>, _> = messages
+        .iter()
+        .map(|message| group.requeue(message))
+        .collect();
+    let writes = writes.map_err(|why| Cause::Failed.refusal(format!("cannot resend: {why}")))?;
+    let count = deliver_by(node, writes, request.deadline).await?;
+    Ok(group.settled("resent", count, offsets))
+}
+
+async fn purge(node: &Proposing<Admin>, request: &Request) -> Result<Reply, Refusal> {
+    let group = Group::of(node, request)?;
+    let offsets = group.requested()?;
+    let command = Command::PurgeDeadLetters {
+        group: group.name.to_string(),
+        offsets: offsets.clone(),
+    };
+    let is_applied =
+        !offsets.is_empty() && deliver_by(node, vec![command.into()], request.deadline).await? > 0;
+    let count = if is_applied { offsets.len() } else { 0 };
+    Ok(group.settled("purged", count, offsets))
+}
+
+fn origin_of<'a>(record: &Record<'a>) -> Option<&'a str> {
+    reserved_value(record.properties(), property::RETRY_TOPIC)
+}
+
+impl<'a> Group<'a> {
+    fn of(node: &'a Admin, request: &'a Request) -> Result<Group<'a>, Refusal> {
+        let ext = &request.frame().header.ext;
+        let name = ext.required("group")?;
+        let is_orderly = node.store.group(name).is_some_and(|group| group.orderly)
+            || node.store.holds_locks(name, node.log_time_ms());
+        let consumers = node.clients.registry().consumer(name);
+        Ok(Group {
+            node,
+            request,
+            name,
+            keeps_order: is_orderly && ext.bool("outOfOrder")? != Some(true),
+            subscribes: consumers.as_ref().and_then(rules::subscribes_to_retries),
+        })
+    }
+
+    /// Returns the waiting dead letters among those in the field `offsets`, in ascending order.
+    fn requested(&self) -> Result<Vec<i64>, Refusal> {
+        let parts = self
+            .request
+            .frame()
+            .header
+            .ext
+            .required("offsets")?
+            .split(',');
+        let parse = |(index, part): (usize, &str)| part.parse().ok().filter(|_| index < BATCH_MAX);
+        let offsets: Option<BTreeSet<i64>> = parts.enumerate().map(parse).collect();
+        offsets.map(|offsets| self.waiting(offsets)).ok_or_else(|| {
+            let remark = format!("offsets must be 1 to {BATCH_MAX} numbers, separated by commas");
+            Cause::InvalidParameter.refusal(remark)
+        })
+    }
+
+    fn waiting(&self, offsets: impl IntoIterator<Item = i64>) -> Vec<i64> {
+        let is_waiting = |offset: &i64| self.node.store.is_dead_letter(self.name, *offset);
+        offsets.into_iter().filter(is_waiting).collect()
+    }
+
+    /// Reads the dead letters at a prefix of `offsets`, which is empty only if `offsets` is.
+    async fn read(&self, offsets: Vec<i64>) -> Result<Vec<Bytes>, Refusal> {
+        if offsets.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (store, host) = (self.node.store.clone(), self.node.address());
+        let topic = names::dlq_topic(self.name);
+        let read = move || store.messages_at_offsets(&topic, 0, &offsets, PIPELINE.bytes_max, host);
+        let messages = self.node.disk_reads.run(self.request, read).await?;
+        let messages = messages.map_err(unreadable)?;
+        if messages.is_empty() {
+            return Err(Refusal::Busy(
+                "dead letters were deleted concurrently: retry".into(),
+            ));
+        }
+        Ok(messages)
+    }
+
+    fn describe(&self, message: &Bytes) -> Letter {
+        let record = Record::stored(message);
+        let (hot, position) = (record.properties().hot(), record.physical_offset() as u64);
+        let offset_id = || offset_message_id(record.store_host(), position);
+        Letter {
+            offset: record.queue_offset(),
+            position,
+            id: hot.unique_key.map_or_else(offset_id, String::from),
+            topic: origin_of(&record).map(String::from),
+            keys: hot.keys.map(String::from),
+            tag: hot.tags.map(String::from),
+            stored_ms: record.store_ms(),
+            obstacle: self.destination(&record).err().map(|why| why.to_string()),
+        }
+    }
+
+    /// Returns the topic through which the group receives a dead letter again.
+    fn destination(&self, record: &Record<'_>) -> Result<String, Obstacle> {
+        let (store, name) = (&self.node.store, self.name);
+        if !store.has_group(name) {
+            return Err(Obstacle::NoGroup);
+        }
+        let origin = origin_of(record).ok_or(Obstacle::NoOrigin)?;
+        let retry_offset = store.consumer_offset(name, &names::retry_topic(name), 0);
+        let readers = Readers {
+            consumption: store.consumption(name, origin),
+            subscribes: self.subscribes,
+            has_retry_offset: retry_offset.is_some(),
+        };
+        let topic = rules::retry_topic(name, origin, readers).ok_or(Obstacle::NoReader)?;
+        match store.topic(&topic) {
+            Some(config) if config.read_queues == 0 || config.perm & PERM_READ == 0 => {
+                Err(Obstacle::Unreadable(topic))
+            }
+            _ if self.keeps_order => Err(Obstacle::Orderly),
+            _ => Ok(topic),
+        }
+    }
+
+    /// Builds the operation that replaces a dead letter with a copy that has not failed yet.
+    fn requeue(&self, message: &Bytes) -> Result<Write, Obstacle> {
+        let record = Record::stored(message);
+        let topic = self.destination(&record)?;
+        let properties = rules::fresh_properties(record.properties());
+        let mut copy = Messages::copy_of(message, &topic, 0, properties, self.node.wall_time_ms());
+        copy.common.reconsume_times = 0;
+        copy.common.prepared_transaction_offset = 0;
+        let from = Requeue {
+            group: self.name.to_string(),
+            topic: record.topic().to_string(),
+            queue: 0,
+            offset: record.queue_offset(),
+            expected: Expected::DeadLetter,
+        };
+        Ok(Change::Requeue(Box::new(from), copy).into())
+    }
+
+    /// Logs that `count` of the dead letters at `offsets` have left, and builds the response.
+    fn settled(&self, verb: &str, count: usize, offsets: Vec<i64>) -> Reply {
+        if count > 0 {
+            let (group, caller) = (self.name, self.request.caller.address);
+            tracing::info!(group, count, %caller, "an admin request {verb} dead letters");
+        }
+        let remaining = self.waiting(offsets);
+        Reply::new(response::SUCCESS).with_body(json(&Settled { count, remaining }))
+    }
+}

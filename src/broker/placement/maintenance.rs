@@ -1,0 +1,36 @@
+//! The request that begins or ends the maintenance of a node.
+
+use super::Placing;
+use crate::api::{Cause, Refusal};
+use crate::cluster::endpoint::{Endpoint, Prepared, admin};
+use crate::cluster::request::Request;
+use crate::config::node_id;
+use crate::store::{Command, PlacementChange};
+
+pub(super) const ENDPOINTS: &[Endpoint<Placing>] =
+    &[admin!(SET_MAINTENANCE => write prepare, Admin(update_cluster))];
+
+fn prepare(node: &Placing, request: &Request) -> Result<Prepared, Refusal> {
+    let ext = &request.frame().header.ext;
+    let invalid = |why: &'static str| Err(Cause::InvalidParameter.refusal(why));
+    let (Some(id), Ok(Some(begins))) = (ext.text("node").and_then(node_id), ext.bool("begins"))
+    else {
+        return invalid(
+            "the field node must be an id such as n0, and begins must be true or false",
+        );
+    };
+    let view = node.cluster.group.view().borrow().clone();
+    let change = if !begins {
+        PlacementChange::EndMaintenance
+    } else if !view.members.contains(&id) {
+        return invalid("the node is not a member of the group. Check `quorumlog status`");
+    } else if view.voters == [id] {
+        return invalid(
+            "writes fail without this broker. Promote a slave first \
+             (docs/runbooks.md#promote-a-slave)",
+        );
+    } else {
+        PlacementChange::BeginMaintenance(view.voters)
+    };
+    Ok(Command::Place(id, change).into())
+}

@@ -1,0 +1,229 @@
+//! The decisions of leader placement and maintenance, as pure functions.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorumlog_raft::{NodeId, NodeName};
+
+use crate::broker::status::health::{self, Member, NodeReport};
+use crate::config::node_id;
+
+/// The time for which a preferred leader must have been able to lead.
+const STABLE_FOR: Duration = Duration::from_secs(10);
+/// The time in ms until every client has refreshed its routes, which clients do every 30 s.
+const ROUTES_KNOWN_AFTER_MS: u64 = 35_000;
+
+/// The reason why the group cannot rely on a node. The message follows the node's name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Obstacle {
+    /// The node is a learner, or no member.
+    #[error("is not a voter")]
+    NotVoter,
+    /// The node may be stopped at any time.
+    #[error("is in maintenance")]
+    Maintenance,
+    /// The node has returned no report.
+    #[error("is unreachable")]
+    Unreachable,
+    /// The node refuses messages.
+    #[error("has a full disk")]
+    DiskFull,
+    /// The node needs the other nodes to restore its log.
+    #[error("is repairing or resyncing its log")]
+    Repairing,
+    /// The node has not stored or not applied the log.
+    #[error("is behind")]
+    Behind,
+    /// A link to or from the node is missing.
+    #[error("lacks a connection with another node")]
+    MissingLink,
+    /// The node has been able to lead only briefly.
+    #[error("has been in sync for less than {} s", STABLE_FOR.as_secs())]
+    Recent,
+    /// The back-off of the previous transfer has not ended.
+    #[error("has recently lost the leadership or failed to take it, so the next attempt waits")]
+    BackOff,
+}
+
+/// Two voters have different lists of preferred leaders.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("preferredLeaderId is {0} on one voter and {1} on another. Set the same value on all")]
+pub(super) struct Conflict(String, String);
+
+/// The obstacle of each node that should lead rather than the leader.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", .0.join("; "))]
+pub(super) struct Blocked(Vec<String>);
+
+/// Returns the preferred leaders on which `lists` agree. The list `-` states no preference.
+pub(super) fn preference(lists: impl IntoIterator<Item = String>) -> Result<Vec<NodeId>, Conflict> {
+    let mut lists: BTreeSet<String> = lists.into_iter().filter(|list| list != "-").collect();
+    let list = lists.pop_first().unwrap_or_default();
+    match lists.pop_first() {
+        Some(other) => Err(Conflict(list, other)),
+        None => Ok(list.split(';').map(str::trim).filter_map(node_id).collect()),
+    }
+}
+
+/// Returns the nodes that should lead rather than `leader`, best first.
+pub fn better_leaders(
+    leader: NodeId,
+    is_leaving: bool,
+    preferred: &[NodeId],
+    voters: &[NodeId],
+) -> Vec<NodeId> {
+    let is_other = |node: &NodeId| *node != leader;
+    if is_leaving {
+        let rest = voters.iter().filter(|voter| !preferred.contains(voter));
+        preferred
+            .iter()
+            .chain(rest)
+            .copied()
+            .filter(is_other)
+            .collect()
+    } else {
+        preferred.iter().copied().take_while(is_other).collect()
+    }
+}
+
+/// A node that should lead rather than the leader.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Candidate {
+    pub node: NodeId,
+    /// The time for which the node has been able to lead without interruption.
+    pub able_for: Result<Duration, Obstacle>,
+    pub backs_off: bool,
+}
+
+/// Returns the first candidate that may take the leadership now, or `None` if there is no
+/// candidate. A leader that `is_leaving` does not wait for a candidate to prove stable.
+pub(super) fn choose(
+    candidates: &[Candidate],
+    is_leaving: bool,
+) -> Result<Option<NodeId>, Blocked> {
+    let mut obstacles = Vec::new();
+    for candidate in candidates {
+        let obstacle = match candidate.able_for {
+            Err(obstacle) => obstacle,
+            Ok(_) if candidate.backs_off => Obstacle::BackOff,
+            Ok(time) if time < STABLE_FOR && !is_leaving => Obstacle::Recent,
+            Ok(_) => return Ok(Some(candidate.node)),
+        };
+        obstacles.push(format!("{} {obstacle}", NodeName(candidate.node)));
+    }
+    obstacles
+        .is_empty()
+        .then_some(None)
+        .ok_or(Blocked(obstacles))
+}
+
+fn is_repairing(report: &NodeReport) -> bool {
+    report.needs_resync || report.damaged_segments > 0
+}
+
+/// Returns the report of a member that stores the writes of `leader`, and will continue to.
+fn reliable<'a>(member: &'a Member, leader: &NodeReport) -> Result<&'a NodeReport, Obstacle> {
+    let mut replicas = leader.replicas.iter();
+    let is_in_sync = member.name == leader.name
+        || replicas.any(|replica| replica.name == member.name && replica.in_sync);
+    match &member.report {
+        _ if member.in_maintenance => Err(Obstacle::Maintenance),
+        None => Err(Obstacle::Unreachable),
+        Some(report) if report.disk_full => Err(Obstacle::DiskFull),
+        Some(report) if is_repairing(report) => Err(Obstacle::Repairing),
+        Some(report) if !is_in_sync || !report.ready => Err(Obstacle::Behind),
+        Some(report) if member.name != leader.name && !report.reaches.contains(&leader.name) => {
+            Err(Obstacle::MissingLink)
+        }
+        Some(report) => Ok(report),
+    }
+}
+
+/// Returns the report of `member` if it would serve the group as well as `leader` does. It must
+/// have every link with a voter that the leader has.
+///
+/// # Errors
+///
+/// Returns the first obstacle.
+pub fn can_lead<'a>(
+    member: &'a Member,
+    leader: &NodeReport,
+    members: &[Member],
+) -> Result<&'a NodeReport, Obstacle> {
+    if !member.votes {
+        return Err(Obstacle::NotVoter);
+    }
+    let report = reliable(member, leader)?;
+    let loses_link = |Member { name, .. }: &Member| {
+        (leader.reaches.contains(name) && !report.reaches.contains(name))
+            || (leader.callers.contains(name) && !report.callers.contains(name))
+    };
+    let mut others = members
+        .iter()
+        .filter(|other| other.votes && other.name != member.name);
+    if others.any(loses_link) {
+        return Err(Obstacle::MissingLink);
+    }
+    Ok(report)
+}
+
+/// The reason why a node must keep running.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum StopError {
+    /// No leader with a lease has responded.
+    #[error("the group accepts no writes. Check `quorumlog status`")]
+    NoLeader,
+    /// Another node may need this node's log. The value is the label of that node.
+    #[error("{0} is repairing or resyncing its log, and may need this copy. Wait until it is done")]
+    Needed(String),
+    /// The other nodes could not acknowledge a send. The value describes their obstacles.
+    #[error("too few replicas would remain to acknowledge sends{0}. Restore or add a replica")]
+    TooFew(String),
+    /// Routes still offer the node, and another node could be stopped at the same time.
+    #[error("it is not in maintenance. Run `quorumlog maintenance begin`")]
+    InService,
+    /// The leadership has not moved. The value is the reason, if it is known.
+    #[error("it still leads{}", .0.as_ref().map_or(String::new(), |why| format!(": {why}")))]
+    Leads(Option<String>),
+    /// Clients may have routes with the node for this many more seconds.
+    #[error("clients may use it for {0} s more, until they have refreshed their routes")]
+    Routed(u64),
+}
+
+/// Checks that the group and its clients do not need `node`, and returns the number of copies that
+/// remain. All members in maintenance count as stopped, so concurrent checks cannot rely on each
+/// other's nodes.
+///
+/// # Errors
+///
+/// Returns the most serious reason to keep the node running.
+pub fn may_stop(node: &Member, members: &[Member]) -> Result<usize, StopError> {
+    let leader = health::leader(members).filter(|leader| leader.has_majority());
+    let leader = leader.ok_or(StopError::NoLeader)?;
+    let (mut copies, mut votes, mut obstacles) = (0, 0, String::new());
+    for other in members.iter().filter(|other| other.name != node.name) {
+        if other.report.as_ref().is_some_and(is_repairing) {
+            return Err(StopError::Needed(other.label.clone()));
+        }
+        match reliable(other, leader) {
+            Ok(_) => (copies, votes) = (copies + 1, votes + usize::from(other.votes)),
+            Err(obstacle) => obstacles += &format!("; {} {obstacle}", other.label),
+        }
+    }
+    let voters = members.iter().filter(|member| member.votes).count();
+    if votes <= voters / 2 || copies < leader.copies_min {
+        return Err(StopError::TooFew(obstacles));
+    }
+    let drained_ms = leader
+        .maintenance
+        .get(&node.name)
+        .ok_or(StopError::InService)?;
+    match ROUTES_KNOWN_AFTER_MS.saturating_sub(*drained_ms) {
+        _ if node.name == leader.name => Err(StopError::Leads(leader.placement.clone())),
+        0 => Ok(copies),
+        left_ms => Err(StopError::Routed(left_ms.div_ceil(1000))),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,177 @@
+//! `quorumlog user`: lists, creates, changes and deletes users.
+//!
+//! A password is generated or read from standard input. It is never an argument, because other
+//! users of the machine can read arguments.
+
+use serde::de::DeserializeOwned;
+use serde_json::json;
+
+use crate::cli::CliError;
+use crate::cli::admin::broker::Broker;
+use crate::cli::admin::cluster::{Cluster, Common, PerGroup};
+use crate::cli::args::Confirm;
+use quorumlog::access::wire::UserInfo;
+use quorumlog::access::{Secret, password};
+use quorumlog::client::Request;
+use quorumlog::protocol::body;
+use quorumlog::protocol::codes::request as code;
+use quorumlog::tls::generate_secret;
+
+#[derive(clap::Subcommand, Debug)]
+pub(in crate::cli) enum UserCommand {
+    /// List the users
+    List(Common),
+    /// Create a user, and print its generated password
+    Create(UserArgs),
+    /// Change the password, the type or the status of a user
+    Update {
+        #[command(flatten)]
+        user: UserArgs,
+        /// Generate a new password and print it
+        #[arg(long, conflicts_with = "password_stdin")]
+        new_password: bool,
+    },
+    /// Delete a user and its policies
+    Delete {
+        /// The user's name
+        name: String,
+        #[command(flatten)]
+        confirm: Confirm,
+        #[command(flatten)]
+        common: Common,
+    },
+}
+
+#[derive(clap::Args, Debug)]
+pub(in crate::cli) struct UserArgs {
+    /// The user's name, which clients pass as accessKey
+    name: String,
+    /// Read the password from the first line of standard input
+    #[arg(long)]
+    password_stdin: bool,
+    /// Accept a password that is easy to guess, because existing applications use it
+    #[arg(long, requires = "password_stdin")]
+    allow_weak_password: bool,
+    /// A super user has every right; a new user is normal
+    #[arg(long = "type", value_parser = ["normal", "super"])]
+    user_type: Option<String>,
+    /// A disabled user cannot log in; a new user is enabled
+    #[arg(long, value_parser = ["enable", "disable"])]
+    status: Option<String>,
+    #[command(flatten)]
+    common: Common,
+}
+
+pub(in crate::cli) fn run(command: UserCommand) -> Result<(), CliError> {
+    match command {
+        UserCommand::List(common) => common.run(list),
+        UserCommand::Create(user) => put(code::AUTH_CREATE_USER, !user.password_stdin, &user),
+        UserCommand::Update { user, new_password } => {
+            if !(new_password || user.password_stdin)
+                && user.user_type.is_none()
+                && user.status.is_none()
+            {
+                return Err(CliError::new(
+                    "nothing would change. Pass --new-password, --password-stdin, --type or \
+                     --status",
+                ));
+            }
+            put(code::AUTH_UPDATE_USER, new_password, &user)
+        }
+        UserCommand::Delete {
+            name,
+            confirm,
+            common,
+        } => common.change(|cluster| delete(cluster, &name, confirm)),
+    }
+}
+
+fn delete(cluster: &Cluster, name: &str, confirm: Confirm) -> Result<(), CliError> {
+    let request = Request::new(code::AUTH_DELETE_USER).with("username", name);
+    let mut found = find(cluster, name)?;
+    let action = format!("delete the user {name} and its policies");
+    if !cluster.confirm(confirm, &found, json!({"user": name}), &action)? {
+        return Ok(());
+    }
+    cluster.apply_to(&mut found, |broker, _| broker.submit(&request))?;
+    let mut json = json!({"user": name});
+    let on = cluster.on(&found, &mut json);
+    cluster.print(&json, &format!("deleted the user {name}{on}"))
+}
+
+/// Returns the body of a response, or `None` if the broker has found nothing.
+pub(super) fn fetch<T: DeserializeOwned>(
+    broker: &Broker,
+    request: &Request,
+) -> Result<Option<T>, CliError> {
+    broker.change(async |node| {
+        let response = node.call(request).await?;
+        (!response.body.is_empty())
+            .then(|| response.json())
+            .transpose()
+    })
+}
+
+/// Returns the broker groups that have the user, and fails if there is none. The broker accepts the
+/// removal of an absent user or policy, which would hide a misspelt name.
+pub(super) fn find<'a>(
+    cluster: &'a Cluster,
+    name: &str,
+) -> Result<PerGroup<'a, UserInfo>, CliError> {
+    let request = Request::new(code::AUTH_GET_USER).with("username", name);
+    let absent = format!("the user {name} does not exist. See `quorumlog user list`");
+    cluster.find(|broker| fetch(broker, &request), absent)
+}
+
+/// Returns the request that creates or updates a user.
+pub(super) fn request(code: i32, name: &str, user: &UserInfo) -> Request {
+    Request::new(code)
+        .with("username", name)
+        .with_body(body::json(user))
+}
+
+fn list(cluster: &Cluster) -> Result<(), CliError> {
+    let request = Request::new(code::AUTH_LIST_USER);
+    let mut rows = Vec::new();
+    for (broker, users) in cluster.ask(|broker| fetch::<Vec<UserInfo>>(broker, &request))? {
+        rows.extend(users.into_iter().flatten().map(|user| {
+            let row =
+                json!({"user": user.username, "type": user.user_type, "status": user.user_status});
+            cluster.row(broker, row)
+        }));
+    }
+    let columns = ["broker", "user", "type", "status"];
+    cluster.print(&json!(rows), &cluster.table(&columns, &rows, "no users"))
+}
+
+fn put(code: i32, generates: bool, args: &UserArgs) -> Result<(), CliError> {
+    let generated = generates
+        .then(generate_secret)
+        .transpose()
+        .map_err(CliError::of)?;
+    let given = args.password_stdin.then(read_password).transpose()?;
+    let user = UserInfo {
+        username: None,
+        password: given.or(generated.clone()).map(Secret::new),
+        user_type: args.user_type.clone(),
+        user_status: args.status.clone(),
+    };
+    let (name, request) = (&args.name, request(code, &args.name, &user));
+    let request = request.with(password::ALLOW_WEAK, args.allow_weak_password);
+    args.common.change(|cluster| {
+        let saved = cluster.apply(|broker| broker.submit(&request))?;
+        let mut json = json!({"user": name, "password": generated});
+        let on = cluster.on(&saved, &mut json);
+        let text = match &generated {
+            Some(password) => format!("accessKey={name}\nsecretKey={password}"),
+            None => format!("saved the user {name}{on}"),
+        };
+        cluster.print(&json, &text)
+    })
+}
+
+fn read_password() -> Result<String, CliError> {
+    let line = std::io::stdin().lines().next().and_then(Result::ok);
+    let empty = || CliError::new("standard input has no password. Write it on the first line");
+    line.filter(|line| !line.is_empty()).ok_or_else(empty)
+}

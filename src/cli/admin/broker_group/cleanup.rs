@@ -1,0 +1,66 @@
+//! `quorumlog retention` and `quorumlog replica`: remove expired messages and lost replicas.
+
+use serde_json::json;
+
+use super::settings::BrokerSettings;
+use crate::cli::CliError;
+use crate::cli::admin::cluster::Common;
+use crate::cli::args::Confirm;
+use quorumlog::client::Request;
+use quorumlog::protocol::codes::request as code;
+
+#[derive(clap::Subcommand, Debug)]
+pub(in crate::cli) enum RetentionCommand {
+    /// Delete the segments that are older than fileReservedTime, without waiting for deleteWhen
+    DeleteExpired {
+        #[command(flatten)]
+        confirm: Confirm,
+        #[command(flatten)]
+        common: Common,
+    },
+}
+
+impl RetentionCommand {
+    pub fn run(self) -> Result<(), CliError> {
+        let RetentionCommand::DeleteExpired { confirm, common } = self;
+        common.change(|cluster| {
+            let mut found = cluster.ask(BrokerSettings::read)?;
+            let hours = BrokerSettings::distinct(&found, "fileReservedTime");
+            let what = format!("the segments that are older than {} h", hours.join(" or "));
+            let mut json = json!({"fileReservedTime": hours});
+            let action = format!("delete {what} (consumed or not)");
+            if !cluster.confirm(confirm, &found, json.clone(), &action)? {
+                return Ok(());
+            }
+            let request = Request::new(code::DELETE_EXPIRED_COMMITLOG);
+            cluster.apply_to(&mut found, |broker, _| broker.submit(&request))?;
+            let on = cluster.on(&found, &mut json);
+            cluster.print(&json, &format!("started the deletion of {what}{on}"))
+        })
+    }
+}
+
+#[derive(clap::Subcommand, Debug)]
+pub(in crate::cli) enum ReplicaCommand {
+    /// Remove a stopped slave or learner, so that the group no longer waits for it
+    Remove {
+        /// The brokerId of the replica
+        broker_id: u64,
+        #[command(flatten)]
+        common: Common,
+    },
+}
+
+impl ReplicaCommand {
+    pub fn run(self) -> Result<(), CliError> {
+        let ReplicaCommand::Remove { broker_id, common } = self;
+        let request = Request::new(code::CONTROLLER_CLEAN_BROKER_DATA)
+            .with("brokerControllerIdsToClean", broker_id);
+        common.change(|cluster| {
+            cluster.require_one("a brokerId")?;
+            cluster.apply(|broker| broker.submit(&request))?;
+            let text = format!("removed the replica with brokerId {broker_id}");
+            cluster.print(&json!({"broker_id": broker_id}), &text)
+        })
+    }
+}

@@ -1,0 +1,69 @@
+//! `quorumlog clients`: lists the connected producers and consumers.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use crate::cli::CliError;
+use crate::cli::admin::broker::Broker;
+use crate::cli::admin::cluster::Common;
+use quorumlog::client::Request;
+use quorumlog::protocol::codes::request as code;
+
+/// The producer group that every Java client registers for its own use.
+const INNER_PRODUCER: &str = "CLIENT_INNER_PRODUCER";
+
+#[derive(clap::Args, Debug)]
+#[command(after_help = "A client is listed after its first heartbeat.")]
+pub(in crate::cli) struct ClientsArgs {
+    /// List only the members of this consumer group or producer group
+    #[arg(short, long)]
+    group: Option<String>,
+    #[command(flatten)]
+    common: Common,
+}
+
+impl ClientsArgs {
+    pub fn run(&self) -> Result<(), CliError> {
+        self.common.run(|cluster| {
+            let mut rows = Vec::new();
+            for (broker, clients) in cluster.ask(|broker| self.connected_to(broker))? {
+                rows.extend(clients.into_iter().map(|row| cluster.row(broker, row)));
+            }
+            let columns = ["broker", "role", "group", "client", "address", "language"];
+            let text = cluster.table(&columns, &rows, "no clients are connected");
+            cluster.print(&json!(rows), &text)
+        })
+    }
+
+    fn connected_to(&self, broker: &Broker) -> Result<Vec<Value>, CliError> {
+        let is_selected = |group: &String| match &self.group {
+            Some(only) => group == only,
+            None => group != INNER_PRODUCER,
+        };
+        let mut rows = Vec::new();
+        for group in broker.groups()?.into_iter().filter(is_selected) {
+            let body = broker.consumer_connections(&group)?;
+            let clients = body["connectionSet"].as_array().into_iter().flatten();
+            rows.extend(clients.map(|client| row("consumer", &group, client, "clientAddr")));
+        }
+        let producers: BTreeMap<String, Vec<Value>> =
+            broker.member(Request::new(code::GET_ALL_PRODUCER_INFO), "data")?;
+        for (group, clients) in producers.iter().filter(|(group, _)| is_selected(group)) {
+            rows.extend(
+                clients
+                    .iter()
+                    .map(|client| row("producer", group, client, "remoteIP")),
+            );
+        }
+        Ok(rows)
+    }
+}
+
+fn row(role: &str, group: &str, client: &Value, address_field: &str) -> Value {
+    let address = client[address_field].as_str().unwrap_or_default();
+    json!({
+        "role": role, "group": group, "client": client["clientId"],
+        "address": address.trim_start_matches('/'), "language": client["language"],
+    })
+}

@@ -1,0 +1,301 @@
+//! The `quorumlog group` commands that create, show, update and delete a consumer group.
+
+use serde_json::{Map, Value, json};
+
+use crate::cli::CliError;
+use crate::cli::admin::broker::{Broker, lag, messages, no_such_topic};
+use crate::cli::admin::cluster::{Cluster, Common, PerGroup};
+use crate::cli::admin::output::counted;
+use crate::cli::args::{Confirm, Setting};
+use quorumlog::client::Request;
+use quorumlog::protocol::body::groups::GroupSettings;
+use quorumlog::protocol::codes::{request as code, response};
+use quorumlog::protocol::names;
+
+/// RocketMQ's `SubscriptionGroupConfig`, without the members in [`NOT_SETTINGS`].
+type Settings = Map<String, Value>;
+
+/// The broker keeps the attributes of a group if an update omits them.
+const NOT_SETTINGS: [&str; 2] = ["groupName", "attributes"];
+
+const KEYS_HELP: &str = "Common keys (`quorumlog group show` lists all):
+  retryMaxTimes=16                Retries before a dead letter, unless the consumer sets a limit
+  consumeEnable=true              false pauses the group
+  consumeMessageOrderly=false     true delivers in order to gRPC consumers
+  brokerId=0                      The broker from which consumers read
+  whichBrokerWhenConsumeSlowly=1  The broker from which they read a large backlog";
+
+#[derive(clap::Subcommand, Debug)]
+pub(in crate::cli) enum ManageCommand {
+    /// Show the settings of a group
+    Show(Named),
+    /// Create a group before its first consumer starts
+    #[command(after_help = KEYS_HELP)]
+    Create {
+        #[command(flatten)]
+        named: Named,
+        /// The settings that differ from the defaults
+        #[arg(value_name = "KEY=VALUE")]
+        settings: Vec<Setting>,
+    },
+    /// Change settings of a group, and keep its other settings
+    #[command(visible_alias = "alter", after_help = KEYS_HELP)]
+    Update {
+        #[command(flatten)]
+        named: Named,
+        /// The settings to change
+        #[arg(value_name = "KEY=VALUE", required = true)]
+        settings: Vec<Setting>,
+    },
+    /// Choose pull or POP for the consumers that let the broker assign their queues
+    SetMode {
+        #[command(flatten)]
+        named: Named,
+        #[arg(value_parser = ["pull", "pop"], ignore_case = true)]
+        mode: String,
+        /// The topic that the group consumes in this mode
+        #[arg(short, long)]
+        topic: String,
+    },
+    /// Delete a group with its offsets, retries and dead letters
+    Delete {
+        #[command(flatten)]
+        named: Named,
+        #[command(flatten)]
+        confirm: Confirm,
+    },
+}
+
+#[derive(clap::Args, Debug)]
+pub(in crate::cli) struct Named {
+    /// The consumer group
+    group: String,
+    #[command(flatten)]
+    common: Common,
+}
+
+impl Named {
+    fn change(
+        &self,
+        command: impl FnOnce(&Cluster, &str) -> Result<(), CliError>,
+    ) -> Result<(), CliError> {
+        self.common.change(|cluster| command(cluster, &self.group))
+    }
+}
+
+impl ManageCommand {
+    pub(super) fn run(self) -> Result<(), CliError> {
+        match self {
+            Self::Show(Named { group, common }) => common.run(|cluster| show(cluster, &group)),
+            Self::Create { named, settings } => {
+                named.change(|cluster, group| create(cluster, group, &parse(&settings)?))
+            }
+            Self::Update { named, settings } => {
+                named.change(|cluster, group| update(cluster, group, &parse(&settings)?))
+            }
+            Self::SetMode { named, mode, topic } => {
+                named.change(|cluster, group| set_mode(cluster, group, &topic, &mode))
+            }
+            Self::Delete { named, confirm } => {
+                named.change(|cluster, group| delete(cluster, group, confirm))
+            }
+        }
+    }
+}
+
+/// Checks the keys and the types of the values. The broker would ignore a misspelt key.
+fn parse(settings: &[Setting]) -> Result<Settings, CliError> {
+    let empty = GroupSettings::parse(b"{}").map_err(CliError::of)?;
+    let known = only_settings(&json!(empty)).unwrap_or_default();
+    let mut parsed = Settings::new();
+    for Setting { key, value } in settings {
+        if !known.contains_key(key) {
+            let keys: Vec<_> = known.keys().map(String::as_str).collect();
+            let text = format!("{key} is not a group setting. Use {}", keys.join(", "));
+            return Err(CliError::new(text));
+        }
+        let invalid = |why: String| CliError::new(format!("{key}={value}: {why}"));
+        let typed: Value = value.parse().unwrap_or_else(|_| json!(value));
+        if key == "groupRetryPolicy" && !typed.is_object() {
+            return Err(invalid("expected a JSON object".to_string()));
+        }
+        serde_json::from_value::<GroupSettings>(json!({key: typed}))
+            .map_err(|error| invalid(error.to_string()))?;
+        parsed.insert(key.clone(), typed);
+    }
+    Ok(parsed)
+}
+
+fn only_settings(config: &Value) -> Option<Settings> {
+    let mut settings = config.as_object()?.clone();
+    settings.retain(|key, _| !NOT_SETTINGS.contains(&key.as_str()));
+    Some(settings)
+}
+
+/// Returns the current settings of a group, or `None` if the broker group does not have it.
+fn settings_of(broker: &Broker, group: &str) -> Result<Option<Settings>, CliError> {
+    // This request brings the node up to date, but it returns the defaults for an unknown group.
+    let fresh = Request::new(code::GET_SUBSCRIPTIONGROUP_CONFIG).with("group", group);
+    broker.find(fresh, response::SUBSCRIPTION_GROUP_NOT_EXIST)?;
+    let all = Request::new(code::GET_ALL_SUBSCRIPTIONGROUP_CONFIG);
+    let all: Value = broker.member(all, "subscriptionGroupTable")?;
+    Ok(only_settings(&all[group]))
+}
+
+fn no_such_group(group: &str) -> String {
+    format!("group {group} does not exist. See `quorumlog group list`")
+}
+
+fn find<'a>(cluster: &'a Cluster, group: &str) -> Result<PerGroup<'a, Settings>, CliError> {
+    cluster.find(|broker| settings_of(broker, group), no_such_group(group))
+}
+
+fn show(cluster: &Cluster, group: &str) -> Result<(), CliError> {
+    let (mut objects, mut rows) = (Vec::new(), Vec::new());
+    for (broker, settings) in find(cluster, group)? {
+        let row = |(key, value)| cluster.row(broker, json!({"key": key, "value": value}));
+        rows.extend(settings.iter().map(row));
+        objects.push(cluster.row(broker, json!({"group": group, "settings": settings})));
+    }
+    let text = cluster.table(&["broker", "key", "value"], &rows, "no settings");
+    cluster.print(&json!(objects), &text)
+}
+
+/// Replaces all settings of a group. An omitted key gets its default.
+fn put(broker: &Broker, group: &str, mut settings: Settings) -> Result<(), CliError> {
+    settings.insert("groupName".into(), group.into());
+    let request = Request::new(code::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP);
+    broker.submit(&request.with_body(json!(settings).to_string()))
+}
+
+fn create(cluster: &Cluster, group: &str, settings: &Settings) -> Result<(), CliError> {
+    let found = cluster.ask(|broker| settings_of(broker, group))?;
+    if found.iter().any(|(_, settings)| settings.is_some()) {
+        return Err(CliError::new(format!(
+            "group {group} already exists. Use `quorumlog group update` to change it, and to \
+             extend it to all broker groups"
+        )));
+    }
+    let created = cluster.apply(|broker| put(broker, group, settings.clone()))?;
+    let mut json = json!({"group": group, "settings": settings});
+    let on = cluster.on(&created, &mut json);
+    cluster.print(&json, &format!("created group {group}{on}"))
+}
+
+/// Also creates the group where it is missing. Its first consumer would create it there with the
+/// default settings.
+fn update(cluster: &Cluster, group: &str, changes: &Settings) -> Result<(), CliError> {
+    let (_, template) = find(cluster, group)?.remove(0);
+    let updated = cluster.apply(|broker| {
+        let mut settings = settings_of(broker, group)?.unwrap_or_else(|| template.clone());
+        settings.extend(changes.clone());
+        put(broker, group, settings)
+    })?;
+    let mut json = json!({"group": group, "settings": changes});
+    let on = cluster.on(&updated, &mut json);
+    cluster.print(&json, &format!("updated group {group}{on}"))
+}
+
+/// Copies a group to the broker groups that have `topic` but not the group, such as those that were
+/// added while its consumers were down.
+pub(super) fn extend_to_topic(cluster: &Cluster, group: &str, topic: &str) -> Result<(), CliError> {
+    let listed = cluster.apply(Broker::groups)?;
+    if listed
+        .iter()
+        .all(|(_, groups)| groups.iter().any(|name| name == group))
+    {
+        return Ok(());
+    }
+    let (_, template) = find(cluster, group)?.remove(0);
+    let copied = cluster.apply(|broker| {
+        if broker.find_topic(topic)?.is_some() && settings_of(broker, group)?.is_none() {
+            put(broker, group, template.clone())?;
+        }
+        Ok(())
+    });
+    copied.map(drop)
+}
+
+fn set_mode(cluster: &Cluster, group: &str, topic: &str, mode: &str) -> Result<(), CliError> {
+    extend_to_topic(cluster, group, topic)?;
+    let mut found = cluster.find(|broker| broker.find_topic(topic), no_such_topic(topic))?;
+    let mode = mode.to_uppercase();
+    let body = json!({"consumerGroup": group, "topic": topic, "mode": mode});
+    let request = Request::new(code::SET_MESSAGE_REQUEST_MODE).with_body(body.to_string());
+    cluster.apply_to(&mut found, |broker, _| broker.submit(&request))?;
+    let mut json = json!({"group": group, "topic": topic, "mode": mode});
+    let on = cluster.on(&found, &mut json);
+    cluster.print(
+        &json,
+        &format!("group {group} consumes {topic} in {mode} mode{on}"),
+    )
+}
+
+/// The data of a consumer group in one broker group.
+struct Holdings {
+    lag: i64,
+    /// The number of messages in the dead-letter topic.
+    dead_letters: i64,
+}
+
+fn holdings(broker: &Broker, group: &str) -> Result<Option<Holdings>, CliError> {
+    if settings_of(broker, group)?.is_none() {
+        return Ok(None);
+    }
+    let topic = names::dlq_topic(group);
+    let queues = broker.find_topic(&topic)?.map(|_| broker.queues(&topic));
+    Ok(Some(Holdings {
+        lag: lag(&broker.progress(group, None)?),
+        dead_letters: queues.transpose()?.iter().flatten().map(messages).sum(),
+    }))
+}
+
+/// Fails unless all broker groups report that the group has no consumers.
+fn require_idle(cluster: &Cluster, group: &str) -> Result<(), CliError> {
+    let connected = cluster.ask(|broker| broker.consumers(group))?;
+    if connected.iter().any(|(_, (count, _))| *count > 0) {
+        return Err(CliError::new(format!(
+            "group {group} has running consumers, which would create it again. Stop them first. \
+             See `quorumlog clients --group {group}`"
+        )));
+    }
+    cluster.require_all()
+}
+
+/// Returns the JSON object and the text that describe the data in `found`.
+fn describe(group: &str, found: &PerGroup<'_, Holdings>) -> (Value, String) {
+    let lag: i64 = found.iter().map(|(_, held)| held.lag).sum();
+    let letters = found.iter().map(|(_, held)| held.dead_letters).sum();
+    let text = format!(
+        "group {group} with its offsets (lag {lag}), its retries and its dead-letter topic ({})",
+        counted(letters, "message")
+    );
+    (
+        json!({"group": group, "lag": lag, "dead_letter_topic_messages": letters}),
+        text,
+    )
+}
+
+fn delete(cluster: &Cluster, group: &str, confirm: Confirm) -> Result<(), CliError> {
+    let mut found = cluster.find(|broker| holdings(broker, group), no_such_group(group))?;
+    require_idle(cluster, group)?;
+    let (plan, what) = describe(group, &found);
+    if !cluster.confirm(confirm, &found, plan, &format!("delete {what}"))? {
+        return Ok(());
+    }
+    // A consumer may have started during the prompt.
+    require_idle(cluster, group)?;
+    cluster.apply_to(&mut found, |broker, _| {
+        // The group is deleted last, so that an interrupted command can be repeated.
+        for topic in [names::retry_topic(group), names::dlq_topic(group)] {
+            if broker.find_topic(&topic)?.is_some() {
+                broker.submit(&Request::new(code::DELETE_TOPIC_IN_BROKER).with("topic", topic))?;
+            }
+        }
+        let request = Request::new(code::DELETE_SUBSCRIPTIONGROUP).with("groupName", group);
+        broker.submit(&request.with("cleanOffset", true))
+    })?;
+    let (mut json, what) = describe(group, &found);
+    let on = cluster.on(&found, &mut json);
+    cluster.print(&json, &format!("deleted {what}{on}"))
+}

@@ -1,0 +1,130 @@
+//! `quorumlog maintenance`: takes a node out of service, and checks that it is safe to stop.
+
+use std::mem::discriminant;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+
+use super::nodes::{Nodes, member};
+use crate::cli::admin::cluster::Common;
+use crate::cli::admin::output;
+use crate::cli::error::exit_status;
+use crate::cli::{CliError, CliResult, args};
+use quorumlog::broker::placement::rules::{StopError, may_stop};
+use quorumlog::broker::status::health::Member;
+use quorumlog::client::Request;
+use quorumlog::protocol::codes::request;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const EXIT_STATUS: &str =
+    "Exit status: 0 if the node is safe to stop, 1 if it is not, 3 if the result is unknown.";
+
+#[derive(clap::Subcommand, Debug)]
+pub(in crate::cli) enum MaintenanceCommand {
+    /// Move the leadership and the clients off a node, and wait until it is safe to stop
+    #[command(after_help = EXIT_STATUS)]
+    Begin {
+        /// Time limit of the wait. The node stays in maintenance afterwards
+        #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = args::duration)]
+        timeout: Duration,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Report whether a node is safe to stop now
+    #[command(after_help = EXIT_STATUS)]
+    Check(Target),
+    /// Return a node to service
+    End(Target),
+}
+
+#[derive(clap::Args, Debug)]
+pub(in crate::cli) struct Target {
+    /// The node's id, such as n1, or its address
+    node: String,
+    #[command(flatten)]
+    common: Common,
+}
+
+pub(in crate::cli) fn run(command: &MaintenanceCommand) -> CliResult {
+    use MaintenanceCommand::{Begin, Check, End};
+    let (Begin { target, .. } | Check(target) | End(target)) = command;
+    let nodes = Nodes::find(&target.common.servers)?;
+    let node = member(&nodes.report()?, &target.node)?.clone();
+    let request = Request::new(request::SET_MAINTENANCE).with("node", &node.name);
+    match command {
+        Begin { timeout, .. } => {
+            nodes.change(&request.with("begins", true))?;
+            wait(&nodes, target, node, *timeout)
+        }
+        Check(_) => wait(&nodes, target, node, Duration::ZERO),
+        End(_) => {
+            nodes.change(&request.with("begins", false))?;
+            let json = json!({"node": node.name, "in_maintenance": false});
+            let text = format!("{} is out of maintenance\n", node.label);
+            output::print(target.common.json, &json, &text)?;
+            Ok(ExitCode::SUCCESS)
+        }
+    }
+}
+
+/// Polls until the node is safe to stop or the time is over, and prints the verdict.
+fn wait(nodes: &Nodes, target: &Target, mut before: Member, timeout: Duration) -> CliResult {
+    let (started, mut shown) = (Instant::now(), None);
+    loop {
+        std::thread::sleep(POLL_INTERVAL);
+        let group = nodes.report()?;
+        let node = member(&group, &before.name)?;
+        match may_stop(node, &group.members) {
+            Err(why) if started.elapsed() < timeout => {
+                if shown.replace(discriminant(&why)) != Some(discriminant(&why)) {
+                    eprintln!("waiting for {}: {why}", node.label);
+                }
+            }
+            verdict => {
+                let counts = traffic(&before).zip(traffic(node));
+                print(
+                    target,
+                    node,
+                    &verdict,
+                    counts.is_some_and(|(then, now)| now > then),
+                )?;
+                return Ok(exit_status(verdict.is_ok()));
+            }
+        }
+        before = node.clone();
+    }
+}
+
+/// Returns a counter that grows while the node receives sends or delivers messages.
+fn traffic(node: &Member) -> Option<u64> {
+    let report = node.report.as_ref()?;
+    Some(report.messages_out + report.send_results.values().sum::<u64>())
+}
+
+fn print(
+    target: &Target,
+    node: &Member,
+    verdict: &Result<usize, StopError>,
+    has_traffic: bool,
+) -> Result<(), CliError> {
+    let label = &node.label;
+    let mut text = match verdict {
+        Ok(1) => format!("{label} is safe to stop, but new messages will have only one copy\n"),
+        Ok(copies) => format!("{label} is safe to stop: {copies} replicas remain in sync\n"),
+        Err(why) => format!("{label} must keep running: {why}\n"),
+    };
+    if has_traffic && verdict.is_ok() {
+        text += "Some clients still use it. They must fail over when it stops.\n";
+    }
+    if node.in_maintenance {
+        let name = &target.node;
+        text += &format!("To return it to service, run `quorumlog maintenance end {name}`.\n");
+    }
+    let json = json!({
+        "node": node.name, "in_maintenance": node.in_maintenance, "safe_to_stop": verdict.is_ok(),
+        "reason": verdict.as_ref().err().map(ToString::to_string),
+        "remaining_copies": verdict.as_ref().ok(), "has_traffic": has_traffic,
+    });
+    output::print(target.common.json, &json, &text)
+}

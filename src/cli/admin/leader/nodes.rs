@@ -1,0 +1,77 @@
+//! Requests to whichever node of one broker group can serve them.
+
+use std::time::Duration;
+
+use crate::cli::CliError;
+use crate::cli::client::{ServerArgs, call_first, connector, group_report};
+use quorumlog::broker::status::health::{GroupReport, Member};
+use quorumlog::client::Request;
+use quorumlog::config::node_id;
+use quorumlog::protocol::codes::response;
+
+const TIMEOUT: Duration = Duration::from_secs(4);
+
+/// The addresses of the group's nodes.
+pub(super) struct Nodes(Vec<String>);
+
+impl Nodes {
+    pub fn find(servers: &ServerArgs) -> Result<Nodes, CliError> {
+        servers.nodes_of_one_group(TIMEOUT).map(Nodes)
+    }
+
+    /// Returns the group's report, if possible from a node that reaches the leader.
+    pub fn report(&self) -> Result<GroupReport, CliError> {
+        let mut best = Err(CliError::unknown("no node responds"));
+        for address in &self.0 {
+            match group_report(&connector(TIMEOUT), address) {
+                Ok(report) if report.leader.is_some() => return Ok(report),
+                Err(error) if error.code() == Some(response::NO_PERMISSION) => {
+                    return Err(CliError::of(error));
+                }
+                other => best = best.or(other.map_err(CliError::unknown)),
+            }
+        }
+        best
+    }
+
+    /// Sends an idempotent request to one node after another, until a node executes or rejects it.
+    pub fn change(&self, request: &Request) -> Result<(), CliError> {
+        let (mut unknown, mut denied) = (None, None);
+        for address in &self.0 {
+            let Err(error) = call_first(address, TIMEOUT, async |node| node.call(request).await)
+            else {
+                return Ok(());
+            };
+            match error.code() {
+                Some(response::INVALID_PARAMETER | response::CONTROLLER_ELECT_MASTER_FAILED) => {
+                    return Err(CliError::of(error));
+                }
+                // Without `adminWhitelist`, only a node on this machine accepts the request.
+                Some(response::NO_PERMISSION) => denied = Some(CliError::of(error)),
+                _ => {
+                    unknown = Some(CliError::unknown(format!(
+                        "{error}. Check `quorumlog status`"
+                    )))
+                }
+            }
+        }
+        Err(unknown
+            .or(denied)
+            .unwrap_or_else(|| CliError::unknown("no node responds")))
+    }
+}
+
+/// Returns the member whose id or client address is `node`.
+pub(super) fn member<'a>(group: &'a GroupReport, node: &str) -> Result<&'a Member, CliError> {
+    let found = group.members.iter().rfind(|member| {
+        node_id(&member.name) == node_id(node) || member.address.as_deref() == Some(node)
+    });
+    found.ok_or_else(|| {
+        let labels: Vec<_> = group.members.iter().map(|member| &*member.label).collect();
+        CliError::new(format!(
+            "{} has no node {node}. Name one of these by its id or address: {}",
+            group.group,
+            labels.join(", ")
+        ))
+    })
+}

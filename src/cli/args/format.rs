@@ -1,0 +1,33 @@
+//! The option `--json`.
+
+use std::io::{ErrorKind, Write};
+
+use serde_json::Value;
+
+use crate::cli::CliError;
+
+#[derive(clap::Args, Clone, Copy, Debug, Default)]
+pub(in crate::cli) struct Format {
+    /// Print JSON instead of text
+    #[arg(long)]
+    pub json: bool,
+}
+
+impl Format {
+    pub fn print(self, json: &Value, text: &str) -> Result<(), CliError> {
+        print(self.json, json, text)
+    }
+}
+
+/// Prints `json` or `text` and a newline. Exits with status 141, like SIGPIPE, on a closed pipe.
+pub(in crate::cli) fn print(as_json: bool, json: &Value, text: &str) -> Result<(), CliError> {
+    let written = if as_json {
+        writeln!(std::io::stdout(), "{json}")
+    } else {
+        writeln!(std::io::stdout(), "{}", text.trim_end_matches('\n'))
+    };
+    written.map_err(|error| match error.kind() {
+        ErrorKind::BrokenPipe => std::process::exit(141),
+        _ => CliError::new(format!("cannot write the output: {error}")),
+    })
+}

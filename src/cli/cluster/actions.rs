@@ -1,0 +1,144 @@
+//! `cluster kill` and `cluster restart`. They run in the process that owns the nodes.
+
+use std::time::{Duration, Instant};
+
+use quorumlog_chaos::cluster::View;
+use serde::{Deserialize, Serialize};
+use tokio::time::{sleep, timeout};
+
+use super::nodes::Nodes;
+use super::page::PageProxy;
+use crate::cli::CliError;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The time limit for an election, and for a restarted node to catch up.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(clap::Subcommand, Debug, Serialize, Deserialize)]
+pub(super) enum Action {
+    /// Kill a node of the running local cluster with SIGKILL
+    Kill {
+        /// A node such as n0 or RaftNode01-n0, or `leader` for the leader of the first group
+        node: String,
+    },
+    /// Restart a node of the running local cluster, and wait until it has caught up
+    Restart {
+        /// A node such as n0 or RaftNode01-n0, or `leader` [default: all nodes that are down]
+        node: Option<String>,
+    },
+}
+
+impl Action {
+    /// Performs the action, and returns its output.
+    pub async fn perform(self, nodes: &mut Nodes, page: &PageProxy) -> Result<String, CliError> {
+        match self {
+            Action::Kill { node } => {
+                let at = find(nodes, &node).await?;
+                kill(nodes, at).await
+            }
+            Action::Restart { node: Some(node) } => {
+                let at = find(nodes, &node).await?;
+                restart(nodes, &[at], page).await
+            }
+            Action::Restart { node: None } => {
+                let all = 0..nodes.nodes.len();
+                let down: Vec<usize> = all.filter(|at| !nodes.is_running(*at)).collect();
+                if down.is_empty() {
+                    return Ok("all nodes are running. To restart a running node, name it".into());
+                }
+                restart(nodes, &down, page).await
+            }
+        }
+    }
+}
+
+async fn find(nodes: &Nodes, name: &str) -> Result<usize, CliError> {
+    let found = match name {
+        "leader" => wait_for_leader(nodes, 0).await,
+        _ => nodes
+            .nodes
+            .iter()
+            .position(|node| node.label == name || format!("{}-{}", node.group, node.name) == name),
+    };
+    found.ok_or_else(|| {
+        let labels: Vec<&str> = nodes.nodes.iter().map(|node| &*node.label).collect();
+        let labels = labels.join(", ");
+        CliError::new(format!("the cluster has no {name}. Choose one of {labels}"))
+    })
+}
+
+async fn kill(nodes: &mut Nodes, at: usize) -> Result<String, CliError> {
+    let was_leader = view(nodes, at).await.is_some_and(|view| view.leads);
+    let label = nodes.nodes[at].label.clone();
+    let killed = Instant::now();
+    let Some(pid) = nodes.kill(at) else {
+        return Ok(format!("{label} is already down"));
+    };
+    let mut output = format!("killed {label} (pid {pid}) with SIGKILL");
+    if !nodes.has_majority(at) {
+        output += "; its group has no majority";
+    } else if was_leader && let Some(leader) = wait_for_leader(nodes, at).await {
+        let (leader, seconds) = (&nodes.nodes[leader].label, killed.elapsed().as_secs_f64());
+        output += &format!("; {leader} is the leader after {seconds:.1} s");
+    }
+    Ok(output)
+}
+
+async fn restart(
+    nodes: &mut Nodes,
+    chosen: &[usize],
+    page: &PageProxy,
+) -> Result<String, CliError> {
+    // All nodes start before the first wait, because a node cannot catch up without a majority.
+    let mut pids = Vec::new();
+    for &at in chosen {
+        page.demote(nodes.nodes[at].http_port);
+        pids.push(nodes.restart(at).await?);
+    }
+    let mut lines = Vec::new();
+    for (&at, pid) in chosen.iter().zip(pids) {
+        let state = timeout(TIMEOUT, wait_for_start(nodes, at)).await;
+        let (label, log) = (&nodes.nodes[at].label, nodes.nodes[at].log_file());
+        let state = state.map_err(|_| {
+            CliError::new(format!(
+                "{label} is running, but has not caught up after {TIMEOUT:?}. Check its log: {}",
+                log.display()
+            ))
+        })??;
+        lines.push(format!("restarted {label} (pid {pid}); {state}"));
+    }
+    Ok(lines.join("\n"))
+}
+
+/// Waits until node `at` has caught up or lacks a majority, and describes that state.
+async fn wait_for_start(nodes: &mut Nodes, at: usize) -> Result<&'static str, CliError> {
+    loop {
+        if let Some(error) = CliError::join(nodes.newly_exited().into_iter().map(CliError::new)) {
+            return Err(error);
+        }
+        match view(nodes, at).await {
+            Some(_) if !nodes.has_majority(at) => return Ok("its group has no majority"),
+            Some(view) if view.ready => return Ok("it has caught up"),
+            _ => sleep(POLL_INTERVAL).await,
+        }
+    }
+}
+
+/// Returns the leader in the group of node `at`, or `None` if the group cannot elect a leader.
+async fn wait_for_leader(nodes: &Nodes, at: usize) -> Option<usize> {
+    let started = Instant::now();
+    while nodes.has_majority(at) && started.elapsed() < TIMEOUT {
+        for member in nodes.group_of(at) {
+            if view(nodes, member).await.is_some_and(|view| view.leads) {
+                return Some(member);
+            }
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    None
+}
+
+async fn view(nodes: &Nodes, at: usize) -> Option<View> {
+    let address = nodes.nodes[at].server().address;
+    View::of(address, Duration::from_secs(1)).await.ok()
+}

@@ -1,0 +1,54 @@
+//! A standalone name server returns the same routes as the built-in name server.
+
+use super::{TOPIC, route_at};
+use crate::common::prelude::*;
+
+async fn start(nodes: usize) -> (Pair, Cluster) {
+    let apart = Pair::of_files(Vec::new()).await;
+    let setup = Setup::of(nodes)
+        .with("namesrvAddr", &apart.name_server.to_string())
+        .with("slaveReadEnable", "true");
+    let cluster = setup.start(TOPIC, 4).await;
+    until_agreed(&apart, &cluster, nodes).await;
+    (apart, cluster)
+}
+
+async fn until_agreed(apart: &Pair, cluster: &Cluster, fronts: usize) {
+    let built_in = cluster.name_server(cluster.leader().await);
+    until_ok("the name servers agree", async || {
+        let ours = route_at(built_in, TOPIC).await.unwrap_or_default();
+        let theirs = route_at(apart.name_server, TOPIC).await.unwrap_or_default();
+        let agree = ours == theirs && ours.broker_datas.len() == 1 + fronts;
+        agree.then_some(()).ok_or((ours, theirs))
+    })
+    .await;
+}
+
+#[apply(simulated)]
+async fn a_removed_voter_leaves_the_routes() {
+    let (apart, mut cluster) = start(4).await;
+    let (leader, removed) = (cluster.connect_leader().await, cluster.followers().await[0]);
+    let request = Frame::request(quorumlog::protocol::codes::request::SET_VOTER)
+        .with("node", format!("n{removed}"))
+        .with("votes", false);
+    until_ok("the voter is removed", async || {
+        leader.call(request.clone()).await
+    })
+    .await;
+    until_agreed(&apart, &cluster, 3).await;
+    cluster.kill(&[removed]);
+    sleep(Duration::from_secs(1)).await;
+    until_agreed(&apart, &cluster, 3).await;
+    let name = format!("{BROKER}-front-n{removed}");
+    assert_code(route_at(apart.name_server, &name).await, 17);
+}
+
+#[apply(simulated)]
+async fn a_restarted_name_server_has_the_front_of_a_node_that_is_down() {
+    let (mut apart, mut cluster) = start(3).await;
+    let follower = cluster.followers().await[0];
+    cluster.kill(&[follower]);
+    apart.kill_name_server();
+    apart.start_name_server("").unwrap();
+    until_agreed(&apart, &cluster, 3).await;
+}

@@ -1,0 +1,122 @@
+//! Preferred leaders and maintenance. The `links` simulation covers handicapped nodes.
+
+use quorumlog::broker::placement::rules::{StopError, may_stop};
+use quorumlog::broker::status::health::GroupReport;
+use quorumlog::protocol::codes::{request, response};
+use quorumlog_chaos::workload::Producers;
+
+use crate::common::prelude::*;
+
+const TOPIC: &str = "placed";
+
+async fn report(node: &Connection) -> GroupReport {
+    let request = Frame::request(request::GET_BROKER_RUNTIME_INFO).with("report", "group");
+    serde_json::from_value(json_of(node, request).await).unwrap()
+}
+
+async fn verdict(cluster: &Cluster, at: usize) -> Result<usize, StopError> {
+    let members = report(&cluster.connect_leader().await).await.members;
+    may_stop(&members[at], &members)
+}
+
+fn maintenance(at: usize, begins: bool) -> Frame {
+    let request = Frame::request(request::SET_MAINTENANCE);
+    request
+        .with("node", format!("n{at}"))
+        .with("begins", begins)
+}
+
+async fn until_leads(cluster: &Cluster, at: usize) {
+    until(&format!("n{at} leads"), async || {
+        cluster.leader().await == at
+    })
+    .await;
+}
+
+#[apply(simulated)]
+async fn the_best_running_preferred_leader_gets_the_leadership() {
+    let setup = Setup::default().with("preferredLeaderIds", "n2; n0");
+    let mut cluster = setup.start(TOPIC, 1).await;
+    let recorder = cluster.recorder();
+    let load = Producers {
+        connections: 3,
+        pace: Duration::from_millis(100),
+        ..cluster.producers(TOPIC, 1)
+    };
+    let load = load.start(&recorder);
+    until_leads(&cluster, 2).await;
+    cluster.kill(&[2]);
+    until_leads(&cluster, 0).await;
+    cluster.restart_dead().await;
+    until_leads(&cluster, 2).await;
+    load.stop().await;
+    cluster.drain_and_check(&recorder, TOPIC, 1).await;
+}
+
+#[apply(simulated)]
+async fn maintenance_moves_the_leadership_and_the_routes_until_it_ends() {
+    let mut cluster = Setup::default()
+        .with("slaveReadEnable", "true")
+        .start(TOPIC, 1)
+        .await;
+    let at = cluster.leader().await;
+    let addresses = async |cluster: &Cluster, server| {
+        let brokers = cluster
+            .wait_route(server, TOPIC)
+            .await
+            .broker_datas
+            .into_iter();
+        let all = brokers.flat_map(|broker| broker.broker_addrs.into_values());
+        all.collect::<std::collections::BTreeSet<_>>()
+    };
+    until("all are routed", async || {
+        addresses(&cluster, at).await.len() == 6
+    })
+    .await;
+    assert_eq!(verdict(&cluster, at).await, Err(StopError::InService));
+    call_ok(&cluster.connect_follower().await, maintenance(at, true)).await;
+    sleep(Duration::from_secs(3)).await;
+    assert!(matches!(
+        verdict(&cluster, at).await,
+        Err(StopError::Routed(_))
+    ));
+    assert!(report(&cluster.connect(at).await).await.is_drained());
+    let elect = Frame::request(request::CONTROLLER_ELECT_MASTER).with("brokerId", at + 1);
+    let refused = code_of(&cluster.connect_leader().await, elect).await;
+    assert_eq!(refused, response::CONTROLLER_ELECT_MASTER_FAILED);
+
+    cluster.restart_all().await;
+    assert_eq!(
+        until_ok("it may stop", async || verdict(&cluster, at).await).await,
+        2
+    );
+    for server in 0..3 {
+        let routed = addresses(&cluster, server).await;
+        assert_eq!(routed.len(), 4, "{routed:?}");
+        assert!(!routed.contains(&cluster.address(at).to_string()));
+    }
+
+    // The node in maintenance still votes, and may lead.
+    let leader = cluster.leader().await;
+    cluster.kill(&[leader]);
+    until_stored(&cluster.connect(at).await, TOPIC).await;
+    assert!(verdict(&cluster, at).await.is_err());
+    cluster.restart_dead().await;
+    call_ok(&cluster.connect(at).await, maintenance(at, false)).await;
+    until("all are routed", async || {
+        addresses(&cluster, at).await.len() == 6
+    })
+    .await;
+}
+
+#[apply(simulated)]
+async fn only_one_of_two_concurrent_maintenances_begins() {
+    let cluster = Setup::default().start(TOPIC, 1).await;
+    let leader = cluster.connect_leader().await;
+    let begin = |at| code_of(&leader, maintenance(at, true));
+    assert_eq!(
+        tokio::join!(begin(0), begin(1)),
+        (0, response::INVALID_PARAMETER)
+    );
+    assert_eq!(begin(7).await, response::INVALID_PARAMETER);
+}
