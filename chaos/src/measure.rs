@@ -106,7 +106,20 @@ pub struct RoleChange {
     pub term: u64,
 }
 
-const TEXT_CHARS: usize = 48;
+/// Replaces the words of a remark that contain digits, so that remarks with one cause are equal.
+fn abridged(remark: &str) -> String {
+    const WORDS: usize = 24;
+    let varies = |word: &str| word.contains(|c: char| c.is_ascii_digit());
+    let words = remark.split(' ').take(WORDS + 1).enumerate();
+    let kept = words.map(|(i, word)| {
+        if i == WORDS || varies(word) {
+            "…"
+        } else {
+            word
+        }
+    });
+    kept.collect::<Vec<_>>().join(" ")
+}
 
 /// The role shown for an unresponsive node.
 pub(crate) const SILENT: &str = "silent";
@@ -226,11 +239,11 @@ impl Measured {
             What::Fail { code: -1, .. } => End::Unreachable,
             What::Fail { code, remark } => End::Refused {
                 code: *code,
-                why: self.text(remark),
+                why: self.text(&abridged(remark)),
             },
             What::Info { code, why } => End::Unknown {
                 code: code.unwrap_or(0),
-                why: self.text(why),
+                why: self.text(&abridged(why)),
             },
             // A master has stored the message without the required slaves, so a failover may lose
             // it.
@@ -281,14 +294,8 @@ impl Measured {
         }
     }
 
-    /// Interns the first [`TEXT_CHARS`] characters of `text`. That prefix identifies a remark, and
-    /// the rest contains varying numbers.
+    /// Interns `text`.
     fn text(&mut self, text: &str) -> Arc<str> {
-        let end = text
-            .char_indices()
-            .nth(TEXT_CHARS)
-            .map_or(text.len(), |(at, _)| at);
-        let text = &text[..end];
         if let Some(known) = self.texts.get(text) {
             return Arc::clone(known);
         }

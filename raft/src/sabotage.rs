@@ -149,6 +149,8 @@ registry! {
     FetchSkipped = "fetch-skipped";
     /// A master continues although a name server lists a master of a later term.
     LaterTermIgnored = "later-term-ignored";
+    /// A starting master ignores the running master of another group with its broker name.
+    ForeignMasterIgnored = "foreign-master-ignored";
     /// A new master that may lack messages continues the old queue offsets.
     OffsetEpochSkipped = "offset-epoch-skipped";
     /// A recovery continues the old queue offsets.

@@ -21,6 +21,7 @@ use quorumlog_chaos::drill::{Kind, Named, Outage, PROBE_TIMEOUT, Procedure, Sett
 use quorumlog_chaos::wire;
 
 use self::report::{Clock, create_output_dir, finish, places};
+use super::args::Format;
 use super::client::Identity;
 use super::{CliError, CliResult};
 use quorumlog::access::Credentials;
@@ -58,7 +59,7 @@ pub(super) enum DrillCommand {
     /// Measure the pauses of Java producers and consumers (up to 35 s per repetition)
     Applications(ApplicationArgs),
     /// Compare the replication modes under replica and leader failures (about five minutes)
-    Modes,
+    Modes(Format),
     /// Measure any RocketMQ-compatible cluster while you inject the faults
     Watch(watching::WatchArgs),
 }
@@ -87,6 +88,8 @@ struct RunArgs {
     /// Also keep the operation histories and logs of drills that passed
     #[arg(long)]
     keep_histories: bool,
+    #[command(flatten)]
+    format: Format,
 }
 
 #[derive(Args, Debug, Clone)]
@@ -159,7 +162,7 @@ fn perform(command: DrillCommand) -> CliResult {
         DrillCommand::LastSurvivor(args) => (&[], &[Procedure::LastSurvivor], args),
         DrillCommand::All(args) => (Kind::value_variants(), Procedure::value_variants(), args),
         DrillCommand::Applications(args) => return applications(&args),
-        DrillCommand::Modes => return modes::run(),
+        DrillCommand::Modes(format) => return modes::run(format),
         DrillCommand::Watch(args) => {
             use_identity();
             return watching::run(&args);
@@ -175,6 +178,7 @@ fn perform_all(kinds: &[Kind], procedures: &[Procedure], args: &DrillArgs) -> Cl
              cluster, follow docs/runbooks.md while `quorumlog drill watch` is running",
         ));
     }
+    terminal::set_format(args.run.format);
     let (clock, settings) = (Clock::start(), args.run.settings(args.rate));
     create_output_dir(&settings.out)?;
     let mut target = Target {
@@ -208,6 +212,7 @@ fn perform_all(kinds: &[Kind], procedures: &[Procedure], args: &DrillArgs) -> Cl
 fn applications(args: &ApplicationArgs) -> CliResult {
     /// The producer's sends per second without latency.
     const RATE: u32 = 100;
+    terminal::set_format(args.run.format);
     let (clock, settings) = (Clock::start(), args.run.settings(RATE));
     create_output_dir(&settings.out)?;
     let outages = match args.outages.as_slice() {

@@ -18,10 +18,12 @@ use quorumlog_raft::candidate_of;
 use quorumlog_raft::env::Env;
 use quorumlog_raft::log::{Vote, identity_of, vote_of};
 use rustix::process::{Pid, kill_process};
+use serde_json::json;
 use tempfile::NamedTempFile;
 use tokio::runtime::Builder;
 use tokio::time::{sleep, timeout};
 
+use super::args::{Confirm, Format};
 use super::client::Identity;
 use super::error::{CliError, CliResult, runtime};
 use super::serve::RESTART_SIGNAL;
@@ -47,6 +49,10 @@ pub(super) struct PromoteArgs {
     /// Undo the change if the broker has not become the master within this time
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = time_limit)]
     timeout: Duration,
+    #[command(flatten)]
+    confirm: Confirm,
+    #[command(flatten)]
+    format: Format,
 }
 
 fn time_limit(text: &str) -> Result<Duration, String> {
@@ -80,26 +86,44 @@ pub(super) fn run(args: &PromoteArgs) -> CliResult {
         )));
     }
     let runtime = runtime(&mut Builder::new_current_thread())?;
+    let net = Identity::get().net_beside(&config).map_err(CliError::of)?;
+    let connector = Connector::new(net, REQUEST_TIMEOUT);
+    let address = SocketAddr::from((config.broker_ip, config.listen_port)).to_string();
+    runtime.block_on(find_promotable(&connector, &address, &args.file))?;
+    let (master, name) = (config.address(), &config.broker_name);
+    let mut json = json!({"master": master, "broker": name, "alone": args.alone});
+    let mut action = format!("restart {master} as the master of {name}");
+    if args.alone {
+        action += ", remove the unreachable replicas, and lose the messages that only they have";
+    }
+    let confirm = args.confirm.only_if(args.alone);
+    if !confirm.ask(args.format.json, &json, &action)? {
+        return Ok(ExitCode::SUCCESS);
+    }
     let started = Instant::now();
-    let report = runtime.block_on(promote(args, &config))?;
-    println!(
-        "{} is the master of {} after {:.1} s. Set brokerRole=SLAVE in the old master's \
-         configuration file",
-        config.address(),
-        config.broker_name,
-        started.elapsed().as_secs_f64()
+    let report = runtime.block_on(promote(args, &config, &connector, &address))?;
+    let seconds = started.elapsed().as_secs_f64();
+    let mut text = format!(
+        "{master} is the master of {name} after {seconds:.1} s. Set brokerRole=SLAVE in the old \
+         master's configuration file"
     );
     if report.in_sync == Some(1) {
-        println!(
-            "no slave is in sync yet. If the mode requires one, sends do not return SEND_OK until \
-             then (docs/runbooks.md#accept-writes-without-a-slave)"
-        );
+        text += "\nno slave is in sync yet. If the mode requires one, sends do not return SEND_OK \
+                 until then (docs/runbooks.md#accept-writes-without-a-slave)";
     }
+    json["seconds"] = json!(seconds);
+    json["in_sync"] = json!(report.in_sync);
+    args.format.print(&json, &text)?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Fails if the broker is the master, or might not survive a restart.
-async fn check_promotable(connector: &Connector, address: &str) -> Result<(), CliError> {
+/// Like [`find_broker`], but fails if the broker is the master, or might not survive a restart.
+async fn find_promotable(
+    connector: &Connector,
+    address: &str,
+    file: &Path,
+) -> Result<Pid, CliError> {
+    let broker = find_broker(connector, address, file).await?;
     let before = node_report(connector, address).await.unwrap_or_default();
     if before.leads() {
         return Err(CliError::new(format!(
@@ -112,16 +136,18 @@ async fn check_promotable(connector: &Connector, address: &str) -> Result<(), Cl
              Repair it first (docs/runbooks.md#restore-a-lost-segment). Nothing was changed"
         )));
     }
-    Ok(())
+    Ok(broker)
 }
 
-async fn promote(args: &PromoteArgs, config: &Config) -> Result<NodeReport, CliError> {
+async fn promote(
+    args: &PromoteArgs,
+    config: &Config,
+    connector: &Connector,
+    address: &str,
+) -> Result<NodeReport, CliError> {
     let (path, file) = (&args.file, args.file.display());
-    let address = SocketAddr::from((config.broker_ip, config.listen_port)).to_string();
-    let net = Identity::get().net_beside(config).map_err(CliError::of)?;
-    let connector = Connector::new(net, REQUEST_TIMEOUT);
-    let broker = find_broker(&connector, &address, path).await?;
-    check_promotable(&connector, &address).await?;
+    // The broker may have restarted or become the master during the prompt.
+    let broker = find_promotable(connector, address, path).await?;
     let failed = |error: io::Error| CliError::new(format!("cannot update {file}: {error}"));
     let original = std::fs::read(path).map_err(failed)?;
     let is_slave = config.role != Some(BrokerRole::Master);
@@ -150,10 +176,13 @@ async fn promote(args: &PromoteArgs, config: &Config) -> Result<NodeReport, CliE
         undo()?;
         return Err(CliError::new(format!("{why}. Nothing was changed")));
     }
-    println!("updated {file}; waiting for the broker to become the master");
+    args.format.step(&format!(
+        "updated {file}; waiting for the broker to become the master"
+    ));
     let mut blocker = None;
     let wait = args.timeout;
-    if let Ok(report) = timeout(wait, wait_until_master(&connector, &address, &mut blocker)).await {
+    let serving = wait_until_master(connector, address, args.format, &mut blocker);
+    if let Ok(report) = timeout(wait, serving).await {
         return Ok(report);
     }
     let reason = blocker.unwrap_or_else(|| "see its log for the reason".to_string());
@@ -247,6 +276,7 @@ async fn node_report(connector: &Connector, address: &str) -> Result<NodeReport,
 async fn wait_until_master(
     connector: &Connector,
     address: &str,
+    format: Format,
     blocker: &mut Option<String>,
 ) -> NodeReport {
     loop {
@@ -261,7 +291,7 @@ async fn wait_until_master(
                 reason += ". To accept a loss of messages, add --alone";
             }
             if blocker.as_ref() != Some(&reason) {
-                println!("blocked: {reason}");
+                format.step(&format!("blocked: {reason}"));
             }
             *blocker = Some(reason);
         }

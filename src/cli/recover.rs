@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use quorumlog_raft::env::Env;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::runtime::Builder;
 
 use super::args::{Confirm, Format, ProgressLine};
@@ -54,6 +54,8 @@ pub(super) struct RecoverArgs {
     reason: Option<String>,
     #[command(flatten)]
     confirm: Confirm,
+    #[command(flatten)]
+    format: Format,
 }
 
 fn one_line(text: &str) -> Result<String, String> {
@@ -121,7 +123,7 @@ pub(super) fn recover(args: &RecoverArgs) -> CliResult {
     serve::keep_new_files_private();
     let env = quorumlog::node::secured(Env::real(), &config);
     let env = env.map_err(CliError::of)?;
-    let done = match args.from.as_slice() {
+    let Outcome { mut json, done } = match args.from.as_slice() {
         [] if args.accept_loss => Err(CliError::new(
             "a salvage writes a new log. Move the damaged data directory to a safe place, and \
              pass its new path with --from",
@@ -132,19 +134,24 @@ pub(super) fn recover(args: &RecoverArgs) -> CliResult {
             "only a salvage combines directories. Pass one backup, or add --accept-loss",
         )),
     }?;
-    match done {
-        Some(done) => println!("\n{done}. Start this node{others}."),
-        None => println!("\ndry run: no data was changed"),
-    }
+    json["dry_run"] = done.is_none().into();
+    let text = match done {
+        Some(done) => format!("\n{done}. Start this node{others}."),
+        None => "\ndry run: no data was changed".to_string(),
+    };
+    args.format.print(&json, &text)?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns a description of the result, or `None` after a dry run.
-fn recover_intact(
-    args: &RecoverArgs,
-    config: &Config,
-    env: &Env,
-) -> Result<Option<String>, CliError> {
+/// The result of a recovery or a salvage.
+struct Outcome {
+    /// The end of the log and the known losses.
+    json: Value,
+    /// A description of the change, or `None` after a dry run.
+    done: Option<String>,
+}
+
+fn recover_intact(args: &RecoverArgs, config: &Config, env: &Env) -> Result<Outcome, CliError> {
     let runtime = runtime(&mut Builder::new_current_thread())?;
     let from = args.from.first().map(PathBuf::as_path);
     let recovery = runtime
@@ -162,29 +169,54 @@ fn recover_intact(
             .check(&*env.files, &config.dir, Some(config))
             .map_err(CliError::of)?;
     }
-    print_loss(recovery.summary());
+    let summary = recovery.summary();
+    print_loss(summary, args.format);
+    let mut json = json!({
+        "last_entry": summary.log.last.index, "newest_message_ms": summary.newest_message_ms,
+        "was_resyncing": summary.log.was_resyncing,
+    });
     if args.confirm.dry_run {
-        return Ok(None);
+        return Ok(Outcome { json, done: None });
     }
     let group = runtime
         .block_on(recovery.execute(&confirm(args)?, &mut ProgressLine::of_log("copying")))
         .map_err(unfinished)?;
-    Ok(Some(format!("Recovered as the group {group}")))
+    json["group"] = json!(group);
+    let done = Some(format!("Recovered as the group {group}"));
+    Ok(Outcome { json, done })
 }
 
 /// Like [`recover_intact`], for damaged directories.
-fn salvage(args: &RecoverArgs, config: Config, env: &Env) -> Result<Option<String>, CliError> {
+fn salvage(args: &RecoverArgs, config: Config, env: &Env) -> Result<Outcome, CliError> {
     let runtime = runtime(&mut Builder::new_current_thread())?;
     let progress = || ProgressLine::of_log("reading");
     let planned = runtime.block_on(Salvage::plan(config, env, &args.from, &mut progress()));
     let salvage = planned.map_err(failed)?;
-    print_holes(salvage.report());
+    print_holes(salvage.report(), args.format);
+    let json = salvage_json(salvage.report());
     if args.confirm.dry_run {
-        return Ok(None);
+        return Ok(Outcome { json, done: None });
     }
     let executed = salvage.execute(&confirm(args)?, &mut progress());
     executed.map_err(unfinished)?;
-    Ok(Some("Salvaged into a new log".to_string()))
+    let done = Some("Salvaged into a new log".to_string());
+    Ok(Outcome { json, done })
+}
+
+fn salvage_json(report: &Report) -> Value {
+    let lost = report.holes.iter().map(|hole| {
+        json!({
+            "first_entry": hole.entries.start, "last_entry": hole.entries.end - 1,
+            "after_ms": hole.after_ms, "before_ms": hole.before_ms,
+        })
+    });
+    json!({
+        "last_entry": report.last.map(|last| last.index),
+        "newest_message_ms": report.newest_message_ms, "messages": report.messages,
+        "lost": lost.collect::<Value>(), "lacks_newest_segment": report.lacks_end,
+        "unproven_messages": report.unproven, "metadata_is_exact": report.is_exact,
+        "undeleted": report.undeleted,
+    })
 }
 
 /// Asks for confirmation, and returns the reason and the user for the audit record.
@@ -233,58 +265,61 @@ fn other_nodes(config: &Config) -> &'static str {
     }
 }
 
-fn print_loss(summary: &Summary) {
-    println!(
+fn print_loss(summary: &Summary, format: Format) {
+    format.step(&format!(
         "The log of {} is intact and ends with {}.",
         summary.log.identity,
         summary.end()
-    );
+    ));
     if summary.log.was_resyncing {
-        println!("WARNING: this node had not finished its resync, and may lack most of the log.");
+        format
+            .step("WARNING: this node had not finished its resync, and may lack most of the log.");
     }
-    println!(
+    format.step(
         "\nIf you recover the group from this log:\n- Later messages are lost, even if they were \
          acknowledged. So are later changes of topics and groups.\n- Consumer offsets return to \
          that point, so some messages may be delivered again.\n- The data directories of all \
-         other nodes can never rejoin the group."
+         other nodes can never rejoin the group.",
     );
 }
 
-fn print_holes(report: &Report) {
+fn print_holes(report: &Report, format: Format) {
     let time = |ms: Option<i64>| match ms.and_then(chrono::DateTime::from_timestamp_millis) {
         Some(time) => time.format("%F %T%.3fZ").to_string(),
         None => "an unknown time".to_string(),
     };
-    println!("Intact messages: {}.", report.messages);
+    format.step(&format!("Intact messages: {}.", report.messages));
     for hole in &report.holes {
         let (first, last) = (hole.entries.start, hole.entries.end - 1);
         let (after, before) = (time(hole.after_ms), time(hole.before_ms));
-        println!("LOST: entries {first} to {last}, stored between {after} and {before}.");
+        format.step(&format!(
+            "LOST: entries {first} to {last}, stored between {after} and {before}."
+        ));
     }
     if report.lacks_end {
-        println!("LOST: the newest segment, with an unknown number of entries.");
+        format.step("LOST: the newest segment, with an unknown number of entries.");
     }
-    println!(
+    format.step(&format!(
         "The end of the log is unknown: anything after entry {} is lost. The last intact message \
          was stored at {}.",
         report.last.unwrap_or_default(),
         time(report.newest_message_ms)
-    );
-    println!(
+    ));
+    format.step(
         "\nIf you salvage this log:\n- Messages after the first loss get new offsets, and some \
          are delivered again.\n- The old data directories stay unchanged, and can never rejoin \
-         the group."
+         the group.",
     );
     if report.unproven > 0 || !report.holes.is_empty() {
-        println!("- Refused, duplicate or cancelled messages may appear.");
+        format.step("- Refused, duplicate or cancelled messages may appear.");
     }
     if !report.is_exact {
-        println!(
+        format.step(
             "- Changes of users, settings, topics and groups may be missing, and refused changes \
-             may appear. Check them before clients connect."
+             may appear. Check them before clients connect.",
         );
     }
     for name in &report.undeleted {
-        println!("- The deletion of {name} is not applied.");
+        format.step(&format!("- The deletion of {name} is not applied."));
     }
 }

@@ -27,7 +27,7 @@ use super::Cluster;
 use super::endpoint::Endpoints;
 use super::proposer::Proposing;
 use super::request::Request;
-use crate::api::Responder;
+use crate::api::{RequestKind, Responder};
 
 impl<N: Send + Sync> Router<N> {
     /// Creates a router, and adds the sender of the write stream to `tasks`.
@@ -61,6 +61,10 @@ impl<N: Send + Sync> Router<N> {
         };
         request.deadline = request.arrived + endpoint.time_limit;
         request.outcome_bytes = endpoint.outcome_bytes;
+        if endpoint.kind == RequestKind::Send || endpoint.kind.is_poll() {
+            let last_client = &self.stats().last_client;
+            last_client.record(request.caller.address, request.arrived);
+        }
         (self.observe)(&self.node, &request);
         // A request that waits must not keep the transport's whole receive buffer alive.
         request.body.detach();

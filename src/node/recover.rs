@@ -120,8 +120,8 @@ pub fn backup(
     })
 }
 
-/// A recovery that has been checked but not executed. The node cannot start while this value
-/// exists.
+/// A recovery that has been checked but not executed. A node that has run before cannot start while
+/// this value exists.
 pub struct Recovery {
     log: offline::Recovery,
     config: Config,

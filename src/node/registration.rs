@@ -14,7 +14,7 @@ use super::lookup::version_request;
 use crate::broker::Node;
 use crate::broker::naming::{
     ALL_TOPICS, BrokerName, CLAIM, CLAIM_INTERVAL, CONFLICT, Claim, GROUP_ADDRESS, IS_QUORUMLOG,
-    LOST_MAJORITY, MEMBERSHIP, OFFERS_READS, Registration, ServerKind, TOPICS_BEFORE, TOPICS_FROM,
+    LISTED, LOST_MAJORITY, MEMBERSHIP, Registration, ServerKind, TOPICS_BEFORE, TOPICS_FROM,
     registration,
 };
 use crate::client::{ClientError, Connection, Connector, Request};
@@ -208,7 +208,7 @@ async fn register(
             .with("compressed", false)
             .with(ALL_TOPICS, true)
             .with(LOST_MAJORITY, registration.lost_majority)
-            .with(OFFERS_READS, registration.offers_reads)
+            .with(LISTED, registration.is_listed)
             // A body checksum of 0 makes the name server skip its verification.
             .with("bodyCrc32", 0)
             .with_body(registration.body(topics, node.store.applied_index(), time_ms));

@@ -140,6 +140,8 @@ test("the page", async t => {
     };
     const name = "-y|false";
     const consumer = leader.join("sorter", name, `%RETRY%${name}`, "*");
+    const subscriber = leader.join("weigher", name, "parcels", "*");
+    consumer.once("close", () => subscriber.destroy());
     for (const body of ["torn", "wet", "lost"]) {
       const { msgId } = await own.send("parcels", body);
       await own.call(36, { group: name, offset: BigInt(`0x${msgId.slice(16)}`), delayLevel: -1, maxReconsumeTimes: 16 });

@@ -96,7 +96,7 @@ test("a node from before its start to the loss of its majority", async t => {
     await patiently(() => gives(node.get("readyz?for=write"), 503, /majority is lost/));
     await gives(node.get("readyz?for=read"), 503, /^not ready/);
     await gives(node.get("livez"), 200, /alive/);
-    await patiently(() => gives(status(), 1, /^unavailable: .* Start n1 and n2/));
+    await patiently(() => gives(status(), 1, /^unavailable: .*\n(  .*\n)*  Start n1 and n2/));
     await gives(doctor(), 1, /FAIL +group/);
   });
 });

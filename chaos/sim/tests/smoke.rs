@@ -134,3 +134,11 @@ fn all_name_servers_agree_while_a_follower_is_cut_off_from_the_leader() {
         passes(groups::run, groups::Plan::of_cut_followers(slave_read));
     }
 }
+
+#[test]
+fn name_servers_with_different_routes_are_a_violation() {
+    let trace = Arc::new(Trace::new(None).unwrap());
+    let outcome = groups::run(groups::Plan::of_disagreement(), trace);
+    let violation = outcome.violation.expect("a violation");
+    assert!(violation.evidence.contains("and namesrv"), "{violation:?}");
+}

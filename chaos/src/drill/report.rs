@@ -140,7 +140,7 @@ pub struct Drill {
     pub figures: Vec<Statistic>,
     /// The measurements of each repetition.
     pub runs: Vec<Run>,
-    /// Error responses to the probe's sends, grouped by code and remark prefix.
+    /// Error responses to the probe's sends, grouped by code and abridged remark.
     pub answers: Vec<Answer>,
     /// The checker's counts for the probe and the ordinary clients together.
     pub totals: Totals,
@@ -257,12 +257,12 @@ pub struct Run {
     pub slow: bool,
 }
 
-/// The number of error responses with the same code and remark prefix.
+/// The number of error responses with the same code and abridged remark.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Answer {
     /// Response code.
     pub code: i32,
-    /// Beginning of the response's remark.
+    /// Beginning of the response's remark, without its numbers.
     pub remark: String,
     /// Number of responses with this code and remark.
     pub count: u64,

@@ -211,3 +211,11 @@ fn terms_and_leaders_are_those_of_the_span() {
     assert_eq!(leader_changes(&events, 5, 9), 0);
     assert_eq!(leaders(&events, 0, 8), [(3, "n0"), (5, "n1")].into());
 }
+
+#[test]
+fn an_abridged_remark_keeps_its_cause_and_loses_its_numbers() {
+    assert_eq!(
+        abridged("[REFUSED] in-sync replicas not enough: no response from n1 for 6381 ms"),
+        "[REFUSED] in-sync replicas not enough: no response from … for … ms"
+    );
+}

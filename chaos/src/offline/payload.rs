@@ -85,6 +85,7 @@ pub enum PlacementChange {
     BeginMaintenance(Vec<u64>),
     EndMaintenance,
     Transfer,
+    Settled,
 }
 
 /// A state machine command. Only commands about topics, sessions and pending messages affect

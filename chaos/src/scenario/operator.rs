@@ -23,7 +23,7 @@ async fn change_voter(run: &mut Run, change: &str, at: usize, steps: usize) -> R
     };
     let goal = begun(run) + steps;
     let nodes = Vec::from_iter(run.cluster.iter().map(|node| node.address.to_string())).join(",");
-    let words = format!("voter {change} n{at} --timeout 60s --broker {nodes}");
+    let words = format!("voter {change} n{at} --yes --timeout 60s --broker {nodes}");
     let command = tool(&run.server.to_string_lossy(), &words);
     let leader = run.cluster.leader().await?;
     let _change = run.fault(change, format!("n{at}"));

@@ -1,5 +1,6 @@
 //! The brokers that the name servers list under this node's broker name.
 
+use crate::log::base_name;
 use crate::types::NodeId;
 
 /// The result of one lookup at all name servers.
@@ -49,6 +50,15 @@ impl Roster {
         let brokers = self.brokers.iter();
         let running = brokers.filter_map(|b| Some((b.address.as_str(), b.process.as_ref()?)));
         running.filter(move |(_, process)| process.group == group)
+    }
+
+    /// Returns the address of a running master whose log is no generation of `group`.
+    pub(super) fn foreign_master(&self, group: &str) -> Option<&str> {
+        let is_foreign =
+            |process: &Process| process.leads && base_name(&process.group) != base_name(group);
+        let mut brokers = self.brokers.iter();
+        let found = brokers.find(|broker| broker.process.as_ref().is_some_and(is_foreign));
+        found.map(|broker| broker.address.as_str())
     }
 
     /// Returns the highest term of any listed master, and of any listed broker of `group`.

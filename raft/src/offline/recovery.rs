@@ -17,11 +17,11 @@ use super::contents::{self, CheckPayload, Contents, has};
 use super::damaged;
 use super::error::{OfflineError, at};
 use super::progress::OnProgress;
-use crate::env::{DirLock, Env};
+use crate::env::{DirLock, Env, Files};
 use crate::group::RaftConfig;
 use crate::log::format::codec::{Kind, encode_members};
 use crate::log::format::generation::{base_name, next_name, supersedes};
-use crate::log::format::names::{FOUNDER, NODE_ID, UNRECOVERED, VOTE};
+use crate::log::format::names::{FOUNDER, LOCK, NODE_ID, UNRECOVERED, VOTE};
 use crate::log::format::vote::VoteFile;
 use crate::log::format::{identity, resync_marker};
 use crate::log::{FlushMode, Identity, Log, NewEntry, Note, OpenError, Options, Vote};
@@ -35,13 +35,14 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) const FOUNDER_TEXT: &str =
     "This node was recovered. Empty nodes resync from it until a majority has its log.\n";
 
-/// A recovery that has been checked but not executed. It holds the lock of the data directory.
+/// A recovery that has been checked but not executed.
 pub struct Recovery {
     config: RaftConfig,
     env: Env,
     source: Option<PathBuf>,
     contents: Contents,
-    lock: Box<dyn DirLock>,
+    /// The lock of the data directory, if it has a lock file. No node runs without that file.
+    lock: Option<Box<dyn DirLock>>,
 }
 
 impl Recovery {
@@ -72,9 +73,10 @@ impl Recovery {
                 configured: config.group,
             });
         }
-        let lock = contents::lock(files, &config.dir)?;
-        if source.is_some() && !backup::is_vacant(files, &config.dir)? {
-            return Err(OfflineError::Occupied(config.dir));
+        let lock = has(files, &config.dir, LOCK)?.then(|| contents::lock(files, &config.dir));
+        let lock = lock.transpose()?;
+        if source.is_some() {
+            check_vacant(files, &config.dir)?;
         }
         config.group.clone_from(&owner.group);
         // The new generation needs no vote of the old one.
@@ -103,8 +105,9 @@ impl Recovery {
     ///
     /// # Errors
     ///
-    /// Fails on an I/O error. After an error or a crash, the directory is unchanged or no node can
-    /// start with it, and the recovery can be repeated.
+    /// Fails on an I/O error, or if a node has taken the directory since the plan. After an error
+    /// or a crash, the directory is unchanged or no node can start with it, and the recovery can be
+    /// repeated.
     pub async fn execute(
         self,
         payload: Bytes,
@@ -112,8 +115,13 @@ impl Recovery {
         progress: OnProgress<'_>,
     ) -> Result<String, OfflineError> {
         let (config, files, dir) = (&self.config, &*self.env.files, &self.config.dir);
+        let lock = self.lock.map_or_else(|| contents::lock(files, dir), Ok)?;
         match &self.source {
-            Some(source) => drop(backup::copy(files, source, dir, &mut |_| Ok(()), progress)?),
+            Some(source) => {
+                // A node may have used the directory since the plan.
+                check_vacant(files, dir)?;
+                backup::copy(files, source, dir, &mut |_| Ok(()), progress)?;
+            }
             None => contents::mark_unrecovered(files, dir)?,
         }
         damaged::set_backup_stamp(files, dir, false)?;
@@ -140,13 +148,21 @@ impl Recovery {
             flush: FlushMode::Sync,
         };
         // The log takes the lock itself. The marker keeps a node from starting in between.
-        drop(self.lock);
+        drop(lock);
         let log = Log::open(options, &self.env)?;
         let begun = begin_generation(&log, config, payload).await;
         begun.and(log.close().await).map_err(at(dir))?;
         resync_marker::remove(files, &dir.join(UNRECOVERED)).map_err(at(dir))?;
         Ok(identity.group)
     }
+}
+
+/// Fails if a backup would replace data in `dir`.
+fn check_vacant(files: &dyn Files, dir: &Path) -> Result<(), OfflineError> {
+    if files.exists(dir).map_err(at(dir))? && !backup::is_vacant(files, dir)? {
+        return Err(OfflineError::Occupied(dir.into()));
+    }
+    Ok(())
 }
 
 /// Fails if a configured peer or one of `members` is running with data. Its group may still work,

@@ -29,19 +29,30 @@ fn back_up(files: &FaultyFiles) -> Result<(), OfflineError> {
     .map(drop)
 }
 
-async fn recover(files: &FaultyFiles, dir: &str, from: Option<&str>) -> Result<(), OfflineError> {
+async fn plan(
+    files: &FaultyFiles,
+    dir: &str,
+    from: Option<&str>,
+) -> Result<Recovery, OfflineError> {
     let peers = BTreeMap::from([(2, String::new())]);
     let mut config = RaftConfig::voter("g", 2, &peers, "", Path::new(dir));
     config.segment_bytes = 1000;
     let env = env(files);
-    let planned = Recovery::plan(
+    Recovery::plan(
         config,
         &env,
         from.map(Path::new),
         &mut |_| Ok(()),
         &mut |_| {},
     )
-    .await?;
+    .await
+}
+
+async fn recover(files: &FaultyFiles, dir: &str, from: Option<&str>) -> Result<(), OfflineError> {
+    execute(plan(files, dir, from).await?).await
+}
+
+async fn execute(planned: Recovery) -> Result<(), OfflineError> {
     let payload = Bytes::from_static(b"epoch");
     planned
         .execute(payload, || Ok(()), &mut |_| {})
@@ -133,6 +144,14 @@ async fn a_copy_never_replaces_other_data() {
     let from_a_node = recover(&files, RESTORED, Some(DIR)).await;
     assert!(matches!(from_a_node, Err(OfflineError::NotABackup(_))));
     assert!(!has(&files, DIR, "unrecovered"));
+
+    let overtaken = plan(&files, RESTORED, Some(COPY)).await.unwrap();
+    recover(&files, RESTORED, Some(COPY)).await.unwrap();
+    assert!(matches!(
+        execute(overtaken).await,
+        Err(OfflineError::Occupied(_))
+    ));
+    assert_recovered(&files, RESTORED).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -36,8 +36,8 @@ pub(crate) const TOPICS_BEFORE: &str = "topicsBefore";
 pub(crate) const LOST_MAJORITY: &str = "lostMajority";
 /// Extension field of a registration that sets [`Registrant::group_address`].
 pub(crate) const GROUP_ADDRESS: &str = "groupAddress";
-/// Extension field of a registration that sets [`Registrant::offers_reads`].
-pub(crate) const OFFERS_READS: &str = "offersReads";
+/// Extension field of a registration that sets [`Registrant::is_listed`].
+pub(crate) const LISTED: &str = "listed";
 /// Extension field of a registration with [`Registrant::membership`] as JSON.
 pub(crate) const MEMBERSHIP: &str = "membership";
 /// Extension field of `QUERY_DATA_VERSION` with a [`Claim`] as JSON.
@@ -341,7 +341,7 @@ fn registrant(request: &Request) -> Result<Registrant, Refusal> {
         },
         lost_majority: ext.bool(LOST_MAJORITY)?.unwrap_or(false),
         group_address: text(GROUP_ADDRESS).ok(),
-        offers_reads: ext.bool(OFFERS_READS)?.unwrap_or(true),
+        is_listed: ext.bool(LISTED)?.unwrap_or(true),
         membership: json_field(request, MEMBERSHIP)?,
     })
 }

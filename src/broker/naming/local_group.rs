@@ -81,6 +81,7 @@ pub(super) struct ClusterSnapshot {
     unreachable: BTreeSet<NodeId>,
     stopped: BTreeSet<NodeId>,
     cut_off: BTreeSet<NodeId>,
+    drained: BTreeSet<NodeId>,
 }
 
 impl ClusterSnapshot {
@@ -95,12 +96,14 @@ impl ClusterSnapshot {
         let mut view = group.view().borrow().clone();
         let mut unreachable = group.unreachable_peers(UNREACHABLE_AFTER);
         let (mut stopped, mut cut_off) = (group.stopped(UNREACHABLE_AFTER), BTreeSet::new());
+        let mut drained = BTreeSet::new();
         // Clients can use a working leader even if it has no link with this node.
         if let Some(leader) = group.connectivity().active_leader() {
             view.leader = Some(leader);
             cut_off = &group.connectivity().cut_off_from(leader) | &unreachable;
-            cut_off.extend(node.store.nodes_in_maintenance());
-            for nodes in [&mut unreachable, &mut stopped, &mut cut_off] {
+            drained = node.store.nodes_in_maintenance();
+            cut_off.extend(&drained);
+            for nodes in [&mut unreachable, &mut stopped, &mut cut_off, &mut drained] {
                 nodes.remove(&leader);
             }
         }
@@ -115,6 +118,7 @@ impl ClusterSnapshot {
             unreachable,
             stopped,
             cut_off,
+            drained,
         }
     }
 
@@ -126,6 +130,7 @@ impl ClusterSnapshot {
             unreachable: &self.unreachable,
             stopped: &self.stopped,
             cut_off: &self.cut_off,
+            drained: &self.drained,
         }
     }
 }

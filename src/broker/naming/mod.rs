@@ -33,9 +33,9 @@ use quorumlog_raft::tasks::Tasks;
 
 pub(crate) use self::claims::{CLAIM_INTERVAL, Claim};
 pub(crate) use self::endpoints::{
-    ALL_TOPICS, ALLOWS_PARTIAL, CLAIM, CONFLICT, GROUP_ADDRESS, IS_QUORUMLOG,
-    LOCAL_GROUP_ENDPOINTS, LOST_MAJORITY, MEMBERSHIP, OFFERS_READS, TOPICS_BEFORE, TOPICS_FROM,
-    WAS_REPLICATED, common_endpoints,
+    ALL_TOPICS, ALLOWS_PARTIAL, CLAIM, CONFLICT, GROUP_ADDRESS, IS_QUORUMLOG, LISTED,
+    LOCAL_GROUP_ENDPOINTS, LOST_MAJORITY, MEMBERSHIP, TOPICS_BEFORE, TOPICS_FROM, WAS_REPLICATED,
+    common_endpoints,
 };
 pub(crate) use self::layout::relay_recall;
 pub(crate) use self::queues::read_queues;

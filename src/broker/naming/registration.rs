@@ -9,6 +9,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_raft::group::Blocker;
+
 use super::local_group::ClusterSnapshot;
 use super::registry::{Membership, TopicRange, UNREACHABLE_AFTER};
 use super::route::RouteInputs;
@@ -40,7 +42,7 @@ pub(crate) struct Registration {
     /// a write front, whether the node reaches no leader.
     pub lost_majority: bool,
     /// Whether routes list this follower beside a serving leader.
-    pub offers_reads: bool,
+    pub is_listed: bool,
     /// The group's members, if this node is an elected leader.
     pub membership: Option<Membership>,
     /// The number of peers that have been unreachable for each of several times. A change causes a
@@ -74,7 +76,7 @@ impl Registration {
             id,
             address: address.to_string(),
             lost_majority: false,
-            offers_reads: true,
+            is_listed: true,
             membership: None,
             lost_peers: [0; 3],
             term: inputs.view.term,
@@ -175,10 +177,14 @@ pub(crate) fn registration(
     }
     let led = view.last_leader == Some(own.node) && !node.config.is_master_slave();
     let leads = view.leader == Some(own.node) && has_majority;
+    // The consumers of another group's master must not read this node's log.
+    let is_foreign = group
+        .standing()
+        .is_some_and(|now| matches!(now.borrow().blocker, Some(Blocker::ForeignMaster(_))));
     // The leader's topics replace the name server's list, so they must be up to date.
     (!leads || view.ready).then(|| Registration {
         lost_majority: led && !has_majority,
-        offers_reads: inputs.offers_reads(own, inputs.is_cut_off()),
+        is_listed: !is_foreign && inputs.lists_follower(own, inputs.is_cut_off()),
         membership: (leads && !node.config.is_master_slave()).then(|| inputs.membership()),
         ..build(if leads { 0 } else { own.broker_id }, &own.address)
     })

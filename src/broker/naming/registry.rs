@@ -70,8 +70,8 @@ pub(crate) struct Registrant {
     pub lost_majority: bool,
     /// The address that routes contain instead of the members' addresses (`brokerGroupAddress`).
     pub group_address: Option<String>,
-    /// See [`Follower::offers_reads`].
-    pub offers_reads: bool,
+    /// See [`Follower::is_listed`].
+    pub is_listed: bool,
     pub membership: Option<Membership>,
 }
 
@@ -103,7 +103,7 @@ struct Member {
     /// See [`Registrant::lost_majority`].
     lost_majority: bool,
     group_address: Option<String>,
-    offers_reads: bool,
+    is_listed: bool,
     sends_heartbeats: bool,
     /// Whether the member's heartbeats stopped [`SILENT_AFTER`] ago, for example because its
     /// machine is off.
@@ -158,7 +158,7 @@ impl Broker {
             .map(|(id, member)| Follower {
                 id: *id,
                 address: &member.address,
-                offers_reads: member.offers_reads
+                is_listed: member.is_listed
                     && membership.is_none_or(|known| known.addresses.contains(&member.address)),
             });
         let first = self.members.values().next();
@@ -213,7 +213,7 @@ impl Registry {
             is_unreachable: false,
             lost_majority: registrant.lost_majority,
             group_address: registrant.group_address,
-            offers_reads: registrant.offers_reads,
+            is_listed: registrant.is_listed,
             // A quorumlog node sends heartbeats from its first registration on.
             sends_heartbeats: registrant.lists_all_topics,
             is_silent: false,

@@ -35,6 +35,8 @@ pub(super) struct RouteInputs<'a> {
     /// While a leader works, the other nodes that are unreachable, cannot forward requests to it,
     /// or are in maintenance.
     pub cut_off: &'a BTreeSet<NodeId>,
+    /// While a leader works, the other nodes that are in maintenance.
+    pub drained: &'a BTreeSet<NodeId>,
 }
 
 impl RouteInputs<'_> {
@@ -108,8 +110,8 @@ impl RouteInputs<'_> {
         (expected && names::check_group(group).is_ok()).then(|| topic(1, PERM_READ | PERM_WRITE))
     }
 
-    /// Returns the entry for the group's broker name: the leader as broker 0, and the followers
-    /// that serve reads under their own ids. Returns `None` if no node's address is known.
+    /// Returns the entry for the group's broker name: the leader as broker 0, and the listed
+    /// followers under their own ids. Returns `None` if no node's address is known.
     ///
     /// A leader that may have been replaced and has `slaveReadEnable` lists only itself, under its
     /// own id. Producers then use the write fronts, and consumers read committed messages here.
@@ -126,7 +128,7 @@ impl RouteInputs<'_> {
             .map(|node| Follower {
                 id: node.broker_id,
                 address: &node.address,
-                offers_reads: self.offers_reads(node, self.cut_off.contains(&node.node)),
+                is_listed: self.lists_follower(node, self.cut_off.contains(&node.node)),
             });
         let leader = leader.map(|node| Leader {
             address: &node.address,
@@ -136,9 +138,17 @@ impl RouteInputs<'_> {
         Some(self.entry(rule::addresses(group_address, leader, followers)))
     }
 
-    /// Returns [`Follower::offers_reads`] for a node. As in RocketMQ, routes list every slave.
-    pub fn offers_reads(&self, node: &NodeInfo, is_cut_off: bool) -> bool {
-        self.config.is_master_slave() || (node.slave_read && !is_cut_off)
+    /// Returns [`Follower::is_listed`] for a node. As in RocketMQ, routes list every slave,
+    /// unless it is in maintenance.
+    ///
+    /// The next leader must know all consumers, or the first consumer to find it takes all queues.
+    /// Consumers send heartbeats only to the addresses in their routes, so followers are listed
+    /// wherever a route can lack fronts. With `namesrvAddr`, another group can share any topic.
+    pub fn lists_follower(&self, node: &NodeInfo, is_cut_off: bool) -> bool {
+        let may_lack_fronts = !self.uses_fronts() || !self.config.name_servers.is_empty();
+        let is_needed = node.slave_read || may_lack_fronts;
+        !self.drained.contains(&node.node)
+            && (self.config.is_master_slave() || (is_needed && !is_cut_off))
     }
 
     /// Returns the membership that this node registers while it leads.

@@ -34,8 +34,8 @@ pub(super) struct Leader<'a> {
 pub(super) struct Follower<'a> {
     pub id: u64,
     pub address: &'a str,
-    /// Whether consumers may use this node beside a serving leader.
-    pub offers_reads: bool,
+    /// Whether routes list this node beside a serving leader.
+    pub is_listed: bool,
 }
 
 /// The write front of one voter.
@@ -57,7 +57,7 @@ pub(super) fn addresses<'a>(
     }
     let is_served = leader.as_ref().is_some_and(|leader| leader.is_serving);
     followers
-        .filter(|follower| follower.offers_reads || !is_served)
+        .filter(|follower| follower.is_listed || !is_served)
         .map(|follower| (follower.id, follower.address.to_string()))
         .chain(leader.map(|leader| (LEADER_ID, leader.address.to_string())))
         .collect()
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_without_reads_is_listed_only_without_a_serving_leader() {
+    fn an_unlisted_follower_is_routed_only_without_a_serving_leader() {
         for (group_address, is_serving, expected) in [
             (None, Some(true), &[0, 1][..]),
             (None, Some(false), &[0, 1, 2]),
@@ -151,7 +151,7 @@ mod tests {
             let followers = (1..=2).map(|id| Follower {
                 id,
                 address,
-                offers_reads: id == 1,
+                is_listed: id == 1,
             });
             let ids: Vec<_> = addresses(group_address, leader, followers)
                 .into_keys()

@@ -10,7 +10,7 @@
 //! - A preferred successor must have been able to lead for ten seconds, in one process.
 //! - The leader commits a record before each transfer, which starts an exponential back-off for
 //!   that successor. Every later leader has the record, whether the transfer fails or the successor
-//!   crashes afterwards.
+//!   crashes afterwards. A successor that has led for a minute deletes the record.
 
 mod maintenance;
 pub mod rules;

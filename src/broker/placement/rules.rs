@@ -41,7 +41,10 @@ pub enum Obstacle {
     #[error("has been in sync for less than {} s", STABLE_FOR.as_secs())]
     Recent,
     /// The back-off of the previous transfer has not ended.
-    #[error("has recently lost the leadership or failed to take it, so the next attempt waits")]
+    #[error(
+        "has recently lost the leadership or failed to take it. Wait up to 4 minutes, or run \
+         `quorumlog leader transfer`"
+    )]
     BackOff,
 }
 
@@ -188,16 +191,24 @@ pub enum StopError {
     /// Clients may have routes with the node for this many more seconds.
     #[error("clients may use it for {0} s more, until they have refreshed their routes")]
     Routed(u64),
+    /// The node runs, but its clients are unknown.
+    #[error("it has not reported its clients. Try again, or add --ignore-clients")]
+    Silent,
+    /// The client with this address has recently sent or polled.
+    #[error(
+        "the client at {0} has used it in the last 30 s. If that client has a fixed address, move \
+         it, or add --ignore-clients"
+    )]
+    Used(String),
 }
 
-/// Checks that the group and its clients do not need `node`, and returns the number of copies that
-/// remain. All members in maintenance count as stopped, so concurrent checks cannot rely on each
-/// other's nodes.
+/// Checks that the group does not need `node`, and returns the number of copies that remain. All
+/// members in maintenance count as stopped, so concurrent checks cannot rely on each other's nodes.
 ///
 /// # Errors
 ///
 /// Returns the most serious reason to keep the node running.
-pub fn may_stop(node: &Member, members: &[Member]) -> Result<usize, StopError> {
+pub fn copies_without(node: &Member, members: &[Member]) -> Result<usize, StopError> {
     let leader = health::leader(members).filter(|leader| leader.has_majority());
     let leader = leader.ok_or(StopError::NoLeader)?;
     let (mut copies, mut votes, mut obstacles) = (0, 0, String::new());
@@ -214,14 +225,34 @@ pub fn may_stop(node: &Member, members: &[Member]) -> Result<usize, StopError> {
     if votes <= voters / 2 || copies < leader.copies_min {
         return Err(StopError::TooFew(obstacles));
     }
-    let drained_ms = leader
-        .maintenance
-        .get(&node.name)
-        .ok_or(StopError::InService)?;
-    match ROUTES_KNOWN_AFTER_MS.saturating_sub(*drained_ms) {
-        _ if node.name == leader.name => Err(StopError::Leads(leader.placement.clone())),
-        0 => Ok(copies),
-        left_ms => Err(StopError::Routed(left_ms.div_ceil(1000))),
+    if !leader.maintenance.contains_key(&node.name) {
+        return Err(StopError::InService);
+    }
+    if node.name == leader.name {
+        return Err(StopError::Leads(leader.placement.clone()));
+    }
+    Ok(copies)
+}
+
+/// Like [`copies_without`], but also checks that the clients have left `node`.
+///
+/// # Errors
+///
+/// Returns the most serious reason to keep the node running.
+pub fn may_stop(node: &Member, members: &[Member]) -> Result<usize, StopError> {
+    let copies = copies_without(node, members)?;
+    let leader = health::leader(members).ok_or(StopError::NoLeader)?;
+    let drained_ms = leader.maintenance.get(&node.name).copied().unwrap_or(0);
+    let left_ms = ROUTES_KNOWN_AFTER_MS.saturating_sub(drained_ms);
+    if left_ms > 0 {
+        return Err(StopError::Routed(left_ms.div_ceil(1000)));
+    }
+    let report = node.report.as_ref();
+    let informed = report.filter(|report| report.maintenance.contains_key(&node.name));
+    match informed.map(|report| &report.recent_client) {
+        Some(Some(client)) => Err(StopError::Used(client.clone())),
+        None if report.is_some() || leader.reaches.contains(&node.name) => Err(StopError::Silent),
+        _ => Ok(copies),
     }
 }
 

@@ -27,6 +27,8 @@ pub(super) const SCHEDULE: Schedule<Placing, Observations> = Schedule {
 };
 
 const CATCH_UP_POLL: Duration = Duration::from_millis(5);
+/// The time for which a node must lead to end its back-off.
+const SETTLED_AFTER: Duration = Duration::from_secs(60);
 
 /// The results of the previous step.
 #[derive(Default)]
@@ -38,6 +40,7 @@ pub(super) struct Observations {
 }
 
 async fn step(node: &Proposing<Placing>, seen: &mut Observations) -> Result<bool, Refusal> {
+    settle(node).await?;
     let (group, maintenance) = (&node.cluster.group, node.store.nodes_in_maintenance());
     let voters = group.view().borrow().voters.clone();
     let (preferred, conflict) = match preference(node, &voters) {
@@ -58,6 +61,22 @@ async fn step(node: &Proposing<Placing>, seen: &mut Observations) -> Result<bool
         Err(blocked) => publish(node, &preferred, Some(blocked.to_string())),
     }
     Ok(false)
+}
+
+/// Ends this leader's back-off once it has proved stable, so that its next restart costs no wait.
+async fn settle(node: &Proposing<Placing>) -> Result<(), Refusal> {
+    let (id, led_since) = (node.id(), node.cluster.group.view().borrow().led_since);
+    if led_since.elapsed() >= SETTLED_AFTER
+        && node
+            .store
+            .settings(|settings| settings.placement.has_transfer(id))
+    {
+        let record = Command::Place(id, PlacementChange::Settled);
+        node.proposer
+            .command(Instant::now() + REPLY_WITHIN, &record)
+            .await?;
+    }
+    Ok(())
 }
 
 /// Returns the group's preferred leaders. A setting at run time overrides the voters' files.

@@ -375,7 +375,12 @@ fn properties_of_copy(
     let old = record.properties();
     let id = offset_message_id(record.store_host(), record.physical_offset() as u64);
     let id = reserved_value(old, property::ORIGIN_MESSAGE_ID).unwrap_or(&id);
-    let origin = reserved_value(old, property::RETRY_TOPIC).unwrap_or(origin);
+    // A message that an application has forwarded can name another topic. A dead letter must name
+    // the popped topic, because a resend goes to the retries of that topic.
+    let recorded = reserved_value(old, property::RETRY_TOPIC);
+    let origin = recorded
+        .filter(|_| !names::is_dlq_topic(topic))
+        .unwrap_or(origin);
     let pop_ms = delivery.map(|delivery| delivery.pop_ms.to_string());
     let first_pop_ms = reserved_value(old, property::FIRST_POP_TIME).or(pop_ms.as_deref());
     let mut added = vec![

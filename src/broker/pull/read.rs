@@ -22,6 +22,7 @@ use crate::cluster::Freshness;
 use crate::cluster::endpoint::{Endpoint, client};
 use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::protocol::filter::Filter;
+use crate::protocol::names::is_system_group;
 use crate::store::format::command::QueueId;
 use crate::store::{Command, ReadLimits, ReadOutcome, SubscriptionGroupConfig};
 
@@ -68,8 +69,12 @@ pub(crate) fn commit_offset(node: &Pulls, request: &Request) {
 }
 
 async fn pull(node: &Pulls, request: &Request, pull: &PullRequest) -> Outcome {
-    if !node.cluster.has_no_master() {
-        node.ensure_group(&pull.group, request).await?;
+    // A system group exists without having been created, so tools can read without a majority.
+    if !node.cluster.has_no_master()
+        && let Err(refusal) = node.ensure_group(&pull.group, request).await
+        && !is_system_group(&pull.group)
+    {
+        return Err(refusal);
     }
     // This precedes the checks, because the retry topic may not exist before retries move there.
     if node.store.is_switch_to_pull(&pull.group, &pull.topic)
@@ -143,7 +148,7 @@ fn redirect(node: &Pulls, plan: &Plan, found: PullResponse) -> ClientResponse {
 
 /// Validates a pull in RocketMQ's order of checks and selects its filter.
 fn plan(node: &Pulls, pull: &PullRequest, request: &Request) -> Result<Plan, Refusal> {
-    let group = if node.cluster.has_no_master() {
+    let group = if node.cluster.has_no_master() || is_system_group(&pull.group) {
         node.group_or_new(&pull.group).ok()
     } else {
         node.store.group(&pull.group)

@@ -148,6 +148,8 @@ pub struct NodeReport {
     /// The members in maintenance, by name. The value is the time in ms since the maintenance began
     /// or the leader changed, whichever is shorter.
     pub maintenance: BTreeMap<String, u64>,
+    /// On a node in maintenance: the address of a client that has sent or polled in the last 30 s.
+    pub recent_client: Option<String>,
     /// On a leader: the names of the group's preferred leaders, best first.
     pub preferred_leaders: Vec<String>,
     /// On a leader that should hand over: the reason why the leadership does not move.

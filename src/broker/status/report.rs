@@ -141,11 +141,19 @@ fn with_placement(node: &Context, mut report: NodeReport) -> NodeReport {
         let status = node.placement_status.read().clone();
         (report.preferred_leaders, report.placement) = (status.preferred, status.obstacle);
     }
+    let maintenance = maintenance(node);
+    let client = node
+        .cluster
+        .stats
+        .last_client
+        .within(ClientRequest::LONG_POLL_MAX);
+    let client = client.filter(|_| maintenance.contains_key(&report.name));
     NodeReport {
+        recent_client: client.map(|address| address.to_string()),
         needs_resync: node.cluster.group.needs_resync(),
         copies_min: node.config.acks.copies_min(),
         wants_copies: node.config.acks.is_enabled,
-        maintenance: maintenance(node),
+        maintenance,
         ..report
     }
 }

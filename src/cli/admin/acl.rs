@@ -50,9 +50,8 @@ pub(in crate::cli) enum AclCommand {
     Import {
         /// The plain_acl.yml
         file: PathBuf,
-        /// Print the result without connecting to a broker
-        #[arg(long)]
-        dry_run: bool,
+        #[command(flatten)]
+        confirm: Confirm,
         #[command(flatten)]
         common: Common,
     },
@@ -87,9 +86,9 @@ pub(in crate::cli) fn run(command: AclCommand) -> Result<(), CliError> {
         } => common.change(|cluster| remove(cluster, &user, &resource.to_string(), confirm)),
         AclCommand::Import {
             file,
-            dry_run,
+            confirm,
             common,
-        } => import(&file, dry_run, &common),
+        } => import(&file, confirm, &common),
     }
 }
 
@@ -189,7 +188,7 @@ fn remove(cluster: &Cluster, name: &str, resource: &str, confirm: Confirm) -> Re
     print_entries(cluster, Some(name))
 }
 
-fn import(file: &Path, dry_run: bool, common: &Common) -> Result<(), CliError> {
+fn import(file: &Path, confirm: Confirm, common: &Common) -> Result<(), CliError> {
     let failed =
         |why: String| CliError::new(format!("{}: {why}. Nothing was imported", file.display()));
     let text = std::fs::read_to_string(file).map_err(|error| failed(error.to_string()))?;
@@ -209,7 +208,13 @@ fn import(file: &Path, dry_run: bool, common: &Common) -> Result<(), CliError> {
             .iter()
             .map(|user| AclInfo::of(&user.name, &user.policies, "")),
     );
-    if !dry_run {
+    let (dry_run, users) = (
+        confirm.dry_run,
+        output::counted(accounts.len() as i64, "user"),
+    );
+    let action = format!("import {users}, and replace all policies that they already have");
+    // A dry run prints the entries, and needs no broker.
+    if !dry_run && confirm.ask(common.json, &json!({}), &action)? {
         let create_all = |broker: &Broker| {
             accounts.iter().zip(&acls).try_for_each(|(account, acl)| {
                 create(broker, account, acl).map_err(|error| {
@@ -222,15 +227,14 @@ fn import(file: &Path, dry_run: bool, common: &Common) -> Result<(), CliError> {
     let (rows, supers) = (rows(&acls), accounts.iter().filter(|user| user.is_super));
     let supers = json!(Vec::from_iter(supers.map(|user| &user.name)));
     let text = format!(
-        "{}{} {}; Super users: {}",
+        "{}{} {users}; Super users: {}",
         output::table(&COLUMNS[1..], &rows, "no policy entries"),
         if dry_run { "would import" } else { "imported" },
-        output::counted(accounts.len() as i64, "user"),
         output::cell(&supers),
     );
     output::print(
         common.json,
-        &json!({"entries": rows, "super_users": supers}),
+        &json!({"entries": rows, "super_users": supers, "dry_run": dry_run}),
         &text,
     )
 }

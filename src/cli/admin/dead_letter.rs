@@ -90,9 +90,9 @@ pub(in crate::cli) struct Filter {
     /// Select only the messages that became dead letters before this time
     #[arg(long, value_name = "WHEN", value_parser = args::when::parse)]
     until: Option<i64>,
-    /// The log positions in those ids that are offset message ids.
+    /// The log position in each of those ids that is an offset message id.
     #[arg(skip)]
-    positions: Vec<u64>,
+    positions: BTreeMap<String, u64>,
 }
 
 impl Filter {
@@ -101,10 +101,15 @@ impl Filter {
     fn within(&self, cluster: &Cluster) -> Filter {
         let mut filter = self.clone();
         if cluster.require_one("--id").is_ok() {
-            let ids = self.id.iter().filter_map(|id| parse_offset_message_id(id));
-            filter.positions = ids.map(|(_, position)| position).collect();
+            let position = |id: &String| Some((id.clone(), parse_offset_message_id(id)?.1));
+            filter.positions = self.id.iter().filter_map(position).collect();
         }
         filter
+    }
+
+    /// Returns whether `id` denotes the dead letter.
+    fn denotes(&self, id: &str, letter: &Letter) -> bool {
+        id == letter.id || self.positions.get(id) == Some(&letter.position)
     }
 
     fn accepts(&self, letter: &Letter) -> bool {
@@ -114,9 +119,7 @@ impl Filter {
                 .key
                 .as_deref()
                 .is_none_or(|wanted| keys.any(|key| key == wanted))
-            && (self.id.is_empty()
-                || self.id.contains(&letter.id)
-                || self.positions.contains(&letter.position))
+            && (self.id.is_empty() || self.id.iter().any(|id| self.denotes(id, letter)))
             && self.since.is_none_or(|ms| ms <= letter.stored_ms)
             && self.until.is_none_or(|ms| letter.stored_ms < ms)
     }
@@ -338,24 +341,37 @@ fn describe(message: &Value) -> String {
     text + &fields("body body_base64")
 }
 
-/// Returns the offsets of the selected dead letters. Fails if a resend of any would be refused.
+/// The selected dead letters of one broker group.
+struct Selection {
+    offsets: Vec<i64>,
+    /// The requested ids that denote none of these dead letters.
+    missing_ids: Vec<String>,
+}
+
+/// Returns the selected dead letters. Fails if a resend of any would be refused.
 fn select(
     broker: &Broker,
     group: &str,
     filter: &Filter,
     action: &Action,
-) -> Result<Vec<i64>, CliError> {
+) -> Result<Selection, CliError> {
+    let mut missing_ids = filter.id.clone();
     let (mut offsets, mut refusal) = (Vec::new(), None);
     let request = listing(group).with("outOfOrder", action.out_of_order);
     scan(broker, &request, filter, |letter| {
         offsets.push(letter.offset);
+        missing_ids.retain(|id| !filter.denotes(id, &letter));
         if let Some(why) = letter.obstacle.filter(|_| action.code == RESEND.code) {
             let (id, topic) = (cell(&json!(letter.id)), cell(&json!(letter.topic)));
             refusal = Some(format!("cannot resend {id} of topic {topic}: {why}"));
         }
         refusal.is_none()
     })?;
-    refusal.map_or(Ok(offsets), |text| Err(CliError::new(text)))
+    let selection = Selection {
+        offsets,
+        missing_ids,
+    };
+    refusal.map_or(Ok(selection), |text| Err(CliError::new(text)))
 }
 
 /// Resends or purges the selected dead letters after a confirmation.
@@ -363,10 +379,16 @@ fn settle(cluster: &Cluster, change: &Change, action: &Action) -> Result<(), Cli
     let (group, filter) = (&change.group, change.filter.within(cluster));
     require_group(cluster, group)?;
     let selected = cluster.ask(|broker| select(broker, group, &filter, action))?;
-    let total: usize = selected.iter().map(|(_, offsets)| offsets.len()).sum();
-    if total == 0 && !change.filter.id.is_empty() {
+    let total: usize = selected.iter().map(|(_, found)| found.offsets.len()).sum();
+    let is_missing = |id: &&String| {
+        selected
+            .iter()
+            .all(|(_, found)| found.missing_ids.contains(id))
+    };
+    if let Some(id) = filter.id.iter().find(is_missing) {
         return Err(cluster.absent(format!(
-            "group {group} has no such {NOUN}. See `quorumlog dead-letter list {group}`"
+            "group {group} has no such {NOUN}: {id}. Nothing was changed. See \
+             `quorumlog dead-letter list {group}`"
         )));
     }
     let mut json = json!({"group": group, "selected": total});
@@ -395,11 +417,11 @@ impl Action {
         &self,
         cluster: &Cluster,
         group: &str,
-        selected: &PerGroup<'_, Vec<i64>>,
+        selected: &PerGroup<'_, Selection>,
         total: usize,
     ) -> usize {
         let (mut progress, mut count) = (args::ProgressLine::items(), 0);
-        for (broker, offsets) in selected {
+        for (broker, Selection { offsets, .. }) in selected {
             let result = offsets.chunks(BATCH_MAX).try_for_each(|batch| {
                 let mut remaining = batch.to_vec();
                 while !remaining.is_empty() {

@@ -249,8 +249,10 @@ fn begin(broker: &Broker, args: &ReadArgs, reading: &Reading) -> Result<Option<C
             committed: None,
         };
         // The first pull creates the group and picks up a pending offset reset. The broker ignores
-        // commits until then.
-        while cursor.pull(broker)? == response::PULL_OFFSET_MOVED {}
+        // commits until then. A plain read skips it, because an empty pull needs a majority.
+        if args.group.is_some() || args.follow {
+            while cursor.pull(broker)? == response::PULL_OFFSET_MOVED {}
+        }
         cursors.insert(queue_id, cursor);
     }
     Ok(Some(cursors))

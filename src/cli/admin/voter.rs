@@ -5,7 +5,9 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use crate::cli::args::positive_duration;
+use serde_json::json;
+
+use crate::cli::args::{Confirm, Format, positive_duration};
 use crate::cli::client::{ServerArgs, call_first};
 use crate::cli::{CliError, CliResult};
 use quorumlog::client::Request;
@@ -31,22 +33,38 @@ pub(in crate::cli) struct VoterArgs {
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = positive_duration)]
     timeout: Duration,
     #[command(flatten)]
+    confirm: Confirm,
+    #[command(flatten)]
+    format: Format,
+    #[command(flatten)]
     servers: ServerArgs,
 }
 
 pub(in crate::cli) fn run(args: &VoterArgs) -> CliResult {
     let mut nodes = args.servers.nodes_of_one_group(REQUEST_TIMEOUT)?;
+    let (name, votes) = (&args.node, args.change == Change::Add);
+    let action = match args.change {
+        Change::Add => format!("make {name} a voter, if it is in dLegerPeers"),
+        Change::Remove => format!("remove {name} from the group, if at least three voters remain"),
+    };
+    let mut json = json!({"node": name, "votes": votes});
+    let confirm = args.confirm.only_if(!votes);
+    if !confirm.ask(args.format.json, &json, &action)? {
+        return Ok(ExitCode::SUCCESS);
+    }
     let (started, mut printed) = (Instant::now(), Vec::new());
     let request = Request::new(request::SET_VOTER)
-        .with("node", &args.node)
-        .with("votes", args.change == Change::Add);
+        .with("node", name)
+        .with("votes", votes);
     while started.elapsed() <= args.timeout {
         let answer = call_first(&nodes[0], REQUEST_TIMEOUT, async |node| {
             node.call(&request).await
         });
         let error = match answer {
             Ok(reply) => {
-                println!("{}", reply.remark);
+                let voters = reply.remark.trim_start_matches("voters: ");
+                json["voters"] = voters.split(' ').collect();
+                args.format.print(&json, &reply.remark)?;
                 return Ok(ExitCode::SUCCESS);
             }
             Err(error) => error,

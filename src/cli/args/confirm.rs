@@ -18,6 +18,12 @@ pub(in crate::cli) struct Confirm {
 }
 
 impl Confirm {
+    /// Skips the confirmation unless this use of the command is destructive. Keeps a dry run.
+    pub fn only_if(mut self, is_destructive: bool) -> Confirm {
+        self.yes |= !is_destructive;
+        self
+    }
+
     /// Returns true if the command may perform `action`, such as "delete topic t". A dry run prints
     /// the action or the JSON object `plan`, and returns false. Blocks on the prompt.
     ///

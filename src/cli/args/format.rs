@@ -17,6 +17,17 @@ impl Format {
     pub fn print(self, json: &Value, text: &str) -> Result<(), CliError> {
         print(self.json, json, text)
     }
+
+    /// Prints a step of a procedure: to standard error with `--json`, and otherwise to standard
+    /// output. Ignores write errors, because a closed pipe must not interrupt the procedure.
+    pub fn step(self, text: &str) {
+        let text = text.trim_end_matches('\n');
+        let _ = if self.json {
+            writeln!(std::io::stderr(), "{text}")
+        } else {
+            writeln!(std::io::stdout(), "{text}")
+        };
+    }
 }
 
 /// Prints `json` or `text` and a newline. Exits with status 141, like SIGPIPE, on a closed pipe.

@@ -65,7 +65,8 @@ impl ProgressLine {
             (self.step, self.started) = (step.to_string(), now);
         }
         let interval = Duration::from_millis(if self.is_terminal { 200 } else { 5_000 });
-        if is_new_pass || done == 0 || now - self.shown < interval {
+        // The first moments of a pass give no usable estimate.
+        if done == 0 || now - self.shown.max(self.started) < interval {
             return None;
         }
         self.shown = now;
@@ -103,6 +104,7 @@ mod tests {
             (4, "a", 8, None),
             (5, "a", 10, Some("a: 10 of 40, about 15 seconds left")),
             (20, "b", 1, None),
+            (21, "b", 1, None),
             (30, "b", 20, Some("b: 20 of 40, about 10 seconds left")),
             (40, "b", 50, Some("b: 50 of 50, about 0 seconds left")),
         ] {

@@ -39,20 +39,18 @@ const GLOSSARY: &[(&str, &str, &str)] = &[
     ("warm-up", "DURATION", "the load before a measurement"),
 ];
 
-/// Servers, procedures that only print their steps, and commands whose result is a file. All other
-/// commands report.
-const WITHOUT_REPORT: &str = "serve, namesrv, cluster, promote, recover, migrate, voter, secure, \
-    secret, bundle, drill, man, completions";
+/// Servers, and commands whose result is a file. All other commands report.
+const WITHOUT_REPORT: &str = "serve, namesrv, cluster, secure, secret, bundle, man, completions";
 
-/// Commands that only read or add, or whose change another command reverses. `drill --on` and
-/// `promote --alone` have their own confirmation flags. All other commands are destructive.
+/// Commands that only read or add, or whose change another command reverses. `drill --on` has its
+/// own confirmation flag. All other commands are destructive.
 const NOT_DESTRUCTIVE: &str = "serve, namesrv, cluster, status, doctor, bundle, clients, send, \
-    read, query, backup, import, promote, voter, replica remove, leader transfer, maintenance, \
+    read, query, backup, import, leader transfer, maintenance, \
     secure, secret, bench, drill, man, completions, log dump, log verify, config check, \
     config get, topic list, topic show, topic create, group list, group lag, group show, \
-    group create, group update, group set-mode, dead-letter list, dead-letter show, \
+    group set-mode, dead-letter list, dead-letter show, \
     transaction list, transaction resume, user list, user create, user update, acl list, \
-    acl allow, acl deny, acl import, broker-group drain, broker-group resume, \
+    acl allow, acl deny, broker-group drain, broker-group resume, \
     broker-group backlog, broker-group forget";
 
 /// Returns each visible command that can be run, by its path.

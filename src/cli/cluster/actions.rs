@@ -2,17 +2,23 @@
 
 use std::time::{Duration, Instant};
 
+use quorumlog::broker::status::health::{GroupReport, State};
+use quorumlog::broker::status::report;
+use quorumlog::client::{ClientError, Request};
+use quorumlog::protocol::codes::request as code;
 use quorumlog_chaos::cluster::View;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use super::nodes::Nodes;
 use super::page::PageProxy;
-use crate::cli::CliError;
+use crate::cli::{CliError, client};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The time limit for an election, and for a restarted node to catch up.
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// The time limit for all nodes to reconnect to a restarted node.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(clap::Subcommand, Debug, Serialize, Deserialize)]
 pub(super) enum Action {
@@ -107,7 +113,30 @@ async fn restart(
         })??;
         lines.push(format!("restarted {label} (pid {pid}); {state}"));
     }
+    // A group can stay degraded for another reason, such as a maintenance.
+    let _ = timeout(RECONNECT_TIMEOUT, wait_for_health(nodes, chosen)).await;
     Ok(lines.join("\n"))
+}
+
+/// Waits until the groups of the `chosen` nodes are healthy, except those with a stopped node.
+async fn wait_for_health(nodes: &Nodes, chosen: &[usize]) {
+    for &at in chosen {
+        let is_complete = nodes
+            .group_of(at)
+            .into_iter()
+            .all(|member| nodes.is_running(member));
+        while is_complete && !matches!(health(nodes, at).await, Ok(State::Healthy)) {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+async fn health(nodes: &Nodes, at: usize) -> Result<State, ClientError> {
+    let connector = client::connector(RECONNECT_TIMEOUT);
+    let node = connector.connect(&nodes.nodes[at].address()).await?;
+    let request = Request::new(code::GET_BROKER_RUNTIME_INFO).with(report::FIELD, "group");
+    let group: GroupReport = node.call(&request).await?.json()?;
+    Ok(group.health.state)
 }
 
 /// Waits until node `at` has caught up or lacks a majority, and describes that state.

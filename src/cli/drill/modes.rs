@@ -5,21 +5,30 @@ use std::process::ExitCode;
 use quorumlog_chaos::drill::modes::{self, MODES};
 use quorumlog_chaos::drill::report::Verdict;
 use quorumlog_chaos::measure::speed::Speed;
+use serde_json::json;
 use tokio::runtime::Builder;
 
 use super::stage::server;
-use super::terminal::{print_line, word};
+use super::terminal::{print_json, print_line, set_format, word};
+use crate::cli::args::Format;
 use crate::cli::{CliResult, runtime, table};
 
-pub(super) fn run() -> CliResult {
+pub(super) fn run(format: Format) -> CliResult {
+    set_format(format);
     let runtime = runtime(&mut Builder::new_multi_thread())?;
     let server = server()?;
     let (mut rows, mut verdict, mut speed) = (Vec::new(), Verdict::Skipped, Speed::default());
+    let mut results = Vec::new();
     for mode in &MODES {
         print_line(format_args!("{} ...", mode.name));
         for report in runtime.block_on(modes::run(&server, mode)) {
             verdict = Verdict::of([verdict, report.verdict]);
             speed = speed.slowest(report.speed);
+            results.push(json!({
+                "mode": mode.name, "fault": report.fault, "verdict": report.verdict,
+                "write_outage": report.outage, "send_results": report.send_results,
+                "after_recovery": report.data,
+            }));
             let data = match report.verdict {
                 Verdict::Held => report.data,
                 other => format!("{}: {}", word(other), report.data),
@@ -45,5 +54,6 @@ pub(super) fn run() -> CliResult {
         _ => "INCONCLUSIVE: not every mode could be checked against its guarantees",
     };
     print_line(format_args!("{conclusion} (docs/modes.md)"));
+    print_json(&json!({"verdict": verdict, "results": results}));
     Ok(ExitCode::from(verdict.exit_code()))
 }

@@ -32,6 +32,7 @@ pub(super) fn finish(clock: &Clock, target: Target, drills: Vec<Drill>, out: &Pa
         "report: {}",
         out.join("report.html").display()
     ));
+    terminal::print_json(&report);
     Ok(ExitCode::from(report.verdict.exit_code()))
 }
 

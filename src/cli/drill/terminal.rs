@@ -2,15 +2,41 @@
 
 use std::fmt::Write as _;
 use std::io::Write as _;
+use std::sync::OnceLock;
 
 use quorumlog_chaos::drill::report::{Drill, QUANTITIES, Report, Run, Verdict};
 
+use crate::cli::args::Format;
 use crate::cli::table;
 
+/// The output format of the process, which runs one drill command.
+static FORMAT: OnceLock<Format> = OnceLock::new();
+
+/// Selects the output format. Only the first call has an effect.
+pub(super) fn set_format(format: Format) {
+    FORMAT.get_or_init(|| format);
+}
+
+fn is_json() -> bool {
+    FORMAT.get().is_some_and(|format| format.json)
+}
+
+/// Prints the result if `--json` is set. Ignores write errors, so that the exit status remains the
+/// verdict.
+pub(super) fn print_json(result: &impl serde::Serialize) {
+    if is_json() {
+        let _ = writeln!(std::io::stdout(), "{}", serde_json::json!(result));
+    }
+}
+
 /// Prints a line and ignores write errors: a drill must undo its faults even if its output is
-/// closed.
+/// closed. With `--json`, the line goes to standard error.
 pub(super) fn print_line(line: std::fmt::Arguments<'_>) {
-    let _ = writeln!(std::io::stdout(), "{line}");
+    let _ = if is_json() {
+        writeln!(std::io::stderr(), "{line}")
+    } else {
+        writeln!(std::io::stdout(), "{line}")
+    };
 }
 
 /// Returns the label of a verdict.

@@ -10,7 +10,7 @@ use tokio::runtime::Builder;
 
 use super::report::{Clock, create_output_dir, finish, places};
 use super::terminal::{self, print_line};
-use crate::cli::args::positive_duration;
+use crate::cli::args::{Format, positive_duration};
 use crate::cli::client::default_name_servers;
 use crate::cli::{CliError, CliResult, runtime};
 
@@ -44,6 +44,8 @@ pub(in crate::cli) struct WatchArgs {
     /// Random seed for the message contents
     #[arg(long, default_value_t = 1)]
     seed: u64,
+    #[command(flatten)]
+    format: Format,
 }
 
 /// Parses a duration from one second to one day.
@@ -55,6 +57,7 @@ fn length(text: &str) -> Result<Duration, String> {
 }
 
 pub(super) fn run(args: &WatchArgs) -> CliResult {
+    terminal::set_format(args.format);
     create_output_dir(&args.out)?;
     let clock = Clock::start();
     let what = Watch {

@@ -1,6 +1,7 @@
 //! Statistics for operators: send results, latencies, write downtime and leader changes.
 
 pub mod downtime;
+mod last_client;
 pub(crate) mod metrics;
 pub mod results;
 pub(super) mod send_times;
@@ -11,6 +12,7 @@ use std::sync::{Arc, OnceLock};
 use quorumlog_raft::View;
 use tokio::sync::watch::Receiver;
 
+use self::last_client::LastClient;
 use self::metrics::Metrics;
 use self::results::SendResults;
 use self::send_times::SendTimes;
@@ -24,6 +26,7 @@ pub(crate) struct Stats {
     pub send_times: SendTimes,
     /// The results that this node returned to its producers, also for forwarded sends.
     pub send_results: SendResults,
+    pub last_client: LastClient,
     leader_changes: AtomicU64,
     /// The histograms for `/metrics`. They are set only if the metrics listener is enabled.
     pub metrics: OnceLock<Metrics>,

@@ -31,6 +31,9 @@ const DRAIN_TIME: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The time for which a node rejects connections after its start, unless it has replayed its log.
 const START_TIME: Duration = Duration::from_secs(3);
+/// The time for which a node rejects connections once in a maintenance. Clients with a list of
+/// addresses move on, and clients with one address return afterwards.
+const MAINTENANCE_TIME: Duration = Duration::from_secs(3);
 
 /// A port that listens while its node is starting, and closes every connection.
 pub(crate) struct Port {
@@ -83,8 +86,16 @@ impl Port {
 async fn track_usefulness(node: &Node, is_open: &watch::Sender<bool>) -> Infallible {
     let (cluster, mut view) = (&node.cluster, node.cluster.group.view());
     let (mut had_leader, mut was_connected) = (Instant::now(), Instant::now());
+    let mut drained_since = None;
     loop {
-        let has_leader = cluster.leadership().leader().is_some();
+        let leader = cluster.leadership().leader();
+        let has_leader = leader.is_some();
+        if !node.store.nodes_in_maintenance().contains(&node.id()) {
+            drained_since = None;
+        } else if has_leader && leader != Some(node.id()) && node.config.group_address.is_none() {
+            drained_since.get_or_insert_with(Instant::now);
+        }
+        let is_draining = drained_since.is_some_and(|since| since.elapsed() < MAINTENANCE_TIME);
         if has_leader {
             had_leader = Instant::now();
         }
@@ -99,7 +110,8 @@ async fn track_usefulness(node: &Node, is_open: &watch::Sender<bool>) -> Infalli
         }
         let is_replaying = !view.borrow_and_update().replayed
             && (has_leader || node.started.elapsed() < START_TIME);
-        let is_useful = !is_replaying && !turns_clients_away(was_connected.elapsed());
+        let is_useful =
+            !is_replaying && !is_draining && !turns_clients_away(was_connected.elapsed());
         is_open.send_if_modified(|open| std::mem::replace(open, is_useful) != is_useful);
         wait_for_change(&mut view, CHECK_INTERVAL).await;
     }

@@ -258,7 +258,7 @@ fn describe(node: &Node, record: &Record<'_>, rights: &Rights<'_>) -> Value {
             .consumer_offset(&group, record.topic(), record.queue_id())?;
         Some(json!({"name": group, "passed": offset > record.queue_offset()}))
     });
-    let failed_group = names::dlq_owner(record.topic());
+    let failed_group = names::dlq_owner(record.topic()).filter(|_| record.queue_id() == 0);
     let is_waiting = |group| node.store.is_dead_letter(group, record.queue_offset());
     let (body, hot) = (record.body(), record.properties().hot());
     let shown = &body[..body.len().min(BODY_BYTES_SHOWN)];

@@ -19,6 +19,8 @@ pub enum PlacementChange {
     EndMaintenance,
     /// Records that the leader is about to transfer the leadership to the node.
     Transfer,
+    /// Ends the node's back-off, because the node has kept the leadership.
+    Settled,
 }
 
 /// Configuration of a topic, corresponding to RocketMQ's `TopicConfig`.

@@ -11,7 +11,8 @@ use roaring::RoaringTreemap;
 use super::report::{Hole, Report, SalvageError};
 use crate::protocol::message::{Record, property};
 use crate::protocol::names::{
-    SCHEDULE_TOPIC, dlq_topic, is_pending_topic, is_retry_topic, pop_retry_origin, retry_topic,
+    SCHEDULE_TOPIC, dlq_owner, dlq_topic, is_pending_topic, is_retry_topic, pop_retry_origin,
+    retry_topic,
 };
 use crate::protocol::permission::PERM_READ_WRITE;
 use crate::store::format::command::{
@@ -19,6 +20,7 @@ use crate::store::format::command::{
 };
 use crate::store::format::entry::WriteOutcome;
 use crate::store::format::pending::PendingMessage;
+use crate::store::format::pop::Expected;
 use crate::store::format::unit::{EntryOp, EntryOps, Unit};
 use crate::store::persist::checkpoint;
 use crate::store::state::State;
@@ -53,6 +55,8 @@ pub(super) struct Replay {
     ends: BTreeMap<Position, Offsets>,
     /// The offsets of the pending messages that an intact entry has ended, by topic and queue.
     ended: BTreeMap<&'static str, BTreeMap<i32, RoaringTreemap>>,
+    /// The offsets of the dead letters that an intact entry has resent or purged, by group.
+    settled: BTreeMap<String, RoaringTreemap>,
     /// The numbers that were applied to an inexact state, by session.
     numbers: BTreeMap<u64, RoaringTreemap>,
     /// By group, the first offsets that were unacknowledged before a hole. The hole may have
@@ -211,6 +215,15 @@ impl Replay {
         visit: Visit<'_>,
     ) -> Result<(), SalvageError> {
         let (records, ended) = (records(&unit.op)?, self.ended_by(&unit.op));
+        let settled = match &unit.op {
+            EntryOp::Requeue { from, .. } if from.expected == Expected::DeadLetter => {
+                Some((from.group.clone(), vec![from.offset]))
+            }
+            EntryOp::Command(Command::PurgeDeadLetters { group, offsets }) => {
+                Some((group.clone(), offsets.clone()))
+            }
+            _ => None,
+        };
         let mut context = EntryContext {
             payload_position,
             grown: &mut Vec::new(),
@@ -238,6 +251,10 @@ impl Replay {
             _ => return Ok(()),
         }
         self.end(ended);
+        if let Some((group, offsets)) = settled {
+            let all = self.settled.entry(group).or_default();
+            all.extend(offsets.into_iter().map(|offset| offset as u64));
+        }
         Ok(())
     }
 
@@ -416,6 +433,16 @@ impl Replay {
             .into_iter()
             .chain(before_hole)
             .fold(committed, i64::min)
+    }
+
+    /// Returns the group of a dead letter that an intact entry has resent or purged. A checkpoint
+    /// is not enough proof, because the resent copy may be in a hole.
+    pub fn settled_by<'a>(&self, message: &Message<'a>) -> Option<&'a str> {
+        let (group, offset) = (dlq_owner(message.record.topic())?, message.offset?);
+        let is_settled = message.record.queue_id() == 0
+            && self.settled.get(group)?.contains(offset as u64)
+            && !self.state.metadata.dead_letters.contains(group, offset);
+        is_settled.then_some(group)
     }
 
     /// Returns false if the replay proves that a message was deleted, or is no longer pending.

@@ -216,8 +216,14 @@ impl<'a> Writer<'a> {
             properties: record.properties().0,
             ..record.fixed_fields()
         };
+        let offset = queue.next;
         queue.next += 1;
-        (self.output)(Step::Message(&copy, queue.next - 1))
+        (self.output)(Step::Message(&copy, offset))?;
+        let purge = |group: &str| Command::PurgeDeadLetters {
+            group: group.to_string(),
+            offsets: vec![offset],
+        };
+        self.commands(old.settled_by(message).map(purge))
     }
 
     fn begin_queue(&mut self, topic: &'a str, id: i32, next: i64) -> Result<(), SalvageError> {

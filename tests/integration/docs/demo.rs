@@ -95,6 +95,7 @@ fn one_command_recovers_from_a_paused_node_and_from_the_loss_of_all_nodes() {
     assert_contains(run(&demo, "cluster kill leader", 1), "no leader");
     assert_contains(run(&demo, "cluster restart n1", 0), "no majority");
     assert_contains(run(&demo, "cluster restart", 0), "restarted n2");
+    assert_contains(run(&demo, "status", 0), "healthy");
     wait_for_state(&demo, "healthy");
 }
 

@@ -147,6 +147,7 @@ async fn the_cli_reports_lag_and_lists_all_nodes_without_a_majority() {
     .await;
     assert_eq!(each(&cluster, "group lag g", "/lag"), json!([2]));
     assert_eq!(each(&cluster, "topic list", "/0/messages"), json!([3]));
+    assert_eq!(each(&cluster, "read t", "/body"), json!(["a", "b", "c"]));
     let nodes = [0, 1, 2].map(|at| cluster.address(at).to_string());
     let status = output(&cluster, &format!("status --broker {}", nodes.join(","))).stdout;
     for (at, address) in nodes.iter().enumerate() {

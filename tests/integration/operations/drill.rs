@@ -73,7 +73,9 @@ fn the_leader_kill_drill_reports_downtime_and_no_loss() {
 #[ignore]
 fn the_majority_loss_drill_sees_every_write_refused() {
     let out = tempfile::tempdir().expect("a directory");
-    let (output, report) = drill(&["majority-loss", "--repeat", "1"], out.path());
+    let (output, report) = drill(&["majority-loss", "--repeat", "1", "--json"], out.path());
+    let printed: Report = serde_json::from_str(&output.stdout).expect("only the report");
+    assert_eq!(printed.begun_ms, report.begun_ms);
     let drill = &report.drills[0];
     safety_held(drill, &output);
     let run = &drill.runs[0];

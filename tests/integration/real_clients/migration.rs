@@ -280,6 +280,11 @@ async fn a_broker_is_drained_without_a_failed_send() {
             1,
             "no consumer group",
         ),
+        (
+            "--from old --into broker-a --dry-run --json",
+            0,
+            r#""backlog":[{"#,
+        ),
         ("--from old --undo", 0, "accepts sends again"),
     ] {
         let (code, text) = migrate(options);

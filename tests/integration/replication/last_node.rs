@@ -62,8 +62,11 @@ async fn check_last_node(leader_survives: bool) {
     cluster.kill(&others);
     sleep(Duration::from_secs(1)).await;
 
-    let pulled = node.pull(&Pull::new(GROUP, TOPIC, 0, 0)).await;
-    assert_eq!(pulled.map(|pulled| pulled.records.len()), Ok(MESSAGES));
+    // The group of the tools has never been used, and cannot be created now.
+    for group in [GROUP, "TOOLS_CONSUMER"] {
+        let pulled = node.pull(&Pull::new(group, TOPIC, 0, 0)).await;
+        assert_eq!(pulled.map(|pulled| pulled.records.len()), Ok(MESSAGES));
+    }
     let begun = Instant::now();
     assert_eq!(node.consumer_offset(GROUP, TOPIC, 0).await, Ok(Some(2)));
     assert!(begun.elapsed() < QUERY_MAX, "{:?}", begun.elapsed());

@@ -99,7 +99,8 @@ async fn start_a_master_without_its_slaves() {
     done(site.destroy(1));
     site.restart(0, "").await;
     site.status("quorumlog promote --alone").await;
-    site.run(0, runbook.code("quorumlog promote --alone")).await;
+    let promote = format!("{} --yes", runbook.code("quorumlog promote --alone"));
+    site.run(0, &promote).await;
     site.sends_return(10, SendResult::SlaveNotAvailable).await;
     done(site.start(1));
     site.finish().await;

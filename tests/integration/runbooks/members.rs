@@ -105,7 +105,12 @@ async fn replace_a_voter() {
     site.restart(new, &format!("{four}\ndLegerSelfId=n3")).await;
     site.run(0, runbook.code("quorumlog voter add")).await;
     site.load().await;
-    site.run(0, runbook.code("quorumlog voter remove")).await;
+    let remove = format!("{} --yes --json", runbook.code("quorumlog voter remove"));
+    let removed = site.run(0, &remove).await;
+    assert!(
+        removed.contains(r#""voters":["n0","n1","n3"]"#),
+        "{removed}"
+    );
     site.load().await;
     done(site.stop(2).await);
     let three = format!("dLegerPeers={}", site.peers([0, 1, new]));
@@ -147,7 +152,7 @@ async fn add_a_learner() {
     let id = node.expect("the learner")["broker_id"].to_string();
     done(site.stop(learner).await);
     site.status("degraded").await;
-    let remove = runbook.code("quorumlog replica remove");
+    let remove = format!("{} --yes", runbook.code("quorumlog replica remove"));
     site.run(0, &remove.replace("BROKER_ID", &id)).await;
     site.healthy().await;
     site.finish().await;

@@ -80,13 +80,19 @@ async fn the_commands_use_credentials_and_tls() {
             "last enabled Super user",
         ),
         ("root", "user delete shop -y", true, "deleted"),
+        ("root", "acl import plain_acl.yml", false, "Add --yes"),
         (
             "root",
-            "acl import plain_acl.yml",
+            "acl import plain_acl.yml -y",
             true,
             "whiteRemoteAddress of legacy is not converted",
         ),
-        ("root", "acl import plain_acl.yml", true, "imported 1 user"),
+        (
+            "root",
+            "acl import plain_acl.yml -y",
+            true,
+            "imported 1 user",
+        ),
         ("root", "topic create other", true, "other"),
         ("legacy", "send orders three", false, "no permission"),
         ("legacy", "send other three", true, "1"),
@@ -121,7 +127,7 @@ async fn the_commands_use_credentials_and_tls() {
         "plain_acl.yml",
         &PLAIN_ACL.replace("  defaultTopicPerm: PUB\n", ""),
     );
-    assert!(call("root", "acl import plain_acl.yml").0);
+    assert!(call("root", "acl import plain_acl.yml -y").0);
     assert!(
         call("legacy", "send other four")
             .1

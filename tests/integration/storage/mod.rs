@@ -6,4 +6,4 @@ pub mod import;
 mod lost_files;
 pub mod recovery;
 mod remedies;
-mod salvage;
+pub(crate) mod salvage;

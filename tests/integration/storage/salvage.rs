@@ -20,7 +20,7 @@ pub(super) fn small_segments(nodes: usize) -> Setup {
 }
 
 /// Salvages the directories `from` into the data directory that `file` names.
-pub(super) fn salvage(file: &Path, from: &[PathBuf]) -> Result<String, Finished> {
+pub(crate) fn salvage(file: &Path, from: &[PathBuf]) -> Result<String, Finished> {
     let mut args: Vec<&dyn AsRef<std::ffi::OsStr>> =
         vec![&"recover", &"-c", &file, &"--accept-loss", &"--yes"];
     for dir in from {
@@ -31,7 +31,7 @@ pub(super) fn salvage(file: &Path, from: &[PathBuf]) -> Result<String, Finished>
 }
 
 /// Renames a data directory, and returns its new path.
-pub(super) fn set_aside(store: &Path) -> PathBuf {
+pub(crate) fn set_aside(store: &Path) -> PathBuf {
     let mut paths = (0..).map(|number| store.with_extension(format!("old{number}")));
     let path = paths.find(|path| !path.exists()).unwrap();
     fs::rename(store, &path).unwrap();
@@ -156,7 +156,7 @@ fn messages(files: &NodeFiles) -> &[Stored] {
 }
 
 /// Flips a bit in the entry of the first message that `selects` accepts.
-pub(super) fn flip_message(dir: &Path, selects: impl Fn(&Stored) -> bool) {
+pub(crate) fn flip_message(dir: &Path, selects: impl Fn(&Stored) -> bool) {
     let files = offline::read(dir).unwrap();
     let message = messages(&files)
         .iter()

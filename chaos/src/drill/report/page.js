@@ -78,6 +78,8 @@ function checklist() {
 
 function headline() {
   const titles = { held: "All guarantees held", broken: "A guarantee was violated", slow: "The machine was too slow", unjudged: "Inconclusive", skipped: "No drill was run" };
+  const skipped = R.drills.filter((d) => d.verdict === "skipped").length;
+  if (skipped) titles.held = `No violation, but ${skipped} of ${R.drills.length} drills skipped`;
   const begun = new Date(R.begun_ms).toISOString().replace("T", " ").slice(0, 19) + " UTC";
   return `<div class="top"><div><h1>Drill report</h1><p class="soft">${esc(R.target.what)}${R.target.nodes.length ? ": " : ""}` +
     R.target.nodes.map((n) => `${esc(n.name)}${n.name === n.address ? "" : " (" + esc(n.address) + ")"}`).join(", ") +

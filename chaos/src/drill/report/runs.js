@@ -41,13 +41,11 @@ function runsHtml(d) {
   ].filter(Boolean), d.runs, (i) => `data-run="${i}" tabindex="0"`);
 }
 
-/* The length at which the probe truncates a remark. */
-const REMARK_CHARS = 48;
 function answersHtml(d) {
   const all = d.answers.reduce((a, answer) => a + answer.count, 0);
   const share = (a) => (a.count * 100 < all ? "&lt; 1" : Math.floor((100 * a.count) / all));
   return !all ? "" : `<h3>Error responses to the probe</h3>` + d.answers.slice(0, 12).map((a) =>
-    `<p>${share(a)} %: code ${a.code}, <code>${esc(a.remark)}${a.remark.length < REMARK_CHARS ? "" : "…"}</code></p>`).join("");
+    `<p>${share(a)} %: code ${a.code}, <code>${esc(a.remark)}</code></p>`).join("");
 }
 
 draw();

@@ -3,11 +3,15 @@ const ANSWER = ["no request", "acknowledged", "refused", "unknown", "unreachable
 const ANSWER_COLOUR = ["transparent", "var(--acks)", "var(--refused)", "var(--unknown)", "var(--unreach)"];
 const ROLE_COLOUR = { leader: "var(--lead)", follower: "var(--follow)", candidate: "var(--candidate)", learner: "var(--follow)", silent: "var(--silent)" };
 
-function timelineHtml() {
+/* A master/slave pair has other names for the roles, and its terms mean nothing to an operator. */
+const isPair = (d) => ["manual-switch", "handover"].includes(d.name);
+const roleName = (d, role) => (isPair(d) && { leader: "master", follower: "slave", learner: "slave" }[role]) || role;
+
+function timelineHtml(d) {
   const item = (c, t) => `<span><i style="background:${c}"></i>${t}</span>`;
   return `<h3>Timeline of the probe</h3><div class="bar"><div class="legend">` +
     item("var(--acks)", "acknowledged") + item("var(--refused)", "refused") + item("var(--unknown)", "unknown") + item("var(--unreach)", "unreachable") +
-    item("var(--lead)", "leader") + item("var(--follow)", "follower") + item("var(--candidate)", "candidate") + item("var(--silent)", "no response") + item("var(--fault)", "fault") +
+    item("var(--lead)", roleName(d, "leader")) + item("var(--follow)", roleName(d, "follower")) + item("var(--candidate)", "candidate") + item("var(--silent)", "no response") + item("var(--fault)", "fault") +
     `</div><div class="tools"><button id="in" title="zoom in">+</button><button id="out" title="zoom out">−</button>` +
     `<button id="all" title="show everything">all</button></div></div>` +
     `<div id="chart"></div><p class="small soft">Scroll to zoom, drag to pan, and double-click to show everything. Click a repetition below to jump to it.</p>`;
@@ -111,7 +115,7 @@ function chart(d) {
         if (r.to_ms < from || r.from_ms > to) continue;
         const a = clampX(x(r.from_ms)), b = clampX(x(r.to_ms));
         out += `<rect x="${a}" y="${y}" width="${Math.max(0.8, b - a)}" height="20" fill="${ROLE_COLOUR[r.role] || "var(--silent)"}"></rect>`;
-        if (r.role === "leader" && r.term > 0 && b - a > 48 + 7 * String(r.term).length) out += `<text class="term" x="${a + 7}" y="${y + 14}">term ${r.term}</text>`;
+        if (r.role === "leader" && !isPair(d) && r.term > 0 && b - a > 48 + 7 * String(r.term).length) out += `<text class="term" x="${a + 7}" y="${y + 14}">term ${r.term}</text>`;
       }
       out += answersOf(n, y + 23);
     });
@@ -216,7 +220,7 @@ function chart(d) {
       row("slowest acknowledgement", T.latency_ms[i] ? time(T.latency_ms[i]) : "–");
     for (const n of T.nodes) {
       const r = n.roles.find((r) => t >= r.from_ms && t < r.to_ms);
-      out += row(esc(n.name), `${r ? r.role + (r.term ? ", term " + r.term : "") : "–"}; ${ANSWER[Number(n.answers[i] || 0)]}`);
+      out += row(esc(n.name), `${r ? roleName(d, r.role) + (r.term && !isPair(d) ? ", term " + r.term : "") : "–"}; ${ANSWER[Number(n.answers[i] || 0)]}`);
     }
     for (const f of T.faults.filter((f) => t >= f.from_ms && t <= f.to_ms)) out += row("fault", esc(f.label));
     tip.innerHTML = out + `</table>`;

@@ -39,6 +39,12 @@ pub enum Blocker {
          copied. Stop the broker that runs on the copy"
     )]
     Duplicate(String),
+    /// The master at this address has the same broker name and an unrelated log.
+    #[error(
+        "the master at {0} has the same brokerName and a different log. Correct this broker's \
+         brokerName, or stop that master"
+    )]
+    ForeignMaster(String),
     /// The replica at this address has deleted entries that this node lacks.
     #[error("the replica at {0} has deleted messages that this broker never received")]
     TooFarBehind(String),
@@ -86,6 +92,8 @@ pub(super) struct Attempt {
     pub ballot: Option<u64>,
     /// The replicas that have responded at any time during this attempt.
     pub responded: BTreeSet<NodeId>,
+    /// The address in the latest [`Blocker::ForeignMaster`] of this attempt.
+    pub foreign_master: Option<String>,
 }
 
 /// Everything that a candidate knows after one poll.
@@ -127,6 +135,13 @@ pub(super) struct Takeover {
 
 /// Returns the next step of a takeover.
 pub(super) fn next_step(now: Situation<'_>) -> Step {
+    // The terms of unrelated logs must not decide which group keeps a broker name.
+    if now.attempt.ballot.is_none()
+        && !sabotage::on(Sabotage::ForeignMasterIgnored)
+        && let Some(blocker) = now.foreign_master()
+    {
+        return Step::Wait(blocker);
+    }
     if let Some(term) = now.superseded_by() {
         return Step::Yield(term);
     }
@@ -196,6 +211,23 @@ impl<'a> Situation<'a> {
     fn highest_term(&self) -> u64 {
         let votes = self.reports.values().map(|report| report.term);
         votes.fold(self.roster.highest_term(self.group), u64::max)
+    }
+
+    /// Returns a reason to wait while the master of another group may use this broker name. A pause
+    /// of that master, or a restart of the name servers, does not end the wait.
+    fn foreign_master(&self) -> Option<Blocker> {
+        if let Some(address) = self.roster.foreign_master(self.group) {
+            return Some(Blocker::ForeignMaster(address.to_string()));
+        }
+        let address = self.attempt.foreign_master.as_ref()?;
+        let mut listed = self.roster.brokers.iter();
+        if self.attempt.claim.accepts_loss {
+            None
+        } else if listed.any(|broker| broker.address == *address && broker.process.is_none()) {
+            Some(Blocker::Unreachable(vec![address.clone()]))
+        } else {
+            (!self.roster.is_complete).then_some(Blocker::NoNameServer)
+        }
     }
 
     /// Returns the term of another node's takeover, if that takeover ends this attempt.

@@ -242,6 +242,9 @@ impl Supervisor {
             attempt,
             elapsed,
         });
+        if let Step::Wait(Blocker::ForeignMaster(address)) = &step {
+            attempt.foreign_master = Some(address.clone());
+        }
         let (ballot, claim) = (attempt.ballot.unwrap_or_default(), attempt.claim);
         match step {
             Step::Yield(term) => self.give_up(term).await?,

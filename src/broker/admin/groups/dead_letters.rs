@@ -14,16 +14,15 @@ use crate::api::{Cause, Refusal};
 use crate::broker::admin::Admin;
 use crate::broker::context::Proposing;
 use crate::broker::context::errors::unreadable;
-use crate::broker::context::system_properties::reserved_value;
 use crate::broker::pending::delivery::{PIPELINE, deliver_by};
 use crate::cluster::endpoint::{Endpoint, admin};
 use crate::cluster::request::Request;
 use crate::cluster::write::{Change, Messages, Write};
 use crate::protocol::body::dead_letters::{BATCH_MAX, Letter, Page, Settled};
-use crate::protocol::body::json;
+use crate::protocol::body::{ConsumerData, json};
 use crate::protocol::codes::response;
 use crate::protocol::frame::Reply;
-use crate::protocol::message::{Record, offset_message_id, property};
+use crate::protocol::message::{Record, offset_message_id};
 use crate::protocol::names;
 use crate::protocol::permission::PERM_READ;
 use crate::store::Command;
@@ -42,8 +41,8 @@ struct Group<'a> {
     name: &'a str,
     /// Whether the group consumes in order, and the request does not waive that order.
     keeps_order: bool,
-    /// See [`Readers::subscribes`].
-    subscribes: Option<bool>,
+    /// The connected consumers, if any.
+    consumers: Option<ConsumerData>,
 }
 
 /// Lists a group's dead letters from `firstOffset` on, or counts those of all groups.
@@ -96,10 +95,6 @@ async fn purge(node: &Proposing<Admin>, request: &Request) -> Result<Reply, Refu
     Ok(group.settled("purged", count, offsets))
 }
 
-fn origin_of<'a>(record: &Record<'a>) -> Option<&'a str> {
-    reserved_value(record.properties(), property::RETRY_TOPIC)
-}
-
 impl<'a> Group<'a> {
     fn of(node: &'a Admin, request: &'a Request) -> Result<Group<'a>, Refusal> {
         let ext = &request.frame().header.ext;
@@ -112,7 +107,7 @@ impl<'a> Group<'a> {
             request,
             name,
             keeps_order: is_orderly && ext.bool("outOfOrder")? != Some(true),
-            subscribes: consumers.as_ref().and_then(rules::subscribes_to_retries),
+            consumers,
         })
     }
 
@@ -160,32 +155,44 @@ impl<'a> Group<'a> {
         let record = Record::stored(message);
         let (hot, position) = (record.properties().hot(), record.physical_offset() as u64);
         let offset_id = || offset_message_id(record.store_host(), position);
+        let origin = self.origin_of(&record);
         Letter {
             offset: record.queue_offset(),
             position,
             id: hot.unique_key.map_or_else(offset_id, String::from),
-            topic: origin_of(&record).map(String::from),
+            topic: origin.as_deref().ok().map(String::from),
             keys: hot.keys.map(String::from),
             tag: hot.tags.map(String::from),
             stored_ms: record.store_ms(),
-            obstacle: self.destination(&record).err().map(|why| why.to_string()),
+            obstacle: origin
+                .and_then(|origin| self.destination(origin))
+                .err()
+                .map(|why| why.to_string()),
         }
     }
 
-    /// Returns the topic through which the group receives a dead letter again.
-    fn destination(&self, record: &Record<'_>) -> Result<String, Obstacle> {
+    fn origin_of<'r>(&self, record: &Record<'r>) -> Result<&'r str, Obstacle> {
+        rules::origin_of(self.name, record.properties()).ok_or(Obstacle::NoOrigin)
+    }
+
+    /// Returns the topic through which the group receives a message of `origin` again.
+    fn destination(&self, origin: &str) -> Result<String, Obstacle> {
         let (store, name) = (&self.node.store, self.name);
         if !store.has_group(name) {
             return Err(Obstacle::NoGroup);
         }
-        let origin = origin_of(record).ok_or(Obstacle::NoOrigin)?;
+        let consumers = self.consumers.as_ref();
         let retry_offset = store.consumer_offset(name, &names::retry_topic(name), 0);
         let readers = Readers {
             consumption: store.consumption(name, origin),
-            subscribes: self.subscribes,
+            subscribes: consumers.and_then(rules::subscribes_to_retries),
             has_retry_offset: retry_offset.is_some(),
         };
         let topic = rules::retry_topic(name, origin, readers).ok_or(Obstacle::NoReader)?;
+        let is_pulled = names::pop_retry_origin(&topic).is_none();
+        if is_pulled && consumers.is_some_and(|all| rules::lacks_subscription(all, origin)) {
+            return Err(Obstacle::NotSubscribed);
+        }
         match store.topic(&topic) {
             Some(config) if config.read_queues == 0 || config.perm & PERM_READ == 0 => {
                 Err(Obstacle::Unreadable(topic))
@@ -198,8 +205,9 @@ impl<'a> Group<'a> {
     /// Builds the operation that replaces a dead letter with a copy that has not failed yet.
     fn requeue(&self, message: &Bytes) -> Result<Write, Obstacle> {
         let record = Record::stored(message);
-        let topic = self.destination(&record)?;
-        let properties = rules::fresh_properties(record.properties());
+        let origin = self.origin_of(&record)?;
+        let topic = self.destination(origin)?;
+        let properties = rules::fresh_properties(record.properties(), origin);
         let mut copy = Messages::copy_of(message, &topic, 0, properties, self.node.wall_time_ms());
         copy.common.reconsume_times = 0;
         copy.common.prepared_transaction_offset = 0;

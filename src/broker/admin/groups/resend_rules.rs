@@ -3,6 +3,7 @@
 //! The copy goes to a retry topic, because other groups also read the original topic. Not every
 //! consumer reads a retry topic, so a resend needs evidence that the group does.
 
+use crate::broker::context::system_properties::reserved_value;
 use crate::protocol::body::{ConsumeType, ConsumerData, MessageModel};
 use crate::protocol::message::{Properties, property, push_property};
 use crate::protocol::names;
@@ -26,6 +27,11 @@ pub(super) enum Obstacle {
          subscribe to the dead-letter topic instead"
     )]
     NoReader,
+    #[error(
+        "the running consumers do not subscribe to this topic, and may discard its messages. \
+         Subscribe to it, or select other messages with --topic"
+    )]
+    NotSubscribed,
     #[error("{0} cannot be read. Give that topic a queue and the read permission")]
     Unreadable(String),
 }
@@ -53,6 +59,32 @@ pub(super) fn subscribes_to_retries(consumers: &ConsumerData) -> Option<bool> {
     is_known.then(|| all.iter().any(|wanted| wanted.topic == retry))
 }
 
+/// Returns whether connected consumers are known to have no subscription to `origin`. A client with
+/// one handler for each topic commits such a retry without delivering it.
+pub(super) fn lacks_subscription(consumers: &ConsumerData, origin: &str) -> bool {
+    // An orderly consumer records the origin without its namespace.
+    let is_origin = |topic: &str| {
+        topic == origin
+            || topic
+                .split_once('%')
+                .is_some_and(|(_, name)| name == origin)
+    };
+    let all = &consumers.subscriptions;
+    !all.is_empty() && !all.iter().any(|wanted| is_origin(&wanted.topic))
+}
+
+/// Returns the topic from which `group` received a dead letter with these properties.
+///
+/// An imported dead letter can name the POP retry topic instead, because RocketMQ's
+/// `PopReviveService` does not record the origin of a retry.
+pub(super) fn origin_of<'a>(group: &str, properties: Properties<'a>) -> Option<&'a str> {
+    let topic = reserved_value(properties, property::RETRY_TOPIC)?;
+    match topic.strip_prefix(&names::retry_topic(group)) {
+        Some(rest) => rest.strip_prefix(['_', '+']),
+        None => Some(topic),
+    }
+}
+
 /// Returns the retry topic in which `group` receives a message of the topic `origin`, if any.
 pub(super) fn retry_topic(group: &str, origin: &str, readers: Readers) -> Option<String> {
     let has_pulled_retries = match readers.consumption {
@@ -66,7 +98,7 @@ pub(super) fn retry_topic(group: &str, origin: &str, readers: Readers) -> Option
 }
 
 /// Returns the properties of a dead letter without those that describe its failed deliveries.
-pub(super) fn fresh_properties(old: Properties<'_>) -> Vec<u8> {
+pub(super) fn fresh_properties(old: Properties<'_>, origin: &str) -> Vec<u8> {
     const REMOVED: [&str; 8] = [
         property::DELAY,
         property::DLQ_ORIGIN_TOPIC,
@@ -79,7 +111,12 @@ pub(super) fn fresh_properties(old: Properties<'_>) -> Vec<u8> {
     ];
     let mut properties = Vec::with_capacity(old.0.len());
     for (name, value) in old.iter().filter(|(name, _)| !REMOVED.contains(name)) {
-        push_property(&mut properties, name, value);
+        let is_origin = name == property::RETRY_TOPIC;
+        push_property(
+            &mut properties,
+            name,
+            if is_origin { origin } else { value },
+        );
     }
     properties
 }

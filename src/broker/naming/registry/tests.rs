@@ -13,7 +13,7 @@ fn broker(id: u64, port: u16) -> Registrant {
         range: TopicRange::default(),
         lost_majority: false,
         group_address: None,
-        offers_reads: true,
+        is_listed: true,
         membership: None,
     }
 }

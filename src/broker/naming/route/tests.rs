@@ -102,6 +102,7 @@ fn route(config: &Config, view: &View, nodes: &BTreeMap<NodeId, NodeInfo>, name:
         unreachable: &NO_NODES,
         stopped: &NO_NODES,
         cut_off: &NO_NODES,
+        drained: &NO_NODES,
     };
     text(routing.topic(name, Some(&topic(name, 6)), false))
 }
@@ -123,6 +124,7 @@ fn inputs<'a>(
         unreachable: &NO_NODES,
         stopped: &NO_NODES,
         cut_off: &NO_NODES,
+        drained: &NO_NODES,
     }
 }
 
@@ -138,6 +140,7 @@ fn the_front_of_an_unreachable_node_gets_another_nodes_address() {
             unreachable: &unreachable.iter().copied().collect(),
             stopped: &stopped.iter().copied().collect(),
             cut_off: &NO_NODES,
+            drained: &NO_NODES,
         };
         let topic = topic("t", 6);
         let fronts = routing.fronts(&topic);
@@ -213,6 +216,7 @@ fn an_unreachable_follower_is_not_listed() {
         unreachable: &BTreeSet::from([3]),
         stopped: &NO_NODES,
         cut_off: &NO_NODES,
+        drained: &NO_NODES,
     };
     let named = routing.group().unwrap().addresses.into_keys();
     assert_eq!(named.collect::<Vec<_>>(), [0, 2]);
@@ -242,6 +246,7 @@ fn broker_0_depends_on_which_nodes_may_be_the_leader() {
                 unreachable: &unreachable.iter().copied().collect(),
                 stopped: &stopped.iter().copied().collect(),
                 cut_off: &NO_NODES,
+                drained: &NO_NODES,
             };
             let named = text(routing.group().map(|group| TopicRoute {
                 brokers: vec![group],
@@ -348,7 +353,8 @@ fn fronts_can_be_turned_off_and_a_single_broker_has_none() {
     off.write_fronts = false;
     let view = view(1, Some(1), Some(1));
     let group = "b r4w2p6 0=10.0.0.1:30911";
-    assert_eq!(route(&off, &view, &nodes(false), "t"), group);
+    let all = format!("{group} 2=10.0.0.2:30911 3=10.0.0.3:30911");
+    assert_eq!(route(&off, &view, &nodes(false), "t"), all);
     let single = View {
         voters: vec![1],
         members: vec![1],
@@ -368,6 +374,7 @@ fn topics_that_will_be_created_automatically_have_a_route() {
             unreachable: &NO_NODES,
             stopped: &NO_NODES,
             cut_off: &NO_NODES,
+            drained: &NO_NODES,
         };
         text(routing.topic(name, None, group_known))
     };
@@ -438,6 +445,7 @@ fn the_cluster_table_lists_only_a_leader_with_a_majority_as_broker_0() {
             unreachable: &unreachable.iter().copied().collect(),
             stopped: &stopped.iter().copied().collect(),
             cut_off: &NO_NODES,
+            drained: &NO_NODES,
         };
         let listed = routing.cluster_entry().addresses.into_iter();
         let listed = listed.map(|(id, address)| format!("{id}={}", &address[7..8]));

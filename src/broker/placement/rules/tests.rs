@@ -52,7 +52,7 @@ fn group(text: &str) -> Vec<Member> {
         address: None,
         votes: !word.contains('s'),
         in_maintenance: word.contains('m'),
-        report: (*word != "-").then(|| report(at, word)),
+        report: (!word.contains('-')).then(|| report(at, word)),
     };
     words.iter().enumerate().map(member).collect()
 }
@@ -158,6 +158,8 @@ fn a_node_may_stop_only_if_nothing_needs_it() {
         ("m LE f", Err(NoLeader)),
         ("f L f", Err(InService)),
         ("Lm f f", Err(Leads(None))),
+        ("m- L f", Err(Silent)),
+        ("m- L0 f", Ok(2)),
         ("m LN f", Err(Routed(35))),
     ] {
         let members = group(text);

@@ -47,20 +47,35 @@ pub(in crate::cli) enum ReplicaCommand {
         /// The brokerId of the replica
         broker_id: u64,
         #[command(flatten)]
+        confirm: Confirm,
+        #[command(flatten)]
         common: Common,
     },
 }
 
 impl ReplicaCommand {
     pub fn run(self) -> Result<(), CliError> {
-        let ReplicaCommand::Remove { broker_id, common } = self;
+        let ReplicaCommand::Remove {
+            broker_id,
+            confirm,
+            common,
+        } = self;
         let request = Request::new(code::CONTROLLER_CLEAN_BROKER_DATA)
             .with("brokerControllerIdsToClean", broker_id);
         common.change(|cluster| {
             cluster.require_one("a brokerId")?;
+            let json = json!({"broker_id": broker_id});
+            let action = format!(
+                "remove the replica with brokerId {broker_id}, if it is a stopped slave or \
+                 learner. A later master then starts without the messages that only this replica \
+                 has"
+            );
+            if !confirm.ask(cluster.json, &json, &action)? {
+                return Ok(());
+            }
             cluster.apply(|broker| broker.submit(&request))?;
             let text = format!("removed the replica with brokerId {broker_id}");
-            cluster.print(&json!({"broker_id": broker_id}), &text)
+            cluster.print(&json, &text)
         })
     }
 }

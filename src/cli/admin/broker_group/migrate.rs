@@ -16,7 +16,7 @@ use serde_json::json;
 
 use crate::cli::admin::broker::{Broker, CONNECT_TIMEOUT};
 use crate::cli::admin::output::{self, counted};
-use crate::cli::args::{Confirm, duration};
+use crate::cli::args::{Confirm, Format, duration};
 use crate::cli::client::{self, BrokerGroup, ServerArgs};
 use crate::cli::error::{CliError, CliResult};
 
@@ -74,6 +74,8 @@ pub(in crate::cli) struct MigrateArgs {
     undo: bool,
     #[command(flatten)]
     confirm: Confirm,
+    #[command(flatten)]
+    format: Format,
 }
 
 pub(in crate::cli) fn run(args: &MigrateArgs) -> CliResult {
@@ -81,37 +83,40 @@ pub(in crate::cli) fn run(args: &MigrateArgs) -> CliResult {
     let Some(to) = args.into.as_ref().filter(|_| !args.undo) else {
         args.at_name_servers(code::ADD_WRITE_PERM_OF_BROKER)?;
         args.set_permission(PERM_READ_WRITE)?;
-        say(&format!("{from} accepts sends again."))?;
+        let json = json!({"from": from, "accepts_sends": true});
+        args.format
+            .print(&json, &format!("{from} accepts sends again."))?;
         return Ok(ExitCode::SUCCESS);
     };
     let new = args.leader(to, true)?;
     let plan = copy::Plan::read(&old, &args.exclude_topic)?;
-    say(&format!(
+    args.format.step(&format!(
         "{from} has {} and {}.\n{}\n{SEND_BACK_WARNING}",
         counted(plan.topics.len() as i64, "topic"),
         counted(plan.groups.len() as i64, "consumer group"),
         order_warning(&plan)
-    ))?;
+    ));
     if args.confirm.dry_run {
-        say(&table(&observe::observe(&old)?.backlog(&args.abandon)))?;
+        let backlog = observe::observe(&old)?.backlog(&args.abandon);
+        let json = json!({"from": from, "into": to, "backlog": backlog, "dry_run": true});
+        args.format.print(&json, &table(&backlog))?;
+        return args.check_send_backs(&old).map(|()| ExitCode::SUCCESS);
     }
     args.check_send_backs(&old)?;
-    if args.confirm.dry_run {
-        return Ok(ExitCode::SUCCESS);
-    }
     let accepts_sends = super::is_writable(&old)?;
     if accepts_sends {
         args.confirm.require_word("migrate")?;
     }
     plan.copy_to(&new)?;
     args.wait_for_routes(&plan, to)?;
-    say(&format!("{to} has the topics and groups, and takes sends."))?;
+    args.format
+        .step(&format!("{to} has the topics and groups, and takes sends."));
     if accepts_sends {
         args.at_name_servers(code::WIPE_WRITE_PERM_OF_BROKER)?;
         let wait = humantime::format_duration(args.route_wait);
-        say(&format!(
+        args.format.step(&format!(
             "The routes no longer offer {from} for sends. Waiting {wait} for the clients."
-        ))?;
+        ));
         sleep(args.route_wait);
     }
     // Consumers may have connected in the meantime.
@@ -120,16 +125,14 @@ pub(in crate::cli) fn run(args: &MigrateArgs) -> CliResult {
     // Clients may have created topics in the meantime.
     let plan = copy::Plan::read(&args.leader(from, false)?, &args.exclude_topic)?;
     plan.copy_to(&args.leader(to, true)?)?;
-    say(&format!(
+    args.format.step(&format!(
         "{from} has brokerPermission=4. Waiting until it has drained."
-    ))?;
+    ));
     args.watch()?;
-    say(&format!("{from} has drained. It is safe to shut it down."))?;
+    let json = json!({"from": from, "into": to, "drained": true});
+    let text = format!("{from} has drained. It is safe to shut it down.");
+    args.format.print(&json, &text)?;
     Ok(ExitCode::SUCCESS)
-}
-
-fn say(text: &str) -> Result<(), CliError> {
-    output::print(false, &json!(null), text)
 }
 
 fn order_warning(plan: &copy::Plan) -> String {
@@ -279,7 +282,7 @@ impl MigrateArgs {
                 Err(error) => format!("the backlog is unknown: {error}"),
             };
             if text != shown {
-                say(&format!("\n{text}"))?;
+                self.format.step(&format!("\n{text}"));
                 shown = text;
             }
             let idle = observed.ok().filter(|(backlog, _)| backlog.is_empty());

@@ -31,7 +31,7 @@ impl ClientsArgs {
                 rows.extend(clients.into_iter().map(|row| cluster.row(broker, row)));
             }
             let columns = ["broker", "role", "group", "client", "address", "language"];
-            let text = cluster.table(&columns, &rows, "no clients are connected");
+            let text = cluster.table(&columns, &rows, "no clients on the reachable nodes");
             cluster.print(&json!(rows), &text)
         })
     }

@@ -37,6 +37,8 @@ pub(in crate::cli) enum ManageCommand {
         /// The settings that differ from the defaults
         #[arg(value_name = "KEY=VALUE")]
         settings: Vec<Setting>,
+        #[command(flatten)]
+        confirm: Confirm,
     },
     /// Change settings of a group, and keep its other settings
     #[command(visible_alias = "alter", after_help = KEYS_HELP)]
@@ -46,6 +48,8 @@ pub(in crate::cli) enum ManageCommand {
         /// The settings to change
         #[arg(value_name = "KEY=VALUE", required = true)]
         settings: Vec<Setting>,
+        #[command(flatten)]
+        confirm: Confirm,
     },
     /// Choose pull or POP for the consumers that let the broker assign their queues
     SetMode {
@@ -87,12 +91,16 @@ impl ManageCommand {
     pub(super) fn run(self) -> Result<(), CliError> {
         match self {
             Self::Show(Named { group, common }) => common.run(|cluster| show(cluster, &group)),
-            Self::Create { named, settings } => {
-                named.change(|cluster, group| create(cluster, group, &parse(&settings)?))
-            }
-            Self::Update { named, settings } => {
-                named.change(|cluster, group| update(cluster, group, &parse(&settings)?))
-            }
+            Self::Create {
+                named,
+                settings,
+                confirm,
+            } => named.change(|cluster, group| create(cluster, group, &parse(&settings)?, confirm)),
+            Self::Update {
+                named,
+                settings,
+                confirm,
+            } => named.change(|cluster, group| update(cluster, group, &parse(&settings)?, confirm)),
             Self::SetMode { named, mode, topic } => {
                 named.change(|cluster, group| set_mode(cluster, group, &topic, &mode))
             }
@@ -116,8 +124,14 @@ fn parse(settings: &[Setting]) -> Result<Settings, CliError> {
         }
         let invalid = |why: String| CliError::new(format!("{key}={value}: {why}"));
         let typed: Value = value.parse().unwrap_or_else(|_| json!(value));
-        if key == "groupRetryPolicy" && !typed.is_object() {
-            return Err(invalid("expected a JSON object".to_string()));
+        let is_policy = matches!(typed["type"].as_str(), Some("CUSTOMIZED" | "EXPONENTIAL"));
+        if key == "groupRetryPolicy" && !is_policy {
+            let why = "expected a JSON object with the type CUSTOMIZED or EXPONENTIAL";
+            return Err(invalid(why.to_string()));
+        }
+        // Clients use -1 for the default, but in a group it would disable all retries.
+        if key == "retryMaxTimes" && typed.as_i64().is_some_and(i64::is_negative) {
+            return Err(invalid("expected 0 or more".to_string()));
         }
         serde_json::from_value::<GroupSettings>(json!({key: typed}))
             .map_err(|error| invalid(error.to_string()))?;
@@ -168,13 +182,39 @@ fn put(broker: &Broker, group: &str, mut settings: Settings) -> Result<(), CliEr
     broker.submit(&request.with_body(json!(settings).to_string()))
 }
 
-fn create(cluster: &Cluster, group: &str, settings: &Settings) -> Result<(), CliError> {
+/// Like [`Confirm::ask`], but asks only if `settings` make the group drop messages.
+fn may_apply(
+    cluster: &Cluster,
+    group: &str,
+    settings: &Settings,
+    confirm: Confirm,
+) -> Result<bool, CliError> {
+    let plan = json!({"group": group, "settings": settings});
+    let drops_messages = plan["settings"]["retryQueueNums"] == 0;
+    let mut action = format!("give group {group} the settings {}", plan["settings"]);
+    if drops_messages {
+        action += ", and drop the messages that its consumers send back, without a dead letter";
+    }
+    confirm
+        .only_if(drops_messages)
+        .ask(cluster.json, &plan, &action)
+}
+
+fn create(
+    cluster: &Cluster,
+    group: &str,
+    settings: &Settings,
+    confirm: Confirm,
+) -> Result<(), CliError> {
     let found = cluster.ask(|broker| settings_of(broker, group))?;
     if found.iter().any(|(_, settings)| settings.is_some()) {
         return Err(CliError::new(format!(
             "group {group} already exists. Use `quorumlog group update` to change it, and to \
              extend it to all broker groups"
         )));
+    }
+    if !may_apply(cluster, group, settings, confirm)? {
+        return Ok(());
     }
     let created = cluster.apply(|broker| put(broker, group, settings.clone()))?;
     let mut json = json!({"group": group, "settings": settings});
@@ -184,8 +224,16 @@ fn create(cluster: &Cluster, group: &str, settings: &Settings) -> Result<(), Cli
 
 /// Also creates the group where it is missing. Its first consumer would create it there with the
 /// default settings.
-fn update(cluster: &Cluster, group: &str, changes: &Settings) -> Result<(), CliError> {
+fn update(
+    cluster: &Cluster,
+    group: &str,
+    changes: &Settings,
+    confirm: Confirm,
+) -> Result<(), CliError> {
     let (_, template) = find(cluster, group)?.remove(0);
+    if !may_apply(cluster, group, changes, confirm)? {
+        return Ok(());
+    }
     let updated = cluster.apply(|broker| {
         let mut settings = settings_of(broker, group)?.unwrap_or_else(|| template.clone());
         settings.extend(changes.clone());

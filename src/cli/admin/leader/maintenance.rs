@@ -11,12 +11,14 @@ use crate::cli::admin::cluster::Common;
 use crate::cli::admin::output;
 use crate::cli::error::exit_status;
 use crate::cli::{CliError, CliResult, args};
-use quorumlog::broker::placement::rules::{StopError, may_stop};
+use quorumlog::broker::placement::rules::{StopError, copies_without, may_stop};
 use quorumlog::broker::status::health::Member;
 use quorumlog::client::Request;
 use quorumlog::protocol::codes::request;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The time in which a missing leader is an expected effect of the transfer.
+const TRANSFER_TIME: Duration = Duration::from_secs(3);
 const EXIT_STATUS: &str =
     "Exit status: 0 if the node is safe to stop, 1 if it is not, 3 if the result is unknown.";
 
@@ -26,14 +28,14 @@ pub(in crate::cli) enum MaintenanceCommand {
     #[command(after_help = EXIT_STATUS)]
     Begin {
         /// Time limit of the wait. The node stays in maintenance afterwards
-        #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = args::duration)]
+        #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = args::duration)]
         timeout: Duration,
         #[command(flatten)]
-        target: Target,
+        check: CheckArgs,
     },
     /// Report whether a node is safe to stop now
     #[command(after_help = EXIT_STATUS)]
-    Check(Target),
+    Check(CheckArgs),
     /// Return a node to service
     End(Target),
 }
@@ -46,18 +48,30 @@ pub(in crate::cli) struct Target {
     common: Common,
 }
 
+#[derive(clap::Args, Debug)]
+pub(in crate::cli) struct CheckArgs {
+    /// Do not wait for clients to leave the node. They lose their connections when it stops
+    #[arg(long)]
+    ignore_clients: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
 pub(in crate::cli) fn run(command: &MaintenanceCommand) -> CliResult {
     use MaintenanceCommand::{Begin, Check, End};
-    let (Begin { target, .. } | Check(target) | End(target)) = command;
+    let target = match command {
+        Begin { check, .. } | Check(check) => &check.target,
+        End(target) => target,
+    };
     let nodes = Nodes::find(&target.common.servers)?;
     let node = member(&nodes.report()?, &target.node)?.clone();
     let request = Request::new(request::SET_MAINTENANCE).with("node", &node.name);
     match command {
-        Begin { timeout, .. } => {
+        Begin { timeout, check } => {
             nodes.change(&request.with("begins", true))?;
-            wait(&nodes, target, node, *timeout)
+            wait(&nodes, check, &node.name, *timeout)
         }
-        Check(_) => wait(&nodes, target, node, Duration::ZERO),
+        Check(check) => wait(&nodes, check, &node.name, Duration::ZERO),
         End(_) => {
             nodes.change(&request.with("begins", false))?;
             let json = json!({"node": node.name, "in_maintenance": false});
@@ -69,44 +83,36 @@ pub(in crate::cli) fn run(command: &MaintenanceCommand) -> CliResult {
 }
 
 /// Polls until the node is safe to stop or the time is over, and prints the verdict.
-fn wait(nodes: &Nodes, target: &Target, mut before: Member, timeout: Duration) -> CliResult {
+fn wait(nodes: &Nodes, check: &CheckArgs, name: &str, timeout: Duration) -> CliResult {
     let (started, mut shown) = (Instant::now(), None);
+    let rule = if check.ignore_clients {
+        copies_without
+    } else {
+        may_stop
+    };
     loop {
-        std::thread::sleep(POLL_INTERVAL);
         let group = nodes.report()?;
-        let node = member(&group, &before.name)?;
-        match may_stop(node, &group.members) {
+        let node = member(&group, name)?;
+        match rule(node, &group.members) {
+            Err(StopError::NoLeader) if started.elapsed() < TRANSFER_TIME.min(timeout) => {}
             Err(why) if started.elapsed() < timeout => {
                 if shown.replace(discriminant(&why)) != Some(discriminant(&why)) {
                     eprintln!("waiting for {}: {why}", node.label);
                 }
             }
             verdict => {
-                let counts = traffic(&before).zip(traffic(node));
-                print(
-                    target,
-                    node,
-                    &verdict,
-                    counts.is_some_and(|(then, now)| now > then),
-                )?;
+                print(&check.target, node, &verdict)?;
                 return Ok(exit_status(verdict.is_ok()));
             }
         }
-        before = node.clone();
+        std::thread::sleep(POLL_INTERVAL);
     }
-}
-
-/// Returns a counter that grows while the node receives sends or delivers messages.
-fn traffic(node: &Member) -> Option<u64> {
-    let report = node.report.as_ref()?;
-    Some(report.messages_out + report.send_results.values().sum::<u64>())
 }
 
 fn print(
     target: &Target,
     node: &Member,
     verdict: &Result<usize, StopError>,
-    has_traffic: bool,
 ) -> Result<(), CliError> {
     let label = &node.label;
     let mut text = match verdict {
@@ -114,9 +120,6 @@ fn print(
         Ok(copies) => format!("{label} is safe to stop: {copies} replicas remain in sync\n"),
         Err(why) => format!("{label} must keep running: {why}\n"),
     };
-    if has_traffic && verdict.is_ok() {
-        text += "Some clients still use it. They must fail over when it stops.\n";
-    }
     if node.in_maintenance {
         let name = &target.node;
         text += &format!("To return it to service, run `quorumlog maintenance end {name}`.\n");
@@ -124,7 +127,7 @@ fn print(
     let json = json!({
         "node": node.name, "in_maintenance": node.in_maintenance, "safe_to_stop": verdict.is_ok(),
         "reason": verdict.as_ref().err().map(ToString::to_string),
-        "remaining_copies": verdict.as_ref().ok(), "has_traffic": has_traffic,
+        "remaining_copies": verdict.as_ref().ok(),
     });
     output::print(target.common.json, &json, &text)
 }

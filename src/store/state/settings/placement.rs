@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::store::format::command::{CommandOutcome, PlacementChange};
 
 const BACK_OFF_MIN_MS: i64 = 30_000;
-const BACK_OFF_MAX_MS: i64 = 16 * 60_000;
+const BACK_OFF_MAX_MS: i64 = 4 * 60_000;
 /// The time without a transfer to a node after which its back-off starts at the minimum again.
 const RESET_AFTER_MS: i64 = 60 * 60_000;
 
@@ -31,6 +31,11 @@ impl PlacementState {
     pub(crate) fn backs_off(&self, node: u64, now_ms: i64) -> bool {
         let last = self.transfers.get(&node);
         last.is_some_and(|last| now_ms.saturating_sub(last.at_ms) < last.back_off_ms)
+    }
+
+    /// Returns whether an earlier transfer to `node` counts towards its back-off.
+    pub(crate) fn has_transfer(&self, node: u64) -> bool {
+        self.transfers.contains_key(&node)
     }
 
     /// Applies a change. The beginning of a maintenance ends all back-offs, because the leadership
@@ -58,6 +63,9 @@ impl PlacementState {
             PlacementChange::EndMaintenance => {
                 self.maintenance.remove(&node);
             }
+            PlacementChange::Settled => {
+                self.transfers.remove(&node);
+            }
             PlacementChange::Transfer => {
                 let back_off_ms = match self.transfers.get(&node) {
                     Some(last) if now_ms.saturating_sub(last.at_ms) < RESET_AFTER_MS => {
@@ -81,7 +89,7 @@ mod tests {
     fn the_back_off_doubles_up_to_a_limit_and_resets_after_an_hour() {
         let (mut state, mut now_ms) = (PlacementState::default(), 0);
         for _ in 0..2 {
-            for seconds in [30, 60, 120, 240, 480, 960, 960] {
+            for seconds in [30, 60, 120, 240, 240] {
                 state.apply(1, PlacementChange::Transfer, now_ms);
                 now_ms += seconds * 1000;
                 assert!(state.backs_off(1, now_ms - 1), "{seconds}");

@@ -9,6 +9,7 @@ use quorumlog::protocol::grpc::Code;
 use crate::common::grpc::{self, Client};
 use crate::common::prelude::*;
 use crate::security::fixture::{add_user, connect, identity, secured};
+use crate::storage::salvage::{flip_message, salvage, set_aside};
 
 const RETRIES: &str = "%RETRY%g";
 
@@ -67,6 +68,7 @@ async fn a_resend_reaches_only_the_group_once_with_fresh_retries_across_a_failov
     );
     let original = fail(&leader, "a").await;
     fail(&leader, "b").await;
+    subscribe(&leader, "d", "g", "t").await;
     join(&leader).await;
     assert_eq!(
         json_of(&broker, Frame::request(LIST)).await,
@@ -98,6 +100,7 @@ async fn a_resend_is_refused_unless_the_group_would_receive_the_message() {
     fail(&broker, "a").await;
     assert_refused(&broker, "no consumer of the group").await;
     join(&broker).await;
+    assert_refused(&broker, "do not subscribe").await;
     unregister_consumer(&broker).await;
     subscribe(&broker, "c", "g", "t").await;
     assert_refused(&broker, "Lite pull").await;
@@ -178,6 +181,54 @@ async fn a_grpc_group_receives_a_resent_message_with_all_of_its_attempts() {
             assert_eq!(json_of(&broker, request(LIST, "")).await["waiting"], 1);
         }
     }
+}
+
+#[apply(simulated)]
+async fn a_forwarded_or_imported_dead_letter_returns_to_the_popped_topic() {
+    let mut cluster = grpc::prepare(Setup::single()).await;
+    cluster.restart_dead().await;
+    cluster.create_topic("t", 1).await;
+    let broker = cluster.connect_leader().await;
+    let client = Client::connect(grpc::address(&cluster, 0), "c").await;
+    let with_origin = |topic, key, origin: &str| {
+        Message::new(topic, 0, key, "body").with_property("RETRY_TOPIC", origin)
+    };
+    put(&broker, &with_origin("t", "forwarded", "earlier")).await;
+    let message = client.receive(&grpc::poll("g", "t")).await.remove(0);
+    assert_eq!(client.dead_letter("g", &message).await.code(), Code::Ok);
+    for (key, origin) in [("v1", "%RETRY%g_t"), ("v2", "%RETRY%g+t")] {
+        put(&broker, &with_origin("%DLQ%g", key, origin)).await;
+    }
+    for (offset, key) in [("0", "forwarded"), ("1", "v1"), ("2", "v2")] {
+        assert_eq!(json_of(&broker, request(RESEND, offset)).await["count"], 1);
+        let message = client.receive(&grpc::poll("g", "t")).await.remove(0);
+        assert_eq!(grpc::system(&message).message_id, key);
+    }
+}
+
+#[apply(simulated)]
+#[ignore]
+async fn a_salvage_restores_only_the_dead_letters_whose_end_is_lost() {
+    let mut cluster = Setup::single().start("t", 1).await;
+    let broker = cluster.connect_leader().await;
+    for key in ["purged", "resent", "lost", "waiting"] {
+        fail(&broker, key).await;
+    }
+    join(&broker).await;
+    unregister_consumer(&broker).await;
+    for (code, offset) in [(PURGE, "0"), (RESEND, "1"), (RESEND, "2")] {
+        assert_eq!(json_of(&broker, request(code, offset)).await["count"], 1);
+    }
+    fail(&broker, "later").await;
+    sleep(Duration::from_secs(2)).await;
+    cluster.kill(&[0]);
+    let old = set_aside(&cluster.store(0));
+    flip_message(&old, |copy| &*copy.topic == RETRIES && copy.got.off == 1);
+    salvage(&cluster[0].file, &[old]).unwrap();
+    cluster.restart_dead().await;
+    let broker = cluster.connect_leader().await;
+    assert_eq!(waiting(&broker).await, json!(["lost", "waiting", "later"]));
+    assert_eq!(broker.consumer_offset("g", RETRIES, 0).await, Ok(Some(0)));
 }
 
 #[apply(simulated)]

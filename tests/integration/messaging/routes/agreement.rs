@@ -5,9 +5,7 @@ use crate::common::prelude::*;
 
 async fn start(nodes: usize) -> (Pair, Cluster) {
     let apart = Pair::of_files(Vec::new()).await;
-    let setup = Setup::of(nodes)
-        .with("namesrvAddr", &apart.name_server.to_string())
-        .with("slaveReadEnable", "true");
+    let setup = Setup::of(nodes).with("namesrvAddr", &apart.name_server.to_string());
     let cluster = setup.start(TOPIC, 4).await;
     until_agreed(&apart, &cluster, nodes).await;
     (apart, cluster)
@@ -51,4 +49,39 @@ async fn a_restarted_name_server_has_the_front_of_a_node_that_is_down() {
     apart.kill_name_server();
     apart.start_name_server("").unwrap();
     until_agreed(&apart, &cluster, 3).await;
+}
+
+/// Consumers send their heartbeats to these addresses, so the next leader knows all consumers.
+#[apply(simulated)]
+async fn followers_without_reads_are_in_the_routes() {
+    let (apart, _cluster) = start(3).await;
+    until("the route has all nodes", async || {
+        let route = route_at(apart.name_server, TOPIC).await.unwrap();
+        route.broker(BROKER).unwrap().broker_addrs.len() == 3
+    })
+    .await;
+}
+
+#[apply(simulated)]
+async fn a_node_in_maintenance_leaves_the_routes_of_both_name_servers() {
+    let (apart, cluster) = start(3).await;
+    let at = cluster.leader().await;
+    for (begins, count) in [(true, 4), (false, 6)] {
+        let request = Frame::request(quorumlog::protocol::codes::request::SET_MAINTENANCE)
+            .with("node", format!("n{at}"))
+            .with("begins", begins);
+        call_ok(&cluster.connect(at).await, request).await;
+        sleep(Duration::from_secs(4)).await;
+        let brokers = route_at(apart.name_server, TOPIC)
+            .await
+            .unwrap()
+            .broker_datas;
+        let routed: std::collections::BTreeSet<_> = brokers
+            .iter()
+            .flat_map(|broker| broker.broker_addrs.values())
+            .collect();
+        assert_eq!(routed.len(), count, "{routed:?}");
+        assert_eq!(routed.contains(&cluster.address(at).to_string()), !begins);
+        until_agreed(&apart, &cluster, 3).await;
+    }
 }

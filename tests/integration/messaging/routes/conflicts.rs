@@ -3,19 +3,18 @@
 use std::net::SocketAddr;
 
 use super::several_groups::{single, two_clusters, until_routed};
-use super::{PATIENCE, TOPIC};
+use super::{PATIENCE, TOPIC, route_at};
 use crate::common::prelude::*;
 
-async fn until_health(node: SocketAddr, states: &[&str], text: &str) {
+async fn until_health(node: SocketAddr, state: &str, text: &str) {
     let to = until_ok("the node listens", async || {
         Connection::open(node, PATIENCE).await
     })
     .await;
-    until_ok(&format!("the group is {states:?}: {text}"), async || {
+    until_ok(&format!("the group is {state}: {text}"), async || {
         let request = Frame::request(code::RUNTIME_INFO).with("report", "group");
         let health = json_of(&to, request).await["health"].take();
-        let matches = states.iter().any(|state| health["state"] == *state)
-            && health["summary"].to_string().contains(text);
+        let matches = health["state"] == state && health["summary"].to_string().contains(text);
         matches.then_some(()).ok_or(health)
     })
     .await;
@@ -27,13 +26,13 @@ async fn groups_with_one_group_address_are_degraded_until_it_is_changed() {
     let mut brokers = Pair::of_files(vec![file("a"), file("b")]).await;
     for (at, other) in ["b", "a"].into_iter().enumerate() {
         let text = format!("group {other} also has brokerGroupAddress=balancer.example:1");
-        until_health(brokers.address(at), &["degraded"], &text).await;
+        until_health(brokers.address(at), "degraded", &text).await;
         brokers.until_said(at, &text).await;
     }
     brokers.restart_with(1, "brokerGroupAddress=balancer.example:2");
     sleep(Duration::from_secs(5)).await;
     for at in 0..2 {
-        until_health(brokers.address(at), &["healthy"], "").await;
+        until_health(brokers.address(at), "healthy", "").await;
     }
 }
 
@@ -44,29 +43,45 @@ async fn groups_with_one_broker_name_are_degraded_until_one_stops() {
     let first = Cluster::start_with(setup()).await;
     let mut second = Cluster::start_with(setup()).await;
     for group in [&first, &second] {
-        until_health(group.address(0), &["degraded"], "another brokerName").await;
+        until_health(group.address(0), "degraded", "another brokerName").await;
     }
     second.kill(&[0, 1, 2]);
-    until_health(first.address(0), &["healthy"], "").await;
+    until_health(first.address(0), "healthy", "").await;
 }
 
-/// The name server lists only the master with the later term, and the other one steps down.
+/// The master that was running first keeps the name, whichever master has the later term.
 #[apply(simulated)]
 async fn masters_with_one_broker_name_both_report_it() {
-    let brokers = Pair::start(0, "brokerRole=ASYNC_MASTER").await;
-    let mut other = Pair::start(0, "brokerRole=ASYNC_MASTER").await;
-    for group in [&brokers, &other] {
-        until_health(group.address(0), &["healthy"], "").await;
-    }
-    other.name_server = brokers.name_server;
-    other.restart_with(0, "");
-    for group in [&brokers, &other] {
-        until_health(
-            group.address(0),
-            &["degraded", "unavailable"],
-            "another brokerName",
-        )
-        .await;
+    for restarted in 0..2 {
+        let start = || Pair::start(0, "brokerRole=ASYNC_MASTER");
+        let mut groups = [start().await, start().await];
+        until_health(groups[restarted].address(0), "healthy", "").await;
+        groups[restarted].restart_with(0, "");
+        for group in &groups {
+            create_topic(&group.connect(0).await, TOPIC).await;
+        }
+        let [working, mistaken] = &mut groups;
+        until_routed(working.name_server, &[BROKER]).await;
+        let route = route_at(working.name_server, TOPIC).await.unwrap();
+
+        let own_server = std::mem::replace(&mut mistaken.name_server, working.name_server);
+        mistaken.restart_with(0, "");
+        sleep(Duration::from_secs(40)).await;
+        working.kill_name_server();
+        sleep(Duration::from_secs(5)).await;
+        working.start_name_server("").unwrap();
+        sleep(Duration::from_secs(10)).await;
+        until_health(working.address(0), "degraded", "another brokerName").await;
+        until_health(mistaken.address(0), "unavailable", "another brokerName").await;
+        until_stored(&working.connect(0).await, TOPIC).await;
+        assert_eq!(route_at(working.name_server, TOPIC).await.unwrap(), route);
+
+        mistaken.name_server = own_server;
+        mistaken.restart_with(0, "");
+        for group in &groups {
+            until_health(group.address(0), "healthy", "").await;
+            until_stored(&group.connect(0).await, TOPIC).await;
+        }
     }
 }
 

@@ -31,6 +31,8 @@ async fn the_leadership_is_transferred_and_a_node_is_maintained() {
         ("leader transfer n1", 0, "n1"),
         ("leader transfer n1", 0, "n1 already leads"),
         ("maintenance check n1", 1, "not in maintenance"),
+        ("maintenance begin n1 --ignore-clients", 0, "safe to stop"),
+        ("maintenance check n1", 1, "refreshed their routes"),
         ("maintenance begin n1", 0, "n1 is safe to stop: 2 replicas"),
         ("maintenance check n1 --json", 0, "safe_to_stop"),
         ("maintenance begin n2", 1, "no majority"),

@@ -46,6 +46,8 @@ async fn topics_groups_and_settings_change_in_every_broker_group() {
         topic update absent --queues 1 -y | 1 | does not exist
         group update g retryMaxTime=3 | 1 | not a group setting
         group update g consumeEnable=no | 1 | expected a boolean
+        group update g retryMaxTimes=-1 | 1 | 0 or more
+        group update g groupRetryPolicy={"type":"exponential"} | 1 | or EXPONENTIAL
         group update absent retryMaxTimes=3 | 1 | does not exist
         group create g | 1 | already exists
         group update g retryMaxTimes=3 --broker-name b | 0 |
@@ -79,7 +81,14 @@ async fn a_dry_run_and_an_unconfirmed_command_change_nothing() {
     play(&shell, "user create u | 0 |\nacl allow u Pub Topic:t | 0 |").await;
     let state = async || {
         let mut text = String::new();
-        for words in ["topic show t", "group lag g", "config get", "acl list u"] {
+        for words in [
+            "topic show t",
+            "group lag g",
+            "group show g",
+            "group list",
+            "config get",
+            "acl list u",
+        ] {
             text += &shell.run(words, 0, &[]).await;
         }
         text
@@ -90,12 +99,16 @@ async fn a_dry_run_and_an_unconfirmed_command_change_nothing() {
         "topic delete t",
         "group reset g --to latest",
         "group delete g",
+        "group update g retryQueueNums=0",
+        "group create h retryQueueNums=0",
         "config set fileReservedTime=1",
         "config unset fileReservedTime",
         "retention delete-expired",
         "transaction rollback p --all",
         "acl remove u Topic:t",
         "user delete u",
+        "voter remove n0 --broker-name a",
+        "replica remove 1 --broker-name a",
     ] {
         shell.run(words, 1, &["Add --yes"]).await;
         let dry = format!("{words} --dry-run --yes");
@@ -118,10 +131,12 @@ async fn only_a_stopped_slave_can_be_removed() {
     }
     let shell = Shell::of(brokers.name_server);
     shell.until("status", 0, &["2 of 2"]).await;
-    shell.run("replica remove 1", 1, &["is alive"]).await;
+    shell.run("replica remove 1 -y", 1, &["is alive"]).await;
     brokers.kill(1);
-    shell.until("replica remove 1", 0, &["removed"]).await;
-    shell.until("replica remove 1", 1, &["no broker has"]).await;
+    shell.until("replica remove 1 -y", 0, &["removed"]).await;
+    shell
+        .until("replica remove 1 -y", 1, &["no broker has"])
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -180,5 +195,44 @@ async fn the_commands_that_read_files_print_only_json() {
         let has_field = |line: &str| line.parse::<Value>().unwrap().pointer(pointer).is_some();
         let is_json = !output.stdout.is_empty() && output.stdout.lines().all(has_field);
         assert!(is_json, "{words}: {output}");
+    }
+}
+
+#[tokio::test]
+#[ignore]
+async fn promote_and_recover_print_json_and_their_dry_runs_leave_no_trace() {
+    let (dir, mut brokers) = deployment();
+    for role in ["0\nbrokerRole=ASYNC_MASTER", "1\nbrokerRole=SLAVE"] {
+        let at = brokers
+            .add(&format!("brokerName=a\nbrokerId={role}"))
+            .unwrap();
+        brokers.start(at).unwrap();
+    }
+    let shell = Shell::of(brokers.name_server);
+    shell.until("status", 0, &["healthy", "2 of 2"]).await;
+    let (file, store) = (brokers[1].file.clone(), brokers[1].store.clone());
+    let before = std::fs::read(&file).unwrap();
+    let promote = format!("promote {}", file.display());
+    shell
+        .run(&format!("{promote} --alone"), 1, &["Add --yes"])
+        .await;
+    let dry = format!("{promote} --dry-run");
+    assert_eq!(shell.json(&dry, 0, "/dry_run").await, json!([true]));
+    assert_eq!(std::fs::read(&file).unwrap(), before);
+    assert_eq!(shell.json(&promote, 0, "/broker").await, json!(["a"]));
+
+    brokers.kill(0);
+    brokers.kill(1);
+    let backup = dir.path().join("backup").display().to_string();
+    shell
+        .run(&format!("backup {} {backup}", store.display()), 0, &[])
+        .await;
+    for option in ["--yes", "--yes --accept-loss"] {
+        std::fs::remove_dir_all(&store).unwrap();
+        let recover = format!("recover -c {} --from {backup} {option}", file.display());
+        let dry = format!("{recover} --dry-run");
+        assert_eq!(shell.json(&dry, 0, "/dry_run").await, json!([true]));
+        assert!(!store.exists(), "{dry}");
+        assert_eq!(shell.json(&recover, 0, "/dry_run").await, json!([false]));
     }
 }

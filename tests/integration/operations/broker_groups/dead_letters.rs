@@ -16,6 +16,7 @@ async fn fail(broker: SocketAddr, key: &str, bytes: usize, count: usize) {
             .await
             .unwrap();
     }
+    subscribe(&broker, "d", "g", "t").await;
     subscribe(&broker, "c", "g", "%RETRY%g").await;
     broker.commit_offset("g", "%RETRY%g", 0, 0).await.unwrap();
     broker.commit_offset("g", "t", 0, offset + 1).await.unwrap();
@@ -52,6 +53,7 @@ async fn dead_letters_are_shown_resent_and_purged_in_all_broker_groups() {
         ("dead-letter purge g --key b --dry-run", 0, "purge 5 dead"),
         ("dead-letter purge g --topic u --yes", 0, "purged 0 dead"),
         ("dead-letter purge g --id typo --yes", 1, "no such"),
+        ("dead-letter purge g --id a --id typo -y", 1, ": typo."),
         ("dead-letter resend g --since 1h --yes", 0, "resent 7 dead"),
         ("dead-letter resend g --yes", 0, "resent 0 dead"),
         ("dead-letter list", 0, "no dead letters"),

@@ -5,6 +5,7 @@ use quorumlog::broker::status::health::GroupReport;
 use quorumlog::protocol::codes::{request, response};
 use quorumlog_chaos::workload::Producers;
 
+use crate::common::grpc;
 use crate::common::prelude::*;
 
 const TOPIC: &str = "placed";
@@ -119,4 +120,77 @@ async fn only_one_of_two_concurrent_maintenances_begins() {
         (0, response::INVALID_PARAMETER)
     );
     assert_eq!(begin(7).await, response::INVALID_PARAMETER);
+}
+
+#[apply(simulated)]
+async fn restarts_of_a_stable_preferred_leader_cause_no_back_off() {
+    let mut cluster = Setup::default()
+        .with("preferredLeaderId", "n2")
+        .start(TOPIC, 1)
+        .await;
+    until_leads(&cluster, 2).await;
+    for round in 0..4 {
+        sleep(Duration::from_secs(62)).await;
+        cluster.kill(&[2]);
+        cluster.leader().await;
+        cluster.restart_dead().await;
+        sleep(Duration::from_secs(20)).await;
+        assert_eq!(cluster.leader().await, 2, "round {round}");
+    }
+}
+
+#[apply(simulated)]
+async fn a_node_must_keep_running_for_a_slow_producer_or_an_idle_consumer() {
+    let mut cluster = grpc::prepare(Setup::default()).await;
+    cluster.restart_dead().await;
+    let (leader, at) = (cluster.connect_leader().await, cluster.followers().await[0]);
+    create_topic(&leader, TOPIC).await;
+    let port = grpc::address(&cluster, at);
+    grpc::Client::connect(port, "c").await;
+    call_ok(&leader, maintenance(at, true)).await;
+    sleep(Duration::from_secs(1)).await;
+    assert!(grpc::Client::try_connect(port, "c").await.is_none());
+    for polls in [true, false] {
+        assert_eq!(
+            until_ok("it may stop", async || verdict(&cluster, at).await).await,
+            2
+        );
+        if polls {
+            let client = grpc::Client::connect(port, "c").await;
+            assert!(client.receive(&grpc::poll("g", TOPIC)).await.is_empty());
+        } else {
+            until_stored(&cluster.connect(at).await, TOPIC).await;
+        }
+        sleep(Duration::from_secs(20)).await;
+        let found = verdict(&cluster, at).await;
+        assert!(matches!(found, Err(StopError::Used(_))), "{found:?}");
+    }
+}
+
+#[apply(simulated)]
+async fn a_slave_in_maintenance_is_routed_only_without_its_master() {
+    let mut pair = Pair::start(1, "").await;
+    pair.until_filled(1).await;
+    let (master, server) = (pair.connect(0).await, pair.name_server);
+    create_topic(&master, TOPIC).await;
+    let until_routed = async |expected: &[i64]| {
+        until("the route has the expected brokers", async || {
+            let naming = Connection::open(server, Duration::from_secs(3))
+                .await
+                .unwrap();
+            let brokers = naming.route(TOPIC).await.unwrap_or_default().broker_datas;
+            let ids = brokers.iter().flat_map(|broker| broker.broker_addrs.keys());
+            ids.eq(expected)
+        })
+        .await;
+    };
+    until_routed(&[0, 1]).await;
+    let members = report(&master).await.members;
+    let slave = members.iter().find(|member| !member.votes).unwrap();
+    let request = Frame::request(request::SET_MAINTENANCE).with("node", &slave.name);
+    call_ok(&master, request.with("begins", true)).await;
+    until_routed(&[0]).await;
+    assert_eq!(pair.ids().await.len(), 2);
+    pair.kill(0);
+    until_routed(&[1]).await;
 }

@@ -140,6 +140,15 @@ impl Plan {
         }
     }
 
+    /// Returns a plan that must fail, because it compares the routes during a fault that only the
+    /// standalone name server observes.
+    pub fn of_disagreement() -> Plan {
+        let mut plan = Plan::of_cut_followers(false);
+        plan.rounds[0].faults = vec![Fault::Mute(Node(Group::Fronted, 1))];
+        plan.rounds[0].wait_ms = 2500;
+        plan
+    }
+
     pub(super) fn machines(&self, group: Group) -> Range<Machine> {
         match group {
             Group::Balanced => 0..NODES,

@@ -92,6 +92,12 @@ impl World {
                 self.counts.add("leader_changes");
             }
         }
+        // `settle` accepts routes that are correct only for a moment. These checks have no retry,
+        // and span the interval at which all registrations are repeated.
+        for _ in 0..2 {
+            self.step_to(self.now_ms() + SETTLE_MS)?;
+            self.check_routes()??;
+        }
         Ok(())
     }
 

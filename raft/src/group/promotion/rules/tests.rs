@@ -296,3 +296,20 @@ fn accepting_a_loss_does_not_start_a_takeover_that_cannot_finish() {
         damaged());
     check(|c| c.of(3).is_damaged = true, Step::ChooseBallot(TERM));
 }
+
+#[test]
+#[rustfmt::skip]
+fn a_candidate_neither_deposes_nor_yields_to_the_master_of_another_group() {
+    for term in [TERM - 2, TERM + 2] {
+        let mut master = Registered { master_term: Some(term), ..listed(4, 4, "other") };
+        master.process.as_mut().unwrap().leads = true;
+        let waits = Step::Wait(Blocker::ForeignMaster("client4".into()));
+        check(|c| { c.restart().lists(master.clone()); }, waits.clone());
+        check(|c| { c.accepted().lists(master); }, waits);
+    }
+    let seen = |case: &mut Case| case.restart().attempt.foreign_master = Some("silent".into());
+    check(|c| seen(c.lists(silent(Some(TERM)))), waits_for("silent"));
+    check(|c| { seen(c); c.roster.is_complete = false }, Step::Wait(Blocker::NoNameServer));
+    check(|c| seen(c.accepted().lists(silent(Some(TERM)))), Step::ChooseBallot(TERM));
+    check(seen, Step::ChooseBallot(TERM));
+}
