@@ -44,7 +44,7 @@ fn run(drill: &str, seed: &str) -> Times {
     );
     let drill = read_report(out.path()).drills.remove(0);
     assert_eq!(drill.verdict, Verdict::Held, "{:?}", drill.promises);
-    assert!(text.contains("ordered producer paused"));
+    assert!(text.contains("ordered producer pause"));
     let run = &drill.runs[0];
     Times {
         refresh: refresh_ms(run),

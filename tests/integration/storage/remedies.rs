@@ -163,7 +163,8 @@ async fn a_lost_snapshot_is_fetched_from_a_peer_or_else_salvaged() {
     );
 
     cluster.kill(&[0, 1, 2]);
-    let old = [0, 1, 2].map(|at| set_aside(&cluster.store(at)));
+    // The follower's restart has deleted the checkpoint that duplicates its snapshot.
+    let old = [0, 1, 2].map(|at| set_aside(&cluster.store((follower + at) % 3)));
     damage_snapshots(&old[1]);
     damage_snapshots(&old[2]);
     fs::remove_dir_all(old[2].join("checkpoint")).unwrap();
