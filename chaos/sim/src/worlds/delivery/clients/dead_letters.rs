@@ -17,8 +17,15 @@ pub(super) async fn run(mut client: Client) {
         let Some(reply) = reply else { continue };
         let page: Page = serde_json::from_slice(&reply.body).expect("a page");
         let listed = page.letters.iter().map(|letter| letter.offset);
-        let offsets: Vec<_> = listed.filter(|_| client.rng.percent(70)).collect();
-        let resends = client.rng.percent(70);
+        let mut offsets: Vec<_> = listed.collect();
+        // Several dead letters rarely wait together. Use the chance to test that one is spared.
+        let spares_one = offsets.len() > 1;
+        if spares_one {
+            offsets.remove(client.rng.below(offsets.len()));
+        } else if client.rng.percent(50) {
+            continue;
+        }
+        let resends = client.rng.percent(if spares_one { 40 } else { 80 });
         if !offsets.is_empty() && !client.is_draining() {
             // Concurrent requests both find the dead letters waiting, so apply must decide.
             let mut twin = client.fork();
