@@ -1,9 +1,10 @@
 //! Finds the messages that were still pending or unacknowledged when RocketMQ stopped.
 //!
-//! RocketMQ's progress files are some seconds old after a crash. The log is exact, because every
-//! delivery, commit and acknowledgement is a later record than the message that it ends. The scan
-//! therefore tracks each pending message until it meets that record. Memory grows with the number
-//! of messages that were pending at one time, and not with the length of the log.
+//! RocketMQ's progress files are some seconds old after a crash. They can also be ahead of the log:
+//! a leader without a majority skips the timers that it cannot deliver. The log is exact, because
+//! every delivery, commit and acknowledgement is a later record than the message that it ends. The
+//! scan therefore tracks each pending message until it meets that record. Memory grows with the
+//! number of recalls, and of messages that were pending at one time.
 //!
 //! Delivered copies keep properties such as `DELAY` and `TRAN_MSG`. Only its topic shows that a
 //! record is pending.
@@ -59,7 +60,7 @@ impl Pending {
             self.scheduled.observe_delivery(record);
             return Ok(());
         };
-        let is_done = match topic {
+        let is_past = match topic {
             TRANSACTION_HALF_TOPIC => {
                 self.transactions.observe_half(record);
                 return Ok(());
@@ -78,10 +79,11 @@ impl Pending {
             }
         };
         match is_revive_topic(record.real_topic()) {
-            true if is_done => Ok(()),
+            // This bounds the memory. A missing acknowledgement only causes a duplicate.
+            true if is_past && !pops::is_checkpoint(record) => Ok(()),
             true => self.pops.observe(record),
             false => {
-                self.scheduled.observe_pending(record, place, is_done);
+                self.scheduled.observe_pending(record, place);
                 Ok(())
             }
         }

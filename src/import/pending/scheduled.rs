@@ -18,8 +18,6 @@ const DELAY_MAX_MS: i64 = 1000 * 86_400_000;
 /// A delayed or timer message without a delivered copy.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::import) struct Undelivered {
-    /// Whether RocketMQ's progress files show that the message is no longer pending.
-    is_done: bool,
     rolls: u32,
     /// The delay that the message's level had in RocketMQ, in milliseconds, if it is known.
     pub delay_ms: Option<i64>,
@@ -29,7 +27,7 @@ pub(in crate::import) struct Undelivered {
 pub(in crate::import) struct Scheduled {
     /// The messages by identity and position.
     undelivered: BTreeMap<(u128, u64), Undelivered>,
-    /// The digests of the wheel slot and the key that each effective recall names.
+    /// The digests of the wheel slot and the key that each recall names.
     recalls: BTreeSet<u128>,
 }
 
@@ -49,12 +47,11 @@ pub(in crate::import) fn due_ms(record: &Record<'_>) -> i64 {
 
 impl Scheduled {
     /// Processes a record of the schedule topic or the timer topic.
-    pub(super) fn observe_pending(&mut self, record: &Record<'_>, place: Place, is_done: bool) {
+    pub(super) fn observe_pending(&mut self, record: &Record<'_>, place: Place) {
         let properties = record.properties();
         let slot_ms = slot_ms(record).filter(|_| record.topic() == TIMER_TOPIC);
         if let Some((slot_ms, key)) = slot_ms.zip(properties.value(property::TIMER_DEL_UNIQKEY)) {
-            self.recalls
-                .extend((!is_done).then(|| digest((slot_ms, key))));
+            self.recalls.insert(digest((slot_ms, key)));
             return;
         }
         let queue: i32 = properties.number(property::REAL_QID).unwrap_or(0);
@@ -64,7 +61,6 @@ impl Scheduled {
         self.remove_one(id, |older| older.rolls < rolls);
         let delay_ms = place.tag.map(|due| due.saturating_sub(record.store_ms()));
         let message = Undelivered {
-            is_done,
             rolls,
             delay_ms: delay_ms.filter(|ms| (0..=DELAY_MAX_MS).contains(ms)),
         };
@@ -97,9 +93,7 @@ impl Scheduled {
     /// for which [`Scheduled::is_recalled`] holds.
     pub fn take(&mut self) -> Vec<(u64, Undelivered)> {
         let all = std::mem::take(&mut self.undelivered).into_iter();
-        let pending = all.filter(|(_, message)| !message.is_done);
-        let mut pending =
-            Vec::from_iter(pending.map(|((_, position), message)| (position, message)));
+        let mut pending = Vec::from_iter(all.map(|((_, position), message)| (position, message)));
         pending.sort_unstable_by_key(|(position, _)| *position);
         pending
     }

@@ -56,6 +56,22 @@ fn generate(site: &Site, due_ms: i64) {
     );
 }
 
+#[test]
+fn progress_files_that_are_ahead_of_the_log_lose_no_message() {
+    let site = Site::empty();
+    generate(&site, wall_ms() - 10_000);
+    let counts = || {
+        let report = site.import("--dry-run");
+        ["delayed", "timers", "popped"].map(|key| report[key].as_u64())
+    };
+    let expected = [1, 1, 2].map(Some);
+    assert_eq!(counts(), expected);
+    site.write("n0/config/delayOffset.json", r#"{"offsetTable":{1:1}}"#);
+    let timers = [wall_ms(), 0, 5, 5].map(i64::to_be_bytes).concat();
+    site.write("n0/config/timercheck", timers);
+    assert_eq!(counts(), expected);
+}
+
 /// The wall clock of a simulation whose time is paused.
 struct StoppedClock(i64);
 
