@@ -53,7 +53,11 @@ fn current_epoch(node: &Admin) -> i32 {
 /// Returns the member that has this `brokerId`.
 fn node_of(node: &Admin, broker_id: u64) -> Option<NodeId> {
     let view = node.cluster.group.view().borrow().clone();
-    if broker_id == 0 && node.config.is_master_slave() {
+    if !node.config.is_master_slave() {
+        // A new member is in the membership before the store has its record.
+        return view.members.contains(&broker_id).then_some(broker_id);
+    }
+    if broker_id == 0 {
         return view.leader;
     }
     let mut nodes = node.store.nodes().into_iter();
