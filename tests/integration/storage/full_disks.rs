@@ -29,6 +29,15 @@ async fn a_full_slave_is_out_of_sync_and_recovers_when_the_master_has_deleted_en
 
     disk.fill();
     pair.until_said(1, "the disk is nearly full").await;
+    // The warning can precede the end of the filling. The slave then still stores messages.
+    let has_stopped = async || match send(&master, TOPIC, "with the slave").await {
+        Some(0) => false,
+        result => {
+            assert_eq!(result, Some(code::SLAVE_NOT_AVAILABLE));
+            true
+        }
+    };
+    until("the slave stops storing messages", has_stopped).await;
     // A send that waited for the slave would end with FLUSH_SLAVE_TIMEOUT.
     for _ in 0..5 {
         let result = send(&master, TOPIC, "without the slave").await;
