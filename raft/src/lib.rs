@@ -17,6 +17,7 @@
 //! types      ids, positions, entries, the state machine trait
 //! env        traits for files, network and clock
 //! sabotage   deliberate bugs for mutation tests
+//! timeline   recent times of entries and of background work
 //! tasks      supervised tasks
 //! begin      polling a future before it is spawned, to preserve order
 //! checksum   byte buffers with a cached CRC32C
@@ -42,6 +43,8 @@ mod peer;
 pub mod sabotage;
 mod storage;
 pub mod tasks;
+pub mod timeline;
+mod trial;
 pub mod types;
 
 pub use begin::poll_once;

@@ -29,7 +29,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use prometheus::Histogram;
 use quorumlog_raft::tasks::{Spawner, Tasks};
 use quorumlog_raft::{Group, NodeId, Refusal as LogRefusal, Role, View, WriteKind};
 use tokio::sync::{oneshot, watch};
@@ -45,6 +44,7 @@ use self::proposer::Proposer;
 use self::request::{RESPONSE_MARGIN, Request, SMALL_WRITE_BYTES};
 use self::stats::Stats;
 use self::stats::downtime::Downtime;
+use self::stats::stages::WriteStages;
 use self::stream::{OpenWrite, Stream};
 use crate::api::{
     Caller, ClientRequest, ClientResponse, LogPoint, Owner, ProposeRequest, Refusal, Responder,
@@ -77,6 +77,8 @@ pub struct Cluster {
     pub(crate) acks: Arc<Acks>,
     /// The send statistics of this node.
     pub(crate) stats: Arc<Stats>,
+    /// The time that the writes which this node proposed have spent in each stage.
+    pub(crate) stages: Arc<WriteStages>,
     /// The time during which the group accepted no sends.
     pub(crate) downtime: Arc<Downtime>,
     /// The names under which operators know the nodes.
@@ -184,8 +186,10 @@ impl Cluster {
         let policy = config.acks.is_enabled.then(|| acks.clone());
         let now_ms = Box::new(move || time.log_time_ms());
         let limits = Arc::new(Limits::new(&config.limits));
+        let stages = Arc::new(WriteStages::new(group.reader().timeline().clone()));
         let cluster = Cluster {
-            proposer: Proposer::new(group.clone(), now_ms, policy, tasks),
+            proposer: Proposer::new(group.clone(), now_ms, policy, stages.clone(), tasks),
+            stages,
             acks,
             stats: Arc::default(),
             downtime: Arc::new(Downtime::new(group.env().clock.clone())),
@@ -276,11 +280,6 @@ impl Cluster {
         let leader = self.group.view().borrow().leader;
         let leader = leader.filter(|leader| !self.group.disconnected_peers().contains(leader));
         leader.map_or(Leadership::Electing, Leadership::Known)
-    }
-
-    /// Sets the histogram that records the seconds from each entry's proposal to its result.
-    pub(crate) fn time_commits(&self, seconds: &Histogram) {
-        self.proposer.time_commits(seconds);
     }
 
     #[cfg(test)]

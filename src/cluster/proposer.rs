@@ -3,15 +3,21 @@
 //! An idle proposer proposes a write immediately. While entries are in flight, further writes
 //! accumulate in the next batch. Writes enter the log in submission order, and each write receives
 //! exactly one outcome. Batch size, queued bytes and entries in flight are all bounded.
+//!
+//! The order has one exception: a pop overtakes the waiting writes of the write streams. Those
+//! writes have no outcome yet, and the pop was prepared from the applied state, so the result is
+//! the same as if they had arrived later.
+
+mod depth;
 
 use std::collections::VecDeque;
-use std::ops::Deref;
-use std::sync::{Arc, OnceLock};
+use std::ops::{Deref, Range};
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use prometheus::Histogram;
 use quorumlog_raft::group::MAX_PAYLOAD_BYTES;
 use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::tasks::{Tasks, detach};
@@ -19,17 +25,17 @@ use quorumlog_raft::{Done, Group, ProposeError, WriteKind};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
+use self::depth::Depth;
 use super::acks::Acks;
+use super::stats::stages::WriteStages;
 use super::write::{self, Write};
 use crate::api::{AckStatus, Cause, Refusal};
 use crate::store::format::entry::decode_outcomes;
 use crate::store::{Command, CommandOutcome, EntryBuilder, Numbered, WriteOutcome};
 
-/// A partly filled batch is proposed only while fewer entries than this are in flight.
+/// A partly filled batch is proposed only while fewer entries than this are in flight. It gains
+/// writes that share its fsync and its round trip. [`Depth`] has the limit for full batches.
 const IN_FLIGHT_MAX: usize = 2;
-/// The maximum number of log entries in flight for full batches, which gain nothing by waiting. A
-/// partly filled batch gains writes that share its fsync and its replication round trip.
-const FULL_IN_FLIGHT_MAX: usize = 8;
 /// The size in bytes at which a batch of writes is full. A single write may exceed this size.
 const BATCH_BYTES: usize = 256 * 1024;
 /// The number of writes at which a batch is full.
@@ -126,7 +132,7 @@ struct Shared {
     queue: Mutex<Queue>,
     /// Wakes the driver task when a batch can be proposed or an earlier deadline is queued.
     driver: Notify,
-    commits: OnceLock<Histogram>,
+    stages: Arc<WriteStages>,
 }
 
 /// The writes that wait to be proposed. New writes join the last batch; the driver takes the first.
@@ -139,6 +145,9 @@ struct Queue {
     writes: Vec<Queued>,
     waiting_bytes: usize,
     in_flight: usize,
+    depth: Depth,
+    /// The number of sealed batches ahead of the last write that a pop must not overtake.
+    fixed_batches: usize,
     /// The deadline for which the task that proposes batches has set its timer.
     watched: Option<Instant>,
     /// Makes the next batch fail as if this node had lost leadership.
@@ -153,13 +162,77 @@ struct Batch {
 
 struct Queued {
     write_kind: WriteKind,
+    /// The time at which this node received the write.
+    arrived: Instant,
     deadline: Instant,
     /// Whether the acknowledgement policy applies to the write.
     waits: bool,
     done: Callback,
 }
 
+/// The properties that decide how a write is queued.
+struct Handling {
+    write_kind: WriteKind,
+    /// Whether the acknowledgement policy applies to the write.
+    waits: bool,
+    source: Source,
+}
+
+impl Handling {
+    fn queued(
+        self,
+        lifetime: Range<Instant>,
+        done: impl FnOnce(Result<Written, Refusal>) + Send + 'static,
+    ) -> Queued {
+        Queued {
+            write_kind: self.write_kind,
+            arrived: lifetime.start,
+            deadline: lifetime.end,
+            waits: self.waits,
+            done: Box::new(done),
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Source {
+    /// The write stream of a node.
+    Stream,
+    Pop,
+    /// Any other work of the leader.
+    Leader,
+}
+
 impl Queue {
+    /// Returns the sealed batch that a write joins, or `None` for the open batch.
+    fn place(&mut self, source: Source) -> Option<usize> {
+        let has_room = |batch: &Batch| {
+            batch.payload.len() <= WRITE_BYTES_MAX / 2 && batch.writes.len() < 2 * BATCH_WRITES
+        };
+        let sealed = match source {
+            Source::Stream => return None,
+            Source::Leader => None,
+            Source::Pop => {
+                self.depth.note_pop();
+                (self.fixed_batches..self.full.len()).find(|at| has_room(&self.full[*at]))
+            }
+        };
+        let sealed = sealed.filter(|_| !quorumlog_raft::trial!("pop-first"));
+        self.fixed_batches = sealed.unwrap_or(self.full.len());
+        sealed
+    }
+
+    /// Appends a small write to the payload of the sealed batch `at`.
+    fn extend_sealed(&mut self, at: usize, encode: impl FnOnce(&mut EntryBuilder)) {
+        let batch = &mut self.full[at];
+        let before = batch.payload.len();
+        let payload = std::mem::take(&mut batch.payload);
+        let mut entry = EntryBuilder::reopen(payload, batch.writes.len());
+        encode(&mut entry);
+        batch.payload = entry.take();
+        self.waiting_bytes += batch.payload.len() - before;
+    }
+
     /// Seals the open batch, unless it is empty.
     fn seal(&mut self) {
         if !self.writes.is_empty() {
@@ -174,7 +247,7 @@ impl Queue {
         let limit = if self.full.is_empty() {
             IN_FLIGHT_MAX
         } else {
-            FULL_IN_FLIGHT_MAX
+            self.depth.limit()
         };
         self.in_flight < limit
     }
@@ -191,6 +264,7 @@ impl Queue {
             self.seal();
         }
         let batch = self.full.pop_front()?;
+        self.fixed_batches = self.fixed_batches.saturating_sub(1);
         self.waiting_bytes -= batch.payload.len();
         let sealed = self.full.iter().map(|batch| batch.payload.len());
         debug_assert_eq!(
@@ -228,6 +302,7 @@ impl Proposer {
         log: impl Log,
         now_ms: NowMs,
         acks: Option<Arc<Acks>>,
+        stages: Arc<WriteStages>,
         tasks: &Tasks,
     ) -> Proposer {
         let shared = Arc::new(Shared {
@@ -236,15 +311,10 @@ impl Proposer {
             acks,
             queue: Mutex::new(Queue::default()),
             driver: Notify::new(),
-            commits: OnceLock::new(),
+            stages,
         });
         tasks.spawn("proposer", drive(shared.clone()));
         Proposer { shared }
-    }
-
-    /// Sets the histogram that records the seconds from each entry's proposal to its result.
-    pub(crate) fn time_commits(&self, seconds: &Histogram) {
-        self.shared.commits.get_or_init(|| seconds.clone());
     }
 
     /// Returns whether every write that was queued so far has been applied or refused.
@@ -254,7 +324,7 @@ impl Proposer {
     }
 
     /// Queues a write, and calls `done` exactly once with the result. Returns false if the write
-    /// was refused immediately.
+    /// was refused immediately. `lifetime` lasts from the write's arrival to its deadline.
     ///
     /// If a deadline passes before its batch is proposed, the whole batch is refused. If it passes
     /// afterwards, the outcome of that write is unknown. `done` runs on the calling thread or on a
@@ -263,12 +333,20 @@ impl Proposer {
         &self,
         write: Write,
         copy: Option<Numbered>,
-        deadline: Instant,
+        lifetime: Range<Instant>,
         done: impl FnOnce(Write, Result<Written, Refusal>) + Send + 'static,
     ) -> bool {
-        let (write_kind, waits) = (write.change.write_kind(), write.change.waits());
+        let handling = Handling {
+            write_kind: write.change.write_kind(),
+            waits: write.change.waits(),
+            source: if copy.is_some() {
+                Source::Stream
+            } else {
+                Source::Leader
+            },
+        };
         let encode = |write: &Write, entry: &mut EntryBuilder| write.encode(copy.as_ref(), entry);
-        self.enqueue(write_kind, waits, deadline, write, encode, done)
+        self.enqueue(handling, lifetime, write, encode, done)
     }
 
     /// Queues the single write that `encode` appends, and calls `done` exactly once with the
@@ -285,18 +363,23 @@ impl Proposer {
         let done = |kept, written: Result<Written, _>| {
             done(kept, written.map(|written| written.outcome));
         };
-        self.enqueue(write_kind, false, deadline, kept, encode, done);
+        let handling = Handling {
+            write_kind,
+            waits: false,
+            source: Source::Leader,
+        };
+        self.enqueue(handling, Instant::now()..deadline, kept, encode, done);
     }
 
     fn enqueue<K: Send + 'static>(
         &self,
-        write_kind: WriteKind,
-        waits: bool,
-        deadline: Instant,
+        handling: Handling,
+        lifetime: Range<Instant>,
         kept: K,
         encode: impl FnOnce(&K, &mut EntryBuilder),
         done: impl FnOnce(K, Result<Written, Refusal>) + Send + 'static,
     ) -> bool {
+        let deadline = lifetime.end;
         if deadline <= Instant::now() {
             let why = "the request timed out before the write was proposed";
             done(kept, Err(Refusal::NoQuorum(why.to_string())));
@@ -311,6 +394,15 @@ impl Proposer {
             );
             done(kept, Err(Refusal::Busy(why)));
             return false;
+        }
+        if let Some(at) = queue.place(handling.source) {
+            queue.extend_sealed(at, |entry| encode(&kept, entry));
+            queue.full[at]
+                .writes
+                .push(handling.queued(lifetime, move |written| done(kept, written)));
+            drop(queue);
+            self.shared.driver.notify_one();
+            return true;
         }
         if queue.builder.is_empty() {
             let now_ms = (self.shared.now_ms)();
@@ -329,12 +421,9 @@ impl Proposer {
             return false;
         }
         queue.waiting_bytes += bytes;
-        queue.writes.push(Queued {
-            write_kind,
-            deadline,
-            waits,
-            done: Box::new(move |written| done(kept, written)),
-        });
+        queue
+            .writes
+            .push(handling.queued(lifetime, move |written| done(kept, written)));
         if queue.builder.len() >= BATCH_BYTES || queue.builder.units() >= BATCH_WRITES {
             queue.seal();
         }
@@ -373,8 +462,18 @@ impl Proposer {
         let (sender, receiver) = oneshot::channel();
         let encode = |(): &(), entry: &mut EntryBuilder| entry.push_command(command);
         // The caller may have dropped the future.
-        let done = move |(), outcome| drop(sender.send(outcome));
-        self.put(write::kind_of(command), deadline, (), encode, done);
+        let done = move |(), written: Result<Written, Refusal>| {
+            drop(sender.send(written.map(|written| written.outcome)));
+        };
+        let handling = Handling {
+            write_kind: write::kind_of(command),
+            waits: false,
+            source: match command {
+                Command::Pop(..) | Command::ForwardedPop(..) => Source::Pop,
+                _ => Source::Leader,
+            },
+        };
+        self.enqueue(handling, Instant::now()..deadline, (), encode, done);
         async move {
             match receiver.await {
                 Ok(Ok(WriteOutcome::Command(CommandOutcome::Rejected(why)))) => {
@@ -397,7 +496,11 @@ async fn drive(shared: Arc<Shared>) {
         let (batch, deadline) = {
             let mut queue = shared.queue.lock();
             let batch = queue.may_propose().then(|| queue.next()).flatten();
-            queue.in_flight += usize::from(batch.is_some());
+            if batch.is_some() {
+                let ahead = queue.in_flight;
+                queue.depth.note_proposal(ahead);
+                queue.in_flight += 1;
+            }
             queue.watched = queue.first_deadline();
             (batch, queue.watched)
         };
@@ -480,6 +583,10 @@ async fn complete_entry(
     writes: Vec<Queued>,
     begun: Instant,
 ) {
+    let arrived = writes
+        .iter()
+        .map(|write| write.arrived)
+        .fold(begun, Instant::min);
     let mut writes: Vec<Option<Queued>> = writes.into_iter().map(Some).collect();
     let result = loop {
         let deadline = writes.iter().flatten().map(|write| write.deadline).min();
@@ -500,18 +607,26 @@ async fn complete_entry(
         };
         fail(late.collect(), &refusal);
     };
+    if result.is_ok() {
+        shared.queue.lock().depth.note_result(begun.elapsed());
+    }
     shared.queue.lock().end_flight();
     shared.driver.notify_one();
     let done = match result {
         Ok(done) => done,
         Err(error) => return fail(writes.into_iter().flatten().collect(), &error.into()),
     };
-    if let Some(commits) = shared.commits.get() {
-        commits.observe(begun.elapsed().as_secs_f64());
+    let times = shared.stages.times_of(done.id.index, arrived, begun);
+    let mut policy_wait = Duration::ZERO;
+    match &shared.acks {
+        Some(acks) => policy_wait = deliver_confirmed(acks, &done, writes).await,
+        None => deliver(&done.result, writes, AckStatus::Replicated),
     }
-    let Some(acks) = &shared.acks else {
-        return deliver(&done.result, writes, AckStatus::Replicated);
-    };
+    shared.stages.record(&times, policy_wait);
+}
+
+/// Delivers each outcome when the acknowledgement policy permits. Returns the time spent waiting.
+async fn deliver_confirmed(acks: &Acks, done: &Done, writes: Vec<Option<Queued>>) -> Duration {
     let (mut waiting, others): (Vec<_>, Vec<_>) = writes
         .into_iter()
         .map(|write| match write {
@@ -520,16 +635,19 @@ async fn complete_entry(
         })
         .unzip();
     deliver(&done.result, others, AckStatus::Replicated);
-    let latest = Instant::now() + acks.wait();
+    let (begun, mut waited) = (Instant::now(), Duration::ZERO);
+    let latest = begun + acks.wait();
     let until = |write: &Queued| write.deadline.min(latest);
     while let Some(next) = waiting.iter().flatten().map(until).min() {
         let acknowledged = acks.confirm(done.id, next).await;
         let is_over = acknowledged != AckStatus::SlaveTimeout;
         let now = Instant::now();
+        waited = now - begun;
         let ended = |write: &mut Queued| is_over || until(write) <= now;
         let ended_writes = waiting.iter_mut().map(|write| write.take_if(ended));
         deliver(&done.result, ended_writes.collect(), acknowledged);
     }
+    waited
 }
 
 fn deliver(result: &Bytes, writes: Vec<Option<Queued>>, acknowledged: AckStatus) {

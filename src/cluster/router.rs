@@ -27,7 +27,8 @@ use super::Cluster;
 use super::endpoint::Endpoints;
 use super::proposer::Proposing;
 use super::request::Request;
-use crate::api::{RequestKind, Responder};
+use crate::api::{Refusal, RequestKind, Responder};
+use crate::limits::SEND_WAIT_MAX;
 
 impl<N: Send + Sync> Router<N> {
     /// Creates a router, and adds the sender of the write stream to `tasks`.
@@ -59,6 +60,12 @@ impl<N: Send + Sync> Router<N> {
             Ok(endpoint) => endpoint,
             Err(refusal) => return responder.respond(Err(refusal)),
         };
+        if endpoint.kind == RequestKind::Send && request.arrived.elapsed() >= SEND_WAIT_MAX {
+            return responder.respond(Err(Refusal::Busy(format!(
+                "the write queue is full: the send has waited {SEND_WAIT_MAX:?} for earlier sends; \
+                 keep fewer sends in flight"
+            ))));
+        }
         request.deadline = request.arrived + endpoint.time_limit;
         request.outcome_bytes = endpoint.outcome_bytes;
         if endpoint.kind == RequestKind::Send || endpoint.kind.is_poll() {

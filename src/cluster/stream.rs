@@ -268,6 +268,7 @@ impl State {
             assert!(!write.is_in_doubt(), "a write in doubt keeps its number");
             let demand = Demand {
                 is_send: write.is_send(),
+                is_ack: write.request.body.kind() == RequestKind::Ack,
                 arrived: write.request.arrived,
                 needs: write.needs(),
                 own,

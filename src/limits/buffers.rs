@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout};
 
 use super::allocator::release_free_memory;
 use super::resource::Gauge;
-use crate::api::Owner;
+use crate::api::{Owner, RequestKind};
 use crate::protocol::frame::FRAME_BYTES_MAX;
 
 /// Holdings are rounded down to this many bytes, so that most requests change no shared counter.
@@ -36,6 +36,32 @@ const LANE_ALLOWANCE_BYTES: u64 = 1024 * 1024;
 /// The age in ms beyond which a holding no longer makes its connection more likely to be closed.
 const AGE_MAX_MS: u64 = 1000;
 
+/// The longest time for which flow control holds a send that the node has read. The router refuses
+/// an older send, because its client is about to time out.
+pub const SEND_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// The classes of writes. Each class has its own flow control, so that acknowledgements and offsets
+/// do not wait for sends.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum WriteClass {
+    /// A send.
+    Send,
+    /// Any other write.
+    #[default]
+    Command,
+}
+
+impl WriteClass {
+    /// Returns the class of a write.
+    pub fn of(kind: RequestKind) -> WriteClass {
+        match kind {
+            RequestKind::Send => WriteClass::Send,
+            _ if kind.is_write() && quorumlog_raft::trial!("ack-share") => WriteClass::Send,
+            _ => WriteClass::Command,
+        }
+    }
+}
+
 /// The accounts of all connections.
 pub struct Buffers {
     gauge: Arc<Gauge>,
@@ -45,8 +71,8 @@ pub struct Buffers {
     holdings: Mutex<BTreeMap<u64, Arc<Holding>>>,
     /// The bytes of large frames that may be received at a time: half of the limit.
     large_frames: Arc<Semaphore>,
-    /// The bytes of writes in progress, which flow control keeps near a sixth of the limit.
-    writes: AtomicU64,
+    /// The bytes of writes in progress by class. Flow control keeps each near a sixth of the limit.
+    writes: [AtomicU64; 2],
     lanes: Mutex<BTreeMap<Owner, Arc<Lane>>>,
 }
 
@@ -57,9 +83,15 @@ struct Lane {
     /// The bytes of large frames that the address may receive at a time: from users, and from
     /// strangers.
     large_frames: [Arc<Semaphore>; 2],
-    writes: AtomicU64,
-    write_queue: tokio::sync::Mutex<()>,
-    write_ended: Notify,
+    writes: [LaneWrites; 2],
+}
+
+/// The writes of one class from one address.
+#[derive(Default)]
+struct LaneWrites {
+    bytes: AtomicU64,
+    queue: tokio::sync::Mutex<()>,
+    ended: Notify,
 }
 
 /// The permission to receive a large frame. Dropping it passes the turn on.
@@ -82,7 +114,7 @@ pub struct Account {
     id: u64,
     holding: Arc<Holding>,
     lane: Arc<Lane>,
-    writes: AtomicU64,
+    writes: [AtomicU64; 2],
 }
 
 impl Buffers {
@@ -93,7 +125,7 @@ impl Buffers {
             peak: AtomicU64::new(0),
             holdings: Mutex::default(),
             large_frames: Arc::new(Semaphore::new(large_bytes)),
-            writes: AtomicU64::new(0),
+            writes: Default::default(),
             lanes: Mutex::default(),
             gauge,
         })
@@ -115,9 +147,7 @@ impl Buffers {
             Arc::new(Lane {
                 connections: AtomicU64::new(0),
                 large_frames: [(); 2].map(|()| Arc::new(Semaphore::new(large_bytes as usize))),
-                writes: AtomicU64::new(0),
-                write_queue: tokio::sync::Mutex::default(),
-                write_ended: Notify::new(),
+                writes: Default::default(),
             })
         });
         lane.connections.fetch_add(1, Relaxed);
@@ -126,7 +156,7 @@ impl Buffers {
             buffers: self.clone(),
             id,
             holding,
-            writes: AtomicU64::new(0),
+            writes: Default::default(),
         }
     }
 
@@ -188,19 +218,14 @@ fn update(own: &AtomicU64, total: &AtomicU64, bytes: usize) -> Option<(u64, u64)
 }
 
 impl Account {
-    /// Sets the bytes that the connection holds, and the part of them that is writes in progress.
-    /// Calls must not be concurrent. May evict any connection.
-    pub fn set(&self, bytes: usize, write_bytes: usize) {
+    /// Sets the bytes that the connection holds, and the parts of them that are writes in progress,
+    /// by [`WriteClass`]. Calls must not be concurrent. May evict any connection.
+    pub fn set(&self, bytes: usize, write_bytes: [usize; 2]) {
         let Account {
             buffers, holding, ..
         } = self;
-        if let Some((before, now)) = update(&self.writes, &buffers.writes, write_bytes) {
-            self.lane
-                .writes
-                .fetch_add(now.wrapping_sub(before), Relaxed);
-            if now < before && self.has_write_capacity() {
-                self.lane.write_ended.notify_one();
-            }
+        for class in [WriteClass::Send, WriteClass::Command] {
+            self.set_writes(class, write_bytes[class as usize]);
         }
         let Some((before, now)) = update(&holding.bytes, &buffers.gauge.used, bytes) else {
             return;
@@ -211,6 +236,17 @@ impl Account {
         buffers.release_after_peak();
         if now > before && buffers.gauge.used() > buffers.gauge.limit {
             buffers.evict();
+        }
+    }
+
+    fn set_writes(&self, class: WriteClass, bytes: usize) {
+        let at = class as usize;
+        if let Some((before, now)) = update(&self.writes[at], &self.buffers.writes[at], bytes) {
+            let lane = &self.lane.writes[at];
+            lane.bytes.fetch_add(now.wrapping_sub(before), Relaxed);
+            if now < before && self.has_write_capacity(class) {
+                lane.ended.notify_one();
+            }
         }
     }
 
@@ -247,29 +283,31 @@ impl Account {
     }
 
     /// Returns whether the node has few writes in progress, or this address has.
-    fn has_write_capacity(&self) -> bool {
-        self.buffers.writes.load(Relaxed) < self.buffers.gauge.limit / 6
-            || self.lane.writes.load(Relaxed) < LANE_ALLOWANCE_BYTES
+    fn has_write_capacity(&self, class: WriteClass) -> bool {
+        self.buffers.writes[class as usize].load(Relaxed) < self.buffers.gauge.limit / 6
+            || self.lane.writes[class as usize].bytes.load(Relaxed) < LANE_ALLOWANCE_BYTES
     }
 
     /// Returns whether the connection may start a write of `bytes` bytes without waiting.
-    pub fn may_write(&self, bytes: usize) -> bool {
-        self.has_write_capacity()
-            || self.writes.load(Relaxed) + bytes as u64 <= WRITE_ALLOWANCE_BYTES
+    pub fn may_write(&self, class: WriteClass, bytes: usize) -> bool {
+        self.has_write_capacity(class)
+            || self.writes[class as usize].load(Relaxed) + bytes as u64 <= WRITE_ALLOWANCE_BYTES
     }
 
-    /// Waits until the address may start another write. Its connections are served in order.
-    pub async fn write_turn(&self) {
-        let _first = self.lane.write_queue.lock().await;
-        while !self.has_write_capacity() {
-            self.lane.write_ended.notified().await;
+    /// Waits until the address may start another write. Its connections are served in order. The
+    /// wait can be cancelled.
+    pub async fn write_turn(&self, class: WriteClass) {
+        let lane = &self.lane.writes[class as usize];
+        let _first = lane.queue.lock().await;
+        while !self.has_write_capacity(class) {
+            lane.ended.notified().await;
         }
     }
 }
 
 impl Drop for Account {
     fn drop(&mut self) {
-        self.set(0, 0);
+        self.set(0, [0; 2]);
         self.buffers.holdings.lock().remove(&self.id);
         let mut lanes = self.buffers.lanes.lock();
 
@@ -291,16 +329,16 @@ mod tests {
         let buffers = Buffers::new(Arc::new(Gauge::new(Resource::Buffers, 10 << 20)));
         let open = |id, host| buffers.open(id, Owner::of_address([10, 0, 0, host].into()));
         let accounts = [open(0, 1), open(1, 2), open(2, 2), open(3, 2)];
-        accounts[0].set(4 * MIB, 0);
-        accounts[1].set(MIB, 0);
-        accounts[2].set(2 * MIB, 0);
+        accounts[0].set(4 * MIB, [0; 2]);
+        accounts[1].set(MIB, [0; 2]);
+        accounts[2].set(2 * MIB, [0; 2]);
         tokio::time::advance(Duration::from_millis(100)).await;
-        accounts[3].set(4 * MIB, 0);
+        accounts[3].set(4 * MIB, [0; 2]);
         let evicted = accounts.each_ref().map(Account::is_evicted);
         assert_eq!(evicted, [false, false, true, false]);
 
         // The evicted connection has not released its memory yet.
-        accounts[3].set(4 * MIB + MIB / 2, 0);
+        accounts[3].set(4 * MIB + MIB / 2, [0; 2]);
         assert_eq!(buffers.gauge.rejections(), 1);
         drop(accounts);
         assert_eq!(buffers.gauge.used(), 0);
@@ -311,10 +349,10 @@ mod tests {
         let buffers = Buffers::new(Arc::new(Gauge::new(Resource::Buffers, 96 << 20)));
         let open = |id| buffers.open(id, Owner::of_address([10, 0, 0, 1].into()));
         let (user, strangers) = (open(0), (1..100).map(open).collect::<Vec<_>>());
-        user.set(4 * MIB, 0);
+        user.set(4 * MIB, [0; 2]);
         for stranger in &strangers {
             stranger.set_stranger(true);
-            stranger.set(MIB, 0);
+            stranger.set(MIB, [0; 2]);
         }
         let _held = strangers[0].large_frame_turn(16 * MIB).await;
         let begun = Instant::now();
@@ -327,8 +365,10 @@ mod tests {
         let buffers = Buffers::new(Arc::new(Gauge::new(Resource::Buffers, 96 << 20)));
         let open = |id, host| buffers.open(id, Owner::of_address([10, 0, 0, host].into()));
         let (hog, other) = (open(0, 1), open(1, 2));
-        hog.set(0, 20 * MIB);
-        assert!(!hog.may_write(MIB) && other.may_write(4 * MIB));
+        hog.set(0, [20 * MIB, 0]);
+        assert!(!hog.may_write(WriteClass::Send, MIB));
+        assert!(hog.may_write(WriteClass::Command, MIB));
+        assert!(other.may_write(WriteClass::Send, 4 * MIB));
 
         let mut held = Vec::new();
         for _ in 0..4 {

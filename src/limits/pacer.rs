@@ -4,10 +4,15 @@
 //! thousand ready tasks of one millisecond each would therefore cost the leader its lease. Tasks
 //! that work for clients add their time to a shared budget. Once it is spent, they queue until the
 //! scheduler has run all other ready tasks. Work that takes long in one piece leaves the runtime.
+//!
+//! Sends have budgets of their own. A producer can have thousands of sends in flight, but a
+//! consumer has one request for each queue, and needs a few rounds for each request. The rounds
+//! must therefore stay short, and a consumer must not queue behind producers. No time is reserved:
+//! without other work, the next round begins at once.
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -43,6 +48,88 @@ impl Priority {
     }
 }
 
+/// The origin of sends. Each origin has its own budget, and its own queue for that budget.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SendOrigin {
+    /// A remoting connection with few sends to start, or one gRPC call.
+    Single,
+    /// A remoting connection with many sends to start.
+    Pipeline,
+    /// Another node.
+    Peer,
+}
+
+/// The time that the sends of one origin may take in a round: one slice for each worker.
+pub struct SendBudget {
+    left_us: AtomicI64,
+    queue: Mutex<()>,
+}
+
+impl Default for SendBudget {
+    fn default() -> SendBudget {
+        SendBudget {
+            left_us: AtomicI64::new(Pacer::SLICE.as_micros() as i64),
+            queue: Mutex::default(),
+        }
+    }
+}
+
+impl SendBudget {
+    /// The estimated time of a send without its bytes, in microseconds.
+    const SEND_US: usize = 30;
+    /// The estimated number of bytes that take one more microsecond.
+    const BYTES_PER_US: usize = 512;
+
+    /// Adds the time of `sends` sends with `bytes` bytes in total. The time is an estimate, because
+    /// other tasks do most of the work later.
+    pub fn count(&self, sends: usize, bytes: usize) {
+        let us = sends * SendBudget::SEND_US + bytes / SendBudget::BYTES_PER_US;
+        self.spend(Duration::from_micros(us as u64));
+    }
+
+    fn spend(&self, time: Duration) {
+        let time = time * (1 + u32::from(quorumlog_raft::trial!("share-half")));
+        let time = time / (1 + u32::from(quorumlog_raft::trial!("share-double")));
+        self.left_us.fetch_sub(time.as_micros() as i64, Relaxed);
+    }
+
+    /// Returns whether a send must wait for [`SendBudget::turn`].
+    pub fn is_spent(&self) -> bool {
+        self.left_us.load(Relaxed) <= 0 && !quorumlog_raft::trial!("send-share")
+    }
+
+    /// Waits until a send may start.
+    pub async fn turn(&self) {
+        if !self.is_spent() {
+            return;
+        }
+        let _first = self.queue.lock().await;
+        if self.is_spent() {
+            yield_now().await;
+            let budget = Pacer::SLICE * Handle::current().metrics().num_workers() as u32;
+            self.left_us.store(budget.as_micros() as i64, Relaxed);
+        }
+    }
+
+    /// Like [`Pacer::paced_in`], within this budget.
+    pub async fn paced_in<T>(&self, lane: &Mutex<()>, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        loop {
+            if self.is_spent() {
+                let _first = lane.lock().await;
+                self.turn().await;
+            }
+            let begun = Instant::now();
+            let polled = poll!(&mut work);
+            self.spend(begun.elapsed());
+            match polled {
+                Poll::Ready(result) => return result,
+                Poll::Pending => pending!(),
+            }
+        }
+    }
+}
+
 /// The time budget of all work for clients.
 #[derive(Default)]
 pub struct Pacer {
@@ -50,6 +137,8 @@ pub struct Pacer {
     spent_us: AtomicU64,
     /// The tasks that wait for the next round, by priority.
     queues: [Mutex<()>; 2],
+    /// The budgets of sends, by origin.
+    sends: [SendBudget; 3],
     /// Held while a large request is decoded outside the runtime.
     large_request: Mutex<()>,
     /// Held while a large response is built outside the runtime.
@@ -59,6 +148,11 @@ pub struct Pacer {
 impl Pacer {
     /// The time after which a task must call [`Pacer::spend`] and [`Pacer::turn`] again.
     pub const SLICE: Duration = Duration::from_millis(1);
+
+    /// Returns the budget of the sends from `origin`.
+    pub fn sends(&self, origin: SendOrigin) -> &SendBudget {
+        &self.sends[origin as usize]
+    }
 
     /// Adds the time that a piece of work has taken.
     pub fn spend(&self, time: Duration) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_raft::timeline::Work;
 use quorumlog_raft::{AppliedMark, Committed, Position, StateMachine};
 use tokio::time::Instant;
 
@@ -114,6 +115,7 @@ impl Machine {
         if self.segment.replace(entry.segment) == Some(entry.segment) {
             return;
         }
+        let work = self.shared.log.begin(Work::Checkpoint);
         let Some(sealed) = seal(&mut self.shared.write(), entry) else {
             return;
         };
@@ -125,6 +127,7 @@ impl Machine {
             checkpoint: Some(checkpoint::encode(state)),
             sealed,
         });
+        drop(work);
         self.checkpointer.submit(Job::Sealed(unwritten));
     }
 
@@ -136,6 +139,7 @@ impl Machine {
             return;
         }
         self.last_digest = Some(Instant::now());
+        let _work = self.shared.log.begin(Work::Digest);
         let digest = self.shared.read_at_length(checkpoint::digest);
         let mut digests = self.shared.digests.lock();
         digests.insert(index, digest);

@@ -20,6 +20,7 @@ use tokio_rustls::server::TlsStream;
 
 use super::cluster::{ClusterSecret, PROTOCOL};
 use super::files::{self, HANDSHAKE_BYTE, TlsError};
+use super::issuer::generate_key;
 use super::provider::provider;
 use crate::config::{SecurityConfig, ServerTlsConfig, TlsMode};
 
@@ -278,14 +279,22 @@ fn select<T>(
 }
 
 fn self_signed() -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), rcgen::Error> {
-    let generated = rcgen::generate_simple_self_signed(["localhost".to_string()])?;
-    let key = PrivatePkcs8KeyDer::from(generated.signing_key.serialize_der());
-    Ok((vec![generated.cert.der().clone()], key.into()))
+    let key = generate_key()?;
+    let certificate =
+        rcgen::CertificateParams::new(["localhost".to_string()])?.self_signed(&key)?;
+    let key = PrivatePkcs8KeyDer::from(key.serialize_der());
+    Ok((vec![certificate.der().clone()], key.into()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_self_signed_key_is_p256() {
+        let key = rcgen::KeyPair::try_from(&self_signed().unwrap().1).unwrap();
+        assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn the_error_for_a_malformed_server_name_has_the_remedy() {

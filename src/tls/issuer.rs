@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use pkcs8::der::Decode;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, SerialNumber,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SerialNumber,
 };
 use ring::rand::SystemRandom;
 use rustls::pki_types::ServerName;
@@ -45,7 +45,7 @@ impl Authority {
     ///
     /// Fails if the operating system supplies no random bytes.
     pub fn generate(now: SystemTime) -> Result<(Authority, Issued), TlsError> {
-        let (key, expiry) = (KeyPair::generate()?, now + AUTHORITY_DAYS * DAY);
+        let (key, expiry) = (generate_key()?, now + AUTHORITY_DAYS * DAY);
         let parameters = authority_parameters(now, expiry)?;
         let issued = Issued {
             certificate: parameters.self_signed(&key)?.pem(),
@@ -91,7 +91,7 @@ impl Authority {
     ///
     /// Fails if a host is invalid.
     pub fn issue(&self, hosts: &[String]) -> Result<Issued, TlsError> {
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         Ok(Issued {
             certificate: self.sign(&key, hosts)?,
             key: key.serialize_pem(),
@@ -118,6 +118,12 @@ impl Authority {
         parameters.use_authority_key_identifier_extension = true;
         Ok(parameters.signed_by(key, &self.issuer)?.pem())
     }
+}
+
+/// Creates a P-256 key. With P-384, which is rcgen's default, the signature would take most of the
+/// time of a handshake.
+pub(super) fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
 }
 
 fn authority_parameters(now: SystemTime, end: SystemTime) -> Result<CertificateParams, TlsError> {
@@ -190,4 +196,18 @@ pub fn certificate_hosts(path: &Path) -> Result<Vec<String>, TlsError> {
         _ => None,
     };
     Ok(names.0.iter().filter_map(host).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_keys_of_an_authority_and_a_server_are_p256() {
+        let (authority, own) = Authority::generate(SystemTime::UNIX_EPOCH + DAY).unwrap();
+        for issued in [own, authority.issue(&["node".into()]).unwrap()] {
+            let key = KeyPair::from_pem(&issued.key).unwrap();
+            assert_eq!(key.algorithm(), &PKCS_ECDSA_P256_SHA256);
+        }
+    }
 }

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 use quorumlog::protocol::codes::request;
 use quorumlog_chaos::wire::{Connection, Frame, Message, Topic, code};
 use quorumlog_sim::clients::{connect, send_request};
@@ -244,4 +245,64 @@ fn sends_that_wait_for_a_paused_replica_do_not_delay_commits_at_a_follower() {
     }
     let sends = group.join(&sends);
     assert!(sends.slowest_ms > 1500, "no send has waited: {sends:?}");
+}
+
+/// Returns the rate in messages per second at which one consumer pops and acknowledges a backlog.
+async fn pop_rate(client: &Client, seconds: usize) -> usize {
+    let (begun, mut count) = (Instant::now(), 0);
+    let (sender, mut batches) = tokio::sync::mpsc::unbounded_channel();
+    let pops = async {
+        while begun.elapsed().as_secs() < seconds as u64 {
+            let pop = Frame::pop("g", "t", 32, Duration::from_secs(60));
+            let response = client.connection.call(pop).await.unwrap();
+            for popped in response.popped("g").unwrap() {
+                count += 1;
+                sender.send(popped.acknowledge()).unwrap();
+            }
+        }
+        drop(sender);
+    };
+    let acks = stream::poll_fn(|task| batches.poll_recv(task));
+    tokio::join!(
+        pops,
+        acks.for_each_concurrent(None, |ack| client.request(ack))
+    );
+    count / seconds
+}
+
+/// The replicas receive 20 MB/s, and a producer keeps 24 MiB in flight.
+#[test]
+fn a_pop_consumer_keeps_its_share_of_a_saturated_log() {
+    const BODY_BYTES: usize = 16 << 10;
+    for node in [LEADER, FOLLOWER] {
+        let mut group = start("");
+        let backlog = spawn(&mut group, node, async |client: &Client| {
+            join_all((0..2000).map(|_| client.request(send(1)))).await;
+            let first = Frame::pop("g", "t", 1, Duration::from_secs(60));
+            client.request(first).await;
+        });
+        group.join(&backlog).assert_acknowledged_within(1000);
+        for replica in [FOLLOWER, OTHER_FOLLOWER] {
+            let (from, to) = (group.machine(LEADER), group.machine(replica));
+            group.network().set_bandwidth(from, to, Some(20_000));
+        }
+        let sends = spawn(&mut group, node, async |client: &Client| {
+            let repeat = |_| async {
+                for _ in 0..2 {
+                    client.request(send(BODY_BYTES)).await;
+                }
+            };
+            join_all((0..(24 << 20) / BODY_BYTES).map(repeat)).await;
+        });
+        group.run_for(200);
+        let acks = spawn(&mut group, node, async move |client: &Client| {
+            let rate = pop_rate(client, 2).await;
+            assert!(rate >= 400, "{rate} messages per second at node {node}");
+        });
+        group.join(&acks).assert_acknowledged_within(600);
+        let sends = group.join(&sends);
+        let rate = sends.acknowledged * BODY_BYTES / sends.duration_ms as usize;
+        assert!(rate >= 17_000, "{rate} kB/s: {sends:?}");
+        assert_eq!(sends.refused + sends.unknown, 0, "{sends:?}");
+    }
 }

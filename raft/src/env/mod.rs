@@ -5,6 +5,7 @@
 
 #[cfg(any(test, feature = "testing"))]
 pub mod faulty;
+mod gradual;
 #[cfg(any(test, feature = "testing"))]
 pub mod memory;
 mod ports;
@@ -167,6 +168,14 @@ pub trait Files: Send + Sync + 'static {
     ///
     /// Fails if the file does not exist or cannot be removed.
     fn remove(&self, path: &Path) -> io::Result<()>;
+    /// Like [`Files::remove`] for a segment file, but takes longer and delays other I/O less.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file does not exist or cannot be removed.
+    fn remove_gradually(&self, path: &Path) -> io::Result<()> {
+        self.remove(path)
+    }
     /// Returns whether `path` exists.
     ///
     /// # Errors

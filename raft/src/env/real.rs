@@ -17,7 +17,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::{
     BoundPort, Clock, DEAD_AFTER, DIRECT_BLOCK, DirLock, Env, Files, LogFile, Net, PeerListener,
-    PeerStream, Ports, Resolver, WriterMode,
+    PeerStream, Ports, Resolver, WriterMode, gradual,
 };
 
 /// Maximum number of buffers in one `pwritev` call (the kernel's `IOV_MAX`).
@@ -254,17 +254,17 @@ impl Files for RealFiles {
     }
 
     fn open(&self, path: &Path, create: bool) -> io::Result<Arc<dyn LogFile>> {
-        let file = OpenOptions::new()
+        let mut options = OpenOptions::new();
+        options
             .read(true)
             .write(true)
             .create(create)
-            .truncate(false)
-            .open(path)?;
-        Ok(RealFile::shared(file))
+            .truncate(false);
+        gradual::open(&options, path).map(RealFile::shared)
     }
 
     fn open_read_only(&self, path: &Path) -> io::Result<Arc<dyn LogFile>> {
-        File::open(path).map(RealFile::shared)
+        gradual::open(OpenOptions::new().read(true), path).map(RealFile::shared)
     }
 
     fn open_direct(&self, path: &Path) -> io::Result<Option<Arc<dyn LogFile>>> {
@@ -300,6 +300,13 @@ impl Files for RealFiles {
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         std::fs::remove_file(path)
+    }
+
+    fn remove_gradually(&self, path: &Path) -> io::Result<()> {
+        if crate::trial!("gradual") {
+            return self.remove(path);
+        }
+        gradual::remove(path)
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {

@@ -63,6 +63,7 @@ use self::shared::Shared;
 use self::shared::queue::{Done, Job};
 use self::shared::state::State;
 use crate::env::WriterMode;
+use crate::timeline::{Milestone, Timeline};
 use crate::types::{EntryId, Members, Position};
 
 /// Total size in bytes of the entries queued for the writer at which [`Log::wait_for_capacity`]
@@ -99,6 +100,11 @@ impl Log {
     /// Returns a handle that reads the log by byte position.
     pub fn reader(&self) -> LogReader {
         LogReader::of(self.shared.clone())
+    }
+
+    /// Returns the recent times of the node's entries and background work.
+    pub fn timeline(&self) -> &Timeline {
+        &self.shared.timeline
     }
 
     /// Returns the last entry, which may not be durable yet. For an empty log, returns the last
@@ -277,6 +283,9 @@ impl Log {
     /// mark in the segment header.
     pub fn set_committed(&self, committed: Option<EntryId>) {
         self.shared.state.lock().committed = committed;
+        if let Some(id) = committed {
+            self.timeline().reach(Milestone::Committed, id.index);
+        }
     }
 
     /// Returns the last entry of each term within `from..=to`, oldest first. Reads the entry table

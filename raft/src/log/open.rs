@@ -64,6 +64,8 @@ impl Log {
             needs_resync: AtomicBool::new(needs_resync),
             next_segment_missing: AtomicBool::new(false),
             damaged_segments: Default::default(),
+            deletions: Arc::default(),
+            timeline: Default::default(),
             fatal: watch::Sender::default(),
         });
         let writer = Writer::new(shared.clone(), start).map_err(io)?;

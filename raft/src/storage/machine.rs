@@ -23,6 +23,7 @@ use super::entry::{
 use crate::log::Log;
 use crate::log::format::codec::{FRAME_BYTES, encode_members, framed};
 use crate::sabotage::{self, Sabotage};
+use crate::timeline::Milestone;
 use crate::types::{AppliedMark, Committed, EntryId, NodeId, Peer, Position, Stamp, StateMachine};
 
 /// Apply progress of this node.
@@ -243,25 +244,27 @@ impl RaftStateMachine<TypeConfig> for Machine {
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut last = None;
         let result = loop {
             match entries.next().await {
                 None => break Ok(()),
                 Some(Err(error)) => break Err(error),
                 Some(Ok((entry, responder))) => {
-                    last = Some(entry.id.index());
+                    let index = entry.id.index();
+                    debug_assert!(
+                        Some(index) <= self.log.committed().map(|id| id.index),
+                        "entry {index} is applied before it is committed"
+                    );
                     let applied = self.apply_one(entry);
                     if let Some(responder) = responder {
                         // Publish first, so that a proposer that receives the result sees the entry
                         // as applied.
                         self.publish();
+                        self.log.timeline().reach(Milestone::Applied, index);
                         responder.send(applied);
                     }
                 }
             }
         };
-        let committed = self.log.committed().map(|id| id.index);
-        assert!(last <= committed, "applied {last:?} of {committed:?}");
         self.publish();
         result
     }

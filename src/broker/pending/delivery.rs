@@ -162,14 +162,18 @@ pub async fn deliver_by(
     for delivery in deliveries {
         let (sender, outcome) = oneshot::channel();
         let stats = node.cluster.stats.clone();
-        node.proposer
-            .submit(delivery, None, deadline, move |write, written| {
+        node.proposer.submit(
+            delivery,
+            None,
+            Instant::now()..deadline,
+            move |write, written| {
                 if let Ok(written) = &written {
                     stats.count_write(write, &written.outcome);
                 }
                 // The receiver is gone if an earlier delivery has failed.
                 let _ = sender.send(written);
-            });
+            },
+        );
         outcomes.push(outcome);
     }
     let mut applied = 0;

@@ -101,7 +101,7 @@ fn log_bytes(node: &Retention) -> u64 {
 fn is_purged(node: &Retention) -> bool {
     let reader = node.cluster.group.reader();
     let oldest = reader.segment_at(reader.first_position());
-    oldest.is_some_and(|(_, end)| end > node.store.trimmed())
+    oldest.is_some_and(|(_, end)| end > node.store.trimmed()) && !reader.is_deleting()
 }
 
 async fn round(node: &Proposing<Retention>, planner: &mut Planner) -> Result<Progress, Refusal> {

@@ -25,6 +25,7 @@ const GLOSSARY: &[(&str, &str, &str)] = &[
     ("exclude-topic", "TOPIC", "do not migrate a topic"),
     ("from", "DIR NAME OLD_BROKER_CONF", "the source of data"),
     ("group", "GROUP", "a group of clients"),
+    ("in-flight", "IN_FLIGHT", "open sends of a connection"),
     ("json", "-", "print JSON"),
     ("key", "KEY", "a message key"),
     ("namesrv", "HOST:PORT", "name server addresses"),

@@ -94,9 +94,22 @@ pub(in crate::cli) struct LatencyArgs {
     #[command(flatten)]
     pub(super) common: Common,
     /// Send rates in messages per second, which are measured one after the other
-    #[arg(long = "rate", required = true, value_delimiter = ',')]
+    #[arg(
+        long = "rate",
+        required_unless_present = "in_flight",
+        value_delimiter = ','
+    )]
     #[arg(value_name = "RATE,RATE", value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) rates: Vec<u32>,
+    /// Run a closed loop instead: each connection keeps this many sends in flight until all groups
+    /// have consumed them
+    #[arg(long, short = 'i', conflicts_with = "rates")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=1024))]
+    pub(super) in_flight: Option<u32>,
+    /// Messages per send
+    #[arg(long, short = 'b', default_value_t = 1)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=1024))]
+    pub(super) batch: u32,
     /// Size of a message body, in bytes
     #[arg(long, short = 's', default_value_t = 1024)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=4_194_304))]
@@ -108,6 +121,9 @@ pub(in crate::cli) struct LatencyArgs {
     /// Pop and acknowledge the messages instead of pulling them
     #[arg(long)]
     pub(super) pop: bool,
+    /// Send, receive and acknowledge through this gRPC port of a node or of RocketMQ's proxy
+    #[arg(long, value_name = "HOST:PORT", conflicts_with = "pop")]
+    pub(super) grpc: Option<String>,
     /// Duration of the measurement at each rate
     #[arg(long, short = 'd', default_value = "10s", value_parser = seconds)]
     pub(super) duration: f64,

@@ -29,7 +29,7 @@ pub(super) enum BenchCommand {
     Produce(ProduceArgs),
     /// Consume a backlog, and check that no queue offset is missing
     Consume(ConsumeArgs),
-    /// Send at fixed rates, and measure the acknowledgement and end-to-end latency
+    /// Measure the whole path from the send to the consumer, at fixed rates or in a closed loop
     Latency(LatencyArgs),
     /// Measure the fsync latency and synchronous write throughput of a disk
     Disk(DiskArgs),

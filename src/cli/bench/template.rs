@@ -171,8 +171,12 @@ impl Template {
             copy[at..at + DELAY_PLACEHOLDER.len()]
                 .copy_from_slice(format!("{delay:09}").as_bytes());
         }
-        for &at in &self.keys_at {
-            keys.write(&mut copy[at..at + 32]);
+        // The header of a batch repeats the first message's key, so each message takes one counter.
+        let (header_at, messages_at) = (self.keys_at[0], &self.keys_at[1..]);
+        keys.write(&mut copy[header_at..][..32]);
+        keys.next -= u64::from(!messages_at.is_empty());
+        for &at in messages_at {
+            keys.write(&mut copy[at..][..32]);
         }
         if let Some(signing) = &self.signing {
             signing.sign(copy);
@@ -230,6 +234,11 @@ impl Keys {
         let (run, counter) = key.split_at_checked(16)?;
         let counter = u32::from_str_radix(counter, 16).ok();
         counter.filter(|_| run.as_bytes() == self.run)
+    }
+
+    /// Returns the key with this counter.
+    pub fn text(&self, counter: u32) -> String {
+        format!("{}{counter:016X}", String::from_utf8_lossy(&self.run))
     }
 
     fn write(&mut self, place: &mut [u8]) {
@@ -314,6 +323,7 @@ mod tests {
         keys.write(&mut key);
         let key = std::str::from_utf8(&key).unwrap();
         assert_eq!(keys.counter_of(key), Some(1234));
+        assert_eq!(keys.text(1234), key);
         assert_eq!(Keys::new(0xabd, 0).counter_of(key), None);
         assert_eq!(keys.counter_of("short"), None);
     }
@@ -330,6 +340,7 @@ mod tests {
             for item in items {
                 assert_eq!(item.body.len(), 100);
                 let key = Properties(item.properties).value("UNIQ_KEY").unwrap();
+                assert!(key.ends_with(&seen.len().to_string()), "{key}");
                 assert!(seen.insert(key.to_string()), "{key} is duplicated");
             }
         }

@@ -1,5 +1,3 @@
-use std::time::Duration;
-
 use futures_util::FutureExt;
 use quorumlog_raft::{EntryId, Refusal as LogRefusal};
 use tokio::sync::mpsc;
@@ -59,8 +57,9 @@ fn rig() -> Rig {
         proposed: sender,
     });
     let tasks = Tasks::new(|reason| panic!("{reason}"));
+    let stages = Arc::new(WriteStages::new(Default::default()));
     Rig {
-        proposer: Proposer::new(log.clone(), Box::new(|| 0), None, &tasks),
+        proposer: Proposer::new(log.clone(), Box::new(|| 0), None, stages, &tasks),
         _tasks: tasks,
         log,
         proposed,
@@ -79,7 +78,8 @@ impl Rig {
         let done = move |_, written: Result<Written, _>| {
             drop(sender.send(written.map(|written| written.outcome)));
         };
-        self.proposer.submit(command.into(), None, deadline, done);
+        self.proposer
+            .submit(command.into(), None, Instant::now()..deadline, done);
         receiver
     }
 
@@ -303,4 +303,23 @@ async fn a_command_waits_for_its_outcome() {
     };
     let (outcome, ()) = tokio::join!(submitted, complete);
     assert_eq!(outcome.unwrap(), CommandOutcome::NoSuchTopic);
+}
+
+#[test]
+fn a_pop_overtakes_only_the_writes_of_streams() {
+    let batch = |bytes| Batch {
+        payload: vec![0; bytes].into(),
+        writes: Vec::new(),
+    };
+    let mut queue = Queue::default();
+    assert_eq!(queue.place(Source::Pop), None);
+    queue.full.extend([WRITE_BYTES_MAX, 0, 0].map(batch));
+    queue.waiting_bytes = WRITE_BYTES_MAX;
+    assert_eq!(queue.place(Source::Stream), None);
+    assert_eq!(queue.place(Source::Pop), Some(1), "the first has no room");
+    assert_eq!(queue.place(Source::Leader), None);
+    assert_eq!(queue.place(Source::Pop), None);
+    queue.full.extend([0, 0].map(batch));
+    queue.next();
+    assert_eq!(queue.place(Source::Pop), Some(2), "the leader's batch");
 }

@@ -21,7 +21,7 @@ use crate::cluster::forwarding::wire::{
 };
 use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::cluster::stream::CopyResult;
-use crate::limits::{Pacer, Priority};
+use crate::limits::{Pacer, Priority, SendOrigin};
 
 const UNANSWERED: &str = "the leader did not answer";
 const INLINE_BYTES_MAX: usize = 64 * 1024;
@@ -173,6 +173,12 @@ impl<N: Send + Sync> Router<N> {
         };
         // The lock is fair, so the batches keep their order while one of them waits for the pacer.
         let (mut pass, pacer) = (pass.lock().await, &self.cluster.limits.pacer);
+        if let Some(ClientRequest::Send(_)) = writes.first().map(|write| &write.request) {
+            let budget = pacer.sends(SendOrigin::Peer);
+            budget.turn().await;
+            let sizes = writes.iter().map(|write| write.request.body().len());
+            budget.count(writes.len(), sizes.sum());
+        }
         pacer.turn(Priority::High).await;
         if !pass.admit_batch(id, number) {
             return PeerAnswer::NotServed;

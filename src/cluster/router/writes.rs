@@ -232,10 +232,11 @@ impl<N: Send + Sync> Attempt<N> {
             id: self.request.write_id(),
             after: pass.as_ref().map(|pass| pass.last),
         };
-        let (proposer, deadline) = (self.router.cluster.proposer.clone(), self.request.deadline);
+        let proposer = self.router.cluster.proposer.clone();
+        let lifetime = self.request.arrived..self.request.deadline;
         let is_retry = self.request.is_retry;
         let done = move |write, written| self.written(write, written);
-        let is_queued = proposer.submit(write, Some(copy), deadline, done);
+        let is_queued = proposer.submit(write, Some(copy), lifetime, done);
         match pass {
             Some(pass) if is_queued => pass.last = copy.id.number,
             Some(pass) => pass.is_broken |= is_retry,

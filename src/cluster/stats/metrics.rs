@@ -29,8 +29,8 @@ const CALL_MS: &[f64] = &[1., 3., 5., 7., 10., 100., 1000., 2000., 3000.];
 const CREATE_MS: &[f64] = &[10., 100., 1000., 3000., 5000.];
 const TIMER_SECONDS: &[f64] = &[60., 600., 3600., 43_200., 86_400., 259_200.];
 const TRANSACTION_SECONDS: &[f64] = &[5., 60., 600., 3600., 43_200., 86_400.];
-/// The histogram buckets for fsync and commit latency, in seconds.
-const DISK_SECONDS: &[f64] = &[
+/// The histogram buckets for fsyncs, commits and the stages of a write, in seconds.
+pub(super) const DISK_SECONDS: &[f64] = &[
     0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1., 2.5,
 ];
 
@@ -77,8 +77,6 @@ pub(crate) struct Metrics {
     pub address: SocketAddr,
     /// The latency of log fsyncs, in seconds.
     pub syncs: Histogram,
-    /// The latency from the proposal of an entry to its result, in seconds.
-    pub commits: Histogram,
     pub calls: Histograms<Call>,
     /// The number of sends in each latency bucket. The buckets of `calls` are too wide for a chart.
     sends: [AtomicU64; SEND_BUCKETS],
@@ -93,7 +91,7 @@ pub(crate) struct Metrics {
 /// A fixed-size, insert-only hash table of histograms, which needs no lock.
 pub(crate) struct Histograms<K>(Box<[OnceLock<(K, Histogram)>]>);
 
-fn histogram(bounds: &[f64]) -> Histogram {
+pub(super) fn histogram(bounds: &[f64]) -> Histogram {
     let options = HistogramOpts::new("unnamed", "The name is set on export.");
     Histogram::with_opts(options.buckets(bounds.to_vec())).expect("the bounds ascend")
 }
@@ -125,7 +123,6 @@ impl Metrics {
         Metrics {
             address,
             syncs: histogram(DISK_SECONDS),
-            commits: histogram(DISK_SECONDS),
             calls: Histograms::new(CALLS_MAX),
             sends: std::array::from_fn(|_| AtomicU64::new(0)),
             creations: Histograms::new(PROBES),

@@ -5,6 +5,7 @@ mod last_client;
 pub(crate) mod metrics;
 pub mod results;
 pub(super) mod send_times;
+pub(crate) mod stages;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};

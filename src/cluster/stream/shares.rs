@@ -86,6 +86,9 @@ impl Usage {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Demand {
     pub is_send: bool,
+    /// Whether the write acknowledges one popped message. It costs no more than a send, and a
+    /// consumer sends such writes without a pause, so it is exempt from [`COMMAND_WAIT`].
+    pub is_ack: bool,
     pub arrived: Instant,
     pub needs: Usage,
     /// The holdings of the write's connection, and of all connections.
@@ -169,7 +172,8 @@ impl Path {
                 .is_some_and(|last| last < now && now < last + LINGER);
             calls >= SEND_CALLS_MAX || (calls >= LINGER_FROM_CALLS && lingers)
         } else {
-            own.burst_bytes >= BURST_BYTES
+            (!demand.is_ack || quorumlog_raft::trial!("ack-share"))
+                && own.burst_bytes >= BURST_BYTES
                 && own.command_bytes >= COMMAND_BYTES
                 && now < demand.arrived + COMMAND_WAIT
         };

@@ -7,7 +7,7 @@ use tokio::time::advance;
 
 use super::CopyResult::{Applied, Lost, NotProposed, Returned};
 use super::*;
-use crate::api::{BatchAckRequest, Caller, ClientRequest, ClientResponse, SendRequest};
+use crate::api::{AckRequest, BatchAckRequest, Caller, ClientRequest, ClientResponse, SendRequest};
 use crate::cluster::request::REPLY_WITHIN;
 
 const HOLD: Duration = Duration::from_secs(1);
@@ -243,4 +243,23 @@ async fn a_pause_during_a_small_transfer_refuses_no_large_write() {
     stream.record(pass, 1, Applied(DONE));
     let _large = send_from(&stream, 1, 4 << 20);
     assert_eq!(take(&stream), [(2, false)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn acknowledgements_without_a_pause_are_not_throttled() {
+    const ACKS: usize = 5000;
+    let stream = Stream::new(7);
+    let ack = ClientRequest::Ack(AckRequest {
+        group: "g".into(),
+        topic: "t".into(),
+        queue: 0,
+        offset: 0,
+        receipt: Err(String::new()),
+    });
+    for _ in 0..ACKS {
+        drop(push(&stream, 1, ack.clone(), 256));
+    }
+    open(&stream);
+    let rounds = 0..ACKS.div_ceil(ROUND_WRITES);
+    assert_eq!(rounds.flat_map(|_| take(&stream)).count(), ACKS);
 }

@@ -650,5 +650,6 @@ mod pipelined;
 mod recall;
 mod refusals;
 mod routes;
+mod stages;
 mod stale_state;
 mod startup;

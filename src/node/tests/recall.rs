@@ -53,7 +53,8 @@ async fn a_recall_of_a_message_moved_by_retention_is_busy_and_succeeds_on_retry(
 
     let (sender, receiver) = oneshot::channel();
     let proposer = server.router.proposer();
-    proposer.submit(recall, None, Instant::now() + TIMEOUT, |_, written| {
+    let now = Instant::now();
+    proposer.submit(recall, None, now..now + TIMEOUT, |_, written| {
         let _ = sender.send(written);
     });
     let written = receiver.await.unwrap();

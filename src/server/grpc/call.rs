@@ -3,7 +3,7 @@
 mod bodies;
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use chrono::{DateTime, NaiveDateTime};
@@ -11,7 +11,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use hyper::HeaderMap;
 use tokio::sync::oneshot;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 pub(super) use self::bodies::PlainBodies;
 use super::connection::Connection;
@@ -21,11 +21,12 @@ use super::session::{Registration, Session};
 use super::status::require;
 use crate::access::{Secret, signature};
 use crate::api::{
-    Caller, Cause, ClientChannel, ClientRequest, Listener, Login, Outcome, Refusal, Responder, Sdk,
-    ServerCommand,
+    Caller, Cause, ClientChannel, ClientRequest, Listener, Login, Outcome, Refusal, RequestKind,
+    Responder, Sdk, ServerCommand,
 };
 use crate::broker::Node;
 use crate::cluster::request::Request;
+use crate::limits::{SEND_WAIT_MAX, WriteClass};
 use crate::protocol::grpc::{Code, Status};
 use crate::server::audit::{self, DENIALS};
 
@@ -47,6 +48,8 @@ pub(super) struct Call {
     library: &'static Library,
     pub headers: HeaderMap,
     pub arrived: Instant,
+    /// The start of the wait in [`Call::send_turn`], if that wait has timed out.
+    overdue_since: OnceLock<Instant>,
     /// The memory of the request. Typed requests keep it, because they can outlive the call.
     pub input: Arc<Input>,
 }
@@ -95,6 +98,7 @@ impl Call {
             library,
             headers,
             arrived: Instant::now(),
+            overdue_since: OnceLock::new(),
             input: Arc::new(input),
         })
     }
@@ -133,11 +137,25 @@ impl Call {
         unit.checked_mul(number.parse().ok()?)
     }
 
-    /// Waits until flow control permits a write of `bytes` bytes.
-    pub async fn write_turn(&self, bytes: usize) {
+    /// Waits until flow control permits a write that is not a send.
+    pub async fn command_turn(&self) {
         let account = &self.connection.memory.account;
-        if !account.may_write(bytes + REQUEST_BYTES) {
-            account.write_turn().await;
+        if !account.may_write(WriteClass::Command, REQUEST_BYTES) {
+            account.write_turn(WriteClass::Command).await;
+        }
+    }
+
+    /// Waits until flow control permits sends of `bytes` bytes. After [`SEND_WAIT_MAX`], the wait
+    /// ends, and the router will refuse the sends of this call.
+    pub async fn send_turn(&self, bytes: usize) {
+        let (memory, class) = (&self.connection.memory, WriteClass::Send);
+        if !memory.account.may_write(class, bytes + REQUEST_BYTES) {
+            let (begun, _waiting) = (Instant::now(), memory.waiting_sends.subscribe());
+            let turn = timeout_at(begun + SEND_WAIT_MAX, memory.account.write_turn(class));
+            // The future is boxed to keep the future of an ordinary send small.
+            if Box::pin(turn).await.is_err() {
+                self.overdue_since.get_or_init(|| begun);
+            }
         }
     }
 
@@ -174,13 +192,18 @@ impl Call {
         body: ClientRequest,
         channel: Option<Arc<dyn ClientChannel>>,
     ) -> BoxFuture<'static, Outcome> {
-        let (kind, mut request) = (body.kind(), Request::new(body, self.caller, Instant::now()));
+        let arrived = self
+            .overdue_since
+            .get()
+            .copied()
+            .unwrap_or_else(Instant::now);
+        let (kind, mut request) = (body.kind(), Request::new(body, self.caller, arrived));
         (request.channel, request.wire_bytes) = (channel, request.memory_bytes());
         let (sender, outcome) = oneshot::channel();
-        let purpose = if kind.is_write() {
-            Use::Write
-        } else {
-            Use::Request
+        let purpose = match kind {
+            RequestKind::Send => Use::Send,
+            _ if kind.is_write() => Use::Command,
+            _ => Use::Request,
         };
         let responder = CallResponder {
             sender,

@@ -419,7 +419,7 @@ pub(super) async fn acknowledge(
         Code::BadRequest,
         "entries must have 1 to 1024 entries",
     )?;
-    call.write_turn(0).await;
+    call.command_turn().await;
     let entries = request.entries.into_iter().map(async |entry| {
         let result = acknowledge_one(call, &names, &entry.receipt_handle).await;
         grpc::AckMessageResultEntry {
@@ -471,7 +471,7 @@ pub(super) async fn change_invisible(
         let ms = invisible_ms(request.invisible_duration.as_ref(), 0)?;
         let mut handle = parse_handle(call, &request.receipt_handle)?;
         handle.expires_ms = call.node().log_time_ms() + ms;
-        call.write_turn(0).await;
+        call.command_turn().await;
         hide(call, names.message(&handle), ms, request.suspend()).await?;
         Ok(handle.to_string())
     };
@@ -491,7 +491,7 @@ pub(super) async fn dead_letter(
 ) -> Result<grpc::ForwardMessageToDeadLetterQueueResponse, Status> {
     let names = Names::of(request.group.as_ref(), request.topic.as_ref())?;
     let message = names.message(&parse_handle(call, &request.receipt_handle)?);
-    call.write_turn(0).await;
+    call.command_turn().await;
     acknowledged(call, ClientRequest::DeadLetter(DeadLetterRequest(message))).await?;
     Ok(grpc::ForwardMessageToDeadLetterQueueResponse::default())
 }

@@ -33,7 +33,9 @@ const SMALL_BYTES: usize = 32 * 1024;
 pub(super) struct Memory {
     pub account: Account,
     /// The bytes of each [`Use`].
-    totals: Mutex<[usize; 3]>,
+    totals: Mutex<[usize; 4]>,
+    /// Each send that waits for flow control holds a receiver.
+    pub waiting_sends: watch::Sender<()>,
     pub is_backlogged: watch::Sender<bool>,
     became_small: Notify,
 }
@@ -42,8 +44,10 @@ pub(super) struct Memory {
 #[derive(Clone, Copy)]
 pub(super) enum Use {
     Request,
-    /// A write in progress, which flow control limits.
-    Write,
+    /// A send in progress, which flow control limits.
+    Send,
+    /// Another write in progress, which flow control limits separately.
+    Command,
     /// A response that the client has not received yet.
     Response,
 }
@@ -53,6 +57,7 @@ impl Memory {
         Arc::new(Memory {
             account,
             totals: Mutex::default(),
+            waiting_sends: watch::Sender::new(()),
             is_backlogged: watch::Sender::new(false),
             became_small: Notify::new(),
         })
@@ -63,6 +68,11 @@ impl Memory {
         while self.totals.lock().iter().sum::<usize>() >= SMALL_BYTES {
             self.became_small.notified().await;
         }
+    }
+
+    /// Returns the bytes of [`Use::Request`].
+    pub fn request_bytes(&self) -> usize {
+        self.totals.lock()[Use::Request as usize]
     }
 
     /// Waits until the connection has few unwritten responses.
@@ -95,10 +105,14 @@ impl Charge {
         let mut totals = self.memory.totals.lock();
         let total = &mut totals[self.kind as usize];
         *total = *total + bytes - self.bytes.swap(bytes, Relaxed);
-        let [requests, writes, responses] = *totals;
+        let [requests, sends, commands, responses] = *totals;
+        let writes = sends + commands;
+        // A small write keeps a much larger call alive. Flow control must count that memory too, or
+        // the node would close connections before it slows them down.
+        let with_calls = [sends, commands].map(|bytes| bytes + requests.min(2 * bytes));
         self.memory
             .account
-            .set(requests + writes + responses, writes);
+            .set(requests + writes + responses, with_calls);
         if requests + writes + responses < SMALL_BYTES {
             self.memory.became_small.notify_one();
         }

@@ -57,7 +57,7 @@ pub(super) async fn send(
     };
     let bytes_of = |send: &SendRequest| send.body.len() + send.properties.len();
     let bytes = sends.iter().map(bytes_of).sum();
-    call.write_turn(bytes).await;
+    call.send_turn(bytes).await;
     // The input now counts the decompressed bodies, which can be far larger than the request.
     drop(plain_bodies);
     call.input.charge.set(bytes);

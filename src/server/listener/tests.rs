@@ -396,3 +396,21 @@ async fn expensive_requests_do_not_starve_other_tasks() {
     }
     assert!(longest <= 2, "{longest} requests without a pause");
 }
+
+/// A consumer needs a few rounds of the scheduler for each request.
+#[tokio::test(start_paused = true)]
+async fn pipelined_sends_take_a_small_part_of_each_round_and_no_time_is_reserved() {
+    const SENDS: usize = 500;
+    let (echo, begun) = (Arc::new(Echo::default()), Instant::now());
+    let mut producer = connect_in_memory(&echo);
+    let sends = request(10, 1, 2, b"").repeat(SENDS);
+    producer.write_all(&sends).await.unwrap();
+    let mut before = 0;
+    while before < SENDS {
+        yield_now().await;
+        let seen = echo.seen.load(Ordering::SeqCst);
+        assert!(seen - before <= 70, "{} sends in one round", seen - before);
+        before = seen;
+    }
+    assert_eq!(begun.elapsed(), Duration::ZERO);
+}

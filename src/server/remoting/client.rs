@@ -19,7 +19,7 @@ use crate::api::{
     Cause, ClientChannel, ClientResponse, Listener, Outcome, Owner, Principal, RequestKind,
     ServerCommand,
 };
-use crate::limits::{Account, Buffers};
+use crate::limits::{Account, Buffers, WriteClass};
 use crate::protocol::codes::response;
 use crate::protocol::frame::{Frame, Reply, encode_request};
 use crate::protocol::header::FLAG_ONEWAY;
@@ -94,9 +94,9 @@ struct SendBuffer {
     in_flight: usize,
     /// The size of the receive buffer, in bytes.
     input_bytes: usize,
-    /// The memory of the requests in progress, and of the writes among them, in bytes.
+    /// The memory of the requests in progress, and of the writes among them by class, in bytes.
     request_bytes: usize,
-    write_bytes: usize,
+    write_bytes: [usize; 2],
     writer_waits: bool,
     reader_waits: bool,
 }
@@ -403,6 +403,7 @@ pub(crate) struct Cost {
     bytes: usize,
     /// The amount that counts as a write in progress. It is 0 for a read.
     pub write_bytes: usize,
+    pub class: WriteClass,
 }
 
 impl Cost {
@@ -413,7 +414,11 @@ impl Cost {
         }
         let bytes = frame_bytes + REQUEST_BYTES;
         let write_bytes = usize::from(kind.is_write()) * bytes.max(WRITE_BYTES_MIN);
-        Cost { bytes, write_bytes }
+        Cost {
+            bytes,
+            write_bytes,
+            class: WriteClass::of(kind),
+        }
     }
 }
 
@@ -432,7 +437,7 @@ impl ReplySlot {
         let mut buffer = client.lock();
         buffer.in_flight += 1;
         buffer.request_bytes += cost.bytes;
-        buffer.write_bytes += cost.write_bytes;
+        buffer.write_bytes[cost.class as usize] += cost.write_bytes;
         buffer.input_bytes = buffer.input_bytes.saturating_sub(cost.bytes);
         client.update_account(&buffer);
         ReplySlot {
@@ -473,7 +478,7 @@ fn push(buffer: &mut SendBuffer, bytes: Bytes) {
 
 fn request_ended(buffer: &mut SendBuffer, cost: Cost) {
     buffer.request_bytes -= cost.bytes;
-    buffer.write_bytes -= cost.write_bytes;
+    buffer.write_bytes[cost.class as usize] -= cost.write_bytes;
     // Only a bug in the broker can cause a reply without a request. No client input can.
     debug_assert!(buffer.in_flight > 0, "a reply without a request");
     buffer.in_flight = buffer.in_flight.saturating_sub(1);

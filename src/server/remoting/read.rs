@@ -16,13 +16,15 @@ use futures_util::future::BoxFuture;
 use quorumlog_raft::sabotage::{self, Sabotage};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::activity::Activity;
 use super::client::{Client, Cost, ReplySlot};
 use super::decode::kind_of;
 use crate::api::{ClientChannel, RequestKind};
-use crate::limits::{Admission, Attempt, Claim, LogRateLimit, Pacer, Priority, Turn};
+use crate::limits::{
+    Admission, Attempt, Claim, LogRateLimit, Pacer, Priority, SEND_WAIT_MAX, SendOrigin, Turn,
+};
 use crate::protocol::frame::{FRAME_BYTES_MAX, Frame, FrameError};
 use crate::protocol::header::LANGUAGE_GO;
 
@@ -48,6 +50,8 @@ const LARGE_FRAME_TURN: Duration = Duration::from_secs(1);
 /// takes far longer than copying a message body.
 const INLINE_SEND_BYTES_MAX: usize = 1024 * 1024 + 64 * 1024;
 const INLINE_BYTES_MAX: usize = 32 * 1024;
+/// The sends in a receive buffer of more bytes are a [`SendOrigin::Pipeline`].
+const SINGLE_BYTES_MAX: usize = 16 * 1024;
 
 static FRAME_LINES: LogRateLimit = LogRateLimit::new();
 
@@ -254,6 +258,24 @@ struct Dispatcher<'a> {
     is_go_consumer: &'a AtomicBool,
 }
 
+/// The flow control of the sends in one receive buffer.
+struct Sends {
+    origin: SendOrigin,
+    /// The time for which these sends have waited. A wait delays all later sends in the buffer too.
+    waited: Duration,
+}
+
+impl Sends {
+    fn in_buffer(bytes: usize) -> Sends {
+        let origin = match bytes {
+            ..=SINGLE_BYTES_MAX => SendOrigin::Single,
+            _ => SendOrigin::Pipeline,
+        };
+        let waited = Duration::ZERO;
+        Sends { origin, waited }
+    }
+}
+
 impl Dispatcher<'_> {
     /// Dispatches all complete frames in the buffer and returns their number. An error includes the
     /// first bytes of the invalid frame.
@@ -263,7 +285,7 @@ impl Dispatcher<'_> {
     ) -> Result<usize, (FrameError, Vec<u8>)> {
         self.pacer.turn(self.priority).await;
         let mut slice_start = Instant::now();
-        let mut frames = 0;
+        let (mut frames, mut sends) = (0, Sends::in_buffer(buffer.len()));
         loop {
             let mut first = [0_u8; 16];
             let shown = buffer.len().min(first.len());
@@ -290,7 +312,7 @@ impl Dispatcher<'_> {
                         self.connection.close();
                         return Ok(frames);
                     };
-                    if self.dispatch(frame, attempt, now).await {
+                    if self.dispatch(frame, attempt, now, &mut sends).await {
                         slice_start = Instant::now();
                     }
                 }
@@ -323,9 +345,42 @@ impl Dispatcher<'_> {
         }
     }
 
+    /// Waits until a send of `bytes` bytes may start or must be refused, and returns whether that
+    /// needed a wait. The socket is not read meanwhile, so TCP slows the producer down.
+    async fn send_turn(&self, cost: Cost, bytes: usize, sends: &mut Sends) -> bool {
+        let left = SEND_WAIT_MAX.saturating_sub(sends.waited);
+        if left.is_zero() {
+            return false;
+        }
+        let (account, budget) = (&self.connection.account, self.pacer.sends(sends.origin));
+        let has_memory = || account.may_write(cost.class, cost.write_bytes);
+        let waits = budget.is_spent() || !has_memory();
+        if waits {
+            let begun = Instant::now();
+            budget.turn().await;
+            if !has_memory() {
+                let left = left.saturating_sub(begun.elapsed());
+                // The future is boxed to keep the task of an ordinary connection small.
+                let _ = Box::pin(timeout(left, account.write_turn(cost.class))).await;
+                if quorumlog_raft::trial!("send-share") {
+                    self.pacer.turn(self.priority).await;
+                }
+            }
+            sends.waited += begun.elapsed();
+        }
+        budget.count(1, bytes);
+        waits
+    }
+
     /// Starts one request, and returns whether that needed a wait. Flow control applies to each
     /// request, because one read can hold many requests for large replies.
-    async fn dispatch(&self, frame: Frame, attempt: Attempt<'_>, mut arrived: Instant) -> bool {
+    async fn dispatch(
+        &self,
+        frame: Frame,
+        attempt: Attempt<'_>,
+        mut arrived: Instant,
+        sends: &mut Sends,
+    ) -> bool {
         let (connection, kind) = (self.connection, kind_of(frame.header.code));
         if kind == RequestKind::Pull && frame.header.language == LANGUAGE_GO {
             self.is_go_consumer.store(true, Ordering::Relaxed);
@@ -335,15 +390,24 @@ impl Dispatcher<'_> {
             RequestKind::Send => frame.raw.len() > INLINE_SEND_BYTES_MAX,
             _ => frame.raw.len() > INLINE_BYTES_MAX,
         };
-        let must_wait = cost.write_bytes > 0 && !connection.account.may_write(cost.write_bytes);
-        let waits = must_wait || attempt.is_budgeted() || connection.is_paused();
+        let (account, is_send) = (&connection.account, kind == RequestKind::Send);
+        let must_wait =
+            !is_send && cost.write_bytes > 0 && !account.may_write(cost.class, cost.write_bytes);
+        let mut waits = must_wait || attempt.is_budgeted() || connection.is_paused();
         if waits {
             connection.may_read().await;
             if must_wait {
-                connection.account.write_turn().await;
+                account.write_turn(cost.class).await;
             }
             self.pacer.turn(self.priority).await;
             arrived = Instant::now();
+        }
+        if is_send && self.send_turn(cost, frame.raw.len(), sends).await {
+            (waits, arrived) = (true, Instant::now());
+        }
+        if is_send && sends.waited >= SEND_WAIT_MAX {
+            // The router refuses a send of this age.
+            arrived -= SEND_WAIT_MAX;
         }
         let reply = ReplySlot::new(connection, frame.header.is_oneway(), cost);
         let start = || self.handler.request(connection, frame, arrived, reply);

@@ -97,7 +97,6 @@ impl Site {
     pub fn attach(&self, node: &Arc<Node>) {
         let metrics = || Metrics::new(self.address, self.keys.topics_max);
         let metrics = node.cluster.stats.metrics.get_or_init(metrics);
-        node.cluster.time_commits(&metrics.commits);
         let syncs = metrics.syncs.clone();
         quorumlog_raft::env::real::time_syncs(move |took| syncs.observe(took.as_secs_f64()));
         let node = self.node.get_or_init(|| node.clone());

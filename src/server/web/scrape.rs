@@ -95,7 +95,7 @@ impl Scraper {
             waiting(&mut out, node);
         }
         if let Some(metrics) = node.cluster.stats.metrics.get() {
-            self.times(&mut out, metrics);
+            self.times(&mut out, node, metrics);
             events(&mut out, metrics);
         }
         let config = &node.config;
@@ -180,9 +180,14 @@ impl Scraper {
         }
     }
 
-    fn times(&self, out: &mut Series, metrics: &Metrics) {
+    fn times(&self, out: &mut Series, node: &Node, metrics: &Metrics) {
         out.put_histogram("quorumlog_fsync_duration_seconds", &[], &metrics.syncs);
-        out.put_histogram("quorumlog_commit_duration_seconds", &[], &metrics.commits);
+        let stages = &node.cluster.stages;
+        out.put_histogram("quorumlog_commit_duration_seconds", &[], &stages.commits);
+        for (stage, seconds) in stages.histograms() {
+            let labels = [("stage", stage)];
+            out.put_histogram("quorumlog_write_stage_duration_seconds", &labels, seconds);
+        }
         for (call, times) in metrics.calls.iter() {
             let (protocol, request, response) = match call.grpc_method {
                 Some(method) => (

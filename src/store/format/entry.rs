@@ -143,6 +143,16 @@ impl EntryBuilder {
         EntryBuilder::default()
     }
 
+    /// Continues the entry with `units` operations that [`EntryBuilder::take`] has returned. The
+    /// payload is copied if it shares its allocation.
+    pub fn reopen(payload: Bytes, units: usize) -> EntryBuilder {
+        EntryBuilder {
+            buffer: payload.into(),
+            units,
+            ..EntryBuilder::default()
+        }
+    }
+
     /// Sets the timestamp of the next entry, in log time.
     ///
     /// # Panics

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use quorumlog_raft::Position;
 use quorumlog_raft::env::WriterMode;
+use quorumlog_raft::timeline::Work;
 
 use super::checkpoint;
 use super::files::keep_only;
@@ -166,6 +167,7 @@ impl Worker {
     fn write_queued(&mut self) -> io::Result<()> {
         let writing = self.shared.writing();
         while let Some(next) = self.queued.front() {
+            let _work = self.shared.log.begin(Work::Checkpoint);
             let (end, checkpoint) = (next.sealed.end, next.checkpoint.as_deref());
             self.shared.write_index(&next.sealed, &writing)?;
             self.shared
@@ -193,6 +195,7 @@ impl Worker {
         }
         let first = shared.log.first_position();
         if first > self.removed {
+            let _work = shared.log.begin(Work::Retention);
             let (_writing, dir) = (shared.writing(), shared.log.dir());
             keep_only(&*shared.files, &dir, index_file::SUFFIX, first..)
                 .and_then(|()| checkpoint::retain(&*shared.files, &shared.checkpoints, first + 1..))
@@ -205,6 +208,7 @@ impl Worker {
     /// Scrubs the files of the next few segments, and the snapshot after the last segment. Reading
     /// a damaged file rebuilds it.
     fn scrub_step(&mut self) -> Result<(), StoreError> {
+        let _work = self.shared.log.begin(Work::Scrub);
         let sealed = self.shared.read().sealed.clone();
         let (shared, mut bytes) = (&self.shared, 0);
         for segment in &sealed[sealed.partition_point(|segment| segment.first < self.checked)..] {

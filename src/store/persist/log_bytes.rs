@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use quorumlog_raft::log::{ReadError, ScannedEntry};
+use quorumlog_raft::timeline::{RunningWork, Timeline, Work};
 use quorumlog_raft::{Checkpoint, LogReader, Position};
 
 /// The subset of [`LogReader`] that the store uses.
@@ -24,6 +25,10 @@ pub(crate) trait LogBytes: Send + Sync + 'static {
     fn first_position(&self) -> Position;
     fn snapshot(&self) -> std::io::Result<Option<Checkpoint>>;
     fn purge_before(&self, checkpoint: Checkpoint);
+    /// Records `work` in the node's timeline until the returned guard is dropped.
+    fn begin(&self, work: Work) -> RunningWork {
+        Timeline::default().begin(work)
+    }
 }
 
 impl LogBytes for LogReader {
@@ -62,6 +67,10 @@ impl LogBytes for LogReader {
 
     fn purge_before(&self, checkpoint: Checkpoint) {
         LogReader::purge_before(self, checkpoint);
+    }
+
+    fn begin(&self, work: Work) -> RunningWork {
+        self.timeline().begin(work)
     }
 
     fn dir(&self) -> PathBuf {

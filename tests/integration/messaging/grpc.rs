@@ -4,6 +4,7 @@
 mod libraries;
 
 mod compression;
+mod overload;
 mod renewal;
 
 use std::io::Write;

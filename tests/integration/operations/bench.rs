@@ -132,3 +132,38 @@ async fn produce_creates_many_topics_and_sends_to_all_queues_at_a_follower() {
         assert!(end > 0, "{topic} {queue}");
     }
 }
+
+#[test]
+#[ignore]
+fn compare_measures_every_path_with_and_without_security_and_the_floor() {
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/benches");
+    let out = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let python = |words: &str, paths: &[&str]| {
+        let mut command = Command::new("/usr/bin/python3");
+        command
+            .current_dir(folder)
+            .args(words.split(' '))
+            .args(paths);
+        assert!(command.status().unwrap().success(), "{words}");
+    };
+    python("-m doctest summary.py", &[]);
+    python(
+        "compare send:2x2 pull:2x2:100x3 pop:2x2:65536 grpc:2x2:100x3 grpc-send:100 --rounds 1 \
+         --seconds 2 --system floor --system quorumlog --system secure --base-port 11100",
+        &[
+            "--binary",
+            env!("CARGO_BIN_EXE_quorumlog"),
+            "--out",
+            out.path().to_str().unwrap(),
+        ],
+    );
+    let read = |name| std::fs::read_to_string(out.path().join(name)).unwrap();
+    assert!(read("results.md").contains("quorumlog ÷ Floor"));
+    assert!(read("compare.svg").contains("gRPC send and receive"));
+    assert_eq!(read("results.jsonl").lines().count(), 11);
+    for line in read("results.jsonl").lines() {
+        let record: Value = serde_json::from_str(line).unwrap();
+        let tolerated = [Value::Null, json!([]), json!(["rate not reached"])];
+        assert!(tolerated.contains(&record["result"]["problems"]), "{line}");
+    }
+}

@@ -229,6 +229,13 @@ impl LogFile for FaultyFile {
             std::thread::sleep(Duration::from_millis(1));
         }
         let mut disk = self.disk.disk();
+        if let Some((suffix, hook)) = disk.sync_hook
+            && let Some((path, _)) = disk.names.iter().find(|(_, inode)| **inode == self.inode)
+            && path.to_string_lossy().ends_with(suffix)
+        {
+            disk.sync_hook = None;
+            hook();
+        }
         let attempted = disk.attempt(Op::Sync, self.epoch);
         let off = disk.off;
         let inode = &mut disk.inodes[self.inode];

@@ -96,6 +96,8 @@ struct Disk {
     pace: (Duration, Duration),
     /// If set, file fsyncs block.
     hanging: bool,
+    /// The end of a file name, and the function that the next fsync of such a file calls.
+    sync_hook: Option<(&'static str, fn())>,
     /// Percentage of reads that miss the page cache.
     cold_percent: u64,
     /// Total number of bytes written to files.
@@ -116,6 +118,11 @@ impl FaultyFiles {
 
     fn disk(&self) -> MutexGuard<'_, Disk> {
         self.0.lock()
+    }
+
+    /// Calls `hook` once, during the next fsync of a file whose name ends with `suffix`.
+    pub fn during_next_sync(&self, suffix: &'static str, hook: fn()) {
+        self.disk().sync_hook = Some((suffix, hook));
     }
 
     /// Sets the number of free bytes that the file system reports. `None` means unlimited.

@@ -11,6 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::peer::CatchUp;
 use crate::storage::RaftNode;
+use crate::timeline::Work;
 
 /// Maximum time that a log purge waits for a lagging replica. The disk keeps filling meanwhile.
 const HOLD_MAX: Duration = Duration::from_secs(60);
@@ -32,7 +33,10 @@ pub(crate) async fn run(raft: RaftNode, catch_up: Arc<CatchUp>) {
         let reason = log.committed().map(|id| id.index);
         until(|| log.durable().map(|id| id.index) >= reason).await;
         let index = checkpoint.mark.id.index;
-        match log.save_snapshot(checkpoint).await {
+        let work = log.timeline().begin(Work::Retention);
+        let saved = log.save_snapshot(checkpoint).await;
+        drop(work);
+        match saved {
             Ok(()) => purge(&raft, &catch_up, index).await,
             Err(error) => {
                 tracing::warn!(

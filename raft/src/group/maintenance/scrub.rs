@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::log::{Checked, Log, is_lost};
+use crate::timeline::Work;
 use crate::types::Position;
 
 /// Rate, in bytes per second, at which the background scrub reads the log to detect damage.
@@ -90,6 +91,7 @@ async fn segment(log: &Log, first: Position) -> io::Result<()> {
         let extent = held.extent.clone();
         let bytes = STEP_BYTES.min(extent.end - from.position);
         sleep(Duration::from_micros(bytes * 1_000_000 / RATE)).await;
+        let _work = log.timeline().begin(Work::Scrub);
         match log.blocking(move || extent.check(from, STEP_BYTES)).await? {
             Checked::UpTo(next) => from = next,
             Checked::Intact => return log.check_table(&held).await,

@@ -126,9 +126,25 @@ pub(crate) fn install(files: &dyn Files, dir: &Path, segment: &Segment) -> io::R
 
 /// Removes a segment file and its entry table, if they exist. Does not fsync the directory.
 pub(crate) fn remove(files: &dyn Files, path: &Path) -> io::Result<()> {
+    remove_with(files, path, |path| files.remove(path))
+}
+
+/// Like [`remove`], with [`Files::remove_gradually`] for the segment file.
+pub(crate) fn remove_gradually(files: &dyn Files, segment: &Path) -> io::Result<()> {
+    remove_with(files, segment, |path| match path == segment {
+        true => files.remove_gradually(path),
+        false => files.remove(path),
+    })
+}
+
+fn remove_with(
+    files: &dyn Files,
+    path: &Path,
+    remove: impl Fn(&Path) -> io::Result<()>,
+) -> io::Result<()> {
     for path in [&path.with_extension("entries"), path] {
         if files.exists(path)? {
-            match files.remove(path) {
+            match remove(path) {
                 Err(error) if error.kind() == io::ErrorKind::IsADirectory => {
                     set_aside(files, path)?;
                 }

@@ -14,6 +14,7 @@ use crate::log::format::scan::{Scanner, Step};
 use crate::log::format::segment::Segment;
 use crate::log::recovery::tail::beginning;
 use crate::log::shared::Shared;
+use crate::timeline::Timeline;
 use crate::types::{Checkpoint, EntryId, Members, Position, Stamp};
 
 /// Handle for reading the log by position. Cheap to clone. Disk reads do not block the log writer.
@@ -175,6 +176,16 @@ impl LogReader {
             len: (from - position) as usize,
             rest: rest.expect("the cache is contiguous up to the end of the log"),
         })
+    }
+
+    /// Returns whether the files of purged segments are still being deleted in the background.
+    pub fn is_deleting(&self) -> bool {
+        Arc::strong_count(&self.shared.deletions) > 1
+    }
+
+    /// Returns the recent times of the node's entries and background work.
+    pub fn timeline(&self) -> &Timeline {
+        &self.shared.timeline
     }
 
     /// Returns the number of bytes that are appended but not yet durable.

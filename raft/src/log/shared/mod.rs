@@ -20,6 +20,7 @@ use super::format::segment::Segment;
 use super::options::Options;
 use super::repair::damaged_segments::{DamagedSegments, is_lost};
 use crate::env::{Files, LogFile, WriterMode};
+use crate::timeline::Timeline;
 use crate::types::{AppliedMark, Checkpoint};
 
 /// Shared state of one open log.
@@ -42,6 +43,9 @@ pub(crate) struct Shared {
     /// True if the disk was too full to preallocate the next segment.
     pub next_segment_missing: AtomicBool,
     pub damaged_segments: DamagedSegments,
+    /// Every background deletion of purged segments holds a clone until it ends.
+    pub deletions: Arc<()>,
+    pub timeline: Timeline,
     pub fatal: watch::Sender<Option<String>>,
 }
 

@@ -24,6 +24,7 @@ use bytes::BytesMut;
 
 use crate::env::{DIRECT_BLOCK, LogFile, is_full};
 use crate::sabotage::{self, Sabotage};
+use crate::timeline::{Timeline, Work};
 
 const BLOCK: u64 = DIRECT_BLOCK as u64;
 /// The size of the largest single write, in bytes.
@@ -123,11 +124,12 @@ impl DirectAppender {
     }
 
     /// Fills the next blocks with zeros, if batches are small and few zeroed blocks are left.
-    pub fn zero_ahead(&mut self) -> io::Result<()> {
+    pub fn zero_ahead(&mut self, timeline: &Timeline) -> io::Result<()> {
         let due = |end| zeroing(end, self.last_bytes, self.filled, self.limit);
         let Some(mut range) = self.end.and_then(due) else {
             return Ok(());
         };
+        let _work = timeline.begin(Work::Zeroing);
         self.filled = range.end;
         let zeros = &mut aligned(&mut self.memory)[DIRECT_BLOCK..];
         let zeros = &mut zeros[..(range.end - range.start) as usize];

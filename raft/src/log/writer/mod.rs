@@ -29,6 +29,7 @@ use super::shared::Shared;
 use super::shared::queue::{Done, Job};
 use crate::env::{DirLock, LogFile};
 use crate::sabotage::{self, Sabotage};
+use crate::timeline::Milestone;
 use crate::types::{EntryId, Position};
 
 /// Approximate maximum size in bytes of one write batch.
@@ -129,9 +130,24 @@ impl Writer {
         }
         self.guarded(Writer::flush)?;
         if self.shared.queue.is_empty() {
-            self.guarded(|writer| writer.direct().map_or(Ok(()), DirectAppender::zero_ahead))?;
+            self.guarded(Writer::zero_ahead)?;
         }
         Ok(true)
+    }
+
+    fn zero_ahead(&mut self) -> io::Result<()> {
+        let direct = self
+            .active
+            .as_mut()
+            .and_then(|active| active.direct.as_mut());
+        direct.map_or(Ok(()), |direct| direct.zero_ahead(&self.shared.timeline))
+    }
+
+    /// Records that the written entries have reached `milestone`.
+    fn reach(&self, milestone: Milestone) {
+        if let Some(last) = self.written.0 {
+            self.shared.timeline.reach(milestone, last.index);
+        }
     }
 
     fn direct(&mut self) -> Option<&mut DirectAppender> {
@@ -217,6 +233,7 @@ impl Writer {
 
     /// Completes the pending append jobs successfully.
     fn complete_written(&mut self) {
+        self.reach(Milestone::Flushed);
         // Newest first: openraft tracks the highest flushed entry, so the older completions cause
         // no further wakeups.
         for done in self.pending.dones.drain(..).rev() {
@@ -277,6 +294,7 @@ impl Writer {
         }
         active.append(&buffers, first)?;
         self.written = written;
+        self.reach(Milestone::Written);
         self.dirty = true;
         self.pending.records.clear();
         self.pending.bytes = 0;

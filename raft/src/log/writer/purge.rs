@@ -9,6 +9,7 @@ use crate::env::WriterMode;
 use crate::log::format::names::PURGED;
 use crate::log::format::purged::Purged;
 use crate::log::format::segment::{self, Segment};
+use crate::timeline::Work;
 
 impl Writer {
     /// Saves the purge watermark and deletes `dropped`. If no segment remains, `new_generation` is
@@ -20,6 +21,7 @@ impl Writer {
         new_generation: Option<u64>,
     ) -> io::Result<()> {
         self.flush()?;
+        let _work = self.shared.timeline.begin(Work::Retention);
         let path = self.shared.options.dir.join(PURGED);
         self.purged
             .save(self.shared.files.as_ref(), &path, purged)?;
@@ -40,16 +42,19 @@ impl Writer {
     /// milliseconds.
     fn remove_in_background(&mut self, dropped: Vec<Arc<Segment>>) -> io::Result<()> {
         let (files, before) = (self.shared.files.clone(), self.removing.take());
+        let (timeline, deletion) = (self.shared.timeline.clone(), self.shared.deletions.clone());
         let remove = move || {
             let _ = before.map(JoinHandle::join);
+            let _work = timeline.begin(Work::Retention);
             for Segment { path, .. } in dropped.iter().map(Arc::as_ref) {
-                if let Err(error) = segment::remove(files.as_ref(), path) {
+                if let Err(error) = segment::remove_gradually(files.as_ref(), path) {
                     tracing::warn!(
                         path = %path.display(), %error,
                         "cannot delete a purged segment; the next start will retry"
                     );
                 }
             }
+            drop(deletion);
         };
         self.removing = Some(
             Builder::new()

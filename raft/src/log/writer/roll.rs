@@ -10,6 +10,7 @@ use crate::env::{LogFile, WriterMode, is_full};
 use crate::log::format::header::Mark;
 use crate::log::format::segment::{self, Segment};
 use crate::log::shared::queue::Sealed;
+use crate::timeline::Work;
 
 impl Writer {
     /// Seals the active segment and makes `segment` active.
@@ -18,6 +19,7 @@ impl Writer {
     /// other order, a power loss could leave a log that recovery rejects.
     pub(super) fn roll(&mut self, segment: Arc<Segment>, sealed: Option<Sealed>) -> io::Result<()> {
         self.write()?;
+        let _work = self.shared.timeline.begin(Work::Roll);
         assert_eq!(segment.header.first, self.written.1, "a gap in the log");
         let file = self.next_file(segment.header.capacity)?;
         let committed = self.shared.state.lock().committed;
@@ -105,6 +107,7 @@ impl Writer {
     pub(super) fn prepare_next(&mut self) {
         let shared = self.shared.clone();
         let prepare = move || {
+            let _work = shared.timeline.begin(Work::Roll);
             let options = &shared.options;
             let made = segment::prepare(
                 shared.files.as_ref(),

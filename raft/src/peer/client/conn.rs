@@ -14,18 +14,17 @@ use tokio::io::{ReadHalf, WriteHalf};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
-use crate::env::{DEAD_AFTER, PeerStream};
+use crate::env::PeerStream;
 use crate::history::History;
 use crate::peer::wire::frame::{Frame, FrameReader, Kind, MAX_FRAME_BYTES, OutFrame};
 use crate::peer::wire::handshake::Welcome;
-use crate::peer::wire::writer::{Lanes, Outgoing, Progress, Ticket, lanes, write_frames};
+use crate::peer::wire::writer::{
+    HARD_IDLE_TIMEOUT, Lanes, Outgoing, Progress, Ticket, lanes, write_frames,
+};
 use crate::storage::entry::TypeConfig;
 
 /// A ping is sent when nothing has been received for this long.
 const PING_EVERY: Duration = Duration::from_millis(500);
-/// The connection is closed when nothing has been received for this long, even if the socket still
-/// accepts data.
-const HARD_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Reason why a request got no result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -309,7 +308,7 @@ async fn watch(control: &mpsc::Sender<Outgoing>, progress: &Progress) -> String 
     loop {
         tokio::time::sleep(PING_EVERY / 2).await;
         let idle = progress.since_received();
-        if is_dead(idle, progress.since_bulk_written()) {
+        if progress.is_dead() {
             return format!("nothing received for {} ms", idle.as_millis());
         }
         if idle >= PING_EVERY
@@ -317,33 +316,6 @@ async fn watch(control: &mpsc::Sender<Outgoing>, progress: &Progress) -> String 
         {
             // If the control lane is full, the responses to its queued frames replace the ping.
             let _ = control.try_send(ping.into());
-        }
-    }
-}
-
-/// Returns whether the connection is dead. A connection that receives nothing but still accepts
-/// bulk data is only slow, and gets until [`HARD_IDLE_TIMEOUT`].
-fn is_dead(idle: Duration, since_bulk_written: Duration) -> bool {
-    idle >= HARD_IDLE_TIMEOUT || (idle >= DEAD_AFTER && since_bulk_written >= DEAD_AFTER)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_connection_is_dead_when_it_neither_receives_nor_accepts_data() {
-        let ms = Duration::from_millis;
-        let table = [
-            (0, 0, false),
-            (2499, 60_000, false),
-            (2500, 2499, false),
-            (2500, 2500, true),
-            (29_999, 100, false),
-            (30_000, 0, true),
-        ];
-        for (idle, bulk, dead) in table {
-            assert_eq!(is_dead(ms(idle), ms(bulk)), dead, "{idle} {bulk}");
         }
     }
 }

@@ -78,6 +78,10 @@ impl From<OutFrame> for Outgoing {
     }
 }
 
+/// The connection is closed when nothing has been received for this long, even if the socket still
+/// accepts data.
+pub(crate) const HARD_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Activity of a connection, shared by its reading and writing halves.
 #[derive(Debug)]
 pub(crate) struct Progress {
@@ -110,26 +114,36 @@ impl Progress {
     }
 
     pub(crate) fn since_received(&self) -> Duration {
-        let since = self.now_ms() - self.received_ms.load(Ordering::Relaxed).min(self.now_ms());
-        Duration::from_millis(since)
+        since(&self.received_ms, self.now_ms())
     }
 
-    /// Records a write, unless the connection has already timed out. Otherwise the retries of a
+    /// Records a write, unless the connection is already dead. Otherwise the retries of a
     /// replication stream, which the socket buffer accepts, would hide a peer that hangs.
     fn bulk_written(&self) {
-        if self.since_received().min(self.since_bulk_written()) < DEAD_AFTER {
-            self.bulk_written_ms.store(self.now_ms(), Ordering::Relaxed);
+        let now_ms = self.now_ms();
+        if !self.is_dead_at(now_ms) {
+            self.bulk_written_ms.store(now_ms, Ordering::Relaxed);
         }
     }
 
     pub(crate) fn since_bulk_written(&self) -> Duration {
-        let since = self.now_ms()
-            - self
-                .bulk_written_ms
-                .load(Ordering::Relaxed)
-                .min(self.now_ms());
-        Duration::from_millis(since)
+        since(&self.bulk_written_ms, self.now_ms())
     }
+
+    /// Returns whether the connection is dead. A connection that receives nothing but still accepts
+    /// bulk data is only slow, and gets until [`HARD_IDLE_TIMEOUT`].
+    pub(crate) fn is_dead(&self) -> bool {
+        self.is_dead_at(self.now_ms())
+    }
+
+    fn is_dead_at(&self, now_ms: u64) -> bool {
+        let idle = since(&self.received_ms, now_ms);
+        idle >= HARD_IDLE_TIMEOUT || idle.min(since(&self.bulk_written_ms, now_ms)) >= DEAD_AFTER
+    }
+}
+
+fn since(event_ms: &AtomicU64, now_ms: u64) -> Duration {
+    Duration::from_millis(now_ms.saturating_sub(event_ms.load(Ordering::Relaxed)))
 }
 
 /// The sending ends of a connection's lanes.

@@ -3,7 +3,6 @@
 //! Like the Java push consumer, it commits its offset with every pull, and acknowledges every
 //! popped message with a request of its own.
 
-use std::cell::RefCell;
 use std::convert::Infallible;
 use std::io;
 use std::time::{Duration, Instant};
@@ -12,59 +11,68 @@ use bytes::BytesMut;
 use quorumlog_raft::env::PeerStream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::ledger::Ledger;
+use super::ledger::Shared;
 use crate::cli::bench::consume::{encode_signed, pull_fields, queue_fields};
 use crate::cli::bench::target::Target;
-use crate::cli::bench::template::{Keys, OPAQUE_BASE, OPAQUE_RANGE};
+use crate::cli::bench::template::{Keys, OPAQUE_BASE};
 use quorumlog::protocol::codes::{request, response};
 use quorumlog::protocol::frame::Frame;
 use quorumlog::protocol::header::Ext;
 use quorumlog::protocol::message::{Record, property, records};
 
 /// The maximum number of messages per response. It is the Java client's default.
-const MESSAGES_MAX: usize = 32;
-const LONG_POLL_MS: u32 = 15_000;
-const INVISIBLE_MS: u32 = 60_000;
+pub(super) const MESSAGES_MAX: usize = 32;
+pub(super) const LONG_POLL_MS: u32 = 15_000;
+pub(super) const INVISIBLE_MS: u32 = 60_000;
 /// The `sysFlag` of a pull that commits an offset, may be suspended and carries its subscription.
 const PULL_FLAGS: u32 = 1 | 2 | 4;
 /// The delay after a failed pull or pop, which prevents a busy loop.
-const PAUSE: Duration = Duration::from_millis(10);
+pub(super) const PAUSE: Duration = Duration::from_millis(10);
 
 /// The member of one consumer group at one broker. The request id of a pull or pop is its queue id.
-/// The ids of acknowledgements start at [`OPAQUE_BASE`].
+/// The id of an acknowledgement is [`OPAQUE_BASE`] plus the number of the message, or minus one for
+/// a message of another run.
 pub(super) struct Consumer {
     pub target: Target,
     pub topic: String,
     pub group: String,
-    /// The group's index in the [`Ledger`].
+    /// The group's index in the ledger.
     pub index: usize,
     pub pop: bool,
     /// The offset of the next pull in each queue.
     pub offsets: Vec<i64>,
     pub keys: Keys,
-    pub acks_sent: i32,
 }
 
 impl Consumer {
     /// Receives messages and records them. Returns only if the connection fails.
     pub async fn run(
-        &mut self,
-        mut stream: impl PeerStream,
-        ledger: &RefCell<Ledger>,
+        mut self,
+        stream: Box<dyn PeerStream>,
+        ledger: Shared,
     ) -> io::Result<Infallible> {
+        let (mut reader, mut writer) = tokio::io::split(stream);
         let (mut out, mut input) = (BytesMut::new(), BytesMut::new());
         (0..self.offsets.len()).for_each(|queue| self.encode_poll(queue, &mut out));
         loop {
-            stream.write_all_buf(&mut out).await?;
-            stream.flush().await?;
             input.reserve(256 * 1024);
-            if stream.read_buf(&mut input).await? == 0 {
+            // Responses are read even while the broker reads no requests.
+            let write = async {
+                writer.write_all_buf(&mut out).await?;
+                writer.flush().await
+            };
+            let count = tokio::select! {
+                biased;
+                Err(error) = write => return Err(error),
+                count = reader.read_buf(&mut input) => count?,
+            };
+            if count == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
             let (now, mut failed) = (Instant::now(), false);
             while let Some(frame) = Frame::decode(&mut input).map_err(io::Error::other)? {
                 if frame.header.is_response() {
-                    failed |= !self.handle(&frame, now, &mut ledger.borrow_mut(), &mut out)?;
+                    failed |= !self.handle(&frame, now, &ledger, &mut out)?;
                 }
             }
             if failed {
@@ -79,17 +87,28 @@ impl Consumer {
         &mut self,
         frame: &Frame,
         now: Instant,
-        ledger: &mut Ledger,
+        ledger: &Shared,
         out: &mut BytesMut,
     ) -> io::Result<bool> {
         let (header, queue) = (&frame.header, frame.header.opaque as usize);
         if queue >= self.offsets.len() {
-            ledger.pending_pop_acks = ledger.pending_pop_acks.saturating_sub(1);
+            let mut number = u32::try_from(header.opaque.saturating_sub(OPAQUE_BASE)).ok();
             if header.code != response::SUCCESS {
                 record_failure(ledger, "POP acknowledgement", frame);
+                number = None;
             }
+            ledger.lock().record_pop_ack(self.index, number, now);
             return Ok(true);
         }
+        if let Some(next) = header
+            .ext
+            .i64("nextBeginOffset")
+            .map_err(io::Error::other)?
+        {
+            self.offsets[queue] = next;
+        }
+        // As in the Java client, the next pop precedes the acknowledgements.
+        self.encode_poll(queue, out);
         let succeeded = match header.code {
             response::SUCCESS => self.deliver(frame, now, ledger, out).map(|()| true)?,
             response::PULL_NOT_FOUND
@@ -100,14 +119,6 @@ impl Consumer {
         if !succeeded {
             record_failure(ledger, if self.pop { "pop" } else { "pull" }, frame);
         }
-        if let Some(next) = header
-            .ext
-            .i64("nextBeginOffset")
-            .map_err(io::Error::other)?
-        {
-            self.offsets[queue] = next;
-        }
-        self.encode_poll(queue, out);
         Ok(succeeded)
     }
 
@@ -116,21 +127,27 @@ impl Consumer {
         &mut self,
         frame: &Frame,
         now: Instant,
-        ledger: &mut Ledger,
+        ledger: &Shared,
         out: &mut BytesMut,
     ) -> io::Result<()> {
         for record in records(&frame.body) {
             let record = record.map_err(io::Error::other)?;
             let key = record.properties().value(property::UNIQ_KEY);
-            if let Some(number) = key.and_then(|key| self.keys.counter_of(key)) {
-                ledger.record_delivery(self.index, number, now);
-            }
+            let number = self.record(key.unwrap_or_default(), now, ledger);
             if self.pop {
-                self.encode_ack(&record, &frame.header.ext, out)?;
-                ledger.pending_pop_acks += 1;
+                let id = OPAQUE_BASE.saturating_add(number.map_or(-1, u32::cast_signed));
+                self.encode_ack(id, &record, &frame.header.ext, out)?;
             }
         }
         Ok(())
+    }
+
+    /// Records the delivery of a message, and returns its number unless another run sent it.
+    pub fn record(&self, key: &str, now: Instant, ledger: &Shared) -> Option<u32> {
+        let (number, mut ledger) = (self.keys.counter_of(key), ledger.lock());
+        ledger.pending_pop_acks += u64::from(self.pop);
+        ledger.record_delivery(self.index, number?, now);
+        number
     }
 
     fn encode_poll(&self, queue: usize, out: &mut BytesMut) {
@@ -155,7 +172,13 @@ impl Consumer {
         }
     }
 
-    fn encode_ack(&mut self, record: &Record, popped: &Ext, out: &mut BytesMut) -> io::Result<()> {
+    fn encode_ack(
+        &self,
+        id: i32,
+        record: &Record,
+        popped: &Ext,
+        out: &mut BytesMut,
+    ) -> io::Result<()> {
         let (queue, offset) = (record.queue_id(), record.queue_offset());
         let receipt = receipt(popped, &self.target.broker, queue, offset).ok_or_else(|| {
             io::Error::other(format!("a pop returned no receipt for queue {queue}"))
@@ -163,8 +186,7 @@ impl Consumer {
         let mut ext = queue_fields(&self.group, &self.topic, queue);
         ext.push("offset", offset);
         ext.push("extraInfo", receipt);
-        self.acks_sent = (self.acks_sent + 1) % OPAQUE_RANGE;
-        encode_signed(request::ACK_MESSAGE, OPAQUE_BASE + self.acks_sent, ext, out);
+        encode_signed(request::ACK_MESSAGE, id, ext, out);
         Ok(())
     }
 }
@@ -182,12 +204,12 @@ fn receipt(popped: &Ext, broker: &str, queue: i32, offset: i64) -> Option<String
     ))
 }
 
-fn record_failure(ledger: &mut Ledger, request: &str, frame: &Frame) {
+fn record_failure(ledger: &Shared, request: &str, frame: &Frame) {
     let remark = frame
         .header
         .remark
         .as_ref()
         .map_or("", |text| text.as_str());
     let kind = format!("a {request} failed with code {}", frame.header.code);
-    ledger.record_error(kind, remark);
+    ledger.lock().record_error(kind, remark);
 }

@@ -52,7 +52,6 @@ impl<'a> Groups<'a> {
                 pop,
                 offsets: offsets.clone(),
                 keys: Keys::new(self.run, 0),
-                acks_sent: 0,
             }));
         }
         Ok(consumers)

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
-use super::ledger::Ledger;
+use super::ledger::{Ledger, Stage};
 use crate::cli::bench::args::LatencyArgs;
 use crate::cli::bench::procs::{Usage, total_cpu, usage_lines};
-use crate::cli::bench::target::{Target, profiles};
+use crate::cli::bench::target::Target;
 use crate::cli::bench::window::Window;
 use crate::cli::table::thousands;
 
@@ -77,7 +77,7 @@ pub(super) struct Counts {
 
 impl Counts {
     fn new(ledger: &Ledger) -> Counts {
-        let measured = ledger.schedule.measured();
+        let measured = ledger.measured.clone();
         let (scheduled, sent) = (measured.len() as u64, ledger.send_lag_us.len());
         let (acknowledged, rejected) = (
             ledger.ack_us.len(),
@@ -88,7 +88,7 @@ impl Counts {
             acknowledged,
             rejected,
             unanswered: sent.saturating_sub(acknowledged + rejected),
-            unsent: scheduled - sent,
+            unsent: scheduled.saturating_sub(sent),
             undelivered: ledger.undelivered(),
         }
     }
@@ -103,17 +103,26 @@ pub(super) struct Measurement {
     pub workload: String,
     /// The build profiles of the load generator and the brokers.
     pub profiles: String,
-    /// The target rate, in messages per second.
-    pub rate: u32,
+    /// The target rate, in messages per second; `None` in a closed loop.
+    pub rate: Option<u32>,
+    /// The start of the measured interval, in milliseconds since the Unix epoch.
+    pub start_ms: i64,
     pub seconds: f64,
     /// The rate at which acknowledgements arrived during the measured interval.
     pub acknowledged_per_s: f64,
-    /// The rate at which the slowest consumer group received messages; `None` without groups.
+    /// The rate of the slowest consumer group; `None` without groups. A popped message counts when
+    /// its acknowledgement has succeeded.
     pub delivered_per_s: Option<f64>,
+    /// The messages of that group in each whole second of the measured interval.
+    pub delivered_each_second: Vec<u64>,
+    /// The throughput of the producers or of the slowest group, whichever is lower.
+    pub achieved_per_s: f64,
     pub messages: Counts,
     pub ack: Percentiles,
     /// The latency until the delivery, over all consumer groups; `None` without groups.
     pub end_to_end: Option<Percentiles>,
+    /// The latency until the response to the consumer's acknowledgement; `None` without POP.
+    pub consumed: Option<Percentiles>,
     /// The delay until the write to the socket began. It is a part of the other latencies.
     pub send_lag: Percentiles,
     /// The reasons why the system did not sustain the rate. The list is empty if it did.
@@ -131,25 +140,21 @@ impl Measurement {
     pub(super) fn new(
         args: &LatencyArgs,
         targets: &[Target],
+        profiles: String,
         ledger: &Ledger,
         window: &Window,
     ) -> Measurement {
+        let name = args.name.as_ref().or(args.grpc.as_ref());
         let addresses = Vec::from_iter(targets.iter().map(|target| target.address.as_str()));
-        let (mut processes, own) = window.usage(ledger.acknowledged.in_window);
+        let (mut processes, own) = window.usage(ledger.acknowledged.in_window());
         // Without messages, there is no CPU time per message.
-        let own = (ledger.acknowledged.in_window > 0).then_some(own);
+        let own = (ledger.acknowledged.in_window() > 0).then_some(own);
         processes.retain(|_| own.is_some());
         Measurement {
-            name: args.name.clone().unwrap_or_else(|| addresses.join(", ")),
-            workload: format!(
-                "{} bytes, queues: {}, producer connections: {}, {} groups: {}",
-                args.size,
-                targets.iter().map(|target| target.queues).sum::<u32>(),
-                targets.len().max(args.common.connections as usize),
-                if args.pop { "POP" } else { "pull" },
-                args.groups
-            ),
-            profiles: profiles(targets),
+            name: name.cloned().unwrap_or_else(|| addresses.join(", ")),
+            workload: workload(args, targets),
+            start_ms: (chrono::Utc::now() - ledger.window.start.elapsed()).timestamp_millis(),
+            profiles,
             own_cpu_us_per_message: own,
             cpu_us_per_message: total_cpu(&processes),
             processes,
@@ -158,15 +163,25 @@ impl Measurement {
     }
 
     fn of_ledger(ledger: &Ledger) -> Measurement {
-        let (messages, rate) = (Counts::new(ledger), ledger.schedule.rate);
-        let seconds = messages.scheduled as f64 / f64::from(rate);
+        let messages = Counts::new(ledger);
+        let seconds = (ledger.window.end - ledger.window.start).as_secs_f64();
+        let per_s = |stage: &Stage| stage.in_window() as f64 / seconds;
         let deliveries = messages.scheduled * ledger.delivered.len() as u64;
-        let slowest = ledger.delivered.iter().map(|group| group.in_window).min();
+        let slowest = ledger
+            .last_stages()
+            .iter()
+            .min_by_key(|group| group.in_window());
+        let mut each_second = slowest.map_or_else(Vec::new, |group| group.each_second.clone());
+        each_second.resize(seconds as usize, 0);
         let mut result = Measurement {
-            rate,
+            rate: ledger.schedule.map(|schedule| schedule.rate),
             seconds,
-            acknowledged_per_s: ledger.acknowledged.in_window as f64 / seconds,
-            delivered_per_s: slowest.map(|count| count as f64 / seconds),
+            acknowledged_per_s: per_s(&ledger.acknowledged),
+            delivered_per_s: slowest.map(per_s),
+            delivered_each_second: each_second,
+            achieved_per_s: per_s(&ledger.acknowledged).min(slowest.map_or(f64::INFINITY, per_s)),
+            consumed: (ledger.consumed.first())
+                .map(|_| Percentiles::new(&ledger.consumed_us, deliveries)),
             ack: Percentiles::new(&ledger.ack_us, messages.scheduled),
             end_to_end: slowest.map(|_| Percentiles::new(&ledger.end_to_end_us, deliveries)),
             send_lag: Percentiles::new(&ledger.send_lag_us, messages.scheduled),
@@ -183,7 +198,7 @@ impl Measurement {
     }
 
     fn find_problems(&self, ledger: &Ledger) -> Vec<String> {
-        let is_low = self.achieved_per_s() < REACHED * f64::from(self.rate);
+        let is_low = self.achieved_per_s < REACHED * f64::from(self.rate.unwrap_or(1));
         let low = is_low.then(|| "rate not reached".to_string());
         let messages = &self.messages;
         let other_errors = (self.errors.values().sum::<u64>()).saturating_sub(messages.rejected);
@@ -201,15 +216,12 @@ impl Measurement {
         low.into_iter().chain(counts).collect()
     }
 
-    /// Returns the throughput of the producers or of the slowest group, whichever is lower.
-    pub fn achieved_per_s(&self) -> f64 {
-        self.acknowledged_per_s
-            .min(self.delivered_per_s.unwrap_or(f64::INFINITY))
-    }
-
     fn text(&self) -> String {
         let per_s = |rate: f64| format!("{} msg/s", thousands(rate.round() as u64));
-        let (target, seconds) = (per_s(f64::from(self.rate)), self.seconds);
+        let target = self
+            .rate
+            .map_or("a closed loop".into(), |rate| per_s(f64::from(rate)));
+        let seconds = self.seconds;
         let mut lines = vec![
             format!(
                 "{target} for {seconds:.1} s on {} ({})",
@@ -228,10 +240,18 @@ impl Measurement {
                 latency.text()
             ));
         }
-        lines.push(format!(
-            "  send lag (included above), ms: {}",
-            self.send_lag.text()
-        ));
+        if let Some(latency) = &self.consumed {
+            lines.push(format!(
+                "  with the consumer's acknowledgement, ms: {}",
+                latency.text()
+            ));
+        }
+        if self.rate.is_some() {
+            lines.push(format!(
+                "  send lag (included above), ms: {}",
+                self.send_lag.text()
+            ));
+        }
         lines.extend(
             self.problems
                 .iter()
@@ -258,6 +278,24 @@ impl Measurement {
     }
 }
 
+fn workload(args: &LatencyArgs, targets: &[Target]) -> String {
+    let protocol = match (&args.grpc, args.pop) {
+        (Some(_), _) => "gRPC",
+        (None, true) => "POP",
+        (None, false) => "pull",
+    };
+    let in_flight = args.in_flight.map(|count| format!(" x {count} in flight"));
+    format!(
+        "{} x {} bytes per send, queues: {}, producer connections: {}{}, {protocol} groups: {}",
+        args.batch,
+        args.size,
+        targets.iter().map(|target| target.queues).sum::<u32>(),
+        targets.len().max(args.common.connections as usize),
+        in_flight.unwrap_or_default(),
+        args.groups
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::{Duration, Instant};
@@ -269,7 +307,7 @@ mod tests {
     /// are acknowledged after 0.5 ms and delivered to both groups after 0.8 ms.
     fn ledger(completed: u32) -> Ledger {
         let schedule = Schedule::new(Instant::now(), 1000, 0.1, 1.0).unwrap();
-        let mut ledger = Ledger::new(schedule, 2);
+        let mut ledger = Ledger::at_fixed_rate(schedule).with_groups(2, false);
         for number in 0..100 + completed {
             let after = |micros| schedule.at(number) + Duration::from_micros(micros);
             ledger.record_send(number, after(20));
@@ -286,7 +324,7 @@ mod tests {
         let result = Measurement::of_ledger(&ledger);
         assert_eq!(result.problems, [""; 0]);
         assert_eq!(
-            (result.messages.acknowledged, result.achieved_per_s()),
+            (result.messages.acknowledged, result.achieved_per_s),
             (1000, 1000.0)
         );
         let latencies = [&result.send_lag, &result.ack, &result.end_to_end.unwrap()];
@@ -299,7 +337,7 @@ mod tests {
     #[test]
     fn failed_and_missing_messages_are_counted_and_have_an_infinite_latency() {
         let mut ledger = ledger(990);
-        let late = ledger.schedule.at(1100);
+        let late = ledger.window.end;
         (1090..1096).for_each(|number| ledger.record_send(number, late));
         (1090..1092).for_each(|number| ledger.record_response(number, 2, b"busy", late));
         ledger.record_response(1092, 0, b"", late);
@@ -329,9 +367,23 @@ mod tests {
     }
 
     #[test]
+    fn a_popped_message_counts_in_the_second_of_its_successful_acknowledgement() {
+        let schedule = Schedule::new(Instant::now(), 1, 0.0, 4.0).unwrap();
+        let mut ledger = Ledger::at_fixed_rate(schedule).with_groups(1, true);
+        (0..4).for_each(|number| ledger.record_delivery(0, number, schedule.at(number)));
+        for number in [Some(0), Some(1), None] {
+            ledger.record_pop_ack(0, number, schedule.at(2));
+        }
+        let result = Measurement::of_ledger(&ledger);
+        assert_eq!(result.delivered_each_second, [0, 0, 2, 0]);
+        assert_eq!(result.end_to_end.unwrap().max_ms, Some(0.0));
+        assert_eq!(result.consumed.unwrap().max_ms, None);
+    }
+
+    #[test]
     fn one_slow_group_keeps_the_rate_from_being_reached() {
         let mut ledger = ledger(900);
-        let schedule = ledger.schedule;
+        let schedule = ledger.schedule.unwrap();
         for number in 1000..1100 {
             ledger.record_send(number, schedule.at(number));
             ledger.record_response(number, 0, b"", schedule.at(number));
@@ -342,7 +394,7 @@ mod tests {
         let result = Measurement::of_ledger(&ledger);
         assert_eq!(result.problems, ["rate not reached"]);
         assert_eq!(
-            (result.acknowledged_per_s, result.achieved_per_s()),
+            (result.acknowledged_per_s, result.achieved_per_s),
             (1000.0, 900.0)
         );
         assert!(result.end_to_end.unwrap().p99_ms > Some(900.0));

@@ -1,164 +1,115 @@
-//! `quorumlog bench latency`: an open-loop benchmark at fixed rates.
+//! `quorumlog bench latency`: a benchmark of the whole path, from the send to the consumer.
 //!
 //! A closed-loop generator sends less while the broker stalls, so its percentiles omit most of the
 //! stall (coordinated omission). Here every message has a scheduled send time that does not depend
 //! on the broker, and every latency is measured from that time. A message without an
 //! acknowledgement or a delivery stays in the percentiles, with an infinite latency.
 //!
-//! The producers and the consumers share one thread and one clock. The number of a message is in
-//! its request id and in its unique key, and determines its scheduled time.
+//! With `--in-flight`, the loop is closed through the consumers instead. No backlog can grow, so
+//! one short run measures the throughput of the whole path.
+//!
+//! The number of a message is in its request id and in its unique key, and determines its
+//! scheduled time.
 
+mod channel;
+mod clients;
 mod consumer;
 mod groups;
+mod grpc;
 mod ledger;
 mod measurement;
+mod pace;
 mod producer;
 mod schedule;
 
-use std::cell::RefCell;
-use std::fmt::Display;
-use std::process::ExitCode;
-use std::rc::Rc;
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use quorumlog_raft::env::PeerStream;
-use tokio::runtime::Builder;
-use tokio::task::LocalSet;
-
-use self::consumer::Consumer;
+use self::clients::Clients;
 use self::groups::Groups;
-use self::ledger::Ledger;
+use self::ledger::{Ledger, Shared};
 use self::measurement::Measurement;
-use self::producer::Producer;
 use self::schedule::Schedule;
 use super::args::LatencyArgs;
-use super::target::{Finder, Target};
-use super::template::{Keys, Shape, Template, run_id};
+use super::target::{Finder, Target, profiles};
+use super::template::run_id;
 use super::window;
-use crate::cli::client::Identity;
-use crate::cli::error::runtime;
+use crate::cli::error::exit_status;
 use crate::cli::{CliError, CliResult};
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The interval at which the end of a run is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The time without any response after which the remaining sends of a run count as lost.
+const SILENCE: Duration = Duration::from_secs(2);
 
 /// Measures each rate and prints its result. The exit status is 1 if any result has a problem.
 pub(super) fn run(args: &LatencyArgs) -> CliResult {
     let finder = Finder::new(&args.common)?;
-    let mut status = ExitCode::SUCCESS;
-    for &rate in &args.rates {
+    let mut is_sustained = true;
+    let closed_loop = args.in_flight.map(|_| None);
+    for rate in args.rates.iter().copied().map(Some).chain(closed_loop) {
         let measurement = measure(args, &finder.find_or_create()?, rate)?;
         measurement.print(args.common.json);
-        if !measurement.problems.is_empty() {
-            status = ExitCode::FAILURE;
-        }
+        is_sustained &= measurement.problems.is_empty();
     }
     finder.check_complete()?;
-    Ok(status)
+    Ok(exit_status(is_sustained))
 }
 
-/// Measures one rate, with new connections and new consumer groups. Blocks.
-fn measure(args: &LatencyArgs, targets: &[Target], rate: u32) -> Result<Measurement, CliError> {
-    let run = run_id();
+/// Measures one rate or the closed loop, with new connections and new consumer groups. Blocks.
+fn measure(
+    args: &LatencyArgs,
+    targets: &[Target],
+    rate: Option<u32>,
+) -> Result<Measurement, CliError> {
+    if args.grpc.is_some() && targets.len() > 1 {
+        return Err(CliError::new(
+            "--grpc measures one broker group, but the topic is on several. Use a new --topic, \
+             and select the group with --broker-name",
+        ));
+    }
+    let (run, profiles, pop) = (run_id(), profiles(targets), args.pop || args.grpc.is_some());
     let groups = Groups::new(run, args.groups, targets);
-    let consumers = groups.create(&args.common.topic, args.pop)?;
-    let producers = producers(args, targets, run);
-    let runtime = runtime(&mut Builder::new_current_thread())?;
-    let senders = runtime.block_on(connect(producers, |producer| &producer.address))?;
-    let receivers = runtime.block_on(connect(consumers, |consumer| &consumer.target.address))?;
+    let members = groups.create(&args.common.topic, pop)?;
+    let mut clients = Clients::connect(args, targets, members, run)?;
 
-    let schedule = Schedule::new(Instant::now(), rate, args.warm_up, args.duration)?;
-    let ledger = Rc::new(RefCell::new(Ledger::new(schedule, args.groups as usize)));
-    let tasks = start(senders, receivers, &ledger);
-    let deadline = schedule.window().end + Duration::from_secs_f64(args.drain);
-    let (pids, json) = (args.common.pids.clone(), args.common.json);
-    // Reading `/proc` blocks, and must not delay the sends.
-    let watcher = std::thread::spawn(move || window::watch(schedule.window(), &pids, json));
-    tasks.block_on(&runtime, settle(&ledger, deadline));
-    drop(tasks);
-    let window = watcher
-        .join()
-        .map_err(|_| CliError::new("a thread of the load generator panicked"))??;
-    Ok(Measurement::new(args, targets, &ledger.borrow(), &window))
+    let ledger = begin(args, rate)?.with_groups(args.groups as usize, pop);
+    let (measured, ledger) = (ledger.window.clone(), Shared::new(ledger.into()));
+    let started = clients.start(&ledger, args.in_flight.unwrap_or_default());
+    started.map_err(|error| CliError::new(format!("cannot start the load generator: {error}")))?;
+    let deadline = measured.end + Duration::from_secs_f64(args.drain);
+    let window = window::watch(measured, &args.common.pids, args.common.json)?;
+    while !ledger.lock().is_settled() && Instant::now() < deadline {
+        sleep(POLL_INTERVAL);
+    }
+    let measurement = Measurement::new(args, targets, profiles, &ledger.lock(), &window);
+    outlast_backlog(&ledger);
+    Ok(measurement)
 }
 
-/// Returns the producers. A producer sends to one target, so each target needs one.
-fn producers(args: &LatencyArgs, targets: &[Target], run: u64) -> Vec<Producer> {
-    let count = args.common.connections.max(targets.len() as u32);
-    let born_ms = chrono::Utc::now().timestamp_millis();
-    let template = |target: &Target, queue| {
-        let shape = Shape {
-            topic: &args.common.topic,
-            queue,
-            queues: target.queues,
-            size: args.size as usize,
-            batch: 1,
-            timers: false,
-        };
-        Template::new(&shape, born_ms, Identity::get().credentials.as_ref())
+/// Returns the ledger of a run that starts now.
+fn begin(args: &LatencyArgs, rate: Option<u32>) -> Result<Ledger, CliError> {
+    let now = Instant::now();
+    let Some(rate) = rate else {
+        let start = now + Duration::from_secs_f64(args.warm_up);
+        let end = start + Duration::from_secs_f64(args.duration).max(POLL_INTERVAL);
+        return Ok(Ledger::closed_loop(start..end, args.batch));
     };
-    let producer = |(first, target): (u32, &Target)| Producer {
-        address: target.address.clone(),
-        templates: Vec::from_iter((0..target.queues).map(|queue| template(target, queue))),
-        keys: Keys::new(run, 0),
-        first,
-        stride: count,
-    };
-    (0..count)
-        .zip(targets.iter().cycle())
-        .map(producer)
-        .collect()
+    let schedule = Schedule::new(now, rate, args.warm_up, args.duration)?;
+    Ok(Ledger::at_fixed_rate(schedule.in_batches(args.batch)))
 }
 
-/// Clients, each with its connection.
-type Connected<T> = Vec<(T, Box<dyn PeerStream>)>;
-
-async fn connect<T>(clients: Vec<T>, address: fn(&T) -> &str) -> Result<Connected<T>, CliError> {
-    let (net, mut connected) = (Identity::get().net(), Vec::new());
-    for client in clients {
-        let address = address(&client);
-        let stream = tokio::time::timeout(CONNECT_TIMEOUT, net.connect(address)).await;
-        let stream = (stream.unwrap_or_else(|timeout| Err(timeout.into())))
-            .map_err(|error| CliError::new(format!("cannot connect to {address}: {error}")))?;
-        connected.push((client, stream));
-    }
-    Ok(connected)
-}
-
-/// Starts a task for each connection. A failed connection is recorded, and is not reopened.
-fn start(
-    producers: Connected<Producer>,
-    consumers: Connected<Consumer>,
-    ledger: &Rc<RefCell<Ledger>>,
-) -> LocalSet {
-    fn failed(ledger: &RefCell<Ledger>, role: &str, address: &str, error: impl Display) {
-        let kind = format!("a {role}'s connection to {address} failed");
-        ledger.borrow_mut().record_error(kind, error);
-    }
-    let tasks = LocalSet::new();
-    for (mut consumer, stream) in consumers {
-        let ledger = Rc::clone(ledger);
-        tasks.spawn_local(async move {
-            let Err(error) = consumer.run(stream, &ledger).await;
-            failed(&ledger, "consumer", &consumer.target.address, error);
-        });
-    }
-    for (mut producer, stream) in producers {
-        let ledger = Rc::clone(ledger);
-        tasks.spawn_local(async move {
-            let Err(error) = producer.run(stream, &ledger).await;
-            failed(&ledger, "producer", &producer.address, error);
-        });
-    }
-    tasks
-}
-
-/// Waits until the schedule has ended and nothing is outstanding, or until `deadline`.
-async fn settle(ledger: &RefCell<Ledger>, deadline: Instant) {
-    let end = ledger.borrow().schedule.window().end;
-    tokio::time::sleep_until(end.into()).await;
-    while !ledger.borrow().is_settled() && Instant::now() < deadline {
-        tokio::time::sleep(POLL_INTERVAL).await;
+/// Blocks while the broker still responds to sends of this run, which would delay the next run.
+fn outlast_backlog(ledger: &Shared) {
+    let (mut previous, mut changed) = (0, Instant::now());
+    while changed.elapsed() < SILENCE {
+        let unanswered = ledger.lock().unanswered();
+        if unanswered == 0 {
+            return;
+        }
+        if unanswered != previous {
+            (previous, changed) = (unanswered, Instant::now());
+        }
+        sleep(POLL_INTERVAL);
     }
 }

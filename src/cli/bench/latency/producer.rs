@@ -1,73 +1,65 @@
-//! One producer connection. It sends on schedule, regardless of how many sends are in flight.
+//! One producer connection of the remoting protocol.
 
-use std::cell::RefCell;
 use std::convert::Infallible;
 use std::io;
 use std::time::Instant;
 
 use quorumlog_raft::env::PeerStream;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 
-use super::ledger::Ledger;
-use super::schedule::Timer;
+use super::ledger::Shared;
+use super::pace::Pace;
 use crate::cli::bench::replies::Replies;
 use crate::cli::bench::template::{Keys, OPAQUE_BASE, Template};
 
 /// The size at which a late producer stops adding messages to one write.
 const WRITE_BYTES: usize = 64 * 1024;
 
-/// The sender of the messages `first`, `first + stride`, and so on.
 pub(super) struct Producer {
-    pub address: String,
     /// One request for each queue.
     pub templates: Vec<Template>,
     pub keys: Keys,
-    pub first: u32,
-    pub stride: u32,
+    /// The queue of the next send, modulo the number of queues.
+    pub turn: usize,
+    pub pace: Pace,
 }
 
 impl Producer {
     /// Sends the messages and records their responses. Returns only if the connection fails.
-    pub async fn run(
-        &mut self,
-        stream: impl PeerStream,
-        ledger: &RefCell<Ledger>,
-    ) -> io::Result<Infallible> {
+    pub async fn run(self, stream: Box<dyn PeerStream>, ledger: Shared) -> io::Result<Infallible> {
         let (reader, writer) = tokio::io::split(stream);
-        let ((), never) = tokio::try_join!(self.send(writer, ledger), receive(reader, ledger))?;
+        let ((), never) = tokio::try_join!(self.send(writer), receive(reader, &ledger))?;
         Ok(never)
     }
 
-    /// Writes each message at its scheduled time, or as soon after it as the socket permits.
-    async fn send(
-        &mut self,
-        mut writer: impl AsyncWrite + Unpin,
-        ledger: &RefCell<Ledger>,
-    ) -> io::Result<()> {
-        let (mut timer, schedule) = (Timer::new()?, ledger.borrow().schedule);
-        let (mut next, mut turn, mut out) = (self.first, self.first as usize, Vec::new());
-        while next < schedule.total {
-            timer.sleep_until(schedule.at(next)).await?;
-            let now = Instant::now();
+    /// Writes each send when it is due, or as soon afterwards as the socket permits.
+    async fn send(mut self, mut writer: WriteHalf<Box<dyn PeerStream>>) -> io::Result<()> {
+        let mut out = Vec::new();
+        while let Some(number) = self.pace.wait().await? {
             out.clear();
-            while next < schedule.total && schedule.at(next) <= now && out.len() < WRITE_BYTES {
-                let template = &self.templates[turn % self.templates.len()];
-                self.keys.seek(next);
-                template.append(OPAQUE_BASE + next.cast_signed(), &mut self.keys, &mut out);
-                ledger.borrow_mut().record_send(next, now);
-                next += self.stride;
-                turn += 1;
+            self.append(number, &mut out);
+            while out.len() < WRITE_BYTES
+                && let Some(number) = self.pace.take(Instant::now())
+            {
+                self.append(number, &mut out);
             }
             writer.write_all(&out).await?;
             writer.flush().await?;
         }
         Ok(())
     }
+
+    fn append(&mut self, number: u32, out: &mut Vec<u8>) {
+        let template = &self.templates[self.turn % self.templates.len()];
+        self.keys.seek(number);
+        template.append(OPAQUE_BASE + number.cast_signed(), &mut self.keys, out);
+        self.turn += 1;
+    }
 }
 
 async fn receive(
-    mut reader: impl AsyncRead + Unpin,
-    ledger: &RefCell<Ledger>,
+    mut reader: ReadHalf<Box<dyn PeerStream>>,
+    ledger: &Shared,
 ) -> io::Result<Infallible> {
     let mut replies = Replies::new();
     loop {
@@ -75,12 +67,10 @@ async fn receive(
         if replies.filled(count) == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        let (now, mut ledger) = (Instant::now(), ledger.borrow_mut());
+        let now = Instant::now();
         while let Some((opaque, code, remark)) = replies.next()? {
             let number = opaque.wrapping_sub(OPAQUE_BASE).cast_unsigned();
-            if number < ledger.schedule.total {
-                ledger.record_response(number, code, remark, now);
-            }
+            ledger.lock().record_response(number, code, remark, now);
         }
     }
 }
@@ -94,11 +84,16 @@ mod tests {
     use tokio::io::DuplexStream;
 
     use super::*;
+    use crate::cli::bench::latency::ledger::Ledger;
     use crate::cli::bench::latency::schedule::Schedule;
     use crate::cli::bench::template::Shape;
 
     /// Reads nothing until `until`, and then acknowledges `count` sends without delay.
-    async fn stalled_broker(mut stream: DuplexStream, until: Instant, count: usize) {
+    async fn stalled_broker(
+        mut stream: DuplexStream,
+        until: Instant,
+        count: usize,
+    ) -> DuplexStream {
         tokio::time::sleep_until(until.into()).await;
         let mut input = BytesMut::new();
         for _ in 0..count {
@@ -114,6 +109,8 @@ mod tests {
                 .encode(&mut out);
             stream.write_all(&out).await.unwrap();
         }
+        stream.shutdown().await.unwrap();
+        stream
     }
 
     /// The stall blocks the first write. All other messages are written after the stall and are
@@ -128,27 +125,26 @@ mod tests {
             batch: 1,
             timers: false,
         };
-        let mut producer = Producer {
-            address: String::new(),
+        let start = Instant::now();
+        // The schedule outlasts the test, so that the producer abandons no message.
+        let schedule = Schedule::new(start, 250, 0.0, 3600.0).unwrap();
+        let ledger = Shared::new(Ledger::at_fixed_rate(schedule).into());
+        let producer = Producer {
             templates: vec![Template::new(&shape, 0, None)],
             keys: Keys::new(1, 0),
-            first: 0,
-            stride: 1,
+            turn: 0,
+            pace: Pace::new(&ledger, 0, 1, 0).unwrap(),
         };
-        let start = Instant::now();
-        let ledger = RefCell::new(Ledger::new(Schedule::new(start, 250, 0.0, 0.4).unwrap(), 0));
         let (client, server) = tokio::io::duplex(512);
         let broker = stalled_broker(server, start + Duration::from_millis(500), 100);
-        let (Err(closed), ()) = tokio::join!(producer.run(client, &ledger), broker);
+        let (Err(closed), _reading_half) =
+            tokio::join!(producer.run(Box::new(client), ledger.clone()), broker);
         assert_eq!(closed.kind(), io::ErrorKind::UnexpectedEof);
 
-        let ledger = ledger.borrow();
-        assert_eq!(
-            (ledger.ack_us.len(), ledger.acknowledged.in_window),
-            (100, 0)
-        );
+        let ledger = ledger.lock();
+        assert_eq!(ledger.ack_us.len(), 100);
         // The median message was scheduled at 200 ms.
         assert!(ledger.ack_us.value_at_quantile(0.5) >= 295_000);
-        assert!(ledger.send_lag_us.value_at_quantile(0.25) >= 100_000);
+        assert!(ledger.send_lag_us.value_at_quantile(0.5) >= 100_000);
     }
 }

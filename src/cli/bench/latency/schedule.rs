@@ -11,12 +11,14 @@ use tokio::net::unix::pipe::Receiver;
 use crate::cli::CliError;
 use crate::cli::bench::template::OPAQUE_RANGE;
 
-/// Evenly spaced send times for the messages `0..total`.
+/// Evenly spaced send times for the messages `0..total`. A batch has one send time.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Schedule {
     start: Instant,
     /// Messages per second.
     pub rate: u32,
+    /// Messages per send.
+    pub batch: u32,
     /// The number of messages before the first measured message.
     warm_up: u32,
     pub total: u32,
@@ -39,14 +41,25 @@ impl Schedule {
         Ok(Schedule {
             start,
             rate,
+            batch: 1,
             warm_up: messages(warm_up),
             total,
         })
     }
 
+    /// Rounds the warm-up down and the whole run up to whole batches.
+    pub fn in_batches(self, batch: u32) -> Schedule {
+        Schedule {
+            batch,
+            warm_up: self.warm_up - self.warm_up % batch,
+            total: self.total.next_multiple_of(batch),
+            ..self
+        }
+    }
+
     /// Returns the scheduled send time of a message.
     pub fn at(&self, number: u32) -> Instant {
-        self.start + Duration::from_secs(u64::from(number)) / self.rate
+        self.start + Duration::from_secs(u64::from(number - number % self.batch)) / self.rate
     }
 
     /// Returns the numbers of the measured messages.

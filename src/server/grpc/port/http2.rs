@@ -21,10 +21,10 @@ use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::stream;
-use crate::limits::Pacer;
+use crate::limits::{Pacer, SendOrigin};
 use crate::server::grpc::authority::AuthorityFilter;
 use crate::server::grpc::connection::Connection;
-use crate::server::grpc::framing::STREAM_WINDOW_BYTES;
+use crate::server::grpc::framing::{Memory, STREAM_WINDOW_BYTES};
 
 /// The most calls in progress on one connection. A push consumer has one for each queue.
 const STREAMS_MAX: u32 = 4096;
@@ -36,6 +36,8 @@ const PING_INTERVAL: Duration = Duration::from_secs(20);
 /// The bytes that are read before the calls run, after and before the login.
 const PORTION_BYTES: usize = 256 * 1024;
 const STRANGER_PORTION_BYTES: usize = 256;
+/// The memory of a connection's calls above which waiting sends delay the next portion.
+const PUSH_BACK_BYTES: usize = 1024 * 1024;
 /// The number of calls after which a connection that has not logged in is closed.
 const STRANGER_CALLS_MAX: usize = 128;
 /// The number of invalid streams after which any connection is closed. They start no call, so no
@@ -77,11 +79,31 @@ impl<R: AsyncRead + Unpin> AsyncRead for Portioned<'_, R> {
 struct Paced {
     pacer: Arc<Pacer>,
     lane: Arc<tokio::sync::Mutex<()>>,
+    send_lane: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Paced {
     async fn run<T>(self, work: Pin<Box<impl Future<Output = T>>>) -> T {
         self.pacer.paced_in(Some(&self.lane), work).await
+    }
+
+    async fn run_send<T>(self, work: Pin<Box<impl Future<Output = T>>>) -> T {
+        let budget = self.pacer.sends(SendOrigin::Single);
+        budget.paced_in(&self.send_lane, work).await
+    }
+
+    /// Waits while the connection has many calls, and sends among them wait for memory or for time.
+    /// Those waits end without further input.
+    async fn push_back(&self, memory: &Memory) {
+        while memory.request_bytes() > PUSH_BACK_BYTES && !quorumlog_raft::trial!("grpc-share") {
+            if !memory.waiting_sends.is_closed() {
+                memory.waiting_sends.closed().await;
+            } else if self.send_lane.try_lock().is_err() {
+                drop(self.send_lane.lock().await);
+            } else {
+                return;
+            }
+        }
     }
 }
 
@@ -94,6 +116,7 @@ pub(super) fn serve(
     let paced = Paced {
         pacer: connection.service.router.node.cluster.limits.pacer.clone(),
         lane: Arc::default(),
+        send_lane: Arc::default(),
     };
     paced
         .clone()
@@ -134,18 +157,44 @@ async fn accept_calls(
                 portion.lock().bytes = PORTION_BYTES;
             }
             () = &mut draining => http2.graceful_shutdown(),
-            accepted = http2.accept() => {
+            accepted = after_ready_calls(&mut tasks, http2.accept()) => {
                 let Some((request, respond)) = accepted.transpose()? else {
                     return Ok(());
                 };
                 calls += 1;
-                while tasks.try_join_next().is_some() {}
-                let call = stream::serve(connection, request, respond);
-                tasks.spawn(paced.clone().run(Box::pin(call)));
+                let is_send = request.uri().path().ends_with("/SendMessage");
+                let call = Box::pin(stream::serve(connection, request, respond));
+                if is_send && !quorumlog_raft::trial!("grpc-share") {
+                    tasks.spawn(paced.clone().run_send(call));
+                } else {
+                    tasks.spawn(paced.clone().run(call));
+                }
             }
             () = once(&portion, |read| read.streams > calls + INVALID_STREAMS_MAX) => return Ok(()),
-            () = refill(&portion, connection, calls) => {}
+            () = refill(&portion, connection, &paced, calls) => {}
             () = &mut silent => return Ok(()),
+        }
+    }
+}
+
+/// Runs `io`, which reads and writes the socket, and removes the calls that have ended.
+///
+/// The calls of one log entry end together, but the response of the first call wakes the
+/// connection, which Tokio then runs next. The connection lets the other calls run first, so that
+/// their responses share one write.
+async fn after_ready_calls<T>(calls: &mut JoinSet<()>, io: impl Future<Output = T>) -> T {
+    let mut io = pin!(io);
+    loop {
+        if calls.try_join_next().is_some()
+            && !calls.is_empty()
+            && !quorumlog_raft::trial!("grpc-flush")
+        {
+            yield_now().await;
+        }
+        while calls.try_join_next().is_some() {}
+        match futures_util::poll!(&mut io) {
+            Poll::Ready(result) => return result,
+            Poll::Pending => futures_util::pending!(),
         }
     }
 }
@@ -168,7 +217,7 @@ async fn once(portion: &Mutex<Portion>, condition: impl Fn(&Portion) -> bool) {
 }
 
 /// Grants the next portion when it is due. Must be polled after each poll of the socket.
-async fn refill(portion: &Mutex<Portion>, connection: &Connection, calls: usize) {
+async fn refill(portion: &Mutex<Portion>, connection: &Connection, paced: &Paced, calls: usize) {
     once(portion, |read| read.bytes == 0).await;
     yield_now().await;
     if connection.admission.is_stranger() {
@@ -178,6 +227,7 @@ async fn refill(portion: &Mutex<Portion>, connection: &Connection, calls: usize)
         }
         connection.memory.becomes_small().await;
     }
+    paced.push_back(&connection.memory).await;
     portion.lock().bytes = portion_bytes(connection);
 }
 

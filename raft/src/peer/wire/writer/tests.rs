@@ -135,3 +135,23 @@ async fn only_a_response_revives_a_connection_that_has_timed_out() {
     progress.bulk_written();
     assert_eq!(progress.since_bulk_written(), Duration::ZERO);
 }
+
+#[test]
+fn a_connection_is_dead_when_it_neither_receives_nor_accepts_data() {
+    let (progress, now_ms) = (Progress::new(), 60_000);
+    let table = [
+        (0, 0, false),
+        (2499, 60_000, false),
+        (2500, 2499, false),
+        (2500, 2500, true),
+        (29_999, 100, false),
+        (30_000, 0, true),
+    ];
+    for (idle, bulk, dead) in table {
+        progress.received_ms.store(now_ms - idle, Ordering::Relaxed);
+        progress
+            .bulk_written_ms
+            .store(now_ms - bulk, Ordering::Relaxed);
+        assert_eq!(progress.is_dead_at(now_ms), dead, "{idle} {bulk}");
+    }
+}

@@ -1,0 +1,106 @@
+//! Deletion of a segment file in small steps.
+//!
+//! A file system that is mounted with `discard` passes the blocks of a deleted file to the device,
+//! which can delay all fsyncs meanwhile. Truncating the file in steps keeps each delay short.
+//!
+//! # Safety
+//!
+//! A truncation must not affect a hard link or an open handle, such as that of a running backup.
+//! Readers take a shared `flock`, and then check that the file still has a name. The deletion
+//! removes the name, and truncates only with an exclusive lock and a link count of zero. It fsyncs
+//! the directory first, so that a power loss cannot restore the name of a truncated file.
+
+use std::fs::{File, OpenOptions, TryLockError};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+/// The number of bytes that one truncation frees.
+const STEP_BYTES: u64 = 4 << 20;
+/// The longest wait for the readers of a deleted file. It exceeds one step of the scrub. After it,
+/// the last reader frees the whole file.
+const READERS_WAIT: Duration = Duration::from_secs(1);
+
+/// Opens a file. A segment file is protected from [`remove`]'s truncation until it is closed.
+pub(super) fn open(options: &OpenOptions, path: &Path) -> io::Result<File> {
+    if path.extension().is_none_or(|extension| extension != "seg") {
+        return options.open(path);
+    }
+    // Without support for locks, `remove` does not truncate either.
+    let locked = || {
+        options
+            .open(path)
+            .inspect(|file| drop(file.try_lock_shared()))
+    };
+    match locked()? {
+        // The file was deleted or replaced before it was locked.
+        file if file.metadata()?.nlink() == 0 => locked(),
+        file => Ok(file),
+    }
+}
+
+/// Deletes a segment file. Blocks for about twice as long as an ordinary deletion.
+pub(super) fn remove(path: &Path) -> io::Result<()> {
+    let file = OpenOptions::new().read(true).write(true).open(path);
+    std::fs::remove_file(path)?;
+    if let (Ok(file), Some(dir)) = (file, path.parent()) {
+        // After an error, closing the file frees the rest.
+        let _ = shrink(&file, dir);
+    }
+    Ok(())
+}
+
+fn shrink(file: &File, dir: &Path) -> io::Result<()> {
+    let metadata = file.metadata()?;
+    if metadata.nlink() > 0 || metadata.len() <= STEP_BYTES {
+        return Ok(());
+    }
+    lock_exclusively(file)?;
+    File::open(dir)?.sync_all()?;
+    for step in (0..metadata.len().div_ceil(STEP_BYTES)).rev() {
+        let begun = Instant::now();
+        file.set_len(step * STEP_BYTES)?;
+        sleep(begun.elapsed());
+    }
+    Ok(())
+}
+
+fn lock_exclusively(file: &File) -> io::Result<()> {
+    let begun = Instant::now();
+    loop {
+        match file.try_lock() {
+            Err(TryLockError::WouldBlock) if begun.elapsed() < READERS_WAIT => {
+                sleep(READERS_WAIT / 50);
+            }
+            locked => return Ok(locked?),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_is_truncated_only_without_a_reader_and_another_name() {
+        const LEN: u64 = 2 * STEP_BYTES + 1;
+        let table = [(false, false, 0), (true, false, LEN), (false, true, LEN)];
+        for (has_reader, has_link, left) in table {
+            let dir = tempfile::tempdir().unwrap();
+            let path = dir.path().join("0.seg");
+            let unlocked = File::create(&path).unwrap();
+            unlocked.set_len(LEN).unwrap();
+            let _reader = has_reader.then(|| open(OpenOptions::new().read(true), &path).unwrap());
+            if has_link {
+                std::fs::hard_link(&path, dir.path().join("copy")).unwrap();
+            }
+            remove(&path).unwrap();
+            assert_eq!(
+                (path.exists(), unlocked.metadata().unwrap().len()),
+                (false, left)
+            );
+        }
+    }
+}

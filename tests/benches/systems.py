@@ -1,0 +1,326 @@
+"""The systems that `compare` measures. Each has three replicas on loopback."""
+
+import contextlib
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+sys.path.insert(0, str(ROOT / "tests/clients"))
+import admin
+
+NODES = range(3)
+BROKER = "bench"
+# The offsets of a process's ports.
+LISTEN, HA, GRPC, PEER, NAMING = 2, 3, 4, 5, 7
+FREE_BYTES_MIN = 5 * 10**9
+DAY_MS = 86_400_000
+GET_BROKER_CLUSTER_INFO, GET_SYNC_STATE_DATA = 106, 1006
+
+
+def jars(project, folder):
+    """Fetches the dependencies of a Maven project once, and returns their class path."""
+    pom, folder = ROOT / project / "pom.xml", ROOT / "target/tmp" / folder
+    fetched = folder / "pom.xml"
+    if not fetched.exists() or fetched.read_bytes() != pom.read_bytes():
+        subprocess.check_call(["mvn", "--quiet", "--batch-mode", "--file", pom,
+                               "dependency:copy-dependencies", f"-DoutputDirectory={folder}"])
+        shutil.copy(pom, fetched)
+    return f"{folder}/*"
+
+
+class System(contextlib.ExitStack):
+    """The processes and the data of one system. Leaving the context removes them."""
+
+    def __init__(self, args, number, name, rows):
+        super().__init__()
+        self.args, self.number, self.name, self.rows = args, number, name, rows
+        self.processes, self.dir, self.client_options = {}, None, []
+        self.target, self.grpc = ["--namesrv", self.address(NAMING)], self.address(GRPC)
+
+    @contextlib.contextmanager
+    def turn(self):
+        """Runs the system for one round. It uses no CPU time outside of its turns."""
+        with self:
+            self.deploy()
+            yield
+
+    def prepare(self):
+        """Does the work that precedes the first round."""
+
+    def deploy(self):
+        self.dir = Path(self.enter_context(tempfile.TemporaryDirectory(dir=self.args.dir)))
+        self.processes = {}
+        self.start()
+
+    def port(self, offset, node=-1):
+        """Returns a port of a node, or by default a port of the name server or the proxy."""
+        return self.args.base_port + 40 * self.number + 10 * (node + 1) + offset
+
+    def address(self, offset, node=-1):
+        return f"127.0.0.1:{self.port(offset, node)}"
+
+    def log(self, name):
+        return self.args.out / f"system{self.number}-{name}.log"
+
+    def spawn(self, name, command, **environment):
+        with self.log(name).open("ab") as log:
+            process = subprocess.Popen(list(map(str, command)), cwd=self.dir, stdout=log,
+                                       stderr=log, env=os.environ | environment)
+        self.processes[name] = process
+        self.callback(process.wait)
+        self.callback(process.kill)
+
+    def configure(self, name, keys):
+        """Writes a configuration file, and returns the options that name it."""
+        file = self.dir / f"{name}.conf"
+        file.write_text("".join(f"{key}={value}\n" for key, value in keys.items()))
+        return ["-c", file]
+
+    def broker_keys(self, node):
+        return dict(brokerName=BROKER, brokerIP1="127.0.0.1", listenPort=self.port(LISTEN, node),
+                    storePathRootDir=self.dir / f"n{node}/store")
+
+    def dledger_keys(self, node):
+        peers = ";".join(f"n{peer}-{self.address(PEER, peer)}" for peer in NODES)
+        return dict(enableDLegerCommitLog="true", dLegerGroup=BROKER, dLegerPeers=peers,
+                    dLegerSelfId=f"n{node}")
+
+    def check(self):
+        """Exits if a process has ended, or if the disk is nearly full."""
+        for name, process in self.processes.items():
+            if process.poll() is not None:
+                sys.exit(f"error: {name} of {self.name} has ended. See {self.log(name)}")
+        if shutil.disk_usage(self.dir).free < FREE_BYTES_MIN:
+            sys.exit("error: the disk is nearly full. Lower --seconds or --rounds")
+
+    def wait_for(self, probe):
+        return admin.patiently(lambda: self.check() or probe(), seconds=120)
+
+    def wait_for_port(self, address):
+        self.wait_for(lambda: admin.connect(address).close())
+
+    def command(self, *words, must_succeed=True):
+        """Runs a `quorumlog` command, and returns its output. Raises OSError if it fails."""
+        words = map(str, [self.args.bench, *words, *self.client_options])
+        done = subprocess.run(list(words), capture_output=True, text=True)
+        if done.returncode and (must_succeed or not done.stdout):
+            raise OSError(done.stderr.strip() or done.stdout)
+        return done.stdout
+
+    def leader(self):
+        """Creates the topic, and returns the node that acknowledges sends. Raises OSError."""
+        result = json.loads(self.command("bench", "produce", *self.target, "--json", "--queues",
+                                         self.args.queues, "--warm-up", 0, "-d", "0.3s"))
+        return [self.address(LISTEN, node) for node in NODES].index(result["brokers"][0])
+
+    def bench(self, row, warm_up, seconds):
+        """Returns the result of `quorumlog bench`, even if the result has problems."""
+        omitted = ["namesrv"] if row.is_grpc else ["namesrv", "proxy"]
+        pids = [str(each.pid) for name, each in self.processes.items() if name not in omitted]
+        try:
+            return json.loads(self.command(
+                "bench", *row.options(self.grpc), *self.target, "--queues", self.args.queues,
+                "--warm-up", f"{warm_up:.3f}s", "-d", f"{seconds:.3f}s", "--pids", ",".join(pids),
+                "--json", must_succeed=False))
+        except OSError as error:
+            return {"failure": str(error)}
+        finally:
+            self.check()
+
+
+class Floor(System):
+    def prepare(self):
+        subprocess.check_call(["cc", "-O2", "-pthread", "-o", self.args.out / "floor",
+                               ROOT / "tests/benches/floor.c"])
+        self.target = ["--broker", self.address(LISTEN, 0)]
+
+    def start(self):
+        for node in reversed(NODES):
+            ports = [self.port(LISTEN, each) for each in ([node] if node else NODES)]
+            self.spawn(f"n{node}", [self.args.out / "floor", f"n{node}.log", *ports])
+            self.wait_for_port(self.address(LISTEN, node))
+
+
+class Quorumlog(System):
+    """A quorumlog group. `compare --help` describes the words of `variant`."""
+
+    def __init__(self, *common, variant=""):
+        super().__init__(*common)
+        self.words = variant.split()
+        self.binary, self.environment, self.keys = self.args.binary, {}, {}
+        for word in self.words:
+            name, is_setting, value = word.partition("=")
+            if is_setting:
+                (self.environment if name.isupper() else self.keys)[name] = value
+            elif word not in ["secure", "follower"]:
+                self.binary = Path(word).resolve(strict=True)
+
+    def start(self):
+        self.target, self.client_options = ["--namesrv", self.address(NAMING, 0)], []
+        secrets = self.dir / "secrets"
+        if "secure" in self.words:
+            self.command("secure", "init", secrets, "127.0.0.1")
+            self.keys["securityDir"] = secrets / "node"
+            self.client_options = ["--client-config", secrets / "client.conf"]
+        for node in NODES:
+            keys = self.broker_keys(node) | self.dledger_keys(node) | dict(
+                flushDiskType="SYNC_FLUSH", grpcServerPort=self.port(GRPC, node),
+                namesrvListenPort=self.port(NAMING, node), fileReservedBytes=2 * 10**9)
+            options = self.configure(f"n{node}", keys | self.keys)
+            self.spawn(f"n{node}", [self.binary, "serve", *options], **self.environment)
+        self.wait_for(self.require_healthy)
+        node = self.wait_for(self.leader)
+        if "secure" in self.words:
+            self.become_ordinary_user(secrets / "client.conf")
+        if "follower" in self.words:
+            node = (node + 1) % len(NODES)
+            self.target = ["--broker", self.address(LISTEN, node)]
+        self.grpc = self.address(GRPC, node)
+
+    def require_healthy(self):
+        status = self.command("status", *self.target)
+        if "healthy" not in status:
+            raise OSError(status)
+
+    def become_ordinary_user(self, file):
+        """Replaces the admin's credentials, because no policy is evaluated for a super user."""
+        credentials = self.command("user", "create", "bench", *self.target)
+        self.command("acl", "allow", "bench", "All", "Topic:Bench*", "Group:Bench*", *self.target)
+        tls = [line for line in file.read_text().splitlines() if line.startswith("tls")]
+        file.write_text("\n".join([credentials, *tls]))
+        self.wait_for(self.leader)
+
+
+class RocketMq(System):
+    """A RocketMQ group. It is paused between its turns, so that the JVMs stay warm."""
+
+    # These keys keep a pause from counting as a failure.
+    PATIENCE = dict(scanNotActiveBrokerInterval=DAY_MS, haHousekeepingInterval=DAY_MS,
+                    haMaxTimeSlaveNotCatchup=DAY_MS, controllerHeartBeatTimeoutMills=DAY_MS,
+                    serverChannelMaxIdleTimeSeconds=0, clientChannelMaxIdleTimeSeconds=0)
+    # The warm-up of each kind of row, as a multiple of --warm-up.
+    WARM_UP = {"send": 1, "pull": 0.4, "pop": 0.4, "grpc-send": 0.4, "grpc": 0.8}
+
+    def __init__(self, *common, flush="ASYNC_FLUSH"):
+        super().__init__(*common)
+        self.flush = flush
+
+    def prepare(self):
+        self.deploy()
+        for kind, row in {row.kind: row for row in self.rows}.items():
+            small = row._replace(connections=16, in_flight=8, rate=None, size=100, batch=1)
+            result = self.bench(small, 0, self.args.warm_up * self.WARM_UP[kind])
+            if not (result.get("messages_per_s") or result.get("achieved_per_s")):
+                why = result.get("failure") or result["errors"]
+                print(f"warning: the warm-up of {kind} had no throughput: {why}", file=sys.stderr)
+        self.signal(signal.SIGSTOP)
+
+    @contextlib.contextmanager
+    def turn(self):
+        self.signal(signal.SIGCONT)
+        self.wait_until_idle()
+        self.wait_for(self.require_ready)
+        yield
+        self.signal(signal.SIGSTOP)
+
+    def signal(self, number):
+        for process in self.processes.values():
+            process.send_signal(number)
+
+    def wait_until_idle(self):
+        """Waits up to 15 s for the work that became due in the pause, such as POP's timers."""
+        def cpu_seconds():
+            stats = (Path(f"/proc/{each.pid}/stat").read_text() for each in self.processes.values())
+            ticks = sum(int(field) for stat in stats for field in stat.split()[13:15])
+            return ticks / os.sysconf("SC_CLK_TCK")
+
+        for _ in range(10):
+            before = cpu_seconds()
+            time.sleep(1.5)
+            if cpu_seconds() - before < 0.75:
+                return
+
+    def spawn_java(self, name, class_path, main, heap, options):
+        home = self.dir / name
+        packages = ["java.lang", "java.nio", "sun.nio.ch", "jdk.internal.ref"]
+        self.spawn(name, [
+            "java", *(f"--add-opens=java.base/{package}=ALL-UNNAMED" for package in packages),
+            f"-Xms{heap}", f"-Xmx{heap}", "-XX:+UseG1GC", "-XX:+AlwaysPreTouch", "-XX:-UsePerfData",
+            f"-Duser.home={home}", f"-Drocketmq.home.dir={home}", f"-Djava.io.tmpdir={self.dir}",
+            "-cp", class_path, f"org.apache.rocketmq.{main}", *options], ROCKETMQ_HOME=str(home))
+
+    def start(self):
+        # The integration tests fetch the same jars into the same folder.
+        class_path = jars("tests/integration/real_clients/programs", "java")
+        common = self.PATIENCE | dict(bindAddress="127.0.0.1")
+        keys = common | self.name_server_keys() | dict(listenPort=self.port(NAMING))
+        self.spawn_java("namesrv", class_path, "namesrv.NamesrvStartup", "256m",
+                        self.configure("namesrv", keys))
+        self.wait_for_port(self.address(NAMING))
+        for node in NODES:
+            # The default segments of 1 GiB are allocated ahead, and would take too much space.
+            keys = common | self.broker_keys(node) | self.mode_keys(node) | dict(
+                namesrvAddr=self.address(NAMING), brokerIP2="127.0.0.1", flushDiskType=self.flush,
+                haListenPort=self.port(HA, node), mappedFileSizeCommitLog=128 << 20)
+            self.spawn_java(f"n{node}", class_path, "broker.BrokerStartup", "1g",
+                            self.configure(f"n{node}", keys))
+        self.wait_for(self.require_ready)
+        if any(row.is_grpc for row in self.rows):
+            self.start_proxy()
+
+    def start_proxy(self):
+        file = self.dir / "proxy.json"
+        file.write_text(json.dumps(dict(
+            proxyMode="CLUSTER", rocketMQClusterName="DefaultCluster",
+            namesrvAddr=self.address(NAMING), grpcServerPort=self.port(GRPC),
+            remotingListenPort=self.port(LISTEN))))
+        self.spawn_java("proxy", jars("tests/clients/proxy", "proxy"), "proxy.ProxyStartup", "1g",
+                        ["-pc", file])
+        self.wait_for_port(self.grpc)
+
+    def name_server_keys(self):
+        return {}
+
+    def require_ready(self):
+        """Raises OSError unless the whole group is working."""
+        cluster = admin.call(self.address(NAMING), GET_BROKER_CLUSTER_INFO).decode()
+        if not all(self.address(LISTEN, node) in cluster for node in NODES):
+            raise OSError(f"not all brokers are registered: {cluster}")
+        self.leader()
+
+
+class DLedger(RocketMq):
+    def mode_keys(self, node):
+        # A pause causes an election, and only the JVM of the first leader is warm.
+        return self.dledger_keys(node) | dict(preferredLeaderId="n0")
+
+    def require_ready(self):
+        super().require_ready()
+        if self.leader() != 0:
+            raise OSError("the preferred leader does not lead")
+
+
+class Controller(RocketMq):
+    def name_server_keys(self):
+        return dict(enableControllerInNamesrv="true", controllerDLegerGroup="controller",
+                    controllerDLegerPeers=f"n0-{self.address(PEER)}", controllerDLegerSelfId="n0",
+                    controllerStorePath=self.dir / "controller", mappedFileSize=16 << 20)
+
+    def mode_keys(self, node):
+        return dict(enableControllerMode="true", controllerAddr=self.address(PEER), brokerId=-1,
+                    brokerRole="SLAVE", allAckInSyncStateSet="false", totalReplicas=3,
+                    inSyncReplicas=2, minInSyncReplicas=2)
+
+    def require_ready(self):
+        reply = admin.call(self.address(PEER), GET_SYNC_STATE_DATA, json.dumps([BROKER]).encode())
+        group = json.loads(reply)["replicasInfoTable"].get(BROKER, {})
+        if len(group.get("inSyncReplicas", [])) < len(NODES):
+            raise OSError(f"not all replicas are in sync: {group}")
+        super().require_ready()
