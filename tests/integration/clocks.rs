@@ -27,7 +27,7 @@ async fn assert_nothing_else_is_due(to: &Connection, from: &mut i64) {
 
 #[apply(simulated)]
 async fn a_pair_recovers_from_a_first_start_with_a_wrong_clock() {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = crate::common::test_dir();
     let clock = [clocks::clock(&dir.path().join("clock"), 24 * HOUR_MS)];
     let mut pair = Pair::of_files(Vec::new()).await;
     pair.environment = clock[0].environment();

@@ -26,6 +26,16 @@ pub(crate) fn thread_rng() -> NodeRng {
     NodeRng(Source::System(rand::rng()))
 }
 
+/// Returns the id of this process, or a constant if a simulation has seeded this thread.
+pub fn process_id() -> u32 {
+    #[cfg(any(test, feature = "testing"))]
+    if seeded::is_on() {
+        // No real process has this id.
+        return i32::MAX.cast_unsigned();
+    }
+    std::process::id()
+}
+
 impl TryRng for NodeRng {
     type Error = Infallible;
 

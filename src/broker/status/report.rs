@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumlog_raft::env::random::process_id;
 use quorumlog_raft::group::{Blocker, Standing};
 use quorumlog_raft::{NodeId, NodeName, ReplicaStatus, Role, Status, epoch_of};
 use tokio::sync::Semaphore;
@@ -84,7 +85,7 @@ pub async fn of_node(node: &Context) -> NodeReport {
         broker_id: if leads { 0 } else { node.config.broker_id() },
         mode: node.config.mode(leads),
         version: env!("CARGO_PKG_VERSION").to_string(),
-        process: std::process::id(),
+        process: process_id(),
         web: metrics.map(|metrics| metrics.address.to_string()),
         started_ms: node.boot_ms,
         now_ms: node.system_time_ms(),

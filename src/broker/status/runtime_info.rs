@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
+use quorumlog_raft::env::random::process_id;
 use quorumlog_raft::{NodeName, ReplicaStatus, Role, Status, WriteKind};
 
 use super::Reporting;
@@ -51,7 +52,7 @@ fn add_node_keys(node: &Reporting, table: &mut BTreeMap<String, String>) {
     );
     let active = node.cluster.accepts(WriteKind::Messages);
     put("brokerActive", active.to_string());
-    put("processId", std::process::id().to_string());
+    put("processId", process_id().to_string());
     if let Some(file) = &node.config.file {
         put("configFile", file.display().to_string());
     }

@@ -144,7 +144,14 @@ pub fn done<T>(result: Result<T, ClusterError>) -> T {
 
 /// Creates the directory for the files of a test's brokers.
 pub fn test_dir() -> TempDir {
-    TempDir::with_prefix("quorumlog-test-").expect("a temporary directory")
+    let created = match quorumlog_sim::scripted::unique_name() {
+        Some(name) => tempfile::Builder::new()
+            .prefix(&format!("quorumlog-test-{name}"))
+            .rand_bytes(0)
+            .tempdir(),
+        None => TempDir::with_prefix("quorumlog-test-"),
+    };
+    created.expect("a temporary directory")
 }
 
 /// Keeps `dir` and prints the end of each broker's log if the test is failing.

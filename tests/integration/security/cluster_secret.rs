@@ -119,7 +119,7 @@ async fn the_secret_is_introduced_and_rotated_under_load() {
 
 /// Starts a name server, a master and a slave with the secret in the returned directory.
 async fn pair_with_secret() -> (Pair, TempDir) {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = crate::common::test_dir();
     assert!(run(dir.path(), "secret cluster.secret").0);
     let line = format!(
         "clusterSecretFile={}/cluster.secret\n",

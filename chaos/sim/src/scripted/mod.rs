@@ -13,7 +13,9 @@ mod machine;
 mod programs;
 
 use std::env::{current_exe, var, var_os};
+use std::hash::{BuildHasher, RandomState};
 use std::process::Command;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
@@ -22,7 +24,7 @@ pub use self::files::FREE_BYTES;
 use self::machine::Machine;
 use crate::host::scheduler::{Scheduler, elapsed};
 
-/// The variable that marks the process in which a test runs.
+/// The variable that marks the process in which a test runs. Its value is random.
 const IS_CHILD: &str = "TEST_IS_SIMULATED";
 /// The start of the line with which that process reports a pass.
 const PASSED: &str = "simulation passed: ";
@@ -47,10 +49,21 @@ pub fn test(name: &str, body: fn() -> LocalBoxFuture<'static, ()>) {
         let runtime = tokio::runtime::Runtime::new().expect("a runtime");
         return runtime.block_on(body());
     }
-    let summary = run_in_child(name);
+    let id = format!("{:016x}", RandomState::new().hash_one(name));
+    let summary = run_in_child(name, &id);
     if var_os("TEST_DETERMINISM").is_some() {
-        assert_eq!(summary, run_in_child(name), "two runs differ");
+        assert_eq!(summary, run_in_child(name, &id), "two runs differ");
     }
+}
+
+/// Returns a new name for a temporary directory, or `None` outside a simulation.
+///
+/// Both runs of the determinism check get the same names, because the paths of configuration files
+/// enter the log and its checksums.
+pub fn unique_name() -> Option<String> {
+    static COUNT: AtomicU32 = AtomicU32::new(0);
+    let id = var(IS_CHILD).ok()?;
+    Some(format!("{id}-{}", COUNT.fetch_add(1, Relaxed)))
 }
 
 /// Returns whether `TEST_CLOCK=real` is set.
@@ -59,10 +72,10 @@ pub fn is_real_time() -> bool {
 }
 
 /// Runs one test in a new process, and returns its summary of the run.
-fn run_in_child(name: &str) -> String {
+fn run_in_child(name: &str, id: &str) -> String {
     let output = Command::new(current_exe().expect("the path of the tests"))
         .args(["--exact", name, "--include-ignored", "--nocapture"])
-        .env(IS_CHILD, "1")
+        .env(IS_CHILD, id)
         .env("TZ", "UTC")
         .output()
         .expect("the tests start");

@@ -42,7 +42,7 @@ pub struct Site {
 impl Site {
     pub fn empty() -> Site {
         let site = Site {
-            dir: tempfile::tempdir().expect("a directory"),
+            dir: crate::common::test_dir(),
             accepted: None,
         };
         let old = format!(
