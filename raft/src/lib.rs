@@ -44,7 +44,6 @@ pub mod sabotage;
 mod storage;
 pub mod tasks;
 pub mod timeline;
-mod trial;
 pub mod types;
 
 pub use begin::poll_once;

@@ -81,9 +81,6 @@ fn push_bounded<T>(history: &mut VecDeque<T>, item: T) {
 impl Timeline {
     /// Records that all entries up to `index` have reached `milestone`.
     pub(crate) fn reach(&self, milestone: Milestone, index: u64) {
-        if crate::trial!("stages") {
-            return;
-        }
         let now = Instant::now();
         let mut histories = self.0.lock();
         let batches = &mut histories.reached[milestone as usize];

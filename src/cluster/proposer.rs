@@ -4,11 +4,9 @@
 //! accumulate in the next batch. Writes enter the log in submission order, and each write receives
 //! exactly one outcome. Batch size, queued bytes and entries in flight are all bounded.
 //!
-//! The order has one exception: a pop overtakes the waiting writes of the write streams. Those
-//! writes have no outcome yet, and the pop was prepared from the applied state, so the result is
-//! the same as if they had arrived later.
-
-mod depth;
+//! The order has one exception: a pop overtakes the waiting writes of clients and the deliveries of
+//! pending messages. Those writes have no outcome yet, and the pop was prepared from the applied
+//! state, so the result is the same as if they had arrived later.
 
 use std::collections::VecDeque;
 use std::ops::{Deref, Range};
@@ -25,7 +23,6 @@ use quorumlog_raft::{Done, Group, ProposeError, WriteKind};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use self::depth::Depth;
 use super::acks::Acks;
 use super::stats::stages::WriteStages;
 use super::write::{self, Write};
@@ -33,9 +30,11 @@ use crate::api::{AckStatus, Cause, Refusal};
 use crate::store::format::entry::decode_outcomes;
 use crate::store::{Command, CommandOutcome, EntryBuilder, Numbered, WriteOutcome};
 
-/// A partly filled batch is proposed only while fewer entries than this are in flight. It gains
-/// writes that share its fsync and its round trip. [`Depth`] has the limit for full batches.
+/// A partly filled batch is proposed only while fewer entries than this are in flight.
 const IN_FLIGHT_MAX: usize = 2;
+/// The maximum number of log entries in flight for full batches, which gain nothing by waiting. A
+/// partly filled batch gains writes that share its fsync and its replication round trip.
+const FULL_IN_FLIGHT_MAX: usize = 8;
 /// The size in bytes at which a batch of writes is full. A single write may exceed this size.
 const BATCH_BYTES: usize = 256 * 1024;
 /// The number of writes at which a batch is full.
@@ -145,7 +144,6 @@ struct Queue {
     writes: Vec<Queued>,
     waiting_bytes: usize,
     in_flight: usize,
-    depth: Depth,
     /// The number of sealed batches ahead of the last write that a pop must not overtake.
     fixed_batches: usize,
     /// The deadline for which the task that proposes batches has set its timer.
@@ -196,10 +194,10 @@ impl Handling {
 
 #[derive(Clone, Copy)]
 enum Source {
-    /// The write stream of a node.
+    /// The write stream of a node, or the delivery of pending messages.
     Stream,
     Pop,
-    /// Any other work of the leader.
+    /// The rare commands of the leader itself, such as a step of the clock.
     Leader,
 }
 
@@ -213,11 +211,9 @@ impl Queue {
             Source::Stream => return None,
             Source::Leader => None,
             Source::Pop => {
-                self.depth.note_pop();
                 (self.fixed_batches..self.full.len()).find(|at| has_room(&self.full[*at]))
             }
         };
-        let sealed = sealed.filter(|_| !quorumlog_raft::trial!("pop-first"));
         self.fixed_batches = sealed.unwrap_or(self.full.len());
         sealed
     }
@@ -247,7 +243,7 @@ impl Queue {
         let limit = if self.full.is_empty() {
             IN_FLIGHT_MAX
         } else {
-            self.depth.limit()
+            FULL_IN_FLIGHT_MAX
         };
         self.in_flight < limit
     }
@@ -339,11 +335,7 @@ impl Proposer {
         let handling = Handling {
             write_kind: write.change.write_kind(),
             waits: write.change.waits(),
-            source: if copy.is_some() {
-                Source::Stream
-            } else {
-                Source::Leader
-            },
+            source: Source::Stream,
         };
         let encode = |write: &Write, entry: &mut EntryBuilder| write.encode(copy.as_ref(), entry);
         self.enqueue(handling, lifetime, write, encode, done)
@@ -496,11 +488,7 @@ async fn drive(shared: Arc<Shared>) {
         let (batch, deadline) = {
             let mut queue = shared.queue.lock();
             let batch = queue.may_propose().then(|| queue.next()).flatten();
-            if batch.is_some() {
-                let ahead = queue.in_flight;
-                queue.depth.note_proposal(ahead);
-                queue.in_flight += 1;
-            }
+            queue.in_flight += usize::from(batch.is_some());
             queue.watched = queue.first_deadline();
             (batch, queue.watched)
         };
@@ -607,9 +595,6 @@ async fn complete_entry(
         };
         fail(late.collect(), &refusal);
     };
-    if result.is_ok() {
-        shared.queue.lock().depth.note_result(begun.elapsed());
-    }
     shared.queue.lock().end_flight();
     shared.driver.notify_one();
     let done = match result {

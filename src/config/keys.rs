@@ -507,7 +507,7 @@ pub(super) const IGNORED: &[(&str, &[&str])] = &[
           "mappedFileSizeConsumeQueueExt", "enableConsumeQueueExt", "flushIntervalConsumeQueue",
           "flushConsumeQueueLeastPages", "flushConsumeQueueThoroughInterval", "storeType",
           "maxIndexNum", "maxHashSlotNum", "messageIndexEnable", "messageIndexSafe"]),
-    ("segments are deleted in the background, without waiting for readers",
+    ("segments are deleted in the background, in small steps",
         &["deleteCommitLogFilesInterval", "deleteConsumeQueueFilesInterval",
           "destroyMapedFileIntervalForcibly", "redeleteHangedFileInterval"]),
     ("the log does not use memory-mapped files",

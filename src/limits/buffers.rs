@@ -56,7 +56,6 @@ impl WriteClass {
     pub fn of(kind: RequestKind) -> WriteClass {
         match kind {
             RequestKind::Send => WriteClass::Send,
-            _ if kind.is_write() && quorumlog_raft::trial!("ack-share") => WriteClass::Send,
             _ => WriteClass::Command,
         }
     }

@@ -88,14 +88,12 @@ impl SendBudget {
     }
 
     fn spend(&self, time: Duration) {
-        let time = time * (1 + u32::from(quorumlog_raft::trial!("share-half")));
-        let time = time / (1 + u32::from(quorumlog_raft::trial!("share-double")));
         self.left_us.fetch_sub(time.as_micros() as i64, Relaxed);
     }
 
     /// Returns whether a send must wait for [`SendBudget::turn`].
     pub fn is_spent(&self) -> bool {
-        self.left_us.load(Relaxed) <= 0 && !quorumlog_raft::trial!("send-share")
+        self.left_us.load(Relaxed) <= 0
     }
 
     /// Waits until a send may start.

@@ -257,6 +257,9 @@ async fn pop_rate(client: &Client, seconds: usize) -> usize {
             let response = client.connection.call(pop).await.unwrap();
             for popped in response.popped("g").unwrap() {
                 count += 1;
+                // Offset 0 was popped before.
+                let offset = popped.record.offset as usize;
+                assert_eq!(offset, count, "a message was skipped or repeated");
                 sender.send(popped.acknowledge()).unwrap();
             }
         }
@@ -297,7 +300,8 @@ fn a_pop_consumer_keeps_its_share_of_a_saturated_log() {
         group.run_for(200);
         let acks = spawn(&mut group, node, async move |client: &Client| {
             let rate = pop_rate(client, 2).await;
-            assert!(rate >= 400, "{rate} messages per second at node {node}");
+            // A pop waits for 2 MiB. Behind all 8 MiB of the stream, the rate would be below 80.
+            assert!(rate >= 200, "{rate} messages per second at node {node}");
         });
         group.join(&acks).assert_acknowledged_within(600);
         let sends = group.join(&sends);

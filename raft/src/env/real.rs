@@ -303,9 +303,6 @@ impl Files for RealFiles {
     }
 
     fn remove_gradually(&self, path: &Path) -> io::Result<()> {
-        if crate::trial!("gradual") {
-            return self.remove(path);
-        }
         gradual::remove(path)
     }
 

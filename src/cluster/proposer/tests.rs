@@ -323,3 +323,51 @@ fn a_pop_overtakes_only_the_writes_of_streams() {
     queue.next();
     assert_eq!(queue.place(Source::Pop), Some(2), "the leader's batch");
 }
+
+#[tokio::test(start_paused = true)]
+async fn overtaking_keeps_each_entry_intact_and_each_outcome_with_its_write() {
+    // Each write of a stream seals its batch.
+    let writes = [
+        (Source::Stream, BATCH_BYTES),
+        (Source::Stream, BATCH_BYTES),
+        (Source::Pop, 1),
+        (Source::Pop, 1),
+        (Source::Leader, 1),
+        (Source::Stream, BATCH_BYTES),
+        (Source::Stream, BATCH_BYTES),
+        (Source::Pop, 1),
+    ];
+    let command = |number: usize| Command::DeleteTopic {
+        name: number.to_string().repeat(writes[number].1),
+    };
+    let (mut rig, mut outcomes) = (rig(), Vec::new());
+    for (number, (source, _)) in writes.into_iter().enumerate() {
+        let (sender, receiver) = oneshot::channel();
+        let handling = Handling {
+            write_kind: write::kind_of(&command(number)),
+            waits: false,
+            source,
+        };
+        rig.proposer.enqueue(
+            handling,
+            Instant::now()..in_ms(60_000),
+            command(number),
+            |command, entry| entry.push_command(command),
+            move |_, written| drop(sender.send(written.map(|written| written.outcome))),
+        );
+        outcomes.push(receiver);
+    }
+    for numbers in [vec![0_usize, 2, 3], vec![1], vec![4, 5, 7], vec![6]] {
+        let (entry, mut expected) = (rig.next().await, EntryBuilder::new());
+        for number in &numbers {
+            expected.push_command(&command(*number));
+        }
+        assert!(entry.payload == expected.take(), "the entry of {numbers:?}");
+        let offsets = numbers.iter().map(|number| *number as i64);
+        entry.complete.send(Ok(stored(offsets))).unwrap();
+    }
+    for (number, outcome) in outcomes.into_iter().enumerate() {
+        assert_eq!(offset_of(outcome).await, number as i64);
+    }
+    assert_eq!(rig.proposer.shared.queue.lock().waiting_bytes, 0);
+}

@@ -97,9 +97,6 @@ impl WriteStages {
     pub fn record(&self, times: &EntryTimes, policy_wait: Duration) {
         self.commits
             .observe((times.applied - times.proposed).as_secs_f64());
-        if quorumlog_raft::trial!("stages") {
-            return;
-        }
         let stages = [
             times.proposed - times.arrived,
             times.written - times.proposed,

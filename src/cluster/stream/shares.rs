@@ -172,7 +172,7 @@ impl Path {
                 .is_some_and(|last| last < now && now < last + LINGER);
             calls >= SEND_CALLS_MAX || (calls >= LINGER_FROM_CALLS && lingers)
         } else {
-            (!demand.is_ack || quorumlog_raft::trial!("ack-share"))
+            !demand.is_ack
                 && own.burst_bytes >= BURST_BYTES
                 && own.command_bytes >= COMMAND_BYTES
                 && now < demand.arrived + COMMAND_WAIT

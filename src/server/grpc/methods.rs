@@ -21,6 +21,8 @@ use crate::protocol::grpc::{self, Code, Content, PATH_PREFIX, Status};
 
 /// The memory of a call beyond its messages and headers, in bytes.
 const CALL_BYTES: usize = 12 * 1024;
+/// The part of [`CALL_BYTES`] that is allocated before the first poll.
+const UNSTARTED_CALL_BYTES: usize = 2560;
 /// The size limit of a request that has no message bodies, in bytes.
 const SMALL_REQUEST_BYTES_MAX: usize = 128 * 1024;
 /// The size limit of a telemetry command, in bytes. A command can hold stack traces.
@@ -32,6 +34,7 @@ const FIELDS_MAX: usize = 4096;
 /// Serves one call. The future must be dropped if the client cancels the call.
 ///
 /// The call's memory is charged immediately, because the first poll may wait for a long time.
+/// Until that poll, only the call of a stranger counts in full.
 pub fn serve_call(
     connection: Arc<Connection>,
     request: Request<Body>,
@@ -41,9 +44,12 @@ pub fn serve_call(
         .headers
         .iter()
         .map(|(name, value)| 64 + name.as_str().len() + value.len());
-    let charge = connection
-        .memory
-        .charge(Use::Request, CALL_BYTES + header_bytes.sum::<usize>());
+    let header_bytes: usize = header_bytes.sum();
+    let bytes = match connection.admission.is_stranger() {
+        true => CALL_BYTES,
+        false => UNSTARTED_CALL_BYTES,
+    };
+    let charge = connection.memory.charge(Use::Request, bytes + header_bytes);
     let incoming = Incoming {
         connection,
         headers: head.headers,
@@ -55,6 +61,7 @@ pub fn serve_call(
     let method = head.uri.path().strip_prefix(PATH_PREFIX);
     let method = method.unwrap_or_default().to_string();
     async move {
+        charge.set(CALL_BYTES + header_bytes);
         let response = dispatch(&method, incoming)
             .await
             .unwrap_or_else(tonic::Status::into_http);

@@ -11,8 +11,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
+use futures_util::FutureExt;
 use quorumlog_raft::env::{ClientListener, ClientSocket};
 use quorumlog_raft::tasks::Tasks;
 use tokio::sync::{oneshot, watch};
@@ -151,34 +150,20 @@ async fn run_connection(
     };
     let connection = Connection::of(service, identity, admission);
     let mut serving = Box::pin(http2::serve(read, write, &connection));
-    let ending = async {
-        tokio::select! {
-            () = connection.memory.account.evicted() => false,
-            () = connection.admission.evicted() => false,
-            () = connection.admission.expired() => true,
-            () = connection.draining() => true,
-            () = connection.becomes_idle(gateway.idle_max) => true,
-            () = must_close => true,
-        }
-    };
     let drains = tokio::select! {
         _ = &mut serving => false,
-        drains = when_woken(ending) => drains,
+        () = connection.memory.account.evicted() => false,
+        () = connection.admission.evicted() => false,
+        () = connection.admission.expired() => true,
+        () = connection.draining() => true,
+        () = connection.becomes_idle(gateway.idle_max) => true,
+        () = must_close => true,
     };
     connection.drain();
     if drains {
         let _ = timeout(DRAIN_TIME, &mut serving).await;
     }
     connection.close();
-}
-
-/// Polls `event` only after its own wake-ups, and not after every wake-up of the task.
-async fn when_woken<T>(event: impl Future<Output = T>) -> T {
-    if quorumlog_raft::trial!("grpc-wake") {
-        return event.await;
-    }
-    let mut alone = FuturesUnordered::from_iter([event]);
-    alone.next().await.expect("the set has one future")
 }
 
 #[cfg(test)]

@@ -362,9 +362,6 @@ impl Dispatcher<'_> {
                 let left = left.saturating_sub(begun.elapsed());
                 // The future is boxed to keep the task of an ordinary connection small.
                 let _ = Box::pin(timeout(left, account.write_turn(cost.class))).await;
-                if quorumlog_raft::trial!("send-share") {
-                    self.pacer.turn(self.priority).await;
-                }
             }
             sends.waited += begun.elapsed();
         }

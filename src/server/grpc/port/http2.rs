@@ -4,6 +4,10 @@
 //! inside `h2`, where no limit counts it. A connection that has not logged in gets small portions,
 //! and none while it has a few calls in progress. Its further calls wait in the socket and are not
 //! rejected, because a client that reconnects starts all of its calls at once.
+//!
+//! A small send takes ten times more memory as a call than in the socket. A connection with a flood
+//! of sends therefore gets smaller portions, and none while its sends wait. Its reading and writing
+//! use the time budget of sends, so that consumers do not queue behind the connection.
 
 use std::future::{pending, poll_fn};
 use std::io;
@@ -13,6 +17,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::poll_immediate;
 use h2::server::Builder;
 use h2::{Ping, PingPong};
 use parking_lot::Mutex;
@@ -36,6 +41,11 @@ const PING_INTERVAL: Duration = Duration::from_secs(20);
 /// The bytes that are read before the calls run, after and before the login.
 const PORTION_BYTES: usize = 256 * 1024;
 const STRANGER_PORTION_BYTES: usize = 256;
+/// The number of open sends above which a connection has a flood.
+const FLOOD_SENDS: usize = 64;
+const FLOOD_PORTION_BYTES: usize = 32 * 1024;
+/// The time after which a flood ends if its sends were neither numerous nor waiting.
+const FLOOD_TIME: Duration = Duration::from_secs(1);
 /// The memory of a connection's calls above which waiting sends delay the next portion.
 const PUSH_BACK_BYTES: usize = 1024 * 1024;
 /// The number of calls after which a connection that has not logged in is closed.
@@ -50,6 +60,13 @@ struct Portion {
     last_read: Instant,
     /// The number of streams that this portion and all earlier portions have named.
     streams: usize,
+}
+
+impl Portion {
+    /// Limits the rest of the portion to the size for a flood.
+    fn shorten(&mut self) {
+        self.bytes = self.bytes.min(FLOOD_PORTION_BYTES);
+    }
 }
 
 /// A socket that is pending at the end of a portion. The task that refills the portion must poll it
@@ -80,14 +97,43 @@ struct Paced {
     pacer: Arc<Pacer>,
     lane: Arc<tokio::sync::Mutex<()>>,
     send_lane: Arc<tokio::sync::Mutex<()>>,
+    flood_end: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Paced {
+    fn has_flood(&self) -> bool {
+        let end = *self.flood_end.lock();
+        end.is_some_and(|end| Instant::now() < end)
+    }
+
+    fn note_flood(&self) {
+        *self.flood_end.lock() = Some(Instant::now() + FLOOD_TIME);
+    }
+
+    /// Runs the task that reads and writes the socket.
+    async fn run_io<T>(self, mut work: Pin<Box<impl Future<Output = T>>>) -> T {
+        // `work` can hold a place in `send_lane`, so a wait in that lane would be a deadlock.
+        let own_lane = tokio::sync::Mutex::new(());
+        loop {
+            let step = poll_immediate(&mut work);
+            let result = if self.has_flood() {
+                let budget = self.pacer.sends(SendOrigin::Single);
+                budget.paced_in(&own_lane, step).await
+            } else {
+                self.pacer.paced_in(Some(&self.lane), step).await
+            };
+            if let Some(result) = result {
+                return result;
+            }
+            futures_util::pending!();
+        }
+    }
+
     async fn run<T>(self, work: Pin<Box<impl Future<Output = T>>>) -> T {
         self.pacer.paced_in(Some(&self.lane), work).await
     }
 
-    async fn run_send<T>(self, work: Pin<Box<impl Future<Output = T>>>) -> T {
+    async fn run_send<T>(self, work: Pin<Box<impl Future<Output = T>>>, _open: Arc<()>) -> T {
         let budget = self.pacer.sends(SendOrigin::Single);
         budget.paced_in(&self.send_lane, work).await
     }
@@ -95,13 +141,17 @@ impl Paced {
     /// Waits while the connection has many calls, and sends among them wait for memory or for time.
     /// Those waits end without further input.
     async fn push_back(&self, memory: &Memory) {
-        while memory.request_bytes() > PUSH_BACK_BYTES && !quorumlog_raft::trial!("grpc-share") {
+        let has_flood = self.has_flood();
+        while has_flood || memory.request_bytes() > PUSH_BACK_BYTES {
             if !memory.waiting_sends.is_closed() {
                 memory.waiting_sends.closed().await;
             } else if self.send_lane.try_lock().is_err() {
                 drop(self.send_lane.lock().await);
             } else {
                 return;
+            }
+            if has_flood {
+                self.note_flood();
             }
         }
     }
@@ -117,10 +167,11 @@ pub(super) fn serve(
         pacer: connection.service.router.node.cluster.limits.pacer.clone(),
         lane: Arc::default(),
         send_lane: Arc::default(),
+        flood_end: Arc::default(),
     };
     paced
         .clone()
-        .run(Box::pin(accept_calls(read, write, connection, paced)))
+        .run_io(Box::pin(accept_calls(read, write, connection, paced)))
 }
 
 async fn accept_calls(
@@ -149,6 +200,8 @@ async fn accept_calls(
     // The calls end with the connection. If they waited for a turn to notice the end, an evicted
     // connection would keep its memory while new connections take its place.
     let (mut tasks, mut calls) = (JoinSet::new(), 0);
+    // Each open send holds a clone.
+    let open_sends = Arc::new(());
     loop {
         tokio::select! {
             biased;
@@ -162,10 +215,14 @@ async fn accept_calls(
                     return Ok(());
                 };
                 calls += 1;
-                let is_send = request.uri().path().ends_with("/SendMessage");
+                let is_send = stream::is_send(&request);
+                if is_send && Arc::strong_count(&open_sends) > FLOOD_SENDS {
+                    paced.note_flood();
+                    portion.lock().shorten();
+                }
                 let call = Box::pin(stream::serve(connection, request, respond));
-                if is_send && !quorumlog_raft::trial!("grpc-share") {
-                    tasks.spawn(paced.clone().run_send(call));
+                if is_send {
+                    tasks.spawn(paced.clone().run_send(call, open_sends.clone()));
                 } else {
                     tasks.spawn(paced.clone().run(call));
                 }
@@ -185,10 +242,7 @@ async fn accept_calls(
 async fn after_ready_calls<T>(calls: &mut JoinSet<()>, io: impl Future<Output = T>) -> T {
     let mut io = pin!(io);
     loop {
-        if calls.try_join_next().is_some()
-            && !calls.is_empty()
-            && !quorumlog_raft::trial!("grpc-flush")
-        {
+        if calls.try_join_next().is_some() && !calls.is_empty() {
             yield_now().await;
         }
         while calls.try_join_next().is_some() {}
@@ -229,6 +283,9 @@ async fn refill(portion: &Mutex<Portion>, connection: &Connection, paced: &Paced
     }
     paced.push_back(&connection.memory).await;
     portion.lock().bytes = portion_bytes(connection);
+    if paced.has_flood() {
+        portion.lock().shorten();
+    }
 }
 
 /// Resolves when the client has not answered a ping.

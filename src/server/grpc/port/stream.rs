@@ -81,6 +81,14 @@ impl Filling {
         }
         Poll::Pending
     }
+
+    /// Returns whether the call has nothing to read yet.
+    fn is_empty(&self) -> bool {
+        self.0.upgrade().is_some_and(|shared| {
+            let inbox = shared.lock();
+            inbox.unread.is_empty() && inbox.end.is_none()
+        })
+    }
 }
 
 impl Drop for Filling {
@@ -96,12 +104,21 @@ impl Drop for Filling {
     }
 }
 
+/// Returns whether a call is a send.
+pub(super) fn is_send(request: &Request<RecvStream>) -> bool {
+    request.uri().path().ends_with("/SendMessage")
+}
+
 /// Starts a call, and returns the task that serves it.
+///
+/// A client can write the headers of thousands of sends before the first body, and TCP cannot hold
+/// those headers back. A send therefore stays unstarted, and small, until its body begins.
 pub(super) fn serve(
     connection: &Arc<Connection>,
     request: Request<RecvStream>,
     respond: SendResponse<Bytes>,
 ) -> impl Future<Output = ()> + use<> {
+    let mut awaits_body = is_send(&request) && !connection.admission.is_stranger();
     let (head, from) = request.into_parts();
     let inbox = Arc::new(Mutex::new(Inbox {
         from,
@@ -113,8 +130,16 @@ pub(super) fn serve(
     let filling = Filling(Arc::downgrade(&inbox));
     let frames = stream::poll_fn(move |task| inbox.lock().poll_read(task));
     let request = Request::from_parts(head, Body::new(StreamBody::new(frames)));
-    let call = serve_call(connection.clone(), request).boxed();
+    let mut call = serve_call(connection.clone(), request).boxed();
     async move {
+        let call = poll_fn(|task| {
+            awaits_body = awaits_body && filling.is_empty();
+            match awaits_body {
+                // `Filling::poll` has registered the waker.
+                true => Poll::Pending,
+                false => call.poll_unpin(task),
+            }
+        });
         tokio::select! {
             biased;
             never = poll_fn(|task| filling.poll(task)) => match never {},

@@ -1,11 +1,12 @@
 //! Producers of both protocols that have more sends in flight than a node accepts.
 
 use futures_util::future::join_all;
-use quorumlog::protocol::grpc::Code;
+use futures_util::stream;
+use quorumlog::protocol::grpc::{Code, SendMessageRequest, SendMessageResponse};
 use tokio::time::Instant;
 
 use super::{GROUP, TOPIC, client, plain, start, stored};
-use crate::common::grpc::poll;
+use crate::common::grpc::{Client, framed, poll};
 use crate::common::prelude::*;
 
 /// The number of messages that the consumer acknowledges at once.
@@ -78,4 +79,28 @@ async fn grpc_sends_are_held_back_and_then_refused_while_a_consumer_proceeds() {
         join_all((0..SENDS).map(send)).await
     })
     .await;
+}
+
+/// A client whose socket was full writes the headers of all waiting calls before their bodies.
+#[apply(simulated)]
+async fn grpc_producers_stay_connected_if_all_headers_precede_the_bodies() {
+    async fn send(producer: &Client, number: usize) -> Option<Code> {
+        let mut message = plain(&number.to_string());
+        message.body = vec![0; 1000].into();
+        let messages = vec![message];
+        let request = prost::Message::encode_to_vec(&SendMessageRequest { messages });
+        let body = stream::once(async move {
+            sleep(Duration::from_millis(300)).await;
+            framed(&request)
+        });
+        let mut responses = producer.open("SendMessage", body).await?;
+        let response = responses.next::<SendMessageResponse>().await?;
+        Some(response.status?.code())
+    }
+    let cluster = start(Setup::default().with("maxClientBufferBytes", "33554432"), 1).await;
+    let leader = cluster.leader().await;
+    let producers = join_all((0..4).map(|_| client(&cluster, leader))).await;
+    let codes = join_all((0..SENDS).map(|number| send(&producers[number % 4], number))).await;
+    assert_eq!(codes.iter().find(|code| **code != Some(Code::Ok)), None);
+    assert_eq!(stored(&cluster).await as usize, SENDS);
 }
