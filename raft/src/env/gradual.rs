@@ -17,18 +17,11 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
-
 /// The number of bytes that one truncation frees.
 const STEP_BYTES: u64 = 4 << 20;
 /// The longest wait for the readers of a deleted file. It exceeds one step of the scrub. After it,
 /// the last reader frees the whole file.
 const READERS_WAIT: Duration = Duration::from_secs(1);
-/// The time without such waits after a wait has failed. A backup holds many segments, and a wait
-/// for each of them would delay the deletion of all later segments.
-const WAIT_BACKOFF: Duration = Duration::from_secs(10);
-
-static LAST_FAILED_WAIT: Mutex<Option<Instant>> = Mutex::new(None);
 
 /// Opens a file. A segment file is protected from [`remove`]'s truncation until it is closed.
 pub(super) fn open(options: &OpenOptions, path: &Path) -> io::Result<File> {
@@ -75,35 +68,20 @@ fn shrink(file: &File, dir: &Path) -> io::Result<()> {
 }
 
 fn lock_exclusively(file: &File) -> io::Result<()> {
-    let (begun, failed) = (Instant::now(), *LAST_FAILED_WAIT.lock());
-    if failed.is_none_or(|failed| failed.elapsed() >= WAIT_BACKOFF) {
-        while begun.elapsed() < READERS_WAIT {
-            match file.try_lock() {
-                Err(TryLockError::WouldBlock) => sleep(READERS_WAIT / 50),
-                locked => return Ok(locked?),
+    let begun = Instant::now();
+    loop {
+        match file.try_lock() {
+            Err(TryLockError::WouldBlock) if begun.elapsed() < READERS_WAIT => {
+                sleep(READERS_WAIT / 50);
             }
+            locked => return Ok(locked?),
         }
-        *LAST_FAILED_WAIT.lock() = Some(Instant::now());
     }
-    Ok(file.try_lock()?)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_reader_of_many_segments_does_not_delay_each_deletion() {
-        let (dir, begun) = (tempfile::tempdir().unwrap(), Instant::now());
-        let path = dir.path().join("0.seg");
-        for _ in 0..20 {
-            let file = File::create(&path).unwrap();
-            file.set_len(2 * STEP_BYTES).unwrap();
-            let _reader = open(OpenOptions::new().read(true), &path).unwrap();
-            remove(&path).unwrap();
-        }
-        assert!(begun.elapsed() < 20 * READERS_WAIT);
-    }
 
     #[test]
     fn a_file_is_truncated_only_without_a_reader_and_another_name() {
