@@ -8,7 +8,7 @@
 //! Sends have budgets of their own. A producer can have thousands of sends in flight, but a
 //! consumer has one request for each queue, and needs a few rounds for each request. The rounds
 //! must therefore stay short, and a consumer must not queue behind producers. No time is reserved:
-//! without other work, the next round begins at once.
+//! without other work, the next round begins immediately.
 
 use std::future::poll_fn;
 use std::pin::pin;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::support::{Cluster, eventually};
 use quorumlog_raft::env::seeded_tokio;
 use quorumlog_raft::{ProposeError, Refusal, Role, WriteKind};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 const RESERVE: u64 = 64 << 20;
 /// A number of free disk bytes that is more than any test needs.
@@ -188,6 +188,28 @@ async fn reads_continue_after_a_leader_change_while_all_disks_are_full() {
     })
     .await;
     assert_no_fatal_error(&cluster);
+}
+
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
+async fn entries_in_flight_are_committed_if_all_followers_are_suddenly_full() {
+    // Below a quarter of the reserve, the followers reject even these entries.
+    for (free, is_committed) in [(ALMOST_NO_SPACE, true), (RESERVE / 4, false)] {
+        let cluster = start().await;
+        cluster.acknowledge(&[0]).await;
+        let leader = cluster.leader().await;
+        for follower in (1..=3).filter(|node| *node != leader) {
+            cluster.set_free(follower, free);
+            // The leader must learn of the full disks later than the followers do.
+            cluster.cuts.hold_answers(leader, follower);
+        }
+        sleep(Duration::from_millis(205)).await;
+        let proposal = cluster.propose(leader, &[1]).await.unwrap();
+        cluster.cuts.heal();
+        let result = timeout(Duration::from_secs(2), proposal.result()).await;
+        assert_eq!(matches!(result, Ok(Ok(_))), is_committed);
+        full_refusal(&cluster).await;
+        assert_no_fatal_error(&cluster);
+    }
 }
 
 #[tokio::test(start_paused = true, crate = "seeded_tokio")]

@@ -100,10 +100,6 @@ fn refusals(run: &Run, since: u64) -> Result<usize> {
 pub async fn all(run: &mut Run) -> Result {
     start_on_disks(run).await?;
     let full = run.fault("disk-full-all", "all");
-    // Proposals must stop before the followers reject entries. docs/limitations.md describes disks
-    // that skip this stage.
-    run.disks.iter().try_for_each(|disk| disk.fill(20 << 20))?;
-    sleep(LOOKED).await;
     fill_up(run, &[0, 1, 2]).await?;
     // The nodes check their disks periodically, and preallocated space absorbs a few more writes.
     sleep(secs(6)).await;

@@ -132,7 +132,8 @@ pub(crate) struct SpaceLevel {
     /// are rejected too. The next quarter is for writes that free space.
     pub refuse_metadata: bool,
     /// True if free disk space is below half of the reserve, so that all proposals and entries from
-    /// the leader are rejected. The remaining half is for votes, checkpoints and indexes.
+    /// the leader are rejected. The remaining half is for votes, checkpoints, indexes, and entries
+    /// that were in flight.
     pub refuse_entries: bool,
 }
 

@@ -6,14 +6,20 @@
 //! full, and resume automatically when space is freed. A leader with a full disk transfers
 //! leadership to a node that has space. A replica with a full disk frees space by accepting the
 //! leader's snapshot (`maintenance::install`).
+//!
+//! If a majority of the disks fills suddenly, the leader can have entries that no follower accepts.
+//! No later leader with those entries could commit its first entry, or serve a read. A full
+//! follower therefore accepts entries that stay uncommitted. Their number is bounded, because the
+//! leader proposes nothing while a majority is full.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft::entry::EntryPayload;
+use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::admission::SpaceLevel;
 use crate::env::{Env, Space, WriterMode};
@@ -21,7 +27,7 @@ use crate::group::config::RaftConfig;
 use crate::log::Log;
 use crate::peer::{InboundError, Links, PeerStatus};
 use crate::storage::entry::{AppendEntriesRequest, LogEntry, entry_id};
-use crate::types::{NodeId, NodeName, Refusal, WriteKind};
+use crate::types::{EntryId, NodeId, NodeName, Refusal, WriteKind};
 
 /// Interval between checks of the local disk.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -30,6 +36,9 @@ const STATUS_AGE_MAX: Duration = Duration::from_secs(1);
 /// Upper bound on the bytes that a leader may have in flight before it learns that this node's disk
 /// is full.
 const MAX_IN_FLIGHT_BYTES: u64 = 32 << 20;
+/// Time without a commit after which a full follower accepts one request with uncommitted entries.
+/// It exceeds [`POLL_INTERVAL`], so the free space accounts for the previous request.
+const COMMIT_WAIT: Duration = Duration::from_millis(300);
 
 /// Disk space of this node and, on a leader, of its peers.
 pub(crate) struct DiskSpace {
@@ -41,6 +50,8 @@ pub(crate) struct DiskSpace {
     size: AtomicU64,
     /// Usage of the disk that holds the log, in percent.
     percent: AtomicU8,
+    /// The first entry that this node has rejected while it was uncommitted, and since when.
+    rejected: Mutex<Option<(EntryId, Instant)>>,
 }
 
 /// Summary of the voters' disks for one kind of write.
@@ -68,6 +79,13 @@ fn reached_by_majority(mut percents: Vec<u8>) -> u8 {
     percents.get(percents.len() / 2).copied().unwrap_or(0)
 }
 
+/// Returns the number of bytes of uncommitted entries that a full follower can still store. Half of
+/// the space is left for their frames and indexes.
+fn spare_bytes(free: u64, reserve: u64, before_roll: Option<u64>) -> u64 {
+    let on_disk = free.saturating_sub(reserve / 4);
+    on_disk.min(before_roll.unwrap_or(u64::MAX)) / 2
+}
+
 impl DiskSpace {
     pub fn new(log: Log, config: RaftConfig, links: Links) -> DiskSpace {
         DiskSpace {
@@ -77,6 +95,7 @@ impl DiskSpace {
             links,
             size: AtomicU64::new(0),
             percent: AtomicU8::new(0),
+            rejected: Mutex::new(None),
         }
     }
 
@@ -140,17 +159,35 @@ impl DiskSpace {
     /// which a new leader sends to probe the match index.
     pub fn check_append(&self, request: &AppendEntriesRequest) -> Result<(), InboundError> {
         let last = self.log.appended();
-        let adds = |entry: &LogEntry| {
+        let adds = |entry: &&LogEntry| {
             let id = entry_id(&entry.id);
             // An entry from a later term replaces an existing one and may be longer, so it counts
             // as new.
             let is_there = last.is_some_and(|last| id.index <= last.index && id.term <= last.term);
             matches!(entry.content, EntryPayload::Normal(_)) && !is_there
         };
-        if request.entries.iter().any(adds) && self.shortage().is_some() {
-            return Err(InboundError::DiskFull(NodeName(self.config.node)));
+        match request.entries.iter().find(adds) {
+            Some(first) if self.shortage().is_some() && !self.unblocks_commit(first, request) => {
+                Err(InboundError::DiskFull(NodeName(self.config.node)))
+            }
+            _ => Ok(()),
         }
-        Ok(())
+    }
+
+    /// Returns whether the request fits, and its `first` new entry has been uncommitted for
+    /// [`COMMIT_WAIT`]. The first call for an entry starts that time.
+    fn unblocks_commit(&self, first: &LogEntry, request: &AppendEntriesRequest) -> bool {
+        if request.leader_commit >= Some(first.id) {
+            return false;
+        }
+        let (id, mut rejected) = (entry_id(&first.id), self.rejected.lock());
+        rejected.take_if(|(earlier, _)| *earlier != id);
+        let (_, since) = *rejected.get_or_insert((id, Instant::now()));
+        let length = |entry: &LogEntry| entry.end() - entry.position;
+        let bytes: u64 = request.entries.iter().map(length).sum();
+        let before_roll = self.log.bytes_before_roll();
+        since.elapsed() >= COMMIT_WAIT
+            && bytes < spare_bytes(self.free(), self.config.disk_reserve, before_roll)
     }
 
     /// If this node rejects entries for lack of disk space, returns the number of bytes that must
@@ -261,6 +298,19 @@ impl DiskSpace {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn uncommitted_entries_leave_a_quarter_of_the_reserve_and_need_no_new_segment() {
+        let table = [
+            (45, None, 10),
+            (25, None, 0),
+            (0, None, 0),
+            (45, Some(8), 4),
+        ];
+        for (free, before_roll, spare) in table {
+            assert_eq!(spare_bytes(free, 100, before_roll), spare);
+        }
+    }
 
     #[test]
     fn full_disks_of_a_minority_do_not_raise_the_reported_usage() {
