@@ -18,7 +18,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 /// The number of bytes that one truncation frees.
-const STEP_BYTES: u64 = 4 << 20;
+const STEP_BYTES: u64 = 1 << 20;
 /// The longest wait for the readers of a deleted file. It exceeds one step of the scrub. After it,
 /// the last reader frees the whole file.
 const READERS_WAIT: Duration = Duration::from_secs(1);
@@ -41,7 +41,7 @@ pub(super) fn open(options: &OpenOptions, path: &Path) -> io::Result<File> {
     }
 }
 
-/// Deletes a segment file. Blocks for about twice as long as an ordinary deletion.
+/// Deletes a segment file. Blocks for several times as long as an ordinary deletion.
 pub(super) fn remove(path: &Path) -> io::Result<()> {
     let file = OpenOptions::new().read(true).write(true).open(path);
     std::fs::remove_file(path)?;
@@ -62,7 +62,7 @@ fn shrink(file: &File, dir: &Path) -> io::Result<()> {
     for step in (0..metadata.len().div_ceil(STEP_BYTES)).rev() {
         let begun = Instant::now();
         file.set_len(step * STEP_BYTES)?;
-        sleep(begun.elapsed());
+        sleep(2 * begun.elapsed());
     }
     Ok(())
 }

@@ -43,11 +43,21 @@ impl Writer {
     fn remove_in_background(&mut self, dropped: Vec<Arc<Segment>>) -> io::Result<()> {
         let (files, before) = (self.shared.files.clone(), self.removing.take());
         let (timeline, deletion) = (self.shared.timeline.clone(), self.shared.deletions.clone());
+        let (shared, end) = (Arc::downgrade(&self.shared), self.shared.state.lock().end);
         let remove = move || {
             let _ = before.map(JoinHandle::join);
             let _work = timeline.begin(Work::Retention);
-            for Segment { path, .. } in dropped.iter().map(Arc::as_ref) {
-                if let Err(error) = segment::remove_gradually(files.as_ref(), path) {
+            let mut freed = 0;
+            for Segment { path, header, .. } in dropped.iter().map(Arc::as_ref) {
+                let new_end = shared
+                    .upgrade()
+                    .map_or(u64::MAX, |log| log.state.lock().end);
+                freed += header.capacity;
+                let removed = match keeps_up(freed, new_end.saturating_sub(end)) {
+                    true => segment::remove_gradually(files.as_ref(), path),
+                    false => segment::remove(files.as_ref(), path),
+                };
+                if let Err(error) = removed {
                     tracing::warn!(
                         path = %path.display(), %error,
                         "cannot delete a purged segment; the next start will retry"
@@ -62,5 +72,30 @@ impl Writer {
                 .spawn(remove)?,
         );
         Ok(())
+    }
+}
+
+/// Returns whether a deletion may take its time. `freed` includes the next segment, and `appended`
+/// is the growth of the log since the purge, both in bytes. A gradual deletion can be slower than
+/// the producers, and the disk would then fill up with purged segments.
+fn keeps_up(freed: u64, appended: u64) -> bool {
+    appended <= freed / 2
+}
+
+#[cfg(test)]
+mod tests {
+    use super::keeps_up;
+
+    #[test]
+    fn a_deletion_is_gradual_only_while_it_is_twice_as_fast_as_the_writes() {
+        let table = [
+            (64, 0, true),
+            (64, 33, false),
+            (640, 320, true),
+            (640, 600, false),
+        ];
+        for (freed, appended, expected) in table {
+            assert_eq!(keeps_up(freed, appended), expected);
+        }
     }
 }
