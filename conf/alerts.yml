@@ -10,8 +10,9 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is unreachable"
           description: "Start the node. If it fails to start, run `quorumlog doctor` on its machine."
+      # A witness has no quorumlog_has_leader. Its term raises the alert if no data node runs.
       - alert: QuorumlogNoLeader
-        expr: max by (cluster, node_id) (quorumlog_has_leader) == 0
+        expr: max by (cluster, node_id) (quorumlog_has_leader or quorumlog_term * 0) == 0
         for: 15s
         labels: {severity: critical}
         annotations:
@@ -66,6 +67,27 @@ groups:
         annotations:
           summary: "{{ $labels.node_id }} has no replica in sync except {{ $labels.node }}"
           description: "Sends fail, or are stored on one disk only. Start the other replicas."
+      - alert: QuorumlogWitnessFilling
+        expr: min by (cluster, node_id, replica) (quorumlog_witness_time_left_seconds) < 3600
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The witness {{ $labels.replica }} of {{ $labels.node_id }} will be full in {{ $value | humanizeDuration }}"
+          description: "A data node is down or lags. Start that node, or enlarge the disk of the witness."
+      - alert: QuorumlogWitnessFull
+        expr: min by (cluster, node_id, replica) (quorumlog_witness_available_bytes) == 0
+        for: 0s
+        labels: {severity: critical}
+        annotations:
+          summary: "The witness {{ $labels.replica }} of {{ $labels.node_id }} is full"
+          description: "Writes now need both data nodes. Start the missing data node, or enlarge the disk of the witness."
+      - alert: QuorumlogRemoteReplicaBehind
+        expr: max by (cluster, node_id, replica) ((quorumlog_replica_lag_seconds and quorumlog_remote_replica) or quorumlog_remote_replica * Inf) > 60
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The lag of the remote replica {{ $labels.replica }} of {{ $labels.node_id }} is above a minute, or unknown"
+          description: "The loss of the main site would lose these messages. Check the remote replica and the link to it."
       - alert: QuorumlogSlowDisk
         expr: histogram_quantile(0.99, rate(quorumlog_fsync_duration_seconds_bucket[5m])) > 0.075
         for: 10m

@@ -64,6 +64,8 @@ registry! {
     CopyUnproven = "copy-unproven";
     /// A replica that rejects entries stays in the in-sync set.
     RejectingInSync = "rejecting-in-sync";
+    /// A remote replica is in the in-sync set, and its copies count for acknowledgements.
+    RemoteCounts = "remote-counts";
     /// Recovery trusts data that a failed fsync left in the page cache.
     CacheTrusted = "cache-trusted";
     /// A restarted leader resumes leadership in its old term.
@@ -189,7 +191,17 @@ registry! {
     /// A leader starts no offset epoch when it meets another history.
     ForkWithoutEpoch = "fork-without-epoch";
     /// A slave's record of losing its master stays valid while the slave is stopped.
-    WitnessKept = "witness-kept";
+    LossRecordKept = "loss-record-kept";
+    /// A witness deletes committed entries that a data node lacks.
+    WitnessDeletesEarly = "witness-deletes-early";
+    /// A witness sends its empty snapshot to a data node.
+    WitnessSendsSnapshot = "witness-sends-snapshot";
+    /// A leading witness accepts writes.
+    WitnessAcceptsWrite = "witness-accepts-write";
+    /// A leading witness neither transfers leadership nor resigns.
+    WitnessKeepsLeading = "witness-keeps-leading";
+    /// A full witness replaces a part of its tail by the leader's snapshot.
+    WitnessTakesSnapshot = "witness-takes-snapshot";
     /// A leader never resumes after a transfer whose successor is not elected.
     EndlessTransfer = "endless-transfer";
     /// A connection attempt does not use the answer of an earlier name lookup.

@@ -19,6 +19,15 @@ pub use self::terms::{Stamp, Terms};
 /// `dLegerPeers`) plus 1.
 pub type NodeId = u64;
 
+/// The ids of remote replicas. They are above the ids that a configuration can give to a voter.
+pub const REMOTE_IDS: std::ops::Range<NodeId> = 1_000_001..1 << 31;
+
+/// Returns whether `node` is a remote replica: a learner at another site, which counts for no
+/// acknowledgement.
+pub fn is_remote(node: NodeId) -> bool {
+    REMOTE_IDS.contains(&node)
+}
+
 /// An error of a higher layer, such as the caller's state machine. It is only displayed.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -97,12 +106,27 @@ pub enum WriteKind {
     Messages,
 }
 
+/// Minimum number of voters that are not witnesses, in a group with a witness.
+pub(crate) const DATA_VOTERS_MIN: usize = 2;
+
 /// A group member as recorded in membership entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
     /// `host:port` of the member's peer listener. If empty, each node uses the address from its own
     /// configuration.
     pub address: String,
+    /// Whether the member is a witness, which keeps only the tail of the log.
+    pub is_witness: bool,
+}
+
+impl Peer {
+    /// Returns a data node whose peer listener is at `address`.
+    pub fn at(address: impl Into<String>) -> Peer {
+        Peer {
+            address: address.into(),
+            is_witness: false,
+        }
+    }
 }
 
 impl fmt::Display for Peer {
@@ -232,6 +256,12 @@ pub enum Refusal {
     /// Too many voters have full disks for a majority to store the entry.
     #[error("fewer than a majority of nodes have free disk space")]
     ReplicasFull,
+    /// The entry needs the witness for a majority, and the witness has no space.
+    #[error(
+        "the disk of the witness is full, and a data node is down or behind. Start that node and \
+         let it catch up, or free disk space on the witness"
+    )]
+    WitnessFull,
     /// This node is shutting down or must restart.
     #[error("this node is stopping")]
     Stopping,
@@ -302,6 +332,8 @@ pub struct View {
     pub voters: Vec<NodeId>,
     /// All members, voters and learners.
     pub members: Vec<NodeId>,
+    /// The members that the membership records as witnesses.
+    pub witnesses: Vec<NodeId>,
 }
 
 /// Criteria that a replica must meet to count as in sync with the leader.

@@ -69,6 +69,9 @@ pub enum Refusal {
     /// The write was proposed, but its outcome is unknown. It may still be applied, at most once.
     #[error("{0}")]
     Unknown(String),
+    /// No majority can store the write, because the tail has filled the disk of a witness.
+    #[error("{}", LogRefusal::WitnessFull)]
+    WitnessFull,
     /// The local state lacks the requested item, but a node with newer state may have it. Holds the
     /// outcome to return if no other node has it. The router resolves this variant, so it is never
     /// forwarded. It must stay the last variant, because serde skips it.
@@ -217,6 +220,7 @@ impl From<LogRefusal> for Refusal {
             LogRefusal::NotReady => Refusal::NotLeader { leader: None },
             LogRefusal::DiskFull { free, reserve } => Refusal::DiskFull { free, reserve },
             LogRefusal::ReplicasFull => Refusal::ReplicasFull,
+            LogRefusal::WitnessFull => Refusal::WitnessFull,
             LogRefusal::TooLarge { bytes, limit } => Refusal::TooLarge { bytes, limit },
             other @ (LogRefusal::NoLease { .. } | LogRefusal::Stopping) => {
                 Refusal::NoQuorum(other.to_string())

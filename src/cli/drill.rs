@@ -54,6 +54,10 @@ pub(super) enum DrillCommand {
     Handover(DrillArgs),
     /// Destroy two of three nodes, recover from the third, and measure RPO and RTO
     LastSurvivor(DrillArgs),
+    /// Kill the leader of two data nodes and a witness, also while the other data node lags
+    WitnessFailover(DrillArgs),
+    /// Destroy all voters, recover from the remote replica, and measure RPO and RTO
+    SiteLoss(DrillArgs),
     /// Run all of the drills above and write one report
     All(DrillArgs),
     /// Measure the pauses of Java producers and consumers (up to 35 s per repetition)
@@ -160,6 +164,8 @@ fn perform(command: DrillCommand) -> CliResult {
         DrillCommand::ManualSwitch(args) => (&[], &[Procedure::ManualSwitch], args),
         DrillCommand::Handover(args) => (&[], &[Procedure::Handover], args),
         DrillCommand::LastSurvivor(args) => (&[], &[Procedure::LastSurvivor], args),
+        DrillCommand::WitnessFailover(args) => (&[], &[Procedure::WitnessFailover], args),
+        DrillCommand::SiteLoss(args) => (&[], &[Procedure::SiteLoss], args),
         DrillCommand::All(args) => (Kind::value_variants(), Procedure::value_variants(), args),
         DrillCommand::Applications(args) => return applications(&args),
         DrillCommand::Modes(format) => return modes::run(format),

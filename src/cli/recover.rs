@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use quorumlog_raft::env::Env;
+use quorumlog_raft::offline::{Sources, TailChanges};
 use serde_json::{Value, json};
 use tokio::runtime::Builder;
 
@@ -14,10 +15,11 @@ use super::args::{Confirm, Format, ProgressLine};
 use super::error::{CliError, CliResult, runtime};
 use super::serve;
 use quorumlog::config::Config;
-use quorumlog::node::recover::{self, RecoverError, Recovery, Summary};
+use quorumlog::node::recover::{self, RecoverError, Recovered, Recovery, Summary};
 use quorumlog::node::salvage::Salvage;
 use quorumlog::store::salvage::Report;
 use quorumlog::store::space::Demand;
+use quorumlog::store::{QueueEnd, StoreError};
 
 /// Maximum length of `--reason` in bytes. The audit is part of every checkpoint and status report.
 const REASON_BYTES_MAX: usize = 200;
@@ -46,6 +48,9 @@ pub(super) struct RecoverArgs {
     /// directory or backup, and the option may be repeated
     #[arg(long, value_name = "DIR")]
     from: Vec<PathBuf>,
+    /// Add the more recent entries from this data directory of a stopped witness
+    #[arg(long, value_name = "DIR", conflicts_with = "accept_loss")]
+    witness_dir: Option<PathBuf>,
     /// Salvage the intact messages of damaged directories into a new log, and list the losses
     #[arg(long)]
     accept_loss: bool,
@@ -153,9 +158,12 @@ struct Outcome {
 
 fn recover_intact(args: &RecoverArgs, config: &Config, env: &Env) -> Result<Outcome, CliError> {
     let runtime = runtime(&mut Builder::new_current_thread())?;
-    let from = args.from.first().map(PathBuf::as_path);
+    let from = Sources {
+        backup: args.from.first().map(PathBuf::as_path),
+        witness: args.witness_dir.as_deref(),
+    };
     let recovery = runtime
-        .block_on(Recovery::plan(
+        .block_on(Recovery::plan_from(
             config.clone(),
             env,
             from,
@@ -164,24 +172,27 @@ fn recover_intact(args: &RecoverArgs, config: &Config, env: &Env) -> Result<Outc
         .map_err(failed)?;
     // A recovery in place adds no messages, so the limits of the node must not prevent it.
     let demand = Demand::of_log(config, recovery.summary().log.bytes);
-    if from.is_some() {
+    if from.backup.is_some() {
         demand
             .check(&*env.files, &config.dir, Some(config))
             .map_err(CliError::of)?;
     }
-    let summary = recovery.summary();
-    print_loss(summary, args.format);
+    let (summary, changes) = (recovery.summary(), recovery.changes());
+    print_loss(summary, changes, args.format);
     let mut json = json!({
         "last_entry": summary.log.last.index, "newest_message_ms": summary.newest_message_ms,
         "was_resyncing": summary.log.was_resyncing,
+        "unconfirmed_entries": changes.removed, "witness_entries": changes.added,
     });
     if args.confirm.dry_run {
         return Ok(Outcome { json, done: None });
     }
-    let group = runtime
+    let Recovered { group, queues } = runtime
         .block_on(recovery.execute(&confirm(args)?, &mut ProgressLine::of_log("copying")))
         .map_err(unfinished)?;
     json["group"] = json!(group);
+    json["queues"] = json!(queues.as_ref().ok());
+    print_queues(&queues, args.format);
     let done = Some(format!("Recovered as the group {group}"));
     Ok(Outcome { json, done })
 }
@@ -265,12 +276,31 @@ fn other_nodes(config: &Config) -> &'static str {
     }
 }
 
-fn print_loss(summary: &Summary, format: Format) {
+fn print_queues(queues: &Result<Vec<QueueEnd>, StoreError>, format: Format) {
+    if let Err(error) = queues {
+        format.step(&format!("WARNING: cannot list the kept offsets: {error}."));
+    }
+    for end in queues.iter().flatten() {
+        let (topic, queue, offset) = (&end.topic, end.queue, end.last_offset);
+        format.step(&format!("{topic} queue {queue}: last kept offset {offset}"));
+    }
+}
+
+fn print_loss(summary: &Summary, changes: TailChanges, format: Format) {
     format.step(&format!(
         "The log of {} is intact and ends with {}.",
         summary.log.identity,
         summary.end()
     ));
+    let TailChanges { removed, added } = changes;
+    if added > 0 {
+        format.step(&format!("That includes {added} entries from the witness."));
+    }
+    if removed > 0 {
+        format.step(&format!(
+            "{removed} other entries are not known to be committed. They move to the folder cut."
+        ));
+    }
     if summary.log.was_resyncing {
         format
             .step("WARNING: this node had not finished its resync, and may lack most of the log.");

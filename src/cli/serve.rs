@@ -10,9 +10,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_raft::Group;
 use quorumlog_raft::env::Env;
 use quorumlog_raft::log::identity_of;
 use rustix::fs::Mode;
@@ -23,7 +23,6 @@ use tokio::sync::oneshot;
 
 use super::error::{CliError, CliResult, runtime};
 use super::logging;
-use quorumlog::broker::Node;
 use quorumlog::config::{Config, Variables};
 use quorumlog::node::{self, StartOptions};
 use quorumlog::server::listener::fit_to_descriptor_limit;
@@ -173,7 +172,8 @@ async fn serve(config: Config, args: &ServeArgs) -> Result<Exit, CliError> {
         _ = restart.recv() => return Ok(Exit::Restart),
     };
     let mut announcement = tokio::task::JoinSet::new();
-    announcement.spawn(announce_when_ready(node.router().node.clone()));
+    let ready = announce_when_ready(node.config().clone(), node.group().clone());
+    announcement.spawn(ready);
     let (reason, exit) = tokio::select! {
         reason = stop.recv() => (reason, Exit::Stop),
         _ = restart.recv() => ("SIGUSR1, restarting to reload the configuration", Exit::Restart),
@@ -212,22 +212,22 @@ fn restore_process_name() {
     }
 }
 
-async fn announce_when_ready(node: Arc<Node>) {
+async fn announce_when_ready(config: Config, group: Group) {
     tracing::info!(
         "listening at {} in mode {}, waiting until the group is ready",
-        node.config.address(),
-        node.config.mode(false)
+        config.address(),
+        config.mode(false)
     );
-    let mut view = node.cluster.group.view();
+    let mut view = group.view();
     if view.wait_for(|view| view.ready).await.is_ok() {
-        print_line(std::io::stdout(), &serving_line(&node.config));
+        print_line(std::io::stdout(), &serving_line(&config));
     }
 }
 
 /// Returns the line that reports the addresses and the identity of a ready node.
 fn serving_line(config: &Config) -> String {
     let naming = match config.namesrv_port {
-        0 if config.name_servers.is_empty() => "no name server".to_string(),
+        0 if config.name_servers.is_empty() || config.is_remote() => "no name server".to_string(),
         0 => format!("registered with {}", config.name_servers.join(";")),
         port => format!("name server at {}:{port}", config.broker_host),
     };
@@ -236,6 +236,10 @@ fn serving_line(config: &Config) -> String {
     } else {
         format!("group {} node {}", config.group.name, config.node_name())
     };
+    if config.is_witness {
+        let dir = config.dir.display();
+        return format!("serving as a witness, {identity} (state dir {dir})");
+    }
     format!(
         "serving clients at {}, {naming}, {identity} (state dir {})",
         config.address(),

@@ -23,7 +23,7 @@ use std::time::Duration;
 use chrono::DateTime;
 use futures_util::StreamExt;
 use parking_lot::Mutex;
-use quorumlog_raft::{EntryId, Group, InSync, NodeId, Role};
+use quorumlog_raft::{EntryId, Group, InSync, NodeId, Role, is_remote};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::names::NodeNames;
@@ -248,6 +248,7 @@ impl Acks {
         };
         let members = self.group.view().borrow().members.clone();
         let gone = members.into_iter().filter(|node| !now.contains(node));
+        let gone = gone.filter(|node| !is_remote(*node));
         let describe = |node| {
             let reason = self.out_of_sync_reason(node);
             format!("{} ({reason})", self.names.of(node))

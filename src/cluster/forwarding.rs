@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use quorumlog_raft::{CALLS_PER_LINK, CallError, Group, NodeId, NodeName, View};
+use quorumlog_raft::{CALLS_PER_LINK, CallError, Group, NodeId, NodeName, View, is_remote};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -22,7 +22,7 @@ use super::clock::PeerTime;
 use super::request::{REPLY_WITHIN, RESPONSE_MARGIN, Request};
 use super::stats::downtime::Ledger;
 use super::stream::{CopyResult, Stall};
-use crate::api::{Cause, LogPoint, Outcome, Principal, Refusal};
+use crate::api::{Cause, ClientRequest, LogPoint, Outcome, Principal, Refusal};
 use crate::limits::{Limits, Permit};
 
 /// A waiting write counts as at least this many bytes, and a waiting read counts once more for each
@@ -223,6 +223,12 @@ impl Forwarding {
             return Vec::new();
         };
         let peers = self.reachable_peers();
+        // The routes and the group address of the main site do not include remote replicas.
+        let stays_local = matches!(
+            request.body,
+            ClientRequest::QueryRoute(_) | ClientRequest::Members(_)
+        );
+        let peers = peers.filter(|node| !(stays_local && is_remote(*node)));
         let calls = peers.map(|node| self.ask(node, request, give_up));
         let replies = join_all(calls).await.into_iter();
         replies.filter_map(|reply| Some(reply.ok()??.0)).collect()
@@ -246,8 +252,10 @@ impl Forwarding {
     }
 
     /// Waits until the reachable peers have applied the log up to `index`, for at most `within`.
+    /// Remote replicas are not awaited.
     pub async fn wait_applied(&self, index: u64, within: Duration) {
         let peers = self.reachable_peers();
+        let peers = peers.filter(|node| !is_remote(*node));
         let call = PeerRequest::WaitApplied(index).encode();
         join_all(peers.map(|node| self.group.call(node, call.clone(), within))).await;
     }

@@ -21,6 +21,7 @@ pub mod router;
 pub mod stats;
 mod stream;
 pub(crate) mod timekeeping;
+pub(crate) mod witness;
 pub(crate) mod write;
 
 use std::collections::BTreeSet;

@@ -38,7 +38,19 @@ impl NodeNames {
     pub fn announced(&self, node: NodeId) -> Option<NodeInfo> {
         let cached = self.store.cached_nodes().iter().cloned();
         let mut known = self.store.nodes().into_iter().chain(cached);
-        known.find(|info| info.node == node)
+        known.find(|info| info.node == node && !self.is_witness(node))
+    }
+
+    /// Returns the announcements in the replicated state. An announcement is omitted if a witness
+    /// has taken the id of its node.
+    pub fn data_nodes(&self) -> Vec<NodeInfo> {
+        let mut nodes = self.store.nodes();
+        nodes.retain(|info| !self.is_witness(info.node));
+        nodes
+    }
+
+    fn is_witness(&self, node: NodeId) -> bool {
+        self.group.view().borrow().witnesses.contains(&node)
     }
 }
 

@@ -16,7 +16,7 @@ use std::time::Duration;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{Stream, StreamExt};
 use quorumlog_raft::sabotage::{self, Sabotage};
-use quorumlog_raft::{NodeId, Role};
+use quorumlog_raft::{NodeId, Role, is_remote};
 use tokio::time::Instant;
 
 use super::clock::{PeerTime, SKEW_WARNING_MS};
@@ -167,7 +167,7 @@ impl Survey {
         let unreachable = cluster.group.unreachable_peers(LOST_AFTER);
         let peers = cluster.group.others().into_iter();
         let responses: FuturesUnordered<_> = peers
-            .filter(|node| !unreachable.contains(node))
+            .filter(|node| !unreachable.contains(node) && !is_remote(*node))
             .filter(|node| voters.len() <= 1 || voters.contains(node))
             .map(|node| cluster.forwarding.ask_time(node, PEER_QUERY_TIMEOUT))
             .collect();

@@ -110,6 +110,9 @@ pub(super) fn read(
         ));
     }
     let list = sorted_addresses(source)?.join(";");
+    if source.flag("asyncLearner")? {
+        return Ok((None, list));
+    }
     let Some((node, peers)) = place(source, &list, machine)? else {
         let text = "does not list this broker, or its address is in use: the broker joins as a \
                     learner, which replicates the log but does not vote";

@@ -91,6 +91,50 @@ pub(super) fn read(
     })
 }
 
+/// The group that a remote replica (`asyncLearner`) follows.
+#[derive(Clone, Debug, PartialEq)]
+pub struct MainSite {
+    /// The name of the Raft group, without a generation.
+    pub group: String,
+    /// The peer address of each voter.
+    pub voters: BTreeMap<u64, String>,
+}
+
+/// Reads the group of a remote replica. `controllers` are the voters in controller mode.
+pub(super) fn main_site(
+    source: &Source<'_>,
+    broker_name: &str,
+    controllers: Option<BTreeMap<u64, String>>,
+    warnings: &mut Vec<String>,
+) -> Result<MainSite, ConfigError> {
+    if source.value("brokerGroupAddress").is_some() {
+        let problem = "a remote replica is not behind the group's brokerGroupAddress";
+        return Err(source.error("brokerGroupAddress", problem, "Remove the key on this node"));
+    }
+    if source.boolean("slaveReadEnable")? == Some(false) {
+        let text = "has no effect: a remote replica always serves pulls";
+        warnings.push(source.warn("slaveReadEnable", text));
+    }
+    if let Some(voters) = controllers {
+        let group = broker_name.to_string();
+        return Ok(MainSite { group, voters });
+    }
+    if !source.flag("enableDLegerCommitLog")? {
+        return Err(source.error(
+            "asyncLearner",
+            "asyncLearner=true needs DLedger or controller mode",
+            "Add the keys of the group's mode, or remove the key and set brokerRole=SLAVE",
+        ));
+    }
+    if source.value("dLegerSelfId").is_some() {
+        let text = "has no effect: the group assigns the id of a remote replica";
+        warnings.push(source.warn("dLegerSelfId", text));
+    }
+    let group = required(source, "dLegerGroup", "Copy the key from a voter")?.to_string();
+    let (_, voters) = members(source, required(source, "dLegerPeers", PEERS_FORM)?)?;
+    Ok(MainSite { group, voters })
+}
+
 /// Reads the preferred leaders, and returns them in the canonical form `n1;n0`.
 ///
 /// An id that is not among `peers` causes only a warning, so that the removal of a voter does not

@@ -136,7 +136,7 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
             "The [name servers](deployment.md#name-servers) to register with."),
         key("namesrvListenPort", number("port", 0, 65_535), Fixed("9876"),
             "The port of the built-in name server. 0 disables it. With `namesrvAddr`, it is \
-             disabled unless this key is set."),
+             disabled unless this key or `asyncLearner` is set."),
         key("adminWhitelist", NETWORKS, Unset,
             "Other machines that may send [restricted requests](deployment.md#access-control) and \
              connect to the peer port."),
@@ -166,6 +166,11 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
              `controllerAddr`."),
         key("controllerAddr", ADDRESSES, Unset,
             "The peer addresses of the 2 to 9 voting brokers, the same on all nodes."),
+        key("witness", Flag, Fixed("false"),
+            "Makes this voter a [witness](witness.md), which keeps only the tail of the log. Set \
+             it only on that node, before its first start."),
+        key("asyncLearner", Flag, Fixed("false"),
+            "Makes this node a [remote replica](runbooks.md#add-a-remote-replica) of the group."),
         key("raftHeartbeatInterval", number("ms", 5, 10_000), Fixed("50"),
             "The interval of the leader's heartbeats. At most half of `raftElectionTimeoutMin`. \
              See [high-latency networks](deployment.md#high-latency-networks)."),
@@ -181,7 +186,7 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
         key("brokerId", number("id", 0, u32::MAX as u64), Fixed("0"),
             "0 for the master. Each slave needs its own id of 1 or more."),
         key("haListenPort", PORT, Derived("`listenPort` + 1"),
-            "The peer port of a master, a slave, or a learner in controller mode."),
+            "The peer port of a master, a slave, a learner or a remote replica."),
     ]),
     ("Acknowledgement", &[
         key("flushDiskType", Text("`SYNC_FLUSH` or `ASYNC_FLUSH`"), Fixed("SYNC_FLUSH"),
@@ -446,8 +451,6 @@ pub(super) const UNSUPPORTED: &[(&[&str], &str, &str)] = &[
         "Remove the key. If the disks of a majority are permanently lost, run \
          `quorumlog recover` on the surviving node"),
     (&["duplicationEnable"], "external duplication of a broker is not supported", "Remove the key"),
-    (&["asyncLearner"], "asynchronous learners are not supported",
-        "Remove the key, or make the node a slave with brokerRole=SLAVE"),
     (&["aclEnable", "migrateAuthFromV1Enabled"], "`plain_acl.yml` is not read at startup",
         "Replace the key with authenticationEnabled and authorizationEnabled, and convert the file \
          with `quorumlog acl import` (docs/security.md)"),

@@ -220,6 +220,8 @@ impl Config {
             ("storePathRootDir", &self.dir.display()),
             ("enableDLegerCommitLog", &is_dledger),
             ("enableElectUncleanMaster", &false),
+            ("asyncLearner", &self.is_remote()),
+            ("witness", &self.is_witness),
             ("enableControllerMode", &self.controllers.is_some()),
             (
                 "controllerAddr",

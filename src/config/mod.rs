@@ -26,7 +26,7 @@ pub use controller::{
     CONTROLLERS_FILE, Claim, Inspection, LocalMachine, assign_voters, voters as controller_voters,
 };
 pub(crate) use group::PREFERRED_LEADER;
-pub use group::{AddressError, MembershipConfig, check_address, node_id};
+pub use group::{AddressError, MainSite, MembershipConfig, check_address, node_id};
 pub use kinds::{TimerConfig, TransactionConfig};
 pub use network::Access;
 pub use network::grpc::GrpcConfig;

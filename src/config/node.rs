@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::acks::{self, AckPolicy, Copies};
 use super::controller::{self, LocalMachine};
 use super::durability_settings::{self, Shape};
-use super::group::{self, MembershipConfig};
+use super::group::{self, MainSite, MembershipConfig};
 use super::keys;
 use super::kinds::{self, TimerConfig, TransactionConfig};
 use super::network::grpc::{self, GrpcConfig};
@@ -66,6 +66,10 @@ pub struct Config {
     pub role: Option<BrokerRole>,
     /// In controller mode, the addresses of `controllerAddr`, sorted and joined with `;`.
     pub controllers: Option<String>,
+    /// On a remote replica, the group that it follows. The role is then that of a learner.
+    pub main_site: Option<MainSite>,
+    /// Whether this voter keeps only the tail of the log, and serves no client (`witness`).
+    pub is_witness: bool,
     /// The preferred leaders in the form `n1;n0`, or an empty string (`preferredLeaderId`).
     pub preferred_leaders: String,
     /// The replicas that must store a message before it is acknowledged.
@@ -235,6 +239,7 @@ impl Config {
         acks.behind_max = acks.behind_max.max(2 * message_bytes_max);
         warn_of_unused_keys(&source, &mut warnings);
         let name_servers = name_servers(&source)?;
+        let is_remote = replication.main_site.is_some();
         let config = Config {
             file: None,
             cluster: source.name("brokerClusterName")?.unwrap_or_default(),
@@ -248,7 +253,9 @@ impl Config {
             grpc: grpc::read(&source)?,
             access: network::access(&source)?,
             permission: source.number("brokerPermission")?,
-            namesrv_port: if name_servers.is_empty() || source.value("namesrvListenPort").is_some()
+            namesrv_port: if name_servers.is_empty()
+                || is_remote
+                || source.value("namesrvListenPort").is_some()
             {
                 source.number("namesrvListenPort")?
             } else {
@@ -260,6 +267,8 @@ impl Config {
             group: replication.group,
             role,
             controllers: replication.controllers,
+            main_site: replication.main_site,
+            is_witness: source.flag("witness")?,
             acks,
             sync_flush: sync_flush(&source, &mut warnings)?,
             flush_interval: source.millis("flushIntervalCommitLog")?,
@@ -277,7 +286,7 @@ impl Config {
             group_address: network::group_address(&source, shape, &mut warnings)?,
             write_hold: source.millis("writeHoldTimeout")?,
             deduplicate: source.flag("brokerDeduplication")?,
-            slave_read: source.flag("slaveReadEnable")?,
+            slave_read: source.flag("slaveReadEnable")? || is_remote,
             property_filter: source.flag("enablePropertyFilter")?,
             trace_topic: trace_topic(&source)?,
             reset_by_pull: source.flag("useServerSideResetOffset")?,
@@ -302,6 +311,7 @@ impl Config {
             warnings,
         };
         check_raft_timeouts(&source, &config)?;
+        check_witness(&source, &config)?;
         if matches!(
             config.role,
             Some(BrokerRole::Slave { .. } | BrokerRole::Learner)
@@ -349,6 +359,11 @@ impl Config {
         }
     }
 
+    /// Returns whether the node is a remote replica (`asyncLearner`).
+    pub fn is_remote(&self) -> bool {
+        self.main_site.is_some()
+    }
+
     /// Returns whether the node is configured as a master or a slave, without automatic failover.
     pub fn is_master_slave(&self) -> bool {
         self.role.is_some_and(|role| role != BrokerRole::Learner)
@@ -359,6 +374,7 @@ impl Config {
     pub fn mode(&self, leads: bool) -> String {
         match (self.role, self.acks.copies) {
             _ if self.controllers.is_some() => "controller".into(),
+            _ if self.is_remote() => "DLedger".into(),
             (None, _) if self.group.peers.len() > 1 => "DLedger".into(),
             (None, _) => "single broker".into(),
             _ if !leads => "master/slave".into(),
@@ -398,6 +414,7 @@ struct Replication {
     group: MembershipConfig,
     role: Option<BrokerRole>,
     controllers: Option<String>,
+    main_site: Option<MainSite>,
     preferred_leaders: String,
     acks: AckPolicy,
 }
@@ -412,9 +429,12 @@ impl Replication {
     ) -> Result<Replication, ConfigError> {
         let is_controller_mode = source.flag("enableControllerMode")?;
         let elects_leader = is_controller_mode || source.flag("enableDLegerCommitLog")?;
+        let is_remote = source.flag("asyncLearner")?;
         let (group, controllers) = if is_controller_mode {
             let (group, controllers) = controller::read(source, broker_name, machine, warnings)?;
             (group, Some(controllers))
+        } else if is_remote {
+            (None, None)
         } else {
             (Some(group::read(source, broker_name, warnings)?), None)
         };
@@ -428,6 +448,10 @@ impl Replication {
             None => pair::group(source, broker_name, broker_host)?,
         };
         let voters = controllers.as_deref().map(controller::voters);
+        let main_site = is_remote
+            .then(|| group::main_site(source, broker_name, voters.clone(), warnings))
+            .transpose()?;
+        let voters = main_site.clone().map(|site| site.voters).or(voters);
         let voters = voters.as_ref().unwrap_or(&group.peers).len();
         if is_controller_mode {
             group::warn_of_even_voter_count(source, "controllerAddr", voters, warnings);
@@ -450,6 +474,7 @@ impl Replication {
             group,
             role,
             controllers,
+            main_site,
             acks,
         })
     }
@@ -674,6 +699,18 @@ fn delay_level(text: &str) -> Option<Duration> {
     let number: u64 = text[..text.len() - 1].parse().ok()?;
     let seconds = number.checked_mul(unit)?;
     (seconds <= DELAY_SECONDS_MAX).then(|| Duration::from_secs(seconds))
+}
+
+fn check_witness(source: &Source<'_>, config: &Config) -> Result<(), ConfigError> {
+    if config.is_witness && (config.role.is_some() || config.group.peers.len() < 3) {
+        return Err(source.error(
+            "witness",
+            "witness=true needs a group of at least three voters that includes this node",
+            "List two data nodes and a free address of this machine in dLegerPeers or \
+             controllerAddr (docs/witness.md)",
+        ));
+    }
+    Ok(())
 }
 
 fn check_raft_timeouts(source: &Source<'_>, config: &Config) -> Result<(), ConfigError> {

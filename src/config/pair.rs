@@ -13,8 +13,8 @@ pub enum BrokerRole {
         /// The nonzero id under which routes list this slave.
         broker_id: u64,
     },
-    /// A controller-mode broker that is not in `controllerAddr`. It replicates the leader's log and
-    /// has no vote.
+    /// A controller-mode broker that is not in `controllerAddr`, or a remote replica. It replicates
+    /// the leader's log and has no vote.
     Learner,
 }
 

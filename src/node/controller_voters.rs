@@ -228,6 +228,7 @@ mod tests {
                 group: String::new(),
                 node: text[1..2].parse().unwrap(),
                 last: None,
+                is_idle_witness: false,
                 is_blank: text.ends_with('?'),
             };
             (text[..1].to_string(), answer)

@@ -31,11 +31,23 @@ pub enum StartError {
     Listen(#[from] crate::server::listener::ListenError),
     /// A slave or learner has no data and no name server through which to find its master.
     #[error(
-        "no name server is configured, but a slave, or a broker that is not listed in \
-         controllerAddr, needs one to find its master. Start the broker with -n HOST:PORT, or set \
-         namesrvAddr"
+        "no name server is configured, but a slave, a remote replica, or a broker that is not \
+         listed in controllerAddr, needs one to find its master. Start the broker with -n \
+         HOST:PORT, or set namesrvAddr"
     )]
     NoNameServer,
+    /// The data directory is that of a remote replica, but the configuration is not.
+    #[error(
+        "{0} belongs to a remote replica. Set asyncLearner=true. If the main site is lost, run \
+         `quorumlog recover` (docs/runbooks.md#recover-from-the-loss-of-the-main-site)"
+    )]
+    Remote(PathBuf),
+    /// The configuration is that of a remote replica, but the data directory is not.
+    #[error(
+        "asyncLearner=true, but {0} does not belong to a remote replica. Remove the key, or move \
+         the directory to a safe place and start with an empty one"
+    )]
+    NotRemote(PathBuf),
     /// A master has no data, although other brokers with its `brokerName` are registered.
     #[error(
         "{dir} is empty, but other brokers named {broker_name} have data ({others}). Starting \

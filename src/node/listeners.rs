@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use super::error::StartError;
 use crate::api::Listener;
 use crate::broker::Node;
+use crate::broker::status::witness::Witness;
 use crate::cluster::router::Router;
 use crate::config::Config;
 use crate::server::gateway::Gateway;
@@ -25,6 +26,9 @@ use crate::tls::Acceptor;
 /// Returns the client ports that a node needs, each with its configuration key.
 pub fn client_ports(config: &Config) -> Vec<(&'static str, u16, Listener)> {
     let mut ports = vec![("listenPort", config.listen_port, Listener::Broker)];
+    if config.is_witness {
+        return ports;
+    }
     if config.write_fronts {
         ports.push(("writeFrontPort", config.front_port, Listener::WriteFront));
     }
@@ -51,7 +55,7 @@ fn open_grpc(
     config: &mut Config,
     tasks: &Tasks,
 ) -> Result<Option<grpc::Port>, StartError> {
-    if config.grpc.port == 0 {
+    if config.grpc.port == 0 || config.is_witness {
         return Ok(None);
     }
     match bind(ports, config, config.grpc.port, "grpcServerPort").and_then(BoundPort::listen) {
@@ -99,6 +103,26 @@ impl BoundPorts {
             grpc,
             tls,
         })
+    }
+
+    /// Like [`BoundPorts::serve`], for a witness.
+    pub(super) fn serve_witness(
+        mut self,
+        witness: &Arc<Witness>,
+        tasks: &Tasks,
+    ) -> Result<(), StartError> {
+        let tls = self.tls.clone();
+        tasks.spawn("TLS reload", async { match tls.reload().await {} });
+        if let Some(site) = self.site {
+            site.attach_witness(witness);
+        }
+        let (port, _) = self.clients.pop().expect("a witness has one client port");
+        let (config, socket) = (&witness.config, port.listen()?);
+        let gateway = Gateway::new(config.access.clone(), witness.limits.clone(), self.tls)
+            .with_login(config.security.auth.authenticates);
+        let port = crate::server::witness::serve(socket, witness.clone(), gateway, tasks.handle());
+        tasks.spawn("remoting port", port);
+        Ok(())
     }
 
     /// Starts to listen, and adds the accept loops to `tasks`. Each loop holds a receiver of `open`

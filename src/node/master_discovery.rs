@@ -1,5 +1,5 @@
-//! Connects a slave to its master through the name servers. A learner in controller mode finds its
-//! leader in the same way.
+//! Connects a slave to its master through the name servers. A learner in controller mode and a
+//! remote replica find their leader in the same way.
 //!
 //! The slave looks up the broker with its own `brokerName` and `brokerId` 0, and sends it an
 //! `EXCHANGE_BROKER_HA_INFO` request. The master adds the slave as a Raft learner and returns its
@@ -233,6 +233,9 @@ impl<'a> Discovery<'a> {
             Some(list) => request.with("controllerAddr", list),
             None => request.with("brokerId", self.config.broker_id()),
         };
+        if let Some(site) = &self.config.main_site {
+            request = request.with("asyncLearnerOf", &site.group);
+        }
         if let Some(id) = own_id {
             request = request.with("group", &group.name).with("slaveNode", id);
         }

@@ -10,6 +10,8 @@
 //! 4. Record the role, start the broker, listen for clients, and register with the name servers.
 //!    A master then consults its replicas in the background, and serves only reads until it leads.
 //!
+//! A witness has no store and no broker. It runs only Raft and the ports that report its status.
+//!
 //! Files, time and connections go through [`Env`]. Only the HTTP port and the files of TLS use the
 //! operating system directly.
 
@@ -45,6 +47,7 @@ use self::role::RoleFiles;
 use crate::broker::Node;
 use crate::broker::context::long_poll::LongPolls;
 use crate::broker::naming::BrokerName;
+use crate::broker::status::witness::{Witness, WitnessSlot};
 use crate::cluster::router::Router;
 use crate::cluster::router::peer_slot::PeerSlot;
 use crate::config::Config;
@@ -90,10 +93,16 @@ impl Default for StartOptions {
     }
 }
 
+/// The layer of a node above Raft.
+enum Service {
+    Broker(Arc<Router<Node>>),
+    Witness(Arc<Witness>),
+}
+
 /// A started node. Call [`RunningNode::shutdown`] to stop it: dropping the value aborts its tasks
 /// but leaves Raft running.
 pub struct RunningNode {
-    router: Arc<Router<Node>>,
+    service: Service,
     /// Each client port holds a receiver until its last connection has closed.
     open_ports: watch::Sender<()>,
     /// All tasks of the node, except those of Raft.
@@ -157,10 +166,14 @@ async fn assemble(
         ..raft_config(&config)
     };
     (options.adjust_raft)(&mut raft);
+    let on_fatal = Box::new(move |reason| on_fatal(reason));
+    if config.is_witness {
+        let witness = start_witness(config, raft, env, on_fatal, &tasks).await?;
+        return RunningNode::serve(Service::Witness(witness), tasks, None, ports).await;
+    }
 
     let (long_polls, slot) = (Arc::new(LongPolls::default()), PeerSlot::default());
     let (wrap, polls) = (options.wrap_machine, long_polls.clone());
-    let on_fatal = Box::new(move |reason| on_fatal(reason));
     let (group, store) = start_group(raft, env, slot.clone(), polls, wrap, on_fatal).await?;
     let alone = history.alone.then(|| role_files.clone());
     if let Err(error) = role_files.maintain(config.role, expands, &group, &tasks) {
@@ -173,14 +186,20 @@ async fn assemble(
     if let Some(port) = controller_port {
         port.router.get_or_init(|| Arc::downgrade(&router));
     }
-    let node = RunningNode {
-        router,
-        open_ports: watch::Sender::default(),
-        tasks,
-        alone,
-        id_conflict: Arc::default(),
-    };
-    node.serve(ports).await
+    RunningNode::serve(Service::Broker(router), tasks, alone, ports).await
+}
+
+/// Recovers the log, and starts Raft without a store.
+async fn start_witness(
+    config: Config,
+    raft: RaftConfig,
+    env: Env,
+    on_fatal: OnFatal,
+    tasks: &Tasks,
+) -> Result<Arc<Witness>, StartError> {
+    let slot = Arc::new(WitnessSlot::default());
+    let group = Group::start_witness(raft, env, slot.clone(), on_fatal).await?;
+    Ok(Witness::start(config, group, &slot, tasks))
 }
 
 /// Recovers the log and the store, and starts Raft.
@@ -220,39 +239,85 @@ pub fn secured(env: Env, config: &Config) -> Result<Env, TlsError> {
 
 impl RunningNode {
     /// Listens for clients, and starts the tasks that contact other brokers and name servers.
-    async fn serve(self, ports: Option<BoundPorts>) -> Result<RunningNode, StartError> {
-        let (node, tasks) = (&self.router.node, &self.tasks);
-        if let Some(ports) = ports
-            && let Err(error) = ports.serve(&self.router, tasks, &self.open_ports)
-        {
-            self.shutdown().await;
+    async fn serve(
+        service: Service,
+        tasks: Tasks,
+        alone: Option<RoleFiles>,
+        ports: Option<BoundPorts>,
+    ) -> Result<RunningNode, StartError> {
+        let node = RunningNode {
+            service,
+            open_ports: watch::Sender::default(),
+            tasks,
+            alone,
+            id_conflict: Arc::default(),
+        };
+        let listening = ports.map(|ports| match &node.service {
+            Service::Broker(router) => ports.serve(router, &node.tasks, &node.open_ports),
+            Service::Witness(witness) => ports.serve_witness(witness, &node.tasks),
+        });
+        if let Some(Err(error)) = listening {
+            node.shutdown().await;
             return Err(error);
         }
-        let (group, conflict) = (&node.cluster.group, self.id_conflict.clone());
-        let voters = controller_voters::follow(node.config.clone(), group.clone(), conflict);
+        node.start_discovery();
+        Ok(node)
+    }
+
+    fn start_discovery(&self) {
+        let (group, tasks, conflict) = (self.group(), &self.tasks, self.id_conflict.clone());
+        let voters = controller_voters::follow(self.config().clone(), group.clone(), conflict);
         tasks.spawn_finite("controller voters", voters);
+        let Service::Broker(router) = &self.service else {
+            return;
+        };
+        let node = &router.node;
         if group.standing().is_some() || group.is_learner() {
             tasks.spawn("master discovery", master_discovery::run(node.clone()));
         }
-        for server in &node.config.name_servers {
+        // A remote replica is in no route of the main site.
+        let servers = node.config.name_servers.iter();
+        for server in servers.filter(|_| !node.config.is_remote()) {
             for name in [BrokerName::Group, BrokerName::Front] {
                 let registration = registration::run(node.clone(), server.clone(), name);
                 tasks.spawn_finite("registration", registration);
             }
         }
-        Ok(self)
     }
 
     /// Returns the entry point for client requests, which also gives access to the node's state.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the node is a witness.
     pub fn router(&self) -> &Arc<Router<Node>> {
-        &self.router
+        match &self.service {
+            Service::Broker(router) => router,
+            Service::Witness(_) => panic!("a witness has no router"),
+        }
+    }
+
+    /// Returns the node's Raft group.
+    pub fn group(&self) -> &Group {
+        match &self.service {
+            Service::Broker(router) => &router.node.cluster.group,
+            Service::Witness(witness) => &witness.group,
+        }
+    }
+
+    /// Returns the configuration, with the identity that the node has determined at its start.
+    pub fn config(&self) -> &Config {
+        match &self.service {
+            Service::Broker(router) => &router.node.config,
+            Service::Witness(witness) => &witness.config,
+        }
     }
 
     /// Waits until the node must be shut down and started again, and returns the reason. This
     /// happens when the node must truncate its log, has received a snapshot, or may have a wrong
     /// id.
     pub async fn must_restart(&self) -> &'static str {
-        let group = &self.router.node.cluster.group;
+        let group = self.group();
         let reason = tokio::select! {
             biased;
             reason = group.must_restart() => reason,
@@ -276,12 +341,13 @@ impl RunningNode {
     /// A leader first transfers leadership, and forwards client requests to its successor until
     /// its connections are closed. The tasks stop last, because those requests need them.
     pub async fn shutdown(self) {
-        let node = &self.router.node;
         let steps = async {
-            node.cluster.group.transfer().await;
-            node.cluster.stop_serving();
+            self.group().transfer().await;
+            if let Service::Broker(router) = &self.service {
+                router.node.cluster.stop_serving();
+            }
             let _ = timeout(DRAIN_TIMEOUT, self.open_ports.closed()).await;
-            node.cluster.group.shutdown().await;
+            self.group().shutdown().await;
             self.tasks.stop().await;
         };
         if timeout(SHUTDOWN_TIMEOUT, steps).await.is_err() {

@@ -11,6 +11,7 @@ pub(super) fn raft_config(config: &Config) -> RaftConfig {
     let (group, listen) = (&config.group, config.peer_listen());
     RaftConfig {
         peer_whitelist: [&config.access.admins[..], &config.access.peers].concat(),
+        is_witness: config.is_witness,
         epoch_payload: begin_epoch_payload,
         segment_bytes: config.segment_bytes,
         direct_io: config.direct_io,

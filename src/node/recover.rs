@@ -10,17 +10,18 @@ use chrono::DateTime;
 use quorumlog_raft::env::Env;
 use quorumlog_raft::env::HANDSHAKE_FAILED;
 use quorumlog_raft::log::identity_in;
-use quorumlog_raft::offline::{self, Contents, OfflineError, OnProgress};
+use quorumlog_raft::offline::{self, Contents, OfflineError, OnProgress, Sources};
+use quorumlog_raft::{LogReader, is_remote};
 use tokio::time::timeout;
 
 use super::lookup::Lookup;
 use super::raft_config::raft_config;
 use super::role::RoleFiles;
 use crate::config::{BrokerRole, CONTROLLERS_FILE, Config, MembershipConfig};
-use crate::store::begin_epoch_payload;
 use crate::store::format::describe::{Described, describe};
 use crate::store::salvage::SalvageError;
 use crate::store::space::SpaceError;
+use crate::store::{QueueEnd, StoreError, begin_epoch_payload, queue_ends};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -39,6 +40,13 @@ pub enum RecoverError {
          address is in use. Add it to controllerAddr, and stop it if it is running"
     )]
     Learner,
+    /// The configuration is that of a remote replica.
+    #[error(
+        "the recovered broker must be a voter, but it is configured as a remote replica. Remove \
+         asyncLearner, and list the nodes of the new group in its file \
+         (docs/runbooks.md#recover-from-the-loss-of-the-main-site)"
+    )]
+    Remote,
     /// A name server lists a running broker with this `brokerName`, at this address.
     #[error(
         "the broker at {0} is running and has data of this brokerName. If the group still works, \
@@ -120,6 +128,15 @@ pub fn backup(
     })
 }
 
+/// The result of a [`Recovery`].
+#[derive(Debug)]
+pub struct Recovered {
+    /// The name of the recovered group.
+    pub group: String,
+    /// The last kept message of each queue. A failure to compute it does not fail the recovery.
+    pub queues: Result<Vec<QueueEnd>, StoreError>,
+}
+
 /// A recovery that has been checked but not executed. A node that has run before cannot start while
 /// this value exists.
 pub struct Recovery {
@@ -138,17 +155,32 @@ impl Recovery {
     /// Fails if the configured node cannot lead, or if a name server lists another broker of the
     /// group that is running. See also [`offline::Recovery::plan`].
     pub async fn plan(
-        mut config: Config,
+        config: Config,
         env: &Env,
         from: Option<&Path>,
         progress: OnProgress<'_>,
     ) -> Result<Recovery, RecoverError> {
-        let owner = identity_in(&*env.files, from.unwrap_or(&config.dir));
+        Recovery::plan_from(config, env, Sources::backup(from), progress).await
+    }
+
+    /// Like [`Recovery::plan`], with the directory of a witness as a further source.
+    ///
+    /// # Errors
+    ///
+    /// See [`Recovery::plan`].
+    pub async fn plan_from(
+        mut config: Config,
+        env: &Env,
+        from: Sources<'_>,
+        progress: OnProgress<'_>,
+    ) -> Result<Recovery, RecoverError> {
+        let owner = identity_in(&*env.files, from.backup.unwrap_or(&config.dir));
         check_role(&config)?;
         // The file of a master names neither its group nor its node id.
         if let (Some(BrokerRole::Master), Some(owner)) = (config.role, owner) {
             let address = config.group.peers[&config.group.node].clone();
-            config.group = MembershipConfig::single_node(&owner.group, owner.node, address);
+            let node = if is_remote(owner.node) { 1 } else { owner.node };
+            config.group = MembershipConfig::single_node(&owner.group, node, address);
         }
         let mut newest_message_ms = None;
         let mut check = |payload: &[u8]| check_payload(payload, &mut newest_message_ms);
@@ -172,8 +204,12 @@ impl Recovery {
         &self.summary
     }
 
-    /// Executes the recovery, and returns the name of the recovered group. `reason` is added to the
-    /// audit record. Blocks on disk I/O.
+    /// Returns the changes to the end of the log, which the summary already includes.
+    pub fn changes(&self) -> offline::TailChanges {
+        self.log.changes()
+    }
+
+    /// Executes the recovery. `reason` is added to the audit record. Blocks on disk I/O.
     ///
     /// # Errors
     ///
@@ -182,21 +218,28 @@ impl Recovery {
         self,
         reason: &str,
         progress: OnProgress<'_>,
-    ) -> Result<String, RecoverError> {
+    ) -> Result<Recovered, RecoverError> {
         let record = format!(
             "recovered from the log of {}, everything after {} may be lost: {reason}",
             self.summary.log.identity,
             self.summary.end()
         );
         let payload = begin_epoch_payload(self.env.clock.wall_ms(), &record);
-        let prepare = || forget_old_group(&self.config, &self.env);
-        Ok(self.log.execute(payload, prepare, progress).await?)
+        let mut queues = Ok(Vec::new());
+        let prepare = |log: &LogReader| {
+            queues = queue_ends(&*self.env.files, &self.config.dir, log);
+            forget_old_group(&self.config, &self.env)
+        };
+        let group = self.log.execute(payload, prepare, progress).await?;
+        Ok(Recovered { group, queues })
     }
 }
 
 /// Fails if the node `config` cannot lead a new group.
 pub(super) fn check_role(config: &Config) -> Result<(), RecoverError> {
     match config.role {
+        _ if config.is_remote() => Err(RecoverError::Remote),
+        _ if config.is_witness => Err(OfflineError::Witness(config.dir.clone()).into()),
         Some(BrokerRole::Slave { .. }) => Err(RecoverError::Slave),
         Some(BrokerRole::Learner) => Err(RecoverError::Learner),
         _ => Ok(()),

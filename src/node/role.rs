@@ -18,11 +18,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumlog_raft::Group;
 use quorumlog_raft::env::{Env, Files};
 use quorumlog_raft::group::{Claim, StartRole};
 use quorumlog_raft::log::identity_in;
 use quorumlog_raft::tasks::Tasks;
+use quorumlog_raft::{Group, is_remote};
 
 use super::data_dir::{exists, read_text, remove, write_text};
 use super::error::StartError;
@@ -61,7 +61,8 @@ pub(super) fn plan_start(config: &Config, history: &RoleHistory) -> StartRole {
         Some(BrokerRole::Slave { .. }) => StartRole::Slave,
         Some(BrokerRole::Learner) => {
             let voters = config.controllers.as_deref().map(controller_voters);
-            let leaders = voters.unwrap_or_default();
+            let main_site = config.main_site.clone().map(|site| site.voters);
+            let leaders = main_site.or(voters).unwrap_or_default();
             StartRole::Learner { leaders }
         }
         None if expands(config, history) => StartRole::ExpandToVoters,
@@ -99,6 +100,12 @@ pub(super) async fn identify(
     history: &RoleHistory,
 ) -> Result<(), StartError> {
     let (group, node) = match (identity_in(&*env.files, &config.dir), config.role) {
+        (Some(identity), _) if is_remote(identity.node) != config.is_remote() => {
+            return Err(match config.is_remote() {
+                true => StartError::NotRemote(config.dir.clone()),
+                false => StartError::Remote(config.dir.clone()),
+            });
+        }
         (Some(identity), None)
             if expands(config, history)
                 && (identity.group != config.group.name || identity.node != config.group.node) =>

@@ -15,3 +15,4 @@ pub mod name_server;
 mod proxy;
 pub mod remoting;
 pub(crate) mod web;
+pub(crate) mod witness;

@@ -60,6 +60,8 @@ pub use self::persist::files::replace_file;
 pub use self::read::handle::{ReadLimits, ReadOutcome, Store, Wait};
 pub use self::read::key_lookup::KeyQuery;
 pub use self::read::pops::DueRetries;
+pub use self::read::rebuild::QueueEnd;
+pub(crate) use self::read::rebuild::queue_ends;
 pub use self::read::stats::QueueLag;
 pub use self::read::trim::PendingQueue;
 pub use self::state::pending::PendingBytes;

@@ -159,7 +159,7 @@ class Quorumlog(System):
             name, is_setting, value = word.partition("=")
             if is_setting:
                 (self.environment if name.isupper() else self.keys)[name] = value
-            elif word not in ["secure", "follower"]:
+            elif word not in ["secure", "follower", "witness"]:
                 self.binary = Path(word).resolve(strict=True)
 
     def start(self):
@@ -169,10 +169,13 @@ class Quorumlog(System):
             self.command("secure", "init", secrets, "127.0.0.1")
             self.keys["securityDir"] = secrets / "node"
             self.client_options = ["--client-config", secrets / "client.conf"]
+        data_nodes = NODES[:-1] if "witness" in self.words else NODES
         for node in NODES:
             keys = self.broker_keys(node) | self.dledger_keys(node) | dict(
                 flushDiskType="SYNC_FLUSH", grpcServerPort=self.port(GRPC, node),
                 namesrvListenPort=self.port(NAMING, node), fileReservedBytes=2 * 10**9)
+            if node not in data_nodes:
+                keys["witness"] = "true"
             options = self.configure(f"n{node}", keys | self.keys)
             self.spawn(f"n{node}", [self.binary, "serve", *options], **self.environment)
         self.wait_for(self.require_healthy)
@@ -180,7 +183,7 @@ class Quorumlog(System):
         if "secure" in self.words:
             self.become_ordinary_user(secrets / "client.conf")
         if "follower" in self.words:
-            node = (node + 1) % len(NODES)
+            node = (node + 1) % len(data_nodes)
             self.target = ["--broker", self.address(LISTEN, node)]
         self.grpc = self.address(GRPC, node)
 

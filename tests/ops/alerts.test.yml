@@ -57,6 +57,37 @@ tests:
         exp_samples:
           - {labels: '{alertname="QuorumlogWriteOutage",node_id="a"}', value: 1}
 
+  - name: a witness is reported once while it fills, and when it is full
+    interval: 1m
+    input_series:
+      - {series: 'quorumlog_witness_time_left_seconds{node_id="a",node="n0",replica="n2"}', values: 900-60x5}
+      - {series: 'quorumlog_witness_time_left_seconds{node_id="a",node="n2",replica="n2"}', values: 900-60x5}
+      - {series: 'quorumlog_witness_available_bytes{node_id="a",replica="n2"}', values: 900-60x5}
+      - {series: 'quorumlog_witness_time_left_seconds{node_id="b",replica="n2"}', values: 9000-60x5}
+      - {series: 'quorumlog_witness_available_bytes{node_id="c",replica="n2"}', values: 500-100x5}
+    promql_expr_test:
+      - expr: count by (alertname, node_id) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="QuorumlogWitnessFilling",node_id="a"}', value: 1}
+          - {labels: '{alertname="QuorumlogWitnessFull",node_id="c"}', value: 1}
+
+  - name: a remote replica is reported if its lag is high or unknown
+    interval: 1m
+    input_series:
+      - {series: 'quorumlog_remote_replica{replica="close"}', values: 1x5}
+      - {series: 'quorumlog_remote_replica{replica="behind"}', values: 1x5}
+      - {series: 'quorumlog_remote_replica{replica="unknown"}', values: 1x5}
+      - {series: 'quorumlog_replica_lag_seconds{replica="close"}', values: 2x5}
+      - {series: 'quorumlog_replica_lag_seconds{replica="behind"}', values: 90x5}
+      - {series: 'quorumlog_replica_lag_seconds{replica="voter"}', values: 90x5}
+    promql_expr_test:
+      - expr: count by (replica) (ALERTS{alertname="QuorumlogRemoteReplicaBehind",alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{replica="behind"}', value: 1}
+          - {labels: '{replica="unknown"}', value: 1}
+
   - name: waiting dead letters are reported across a failover, but resent dead letters are not
     interval: 1m
     input_series:
@@ -68,3 +99,16 @@ tests:
         eval_time: 13h
         exp_samples:
           - {labels: '{consumer_group="a"}', value: 1}
+
+  - name: a group has no leader if only its witness runs
+    interval: 1m
+    input_series:
+      - {series: 'quorumlog_term{node_id="a",node="n2"}', values: 7x5}
+      - {series: 'quorumlog_term{node_id="b",node="n2"}', values: 7x5}
+      - {series: 'quorumlog_term{node_id="b",node="n0"}', values: 7x5}
+      - {series: 'quorumlog_has_leader{node_id="b",node="n0"}', values: 1x5}
+    promql_expr_test:
+      - expr: count by (alertname, node_id) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="QuorumlogNoLeader",node_id="a"}', value: 1}

@@ -115,7 +115,7 @@ test("a user sees only what its policies allow, and only a summary of another gr
   await says("#cluster", "users-b\\s+✓ Healthy\\s+mode single broker");
   const [other] = JSON.parse((await own.get("page/cluster", ann)).text).groups;
   assert.deepEqual(Object.keys(other), ["group", "state", "problem", "mode", "master_slave", "members"]);
-  assert.deepEqual(Object.keys(other.members[0]), ["name", "broker_id", "address", "leads", "role", "web"]);
+  assert.deepEqual(Object.keys(other.members[0]), ["name", "broker_id", "address", "leads", "is_witness", "role", "web"]);
   await page.goto(`${own.url}?topic=mine&queue=0`);
   await says("summary", "content of mine");
   await page.goto(`${own.url}?group=mine`);

@@ -3,11 +3,19 @@
 import assert from "node:assert/strict";
 import fs from "node:fs";
 import test from "node:test";
-import { Group, ROOT, freePort, patiently, read, run, shop, start, stopAll } from "./group.js";
+import { LOOKS, open } from "./browser.js";
+import { Group, ROOT, freePort, nameServer, patiently, read, run, shop, start, stopAll } from "./group.js";
 
 const GOLDEN = new Map([...read("tests/ops/metrics-5.5.0.txt").matchAll(/^(\w+) (\w+) (\S*)$(?:\n +le (.*))?/gm)]
   .map(([, name, type, labels, buckets]) => [name, { type, labels, buckets }]));
 const ALERTS = [...read("conf/alerts.yml").matchAll(/expr: (.*)/g)].map(([, query]) => query);
+const BOARD = JSON.parse(read("conf/grafana.json"));
+// The queries of the dashboard, and those of the alerts without their thresholds.
+const QUERIES = [
+  ...BOARD.panels.flatMap(panel => panel.targets).map(({ expr }) => expr.replaceAll("$group", "RaftNode00").replace(/\$__\w+/g, "1m")),
+  ...ALERTS.map(query => query.match(/^(.*) (==|<|>=?) [\d.]+$/)[1]),
+];
+const needsOtherRole = text => /quorumlog_(witness|remote)_/.test(text);
 
 // Returns the type, labels and buckets of each metric in a scrape. A metric with several label sets
 // appears as a list.
@@ -100,7 +108,7 @@ test("Prometheus scrapes a group under load", async t => {
     assert.equal(GOLDEN.size, 44);
     assert.deepEqual([...GOLDEN.keys()].filter(name => !ours.has(name)).sort(), excused.sort());
     // These nodes have no certificate. The integration tests check that metric.
-    assert.deepEqual([...ours.keys()], read("src/server/web/metrics.txt").match(/^(?!quorumlog_tls_)\w+/gm));
+    assert.deepEqual([...ours.keys()], read("src/server/web/metrics.txt").match(/^(?!quorumlog_tls_)\w+/gm).filter(name => !needsOtherRole(name)));
     for (const [name, shape] of ours) {
       if (!name.startsWith("quorumlog_")) assert.deepEqual({ name, ...shape }, { name, ...GOLDEN.get(name) });
     }
@@ -117,11 +125,9 @@ test("Prometheus scrapes a group under load", async t => {
   });
 
   await t.test("every query of the dashboard, and of the alerts without its threshold, returns data", async () => {
-    const board = JSON.parse(read("conf/grafana.json"));
-    const [, series, label] = board.templating.list[1].query.match(/^label_values\((\w+), (\w+)\)$/);
+    const [, series, label] = BOARD.templating.list[1].query.match(/^label_values\((\w+), (\w+)\)$/);
     await gives(`${series}{${label}="RaftNode00"}`);
-    for (const { expr } of board.panels.flatMap(panel => panel.targets)) await gives(expr.replaceAll("$group", "RaftNode00").replace(/\$__\w+/g, "1m"));
-    for (const query of ALERTS) await gives(query.match(/^(.*) (==|<|>=?) [\d.]+$/)[1]);
+    for (const query of QUERIES.filter(query => !needsOtherRole(query))) await gives(query);
   });
 
   await t.test("alerts notice a lost node and a lost majority", async () => {
@@ -133,4 +139,28 @@ test("Prometheus scrapes a group under load", async t => {
     await follower.kill();
     await Promise.all(["NoLeader", "WritesRefused", "SendsFailing"].map(raised));
   });
+});
+
+test("the metrics and the page show a witness and a remote replica", async t => {
+  t.after(stopAll);
+  const namesrvAddr = (await nameServer("witness-namesrv")).address;
+  const group = await Group.prepare("witness", store => ({ namesrvAddr, witness: store.endsWith("n2"), mappedFileSizeCommitLog: 1 << 20 }));
+  const [, dLegerPeers] = fs.readFileSync(group.nodes[0].file, "utf8").match(/^dLegerPeers=(.*)/m);
+  const otherSite = await Group.prepare("remote", () => ({ namesrvAddr, dLegerPeers, dLegerSelfId: null, asyncLearner: true }));
+  const gives = await prometheus(group);
+  const [leader, follower] = await group.start();
+  otherSite.nodes[0].start();
+  t.after(await shop(leader));
+  await gives("quorumlog_remote_replica");
+  await gives("quorumlog_replicas == 3 and quorumlog_replicas_in_sync == 3");
+  await gives("count(quorumlog_replica_in_sync) == 2");
+  await gives('count(quorumlog_witness_tail_bytes{replica="n2"}) == 2');
+
+  await follower.kill();
+  await leader.bench("--connections", 8, "-i", 8, "-d", "3s");
+  for (const query of QUERIES.filter(needsOtherRole)) await gives(query);
+  const { says, pictures } = await open(t, leader.url, group.dir);
+  await says("#n2", "witness.*tail.*can grow");
+  await says("#nodes", "asynchronous.*remote replica");
+  await pictures("witness", LOOKS.slice(2));
 });

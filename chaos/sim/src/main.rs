@@ -14,7 +14,7 @@ use quorumlog_sim::plan::Plan;
 use quorumlog_sim::sweep::report::SeedResult;
 use quorumlog_sim::sweep::{self, Settings, Sweep, World};
 use quorumlog_sim::trace::Trace;
-use quorumlog_sim::worlds::{delivery, forks, groups, links, master_slave, writes};
+use quorumlog_sim::worlds::{delivery, forks, groups, links, master_slave, witness, writes};
 use tracing_subscriber::fmt::format::Writer;
 
 /// Path of the running executable. It stays valid after the file is replaced by a new build.
@@ -100,6 +100,7 @@ fn run_seed(args: Seed) -> std::io::Result<ExitCode> {
         World::Forks => args.run(forks::Plan::new, forks::run, &trace),
         World::Groups => args.run(groups::Plan::new, groups::run, &trace),
         World::Links => args.run(links::Plan::new, links::run, &trace),
+        World::Witness => args.run(witness::Plan::new, witness::run, &trace),
         World::MasterSlave => args.run(master_slave::plan::Plan::new, master_slave::run, &trace),
     };
     trace.finish()?;

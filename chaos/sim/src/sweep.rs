@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use self::report::{FLOORS, SeedResult, Totals};
-use crate::worlds::{delivery, forks, groups, links, master_slave, writes};
+use crate::worlds::{delivery, forks, groups, links, master_slave, witness, writes};
 
 /// The kind of group that a run simulates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -28,6 +28,8 @@ pub enum World {
     Links,
     /// Two groups with built-in and standalone name servers, and a group address
     Groups,
+    /// Two data nodes, a witness and a remote replica
+    Witness,
 }
 
 /// Settings that determine a run together with its seed.
@@ -37,7 +39,7 @@ pub struct Settings {
     #[arg(long, value_enum, default_value_t = World::Raft)]
     pub world: World,
     /// Minimum length of a run in simulated seconds [default: 20 for raft, 40 for master-slave, 30
-    /// for delivery, 8 for writes, 6 for forks, 30 for links, 20 for groups]
+    /// for delivery, 8 for writes, 6 for forks, 30 for links, 20 for groups, 20 for witness]
     #[arg(long)]
     seconds: Option<u64>,
 }
@@ -52,7 +54,7 @@ impl Settings {
             World::Writes => 8,
             World::Forks => 6,
             World::Links => 30,
-            World::Groups => 20,
+            World::Groups | World::Witness => 20,
         })
     }
 
@@ -82,6 +84,7 @@ impl Settings {
             World::Forks => totals.missing(forks::FLOORS, &[]),
             World::Groups => totals.missing(groups::FLOORS, &[]),
             World::Links => totals.missing(links::FLOORS, &[]),
+            World::Witness => totals.missing(witness::FLOORS, &[]),
         }
     }
 }

@@ -7,7 +7,8 @@ use quorumlog_sim::driver::Outcome;
 use quorumlog_sim::host::tcp::Firewall;
 use quorumlog_sim::plan::{Fault, FaultKind, LostFile, MAX_RATE, NORMAL_RATE, Plan};
 use quorumlog_sim::trace::Trace;
-use quorumlog_sim::worlds::{delivery, groups, links, master_slave, raft, writes};
+use quorumlog_sim::worlds::witness::{Damage, Episode, Victim};
+use quorumlog_sim::worlds::{delivery, groups, links, master_slave, raft, witness, writes};
 
 /// Runs a plan that must have no violation, and returns its counters.
 fn passes<P, C>(run: fn(P, Arc<Trace>) -> Outcome<C>, plan: P) -> C {
@@ -141,4 +142,32 @@ fn name_servers_with_different_routes_are_a_violation() {
     let outcome = groups::run(groups::Plan::of_disagreement(), trace);
     let violation = outcome.violation.expect("a violation");
     assert!(violation.evidence.contains("and namesrv"), "{violation:?}");
+}
+
+/// Returns a plan with retention that has only one episode.
+fn witness_plan(episode: Episode) -> witness::Plan {
+    witness::Plan {
+        seed: 1,
+        is_async: false,
+        purges: true,
+        has_remote: false,
+        episodes: vec![episode],
+    }
+}
+
+#[test]
+fn a_witness_with_the_longest_log_passes_it_to_the_surviving_data_node() {
+    let counts = passes(witness::run, witness_plan(Episode::LongestLog));
+    assert!(counts.get("witness_deletions") > 0, "{counts:?}");
+}
+
+#[test]
+fn a_damaged_entry_that_all_peers_have_purged_does_not_block_the_start() {
+    for (victim, damage) in [
+        (Victim::Follower, Damage::OldestFlipped),
+        (Victim::Witness, Damage::NewestFlipped),
+    ] {
+        let counts = passes(witness::run, witness_plan(Episode::Damage(victim, damage)));
+        assert_eq!(counts.get("damaged_files"), 1, "{counts:?}");
+    }
 }

@@ -50,6 +50,8 @@ pub struct Broker {
     pub(super) pid: Arc<AtomicU32>,
     /// Whether the process is paused by SIGSTOP.
     pub is_paused: bool,
+    /// Whether the node is the witness of a cluster, and therefore serves no client.
+    pub(super) is_witness: bool,
 }
 
 impl Broker {
@@ -68,6 +70,7 @@ impl Broker {
             process: None,
             pid: Arc::default(),
             is_paused: false,
+            is_witness: false,
         };
         broker.set_address(address);
         broker
@@ -89,6 +92,11 @@ impl Broker {
     pub fn configure(&self, keys: &str) -> Result<(), ClusterError> {
         let text = fs_err::read_to_string(&self.file)?;
         Ok(fs_err::write(&self.file, with_keys(&text, keys))?)
+    }
+
+    /// Returns whether the configuration file makes the broker a remote replica.
+    pub fn is_remote(&self) -> bool {
+        fs_err::read_to_string(&self.file).is_ok_and(|text| text.contains("asyncLearner=true"))
     }
 
     /// Starts the program `server` with the broker's configuration file.

@@ -157,16 +157,38 @@ impl Deployment {
     ///
     /// Fails if a broker cannot be added or started.
     pub fn start_group(&mut self, count: usize, keys: &str) -> Result<(), ClusterError> {
-        for _ in 0..count {
+        self.start_group_with_last(count, keys, "")
+    }
+
+    /// Like [`Deployment::start_group`], with the additional `last_keys` for the last broker. They
+    /// can make that broker a witness or a remote replica.
+    pub(crate) fn start_group_with_last(
+        &mut self,
+        count: usize,
+        keys: &str,
+        last_keys: &str,
+    ) -> Result<(), ClusterError> {
+        for _ in 1..count {
             self.add(keys)?;
         }
-        let (peers, group) = (self.peers(0..count), self.broker_name.clone());
-        for at in 0..count {
-            self[at].configure(&format!(
-                "enableDLegerCommitLog=true\ndLegerGroup={group}\ndLegerPeers={peers}\n\
-                 dLegerSelfId=n{at}"
+        let last = self.add(&format!("{keys}\n{last_keys}"))?;
+        self.configure_group(self[last].is_remote().then_some(last))?;
+        (0..count).try_for_each(|at| self.start(at))
+    }
+
+    /// Writes the keys of a DLedger group into all files. All brokers but `remote` are voters.
+    pub(crate) fn configure_group(&self, remote: Option<usize>) -> Result<(), ClusterError> {
+        let voters = (0..self.len()).filter(|at| Some(*at) != remote);
+        let (peers, group) = (self.peers(voters), &self.broker_name);
+        for (at, broker) in self.iter().enumerate() {
+            let role = if Some(at) == remote {
+                "dLegerSelfId=\nasyncLearner=true\nnamesrvListenPort=0".to_owned()
+            } else {
+                format!("dLegerSelfId=n{at}\nasyncLearner=")
+            };
+            broker.configure(&format!(
+                "enableDLegerCommitLog=true\ndLegerGroup={group}\ndLegerPeers={peers}\n{role}"
             ))?;
-            self.start(at)?;
         }
         Ok(())
     }
@@ -269,7 +291,7 @@ impl Deployment {
     }
 
     /// Waits until all started brokers follow one leader and are in sync, and the name server lists
-    /// that leader. Returns the leader's index.
+    /// that leader. Returns the leader's index. Remote replicas are ignored.
     ///
     /// # Errors
     ///
@@ -304,6 +326,7 @@ impl Deployment {
     /// Returns the leader's index, or a description of the state if the brokers are not in sync.
     async fn leader_if_in_sync(&self) -> Result<usize, String> {
         let started = self.iter().enumerate().filter(|(_, one)| one.is_started());
+        let started = started.filter(|(_, broker)| !broker.is_remote());
         let views = views(started.map(|(at, broker)| (at, broker.address))).await;
         let ready = views
             .iter()

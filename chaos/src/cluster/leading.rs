@@ -114,21 +114,22 @@ impl Cluster {
             .map_err(|source| self.wire_error(at, source))
     }
 
-    /// Creates a topic, and waits until every running, unpaused node serves it and returns its
+    /// Creates a topic, and waits until every running, unpaused data node serves it and returns its
     /// route.
     ///
     /// # Errors
     ///
     /// Fails if a node does not serve or route the topic in time.
     pub async fn create_topic(&self, name: &str, queues: i32) -> Result<(), ClusterError> {
-        let nodes: Vec<Node> = self.awake().map(|at| self[at].node()).collect();
+        let serving: Vec<usize> = self.awake().filter(|at| !self[*at].is_witness).collect();
+        let nodes: Vec<Node> = serving.iter().map(|at| self[*at].node()).collect();
         let topic = Topic::new(name, queues);
         let made = create_topic(&nodes, &topic, SERVING_WITHIN).await;
         made.map_err(|source| ClusterError::Wire {
             what: format!("topic {name}"),
             source,
         })?;
-        for at in self.awake() {
+        for at in serving {
             // A name server that expects registrations closes connections just after its start.
             let route = async || {
                 let name_server = self.connect_name_server(at).await?;

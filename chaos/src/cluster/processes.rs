@@ -90,9 +90,10 @@ impl Cluster {
         &self.site
     }
 
-    /// Returns the names and addresses of all nodes, for a workload.
+    /// Returns the names and addresses of all data nodes, for a workload.
     pub fn nodes(&self) -> Vec<Node> {
-        self.iter().map(Broker::node).collect()
+        let data_nodes = self.iter().filter(|node| !node.is_witness);
+        data_nodes.map(Broker::node).collect()
     }
 
     /// Returns all nodes with their process ids, for the observer.

@@ -24,6 +24,8 @@ pub struct Setup {
     pub stores: Vec<PathBuf>,
     /// Launch settings, by node index.
     pub launch: Vec<Launch>,
+    /// Index of the node that is a witness, if any.
+    pub witness: Option<usize>,
     /// Recorder for process starts and exits.
     pub recorder: Option<Arc<Recorder>>,
 }
@@ -37,6 +39,7 @@ impl Setup {
             overrides: Vec::new(),
             stores: Vec::new(),
             launch: Vec::new(),
+            witness: None,
             recorder: None,
         }
     }
@@ -63,7 +66,11 @@ pub(super) fn prepare(site: &Site, at: usize, setup: &Setup) -> Result<Broker, C
     broker.store = setup.stores.get(at).unwrap_or(&broker.store).clone();
     broker.launch = setup.launch.get(at).cloned().unwrap_or_default();
     fs_err::create_dir_all(&broker.store)?;
-    let keys = configuration(site, at, &broker.store, setup);
+    let mut keys = configuration(site, at, &broker.store, setup);
+    if setup.witness == Some(at) {
+        broker.is_witness = true;
+        keys.insert("witness".to_owned(), "true".to_owned());
+    }
     let lines = keys.iter().map(|(key, value)| format!("{key}={value}\n"));
     fs_err::write(&broker.file, lines.collect::<String>())?;
     Ok(broker)

@@ -5,3 +5,4 @@ mod guarantees;
 mod pauses;
 pub mod procedures;
 pub mod rig;
+mod site_loss;

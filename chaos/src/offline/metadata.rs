@@ -76,11 +76,12 @@ fn parse_identity(bytes: &[u8]) -> Option<Identity> {
     let mut fields = Fields(bytes);
     let magic = fields.take(8)?;
     let crc = fields.u32()?;
-    if magic != b"QLNODEID" || fields.u32()? != 3 {
+    if magic != b"QLNODEID" || fields.u32()? != 4 {
         return None;
     }
     let node = fields.u64()?;
-    let len = usize::try_from(fields.u32()?).ok()?;
+    // The upper half of the field holds the role.
+    let len = usize::try_from(fields.u32()? & 0xffff).ok()?;
     let group = std::str::from_utf8(fields.take(len)?).ok()?.to_owned();
     (crc32c::crc32c(&bytes[12..28 + len]) == crc).then_some(Identity { group, node })
 }

@@ -379,19 +379,28 @@ fn versioned<T: DeserializeOwned>(content: &[u8]) -> Option<T> {
 /// A membership entry: its version, the sets of voters, and the address of each member.
 type Membership = (u8, Vec<Vec<u64>>, Vec<(u64, String)>);
 
+/// Decodes a membership entry. Version 2 ends with the ids of the witnesses.
+fn membership(payload: &[u8]) -> Option<Membership> {
+    match payload.first()? {
+        1 => decode(payload),
+        2 => decode::<(Membership, Vec<u64>)>(payload).map(|(membership, _)| membership),
+        _ => None,
+    }
+}
+
 /// Returns all members of a membership entry with their addresses, or `None` if it is invalid.
 pub fn members(payload: &[u8]) -> Option<BTreeMap<u64, String>> {
-    let (version, _voters, addresses): Membership = decode(payload)?;
-    (version == 1).then(|| addresses.into_iter().collect())
+    let (_version, _voters, addresses) = membership(payload)?;
+    Some(addresses.into_iter().collect())
 }
 
 /// Returns all voters of a membership entry.
 pub fn voters(payload: &[u8]) -> Option<Vec<u64>> {
-    let (version, lists, _addresses): Membership = decode(payload)?;
+    let (_version, lists, _addresses) = membership(payload)?;
     let mut voters = lists.concat();
     voters.sort_unstable();
     voters.dedup();
-    (version == 1).then_some(voters)
+    Some(voters)
 }
 
 /// Decodes exactly one value, rejecting trailing bytes.

@@ -84,6 +84,7 @@ impl StartupPeers {
 /// Handler for peer requests during startup. It serves only the status and the entries of the log.
 pub(super) struct BeforeStart {
     node: NodeId,
+    is_witness: bool,
     incarnation: u64,
     /// The node's log, or `None` while the log is under repair. The node then serves only copies of
     /// entries.
@@ -97,6 +98,7 @@ impl BeforeStart {
     pub fn without_log(config: &RaftConfig, us: &Identity, env: &Env) -> BeforeStart {
         BeforeStart {
             node: config.node,
+            is_witness: config.is_witness,
             incarnation: us.incarnation,
             log: None,
             directory: Directory::new(env.files.clone(), &config.dir, &config.group),
@@ -112,6 +114,9 @@ impl Inbound for BeforeStart {
     }
 
     fn copies(&self, from: Wanted) -> Response<Vec<u8>> {
+        if self.is_witness && matches!(from, Wanted::Snapshot(_)) {
+            return InboundError::Witness.response();
+        }
         let (directory, mode) = (self.directory.clone(), self.mode);
         let copies = async move { mode.spawn_blocking(move || directory.copies(from)).await? };
         copies.err_into().boxed()
@@ -149,6 +154,8 @@ pub(super) fn status(log: &Log, incarnation: u64, config: ConfigChecksum) -> Pee
         disk_percent: 0,
         contacts: Default::default(),
         accepts: None,
+        is_witness: log.is_witness(),
+        stored: log.stored(),
         config,
     }
 }

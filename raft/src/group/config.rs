@@ -101,6 +101,9 @@ pub struct RaftConfig {
     pub peers: BTreeMap<NodeId, String>,
     /// Role with which the node starts.
     pub role: StartRole,
+    /// Whether this voter is a witness: it has no state machine, keeps only the entries that a data
+    /// node may lack, and accepts no proposals. It must match the data directory.
+    pub is_witness: bool,
     /// Builds the entry that starts a new offset epoch.
     pub epoch_payload: EpochPayload,
     /// Finds the other replicas for a repair during startup. Used only in master/slave mode.
@@ -158,6 +161,7 @@ impl RaftConfig {
             node,
             peers: peers.clone(),
             role: StartRole::Voter,
+            is_witness: false,
             epoch_payload: |_, record| Bytes::copy_from_slice(record.as_bytes()),
             roster_source: None,
             listen: listen.to_string(),

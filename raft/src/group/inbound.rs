@@ -78,6 +78,7 @@ fn campaign_after(view: &View, lost: NodeId, lease: Duration) -> Option<Duration
         return None;
     }
     let others = view.voters.iter().filter(|voter| **voter != lost);
+    let others = others.filter(|voter| !view.witnesses.contains(voter));
     let place = others.take_while(|voter| **voter != view.node).count();
     let in_voters = view.voters.contains(&view.node);
     in_voters.then(|| lease + CAMPAIGN_STEP * (place as u32 + 1))
@@ -212,6 +213,9 @@ impl Inbound for RaftInbound {
     }
 
     fn copies(&self, from: Wanted) -> Response<Vec<u8>> {
+        if self.log.is_witness() && matches!(from, Wanted::Snapshot(_)) {
+            return InboundError::Witness.response();
+        }
         let (log, directory) = (self.log.clone(), self.log.directory());
         Box::pin(async move { Ok(log.blocking(move || directory.copies(from)).await?) })
     }
@@ -294,6 +298,7 @@ mod tests {
             replayed: true,
             voters: vec![1, 2, 3],
             members: vec![1, 2, 3],
+            witnesses: Vec::new(),
         };
         let ms = |ms| Some(Duration::from_millis(ms));
         let table = [

@@ -28,7 +28,7 @@ use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::{Payload, TypeConfig};
 use crate::storage::{AppliedAt, RaftNode};
 use crate::tasks::Tasks;
-use crate::types::{PeerService, Refusal, View, WriteKind};
+use crate::types::{PeerService, Refusal, Role, View, WriteKind};
 
 /// State shared by all [`super::Group`] handles of a node.
 pub(super) struct Inner {
@@ -52,11 +52,13 @@ pub(super) struct Inner {
     /// The last node id allocated to a joining learner.
     pub last_id: AtomicU64,
     /// Serializes membership changes.
-    pub changing_voters: tokio::sync::Mutex<()>,
+    pub changing_voters: Arc<tokio::sync::Mutex<()>>,
     pub service: Arc<dyn PeerService>,
     pub metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
     pub applied: watch::Receiver<AppliedAt>,
     pub view: watch::Receiver<View>,
+    /// Like `view`, but a leading witness appears as no leader.
+    pub public_view: watch::Receiver<View>,
     pub disk_space: Arc<DiskSpace>,
     pub last_open: LastOpen,
     pub budget: Budget,
@@ -70,7 +72,12 @@ impl Inner {
     pub fn gate_input(&self) -> GateInput {
         let metrics = self.metrics.borrow_watched();
         let view = self.view.borrow();
-        let (role, leader) = view::role_and_leader(&metrics);
+        let (role, leader) = match view::role_and_leader(&metrics) {
+            _ if self.config.is_witness && !sabotage::on(Sabotage::WitnessAcceptsWrite) => {
+                (Role::Follower, None)
+            }
+            (role, leader) => (role, leader.filter(|node| !view.witnesses.contains(node))),
+        };
         let term = metrics.current_term;
         GateInput {
             transfer_started: self.transfers.has_started(term),

@@ -13,7 +13,8 @@ use tokio::sync::watch;
 use super::Group;
 use super::promotion::replica::Standing;
 use super::roster::{Process, Roster};
-use crate::types::{BoxError, NodeId, Peer, Role, epoch_of};
+use crate::sabotage::{self, Sabotage};
+use crate::types::{BoxError, NodeId, Peer, REMOTE_IDS, Role, epoch_of, is_remote};
 
 /// Each epoch allocates node ids from its own range of this size, because a promoted slave may not
 /// know the ids that the old master allocated last.
@@ -34,16 +35,29 @@ pub enum LearnerError {
     Raft(BoxError),
 }
 
+/// Returns whether the copies of `node` count for acknowledgements.
+pub(super) fn counts(node: NodeId) -> bool {
+    !is_remote(node) || sabotage::on(Sabotage::RemoteCounts)
+}
+
 impl Group {
     /// Allocates a node id that is higher than `known`, than every member's id, and than every id
-    /// that this process has allocated before.
+    /// that this process has allocated before. The ids of remote replicas are ignored.
     pub fn new_id(&self, known: NodeId) -> NodeId {
         let view = self.inner.view.borrow();
         let first = IDS_PER_EPOCH * epoch_of(view.term);
         let used = view.members.iter().copied().chain([view.node, known]);
+        let used = used.filter(|node| !is_remote(*node));
         let given = &self.inner.last_id;
         given.fetch_max(used.fold(first, NodeId::max), Ordering::Relaxed);
         given.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// Like [`Group::new_id`], for a remote replica.
+    pub fn new_remote_id(&self, known: NodeId) -> NodeId {
+        let members = self.inner.view.borrow().members.clone();
+        let highest = members.into_iter().fold(known, NodeId::max);
+        REMOTE_IDS.start + self.new_id(highest.saturating_sub(REMOTE_IDS.start))
     }
 
     /// Sets the address of a peer's listener, and connects to the peer if there is no link yet.
@@ -68,13 +82,10 @@ impl Group {
     pub async fn add_learner(&self, node: NodeId, address: &str) -> Result<(), LearnerError> {
         let inner = &self.inner;
         let _alone = inner.changing_voters.lock().await;
-        let peer = |address: &str| Peer {
-            address: address.to_string(),
-        };
-        let mut wanted = BTreeMap::from([(node, peer(address))]);
+        let mut wanted = BTreeMap::from([(node, Peer::at(address))]);
         if inner.config.is_sole_voter() {
             // Record the master's own address too, so that its successor can contact it.
-            wanted.insert(self.node(), peer(&inner.config.peers[&self.node()]));
+            wanted.insert(self.node(), Peer::at(&inner.config.peers[&self.node()]));
         }
         let (is_known, replaced) = {
             let metrics = inner.metrics.borrow_watched();

@@ -44,9 +44,11 @@ use self::leadership::transfer::Reason;
 pub use self::leadership::transfer::TransferError;
 pub use self::learners::LearnerError;
 pub use self::maintenance::watchdog::{OnFatal, exit_process};
+use self::membership::roles;
 pub use self::promotion::replica::Standing;
 pub use self::promotion::rules::Blocker;
 pub use self::roster::{Process, Registered, Roster};
+pub(crate) use self::start::identity as peer_identity;
 
 use self::view::RoleState;
 pub use self::voters::VoterError;
@@ -92,7 +94,7 @@ impl Group {
     ///
     /// `restore` restores the state machine from the recovered log. It runs before Raft
     /// starts, on a thread that may block. `on_fatal` is called if the log or the Raft core fails
-    /// later; production code passes [`exit_process`].
+    /// later; production code passes [`exit_process`]. A witness does not call `restore`.
     ///
     /// # Errors
     ///
@@ -109,6 +111,26 @@ impl Group {
         Ok(Group {
             inner: Arc::new(inner),
         })
+    }
+
+    /// Starts a witness, which has no state machine.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Group::start`], and if [`RaftConfig::is_witness`] is not set.
+    pub async fn start_witness(
+        config: RaftConfig,
+        env: Env,
+        service: Arc<dyn PeerService>,
+        on_fatal: OnFatal,
+    ) -> Result<Group, StartError> {
+        let restore = |_| Err("the node is not configured as a witness".into());
+        Group::start(config, env, restore, service, on_fatal).await
+    }
+
+    /// Returns whether this node is a witness.
+    pub fn is_witness(&self) -> bool {
+        self.inner.config.is_witness
     }
 
     /// Returns this node's id.
@@ -189,12 +211,13 @@ impl Group {
         self.inner.begin_epoch(record).await
     }
 
-    /// Returns the highest disk usage, in percent, that a majority of the voters reaches.
+    /// Returns the highest disk usage, in percent, that a majority of the data voters reaches.
     /// Meaningful only on the leader.
     pub fn disk_percent(&self) -> u8 {
-        self.inner
-            .disk_space
-            .percent_of_majority(&self.inner.view.borrow().voters)
+        let view = self.inner.view.borrow();
+        let mut voters = view.voters.clone();
+        voters.retain(|voter| !roles::is_witness(*voter, &view, &self.inner.links));
+        self.inner.disk_space.percent_of_majority(&voters)
     }
 
     /// Returns the free space on this node's disk in bytes, as last measured.
@@ -217,9 +240,9 @@ impl Group {
         &self.inner.env
     }
 
-    /// Subscribes to this node's view of the group.
+    /// Subscribes to this node's view of the group. While a witness leads, the view has no leader.
     pub fn view(&self) -> watch::Receiver<View> {
-        self.inner.view.clone()
+        self.inner.public_view.clone()
     }
 
     /// Checks whether a write of this kind may be proposed on this node now.
@@ -376,16 +399,19 @@ impl Group {
     }
 
     /// Returns whether this node started, the leader changed, or a peer connected or disconnected
-    /// within the last `span`. Cheap.
+    /// within the last `span`. Remote replicas are ignored. Cheap.
     pub fn changed_within(&self, span: Duration) -> bool {
         let links = self.inner.links.all();
         let led_for = self.inner.view.borrow().led_since.elapsed();
-        led_for < span || links.values().any(|link| link.unchanged_for() < span)
+        let mut local = links
+            .values()
+            .filter(|link| !crate::types::is_remote(link.target));
+        led_for < span || local.any(|link| link.unchanged_for() < span)
     }
 
     /// Returns the in-sync set: this leader, and the connected members that accept entries and
     /// satisfy `rule`. Empty if this node is not the leader. Cheap enough to call every
-    /// millisecond.
+    /// millisecond. A remote replica is never in the set.
     pub fn in_sync(&self, rule: &InSync) -> BTreeSet<NodeId> {
         let inner = &self.inner;
         let view = inner.view.borrow();
@@ -405,6 +431,7 @@ impl Group {
                 && self.behind(link, term) < rule.behind_max
         };
         let members = view.members.iter().copied();
+        let members = members.filter(|node| learners::counts(*node));
         match role {
             Role::Leader => members.filter(keeps_up).collect(),
             _ => BTreeSet::new(),
@@ -438,7 +465,7 @@ impl Group {
     }
 
     /// Yields the id of each node as soon as it has stored `entry`, which this node must have
-    /// created as leader.
+    /// created as leader. Remote replicas are omitted.
     ///
     /// This node is yielded only after its own write, because an entry can commit before the
     /// leader's disk has it.
@@ -448,7 +475,8 @@ impl Group {
             link.has(entry).await;
             Some(link.target)
         };
-        let others: FuturesUnordered<_> = links.values().cloned().map(has).collect();
+        let counted = links.values().filter(|link| learners::counts(link.target));
+        let others: FuturesUnordered<_> = counted.cloned().map(has).collect();
         let inner = self.inner.clone();
         let own = async move {
             let is_durable = inner
@@ -482,7 +510,7 @@ impl Group {
         self.inner.log.reader()
     }
 
-    /// Returns this node's current status.
+    /// Returns this node's current status. Unlike [`Group::view`], it shows a leading witness.
     pub async fn status(&self) -> Status {
         let inner = &self.inner;
         let metrics = inner.metrics.borrow_watched().clone();
@@ -565,6 +593,9 @@ impl Group {
     pub async fn transfer_to(&self, node: NodeId) -> Result<(), TransferError> {
         if !self.inner.view.borrow().voters.contains(&node) {
             return Err(TransferError::NotVoter);
+        }
+        if roles::is_witness(node, &self.inner.view.borrow(), &self.inner.links) {
+            return Err(TransferError::Witness);
         }
         match self.lag(node) {
             ..=TRANSFER_LAG_MAX => self.inner.transfers.run(Reason::Requested(node)).await,

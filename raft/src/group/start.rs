@@ -21,16 +21,19 @@ use super::inner::Inner;
 use super::leadership::connectivity::Connectivity;
 use super::leadership::contact::LeaderContact;
 use super::leadership::transfer::Transfers;
+use super::leadership::witness::WitnessElections;
 use super::maintenance::install::{self, Install};
 use super::maintenance::remedy::with_remedy;
 use super::maintenance::repair::{self, Starting};
+use super::maintenance::tail::{self, Boundaries, TailMachine};
 use super::maintenance::watchdog::{self, OnFatal};
 use super::maintenance::{purge, scrub};
 use super::membership::lost_data::LostDataGuard;
-use super::membership::{bootstrap, forks, generation};
+use super::membership::{bootstrap, forks, generation, roles};
 use super::promotion::replica::Replica;
 use super::promotion::supervisor::Supervisor;
 use super::promotion::{self, expand, masterless};
+use super::view::Views;
 use super::{before_start, view};
 use crate::env::{Env, PeerListener, WriterMode, random};
 use crate::log::lost_vote;
@@ -39,7 +42,7 @@ use crate::peer::{self, CatchUp, ConfigChecksum, Identity, Links, Network};
 use crate::sabotage::{self, Sabotage};
 use crate::storage::{LogStore, Machine, RaftNode};
 use crate::tasks::Tasks;
-use crate::types::{BoxError, NodeName, PeerService, StateMachine, View};
+use crate::types::{BoxError, DATA_VOTERS_MIN, NodeName, PeerService, StateMachine};
 
 /// Builds the state machine from the recovered log.
 type MakeMachine = Box<dyn FnOnce(LogReader) -> Result<Box<dyn StateMachine>, BoxError> + Send>;
@@ -111,10 +114,15 @@ async fn run(
     let (stopping, on_fatal) = (Arc::default(), Arc::new(on_fatal));
     let fatal = Fatal { stopping, on_fatal };
     let repairing = fatal.new_tasks();
-    let recovered = recover(config, env, make, &repairing).await?;
+    let boundaries = Boundaries::default();
+    let make = match config.is_witness {
+        true => witness_machine(boundaries.clone()),
+        false => make,
+    };
+    let recovered = recover(config, env, make, &repairing, fatal.clone()).await?;
     let mode = recovered.mode;
-    let view = watch::Sender::new(view::unknown(recovered.config.node));
-    let mut node = start_core(recovered, service, view.subscribe(), &fatal).await?;
+    let views = Views::new(recovered.config.node, recovered.config.is_witness);
+    let mut node = start_core(recovered, service, &views, &fatal).await?;
     // Stop startup repair, which may hold the peer port.
     repairing.stop().await;
     if node.config.repairs {
@@ -131,10 +139,20 @@ async fn run(
     if let Mode::MasterSlave(claim) = mode {
         node.replica = Some(spawn_master_slave(&node, claim).await);
     }
-    spawn_replication(&node, listener, view);
+    spawn_replication(&node, listener, views);
     spawn_membership(&node, mode);
+    if node.config.is_witness {
+        spawn_witness(&node, boundaries);
+    }
     spawn_monitors(&node, fatal);
     Ok(node)
+}
+
+fn witness_machine(boundaries: Boundaries) -> MakeMachine {
+    Box::new(move |reader| {
+        let last = reader.snapshot()?.map(|snapshot| snapshot.mark);
+        Ok(Box::new(TailMachine { last, boundaries }))
+    })
 }
 
 /// Opens the log, completes interrupted changes, and restores the state machine. Damage that these
@@ -144,6 +162,7 @@ async fn recover(
     env: Env,
     make: MakeMachine,
     repairing: &Tasks,
+    fatal: Fatal,
 ) -> Result<Recovered, StartError> {
     generation::load(&mut config, &*env.files)?;
     let us = identity(&config);
@@ -152,7 +171,9 @@ async fn recover(
     let starting = Starting::new(&config, &us, &env);
     let log = open_repaired(&config, &env, &starting).await?;
     if config.repairs {
-        repairing.spawn_finite("startup repair", starting.clone().repair_open(log.clone()));
+        let restart = move |reason: String| fatal.report(reason);
+        let repair = starting.clone().repair_open(log.clone(), restart);
+        repairing.spawn_finite("startup repair", repair);
     }
     let io = |source| OpenError::io(&config.dir, source);
     promotion::apply_pending_truncation(&log)
@@ -204,7 +225,7 @@ async fn recover(
 async fn start_core(
     recovered: Recovered,
     service: Arc<dyn PeerService>,
-    view: watch::Receiver<View>,
+    views: &Views,
     fatal: &Fatal,
 ) -> Result<Inner, StartError> {
     let (config, store) = (recovered.config, recovered.store);
@@ -230,7 +251,7 @@ async fn start_core(
         config: config.clone(),
         raft: raft.clone(),
         links: links.clone(),
-        view: view.clone(),
+        view: views.core.subscribe(),
         leader_contact: Arc::new(LeaderContact::new(watch::Sender::default())),
     });
     Ok(Inner {
@@ -253,7 +274,8 @@ async fn start_core(
         changing_voters: Default::default(),
         service,
         applied,
-        view,
+        view: views.core.subscribe(),
+        public_view: views.public.subscribe(),
         disk_space,
         last_open: LastOpen::new(),
         budget: Budget::new(),
@@ -287,7 +309,7 @@ async fn spawn_master_slave(node: &Inner, claim: Option<Claim>) -> Arc<Replica> 
     replica
 }
 
-fn spawn_replication(node: &Inner, listener: Box<dyn PeerListener>, view: watch::Sender<View>) {
+fn spawn_replication(node: &Inner, listener: Box<dyn PeerListener>, views: Views) {
     let Inner { tasks, config, .. } = node;
     let Inner { log, links, .. } = node;
     let retire = generation::retire_founder(config.clone(), log.clone(), links.clone());
@@ -310,18 +332,20 @@ fn spawn_replication(node: &Inner, listener: Box<dyn PeerListener>, view: watch:
         log: log.clone(),
         replica: node.replica.clone(),
         is_expanding: config.expands_to_voters(),
-        campaigns: config.campaigns(),
+        campaigns: config.campaigns() && !config.is_witness,
         incarnation: node.us.incarnation,
         config: ConfigChecksum::of(&config.peers, &config.must_match),
         lease: config.timers.election_max,
     });
     let serve = peer::serve(listener, node.us.clone(), links.clone(), inbound);
     tasks.spawn("peer listener", serve);
-    let follow = view::follow(node.raft.clone(), node.applied.clone(), commit, view);
+    let follow = view::follow(node.raft.clone(), node.applied.clone(), commit, views);
     tasks.spawn_finite("view", follow);
     let offer = install::offer(node.catch_up.clone(), links.clone(), node.view.clone());
     tasks.spawn("snapshot offers", offer);
-    let purge = purge::run(node.raft.clone(), node.catch_up.clone());
+    let disk = node.disk_space.clone();
+    let has_room = move || disk.has_room();
+    let purge = purge::run(node.raft.clone(), node.catch_up.clone(), has_room);
     tasks.spawn("purge", purge);
 }
 
@@ -333,7 +357,8 @@ fn spawn_membership(node: &Inner, mode: Mode) {
         let guard = guard.clone();
         tasks.spawn_finite("resync", async move { guard.run().await });
     }
-    if !config.is_learner() && !matches!(mode, Mode::MasterSlave(Some(_))) {
+    // A bootstrap starts an election, so a witness leaves it to the data nodes.
+    if !config.is_learner() && !config.is_witness && !matches!(mode, Mode::MasterSlave(Some(_))) {
         let commit = node.connectivity.leader_contact.leader_commit.subscribe();
         let task = bootstrap::bootstrap_group(raft.clone(), config.clone(), guard.clone(), commit);
         tasks.spawn_finite("bootstrap", task);
@@ -342,13 +367,37 @@ fn spawn_membership(node: &Inner, mode: Mode) {
     if !config.is_learner() && config.peers.len() > 1 {
         let compare = bootstrap::compare_config(node.links.clone(), config.clone());
         tasks.spawn_finite("comparison of configurations", compare);
-        let campaign = campaign(raft.clone(), guard.clone(), config.timers.election_max);
-        tasks.spawn_finite("first campaign", campaign);
         let connect = bootstrap::connect_learners(raft.clone(), node.links.clone());
         tasks.spawn_finite("links to learners", connect);
-        let transfer = node.transfers.clone().avoid_full_disk();
-        tasks.spawn("transfer from a full disk", transfer);
+        if !config.is_witness {
+            spawn_data_voter(node);
+        }
     }
+}
+
+fn spawn_data_voter(node: &Inner) {
+    let Inner { tasks, raft, .. } = node;
+    let lease = node.config.timers.election_max;
+    let campaign = campaign(raft.clone(), node.lost_data.clone(), lease);
+    tasks.spawn_finite("first campaign", campaign);
+    let transfer = node.transfers.clone().avoid_full_disk();
+    tasks.spawn("transfer from a full disk", transfer);
+    let (links, view) = (node.links.clone(), node.view.clone());
+    let record = roles::record(raft.clone(), links, view, node.changing_voters.clone());
+    tasks.spawn("roles of the members", record);
+}
+
+fn spawn_witness(node: &Inner, boundaries: Boundaries) {
+    let Inner { tasks, log, .. } = node;
+    let (config, raft, links) = (node.config.clone(), node.raft.clone(), node.links.clone());
+    let release = tail::release(config, raft, log.clone(), links, boundaries);
+    tasks.spawn("release of the tail", release);
+    let elections = WitnessElections {
+        connectivity: node.connectivity.clone(),
+        transfers: node.transfers.clone(),
+        log: log.clone(),
+    };
+    tasks.spawn("elections of the witness", elections.run());
 }
 
 fn spawn_monitors(node: &Inner, fatal: Fatal) {
@@ -389,6 +438,9 @@ fn check(config: &RaftConfig) -> Result<(), StartError> {
             "dLegerSelfId names node {}, which is not among dLegerPeers",
             NodeName(config.node)
         ));
+    }
+    if config.is_witness && (!config.campaigns() || config.peers.len() <= DATA_VOTERS_MIN) {
+        return wrong("a witness must be a voter in a group with two data nodes".into());
     }
     let warning = sabotage::warning().map_err(|error| StartError::Config(error.to_string()))?;
     if let Some(warning) = warning {
@@ -519,6 +571,7 @@ async fn open_log(config: &RaftConfig, env: &Env) -> Result<Log, StartError> {
         dir: config.dir.clone(),
         group: config.group.clone(),
         node: config.node,
+        is_witness: config.is_witness,
         segment_bytes: config.segment_bytes,
         cache_bytes: config.cache_bytes,
         direct_io: config.direct_io,
@@ -541,7 +594,7 @@ async fn blocking<T: Send + 'static>(
 }
 
 /// Returns the identity with which the node `config` connects to its peers.
-fn identity(config: &RaftConfig) -> Identity {
+pub(crate) fn identity(config: &RaftConfig) -> Identity {
     Identity {
         group: config.group.as_str().into(),
         history: Default::default(),

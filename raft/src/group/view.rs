@@ -24,6 +24,7 @@ pub(crate) struct RoleState {
     pub leader: Option<NodeId>,
     pub voters: Vec<NodeId>,
     pub members: Vec<NodeId>,
+    pub witnesses: Vec<NodeId>,
 }
 
 /// Returns this node's role and the current leader.
@@ -50,13 +51,26 @@ impl RoleState {
     pub(crate) fn of(metrics: &RaftMetrics<TypeConfig>) -> RoleState {
         let (role, leader) = role_and_leader(metrics);
         let membership = metrics.membership_config.membership();
+        let witnesses = membership.nodes().filter(|(_, peer)| peer.is_witness);
         RoleState {
             role,
             term: metrics.current_term,
             leader,
             voters: membership.voter_ids().collect(),
             members: membership.nodes().map(|(node, _)| *node).collect(),
+            witnesses: witnesses.map(|(node, _)| *node).collect(),
         }
+    }
+
+    /// Returns the state without its leader if that leader is a witness. `is_witness` is the role
+    /// of this node.
+    fn without_leading_witness(mut self, is_witness: bool) -> RoleState {
+        match self.role {
+            Role::Leader if is_witness => (self.role, self.leader) = (Role::Follower, None),
+            Role::Leader => {}
+            _ => self.leader = self.leader.filter(|node| !self.witnesses.contains(node)),
+        }
+        self
     }
 
     /// Returns the state after the node has stored a vote of `term`.
@@ -129,6 +143,7 @@ fn next_view(node: NodeId, last: &View, role_state: &RoleState, ready: bool) -> 
         replayed: last.replayed || ready,
         voters: role_state.voters.clone(),
         members: role_state.members.clone(),
+        witnesses: role_state.witnesses.clone(),
     }
 }
 
@@ -146,15 +161,50 @@ pub(crate) fn unknown(node: NodeId) -> View {
         replayed: false,
         voters: Vec::new(),
         members: Vec::new(),
+        witnesses: Vec::new(),
     }
 }
 
-/// Keeps `view` up to date until the Raft core stops.
+/// The publisher of a node's views.
+pub(crate) struct Views {
+    /// The view of the Raft core.
+    pub core: watch::Sender<View>,
+    /// The view of the application, for which a group that a witness leads has no leader.
+    pub public: watch::Sender<View>,
+    is_witness: bool,
+}
+
+impl Views {
+    pub fn new(node: NodeId, is_witness: bool) -> Views {
+        Views {
+            core: watch::Sender::new(unknown(node)),
+            public: watch::Sender::new(unknown(node)),
+            is_witness,
+        }
+    }
+
+    fn publish(&self, role_state: &RoleState, ready: bool) {
+        let last = self.core.borrow().clone();
+        let next = next_view(last.node, &last, role_state, ready);
+        if next == last {
+            return;
+        }
+        log_change(&last, &next);
+        self.core.send_replace(next);
+        let shown = role_state.clone().without_leading_witness(self.is_witness);
+        self.public.send_if_modified(|view| {
+            let next = next_view(view.node, view, &shown, ready && shown.leader.is_some());
+            std::mem::replace(view, next) != *view
+        });
+    }
+}
+
+/// Keeps `views` up to date until the Raft core stops.
 pub(crate) async fn follow(
     raft: RaftNode,
     mut applied: watch::Receiver<AppliedAt>,
     mut leader_commit: watch::Receiver<Option<LeaderCommitIndex>>,
-    view: watch::Sender<View>,
+    views: Views,
 ) {
     use openraft::async_runtime::watch::WatchReceiver;
     let mut all = raft.metrics();
@@ -171,7 +221,7 @@ pub(crate) async fn follow(
         };
         let at = applied.borrow_and_update().id;
         let first_commit = *leader_commit.borrow_and_update();
-        publish(&view, &role_state, ready(&role_state, at, first_commit));
+        views.publish(&role_state, ready(&role_state, at, first_commit));
         let done = ready(&role_state, at, first_commit);
         // `all` changes on every iteration of the core, so wait for it only while it lags behind
         // `server`, which openraft publishes first.
@@ -185,20 +235,10 @@ pub(crate) async fn follow(
             let mut role_state = role_state;
             role_state.role = Role::Stopped;
             role_state.leader = None;
-            publish(&view, &role_state, false);
+            views.publish(&role_state, false);
             return;
         }
     }
-}
-
-fn publish(view: &watch::Sender<View>, role_state: &RoleState, ready: bool) {
-    let last = view.borrow().clone();
-    let next = next_view(last.node, &last, role_state, ready);
-    if next == last {
-        return;
-    }
-    log_change(&last, &next);
-    view.send_replace(next);
 }
 
 /// Logs a line whenever this node's role, the term or the leader changes, once the node knows its
@@ -262,6 +302,7 @@ mod tests {
             leader,
             voters: vec![1, 2, 3],
             members: vec![1, 2, 3],
+            witnesses: Vec::new(),
         }
     }
 

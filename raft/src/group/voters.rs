@@ -9,10 +9,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use openraft::ChangeMembers;
+use tokio::time::timeout;
 
+use super::membership::roles;
 use super::{Group, TRANSFER_LAG_MAX};
 use crate::peer::ConfigChecksum;
-use crate::types::{NodeId, NodeName, Peer};
+use crate::types::{DATA_VOTERS_MIN, NodeId, NodeName, Peer};
 
 const VOTERS_MIN: usize = 3;
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(300);
@@ -36,8 +38,10 @@ struct Situation {
     members: BTreeSet<NodeId>,
     is_joint: bool,
     /// Nodes that respond, are configured with the same node ids as the leader, and have nearly
-    /// caught up.
+    /// caught up. In a group with a witness, they have every entry that was committed when the
+    /// leader asked them.
     fit: BTreeSet<NodeId>,
+    witnesses: BTreeSet<NodeId>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -51,6 +55,7 @@ enum Step {
     RemoveLearner,
     WaitFor(NodeId),
     TooFew,
+    TooFewCopies,
 }
 
 /// Returns the next step towards making `node` a voter if `votes` is set, or removing it from the
@@ -59,11 +64,18 @@ fn next_step(now: &Situation, node: NodeId, votes: bool) -> Step {
     let (is_member, is_voter) = (now.members.contains(&node), now.voters.contains(&node));
     let after = &now.voters ^ &BTreeSet::from([node]);
     let unfit = Vec::from_iter(&after - &now.fit);
+    let data = &after - &now.witnesses;
+    let lagging = Vec::from_iter(&data - &now.fit);
+    let removes_copy = !votes && !now.witnesses.contains(&node);
     match (votes, is_member, is_voter) {
         _ if now.is_joint => Step::LeaveJoint,
         (true, _, true) | (false, false, _) => Step::Done,
         (false, true, false) => Step::RemoveLearner,
         _ if after.len() < VOTERS_MIN => Step::TooFew,
+        _ if removes_copy && data.len() < DATA_VOTERS_MIN => Step::TooFewCopies,
+        _ if removes_copy && data.len() - lagging.len() < DATA_VOTERS_MIN => {
+            Step::WaitFor(lagging[0])
+        }
         (true, false, _) => Step::AddLearner,
         (true, ..) if unfit.contains(&node) => Step::WaitFor(node),
         _ if 2 * unfit.len() >= after.len() => Step::WaitFor(unfit[0]),
@@ -86,7 +98,7 @@ impl Group {
     ///
     /// Returns [`VoterError::NotYet`] after each intermediate step, so the caller must repeat the
     /// call. Returns [`VoterError::Refused`] if a new voter is not in `dLegerPeers`, or if the
-    /// group would have fewer than three voters.
+    /// group would have fewer than three voters or two data voters.
     pub async fn set_voter(&self, node: NodeId, votes: bool) -> Result<Vec<NodeId>, VoterError> {
         let name = NodeName(node);
         if votes && !self.inner.config.peers.contains_key(&node) {
@@ -98,10 +110,14 @@ impl Group {
         let _alone = self.inner.changing_voters.lock().await;
         let now = self.situation().await?;
         let one = BTreeSet::from([node]);
+        let peer = Peer {
+            is_witness: now.witnesses.contains(&node),
+            ..Peer::default()
+        };
         let change = match next_step(&now, node, votes) {
             Step::Done => return Ok(Vec::from_iter(now.voters)),
             Step::LeaveJoint => ChangeMembers::AddVoterIds(BTreeSet::new()),
-            Step::AddLearner => ChangeMembers::AddNodes(BTreeMap::from([(node, Peer::default())])),
+            Step::AddLearner => ChangeMembers::AddNodes(BTreeMap::from([(node, peer)])),
             Step::Promote => ChangeMembers::AddVoterIds(one),
             Step::RemoveVoter => ChangeMembers::RemoveVoters(one),
             Step::RemoveLearner => ChangeMembers::RemoveNodes(one),
@@ -114,6 +130,12 @@ impl Group {
                     "waiting for {}: it must be running with the leader's dLegerPeers and have \
                      caught up",
                     NodeName(other)
+                )));
+            }
+            Step::TooFewCopies => {
+                return Err(VoterError::Refused(format!(
+                    "the group would have fewer than {DATA_VOTERS_MIN} data voters, and a witness \
+                     keeps no old messages: add a data node before you remove one"
                 )));
             }
             Step::TooFew => {
@@ -133,8 +155,16 @@ impl Group {
         let inner = &self.inner;
         let ours = ConfigChecksum::of(&inner.config.peers, &inner.config.must_match);
         let links = inner.links.all();
+        // A witness may have deleted the entries that a slightly lagging data node lacks.
+        let view = inner.view.borrow().clone();
+        let is_witness = |node: &NodeId| roles::is_witness(*node, &view, &inner.links);
+        let has_witness = view.members.iter().any(is_witness);
+        let required = inner.log.committed().filter(|_| has_witness);
         let fit = join_all(links.iter().map(|(node, link)| async move {
             let status = link.peer_status(RESPONSE_TIMEOUT).await?;
+            if let Some(entry) = required {
+                timeout(RESPONSE_TIMEOUT, link.has(entry)).await.ok()?;
+            }
             let has_log = !status.needs_resync && self.lag(*node) <= TRANSFER_LAG_MAX;
             (has_log && status.config.same_nodes(ours)).then_some(*node)
         }))
@@ -155,6 +185,7 @@ impl Group {
             leader: self.node(),
             voters: members.voter_ids().collect(),
             members: members.nodes().map(|(node, _)| *node).collect(),
+            witnesses: links.keys().copied().filter(is_witness).collect(),
             is_joint: members.get_joint_config().len() > 1,
             fit: fit.into_iter().flatten().chain([self.node()]).collect(),
         })
@@ -173,6 +204,7 @@ mod tests {
                 .map(|digit| u64::from(digit - b'0'))
                 .collect()
         };
+        // The nodes 8 and 9 are witnesses.
         for (voters, members, fit, node, votes, step) in [
             ("123", "123", "123", 4, true, Step::AddLearner),
             ("123", "1234", "123", 4, true, Step::WaitFor(4)),
@@ -186,6 +218,11 @@ mod tests {
             ("123", "123", "123", 3, false, Step::TooFew),
             ("123", "1234", "123", 4, false, Step::RemoveLearner),
             ("123", "123", "123", 4, false, Step::Done),
+            ("1239", "1239", "129", 3, false, Step::RemoveVoter),
+            ("1239", "1239", "139", 3, false, Step::WaitFor(2)),
+            ("129", "1289", "128", 8, true, Step::Promote),
+            ("1289", "1289", "128", 9, false, Step::RemoveVoter),
+            ("1289", "1289", "1289", 2, false, Step::TooFewCopies),
         ] {
             let mut now = Situation {
                 leader: 1,
@@ -193,6 +230,7 @@ mod tests {
                 members: nodes(members),
                 is_joint: false,
                 fit: nodes(fit),
+                witnesses: nodes("89"),
             };
             assert_eq!(next_step(&now, node, votes), step, "{voters} {fit}");
             now.is_joint = true;

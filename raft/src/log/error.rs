@@ -39,6 +39,18 @@ pub enum OpenError {
         /// This node's identity.
         expected: String,
     },
+    /// The directory of a witness is opened by a data node, or the reverse.
+    #[error(
+        "{path} was created with witness={is_witness}, and a data directory never changes its \
+         role. Restore that setting, or start with an empty directory \
+         (docs/runbooks.md#replace-a-voter-by-a-witness)"
+    )]
+    Role {
+        /// The data directory.
+        path: PathBuf,
+        /// The role recorded in the directory.
+        is_witness: bool,
+    },
     /// The directory has a log or a vote, but its identity file is missing.
     #[error("{0} is missing, so the owner of the log and the vote is unknown")]
     IdentityLost(PathBuf),

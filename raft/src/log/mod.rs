@@ -122,6 +122,18 @@ impl Log {
         self.shared.state.lock().durable
     }
 
+    /// Returns the index of the last entry that is both committed and durable on this node.
+    pub fn stored(&self) -> Option<u64> {
+        let state = self.shared.state.lock();
+        let committed = state.committed.max(state.purged.map(|purged| purged.id));
+        Some(committed?.index.min(state.durable?.index))
+    }
+
+    /// Returns whether this is the log of a witness, whose snapshot has no state.
+    pub fn is_witness(&self) -> bool {
+        self.shared.options.is_witness
+    }
+
     /// Returns the last purged entry.
     pub fn purged(&self) -> Option<EntryId> {
         self.shared.state.lock().purged.map(|purged| purged.id)
@@ -158,7 +170,11 @@ impl Log {
         let (shared, group) = (self.shared.clone(), name.to_string());
         self.blocking(move || {
             let (path, node) = (shared.options.dir.join(NODE_ID), shared.options.node);
-            let new = Identity { group, node };
+            let new = Identity {
+                group,
+                node,
+                is_witness: shared.options.is_witness,
+            };
             identity::write(shared.files.as_ref(), &path, &new).map_err(io::Error::other)?;
             *shared.identity.lock() = new;
             Ok(())

@@ -51,6 +51,7 @@ impl Log {
             identity: Mutex::new(Identity {
                 group: options.group.clone(),
                 node: options.node,
+                is_witness: options.is_witness,
             }),
             is_founder: AtomicBool::new(is_founder),
             options,
@@ -187,6 +188,7 @@ fn claim(files: &dyn Files, options: &Options) -> Result<(VoteFile, Option<Vote>
     let own = Identity {
         group: options.group.clone(),
         node: options.node,
+        is_witness: options.is_witness,
     };
     let foreign = |found: String| OpenError::Foreign {
         path: options.dir.clone(),
@@ -197,6 +199,12 @@ fn claim(files: &dyn Files, options: &Options) -> Result<(VoteFile, Option<Vote>
         // A node must never use the vote and the log of another node.
         Some(found) if found == own || sabotage::on(Sabotage::ForeignDirectory) => {
             return VoteFile::open(files, &vote_path);
+        }
+        Some(found) if found.group == own.group && found.node == own.node => {
+            return Err(OpenError::Role {
+                path: options.dir.clone(),
+                is_witness: found.is_witness,
+            });
         }
         Some(found) => return Err(foreign(found.to_string())),
         None => {}

@@ -34,6 +34,7 @@ pub(crate) struct Options {
     pub dir: PathBuf,
     pub group: String,
     pub node: NodeId,
+    pub is_witness: bool,
     /// Capacity of a new segment in bytes, at most 2 GiB.
     pub segment_bytes: u64,
     /// Bytes of recent entries kept in memory.

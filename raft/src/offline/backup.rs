@@ -63,10 +63,10 @@ pub fn backup(
     check: CheckPayload<'_>,
     progress: OnProgress<'_>,
 ) -> Result<Contents, OfflineError> {
-    if let Err(error @ (OfflineError::NoLog(_) | OfflineError::Incomplete(_))) =
-        contents::owner(files, from)
-    {
-        return Err(error);
+    match contents::owner(files, from) {
+        Err(error @ (OfflineError::NoLog(_) | OfflineError::Incomplete(_))) => return Err(error),
+        Ok(owner) if owner.is_witness => return Err(OfflineError::Witness(from.into())),
+        _ => {}
     }
     if to.starts_with(from) {
         return Err(OfflineError::InsideSource(to.into()));

@@ -1,17 +1,19 @@
 //! Verification, locking and marking of the directories that backup and recovery work on.
 
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::Path;
 
 use super::error::{OfflineError, at};
 use super::progress::{Extent, OnProgress};
 use crate::env::{DirLock, Files};
+use crate::history;
 use crate::log::Identity;
 use crate::log::format::codec::decode_members;
 use crate::log::format::names::{DAMAGED, LOCK, LOG, NODE_ID, RESYNC_MARKER, UNRECOVERED};
-use crate::log::format::{identity, resync_marker, segment, snapshot};
-use crate::log::inspect::{Inspected, inspect};
-use crate::types::{BoxError, EntryId, Members};
+use crate::log::format::{header, identity, resync_marker, segment, snapshot};
+use crate::log::inspect::{Inspected, SegmentReport, inspect};
+use crate::types::{BoxError, EntryId, Members, is_remote};
 
 const UNRECOVERED_TEXT: &str =
     "This is a backup or an unfinished recovery. A node can use it after `quorumlog recover`.\n";
@@ -33,6 +35,49 @@ pub struct Contents {
     pub was_resyncing: bool,
     /// The newest membership in the log.
     pub members: Members,
+    /// The last entry that a recovery keeps. On a remote replica, that is the last entry which is
+    /// known to be committed.
+    pub(super) kept: Option<EntryId>,
+    pub(super) purged: Option<EntryId>,
+    pub(super) segments: Vec<SegmentReport>,
+    /// The index of the last entry of each term, from `purged` on.
+    term_ends: BTreeMap<u64, u64>,
+}
+
+impl Contents {
+    /// Returns whether the log has or has purged the entry `id` of a more recent log.
+    pub(super) fn holds(&self, id: EntryId) -> bool {
+        self.purged.is_some_and(|purged| id.index < purged.index)
+            || self.term_ends.get(&id.term) >= Some(&id.index)
+    }
+}
+
+/// Returns the entries that the files in `dir` record as committed. The log may lack them.
+fn recorded_commits(files: &dyn Files, dir: &Path) -> Vec<EntryId> {
+    let (log, saved) = (dir.join(LOG), history::file::read(files, dir));
+    let in_header = |first| {
+        let file = files.open_read_only(&log.join(segment::file_name(first)));
+        let block = header::read_block(file.ok()?.as_ref()).ok()?;
+        header::read_mark(&block)?.1.committed
+    };
+    let in_history = saved.committed.and_then(|index| {
+        let term = saved.terms.at(index)?.term;
+        Some(EntryId { term, index })
+    });
+    let firsts = segment::list(files, &log).unwrap_or_default().into_iter();
+    firsts.filter_map(in_header).chain(in_history).collect()
+}
+
+/// Returns the last entry of a log that `commits` prove to be committed.
+///
+/// A commit proves the earlier entries of its own term, and thereby their predecessors. Its index
+/// alone proves nothing, because a crash can have prevented the truncation of older entries.
+pub(super) fn last_proven(term_ends: &BTreeMap<u64, u64>, commits: &[EntryId]) -> Option<EntryId> {
+    let proven = |&EntryId { term, index }: &EntryId| {
+        let index = index.min(*term_ends.get(&term)?);
+        Some(EntryId { term, index })
+    };
+    commits.iter().filter_map(proven).max()
 }
 
 pub(super) fn has(files: &dyn Files, dir: &Path, name: &str) -> Result<bool, OfflineError> {
@@ -86,8 +131,12 @@ pub(super) fn verify(
     progress: OnProgress<'_>,
 ) -> Result<Contents, OfflineError> {
     let (mut members, mut invalid) = (snapshot::members(files, dir), None);
+    let commits = is_remote(identity.node).then(|| recorded_commits(files, dir));
+    let newest_commit = commits.iter().flatten().max().copied();
+    let mut term_ends = BTreeMap::new();
     let mut visit = |entry: &Inspected<'_>| match entry.kind {
         "membership" => members = decode_members(&entry.payload),
+        _ if newest_commit.is_some_and(|commit| entry.id > commit) => {}
         "normal" if invalid.is_none() && !entry.payload.is_empty() => {
             let error = check(&entry.payload).err();
             invalid = error.map(|what| format!("entry {}: {what}", entry.id));
@@ -97,6 +146,7 @@ pub(super) fn verify(
     let extent = Extent::of(files, dir);
     let report = inspect(dir, files, &mut |entry| {
         visit(entry);
+        term_ends.insert(entry.id.term, entry.id.index);
         progress(extent.verified(entry));
     })?;
     let mut findings = report.findings.iter();
@@ -108,12 +158,21 @@ pub(super) fn verify(
     }
     let segments = report.segments.iter();
     let last = segments.clone().filter_map(|segment| segment.last).max();
-    let last = last.max(report.purged.map(|purged| purged.id));
+    let purged = report.purged.map(|purged| purged.id);
+    let last = last.max(purged);
+    if let Some(purged) = purged {
+        let end = term_ends.entry(purged.term).or_default();
+        *end = purged.index.max(*end);
+    }
     Ok(Contents {
         identity,
         last: last.ok_or_else(|| OfflineError::NoLog(dir.into()))?,
         bytes: segments.map(|segment| segment.end - segment.first).sum(),
         was_resyncing: has(files, dir, RESYNC_MARKER)?,
         members: members.unwrap_or_default(),
+        kept: commits.map_or(last, |all| last_proven(&term_ends, &all).max(purged)),
+        purged,
+        segments: report.segments,
+        term_ends,
     })
 }

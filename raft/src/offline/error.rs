@@ -114,6 +114,33 @@ pub enum OfflineError {
         /// Last entry of the log that was to be recovered.
         ours: EntryId,
     },
+    /// The directory or the configuration is that of a witness.
+    #[error(
+        "{0} belongs to a witness, which has only the tail of the log. Use a data node. \
+         `quorumlog recover --witness-dir` adds the tail to its log"
+    )]
+    Witness(PathBuf),
+    /// The source of a tail is not the directory of a witness.
+    #[error("{0} does not belong to a witness. Omit it, and recover the most recent data node")]
+    NotAWitness(PathBuf),
+    /// The witness at this address or directory has deleted entries that the log lacks.
+    #[error(
+        "the witness at {0} has more recent entries, but this log lacks the entries before them. \
+         Stop the witness. To keep its entries, salvage both directories \
+         (docs/runbooks.md#salvage-a-damaged-log). To lose them, recover without --witness-dir"
+    )]
+    TailGap(String),
+    /// The entries of a witness cannot be read.
+    #[error(
+        "cannot read the tail of the witness at {witness}: {source}. Stop the witness, and pass a \
+         copy of its data directory with --witness-dir"
+    )]
+    TailUnreadable {
+        /// The peer address or the directory of the witness.
+        witness: String,
+        /// The cause.
+        source: io::Error,
+    },
     /// A node of a later generation is running.
     #[error(
         "the group was already recovered as {0}, and one of its nodes is running. To join it, \

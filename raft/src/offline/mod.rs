@@ -12,6 +12,7 @@ mod new_log;
 mod progress;
 mod recovery;
 mod salvage;
+mod tail;
 #[cfg(test)]
 mod tests;
 
@@ -20,5 +21,5 @@ pub use self::contents::{CheckPayload, Contents};
 pub use self::error::OfflineError;
 pub use self::new_log::NewLog;
 pub use self::progress::{Extent, OnProgress, Progress};
-pub use self::recovery::Recovery;
+pub use self::recovery::{Recovery, Sources, TailChanges};
 pub use self::salvage::{DamagedLog, IntactEntry, read_intact};

@@ -85,6 +85,7 @@ impl NewLog {
             dir: dir.clone(),
             group: config.group.clone(),
             node: config.node,
+            is_witness: false,
             segment_bytes: config.segment_bytes,
             cache_bytes: 0,
             direct_io: false,
@@ -201,6 +202,7 @@ impl NewLog {
         let identity = Identity {
             group: self.config.group.clone(),
             node: self.config.node,
+            is_witness: false,
         };
         identity::write(files, &dir.join(NODE_ID), &identity)?;
         resync_marker::remove(files, &dir.join(UNRECOVERED)).map_err(at(dir))

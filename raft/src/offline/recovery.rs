@@ -1,11 +1,15 @@
 //! Recovery of a group from one data directory or from a backup.
 //!
 //! [`Recovery::plan`] verifies the log and changes nothing. [`Recovery::execute`] then makes the
-//! log the start of a new generation, with the configured nodes as its voters. Every entry of the
-//! log is kept, whether or not the old group committed it. `group::membership::generation`
-//! describes how the other nodes join.
+//! log the start of a new generation, with the configured nodes as its voters.
+//! `group::membership::generation` describes how the other nodes join.
+//!
+//! A voter keeps every entry, because its copy may have completed a majority. A remote replica
+//! keeps only the entries that it knows to be committed: a later leader at the main site may have
+//! replaced the others, and given their queue offsets to other messages. A more recent tail of a
+//! witness replaces the end of either log.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -17,6 +21,7 @@ use super::contents::{self, CheckPayload, Contents, has};
 use super::damaged;
 use super::error::{OfflineError, at};
 use super::progress::OnProgress;
+use super::tail::Tail;
 use crate::env::{DirLock, Env, Files};
 use crate::group::RaftConfig;
 use crate::log::format::codec::{Kind, encode_members};
@@ -24,9 +29,8 @@ use crate::log::format::generation::{base_name, next_name, supersedes};
 use crate::log::format::names::{FOUNDER, LOCK, NODE_ID, UNRECOVERED, VOTE};
 use crate::log::format::vote::VoteFile;
 use crate::log::format::{identity, resync_marker};
-use crate::log::{FlushMode, Identity, Log, NewEntry, Note, OpenError, Options, Vote};
-use crate::peer::NoAnswer;
-use crate::peer::roll_call;
+use crate::log::{FlushMode, Identity, Log, LogReader, NewEntry, Note, OpenError, Options, Vote};
+use crate::peer::{NoAnswer, RollCallAnswer, roll_call};
 use crate::sabotage::{self, Sabotage};
 use crate::types::{EntryId, Members, Peer};
 
@@ -35,33 +39,66 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) const FOUNDER_TEXT: &str =
     "This node was recovered. Empty nodes resync from it until a majority has its log.\n";
 
+/// The directories that a recovery reads, apart from the node's own.
+#[derive(Clone, Copy, Debug)]
+pub struct Sources<'a> {
+    /// A backup to restore into the node's empty directory.
+    pub backup: Option<&'a Path>,
+    /// The data directory of a stopped witness.
+    pub witness: Option<&'a Path>,
+}
+
+impl<'a> Sources<'a> {
+    /// Returns the sources of a recovery without the directory of a witness.
+    pub fn backup(backup: Option<&'a Path>) -> Sources<'a> {
+        let witness = None;
+        Sources { backup, witness }
+    }
+}
+
+/// The changes that a recovery makes to the end of a log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TailChanges {
+    /// The number of entries that move to `cut/`, because they are not known to be committed.
+    pub removed: u64,
+    /// The number of entries that a witness supplies.
+    pub added: u64,
+}
+
 /// A recovery that has been checked but not executed.
 pub struct Recovery {
     config: RaftConfig,
     env: Env,
     source: Option<PathBuf>,
     contents: Contents,
+    tail: Option<Tail>,
+    changes: TailChanges,
     /// The lock of the data directory, if it has a lock file. No node runs without that file.
     lock: Option<Box<dyn DirLock>>,
 }
 
 impl Recovery {
-    /// Checks that the node `config` can be recovered from its data directory, or from the backup
-    /// `source`. Blocks on disk I/O, because it verifies the whole log.
+    /// Checks that the node `config` can be recovered from its data directory, or from a backup.
+    /// Blocks on disk I/O, because it verifies the whole log.
     ///
     /// # Errors
     ///
     /// Fails if the node or another node with data is running, if the log is missing, damaged or of
-    /// another group, or if a backup would replace other data.
+    /// another group, or if a backup would replace other data. A witness may run if it has no
+    /// leader. Its tail must connect to the log.
     pub async fn plan(
         mut config: RaftConfig,
         env: &Env,
-        source: Option<&Path>,
+        sources: Sources<'_>,
         check: CheckPayload<'_>,
         progress: OnProgress<'_>,
     ) -> Result<Recovery, OfflineError> {
+        let source = sources.backup;
         let (files, dir) = (&*env.files, source.unwrap_or(&config.dir).to_path_buf());
         let owner = contents::owner(files, &dir)?;
+        if owner.is_witness {
+            return Err(OfflineError::Witness(dir));
+        }
         let is_copy = has(files, &dir, UNRECOVERED)?;
         if source.is_some() && !is_copy {
             return Err(OfflineError::NotABackup(dir));
@@ -80,15 +117,30 @@ impl Recovery {
         }
         config.group.clone_from(&owner.group);
         // The new generation needs no vote of the old one.
-        let contents = contents::verify(files, &dir, owner, VOTE, check, progress)?;
+        let mut contents = contents::verify(files, &dir, owner, VOTE, check, progress)?;
         // Only the log names a master's slaves. A backup may be restored next to its running group.
         let members = (config.peers.len() == 1 && !is_copy).then_some(&contents.members);
-        check_peers(&config, env, members, contents.last).await?;
+        let running = idle_witnesses(&config, env, members, contents.last).await?;
+        let end = contents.last.index;
+        contents.last = contents
+            .kept
+            .ok_or_else(|| OfflineError::NoLog(dir.clone()))?;
+        let tail = best_tail(&config, env, sources, &running, &contents).await?;
+        let mut common = contents.last;
+        if let Some(tail) = &tail {
+            common = tail.verify(&contents, check).await?;
+            contents.last = tail.last;
+        }
         Ok(Recovery {
             config,
             env: env.clone(),
             source: source.map(Path::to_path_buf),
+            changes: TailChanges {
+                removed: end - common.index,
+                added: contents.last.index - common.index,
+            },
             contents,
+            tail,
             lock,
         })
     }
@@ -98,10 +150,15 @@ impl Recovery {
         &self.contents
     }
 
+    /// Returns the changes to the end of the log. [`Contents::last`] already reflects them.
+    pub fn changes(&self) -> TailChanges {
+        self.changes
+    }
+
     /// Executes the recovery, and returns the group name of the new generation. Blocks on disk I/O.
     ///
-    /// `payload` becomes the entry after the new membership. `prepare` is called before the node
-    /// may start, so that the caller can update its own files in the data directory.
+    /// `payload` becomes the entry after the new membership. `prepare` is called with the kept log
+    /// before the node may start, so that the caller can update its files in the data directory.
     ///
     /// # Errors
     ///
@@ -109,13 +166,14 @@ impl Recovery {
     /// or a crash, the directory is unchanged or no node can start with it, and the recovery can be
     /// repeated.
     pub async fn execute(
-        self,
+        mut self,
         payload: Bytes,
-        prepare: impl FnOnce() -> std::io::Result<()>,
+        prepare: impl FnOnce(&LogReader) -> std::io::Result<()>,
         progress: OnProgress<'_>,
     ) -> Result<String, OfflineError> {
         let (config, files, dir) = (&self.config, &*self.env.files, &self.config.dir);
-        let lock = self.lock.map_or_else(|| contents::lock(files, dir), Ok)?;
+        let lock = self.lock.take();
+        let lock = lock.map_or_else(|| contents::lock(files, dir), Ok)?;
         match &self.source {
             Some(source) => {
                 // A node may have used the directory since the plan.
@@ -125,36 +183,81 @@ impl Recovery {
             None => contents::mark_unrecovered(files, dir)?,
         }
         damaged::set_backup_stamp(files, dir, false)?;
-        let identity = Identity {
-            group: next_name(&config.group, self.env.clock.wall_ms()),
-            node: config.node,
-        };
-        identity::write(files, &dir.join(NODE_ID), &identity)?;
         if let Err(OpenError::Vote { path, .. }) = VoteFile::open(files, &dir.join(VOTE)) {
             VoteFile::create(files, &path)?;
         }
+        // The log takes the lock itself. The marker keeps a node from starting in between.
+        drop(lock);
+        // Only the old identity makes a repeated recovery find these changes again.
+        if self.changes != TailChanges::default() {
+            let log = self.open(&self.contents.identity)?;
+            let changed = self.change_tail(&log).await;
+            changed.and(log.close().await).map_err(at(dir))?;
+        }
+        let identity = Identity {
+            group: next_name(&config.group, self.env.clock.wall_ms()),
+            node: config.node,
+            is_witness: false,
+        };
+        identity::write(files, &dir.join(NODE_ID), &identity)?;
         if config.peers.len() > 1 {
             resync_marker::write(files, &dir.join(FOUNDER), FOUNDER_TEXT)?;
         }
-        prepare().map_err(at(dir))?;
+        let log = self.open(&identity)?;
+        let begun = begin_generation(&log, config, payload, prepare).await;
+        begun.and(log.close().await).map_err(at(dir))?;
+        resync_marker::remove(files, &dir.join(UNRECOVERED)).map_err(at(dir))?;
+        Ok(identity.group)
+    }
+
+    fn open(&self, identity: &Identity) -> Result<Log, OpenError> {
+        let (config, dir) = (&self.config, &self.config.dir);
         let options = Options {
             dir: dir.clone(),
             group: identity.group.clone(),
-            node: config.node,
+            node: identity.node,
+            is_witness: false,
             segment_bytes: config.segment_bytes,
             cache_bytes: 0,
             direct_io: false,
             reserve: 0,
             flush: FlushMode::Sync,
         };
-        // The log takes the lock itself. The marker keeps a node from starting in between.
-        drop(lock);
-        let log = Log::open(options, &self.env)?;
-        let begun = begin_generation(&log, config, payload).await;
-        begun.and(log.close().await).map_err(at(dir))?;
-        resync_marker::remove(files, &dir.join(UNRECOVERED)).map_err(at(dir))?;
-        Ok(identity.group)
+        Log::open(options, &self.env)
     }
+
+    /// Saves and removes the entries that are not kept, and appends those of the witness.
+    async fn change_tail(&self, log: &Log) -> std::io::Result<()> {
+        let keep = Some(self.contents.last.index - self.changes.added);
+        if let Some(copy) = log.copy_tail(keep).await? {
+            for parent in copy.ancestors().skip(1).take(2) {
+                self.env.files.sync_dir(parent)?;
+            }
+        }
+        log.truncate_after(keep).await?;
+        match &self.tail {
+            Some(tail) => tail.append_to(log).await,
+            None => Ok(()),
+        }
+    }
+}
+
+/// Returns the most recent tail of a witness, if it is more recent than the log `own`.
+async fn best_tail(
+    config: &RaftConfig,
+    env: &Env,
+    sources: Sources<'_>,
+    running: &BTreeMap<String, RollCallAnswer>,
+    own: &Contents,
+) -> Result<Option<Tail>, OfflineError> {
+    let (own_dir, mut tails) = (sources.backup.unwrap_or(&config.dir), Vec::<Tail>::new());
+    if let Some(dir) = sources.witness {
+        tails.extend(Tail::open(env, dir, own, own_dir)?);
+    }
+    for (address, answer) in running {
+        tails.extend(Tail::connect(config, env, address, answer, own, own_dir).await?);
+    }
+    Ok(tails.into_iter().max_by_key(|tail| tail.last))
 }
 
 /// Fails if a backup would replace data in `dir`.
@@ -173,6 +276,25 @@ pub(super) async fn check_peers(
     members: Option<&Members>,
     ours: EntryId,
 ) -> Result<(), OfflineError> {
+    let witness = idle_witnesses(config, env, members, ours)
+        .await?
+        .pop_first();
+    witness.map_or(Ok(()), |(address, answer)| {
+        Err(OfflineError::PeerHasData {
+            address,
+            theirs: answer.last,
+            ours,
+        })
+    })
+}
+
+/// Like [`check_peers`], but accepts the witnesses without a leader, and returns them by address.
+async fn idle_witnesses(
+    config: &RaftConfig,
+    env: &Env,
+    members: Option<&Members>,
+    ours: EntryId,
+) -> Result<BTreeMap<String, RollCallAnswer>, OfflineError> {
     let RaftConfig {
         group, node, peers, ..
     } = config;
@@ -188,21 +310,23 @@ pub(super) async fn check_peers(
     let asked = addresses.into_iter().map(async |address| {
         let answer = match roll_call(&*env.net, &peers[node], address, PROBE_TIMEOUT).await {
             Ok(answer) => answer,
-            Err(NoAnswer::Rejected) => return Some(OfflineError::Rejected(address.clone())),
+            Err(NoAnswer::Rejected) => return Some(Err(OfflineError::Rejected(address.clone()))),
             Err(NoAnswer::Unreachable) => return None,
         };
         if supersedes(&answer.group, group) {
-            return Some(OfflineError::Superseded(answer.group));
+            return Some(Err(OfflineError::Superseded(answer.group)));
         }
         let has_data = base_name(&answer.group) == base_name(group) && !answer.is_blank;
-        has_data.then(|| OfflineError::PeerHasData {
-            address: address.clone(),
-            theirs: answer.last,
-            ours,
+        has_data.then(|| match answer.is_idle_witness {
+            true => Ok((address.clone(), answer)),
+            false => Err(OfflineError::PeerHasData {
+                address: address.clone(),
+                theirs: answer.last,
+                ours,
+            }),
         })
     });
-    let running = join_all(asked).await.into_iter().flatten().next();
-    running.map_or(Ok(()), Err)
+    join_all(asked).await.into_iter().flatten().collect()
 }
 
 /// Returns the membership whose voters are the configured peers.
@@ -215,9 +339,17 @@ pub(super) fn members_of(config: &RaftConfig) -> Members {
 }
 
 /// Appends the new membership and `payload` in a new term, and declares the log complete.
-async fn begin_generation(log: &Log, config: &RaftConfig, payload: Bytes) -> std::io::Result<()> {
+async fn begin_generation(
+    log: &Log,
+    config: &RaftConfig,
+    payload: Bytes,
+    prepare: impl FnOnce(&LogReader) -> std::io::Result<()>,
+) -> std::io::Result<()> {
     log.begin_at_snapshot().await?;
+    prepare(&log.reader())?;
     let last = log.appended().unwrap_or_default();
+    // The old group's commit index must not refer to an entry of the new generation.
+    log.set_committed(log.committed().min(Some(last)));
     // The notes describe masters of the old generation.
     for note in [Note::LostMaster, Note::TruncateAfter] {
         log.set_note(note, None).await?;

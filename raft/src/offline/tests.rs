@@ -5,15 +5,17 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-use super::{OfflineError, Progress, Recovery, backup};
+use super::contents::last_proven;
+use super::{OfflineError, Progress, Recovery, Sources, backup};
 use crate::env::Files;
 use crate::env::faulty::FaultyFiles;
 use crate::group::RaftConfig;
 use crate::log::format::segment;
 use crate::log::tests::support::{
-    DIR, append_all, contents, env, options, segment_path, three_segments,
+    DIR, append_all, contents, env, options, segment_path, three_segments, vote_in,
 };
 use crate::log::{Log, Options, identity_in};
+use crate::types::{EntryId, REMOTE_IDS};
 
 const COPY: &str = "/data/backup";
 const RESTORED: &str = "/data/restored";
@@ -34,18 +36,19 @@ async fn plan(
     dir: &str,
     from: Option<&str>,
 ) -> Result<Recovery, OfflineError> {
+    plan_from(files, dir, Sources::backup(from.map(Path::new))).await
+}
+
+async fn plan_from(
+    files: &FaultyFiles,
+    dir: &str,
+    from: Sources<'_>,
+) -> Result<Recovery, OfflineError> {
     let peers = BTreeMap::from([(2, String::new())]);
     let mut config = RaftConfig::voter("g", 2, &peers, "", Path::new(dir));
     config.segment_bytes = 1000;
     let env = env(files);
-    Recovery::plan(
-        config,
-        &env,
-        from.map(Path::new),
-        &mut |_| Ok(()),
-        &mut |_| {},
-    )
-    .await
+    Recovery::plan(config, &env, from, &mut |_| Ok(()), &mut |_| {}).await
 }
 
 async fn recover(files: &FaultyFiles, dir: &str, from: Option<&str>) -> Result<(), OfflineError> {
@@ -55,7 +58,7 @@ async fn recover(files: &FaultyFiles, dir: &str, from: Option<&str>) -> Result<(
 async fn execute(planned: Recovery) -> Result<(), OfflineError> {
     let payload = Bytes::from_static(b"epoch");
     planned
-        .execute(payload, || Ok(()), &mut |_| {})
+        .execute(payload, |_| Ok(()), &mut |_| {})
         .await
         .map(drop)
 }
@@ -80,6 +83,7 @@ async fn assert_recovered(files: &FaultyFiles, dir: &str) {
     assert_eq!(log.last_members().await.unwrap().unwrap().voters, [[2]]);
     let payloads = Vec::from_iter(contents(&log).await.into_iter().map(|entry| entry.2));
     assert_eq!(payloads[..6], ["00", "01", "02", "03", "04", "05"]);
+    assert!(!payloads.iter().any(|payload| payload == "stale"));
     assert_eq!(payloads.last().unwrap(), "epoch");
     log.close().await.unwrap();
 }
@@ -238,8 +242,9 @@ async fn a_backup_and_a_restore_report_each_pass_from_start_to_end() {
     let peers = BTreeMap::from([(2, String::new())]);
     let mut config = RaftConfig::voter("g", 2, &peers, "", Path::new(RESTORED));
     config.segment_bytes = 1000;
-    let planned = Recovery::plan(config, &env(&files), Some(copy), &mut |_| Ok(()), record).await;
-    let executed = planned.unwrap().execute("epoch".into(), || Ok(()), record);
+    let from = Sources::backup(Some(copy));
+    let planned = Recovery::plan(config, &env(&files), from, &mut |_| Ok(()), record).await;
+    let executed = planned.unwrap().execute("epoch".into(), |_| Ok(()), record);
     executed.await.unwrap();
 
     let passes: Vec<_> = steps.chunk_by(|a, b| a.done < b.done).collect();
@@ -250,4 +255,87 @@ async fn a_backup_and_a_restore_report_each_pass_from_start_to_end() {
         assert!(first.done < first.total, "{pass:?}");
         assert_eq!((last.done, last.total), (log.bytes, log.bytes));
     }
+}
+
+fn id((term, index): (u64, u64)) -> EntryId {
+    EntryId { term, index }
+}
+
+#[test]
+fn a_commit_proves_only_entries_up_to_its_own_term() {
+    let term_ends = BTreeMap::from([(1, 4), (3, 9)]);
+    for (commits, expected) in [
+        (vec![], None),
+        (vec![(1, 2), (3, 7)], Some((3, 7))),
+        (vec![(3, 12)], Some((3, 9))),
+        // The leader of term 4 may have replaced all entries after the first commit.
+        (vec![(1, 2), (4, 8)], Some((1, 2))),
+    ] {
+        let commits: Vec<_> = commits.into_iter().map(id).collect();
+        assert_eq!(last_proven(&term_ends, &commits), expected.map(id));
+    }
+}
+
+/// Returns an open log that has the `payloads` in term 1.
+async fn log_with(files: &FaultyFiles, options: Options, payloads: &[&str]) -> Log {
+    let log = Log::open(options, &env(files)).unwrap();
+    vote_in(&log, 1).await;
+    append_all(&log, 1, 0, payloads).await;
+    log
+}
+
+/// Recovers the disk that `create` returns, with a power cut after each number of changes.
+async fn recover_with_cuts(create: impl AsyncFn() -> FaultyFiles, from: Sources<'_>) {
+    for changes in 0.. {
+        let files = create().await;
+        files.reseed(changes);
+        files.cut_after(changes);
+        let attempt = async || execute(plan_from(&files, DIR, from).await?).await;
+        let finished = attempt().await.is_ok();
+        files.power_cycle();
+        if !finished {
+            attempt().await.unwrap();
+        }
+        assert_recovered(&files, DIR).await;
+        if finished {
+            return assert!(has(&files, DIR, "cut"));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_remote_replica_keeps_only_committed_entries() {
+    let create = async || {
+        let (files, mut remote) = (FaultyFiles::new(1), options(1000));
+        remote.node = REMOTE_IDS.start;
+        let payloads = ["00", "01", "02", "03", "04", "05", "stale"];
+        let log = log_with(&files, remote.clone(), &payloads).await;
+        log.close().await.unwrap();
+        // The commit arrives when the durable mark already covers all entries.
+        let log = Log::open(remote, &env(&files)).unwrap();
+        log.set_committed(Some(id((1, 5))));
+        log.close().await.unwrap();
+        files
+    };
+    recover_with_cuts(create, Sources::backup(None)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_tail_of_a_witness_replaces_the_end_of_an_older_log() {
+    let dir = Path::new("/data/witness");
+    let create = async || {
+        let (files, mut witness) = (FaultyFiles::new(1), options(120));
+        let own = log_with(&files, options(1000), &["00", "01", "02", "stale"]).await;
+        own.close().await.unwrap();
+        (witness.dir, witness.node, witness.is_witness) = (dir.into(), 3, true);
+        let log = log_with(&files, witness, &["00", "01", "02"]).await;
+        vote_in(&log, 2).await;
+        append_all(&log, 2, 3, &["03", "04", "05"]).await;
+        log.close().await.unwrap();
+        files
+    };
+    let (backup, witness) = (None, Some(dir));
+    recover_with_cuts(create, Sources { backup, witness }).await;
+    let alone = recover(&create().await, "/data/witness", None).await;
+    assert!(matches!(alone, Err(OfflineError::Witness(_))), "{alone:?}");
 }

@@ -41,6 +41,8 @@ pub struct RollCallAnswer {
     pub is_blank: bool,
     /// The last entry in the log, or `None` if the log is empty or under repair.
     pub last: Option<EntryId>,
+    /// True if the node is a witness that knows no working leader.
+    pub is_idle_witness: bool,
 }
 
 /// The reason why a roll call has no answer.
@@ -130,6 +132,8 @@ pub(super) async fn answer(
     let answer = RollCallAnswer {
         group: us.group.get(),
         node: us.node,
+        is_idle_witness: status
+            .is_some_and(|status| status.is_witness && status.contacts.active_leader.is_none()),
         last: status.and_then(|status| status.last),
         is_blank: status.is_some_and(|status| status.last.is_none() && status.voted.is_none()),
     };

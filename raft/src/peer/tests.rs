@@ -94,6 +94,8 @@ impl Inbound for Shared {
             last: None,
             leads: None,
             disk_percent: 0,
+            is_witness: false,
+            stored: None,
             contacts: Default::default(),
             accepts: Some(WriteKind::Messages),
             config: ConfigChecksum::of(&BTreeMap::new(), &[]),

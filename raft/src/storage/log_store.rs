@@ -128,7 +128,7 @@ impl LogStore {
 }
 
 /// Converts an openraft entry to an entry for the log.
-fn new_entry(entry: LogEntry) -> NewEntry {
+pub(crate) fn new_entry(entry: LogEntry) -> NewEntry {
     let (kind, payload) = match entry.content {
         EntryPayload::Blank => (Kind::Blank, Stamp::encode(entry.stamp).into()),
         EntryPayload::Normal(Payload(payload)) => (Kind::Normal, payload),

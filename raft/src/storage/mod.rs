@@ -8,7 +8,7 @@ mod machine;
 mod reply;
 mod runtime;
 
-pub(crate) use log_store::{LogStore, log_entry};
+pub(crate) use log_store::{LogStore, log_entry, new_entry};
 pub(crate) use machine::{AppliedAt, Machine, SnapshotData};
 pub(crate) use reply::Reply;
 

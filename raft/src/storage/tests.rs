@@ -96,6 +96,7 @@ impl StoreBuilder<TypeConfig, LogStore, Positioned, tempfile::TempDir> for Fresh
             dir: dir.path().to_path_buf(),
             group: "suite".to_string(),
             node: 0,
+            is_witness: false,
             segment_bytes: self.segment_bytes,
             cache_bytes: self.cache_bytes,
             direct_io: true,

@@ -289,7 +289,7 @@ async fn a_slave_that_was_down_when_its_master_failed_is_not_promoted_silently()
         .blocker
         .clone();
     assert!(
-        matches!(blocker, Some(Blocker::NoWitness(_))),
+        matches!(blocker, Some(Blocker::NoLossRecord(_))),
         "{blocker:?}"
     );
 

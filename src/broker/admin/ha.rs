@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use quorumlog_raft::log::supersedes;
-use quorumlog_raft::{NodeId, Role, candidate_of};
+use quorumlog_raft::log::{base_name, supersedes};
+use quorumlog_raft::{NodeId, Role, candidate_of, is_remote};
 
 use super::Admin;
 use crate::api::Refusal;
@@ -47,13 +47,44 @@ fn check_mode(node: &Admin, controllers: Option<&str>) -> Result<(), String> {
     Err(format!("{} {why}", node.address()))
 }
 
+/// Like [`check_mode`], for a remote replica of the Raft group `group`.
+fn check_remote(node: &Admin, controllers: Option<&str>, group: &str) -> Result<(), String> {
+    let (config, own) = (&node.config, &node.config.group);
+    if controllers.is_some() || config.controllers.is_some() {
+        return check_mode(node, controllers);
+    }
+    // A single broker has no peer address.
+    let why = if config.is_master_slave() || check_address(&own.peers[&own.node]).is_err() {
+        "accepts a remote replica only in DLedger or controller mode".to_string()
+    } else if base_name(&own.name) != base_name(group) {
+        format!("has dLegerGroup={}, not {group}", base_name(&own.name))
+    } else {
+        return Ok(());
+    };
+    Err(format!("{} {why}", node.address()))
+}
+
+/// Allocates the id of a new slave, learner or remote replica.
+fn new_id(node: &Admin, wants_remote: bool) -> NodeId {
+    let announced = node.store.nodes().into_iter().map(|node| node.node);
+    let known = announced.filter(|id| is_remote(*id) == wants_remote).max();
+    match wants_remote {
+        true => node.cluster.group.new_remote_id(known.unwrap_or_default()),
+        false => node.cluster.group.new_id(known.unwrap_or_default()),
+    }
+}
+
 /// Adds a slave as a Raft learner, and assigns it a node id on its first request. A new slave
 /// replaces the unreachable members that had its `brokerId`.
 async fn add_slave(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     let refuse = |remark: String| (response::SYSTEM_ERROR, remark);
     let ext = &request.frame().header.ext;
     let own = &node.config.group;
-    check_mode(node, ext.text("controllerAddr")).map_err(refuse)?;
+    let (controllers, remote_of) = (ext.text("controllerAddr"), ext.text("asyncLearnerOf"));
+    match remote_of {
+        Some(group) => check_remote(node, controllers, group).map_err(refuse)?,
+        None => check_mode(node, controllers).map_err(refuse)?,
+    }
     let name = ext
         .required("brokerName")
         .map_err(|e| refuse(e.to_string()))?;
@@ -68,11 +99,14 @@ async fn add_slave(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     let group = &node.cluster.group;
     let known = ext.i64("slaveNode")?.map(|id| id.unsigned_abs());
     let mut replaced = Vec::new();
+    if known.is_some_and(|slave| is_remote(slave) != remote_of.is_some()) {
+        return Err(refuse("slaveNode is invalid".into()).into());
+    }
     if let Some(slave) = known {
         check_returning(node, slave, ext.text("group").unwrap_or_default(), address)
             .await
             .map_err(refuse)?;
-    } else if let Some(broker_id) = ext.i64("brokerId")? {
+    } else if let Some(broker_id) = ext.i64("brokerId")?.filter(|_| remote_of.is_none()) {
         replaced = holders_of(node, broker_id.unsigned_abs(), address)
             .await
             .map_err(refuse)?;
@@ -87,8 +121,7 @@ async fn add_slave(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
         ))
         .into());
     }
-    let announced = node.store.nodes().into_iter().map(|node| node.node).max();
-    let slave = known.unwrap_or_else(|| group.new_id(announced.unwrap_or_default()));
+    let slave = known.unwrap_or_else(|| new_id(node, remote_of.is_some()));
     group
         .add_learner(slave, address)
         .await
@@ -114,21 +147,19 @@ async fn check_returning(
     group: &str,
     address: &str,
 ) -> Result<(), String> {
-    let own = &node.config.group;
-    if supersedes(&own.name, group) {
+    let (own, name) = (&node.config.group, node.cluster.group.name());
+    if supersedes(&name, group) {
         return Err(format!(
-            "the group was recovered as {}, and this broker's data directory belongs to the group \
-             before that recovery. It cannot rejoin, and may hold the only copy of messages that \
-             the recovery lost. Move it to a safe place, and start this broker with an empty \
-             directory (docs/runbooks.md#recover-from-the-last-surviving-node)",
-            own.name
+            "the group was recovered as {name}, and this broker's data directory belongs to the \
+             group before that recovery. It cannot rejoin, and may hold the only copy of messages \
+             that the recovery lost. Move it to a safe place, and start this broker with an empty \
+             directory (docs/runbooks.md#recover-from-the-last-surviving-node)"
         ));
     }
-    if group != own.name {
+    if group != name {
         return Err(format!(
-            "the master has a different log ({}) from this slave ({group}). Each log may hold the \
-             only copy of some messages (docs/runbooks.md#resolve-two-different-logs)",
-            own.name
+            "the master has a different log ({name}) from this slave ({group}). Each log may hold \
+             the only copy of some messages (docs/runbooks.md#resolve-two-different-logs)"
         ));
     }
     let original = match node.cluster.group.responding_at(slave).await {
@@ -168,7 +199,7 @@ async fn holders_of(node: &Admin, broker_id: u64, address: &str) -> Result<Vec<N
 
 /// Returns the client address of each node that has announced one.
 pub(crate) fn addresses(node: &Admin) -> BTreeMap<NodeId, String> {
-    let nodes = node.store.nodes().into_iter();
+    let nodes = node.cluster.names.data_nodes().into_iter();
     nodes.map(|node| (node.node, node.address)).collect()
 }
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorumlog_raft::NodeId;
 use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_raft::{NodeId, is_remote};
 use tokio::time::{Instant, sleep};
 
 use super::Clients;
@@ -70,6 +70,7 @@ pub(crate) async fn run(node: Arc<Clients>) {
     let mut next_expiry = Instant::now();
     loop {
         let peers = node.cluster.group.others().into_iter();
+        let peers = peers.filter(|peer| !is_remote(*peer));
         join_all(peers.map(|peer| poll(&node, peer))).await;
         if Instant::now() >= next_expiry {
             next_expiry = Instant::now() + EXPIRY_INTERVAL;

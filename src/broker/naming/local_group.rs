@@ -54,7 +54,9 @@ pub(super) fn knows_addresses(node: &Context) -> bool {
 pub(super) fn excludes(node: &Context, address: &str) -> bool {
     let ClusterSnapshot { view, nodes, .. } = ClusterSnapshot::of(node);
     let is_elsewhere = |id: &NodeId| nodes.get(id).is_some_and(|node| node.address != address);
-    view.ready && !node.config.is_master_slave() && view.members.iter().all(is_elsewhere)
+    let members = view.members.iter();
+    let mut brokers = members.filter(|id| !view.witnesses.contains(id));
+    view.ready && !node.config.is_master_slave() && brokers.all(is_elsewhere)
 }
 
 /// Returns whether this node has any topic, from its log or from the route cache.
@@ -110,11 +112,13 @@ impl ClusterSnapshot {
         // This node's configuration overrides its announcement, which is outdated after a change of
         // address or role and cannot be renewed without a leader.
         let own = node_info(&node.config);
-        let nodes = cached.iter().cloned().chain(announced).chain([own]);
+        let nodes = cached.iter().cloned().chain(announced);
+        // A witness can have the id of a former data node, whose announcement remains.
+        let nodes = nodes.filter(|node| !view.witnesses.contains(&node.node));
         ClusterSnapshot {
             config: node.live(),
+            nodes: nodes.chain([own]).map(|node| (node.node, node)).collect(),
             view,
-            nodes: nodes.map(|node| (node.node, node)).collect(),
             unreachable,
             stopped,
             cut_off,

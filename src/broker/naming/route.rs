@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumlog_raft::{NodeId, View};
+use quorumlog_raft::{NodeId, View, is_remote};
 
 use super::registry::Membership;
 use super::rule::{self, Condition, Follower, Front, LEADER_ID, Leader};
@@ -115,8 +115,13 @@ impl RouteInputs<'_> {
     ///
     /// A leader that may have been replaced and has `slaveReadEnable` lists only itself, under its
     /// own id. Producers then use the write fronts, and consumers read committed messages here.
+    ///
+    /// A remote replica lists only itself, as broker 0, so that its clients stay at its site.
     fn group(&self) -> Option<RouteBroker> {
         let own = self.nodes.get(&self.view.node);
+        if self.config.is_remote() {
+            return Some(self.entry(BTreeMap::from([(LEADER_ID, own?.address.clone())])));
+        }
         let (leader, followers) = match own.filter(|own| own.slave_read && self.may_be_replaced()) {
             Some(own) => (None, BTreeSet::from([own.node])),
             None => (Some(self.leader()?), &self.members() - self.unavailable()),
@@ -209,6 +214,11 @@ impl RouteInputs<'_> {
 
     /// Returns the gRPC addresses of the group.
     pub fn grpc_addresses(&self) -> GrpcAddresses {
+        if self.config.is_remote() {
+            let all = self.grpc_addresses_of(&BTreeSet::from([self.view.node]));
+            let reachable = all.clone();
+            return GrpcAddresses { all, reachable };
+        }
         let avoided = self.unavailable() | self.cut_off;
         GrpcAddresses {
             all: self.grpc_addresses_of(&self.members()),
@@ -238,7 +248,8 @@ impl RouteInputs<'_> {
         if self.view.members.is_empty() {
             self.voters()
         } else {
-            self.view.members.iter().copied().collect()
+            let members = self.view.members.iter().copied();
+            members.filter(|node| !is_remote(*node)).collect()
         }
     }
 

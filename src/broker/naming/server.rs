@@ -90,7 +90,9 @@ impl NameServer for Naming {
 
     fn is_warm(&self) -> bool {
         // A node that registers nowhere is not part of a larger cluster.
-        self.config.name_servers.is_empty() || self.started.elapsed() >= WARM_UP
+        self.config.name_servers.is_empty()
+            || self.config.is_remote()
+            || self.started.elapsed() >= WARM_UP
     }
 }
 

@@ -19,6 +19,9 @@ pub enum Obstacle {
     /// The node is a learner, or no member.
     #[error("is not a voter")]
     NotVoter,
+    /// The node has no state from which it could serve clients.
+    #[error("is a witness")]
+    Witness,
     /// The node may be stopped at any time.
     #[error("is in maintenance")]
     Maintenance,
@@ -156,6 +159,9 @@ pub fn can_lead<'a>(
     if !member.votes {
         return Err(Obstacle::NotVoter);
     }
+    if member.is_witness {
+        return Err(Obstacle::Witness);
+    }
     let report = reliable(member, leader)?;
     let loses_link = |Member { name, .. }: &Member| {
         (leader.reaches.contains(name) && !report.reaches.contains(name))
@@ -212,7 +218,8 @@ pub fn copies_without(node: &Member, members: &[Member]) -> Result<usize, StopEr
     let leader = health::leader(members).filter(|leader| leader.has_majority());
     let leader = leader.ok_or(StopError::NoLeader)?;
     let (mut copies, mut votes, mut obstacles) = (0, 0, String::new());
-    for other in members.iter().filter(|other| other.name != node.name) {
+    let local = members.iter().filter(|member| !member.is_remote());
+    for other in local.filter(|other| other.name != node.name) {
         if other.report.as_ref().is_some_and(is_repairing) {
             return Err(StopError::Needed(other.label.clone()));
         }
@@ -241,6 +248,9 @@ pub fn copies_without(node: &Member, members: &[Member]) -> Result<usize, StopEr
 /// Returns the most serious reason to keep the node running.
 pub fn may_stop(node: &Member, members: &[Member]) -> Result<usize, StopError> {
     let copies = copies_without(node, members)?;
+    if node.is_witness {
+        return Ok(copies);
+    }
     let leader = health::leader(members).ok_or(StopError::NoLeader)?;
     let drained_ms = leader.maintenance.get(&node.name).copied().unwrap_or(0);
     let left_ms = ROUTES_KNOWN_AFTER_MS.saturating_sub(drained_ms);

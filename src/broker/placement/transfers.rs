@@ -90,7 +90,7 @@ fn preference(node: &Placing, voters: &[NodeId]) -> Result<Vec<NodeId>, Conflict
     if let Some(list) = changed {
         return rules::preference([list]);
     }
-    let nodes = node.store.nodes().into_iter();
+    let nodes = node.cluster.names.data_nodes().into_iter();
     let settings = nodes
         .filter(|info| voters.contains(&info.node))
         .flat_map(|info| info.settings);

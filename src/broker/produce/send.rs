@@ -86,6 +86,12 @@ fn prepare(node: &Produce, request: &Request, send: &SendRequest) -> Result<Prep
     } else {
         single(node, send, request, &target)?
     };
+    // The leader abandons transactions without regard to the producers at another site.
+    let is_from_remote = request.forwarded_by.is_some_and(quorumlog_raft::is_remote);
+    if is_from_remote && messages.topic == names::TRANSACTION_HALF_TOPIC {
+        let remark = "a remote replica accepts no transactions: send them to the main site";
+        return Err(Cause::Forbidden.refusal(remark));
+    }
     admit(node, request, target.ensure, messages).map(Prepared::Write)
 }
 

@@ -102,7 +102,7 @@ impl Pulls {
             return Vec::from_iter(serves.then(|| self.config.broker_id()));
         }
         let in_sync = &self.cluster.acks.in_sync() - &self.store.nodes_in_maintenance();
-        let nodes = self.store.nodes().into_iter();
+        let nodes = self.cluster.names.data_nodes().into_iter();
         let followers = nodes.filter(|node| {
             node.node != self.id() && node.slave_read && in_sync.contains(&node.node)
         });

@@ -61,6 +61,7 @@ pub(crate) async fn run(node: Proposing<Retention>) {
     loop {
         sleep(node.config.retention.interval).await;
         let why = match node.cluster.group.gate(WriteKind::Reclaim) {
+            Err(full @ LogRefusal::WitnessFull) => Some(full.to_string()),
             Err(LogRefusal::DiskFull { .. } | LogRefusal::ReplicasFull) => {
                 Some(NO_SPACE.to_string())
             }

@@ -5,13 +5,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use quorumlog_raft::Role;
 use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_raft::{Role, is_remote};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::clock::SKEW_WARNING_MS;
 use crate::cluster::stats::downtime::Outages;
 use crate::cluster::stats::results::FailedSends;
+
+/// The lag in seconds above which a remote replica degrades the group.
+const REMOTE_LAG_MAX: f64 = 60.0;
 
 /// The status that one node reports about itself. Positions are byte offsets in the log.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -42,6 +45,8 @@ pub struct NodeReport {
     pub clock_skew_ms: Option<i64>,
     /// The Raft role: `leader`, `follower`, `candidate`, `learner` or `stopped`.
     pub role: Role,
+    /// Whether the node is a remote replica.
+    pub is_remote: bool,
     /// The current Raft term.
     pub term: u64,
     /// The number of promotions in the group's history, as far as the node knows.
@@ -154,6 +159,8 @@ pub struct NodeReport {
     pub preferred_leaders: Vec<String>,
     /// On a leader that should hand over: the reason why the leadership does not move.
     pub placement: Option<String>,
+    /// On a witness: the part of the log that it keeps.
+    pub witness: Option<Tail>,
 }
 
 impl NodeReport {
@@ -170,6 +177,17 @@ impl NodeReport {
             None => self.refuses.is_none(),
         }
     }
+}
+
+/// The part of the log that a witness keeps.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct Tail {
+    /// The size of the tail in bytes.
+    pub bytes: u64,
+    /// The number of bytes by which the tail can grow before the witness refuses messages.
+    pub available_bytes: u64,
+    /// The time until then at the recent rate, or `None` if the tail does not grow.
+    pub seconds_left: Option<u64>,
 }
 
 /// The state of a broker's promotion to master, or the state that a promotion would reach now.
@@ -197,6 +215,9 @@ pub struct Replica {
     pub address: Option<String>,
     /// Whether the member is in the in-sync set.
     pub in_sync: bool,
+    /// Whether the member is a remote replica, which is never in the in-sync set.
+    #[serde(default)]
+    pub is_remote: bool,
     /// The number of bytes of the log that the member has not stored yet, if known.
     pub lag_bytes: Option<u64>,
     /// A lower bound on the age in seconds of the oldest entry that the member has not stored yet,
@@ -206,6 +227,26 @@ pub struct Replica {
     pub last_answer_ms: Option<u64>,
     /// The index of the last entry that the replica has confirmed as durable.
     pub matched: Option<u64>,
+}
+
+impl Replica {
+    /// Returns whether the member lags by more than its role allows.
+    pub fn is_behind(&self) -> bool {
+        match self.is_remote {
+            true => self.lag_seconds.is_some_and(|lag| lag > REMOTE_LAG_MAX),
+            false => !self.in_sync,
+        }
+    }
+
+    /// Describes the lag of a remote replica, which the loss of the main site would lose.
+    fn remote_lag(&self) -> String {
+        let lag = match (self.lag_bytes, self.lag_seconds) {
+            (Some(bytes), Some(seconds)) => format!("{bytes} bytes and {seconds:.1} s"),
+            (Some(bytes), None) => format!("{bytes} bytes"),
+            (None, _) => "an unknown amount".to_string(),
+        };
+        format!("the remote replica {} lags by {lag}", self.name)
+    }
 }
 
 /// One member of the group in a [`GroupReport`].
@@ -222,11 +263,22 @@ pub struct Member {
     pub address: Option<String>,
     /// Whether the member is a Raft voter.
     pub votes: bool,
+    /// Whether the member is a witness.
+    #[serde(default)]
+    pub is_witness: bool,
     /// Whether an operator has put the member into maintenance.
     #[serde(default)]
     pub in_maintenance: bool,
     /// The member's own report, or `None` if the member did not respond.
     pub report: Option<NodeReport>,
+}
+
+impl Member {
+    /// Returns whether the member is a remote replica.
+    pub fn is_remote(&self) -> bool {
+        let number = self.name.trim_start_matches('n').parse::<u32>();
+        number.is_ok_and(|number| is_remote(u64::from(number) + 1))
+    }
 }
 
 /// The status of the whole group, as collected by one node.
@@ -370,6 +422,12 @@ const FULL: Problem = (
     "have full disks",
     "Free disk space on {}.",
 );
+const WITNESS_FULL: Problem = (
+    "is a witness with a full disk",
+    "are witnesses with full disks",
+    "The tail on {} is deleted when all data nodes have caught up. If they cannot, enlarge the \
+     disk (docs/witness.md#while-a-data-node-is-down).",
+);
 const DAMAGED: Problem = (
     "has a damaged log",
     "have damaged logs",
@@ -379,6 +437,11 @@ const BEHIND: Problem = (
     "is behind",
     "are behind",
     "If the lag does not shrink, run `quorumlog doctor` on {}.",
+);
+const RESYNCING: Problem = (
+    "is resyncing",
+    "are resyncing",
+    "Stop no node until the resync of {} is complete.",
 );
 const SKEWED: Problem = (
     "has a system clock that differs from group wall time",
@@ -402,16 +465,20 @@ fn has_other_state(one: &NodeReport, other: &NodeReport) -> bool {
 fn problem(member: &Member, members: &[Member]) -> Option<Problem> {
     let leader = leader(members);
     let mut replicas = leader.into_iter().flat_map(|leader| &leader.replicas);
-    let is_behind = replicas.any(|replica| replica.name == member.name && !replica.in_sync);
+    let is_behind = replicas.any(|replica| replica.name == member.name && replica.is_behind());
+    let has_witness = members.iter().any(|member| member.is_witness);
     match &member.report {
         None if fork(member, members).is_some() => Some(FORKED),
         None => Some(UNREACHABLE),
         Some(report) if leader.is_some_and(|leader| has_other_state(report, leader)) => {
             Some(OTHER_STATE)
         }
+        Some(report) if report.disk_full && member.is_witness => Some(WITNESS_FULL),
         Some(report) if report.disk_full => Some(FULL),
         Some(report) if report.damaged_segments > 0 => Some(DAMAGED),
         Some(_) if is_behind => Some(BEHIND),
+        // An in-sync node can still lack old messages, of which a witness has no copy either.
+        Some(report) if report.needs_resync && member.votes && has_witness => Some(RESYNCING),
         Some(report) => {
             let skew_ms = report.clock_skew_ms.unwrap_or(0);
             (skew_ms.unsigned_abs() > SKEW_WARNING_MS).then_some(SKEWED)
@@ -450,6 +517,26 @@ fn single_copy(leader: &NodeReport) -> Option<&'static str> {
     (is_replicated && is_alone).then_some("new messages have only one copy")
 }
 
+/// Returns whether the group has several voters, and all of them except one are witnesses.
+fn has_one_data_voter(members: &[Member]) -> bool {
+    let voters = members.iter().filter(|member| member.votes);
+    voters.clone().count() > 1 && voters.filter(|voter| !voter.is_witness).count() == 1
+}
+
+/// Returns whether a data node is down, and no running data node can continue with the tail of a
+/// witness.
+fn lacks_full_log(members: &[Member]) -> bool {
+    let witnesses = reports(members).filter(|report| report.witness.is_some());
+    let Some(tail_start) = witnesses.map(|report| report.first_position).min() else {
+        return false;
+    };
+    let voters = members.iter().filter(|member| member.votes);
+    let data_nodes = voters.filter(|voter| !voter.is_witness);
+    let mut running = data_nodes.clone().filter_map(|node| node.report.as_ref());
+    running.clone().count() < data_nodes.count()
+        && running.all(|report| report.needs_resync || report.end_position < tail_start)
+}
+
 /// Derives the group's health from the members' reports.
 pub(crate) fn assess(members: &[Member]) -> Health {
     let leader = leader(members);
@@ -460,8 +547,10 @@ pub(crate) fn assess(members: &[Member]) -> Health {
         OTHER_STATE,
         UNREACHABLE,
         FULL,
+        WITNESS_FULL,
         DAMAGED,
         BEHIND,
+        RESYNCING,
         SKEWED,
     ] {
         let hit = members
@@ -477,6 +566,9 @@ pub(crate) fn assess(members: &[Member]) -> Health {
         advice.push(to_do.replace("{}", &names));
     }
     summary.extend(leader.and_then(single_copy).map(String::from));
+    let replicas = leader.into_iter().flat_map(|leader| &leader.replicas);
+    let remote = replicas.filter(|replica| replica.is_remote);
+    summary.extend(remote.map(Replica::remote_lag));
     for member in members.iter().filter(|member| member.in_maintenance) {
         let is_named = member.label == member.name;
         let address = member.address.as_ref().filter(|_| !is_named);
@@ -485,6 +577,10 @@ pub(crate) fn assess(members: &[Member]) -> Health {
         advice.push(format!(
             "When the work is done, run `quorumlog maintenance end {node}`."
         ));
+    }
+    if has_one_data_voter(members) {
+        summary.push("only one voter is a data node".into());
+        advice.push("Replace a witness by a data node, or the group cannot fail over.".into());
     }
     let links = missing_links(members);
     if !links.is_empty() && !sabotage::on(Sabotage::LinksIgnored) {
@@ -528,8 +624,9 @@ fn writes(
         .count();
     let voters = voters.count();
     let needed = voters / 2 + 1;
+    let local = members.iter().filter(|member| !member.is_remote());
     let (why, advice) = match (leader, leader.and_then(|leader| leader.refuses.as_ref())) {
-        (Some(leader), None) => return accepted_writes(leader, members.len()),
+        (Some(leader), None) => return accepted_writes(leader, local.count()),
         (None, _) if active_leader(members).is_some() => (
             format!(
                 "this node cannot connect to {}, which leads",
@@ -553,6 +650,10 @@ fn writes(
             ),
         ),
         (_, Some(why)) => (why.clone(), None),
+        (None, None) if lacks_full_log(members) => (
+            "no running data node has the log before the tail of the witness".to_string(),
+            Some("The group waits for the other data node. Do not delete its data."),
+        ),
         (None, None) => (
             "no leader is reachable".to_string(),
             Some(
@@ -593,11 +694,11 @@ mod tests {
 
     /// Builds a group with one letter per node: `L` leader, `R` leader that rejects sends, `O` old
     /// leader, `M` master without enough slaves, `f` follower, `b` behind, `d` full disk, `s`
-    /// slave, `x` damaged, `c` wrong clock, `-` unreachable.
+    /// slave, `x` damaged, `c` wrong clock, `w` witness, `r` resyncing, `-` unreachable.
     fn group(letters: &str) -> Vec<Member> {
         let replica = |(at, letter)| Replica {
             name: format!("n{at}"),
-            in_sync: "fdsc".contains(letter),
+            in_sync: "fdscwr".contains(letter),
             ..Replica::default()
         };
         let running = letters.char_indices().filter(|(_, letter)| *letter != '-');
@@ -608,6 +709,7 @@ mod tests {
             broker_id: None,
             address: None,
             votes: letter != 's',
+            is_witness: letter == 'w',
             in_maintenance: false,
             report: (letter != '-').then(|| NodeReport {
                 name: format!("n{at}"),
@@ -615,6 +717,9 @@ mod tests {
                 master_slave: letters.contains('M') || letters == "-s",
                 reaches: running.clone(),
                 lacks_slaves: letter == 'M',
+                witness: (letter == 'w').then(Tail::default),
+                first_position: u64::from(letter == 'w'),
+                end_position: u64::from(letter != 'b'),
                 role: if letter.is_uppercase() {
                     Role::Leader
                 } else {
@@ -622,6 +727,7 @@ mod tests {
                 },
                 term: u64::from(letter != 'O'),
                 disk_full: letter == 'd',
+                needs_resync: letter == 'r',
                 clock_skew_ms: Some(if letter == 'c' { -5_001 } else { 5_000 }),
                 damaged_segments: u64::from(letter == 'x'),
                 refuses: (letter == 'R').then(|| "of a test".to_string()),
@@ -685,6 +791,14 @@ mod tests {
                 "unavailable: writes are refused because the majority is lost (1 of 3",
             ),
             (
+                "-bw",
+                "unavailable: writes are refused because no running data node has the log before",
+            ),
+            ("Lfw", "healthy: n0 leads, 3 of 3 in sync"),
+            ("Lrw", "degraded: n0 leads, 3 of 3 in sync; n1 is resyncing"),
+            ("Lww", "degraded: n0 leads, 3 of 3 in sync; only one voter"),
+            ("-fw", "unavailable: writes are refused because no leader"),
+            (
                 "-ff",
                 "unavailable: writes are refused because no leader is reachable; n0 is \
                  unreachable.",
@@ -696,6 +810,21 @@ mod tests {
         ] {
             let sentence = assess(&group(letters)).to_string();
             assert!(sentence.starts_with(begins), "{letters}: {sentence}");
+        }
+    }
+
+    #[test]
+    fn a_remote_replica_degrades_the_group_only_with_a_long_lag() {
+        for (lag, state) in [(0.5, State::Healthy), (61.0, State::Degraded)] {
+            let mut members = group("Lffb");
+            let remote = &mut members[0].report.as_mut().unwrap().replicas[2];
+            (remote.is_remote, remote.lag_bytes, remote.lag_seconds) = (true, Some(7), Some(lag));
+            let health = assess(&members);
+            assert_eq!(health.state, state);
+            assert!(
+                health.summary.contains("n3 lags by 7 bytes and"),
+                "{health}"
+            );
         }
     }
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorumlog_raft::env::random::process_id;
 use quorumlog_raft::group::{Blocker, Standing};
-use quorumlog_raft::{NodeId, NodeName, ReplicaStatus, Role, Status, epoch_of};
+use quorumlog_raft::{Group, NodeId, NodeName, ReplicaStatus, Role, Status, epoch_of, is_remote};
 use tokio::sync::Semaphore;
 
 use super::Reporting;
@@ -16,7 +16,8 @@ use crate::api::{ClientRequest, ClientResponse, NodeReportRequest, Refusal, Requ
 use crate::broker::context::Context;
 use crate::cluster::Freshness;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement};
-use crate::config::standby_broker_id;
+use crate::cluster::names::NodeNames;
+use crate::config::{Config, standby_broker_id};
 use crate::protocol::codes::response;
 use crate::protocol::frame::Reply;
 use crate::protocol::permission::PERM_READ_WRITE;
@@ -43,13 +44,22 @@ static GROUP_REPORTS: Semaphore = Semaphore::const_new(8);
 
 /// Replies with the JSON report that `of` selects: `node` or `group`.
 pub(crate) async fn answer(node: &Context, of: &str) -> Result<Reply, Refusal> {
+    select(of, of_node(node), of_group(node)).await
+}
+
+/// Awaits only the report that `of` selects, and replies with it.
+pub(super) async fn select(
+    of: &str,
+    node: impl Future<Output = NodeReport>,
+    group: impl Future<Output = GroupReport>,
+) -> Result<Reply, Refusal> {
     let body = match of {
-        "node" => serde_json::to_vec(&of_node(node).await),
+        "node" => serde_json::to_vec(&node.await),
         "group" => {
             let _permit = GROUP_REPORTS.try_acquire().map_err(|_| {
                 Refusal::Busy("too many concurrent requests for the group report".into())
             })?;
-            serde_json::to_vec(&of_group(node).await)
+            serde_json::to_vec(&group.await)
         }
         _ => {
             return Err((
@@ -78,17 +88,12 @@ pub async fn of_node(node: &Context) -> NodeReport {
     let send_results = cluster.stats.send_results.by_status().into_iter();
     let leads = status.role == Role::Leader;
     let connectivity = cluster.group.connectivity();
+    let data_nodes = cluster.names.data_nodes().into_iter();
     let dead_letters = node.store.dead_letter_counts();
     NodeReport {
         label: cluster.names.of(status.node),
-        address: node.config.address(),
-        broker_id: if leads { 0 } else { node.config.broker_id() },
-        mode: node.config.mode(leads),
-        version: env!("CARGO_PKG_VERSION").to_string(),
-        process: process_id(),
         web: metrics.map(|metrics| metrics.address.to_string()),
         started_ms: node.boot_ms,
-        now_ms: node.system_time_ms(),
         clock_skew_ms: cluster.clock.skew_ms(),
         serves_reads: cluster.freshness() == Freshness::Current
             || (leads && cluster.follower_serves()),
@@ -101,10 +106,6 @@ pub async fn of_node(node: &Context) -> NodeReport {
             .map(|leader| cluster.names.of(leader)),
         is_left_behind: cluster.group.is_left_behind(),
         has_write_stream: cluster.has_pass(),
-        reaches: connectivity.reached_peers().into_iter().map(name).collect(),
-        callers: connectivity.callers().into_iter().map(name).collect(),
-        damaged_segments: cluster.group.reader().damaged_segments() as u64,
-        damage: cluster.group.reader().damage(),
         refuses: refusal(node).filter(|_| leads),
         lacks_slaves: cluster.acks.lacks_slaves(),
         replicas: replicas(node, &status),
@@ -124,7 +125,7 @@ pub async fn of_node(node: &Context) -> NodeReport {
             .unwrap_or_default(),
         setting_changes: node.store.setting_changes(),
         in_sync_changes: cluster.acks.changes(),
-        addresses: Vec::from_iter(node.store.nodes().into_iter().map(|node| node.address)),
+        addresses: data_nodes.map(|node| node.address).collect(),
         promotion: standing
             .as_ref()
             .filter(|_| !leads)
@@ -132,7 +133,7 @@ pub async fn of_node(node: &Context) -> NodeReport {
         forks: divergence::forks(node),
         digests: node.store.recent_digests(),
         conflicts: conflicts(node, standing),
-        ..with_placement(node, of_raft(&status))
+        ..with_placement(node, of_process(&node.config, &cluster.group, &status))
     }
 }
 
@@ -151,7 +152,6 @@ fn with_placement(node: &Context, mut report: NodeReport) -> NodeReport {
     let client = client.filter(|_| maintenance.contains_key(&report.name));
     NodeReport {
         recent_client: client.map(|address| address.to_string()),
-        needs_resync: node.cluster.group.needs_resync(),
         copies_min: node.config.acks.copies_min(),
         wants_copies: node.config.acks.is_enabled,
         maintenance,
@@ -184,11 +184,31 @@ fn conflicts(node: &Context, standing: Option<Standing>) -> Vec<String> {
     conflicts
 }
 
+/// Returns a report with only the fields that need no replicated state.
+pub(super) fn of_process(config: &Config, group: &Group, status: &Status) -> NodeReport {
+    let (leads, connectivity) = (status.role == Role::Leader, group.connectivity());
+    NodeReport {
+        address: config.address(),
+        broker_id: if leads { 0 } else { config.broker_id() },
+        mode: config.mode(leads),
+        version: env!("CARGO_PKG_VERSION").to_string(),
+        process: process_id(),
+        now_ms: group.env().clock.wall_ms(),
+        reaches: connectivity.reached_peers().into_iter().map(name).collect(),
+        callers: connectivity.callers().into_iter().map(name).collect(),
+        damaged_segments: group.reader().damaged_segments() as u64,
+        damage: group.reader().damage(),
+        needs_resync: group.needs_resync(),
+        ..of_raft(status)
+    }
+}
+
 /// Returns a report with only the fields that come from Raft's status.
 fn of_raft(status: &Status) -> NodeReport {
     NodeReport {
         name: name(status.node),
         role: status.role,
+        is_remote: is_remote(status.node),
         term: status.term,
         epoch: epoch_of(status.term),
         leader: status.leader.map(name),
@@ -228,6 +248,7 @@ fn replicas(node: &Context, status: &Status) -> Vec<Replica> {
                 .announced(replica.node)
                 .map(|info| info.address),
             in_sync: in_sync.contains(&replica.node),
+            is_remote: is_remote(replica.node),
             lag_bytes,
             lag_seconds: metrics
                 .zip(has)
@@ -273,46 +294,69 @@ fn refusal(node: &Context) -> Option<String> {
 /// Collects the reports of all members. Waits at most 500 ms for the other nodes.
 pub(crate) async fn of_group(node: &Context) -> GroupReport {
     let request = ClientRequest::NodeReport(NodeReportRequest);
-    let responses = node.cluster.ask_peers(request).await.into_iter();
-    let others = responses.filter_map(|response| match response {
+    let cluster = &node.cluster;
+    let reports = collect(cluster.ask_peers(request).await, of_node(node).await);
+    of_members(&node.config, &cluster.group, Some(&cluster.names), &reports)
+}
+
+/// Decodes the reports of the peers, and appends this node's report.
+pub(super) fn collect(responses: Vec<ClientResponse>, own: NodeReport) -> Vec<NodeReport> {
+    let others = responses.into_iter().filter_map(|response| match response {
         ClientResponse::NodeReport(json) => serde_json::from_str(&json).ok(),
         _ => None,
     });
     let mut reports: Vec<NodeReport> = others.collect();
-    reports.push(of_node(node).await);
-    let group = &node.cluster.group;
+    // A witness does not know group wall time, so its clock is compared with this node's clock.
+    for report in reports.iter_mut().filter(|report| report.witness.is_some()) {
+        let ahead_ms = report.now_ms.saturating_sub(own.now_ms);
+        report.clock_skew_ms = own.clock_skew_ms.map(|ms| ms.saturating_add(ahead_ms));
+    }
+    reports.push(own);
+    reports
+}
+
+/// Builds the group's report from those of its members. A witness has no `names`.
+pub(super) fn of_members(
+    config: &Config,
+    group: &Group,
+    names: Option<&NodeNames>,
+    reports: &[NodeReport],
+) -> GroupReport {
     let mut view = group.view().borrow().clone();
     // Before the group is bootstrapped, the configured peers stand in for the voters.
     if view.voters.is_empty() && !group.is_learner() {
-        view.voters.extend(node.config.group.peers.keys());
+        view.voters.extend(config.group.peers.keys());
     }
     let ids: BTreeSet<NodeId> = view
         .members
         .iter()
         .chain(&view.voters)
         .copied()
-        .chain([node.id()])
+        .chain([group.node()])
         .collect();
-    let names = &node.cluster.names;
-    let newest = reports.iter().max_by_key(|report| report.applied);
+    let with_state = reports.iter().filter(|report| report.witness.is_none());
+    let newest = with_state.max_by_key(|report| report.applied);
     let member = |id: NodeId| {
         let report = reports.iter().find(|report| report.name == name(id));
         let votes = view.voters.contains(&id);
-        let is_master = votes && node.config.is_master_slave();
-        let info = names.announced(id);
+        let is_master = votes && config.is_master_slave();
+        let info = names.and_then(|names| names.announced(id));
         let announced_id = info
             .as_ref()
             .filter(|info| info.broker_id != standby_broker_id(&info.address))
             .map(|info| info.broker_id);
         Member {
             name: name(id),
-            label: names.of(id),
+            label: names.map_or_else(|| name(id), |names| names.of(id)),
             broker_id: report
                 .filter(|report| report.broker_id != standby_broker_id(&report.address))
                 .map(|report| report.broker_id)
                 .or(is_master.then_some(0))
                 .or(announced_id),
-            address: info.map(|info| info.address),
+            address: info
+                .map(|info| info.address)
+                .or_else(|| report.map(|report| report.address.clone())),
+            is_witness: report.map_or(view.witnesses.contains(&id), |own| own.witness.is_some()),
             votes,
             in_maintenance: newest.is_some_and(|newest| newest.maintenance.contains_key(&name(id))),
             report: report.cloned(),
@@ -322,10 +366,10 @@ pub(crate) async fn of_group(node: &Context) -> GroupReport {
     let leader = health::leader(&members);
     GroupReport {
         health: remedy::amend(health::assess(&members), &members),
-        cluster: node.config.cluster.clone(),
-        group: node.config.broker_name.clone(),
-        mode: leader.map_or_else(|| node.config.mode(false), |leader| leader.mode.clone()),
-        seen_from: name(node.id()),
+        cluster: config.cluster.clone(),
+        group: config.broker_name.clone(),
+        mode: leader.map_or_else(|| config.mode(false), |leader| leader.mode.clone()),
+        seen_from: name(group.node()),
         leader: leader.map(|leader| leader.name.clone()),
         members,
     }

@@ -15,6 +15,7 @@ use super::runtime_keys;
 use crate::api::{Refusal, RequestKind};
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, admin_read, needs};
 use crate::cluster::request::Request;
+use crate::config::Config;
 use crate::protocol::body::runtime_info;
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
@@ -33,7 +34,7 @@ pub(super) const ENDPOINTS: &[Endpoint<Reporting>] = &[Endpoint::read(
 
 async fn runtime_info_of(node: &Reporting, request: &Request) -> Result<Reply, Refusal> {
     let status = node.cluster.group.status().await;
-    let mut table = raft_table(&status);
+    let mut table = process_table(&node.config, node.boot_ms, &status);
     add_node_keys(node, &mut table);
     // Drills poll twenty times per second and record every reply, so they request a brief table.
     if request.frame().header.ext.bool("brief")? != Some(true) {
@@ -42,22 +43,33 @@ async fn runtime_info_of(node: &Reporting, request: &Request) -> Result<Reply, R
     Ok(Reply::new(response::SUCCESS).with_body(runtime_info(&table)))
 }
 
+/// Returns the keys that need no replicated state.
+pub(super) fn process_table(
+    config: &Config,
+    boot_ms: i64,
+    status: &Status,
+) -> BTreeMap<String, String> {
+    let mut table = raft_table(status);
+    let mut put = |name: &str, value: String| table.insert(name.to_string(), value);
+    put("bootTimestamp", boot_ms.to_string());
+    put("processId", process_id().to_string());
+    if let Some(file) = &config.file {
+        put("configFile", file.display().to_string());
+    }
+    put("quorumlogProfile", crate::config::PROFILE.to_string());
+    put("quorumlogVersion", env!("CARGO_PKG_VERSION").to_string());
+    table
+}
+
 fn add_node_keys(node: &Reporting, table: &mut BTreeMap<String, String>) {
     let mut put = |name: &str, value: String| table.insert(name.to_string(), value);
     put("brokerVersionDesc", "V5_3_3".to_string());
-    put("bootTimestamp", node.boot_ms.to_string());
     put(
         "runtime",
         format_uptime(node.system_time_ms() - node.boot_ms),
     );
     let active = node.cluster.accepts(WriteKind::Messages);
     put("brokerActive", active.to_string());
-    put("processId", process_id().to_string());
-    if let Some(file) = &node.config.file {
-        put("configFile", file.display().to_string());
-    }
-    put("quorumlogProfile", crate::config::PROFILE.to_string());
-    put("quorumlogVersion", env!("CARGO_PKG_VERSION").to_string());
     // These settings determine which guarantees a drill may check on this node.
     put("slaveReadEnable", node.config.slave_read.to_string());
     put("brokerDeduplication", node.config.deduplicate.to_string());

@@ -149,11 +149,11 @@ fn search_group(nodes: &[String], args: &QueryArgs) -> Result<Answer, RequestErr
 async fn look_up(node: &Connection, args: &QueryArgs) -> Result<Answer, ClientError> {
     let info = node.runtime_info().await?;
     let Some(nodes) = info.get("raftAddresses") else {
-        let why = format!(
-            "{} is not a quorumlog node. Use mqadmin to query it",
-            node.address()
-        );
-        return Ok(Answer::Unknown(why));
+        let what = match info.contains_key("witness") {
+            true => "a witness. Name only data nodes",
+            false => "not a quorumlog node. Use mqadmin to query it",
+        };
+        return Ok(Answer::Unknown(format!("{} is {what}", node.address())));
     };
     // Unique ids of the Go and C++ clients parse as offset message ids with port 0.
     let id = parse_offset_message_id(&args.key).filter(|(host, _)| host.port() != 0);

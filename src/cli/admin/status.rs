@@ -57,6 +57,8 @@ impl NodeStatus {
             json!({
                 "node": replica.name, "matched": replica.matched,
                 "last_answer_ms": replica.last_answer_ms,
+                "is_remote": replica.is_remote, "lag_bytes": replica.lag_bytes,
+                "lag_seconds": replica.lag_seconds,
             })
         };
         json!({
@@ -74,7 +76,7 @@ impl NodeStatus {
             "in_sync_changes": node.in_sync_changes, "addresses": node.addresses,
             "clock_skew_ms": node.clock_skew_ms, "preferred_leaders": node.preferred_leaders,
             "in_maintenance": node.maintenance.contains_key(&node.name),
-            "dead_letters": node.dead_letters,
+            "dead_letters": node.dead_letters, "witness": node.witness,
         })
     }
 }
@@ -128,6 +130,12 @@ impl GroupStatus {
     /// Returns one object per node. A lost group has one object without an address.
     fn json(&self) -> Vec<Value> {
         let mut objects: Vec<_> = self.nodes.iter().map(NodeStatus::json).collect();
+        for witness in missing_witnesses(&self.members) {
+            objects.push(json!({
+                "address": null, "node": witness.name, "role_name": "witness",
+                "unreachable": "the witness does not respond",
+            }));
+        }
         if objects.is_empty() {
             objects.push(json!({"address": null, "unreachable": self.summary}));
         }
@@ -255,7 +263,7 @@ fn best_informed(nodes: &[NodeStatus]) -> Option<(&str, &NodeReport)> {
     let answering = nodes
         .iter()
         .filter_map(|node| Some((node.address.as_str(), node.report.as_ref().ok()?)));
-    answering.max_by_key(|(_, report)| (report.leads(), report.term))
+    answering.max_by_key(|(_, report)| (report.leads(), report.witness.is_none(), report.term))
 }
 
 /// Fetches the group's report from the best-informed node. The error has the state and the summary
@@ -286,6 +294,12 @@ fn missing(nodes: &[NodeStatus]) -> Vec<String> {
     let asked: BTreeSet<&String> = nodes.iter().map(|node| &node.address).collect();
     let known: BTreeSet<&String> = reports(nodes).flat_map(|node| &node.addresses).collect();
     known.difference(&asked).copied().cloned().collect()
+}
+
+/// Returns the witnesses without a report. They announce no address, so only `members` has them.
+fn missing_witnesses(members: &[Member]) -> impl Iterator<Item = &Member> {
+    let witnesses = members.iter().filter(|member| member.is_witness);
+    witnesses.filter(|witness| witness.report.is_none())
 }
 
 /// Queries all nodes in parallel, so that an unresponsive node does not delay the others.
@@ -344,6 +358,12 @@ fn render(nodes: &[NodeStatus], members: &[Member], verbose: bool) -> String {
         row.resize(heading.len(), "-".to_string());
         row
     }));
+    for witness in missing_witnesses(members) {
+        let cells = [witness.name.as_str(), "-", "witness", "unreachable"];
+        let mut row = cells.map(String::from).to_vec();
+        row.resize(heading.len(), "-".to_string());
+        rows.push(row);
+    }
     rows.sort_by_key(|row| (row[0] == "-", row[0].len(), row.clone()));
     if !verbose {
         // These columns are between STATE and LAG.
@@ -360,6 +380,7 @@ fn render(nodes: &[NodeStatus], members: &[Member], verbose: bool) -> String {
         text += &format!("group {}, mode {}\n", best.group, best.mode);
     }
     text.extend(leader.map(notices));
+    text.extend(reports(nodes).filter_map(tail_line));
     text.extend(reports(nodes).filter_map(skew_line));
     for why in nodes.iter().filter_map(|node| node.report.as_ref().err()) {
         text.push_str(&format!("unreachable: {why}\n"));
@@ -413,6 +434,18 @@ fn details(nodes: &[NodeStatus], master_slave: bool) -> String {
     text
 }
 
+/// Describes the tail of a witness, and how long it can still grow.
+fn tail_line(node: &NodeReport) -> Option<String> {
+    let (tail, name) = (node.witness?, &node.name);
+    let [size, room] = [tail.bytes, tail.available_bytes].map(|all| table::thousands(all >> 20));
+    let deadline = tail.seconds_left.map_or(String::new(), |seconds| {
+        format!(", full in {} min at the current rate", seconds.div_ceil(60))
+    });
+    Some(format!(
+        "witness {name}: tail {size} MiB, room for {room} MiB more{deadline}\n"
+    ))
+}
+
 /// Describes the skew of a node's system clock, if it exceeds one second.
 fn skew_line(node: &NodeReport) -> Option<String> {
     let skew_ms = node.clock_skew_ms.filter(|ms| ms.unsigned_abs() > 1_000)?;
@@ -426,8 +459,10 @@ fn skew_line(node: &NodeReport) -> Option<String> {
 /// Returns the node's role in the terms of its replication mode.
 fn role_name(node: &NodeReport) -> &str {
     match node.role {
+        _ if node.witness.is_some() => "witness",
         Role::Leader if node.master_slave => "master",
         Role::Learner | Role::Follower | Role::Candidate if node.master_slave => "slave",
+        Role::Learner if node.is_remote => "remote",
         role => role.name(),
     }
 }
@@ -436,11 +471,13 @@ fn state(own: &NodeReport, leader: Option<&NodeReport>) -> &'static str {
     match leader {
         Some(leader) if !leader.has_majority() => "no majority",
         Some(leader) if (own.term, &own.leader) == (leader.term, &leader.leader) => {
-            let is_behind = |replica: &Replica| replica.name == own.name && !replica.in_sync;
+            let is_behind = |replica: &Replica| replica.name == own.name && replica.is_behind();
             if !own.ready || leader.replicas.iter().any(is_behind) {
                 "catching up"
             } else if leader.maintenance.contains_key(&own.name) {
                 "maintenance"
+            } else if own.witness.is_some() {
+                "in sync"
             } else {
                 "serving"
             }
@@ -597,6 +634,7 @@ mod tests {
             broker_id: Some(broker_id),
             address: Some(address.into()),
             votes,
+            is_witness: false,
             in_maintenance: false,
             report: None,
         }
@@ -676,6 +714,30 @@ send results since the nodes started: none
 unreachable: h:2 cannot be reached: connection refused
 "
         );
+    }
+
+    #[test]
+    fn a_witness_is_shown_with_its_tail_and_also_while_it_is_down() {
+        let witness = r#"{"name":"n2",
+            "witness":{"bytes":3145728,"available_bytes":9437184,"seconds_left":90}}"#;
+        let text = render(&[node("h:2", LEADER), node("h:3", witness)], &[], false);
+        let line = "witness n2: tail 3 MiB, room for 9 MiB more, full in 2 min";
+        assert!(text.contains(line), "{text}");
+        let down = Member {
+            is_witness: true,
+            ..member("n2", "h:3", 3, true)
+        };
+        let group = GroupStatus {
+            name: String::new(),
+            state: Some(State::Degraded),
+            summary: String::new(),
+            nodes: vec![node("h:2", LEADER)],
+            members: vec![down],
+            indirect: Vec::new(),
+        };
+        assert_eq!(group.json()[1]["node"], "n2");
+        let text = group.text(false);
+        assert!(text.contains("witness  unreachable"), "{text}");
     }
 
     #[test]

@@ -35,12 +35,14 @@ pub(super) struct Checked {
     pub report: Report,
     pub sent: u64,
     /// For each node: its Raft status, and the number of test messages that were read from it.
-    pub nodes: Vec<(View, u64)>,
+    /// A witness has no such number.
+    pub nodes: Vec<(View, Option<u64>)>,
 }
 
 impl Checked {
     pub fn passed(&self) -> bool {
-        self.report.is_green() && self.nodes.iter().all(|(_, read)| *read == self.sent)
+        let mut counts = self.nodes.iter().filter_map(|(_, read)| *read);
+        self.report.is_green() && counts.all(|read| read == self.sent)
     }
 }
 
@@ -129,7 +131,8 @@ async fn wait_registered(node: &Node, count: usize) -> Result<(), CliError> {
 /// Waits until a group is ready, sends messages, and reads them back from every node.
 async fn check_group(nodes: &[Node], topic: &str) -> Result<Checked, CliError> {
     wait_serving(nodes).await?;
-    let servers: Vec<workload::Node> = nodes.iter().map(Node::server).collect();
+    let data_nodes = nodes.iter().filter(|node| !node.is_witness);
+    let servers: Vec<workload::Node> = data_nodes.map(Node::server).collect();
     let made = create_topic(&servers, &Topic::new(topic, QUEUES), READY_TIMEOUT).await;
     made.map_err(|error| CliError::new(format!("cannot create topic {topic}: {error}")))?;
     let started = Instant::now();
@@ -159,12 +162,13 @@ async fn check_group(nodes: &[Node], topic: &str) -> Result<Checked, CliError> {
         ..Options::default()
     };
     let read = read_back(&events);
+    let count = |node: &Node| read.get(node.name.as_str()).copied().unwrap_or(0);
     let views = wait_serving(nodes).await?.into_iter().zip(nodes);
     Ok(Checked {
         report: checker::check(&events, &options),
         sent,
         nodes: views
-            .map(|(view, node)| (view, read.get(node.name.as_str()).copied().unwrap_or(0)))
+            .map(|(view, node)| (view, (!node.is_witness).then(|| count(node))))
             .collect(),
     })
 }

@@ -54,6 +54,9 @@ pub(super) struct ClusterArgs {
     /// Number of nodes in each broker group
     #[arg(long, default_value = "3", value_parser = ["1", "3", "5"])]
     nodes: String,
+    /// Make the last node of each group a witness, which votes but keeps only the tail of the log
+    #[arg(long)]
+    witness: bool,
     /// Exit after the self-test, with status 0 only if it passed
     #[arg(long)]
     check: bool,
@@ -78,12 +81,20 @@ async fn demonstrate(args: &ClusterArgs) -> CliResult {
     let count = args.nodes.parse().unwrap_or(3);
     let mut planned = plan::plan(args.groups, count, args.base_port, &dir.path)?;
     planned.iter_mut().for_each(Node::avoid_taken_grpc_port);
+    if args.witness {
+        if count < 3 {
+            return Err(CliError::new("--witness needs --nodes 3 or --nodes 5"));
+        }
+        let last_nodes = planned.iter_mut().rev().step_by(count.into());
+        last_nodes.for_each(Node::make_witness);
+    }
     nodes::check_ports(&planned)?;
     let port = plan::page_port(args.base_port);
     let browsers = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
     let browsers = browsers.map_err(|error| nodes::port_error(port, "the web page", &error))?;
     let first_group = planned.iter().take(usize::from(count));
-    let page = PageProxy::new(first_group.map(|node| node.http_port).collect());
+    let data_nodes = first_group.filter(|node| !node.is_witness);
+    let page = PageProxy::new(data_nodes.map(|node| node.http_port).collect());
 
     let mut nodes = Nodes::start(planned)?;
     let pids: Vec<String> = nodes.pids().iter().map(u32::to_string).collect();
@@ -163,9 +174,14 @@ fn print(line: &str) {
 fn render(nodes: &[Node], checked: &[Checked]) -> String {
     // The first column appears only with several groups.
     let first = usize::from(checked.len() == 1);
-    let row = |(node, (sent, (view, read))): (&Node, (u64, &(View, u64)))| {
-        let role = if view.leads { "leader" } else { "follower" };
-        let [sent, read] = [sent, *read].map(table::thousands);
+    let row = |(node, (sent, (view, read))): (&Node, (u64, &(View, Option<u64>)))| {
+        let role = match (node.is_witness, view.leads) {
+            (true, _) => "witness",
+            (false, true) => "leader",
+            (false, false) => "follower",
+        };
+        let sent = table::thousands(sent);
+        let read = read.map_or("-".to_string(), table::thousands);
         let cells = [
             node.group.clone(),
             node.name.clone(),
@@ -225,6 +241,7 @@ fn how_to_connect(nodes: &[Node], base_port: u16) -> String {
         Vec::from_iter(
             nodes
                 .iter()
+                .filter(|node| !node.is_witness)
                 .map(|node| format!("127.0.0.1:{}", node.grpc_port))
         )
         .join(";"),
@@ -280,7 +297,7 @@ mod tests {
         let checked = Checked {
             report: quorumlog_chaos::checker::check(&[], &Default::default()),
             sent: 1000,
-            nodes: vec![(View::read(&table.into()).unwrap(), 999)],
+            nodes: vec![(View::read(&table.into()).unwrap(), Some(999))],
         };
         assert!(!checked.passed());
         assert_eq!(

@@ -63,6 +63,7 @@ pub(super) struct Node {
     pub grpc_port: u16,
     pub http_port: u16,
     pub dir: PathBuf,
+    pub is_witness: bool,
 }
 
 impl Node {
@@ -81,6 +82,11 @@ impl Node {
     /// Returns the address of the node's name server, if the node has one.
     pub fn namesrv(&self) -> Option<String> {
         (self.namesrv_port != 0).then(|| format!("127.0.0.1:{}", self.namesrv_port))
+    }
+
+    /// Makes the node a witness, which has no name server and no gRPC port.
+    pub fn make_witness(&mut self) {
+        (self.is_witness, self.namesrv_port, self.grpc_port) = (true, 0, 0);
     }
 
     /// Moves the gRPC port next to the client port if it is taken. Many other programs use 8081.
@@ -148,6 +154,7 @@ pub(super) fn plan(groups: u16, count: u16, base: u16, dir: &Path) -> Result<Vec
             },
             grpc_port: GRPC.of_node(number, base),
             http_port: HTTP.of_node(number, base),
+            is_witness: false,
         }
     };
     Ok((0..groups * count).map(node).collect())
@@ -167,6 +174,11 @@ pub(super) fn config_text(node: &Node, nodes: &[Node]) -> String {
     } else {
         String::new()
     };
+    let role = if node.is_witness {
+        "witness=true"
+    } else {
+        "slaveReadEnable=true"
+    };
     format!(
         "# Written by `quorumlog cluster`.\n\
          brokerClusterName=RaftCluster\n\
@@ -184,7 +196,7 @@ pub(super) fn config_text(node: &Node, nodes: &[Node]) -> String {
          dLegerGroup={group}\n\
          dLegerPeers={}\n\
          dLegerSelfId={}\n\
-         slaveReadEnable=true\n\
+         {role}\n\
          # The disk is shared with other programs, so only diskReserveBytes limits its use.\n\
          cleanFileForciblyEnable=false\n\
          diskSpaceWarningLevelRatio=100\n",

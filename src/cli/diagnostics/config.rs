@@ -87,15 +87,30 @@ fn explain(config: &Config) -> Vec<Row> {
         ("in this node's memory", "in the memory of")
     };
     if config.role == Some(BrokerRole::Learner) {
-        let fails = "writes continue; a learner counts towards inSyncReplicas, but not \
-                     towards the majority";
-        return vec![
-            row(
-                "mode",
-                "a learner of the group in controllerAddr; it never becomes the leader",
+        let (mode, fails) = match config.is_remote() {
+            true => (
+                "a remote replica; it becomes a voter only through `quorumlog recover`",
+                "writes continue; no acknowledgement waits for a remote replica",
             ),
+            false => (
+                "a learner of the group in controllerAddr; it never becomes the leader",
+                "writes continue; a learner counts towards inSyncReplicas, but not towards the \
+                 majority",
+            ),
+        };
+        return vec![
+            row("mode", mode),
             row("acknowledged", "by the leader; this node forwards writes"),
             row("the node fails", fails),
+        ];
+    }
+    if config.is_witness {
+        let mode = "a witness; it votes, keeps only the tail of the log, and serves no client";
+        let grows = "the tail grows until that node has caught up, or this disk is full";
+        return vec![
+            row("mode", mode),
+            row("confirmed", format!("when an entry is {here}")),
+            row("a data node fails", grows),
         ];
     }
     match config.role {

@@ -37,7 +37,10 @@ pub(super) fn admit_write(
         }
         // A short lapse of the lease often means only a busy machine.
         LogRefusal::NoLease { since_ms, .. } => u128::from(since_ms) >= write_hold.as_millis(),
-        LogRefusal::DiskFull { .. } | LogRefusal::ReplicasFull | LogRefusal::TooLarge { .. } => {
+        LogRefusal::DiskFull { .. }
+        | LogRefusal::ReplicasFull
+        | LogRefusal::WitnessFull
+        | LogRefusal::TooLarge { .. } => {
             return Admission::Refuse(refusal.into());
         }
     };
@@ -120,7 +123,9 @@ pub(super) fn next_read_step(
         {
             return ReadStep::Wait;
         }
-        LogRefusal::DiskFull { .. } | LogRefusal::ReplicasFull => return ReadStep::Refuse,
+        LogRefusal::DiskFull { .. } | LogRefusal::ReplicasFull | LogRefusal::WitnessFull => {
+            return ReadStep::Refuse;
+        }
         _ => {}
     }
     match (placement, state.leadership) {

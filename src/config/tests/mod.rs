@@ -548,6 +548,18 @@ fn a_missing_file_is_reported_with_its_path() {
 }
 
 #[test]
+fn a_witness_must_be_one_of_at_least_three_voters() {
+    let parse = |lines: &str| Config::parse(&format!("witness=true\n{lines}"), "w.conf");
+    let two = "enableDLegerCommitLog=true\ndLegerGroup=g\ndLegerSelfId=n0\n\
+               dLegerPeers=n0-10.0.0.1:1;n1-10.0.0.2:1";
+    assert!(parse(&format!("{two};n2-10.0.0.3:1")).unwrap().is_witness);
+    for lines in ["", "brokerRole=SYNC_MASTER", two] {
+        let error = parse(lines).unwrap_err().to_string();
+        assert!(error.contains("at least three voters"), "{error}");
+    }
+}
+
+#[test]
 fn the_example_files_load_without_a_warning() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../conf");
     let load = |name: &str| {
@@ -565,6 +577,7 @@ fn the_example_files_load_without_a_warning() {
     }
     assert_eq!(load("single.conf").group.peers.len(), 1);
     assert_eq!(load("controller.conf").group.peers.len(), 3);
+    assert!(load("witness.conf").is_witness);
     for mode in ["", "-async", "-quorum", "-adaptive"] {
         assert_eq!(
             load(&format!("master{mode}.conf")).role,
@@ -621,5 +634,25 @@ fn the_peer_port_listens_on_a_separate_local_replication_address() {
     ] {
         let config = parse(&format!("{GROUP}\nbindAddress={bind}"));
         assert_eq!(config.peer_listen_given(|_| is_local), expected);
+    }
+}
+
+#[test]
+fn a_remote_replica_follows_the_configured_voters() {
+    let dledger = "enableDLegerCommitLog=true\ndLegerGroup=g\ndLegerPeers=n0-a:1;n1-b:1;n2-c:1";
+    let controller = "enableControllerMode=true\ncontrollerAddr=a:1;b:1;c:1";
+    let read = |mode: &str| {
+        let own = "brokerName=g\nbrokerIP1=127.0.0.1\nnamesrvAddr=a:2\nasyncLearner=true";
+        Config::parse(&format!("{own}\n{mode}"), "b.conf")
+    };
+    for mode in [dledger, controller] {
+        let config = read(mode).unwrap();
+        assert_eq!(config.role, Some(BrokerRole::Learner));
+        assert_eq!((config.namesrv_port, config.slave_read), (9876, true));
+        let voters = config.main_site.unwrap().voters;
+        assert_eq!(voters, controller_voters("a:1;b:1;c:1"));
+    }
+    for mode in ["", "brokerRole=SLAVE\nbrokerId=1"] {
+        assert!(read(mode).unwrap_err().problem.contains("needs DLedger"));
     }
 }

@@ -16,7 +16,7 @@ impl From<Refusal> for Status {
                 "[REFUSED] in-sync replicas not enough:",
             ),
             Refusal::Unavailable(_) => (Code::HaNotAvailable, "[REFUSED]"),
-            Refusal::DiskFull { .. } | Refusal::ReplicasFull => (
+            Refusal::DiskFull { .. } | Refusal::ReplicasFull | Refusal::WitnessFull => (
                 Code::InternalServerError,
                 "[REFUSED] service not available now:",
             ),

@@ -123,7 +123,7 @@ impl Encoder {
                 response::SYSTEM_ERROR,
                 "[REFUSED] in-sync replicas not enough:",
             ),
-            Refusal::DiskFull { .. } | Refusal::ReplicasFull => (
+            Refusal::DiskFull { .. } | Refusal::ReplicasFull | Refusal::WitnessFull => (
                 response::SERVICE_NOT_AVAILABLE,
                 "[REFUSED] service not available now:",
             ),

@@ -77,6 +77,7 @@ struct MemberSummary {
     broker_id: Option<u64>,
     address: Option<String>,
     leads: bool,
+    is_witness: bool,
     /// The Raft role, or `None` if the member did not respond.
     role: Option<quorumlog_raft::Role>,
     /// The address of the HTTP port.
@@ -211,6 +212,7 @@ impl Summary {
             broker_id: member.broker_id,
             address: member.address.clone(),
             leads: report.leader.as_ref() == Some(&member.name),
+            is_witness: member.is_witness,
             role: member.report.as_ref().map(|node| node.role),
             web: member.report.as_ref().and_then(|node| node.web.clone()),
         };

@@ -28,8 +28,10 @@ use crate::api::Caller;
 use crate::broker::Node;
 use crate::broker::status::health::{GroupReport, State};
 use crate::broker::status::report;
+use crate::broker::status::witness::Witness;
 use crate::cluster::stats::metrics::Metrics;
 use crate::config::WebConfig;
+use crate::server::witness::{NO_CLIENTS, NO_USERS};
 use crate::tls::{Accepted, Acceptor, Transport};
 
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -70,6 +72,7 @@ pub struct Site {
     address: SocketAddr,
     tls: Arc<Acceptor>,
     node: OnceLock<Arc<Node>>,
+    witness: OnceLock<Arc<Witness>>,
     history: Arc<History>,
     trend: Arc<LagTrend>,
     other_groups: Arc<OtherGroups>,
@@ -86,6 +89,7 @@ impl Site {
             address,
             tls,
             node: OnceLock::new(),
+            witness: OnceLock::new(),
             history: Arc::default(),
             trend: Arc::default(),
             other_groups: Arc::default(),
@@ -106,14 +110,21 @@ impl Site {
         node.cluster.tasks.spawn("lag trend", trend);
     }
 
+    /// Attaches a started witness, which has metrics but no web page.
+    pub(crate) fn attach_witness(&self, witness: &Arc<Witness>) {
+        witness.web.get_or_init(|| self.address);
+        self.witness.get_or_init(|| witness.clone());
+    }
+
     /// Performs a TLS handshake, within the node's time budget for clients.
     pub(super) async fn accept_tls(
         &self,
         stream: Box<dyn PeerStream>,
     ) -> std::io::Result<Accepted> {
         let handshake = self.tls.accept(stream);
-        match self.node.get() {
-            Some(node) => node.cluster.limits.pacer.paced(handshake).await,
+        let limits = self.node.get().map(|node| &node.cluster.limits);
+        match limits.or(self.witness.get().map(|witness| &witness.limits)) {
+            Some(limits) => limits.pacer.paced(handshake).await,
             None => handshake.await,
         }
     }
@@ -183,14 +194,29 @@ impl Site {
             slot.admit();
             return self.route(request, Caller::NODE).await;
         }
+        if self.witness.get().is_some() {
+            return Err((StatusCode::FORBIDDEN, NO_USERS.into()));
+        }
         let node = self.node.get().ok_or_else(|| unavailable("starting"))?;
         let caller = login::check(node, request, visitor).await?;
         slot.admit();
         self.route(request, caller).await
     }
 
+    async fn route_on_witness(&self, witness: &Witness, path: &str) -> Answer {
+        if path != "/metrics" {
+            return Err(unavailable(NO_CLIENTS));
+        }
+        let report = witness.report().await;
+        let scraper = self.scraper.lock().await;
+        Ok((METRICS, scraper.witness_text(&witness.config, &report)))
+    }
+
     async fn route(&self, request: &Request<()>, caller: Caller) -> Answer {
         let path = request.uri().path();
+        if let Some(witness) = self.witness.get().filter(|_| path != "/livez") {
+            return self.route_on_witness(witness, path).await;
+        }
         if let Some((_, kind, text)) = FILES.iter().find(|file| file.0 == path) {
             return Ok((kind, text.to_string()));
         }
@@ -205,8 +231,14 @@ impl Site {
         match path {
             "/metrics" => {
                 let report = report::of_node(&node).await;
-                let scrape =
-                    move |scraper: &mut Scraper| Ok((METRICS, scraper.text(&node, &report)));
+                let mut group = None;
+                // A group report waits for unreachable members, so other scrapes do without it.
+                if report.leads() && !node.cluster.group.view().borrow().witnesses.is_empty() {
+                    group = Some(self.history.group(&node).await);
+                }
+                let scrape = move |scraper: &mut Scraper| {
+                    Ok((METRICS, scraper.text(&node, &report, group.as_deref())))
+                };
                 run_exclusive(&self.scraper, scrape).await
             }
             "/readyz" => ready(&*self.history.group(&node).await, query.text("for")),

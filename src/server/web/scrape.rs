@@ -12,9 +12,9 @@ use super::bounded::Bounded;
 use super::series::{Labels, Series};
 use super::tables;
 use crate::broker::Node;
-use crate::broker::status::health::NodeReport;
+use crate::broker::status::health::{GroupReport, NodeReport};
 use crate::cluster::stats::metrics::{Event, Metrics, OTHER};
-use crate::config::WebConfig;
+use crate::config::{Config, WebConfig};
 use crate::limits::Resource;
 use crate::protocol::codes::{request, response};
 use crate::protocol::grpc;
@@ -77,9 +77,16 @@ impl Scraper {
         }
     }
 
-    /// Returns all metrics in the Prometheus text format. May block on disk reads.
-    pub fn text(&mut self, node: &Node, report: &NodeReport) -> String {
+    /// Returns all metrics in the Prometheus text format. May block on disk reads. `group`
+    /// supplies the reports of the witnesses.
+    pub fn text(
+        &mut self,
+        node: &Node,
+        report: &NodeReport,
+        group: Option<&GroupReport>,
+    ) -> String {
         let mut out = Series::default();
+        every_role(&mut out, report);
         raft(&mut out, node, report);
         sends(&mut out, report);
         storage(&mut out, node, report);
@@ -90,6 +97,9 @@ impl Scraper {
         // Only the leader exports group-wide values, so that a sum over all nodes is correct.
         if report.leads() {
             replicas(&mut out, report);
+            for member in group.into_iter().flat_map(GroupReport::reports) {
+                tail(&mut out, member);
+            }
             lags(&mut out, node, self.keys.topics_max);
             dead_letters(&mut out, node, self.keys.topics_max);
             waiting(&mut out, node);
@@ -98,7 +108,19 @@ impl Scraper {
             self.times(&mut out, node, metrics);
             events(&mut out, metrics);
         }
-        let config = &node.config;
+        self.encode(out, &node.config, report)
+    }
+
+    /// Like [`Scraper::text`], for a witness.
+    pub fn witness_text(&self, config: &Config, report: &NodeReport) -> String {
+        let mut out = Series::default();
+        every_role(&mut out, report);
+        tail(&mut out, report);
+        security(&mut out, &self.tls);
+        self.encode(out, config, report)
+    }
+
+    fn encode(&self, out: Series, config: &Config, report: &NodeReport) -> String {
         let mut common = BTreeMap::from([
             ("cluster", &*config.cluster),
             ("node_id", &config.broker_name),
@@ -230,19 +252,44 @@ impl Scraper {
     }
 }
 
-fn raft(out: &mut Series, node: &Node, report: &NodeReport) {
+/// Exports the metrics that both data nodes and witnesses have.
+fn every_role(out: &mut Series, report: &NodeReport) {
     out.put("quorumlog_build_info", &[("version", &report.version)], 1.0);
+    let started_seconds = report.started_ms as f64 / 1000.0;
+    out.put("quorumlog_start_time_seconds", &[], started_seconds);
+    for (name, value) in [
+        ("quorumlog_term", report.term),
+        ("quorumlog_log_first_position_bytes", report.first_position),
+        ("quorumlog_log_end_position_bytes", report.end_position),
+        ("quorumlog_disk_free_bytes", report.disk_free),
+        ("quorumlog_disk_full", report.disk_full.into()),
+        ("quorumlog_log_damaged_segments", report.damaged_segments),
+    ] {
+        out.put(name, &[], value as f64);
+    }
+    if let Some(size) = report.disk_bytes {
+        out.put("quorumlog_disk_size_bytes", &[], size as f64);
+    }
+}
+
+/// Exports the tail of the log, if `report` comes from a witness.
+fn tail(out: &mut Series, report: &NodeReport) {
+    let Some(tail) = &report.witness else { return };
+    let mut put = |name, value: u64| out.put(name, &[("replica", &report.name)], value as f64);
+    put("quorumlog_witness_tail_bytes", tail.bytes);
+    put("quorumlog_witness_available_bytes", tail.available_bytes);
+    if let Some(seconds) = tail.seconds_left {
+        put("quorumlog_witness_time_left_seconds", seconds);
+    }
+}
+
+fn raft(out: &mut Series, node: &Node, report: &NodeReport) {
     let leads = report.leads();
     let has_leader =
         report.lease_left_ms > Some(0) || (!leads && node.cluster.leadership().leader().is_some());
     for (name, value) in [
-        (
-            "quorumlog_start_time_seconds",
-            report.started_ms as f64 / 1000.0,
-        ),
         ("quorumlog_has_leader", has_leader.into()),
         ("quorumlog_is_leader", leads.into()),
-        ("quorumlog_term", report.term as f64),
         ("quorumlog_epoch", report.epoch as f64),
         (
             "quorumlog_leader_changes_total",
@@ -321,7 +368,8 @@ fn security(out: &mut Series, tls: &Acceptor) {
 
 fn replicas(out: &mut Series, report: &NodeReport) {
     let in_sync = report.replicas.iter().filter(|replica| replica.in_sync);
-    let (all, in_sync) = (1 + report.replicas.len(), 1 + in_sync.count());
+    let local = report.replicas.iter().filter(|replica| !replica.is_remote);
+    let (all, in_sync) = (1 + local.count(), 1 + in_sync.count());
     out.put("quorumlog_replicas", &[], all as f64);
     out.put("quorumlog_replicas_in_sync", &[], in_sync as f64);
     let lease_seconds = report.lease_left_ms.unwrap_or(0) as f64 / 1000.0;
@@ -331,7 +379,11 @@ fn replicas(out: &mut Series, report: &NodeReport) {
             "replica",
             node_label(report, &replica.name, replica.address.as_ref()),
         )];
-        out.put("quorumlog_replica_in_sync", labels, replica.in_sync.into());
+        if replica.is_remote {
+            out.put("quorumlog_remote_replica", labels, 1.0);
+        } else {
+            out.put("quorumlog_replica_in_sync", labels, replica.in_sync.into());
+        }
         if let Some((bytes, seconds)) = replica.lag_bytes.zip(replica.lag_seconds) {
             out.put("quorumlog_replica_lag_bytes", labels, bytes as f64);
             out.put("quorumlog_replica_lag_seconds", labels, seconds);
@@ -345,11 +397,6 @@ fn storage(out: &mut Series, node: &Node, report: &NodeReport) {
         ("rocketmq_broker_permission", node.live().permission.into()),
         ("rocketmq_topic_number", topics as u64),
         ("rocketmq_consumer_group_number", groups as u64),
-        ("quorumlog_log_first_position_bytes", report.first_position),
-        ("quorumlog_log_end_position_bytes", report.end_position),
-        ("quorumlog_disk_free_bytes", report.disk_free),
-        ("quorumlog_disk_full", report.disk_full.into()),
-        ("quorumlog_log_damaged_segments", report.damaged_segments),
         (
             "quorumlog_log_repairs_total",
             node.cluster.group.reader().repairs(),
@@ -358,7 +405,6 @@ fn storage(out: &mut Series, node: &Node, report: &NodeReport) {
         out.put(name, &[], value as f64);
     }
     if let Some(size) = report.disk_bytes {
-        out.put("quorumlog_disk_size_bytes", &[], size as f64);
         let used = size.saturating_sub(report.disk_free);
         out.put("rocketmq_storage_size_bytes", STORAGE, used as f64);
     }

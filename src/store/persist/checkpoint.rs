@@ -31,7 +31,7 @@ pub(crate) const SUFFIX: &str = ".ckpt";
 const MAGIC: [u8; 8] = *b"QLCHECK\n";
 /// Format version. A checkpoint cannot be rebuilt once the log before it is purged, so after a
 /// release every new version must still read the previous one.
-const VERSION: u32 = 32;
+const VERSION: u32 = 33;
 
 #[derive(Serialize, Deserialize)]
 struct TopicRow<'a> {

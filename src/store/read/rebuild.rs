@@ -4,10 +4,12 @@
 //! checkpointer decides when the files are first written.
 
 use std::io;
+use std::path::Path;
 
 use parking_lot::MutexGuard;
+use quorumlog_raft::env::Files;
 use quorumlog_raft::log::ScannedEntry;
-use quorumlog_raft::{AppliedMark, Checkpoint, Position};
+use quorumlog_raft::{AppliedMark, Checkpoint, LogReader, Position};
 
 use crate::store::StoreError;
 use crate::store::index::index_file::{self, IndexFile, Source};
@@ -150,6 +152,53 @@ impl Shared {
             }
         }
     }
+}
+
+/// The last retained message of a queue.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
+pub struct QueueEnd {
+    /// The name of the topic.
+    pub topic: String,
+    /// The id of the queue.
+    pub queue: i32,
+    /// The queue offset of the message.
+    pub last_offset: i64,
+}
+
+/// Replays `log` from the newest checkpoint in the data directory `dir`, and returns the sorted
+/// ends of the queues that have messages. Blocks on disk I/O.
+pub(crate) fn queue_ends(
+    files: &dyn Files,
+    dir: &Path,
+    log: &LogReader,
+) -> Result<Vec<QueueEnd>, StoreError> {
+    let state = restore::newest_state(files, log, &dir.join("checkpoint"), Position::MAX);
+    let mut state = state.map_err(StoreError::io(dir))?;
+    for (first, until) in log.segments() {
+        let (start, mut replayed) = (state.segment, Ok(()));
+        if until <= start {
+            continue;
+        }
+        log.scan(first, until, &mut |entry| {
+            if replayed.is_ok() && entry.payload_position > start {
+                replayed = replay(&mut state, entry, until);
+            }
+        })?;
+        replayed?;
+        state.seal(until);
+    }
+    let mut ends = Vec::new();
+    for topic in state.topics.iter() {
+        ends.extend(topic.queues.iter().filter_map(|(id, queue)| {
+            Some(QueueEnd {
+                topic: topic.name.to_string(),
+                queue: *id,
+                last_offset: queue.last_before(queue.next())?,
+            })
+        }));
+    }
+    ends.sort_unstable();
+    Ok(ends)
 }
 
 /// Applies one scanned entry. `end` is the end of the entry's segment: the recorded apply progress

@@ -101,6 +101,22 @@ fn one_command_recovers_from_a_paused_node_and_from_the_loss_of_all_nodes() {
 
 #[test]
 #[ignore]
+fn a_cluster_with_a_witness_fails_over() {
+    let demo = DemoGroup::start("cluster --witness");
+    assert_contains(demo.output.clone(), "n2    witness");
+    assert_contains(run(&demo, "status", 0), "witness n2: tail");
+    assert_contains(run(&demo, "leader transfer n2", 1), "n2 is a witness");
+    assert_contains(run(&demo, "maintenance begin n2", 0), "safe to stop");
+    assert_contains(run(&demo, "maintenance begin n0", 1), "no majority");
+    run(&demo, "maintenance end n2", 0);
+    assert_contains(run(&demo, "cluster kill leader", 0), "is the leader after");
+    assert_contains(run(&demo, "cluster restart", 0), "caught up");
+    assert_contains(run(&demo, "cluster restart n2", 0), "caught up");
+    wait_for_state(&demo, "healthy");
+}
+
+#[test]
+#[ignore]
 fn the_page_shows_message_bodies() {
     let demo = DemoGroup::start("cluster --nodes 1");
     run(&demo, "topic create orders --queues 1", 0);

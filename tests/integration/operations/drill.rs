@@ -100,6 +100,27 @@ fn the_drills_of_operator_procedures_report_rpo_and_rto() {
     }
 }
 
+#[test]
+#[ignore]
+fn the_witness_drill_loses_nothing_even_if_the_witness_has_the_longest_log() {
+    let out = tempfile::tempdir().expect("a directory");
+    let (output, report) = drill(&["witness-failover", "--repeat", "2"], out.path());
+    safety_held(&report.drills[0], &output);
+    let runs = &report.drills[0].runs;
+    assert!(runs[1].hit.ends_with("lags"), "{output}");
+    assert!(runs.iter().all(|run| run.lost == Some(0)), "{output}");
+}
+
+#[test]
+#[ignore]
+fn the_site_loss_drill_reports_the_loss_of_a_lagging_replica_and_reuses_no_offset() {
+    let out = tempfile::tempdir().expect("a directory");
+    let (output, report) = drill(&["site-loss", "--repeat", "2"], out.path());
+    safety_held(&report.drills[0], &output);
+    let run = &report.drills[0].runs[1];
+    assert!(run.lost > Some(0) && run.rpo_ms > Some(0.0), "{run:?}");
+}
+
 /// The drill and its nodes run for only a sixth of the time, as on an overloaded machine.
 #[test]
 #[ignore]

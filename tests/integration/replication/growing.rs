@@ -1,6 +1,10 @@
 //! Adding brokers to a deployment that has messages: a slave, a third voter, or a learner in
 //! controller mode.
 
+mod witness;
+
+mod remote;
+
 use quorumlog_raft::log::identity_of;
 
 use crate::common::prelude::*;

@@ -124,6 +124,29 @@ async fn replace_a_voter() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore]
+async fn replace_a_voter_by_a_witness_and_back() {
+    let runbook = Runbook::of("Replace a voter by a witness");
+    let mut site = Site::start(Mode::Controller).await;
+    for (key, is_witness) in [("witness=true", true), ("witness=false", false)] {
+        site.healthy().await;
+        site.run(2, runbook.code("systemctl stop")).await;
+        done(site.destroy(2));
+        done(site[2].configure(runbook.code(key)));
+        site.run(2, runbook.code("systemctl start")).await;
+        site.logged(2, runbook.code("resync")).await;
+        let status = site.healthy().await;
+        assert_eq!(status.contains("witness"), is_witness, "{status}");
+        // The replaced node is needed for a majority.
+        site.kill(0);
+        site.load().await;
+        done(site.start(0));
+        site.in_sync().await;
+    }
+    site.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore]
 async fn add_a_learner() {
     let runbook = Runbook::of("Add a learner");
     let mut site = Site::start(Mode::Controller).await;

@@ -69,7 +69,7 @@ pub(crate) fn has_all_segments(host: &Host) -> Verdict {
 }
 
 /// Returns `len` durable bytes of a node's log, starting at log position `position`.
-fn durable_log(disk: &FaultyFiles, position: u64, len: usize) -> Option<Vec<u8>> {
+pub(crate) fn durable_log(disk: &FaultyFiles, position: u64, len: usize) -> Option<Vec<u8>> {
     let dir = Path::new(DIR).join("log");
     let segments = disk.durable_names(&dir).into_iter().rev();
     let (first, name) = segments

@@ -91,7 +91,8 @@ pub(crate) struct Control {
 }
 
 impl Control {
-    fn exit(&self, exit: Exit) {
+    /// Records the first reason for the exit.
+    pub fn exit(&self, exit: Exit) {
         self.exit.get_or_init(|| exit);
     }
 }

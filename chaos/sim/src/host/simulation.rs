@@ -68,7 +68,19 @@ impl Simulation {
             .network
             .attach(machine, broker.config.broker_ip.into(), true);
         let (disk, control) = (broker.disk.clone(), Arc::new(Control::default()));
-        let mut process = self.start(machine, broker.run(interface, control.clone()));
+        let main = broker.run(interface, control.clone());
+        self.start_on_disk(machine, disk, control, main)
+    }
+
+    /// Starts a server that uses `disk` and obeys `control` with the next step.
+    pub(crate) fn start_on_disk(
+        &mut self,
+        machine: Machine,
+        disk: FaultyFiles,
+        control: Arc<Control>,
+        main: impl Future<Output = ()> + 'static,
+    ) -> Process {
+        let mut process = self.start(machine, main);
         (process.disk, process.control) = (Some(disk), control);
         process
     }

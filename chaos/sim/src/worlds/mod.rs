@@ -7,6 +7,7 @@
 //! - [`forks`]: volumes that are wiped or rolled back, and then return.
 //! - [`links`]: one-way links, name lookups and leadership transfers.
 //! - [`groups`]: two groups, their name servers, and the consumers behind a group address.
+//! - [`witness`]: two data nodes, a witness and a remote replica.
 
 pub mod delivery;
 pub mod forks;
@@ -14,4 +15,5 @@ pub mod groups;
 pub mod links;
 pub mod master_slave;
 pub mod raft;
+pub mod witness;
 pub mod writes;

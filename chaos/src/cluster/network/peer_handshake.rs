@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// The peer protocol version. A hello with another version is rejected before any other check.
-pub const VERSION: u16 = 11;
+pub const VERSION: u16 = 12;
 /// Time to wait for a node's answer to a handshake. It is longer than the nodes' handshake timeout
 /// of 2 s.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);

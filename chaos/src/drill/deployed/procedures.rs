@@ -1,5 +1,6 @@
 //! Drills of the procedures that an operator performs: the manual switch, the planned handover, and
-//! the recovery from the last survivor.
+//! the recovery from the last survivor or from a remote replica. The failover with a witness needs
+//! no operator, but uses the same fixture.
 //!
 //! Each drill runs the commands of the runbook on a temporary deployment, while an application
 //! sends and consumes through the name server. It measures the RTO up to the first `SEND_OK`, and
@@ -15,7 +16,8 @@ use tokio::time::sleep;
 
 use super::guarantees::{self, Kept};
 use super::rig::{AFTERWARDS, Layout, Rig};
-use crate::cluster::ClusterError;
+use super::site_loss;
+use crate::cluster::{Broker, ClusterError};
 use crate::drill::error::DrillError;
 use crate::drill::expectations::{service, slowest};
 use crate::drill::kind::Named;
@@ -29,6 +31,8 @@ use crate::workload::{Application, Audit, SendResult, Sent};
 
 /// Limit in milliseconds for the time without `SEND_OK`.
 const RECOVERS_WITHIN_MS: f64 = 30_000.0;
+/// Goal in milliseconds for the p99 of the time without `SEND_OK` in a group with a witness.
+const WITNESS_GOAL_MS: f64 = 1_500.0;
 /// Name of the fault in the timeline.
 const FAULT: &str = "procedure";
 
@@ -44,16 +48,29 @@ pub enum Procedure {
     /// The leader and one follower of a group of three are destroyed with their disks. The group is
     /// rebuilt from the other follower with `quorumlog recover`.
     LastSurvivor,
+    /// The leader of two data nodes and a witness is killed. In every second repetition, the other
+    /// data node has been down until then, so that the witness has the longest log.
+    WitnessFailover,
+    /// All three voters are destroyed with their disks, and the group is rebuilt from its remote
+    /// replica with `quorumlog recover`. In every second repetition, that replica lags.
+    SiteLoss,
 }
 
 impl Named for Procedure {}
 
 impl Procedure {
+    /// Returns whether the fault destroys all disks but one.
+    fn has_one_survivor(self) -> bool {
+        matches!(self, Procedure::LastSurvivor | Procedure::SiteLoss)
+    }
+
     /// Runs the drill with the broker program `server`, and calls `progress` after each repetition.
     /// Unless all guarantees hold, the brokers' logs are copied to the output directory.
     pub async fn drill(self, server: &Path, settings: &Settings, progress: &dyn Fn(&Run)) -> Drill {
         let brokers = match self {
             Procedure::LastSurvivor => Rig::start(server, Layout::Group, 3, "slaveReadEnable=true"),
+            Procedure::WitnessFailover => Rig::start(server, Layout::Witness, 3, ""),
+            Procedure::SiteLoss => Rig::start(server, Layout::Remote, 4, ""),
             _ => Rig::start(server, Layout::MasterSlave, 2, "brokerRole=SYNC_MASTER"),
         };
         let mut rig = match brokers.and_then(Rig::with_clients).await {
@@ -92,13 +109,16 @@ impl Steps for Running {
         RECOVERS_WITHIN_MS
     }
 
-    async fn repetition(&mut self, _: u32, _: &mut Rng) -> Result<(Run, Done), DrillError> {
+    async fn repetition(&mut self, number: u32, _: &mut Rng) -> Result<(Run, Done), DrillError> {
         let from = Instant::now();
         let leader = self.rig.wait_in_sync().await?;
-        let successor = (leader + 1) % self.rig.brokers.len();
+        let successor = self.successor(leader);
         self.rig.calibrate().await?;
-        if self.procedure == Procedure::LastSurvivor {
-            self.wait_replicated(successor, from).await?;
+        if self.procedure.has_one_survivor() {
+            self.wait_replicated(leader, successor, from).await?;
+        }
+        if number.is_multiple_of(2) {
+            self.leave_behind(successor).await?;
         }
         let mut done = self.inject(leader, successor)?;
         let outcome = self.operate(leader, successor, &mut done).await;
@@ -134,14 +154,18 @@ impl Steps for Running {
     fn findings(&self, runs: &[Run], done: &[Done]) -> Findings {
         let speed = slowest(done).slowest(self.rig.speed());
         let kept = match self.procedure {
-            Procedure::LastSurvivor => Kept::OnSurvivor(&self.lost_by_survivor),
+            procedure if procedure.has_one_survivor() => Kept::OnSurvivor(&self.lost_by_survivor),
             _ => Kept::All,
         };
         let mut guarantees = guarantees::of_procedure(&self.audit, &kept, speed);
         guarantees.insert(1, service(RECOVERS_WITHIN_MS, done));
+        let goals = Run {
+            downtime_ms: (self.procedure == Procedure::WitnessFailover).then_some(WITNESS_GOAL_MS),
+            ..Run::default()
+        };
         Findings {
             guarantees,
-            figures: report::figures(runs, &Run::default()),
+            figures: report::figures(runs, &goals),
             totals: guarantees::totals(&self.audit),
             measured: self.rig.measured(self.rig.samples(self.started)),
             nodes: self.rig.nodes(),
@@ -152,11 +176,42 @@ impl Steps for Running {
 }
 
 impl Running {
+    /// Returns the broker that takes over from `leader`.
+    fn successor(&self, leader: usize) -> usize {
+        let data_nodes = match self.procedure {
+            Procedure::WitnessFailover => 2,
+            _ => self.rig.brokers.len(),
+        };
+        let remote = self.rig.brokers.iter().position(Broker::is_remote);
+        remote.unwrap_or((leader + 1) % data_nodes)
+    }
+
+    /// Lets the group acknowledge messages without `successor`, if the drill has such a case. A
+    /// pause would not suffice, because the broker would later find the entries in its sockets.
+    async fn leave_behind(&mut self, successor: usize) -> Result<(), ClusterError> {
+        match self.procedure {
+            Procedure::WitnessFailover => self.rig.brokers.kill(successor),
+            Procedure::SiteLoss => self.rig.brokers.stop(successor).await?,
+            _ => return Ok(()),
+        }
+        let since = Instant::now();
+        sleep(AFTERWARDS).await;
+        self.rig.wait_send_ok(since, RECOVERS_WITHIN_MS).await
+    }
+
     /// Waits until `follower` serves the latest acknowledged message of each queue.
-    async fn wait_replicated(&mut self, follower: usize, since: Instant) -> Result<(), DrillError> {
+    async fn wait_replicated(
+        &mut self,
+        leader: usize,
+        follower: usize,
+        since: Instant,
+    ) -> Result<(), DrillError> {
         let sends = self.rig.application.sends_since(since);
         let acknowledged = sends.iter().filter(|sent| sent.result == SendResult::Ok);
         self.replicated = acknowledged.filter_map(|sent| sent.place).collect();
+        if self.procedure == Procedure::SiteLoss {
+            site_loss::wait_applied(&mut self.rig, leader, follower).await?;
+        }
         let address = self.rig.brokers[follower].address;
         for (queue, offset) in &self.replicated {
             let pull = Pull::new("drill", Application::TOPIC, *queue, *offset);
@@ -176,22 +231,44 @@ impl Running {
     /// Injects the fault from which the procedure recovers.
     fn inject(&mut self, leader: usize, successor: usize) -> Result<Done, ClusterError> {
         let rig = &mut self.rig;
-        let others = Vec::from_iter((0..rig.brokers.len()).filter(|at| *at != successor));
+        let others = match self.procedure {
+            Procedure::WitnessFailover => vec![leader],
+            _ => Vec::from_iter((0..rig.brokers.len()).filter(|at| *at != successor)),
+        };
         let next = &rig.brokers[successor].name;
+        let lags = !rig.brokers[successor].is_started();
         let done = rig.announce(FAULT, &others, |names| match self.procedure {
             Procedure::ManualSwitch => format!("kill {names} (master), promote {next}"),
             Procedure::Handover => format!("hand over from {names} to {next}"),
             Procedure::LastSurvivor => format!("destroy {names}, recover from {next}"),
+            Procedure::WitnessFailover if lags => format!("kill {names} (leader), {next} lags"),
+            Procedure::WitnessFailover => format!("kill {names} (leader)"),
+            Procedure::SiteLoss if lags => format!("destroy {names}, recover from lagging {next}"),
+            Procedure::SiteLoss => format!("destroy {names}, recover from {next} (remote)"),
         });
         if self.procedure != Procedure::Handover {
             rig.kill(&[leader]);
             rig.kill(&others);
         }
-        if self.procedure == Procedure::LastSurvivor {
+        if self.procedure.has_one_survivor() {
             others.iter().try_for_each(|at| rig.brokers.destroy(*at))?;
         }
         rig.fault_at = Instant::now();
         Ok(done)
+    }
+
+    /// Recovers the group from `remote`. The next audit requires every acknowledged message up to
+    /// the offsets that the command reports.
+    async fn recover_remote(&mut self, remote: usize) -> Result<(), ClusterError> {
+        let kept = site_loss::recover(&mut self.rig.brokers, remote).await?;
+        let is_kept = |(queue, offset): (&i32, &i64)| kept.get(queue) >= Some(offset);
+        if !self.replicated.iter().all(is_kept) {
+            let why = format!("{kept:?}, but the replica had {:?}", self.replicated);
+            return Err(ClusterError::wrong("the kept offsets are too low", why));
+        }
+        self.replicated = kept;
+        self.rig.observe();
+        Ok(())
     }
 
     /// Performs the runbook's steps, and waits until the group has recovered.
@@ -201,14 +278,26 @@ impl Running {
         successor: usize,
         done: &mut Done,
     ) -> Result<(), ClusterError> {
-        if self.procedure == Procedure::LastSurvivor {
-            let file = self.rig.brokers[successor].file.display().to_string();
-            self.rig.brokers.stop(successor).await?;
-            let arguments = ["recover", "-c", &file, "--reason", "drill", "--yes"];
-            self.rig.brokers.run(&arguments).await?;
-            self.rig.observe();
-        } else {
-            self.rig.promote(successor, leader, "SYNC_MASTER").await?;
+        match self.procedure {
+            Procedure::ManualSwitch | Procedure::Handover => {
+                self.rig.promote(successor, leader, "SYNC_MASTER").await?;
+            }
+            Procedure::LastSurvivor => {
+                let file = self.rig.brokers[successor].file.display().to_string();
+                self.rig.brokers.stop(successor).await?;
+                let arguments = ["recover", "-c", &file, "--reason", "drill", "--yes"];
+                self.rig.brokers.run(&arguments).await?;
+                self.rig.observe();
+            }
+            Procedure::WitnessFailover => {
+                if !self.rig.brokers[successor].is_started() {
+                    self.rig.brokers.start(successor)?;
+                }
+                // Writes must resume while the old leader is down.
+                let killed = self.rig.fault_at;
+                self.rig.wait_send_ok(killed, RECOVERS_WITHIN_MS).await?;
+            }
+            Procedure::SiteLoss => self.recover_remote(successor).await?,
         }
         let repaired = Instant::now();
         self.rig.start_all()?;

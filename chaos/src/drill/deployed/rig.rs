@@ -34,6 +34,10 @@ const START_WITHIN: Duration = Duration::from_secs(180);
 pub enum Layout {
     /// A group that elects its leader.
     Group,
+    /// A group whose last node is a witness.
+    Witness,
+    /// A group whose last node is a remote replica.
+    Remote,
     /// A group with a load balancer as its group address.
     Balanced,
     /// Two groups. Faults hit the second.
@@ -94,6 +98,8 @@ impl Rig {
         let (mut spared, mut balancer) = (None, None);
         match layout {
             Layout::Group => brokers.start_group(count, keys)?,
+            Layout::Witness => brokers.start_group_with_last(count, keys, "witness=true")?,
+            Layout::Remote => brokers.start_group_with_last(count, keys, "asyncLearner=true")?,
             Layout::Balanced => {
                 let address = balancer.insert(Balancer::start().await?).address;
                 brokers.start_group(count, &format!("{keys}\nbrokerGroupAddress={address}"))?;

@@ -54,6 +54,8 @@ const CHECKLIST = {
   "manual-switch": "Kill the master and promote the slave",
   handover: "Hand over from a running master",
   "last-survivor": "Recover a group from its last survivor",
+  "witness-failover": "Kill the leader of two data nodes and a witness",
+  "site-loss": "Recover a group from its remote replica",
   direct: "Kill the leader of applications without a group address",
   "group-address": "Kill the leader of applications with a group address",
   "group-loss": "Kill one of two broker groups",

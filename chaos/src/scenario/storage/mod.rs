@@ -13,6 +13,7 @@ pub mod rot;
 pub mod slow;
 pub mod tail;
 pub mod trial;
+pub mod witness;
 
 use super::prelude::*;
 use crate::cluster::damage::{segments as segment_files, wipe_dir};

@@ -36,6 +36,8 @@ const STATUS_AGE_MAX: Duration = Duration::from_secs(1);
 /// Upper bound on the bytes that a leader may have in flight before it learns that this node's disk
 /// is full.
 const MAX_IN_FLIGHT_BYTES: u64 = 32 << 20;
+/// Lag in bytes up to which a voter can acknowledge writes in place of a full witness.
+const NEAR_BYTES: u64 = 8 << 20;
 /// Time without a commit after which a full follower accepts one request with uncommitted entries.
 /// It exceeds [`POLL_INTERVAL`], so the free space accounts for the previous request.
 const COMMIT_WAIT: Duration = Duration::from_millis(300);
@@ -99,6 +101,12 @@ impl DiskSpace {
         }
     }
 
+    /// Returns whether this is a data node with so much free space that a purge can wait.
+    pub fn has_room(&self) -> bool {
+        let margin = self.config.disk_reserve.max(2 * self.config.segment_bytes);
+        !self.config.is_witness && self.available() > margin
+    }
+
     /// Checks that the disks have space for a write of this kind.
     ///
     /// Metadata writes are accepted for longer than messages, so that consumers can still commit
@@ -118,11 +126,35 @@ impl DiskSpace {
                 },
             });
         }
-        if majority_is_full(self.disks(voters, write_kind)) {
+        if self.needs_full_witness(voters, write_kind) {
+            Err(Refusal::WitnessFull)
+        } else if majority_is_full(self.disks(voters, write_kind)) {
             Err(Refusal::ReplicasFull)
         } else {
             Ok(())
         }
+    }
+
+    /// Returns whether a witness is full, and the other voters are no majority without those that
+    /// are down or far behind. A write would wait for a data node to catch up.
+    fn needs_full_witness(&self, voters: &[NodeId], write_kind: WriteKind) -> bool {
+        let is_full = |status: PeerStatus| status.is_witness && status.accepts < Some(write_kind);
+        let mut statuses = voters.iter().filter_map(|voter| self.status_of(*voter));
+        if !statuses.any(is_full) {
+            return false;
+        }
+        let term = self.log.vote().map_or(0, |vote| vote.term);
+        let committed = self.log.committed().map_or(0, |id| id.index);
+        let near = self.log.end_position().saturating_sub(NEAR_BYTES);
+        let caught_up = voters
+            .iter()
+            .filter(|voter| {
+                self.status_of(**voter)
+                    .is_some_and(|status| !is_full(status))
+            })
+            .filter_map(|voter| self.links.get(*voter)?.matched(term))
+            .filter(|matched| matched.index >= committed || matched.end >= near);
+        caught_up.count() < voters.len() / 2
     }
 
     pub fn size(&self) -> u64 {

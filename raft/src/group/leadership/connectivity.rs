@@ -15,7 +15,7 @@ use crate::group::gate::quorum::Quorum;
 use crate::peer::{Contacts, Link, Links};
 use crate::sabotage::{self, Sabotage};
 use crate::storage::RaftNode;
-use crate::types::{NodeId, Role, View};
+use crate::types::{NodeId, Role, View, is_remote};
 
 /// Interval between the status requests of a leader, which must notice a full disk early.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -74,7 +74,9 @@ impl Connectivity {
         };
         let bits = (0..u64::BITS).zip(&view.voters);
         Contacts {
-            active_leader: view.leader.filter(|_| is_active),
+            active_leader: view
+                .leader
+                .filter(|leader| is_active && !view.witnesses.contains(leader)),
             writes_to: view
                 .leader
                 .filter(|leader| holds(*leader, |link| link.down_for() < MISSING_AFTER))
@@ -135,7 +137,8 @@ impl Connectivity {
             link.recent_status(STATUS_AGE_MAX)
                 .is_some_and(|status| status.contacts.active_leader == Some(leader))
         });
-        peers.get(&leader).or(peers.first()).copied()
+        let local = peers.iter().find(|peer| !is_remote(**peer));
+        peers.get(&leader).or(local).copied()
     }
 
     /// Returns a leader that is known to work, even if this node cannot dial it.

@@ -7,3 +7,4 @@
 pub(crate) mod connectivity;
 pub(crate) mod contact;
 pub(crate) mod transfer;
+pub(crate) mod witness;

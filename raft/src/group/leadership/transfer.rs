@@ -21,6 +21,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{sleep, timeout};
 
@@ -43,6 +44,8 @@ pub(crate) enum Reason {
     /// The leader stops or leaves the group.
     Leaving,
     FullDisk,
+    /// The leader is a witness.
+    Witness,
     /// An operator has named this successor.
     Requested(NodeId),
 }
@@ -56,6 +59,9 @@ pub enum TransferError {
     /// The successor is a learner or a slave.
     #[error("the successor is not a voter. Name a voter")]
     NotVoter,
+    /// The successor has no state machine.
+    #[error("the successor is a witness, which serves no clients. Name a data node")]
+    Witness,
     /// The successor has not reported that it may vote.
     #[error(
         "the successor is not connected, or has not finished its resync. Check `quorumlog status`"
@@ -90,6 +96,9 @@ struct Voter {
     /// Index of the last entry that the voter has acknowledged.
     matched: u64,
     is_avoided: bool,
+    /// False for a witness, and for a voter that lacks entries of a leading witness. Such a voter
+    /// counts only towards the successor's majority.
+    can_lead: bool,
 }
 
 impl Voter {
@@ -128,9 +137,10 @@ fn choose(
             Reverse(voter.node),
         )
     };
+    let mut eligible = others.iter().filter(|voter| voter.can_lead);
     let successor = match reason {
-        Reason::Requested(node) => others.iter().find(|voter| voter.node == node),
-        Reason::Leaving | Reason::FullDisk => others.iter().max_by_key(rank),
+        Reason::Requested(node) => eligible.find(|voter| voter.node == node),
+        Reason::Leaving | Reason::FullDisk | Reason::Witness => eligible.max_by_key(rank),
     };
     let successor = successor.ok_or(TransferError::Unavailable)?;
     let commits = successor.could_commit(all, majority)?;
@@ -214,17 +224,21 @@ impl Transfers {
                 .and_then(|place| 1_u64.checked_shl(place as u32))
                 .unwrap_or(0)
         };
+        let metrics = self.connectivity.raft.metrics();
+        let last = metrics.borrow_watched().last_log_index;
         let ask = |node: NodeId| async move {
             let link = links.get(node)?;
             link.lease_grant(view.term)
                 .filter(|grant| grant.sent.elapsed() < config.timers.election_max)?;
             let status = link.peer_status(config.timers.election_max).await?;
+            let matched = link.matched(view.term).unwrap_or_default().index;
             (!status.needs_resync).then(|| Voter {
                 node,
                 bit: bit(node),
                 reaches: status.contacts.reached_voters,
                 accepts: status.accepts,
-                matched: link.matched(view.term).unwrap_or_default().index,
+                matched,
+                can_lead: !status.is_witness && (!config.is_witness || Some(matched) >= last),
                 is_avoided: self.avoided.borrow().contains(&node),
             })
         };
@@ -240,6 +254,7 @@ impl Transfers {
             accepts: self.disk_space.accepts(),
             matched: 0,
             is_avoided: false,
+            can_lead: false,
         };
         choose(reason, leader, &others, view.voters.len() / 2 + 1)
     }
@@ -273,11 +288,17 @@ impl Transfers {
                 to = %NodeName(to),
                 "the transfer of leadership has not completed: this node campaigns again"
             );
-            let _ = raft
-                .vote(promise_request(term + 1, UNKNOWN_CANDIDATE))
-                .await;
-            let _ = raft.trigger().elect(true).await;
+            self.end_term(term).await;
+            if !config.is_witness {
+                let _ = raft.trigger().elect(true).await;
+            }
         }
+    }
+
+    /// Gives up the leadership of `term`. Has no effect if this node has voted in a later term.
+    pub async fn end_term(&self, term: u64) {
+        let request = promise_request(term + 1, UNKNOWN_CANDIDATE);
+        let _ = self.connectivity.raft.vote(request).await;
     }
 }
 
@@ -289,7 +310,7 @@ mod tests {
 
     /// Parses voters such as `012F`: the nodes that it reaches, `F` for a full disk, and `+` for a
     /// longer log. `-` is a voter that has not reported. The first voter is the leader. `A`
-    /// marks an avoided voter.
+    /// marks an avoided voter, and `W` a witness.
     fn voters(text: &str) -> Vec<Voter> {
         let voter = |(node, word): (u64, &str)| Voter {
             node,
@@ -301,6 +322,7 @@ mod tests {
             accepts: (!word.contains('F')).then_some(WriteKind::Messages),
             matched: word.contains('+').into(),
             is_avoided: word.contains('A'),
+            can_lead: !word.contains('W'),
         };
         (0..)
             .zip(text.split(' '))
@@ -319,6 +341,9 @@ mod tests {
             (Leaving, "012 012A+ 012", Ok(2)),
             (Leaving, "012 012A -", Ok(1)),
             (Leaving, "012 01 -", Ok(1)),
+            (Leaving, "012 012W+ 012", Ok(2)),
+            (Leaving, "012 012W -", Err(Unavailable)),
+            (FullDisk, "012F 012W+ 012", Ok(2)),
             (Leaving, "012 1 2", Err(CutOff)),
             (Leaving, "012 - -", Err(Unavailable)),
             (FullDisk, "012F 01+ 012", Ok(2)),

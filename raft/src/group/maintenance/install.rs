@@ -12,6 +12,12 @@
 //! once the leader's remaining log fits on its disk, and deletes the segments that the snapshot
 //! covers. It keeps all later entries, so it still has every retained entry that it acknowledged.
 //! If the disk has no space even for the snapshot, the segments are deleted first.
+//!
+//! # Witnesses
+//!
+//! A witness that has the snapshot's last entry declines even on a full disk, because a data node
+//! may need its tail. Otherwise the group has committed that entry without the witness, which skips
+//! to it. The witness reads only the applied mark, from the first chunk.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +29,7 @@ use tokio::time::sleep;
 use crate::log::format::snapshot;
 use crate::log::{Log, Vote};
 use crate::peer::{CatchUp, InboundError, Links, SnapshotPart};
+use crate::sabotage::{self, Sabotage};
 use crate::types::{Checkpoint, EntryId, NodeId, NodeName, Role, View};
 
 pub(super) const SNAPSHOT_BYTES_MAX: u64 = 4 << 30;
@@ -47,6 +54,7 @@ pub(crate) async fn offer(catch_up: Arc<CatchUp>, links: Links, view: watch::Rec
 /// The facts on which a replica accepts or declines a snapshot.
 #[derive(Clone, Copy, Debug)]
 struct Offer {
+    is_witness: bool,
     /// True if the local log contains or has purged the snapshot's last entry.
     is_reached: bool,
     /// True if the snapshot replaces at least one whole local segment, and no part of a segment
@@ -68,6 +76,10 @@ impl Offer {
             None if self.is_reached => Err(InboundError::SnapshotNotNeeded),
             Some(_) if self.is_reached && !self.replaces_segments => {
                 Err(InboundError::SnapshotFreesNothing)
+            }
+            _ if self.is_witness => {
+                let skips = !self.is_reached || sabotage::on(Sabotage::WitnessTakesSnapshot);
+                skips.then_some(()).ok_or(InboundError::SnapshotNotNeeded)
             }
             Some(shortage) if self.local < self.retained.saturating_add(shortage) => {
                 Err(InboundError::LogTooLarge)
@@ -149,6 +161,7 @@ impl Install {
         let end = log.end_position();
         let is_aligned = part.end == end || log.segment_of(part.end) == Some(part.end);
         let offer = Offer {
+            is_witness: log.is_witness(),
             is_reached: is_reached?,
             replaces_segments: is_aligned && log.has_segments_before(part.id),
             shortage,
@@ -184,10 +197,13 @@ impl Install {
             return Ok(0);
         }
         let received = partial.add(&part, &bytes);
-        if received < part.total.min(SNAPSHOT_BYTES_MAX) {
+        let whole = if self.log.is_witness() && received > 0 {
+            snapshot::decode_without_image(&std::mem::take(&mut partial.bytes))
+        } else if received < part.total.min(SNAPSHOT_BYTES_MAX) {
             return Ok(received);
-        }
-        let whole = snapshot::decode(&std::mem::take(&mut partial.bytes).into());
+        } else {
+            snapshot::decode(&std::mem::take(&mut partial.bytes).into())
+        };
         let whole = whole
             .filter(|whole| whole.mark.id == part.id)
             .ok_or(InboundError::SnapshotDamaged)?;
@@ -203,7 +219,7 @@ impl Install {
             return Err(error.into());
         }
         self.saved.send_replace(true);
-        Ok(received)
+        Ok(part.total)
     }
 }
 
@@ -225,7 +241,8 @@ mod tests {
             (false, true, Some(101), 0, false),
             (false, true, Some(1), u64::MAX, false),
         ] {
-            let offer = Offer {
+            let mut offer = Offer {
+                is_witness: false,
                 is_reached,
                 replaces_segments,
                 shortage,
@@ -233,6 +250,8 @@ mod tests {
                 retained,
             };
             assert_eq!(offer.check().is_ok(), accepted, "{offer:?}");
+            offer.is_witness = true;
+            assert_eq!(offer.check().is_ok(), !is_reached, "{offer:?}");
         }
     }
 

@@ -54,7 +54,7 @@ pub(super) struct Sources {
 
 impl Sources {
     /// Runs blocking work on the data directory.
-    async fn locally<T: Send + 'static>(
+    pub async fn locally<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Directory) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
@@ -166,7 +166,7 @@ impl Sources {
     async fn usable_snapshot(&self, config: &RaftConfig, survey: &Survey) -> Option<Checkpoint> {
         for link in self.links.all().values() {
             // With a snapshot from a later term, the next startup step finds that a vote was lost.
-            if let Some(found) = snapshot_of(link).await
+            if let Some(found) = snapshot_of(link, config).await
                 && survey.can_start_at(&found)
                 && (found.mark.id.term <= survey.voted || config.tolerates_lost_vote())
             {
@@ -181,7 +181,7 @@ impl Sources {
     pub async fn restore_snapshot(&self, config: &RaftConfig, log: &Log) -> io::Result<bool> {
         let voted = log.vote().map_or(0, |vote| vote.term);
         for link in self.links.all().values() {
-            let Some(found) = snapshot_of(link).await else {
+            let Some(found) = snapshot_of(link, config).await else {
                 continue;
             };
             let (id, end) = (found.mark.id, found.mark.end);
@@ -211,6 +211,20 @@ impl Sources {
         leaders.max_by_key(|(term, _)| *term)
     }
 
+    /// Returns whether the leader has replaced the entry at `index` by a snapshot that it serves.
+    /// A witness serves no snapshot: the data nodes still have the entries that it has deleted.
+    pub async fn leader_has_purged(&self, index: u64) -> bool {
+        let Some((_, link)) = self.leader().await else {
+            return false;
+        };
+        let Ok(Ok(found)) = timeout(COPIES_TIMEOUT, link.entries(None, false)).await else {
+            return false;
+        };
+        let purged = found.prev_log_id.as_ref().map(entry_id);
+        let snapshot = link.copies(Wanted::Snapshot(0), COPIES_TIMEOUT);
+        purged.is_some_and(|id| id.index >= index) && snapshot.await.is_ok()
+    }
+
     /// Returns whether a leader of a later term lacks the last entry of `gap`. That entry and all
     /// later entries of this log can then never be committed.
     async fn leader_lacks(&self, gap: &Gap) -> bool {
@@ -228,16 +242,23 @@ impl Sources {
 }
 
 /// Fetches a peer's snapshot. Returns `None` if the peer has no intact snapshot, or replaces it
-/// during the transfer.
-async fn snapshot_of(link: &Link) -> Option<Checkpoint> {
-    let mut bytes = Vec::new();
-    while (bytes.len() as u64) < SNAPSHOT_BYTES_MAX {
-        let wanted = Wanted::Snapshot(bytes.len() as u64);
+/// during the transfer. A witness verifies the whole snapshot, but keeps only its mark.
+async fn snapshot_of(link: &Link, config: &RaftConfig) -> Option<Checkpoint> {
+    let (mut bytes, mut offset, mut crc) = (Vec::new(), 0, 0);
+    while offset < SNAPSHOT_BYTES_MAX {
+        let wanted = Wanted::Snapshot(offset);
         let chunk = link.copies(wanted, COPIES_TIMEOUT).await.ok()?;
         if chunk.is_empty() {
             break;
         }
-        bytes.extend_from_slice(&chunk);
+        if offset == 0 || !config.is_witness {
+            bytes.extend_from_slice(&chunk);
+        }
+        offset += chunk.len() as u64;
+        crc = crc32c::crc32c_append(crc, &chunk);
     }
-    snapshot::decode(&bytes.into())
+    match config.is_witness {
+        true => snapshot::decode_without_image(&bytes).filter(|_| crc == snapshot::CRC_RESIDUE),
+        false => snapshot::decode(&bytes.into()),
+    }
 }

@@ -7,4 +7,5 @@ pub(crate) mod purge;
 pub(crate) mod remedy;
 pub(crate) mod repair;
 pub(crate) mod scrub;
+pub(crate) mod tail;
 pub(crate) mod watchdog;

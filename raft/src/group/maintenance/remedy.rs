@@ -34,6 +34,7 @@ pub(crate) fn remedy(config: &RaftConfig, cause: Cause) -> String {
     };
     match config.role {
         StartRole::Master(_) => format!("{PROMOTE}. {last_resort}"),
+        _ if config.is_witness => RESYNC.to_string(),
         _ if config.is_sole_voter() => last_resort.to_string(),
         _ => format!("{RESYNC}. {last_resort}"),
     }

@@ -16,18 +16,20 @@
 //!    entry follows it, or it has the term of the segment's last durable entry.
 //! 4. The copies are written over the damage and fsynced. In an open log the writer does this, and
 //!    only if the log was not truncated in the meantime.
+//! 5. If no peer has a copy and the leader has purged the whole segment, the node treats the
+//!    segment as lost. `lost_segments` then continues from a snapshot.
 //!
 //! # Safety
 //!
 //! Two entries with the same index and term are identical, and so are all entries before them (Log
 //! Matching, section 3.5). A confirmed copy therefore equals the original, even if the peer is
-//! behind or has uncommitted entries. Repair never changes which entries the log holds.
+//! behind or has uncommitted entries. A patch never changes which entries the log holds.
 //!
 //! # Assumptions
 //!
-//! Checksums detect the damage, peers are not malicious, and some peer still has the entry.
-//! Otherwise a starting node waits without voting, and a running node whose Raft core needs the
-//! entry exits after [`PATIENCE`].
+//! Checksums detect the damage, peers are not malicious, and some peer still has the entry or a
+//! snapshot after it. Otherwise a starting node waits without voting, and a running node whose Raft
+//! core needs the entry exits after [`PATIENCE`].
 
 use std::collections::BTreeMap;
 use std::io;
@@ -251,9 +253,21 @@ impl Fetcher {
         true
     }
 
+    /// Deletes a damaged sealed segment if the leader has purged it, and returns whether it did.
+    async fn delete_if_purged(&self, log: &Log, first: Position) -> bool {
+        let Ok(Some(held)) = log.hold(first).await else {
+            return false;
+        };
+        let delete = self.sources.locally(move |own| own.delete_segment(first));
+        log.segment_of(held.extent.end) != Some(first)
+            && self.sources.leader_has_purged(held.extent.last.index).await
+            && log.still_has(&held)
+            && delete.await.is_ok()
+    }
+
     /// Repairs the reported segments of an open log until none is left. Purged segments are
-    /// skipped.
-    async fn repair_damaged_segments(&mut self, log: &Log) {
+    /// skipped. Returns early with the first position of a segment that it has deleted instead.
+    async fn repair_damaged_segments(&mut self, log: &Log) -> Option<Position> {
         let mut damaged_segments = log.damaged_segments().watch();
         while !damaged_segments.borrow().is_empty() {
             let begun = Instant::now();
@@ -262,10 +276,13 @@ impl Fetcher {
                 if self.repair_segment(log, first).await {
                     log.mark_repaired(first);
                     self.logged.remove(&first);
+                } else if self.delete_if_purged(log, first).await {
+                    return Some(first);
                 }
             }
             let _ = timeout(pause_after(begun), damaged_segments.changed()).await;
         }
+        None
     }
 }
 
@@ -304,6 +321,7 @@ pub(crate) async fn while_running(config: RaftConfig, log: Log, links: Links, en
         .await
         .is_ok()
     {
+        // A deleted segment stays reported until this node purges it too, or restarts.
         fetcher.repair_damaged_segments(&log).await;
     }
 }
@@ -406,7 +424,8 @@ impl Starting {
         self.env.writer.spawn_blocking(survey).await?
     }
 
-    /// Repairs damaged entries of a segment in place.
+    /// Repairs damaged entries of the newest segment in place, or gives the segment up if the
+    /// leader has purged it.
     async fn patch_unopened(&self, path: &Path) -> io::Result<bool> {
         let mode = self.env.writer;
         let (directory, path) = (self.directory.clone(), path.to_path_buf());
@@ -415,9 +434,10 @@ impl Starting {
             return Ok(false);
         };
         let damage = next_damage(mode, &locked.extent, locked.extent.beginning());
-        if damage.await?.is_none() {
+        let Some((_, text)) = damage.await? else {
             return Ok(false);
-        }
+        };
+        let (first, last) = (locked.extent.header.first, locked.extent.last);
         let Some(links) = self.links().await else {
             return Ok(false);
         };
@@ -429,6 +449,12 @@ impl Starting {
                 if fetcher.repair(&target).await? {
                     return Ok(true);
                 }
+                let sources = &fetcher.sources;
+                if sources.leader_has_purged(last.index).await {
+                    sources.locally(move |own| own.give_up(first)).await?;
+                    tracing::warn!("{text}: repaired by a resync from the leader");
+                    return Ok(true);
+                }
                 sleep(pause_after(begun)).await;
             }
         })
@@ -436,7 +462,8 @@ impl Starting {
     }
 
     /// Returns a future that repairs the damage found during startup, until it is dropped.
-    pub fn repair_open(self, log: Log) -> impl Future<Output = ()> {
+    /// `restart` is called with the reason if only another start can complete the repair.
+    pub fn repair_open(self, log: Log, restart: impl FnOnce(String)) -> impl Future<Output = ()> {
         log.damaged_segments().set_max_wait(Duration::MAX);
         let waiting = Waiting(log);
         async move {
@@ -453,8 +480,14 @@ impl Starting {
                     return std::future::pending().await;
                 };
                 let mut fetcher = Fetcher::new(&self.config, links.clone(), &self.env);
-                self.serving_copies(&links, fetcher.repair_damaged_segments(log))
-                    .await;
+                let repair = fetcher.repair_damaged_segments(log);
+                if let Some(deleted) = self.serving_copies(&links, repair).await {
+                    return restart(format!(
+                        "{} was damaged, and retention has deleted the other copies. Start this \
+                         node again: it will continue from another node's snapshot",
+                        self.directory.path(deleted).display()
+                    ));
+                }
             }
         }
     }

@@ -120,7 +120,7 @@ impl LostDataGuard {
         }
         let vote = request.vote.leader_id;
         let last = request.last_log_id.as_ref().map(entry_id);
-        let others = rules::witnesses(&self.others(), vote.voted_for);
+        let others = rules::deciding_peers(&self.others(), vote.voted_for);
         self.check_one_history(&others)?;
         rules::vote(&others, vote.voted_for, vote.term, last).map_err(|why| self.rejection(why))
     }
@@ -132,7 +132,7 @@ impl LostDataGuard {
             return Ok(());
         }
         let leader = request.vote.leader_id;
-        let others = rules::witnesses(&self.others(), leader.voted_for);
+        let others = rules::deciding_peers(&self.others(), leader.voted_for);
         self.check_one_history(&others)?;
         rules::follow(&others, leader.voted_for, leader.term).map_err(|why| self.rejection(why))
     }
@@ -254,7 +254,7 @@ impl LostDataGuard {
         let Some(vote) = self.log.vote() else {
             return false;
         };
-        let others = rules::witnesses(&self.others(), vote.voted_for);
+        let others = rules::deciding_peers(&self.others(), vote.voted_for);
         let of_this_term = target.is_some_and(|target: EntryId| target.term == vote.term);
         if !of_this_term {
             *target = rules::target(&others, vote.term);

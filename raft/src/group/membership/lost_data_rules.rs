@@ -38,7 +38,7 @@ fn needed(nodes: usize) -> usize {
 
 /// Returns the peers whose status decides whether this node may vote for `sender` or follow it.
 /// The founder of a recovered group has every committed entry, so no other peer matters then.
-pub(crate) fn witnesses(others: &Others, sender: NodeId) -> Others {
+pub(crate) fn deciding_peers(others: &Others, sender: NodeId) -> Others {
     match others.get(&sender) {
         Some(Some(status)) if status.is_founder => Others::from([(sender, Some(*status))]),
         _ => others.clone(),

@@ -5,3 +5,4 @@ pub(super) mod forks;
 pub(super) mod generation;
 pub(crate) mod lost_data;
 pub(crate) mod lost_data_rules;
+pub(crate) mod roles;

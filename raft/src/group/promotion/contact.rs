@@ -23,14 +23,14 @@ use crate::types::EntryId;
 const LAG_MAX: Duration = Duration::from_secs(3);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Longest time in milliseconds for which a [`Witness`] stays valid without a renewal.
+/// Longest time in milliseconds for which a [`LossRecord`] stays valid without a renewal.
 const ABSENCE_MAX_MS: u64 = 25_000;
-/// Interval between the renewals of a [`Witness`], in milliseconds.
+/// Interval between the renewals of a [`LossRecord`], in milliseconds.
 const RENEWAL_MS: u64 = 3000;
 
 /// The record that the master of `term` stopped responding, and had not returned by the given time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Witness {
+pub(super) struct LossRecord {
     pub term: u64,
     /// The system time, in Unix milliseconds.
     pub wall_ms: u64,
@@ -38,9 +38,9 @@ pub(super) struct Witness {
     pub boot_ms: u64,
 }
 
-impl Witness {
-    pub fn now(term: u64, clock: &dyn Clock) -> Witness {
-        Witness {
+impl LossRecord {
+    pub fn now(term: u64, clock: &dyn Clock) -> LossRecord {
+        LossRecord {
             term,
             wall_ms: clock.wall_ms().cast_unsigned(),
             boot_ms: clock.boot_ms().cast_unsigned(),
@@ -49,18 +49,18 @@ impl Witness {
 
     /// Returns the age in milliseconds by the less favourable clock. The system time can step, and
     /// the other clock restarts with the machine.
-    fn age_ms(self, now: Witness) -> u64 {
+    fn age_ms(self, now: LossRecord) -> u64 {
         now.wall_ms
             .abs_diff(self.wall_ms)
             .max(now.boot_ms.wrapping_sub(self.boot_ms))
     }
 
     /// Returns the record to keep at `now`, or `None` if the master may have returned unnoticed.
-    pub fn renewed(self, now: Witness) -> Option<Witness> {
+    pub fn renewed(self, now: LossRecord) -> Option<LossRecord> {
         match self.age_ms(now) {
             ..RENEWAL_MS => Some(self),
             RENEWAL_MS..ABSENCE_MAX_MS => Some(now),
-            _ => sabotage::on(Sabotage::WitnessKept).then_some(now),
+            _ => sabotage::on(Sabotage::LossRecordKept).then_some(now),
         }
     }
 }
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_suspended_slave_is_no_witness_until_it_is_in_sync_again() {
+    fn a_suspended_slave_has_no_loss_record_until_it_is_in_sync_again() {
         use State::*;
         let mut suspension = Suspension::default();
         for (second, state, corrected) in [
@@ -214,8 +214,8 @@ mod tests {
     }
 
     #[test]
-    fn a_witness_expires_by_either_clock() {
-        let at = |wall: u64, boot: u64| Witness {
+    fn a_loss_record_expires_by_either_clock() {
+        let at = |wall: u64, boot: u64| LossRecord {
             term: 1,
             wall_ms: wall * 1000,
             boot_ms: boot * 1000,

@@ -174,6 +174,8 @@ mod tests {
             last,
             leads: None,
             disk_percent: 0,
+            is_witness: false,
+            stored: None,
             contacts: Default::default(),
             accepts: None,
             config: ConfigChecksum::of(&BTreeMap::new(), &[]),

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::contact::{Contact, State, Suspension, Witness};
+use super::contact::{Contact, LossRecord, State, Suspension};
 use super::rules::{Blocker, master_of};
 use crate::env::Clock;
 use crate::group::gate::disk_space::DiskSpace;
@@ -67,7 +67,7 @@ pub(crate) struct Replica {
     contact: Mutex<Contact>,
     contact_changed: Notify,
     /// The content of the file `lost-master`.
-    witness: Mutex<Option<Witness>>,
+    loss_record: Mutex<Option<LossRecord>>,
     clock: Arc<dyn Clock>,
 }
 
@@ -83,7 +83,7 @@ impl Replica {
     ) -> Arc<Replica> {
         // Without the record, a takeover only becomes more cautious.
         let note = log.note(Note::LostMaster).await.unwrap_or_default();
-        let witness = note.map(|[term, wall_ms, boot_ms]| Witness {
+        let loss_record = note.map(|[term, wall_ms, boot_ms]| LossRecord {
             term,
             wall_ms,
             boot_ms,
@@ -106,7 +106,7 @@ impl Replica {
             holds_writes: AtomicBool::new(false),
             contact: Mutex::default(),
             contact_changed: Notify::new(),
-            witness: Mutex::new(witness),
+            loss_record: Mutex::new(loss_record),
             clock,
         })
     }
@@ -152,7 +152,7 @@ impl Replica {
 
     fn record_contact(&self, term: u64, committed: Option<u64>) {
         self.contact.lock().record(term, committed, Instant::now());
-        if self.witness.lock().is_some() {
+        if self.loss_record.lock().is_some() {
             self.contact_changed.notify_one();
         }
     }
@@ -165,33 +165,32 @@ impl Replica {
         }
     }
 
-    fn valid_witness(&self) -> Option<Witness> {
-        let recorded = (*self.witness.lock())?;
-        recorded.renewed(Witness::now(recorded.term, &*self.clock))
+    fn valid_loss_record(&self) -> Option<LossRecord> {
+        let recorded = (*self.loss_record.lock())?;
+        recorded.renewed(LossRecord::now(recorded.term, &*self.clock))
     }
 
     /// Keeps the file `lost-master` up to date until `stopping` is set.
     pub async fn record_lost_master(self: Arc<Self>, stopping: Arc<AtomicBool>) {
         let (mut has_failed, mut suspension) = (false, Suspension::default());
         while !stopping.load(Ordering::Acquire) {
-            let recorded = *self.witness.lock();
+            let recorded = *self.loss_record.lock();
             let wanted = match suspension
                 .correct(self.contact(), self.clock.boot_ms().cast_unsigned())
             {
-                State::Unknown => self.valid_witness(),
-                State::LostInSync(term) if recorded.is_some_and(|witness| witness.term == term) => {
+                State::Unknown => self.valid_loss_record(),
+                State::LostInSync(term) if recorded.is_some_and(|record| record.term == term) => {
                     // An expired record stays in the file, so that this process does not rewrite
                     // it.
-                    self.valid_witness().or(recorded)
+                    self.valid_loss_record().or(recorded)
                 }
                 State::LostInSync(term) if term == self.term() => {
-                    Some(Witness::now(term, &*self.clock))
+                    Some(LossRecord::now(term, &*self.clock))
                 }
                 _ => None,
             };
             if wanted != recorded {
-                let values =
-                    wanted.map(|witness| vec![witness.term, witness.wall_ms, witness.boot_ms]);
+                let values = wanted.map(|record| vec![record.term, record.wall_ms, record.boot_ms]);
                 let written = self.log.set_note(Note::LostMaster, values).await;
                 if let Err(error) = &written
                     && !has_failed
@@ -203,7 +202,7 @@ impl Replica {
                 }
                 has_failed = written.is_err();
                 // A promotion restarts the process, so only a durable record counts.
-                *self.witness.lock() = wanted.filter(|_| !has_failed);
+                *self.loss_record.lock() = wanted.filter(|_| !has_failed);
             }
             let _ = timeout(self.us.lease / 2, self.contact_changed.notified()).await;
         }
@@ -228,7 +227,7 @@ impl Replica {
             purged: self.log.purged(),
             members,
             is_in_sync: self.contact() == State::InSync,
-            lost_master_of: self.valid_witness().map(|witness| witness.term),
+            lost_master_of: self.valid_loss_record().map(|record| record.term),
             is_damaged: !self.log.damaged_segments().watch().borrow().is_empty(),
             is_full: self.disk_space.shortage().is_some(),
         })

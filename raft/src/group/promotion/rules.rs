@@ -23,7 +23,7 @@ pub enum Blocker {
         "no response from the old master at {0}, and no running slave was in sync when it failed \
          and has kept running since"
     )]
-    NoWitness(String),
+    NoLossRecord(String),
     /// No name server has confirmed the list of replicas.
     #[error("no name server has confirmed which replicas exist")]
     NoNameServer,
@@ -77,7 +77,7 @@ impl Blocker {
         use Blocker::*;
         matches!(
             self,
-            Unreachable(_) | NoWitness(_) | NoNameServer | CopiedReplica(_)
+            Unreachable(_) | NoLossRecord(_) | NoNameServer | CopiedReplica(_)
         )
     }
 }
@@ -357,7 +357,7 @@ impl<'a> Situation<'a> {
         let last_term = best.last.map(|last| last.term);
         let mut reports = self.reports.values();
         if !reports.any(|report| report.lost_master_of == last_term) {
-            Some(Blocker::NoWitness(address))
+            Some(Blocker::NoLossRecord(address))
         } else if self.elapsed < SKIP_AFTER {
             Some(Blocker::Unreachable(vec![address]))
         } else {

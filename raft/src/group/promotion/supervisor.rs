@@ -420,7 +420,7 @@ impl Supervisor {
         members.nodes.retain(|node, _| !is_given_up(node));
         if members != own.members || members.nodes.len() > 1 {
             let address = own.address.clone();
-            members.nodes.insert(replica.us.node, Peer { address });
+            members.nodes.insert(replica.us.node, Peer::at(address));
         }
         if members != own.members {
             contents.push(EntryPayload::Membership(membership(&members)?));

@@ -279,10 +279,13 @@ fn bincode_options() -> impl Options {
     bincode::DefaultOptions::new().with_limit(MAX_MEMBERS)
 }
 
-/// Encodes a membership as an entry payload of at most 1 MiB.
+/// Encodes a membership as an entry payload of at most 1 MiB. A membership with witnesses has
+/// version 2, and ends with their ids.
 pub(crate) fn encode_members(members: &Members) -> Bytes {
+    let witnesses = members.nodes.iter().filter(|(_, peer)| peer.is_witness);
+    let witnesses: Vec<NodeId> = witnesses.map(|(node, _)| *node).collect();
     let record = MembersRecord {
-        version: 1,
+        version: if witnesses.is_empty() { 1 } else { 2 },
         voters: members.voters.clone(),
         nodes: members
             .nodes
@@ -290,23 +293,28 @@ pub(crate) fn encode_members(members: &Members) -> Bytes {
             .map(|(node, peer)| (*node, peer.address.clone()))
             .collect(),
     };
-    bincode_options()
-        .serialize(&record)
-        .expect("a membership is far below the limit")
-        .into()
+    let bytes = match record.version {
+        1 => bincode_options().serialize(&record),
+        _ => bincode_options().serialize(&(record, witnesses)),
+    };
+    bytes.expect("a membership is far below the limit").into()
 }
 
 /// Decodes the output of [`encode_members`]. Returns `None` if the bytes are invalid.
 pub(crate) fn decode_members(bytes: &[u8]) -> Option<Members> {
-    let record: MembersRecord = bincode_options().deserialize(bytes).ok()?;
-    if record.version != 1 {
-        return None;
-    }
-    let nodes: BTreeMap<NodeId, Peer> = record
+    let (record, witnesses): (MembersRecord, Vec<NodeId>) = match bytes.first()? {
+        1 => (bincode_options().deserialize(bytes).ok()?, Vec::new()),
+        2 => bincode_options().deserialize(bytes).ok()?,
+        _ => return None,
+    };
+    let mut nodes: BTreeMap<NodeId, Peer> = record
         .nodes
         .into_iter()
-        .map(|(node, address)| (node, Peer { address }))
+        .map(|(node, address)| (node, Peer::at(address)))
         .collect();
+    for witness in witnesses {
+        nodes.get_mut(&witness)?.is_witness = true;
+    }
     Some(Members {
         voters: record.voters,
         nodes,

@@ -13,7 +13,7 @@ use crate::log::error::OpenError;
 use crate::types::{NodeId, NodeName};
 
 /// Format version of the data directory.
-pub const FORMAT: u32 = 3;
+pub const FORMAT: u32 = 4;
 const MAGIC: &[u8; 8] = b"QLNODEID";
 const FIXED: usize = 28;
 const MAX_NAME: usize = 255;
@@ -25,6 +25,8 @@ pub struct Identity {
     pub group: String,
     /// Id of the node within the group.
     pub node: NodeId,
+    /// Whether the directory is that of a witness. The role of a directory never changes.
+    pub is_witness: bool,
 }
 
 impl std::fmt::Display for Identity {
@@ -76,12 +78,16 @@ fn read_bytes(files: &dyn Files, path: &Path) -> std::io::Result<BytesMut> {
 /// Returns the format version and identity from the first intact copy.
 fn decode(bytes: &[u8]) -> Option<(u32, Identity)> {
     bytes.chunks(BLOCK as usize).find_map(|block| {
-        let len = u32_at(block.get(..FIXED)?, 24) as usize;
+        let len = usize::from(u32_at(block.get(..FIXED)?, 24) as u16);
         let copy = block.get(..FIXED + len)?;
         let is_intact = &copy[..8] == MAGIC && crc32c::crc32c(&copy[12..]) == u32_at(copy, 8);
         let group = String::from_utf8(copy[FIXED..].to_vec()).ok()?;
-        let node = u64_at(copy, 16);
-        is_intact.then_some((u32_at(copy, 12), Identity { group, node }))
+        let identity = Identity {
+            group,
+            node: u64_at(copy, 16),
+            is_witness: copy[26] == 1,
+        };
+        is_intact.then_some((u32_at(copy, 12), identity))
     })
 }
 
@@ -118,7 +124,8 @@ fn encode(identity: &Identity) -> Vec<u8> {
     bytes[..8].copy_from_slice(MAGIC);
     bytes[12..16].copy_from_slice(&FORMAT.to_le_bytes());
     bytes[16..24].copy_from_slice(&identity.node.to_le_bytes());
-    bytes[24..28].copy_from_slice(&(name.len() as u32).to_le_bytes());
+    bytes[24..26].copy_from_slice(&(name.len() as u16).to_le_bytes());
+    bytes[26] = u8::from(identity.is_witness);
     bytes.extend_from_slice(name);
     let crc = crc32c::crc32c(&bytes[12..]);
     bytes[8..12].copy_from_slice(&crc.to_le_bytes());

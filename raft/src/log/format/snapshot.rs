@@ -7,9 +7,11 @@ use bincode::Options;
 use bytes::{Bytes, BytesMut};
 
 use crate::env::Files;
-use crate::types::{Checkpoint, Members};
+use crate::types::{AppliedMark, Checkpoint, Members};
 
-const MAGIC: &[u8; 8] = b"QLSNAP2\n";
+const MAGIC: &[u8; 8] = b"QLSNAP3\n";
+/// The CRC32C of any bytes that end with their own CRC32C, such as an intact snapshot.
+pub(crate) const CRC_RESIDUE: u32 = 0x4867_4bc7;
 pub(crate) const COPIES: [&str; 2] = ["snapshot.0", "snapshot.1"];
 pub(crate) const RECEIVED: &str = "snapshot.received";
 
@@ -27,11 +29,23 @@ pub(crate) fn decode(bytes: &Bytes) -> Option<Checkpoint> {
     if crc32c::crc32c(checked) != u32::from_le_bytes(*crc) {
         return None;
     }
-    let mut rest = checked.strip_prefix(MAGIC)?;
-    let options = bincode::DefaultOptions::new().with_limit(rest.len() as u64);
-    let mark = options.deserialize_from(&mut rest).ok()?;
+    let (mark, rest) = split_mark(checked)?;
     let bytes = bytes.slice_ref(rest);
     Some(Checkpoint { mark, bytes })
+}
+
+/// Decodes the first chunk of a snapshot as a snapshot without an image, for a witness. The
+/// snapshot's checksum is not verified.
+pub(crate) fn decode_without_image(chunk: &[u8]) -> Option<Checkpoint> {
+    let (mark, bytes) = (split_mark(chunk)?.0, Bytes::new());
+    Some(Checkpoint { mark, bytes })
+}
+
+fn split_mark(bytes: &[u8]) -> Option<(AppliedMark, &[u8])> {
+    let mut rest = bytes.strip_prefix(MAGIC)?;
+    let options = bincode::DefaultOptions::new().with_limit(rest.len() as u64);
+    let mark = options.deserialize_from(&mut rest).ok()?;
+    Some((mark, rest))
 }
 
 /// Reads a snapshot file. Returns `Ok(None)` if the file is missing or damaged.

@@ -4,11 +4,13 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::tail::{Decision, recover};
+use super::tail::{Decision, beginning, recover};
 use crate::env::{Files, LogFile};
 use crate::log::error::OpenError;
+use crate::log::format::codec::{FRAME_BYTES, FrameError};
 use crate::log::format::header::{self, HEADER_BYTES, Header, HeaderError, Mark};
 use crate::log::format::purged::Purged;
+use crate::log::format::scan::{Scanner, Step};
 use crate::log::format::segment::{self, Segment};
 use crate::log::format::table::Table;
 use crate::log::format::vote::VoteFile;
@@ -88,7 +90,7 @@ pub(crate) fn find(
         let block = header::read_block(file.as_ref()).map_err(io)?;
         let header = read_header(&path, &block, *first, group)?;
         match found.all.last() {
-            Some(before) => check_neighbours(before, len, &header)?,
+            Some(before) => check_neighbours(files, before, len, &header)?,
             None => check_beginning(&path, &header, purged)?,
         }
         if is_last && header::has_backup_stamp(&block) {
@@ -263,17 +265,49 @@ pub(crate) fn is_beginning(header: &Header, purged: Option<Purged>) -> bool {
 }
 
 /// Returns whether the segment with `header` directly follows `before`, whose file has `len` bytes.
-pub(crate) fn follows(before: &Header, len: u64, header: &Header) -> bool {
-    let used = header.first - before.first;
-    used <= before.capacity
+pub(crate) fn follows(files: &dyn Files, before: &Segment, len: u64, header: &Header) -> bool {
+    let used = header.first - before.header.first;
+    used <= before.header.capacity
         && len >= HEADER_BYTES + used
         && header.prev.is_some_and(|prev| {
-            prev.index + 1 == header.first_index && prev.index >= before.first_index
+            prev.index + 1 == header.first_index && prev.index >= before.header.first_index
         })
+        // An unreadable file is repaired after the log has opened.
+        && !ends_early(files, before, header).unwrap_or(false)
 }
 
-fn check_neighbours(before: &Segment, len: u64, header: &Header) -> Result<(), OpenError> {
-    if !follows(&before.header, len, header) {
+/// Returns whether the entries of the sealed segment `before` end before `next` begins.
+///
+/// A membership entry seals a segment that is not full. The unused space can be as long as a lost
+/// segment after it, so the length of the file proves nothing. Unused space holds zeros, and the
+/// segment is scanned only if it ends with zeros and has no matching entry table.
+fn ends_early(files: &dyn Files, before: &Segment, next: &Header) -> std::io::Result<bool> {
+    let (file, header) = (files.open(&before.path, false)?, &before.header);
+    let mut last = bytes::BytesMut::new();
+    let offset = before.offset(next.first) - FRAME_BYTES as u64;
+    file.read_at(&mut last, FRAME_BYTES, offset)?;
+    if last.iter().any(|byte| *byte != 0)
+        || Table::read(files, &before.table_path(), header, next)?.is_some()
+    {
+        return Ok(false);
+    }
+    let from = beginning(header);
+    let mut scanner = Scanner::new(file, header.group, header.first, next.first, from);
+    loop {
+        match scanner.step()? {
+            Step::Entry(_) => {}
+            end => return Ok(matches!(end, Step::Bad(FrameError::Zero))),
+        }
+    }
+}
+
+fn check_neighbours(
+    files: &dyn Files,
+    before: &Segment,
+    len: u64,
+    header: &Header,
+) -> Result<(), OpenError> {
+    if !follows(files, before, len, header) {
         return Err(OpenError::Damaged {
             path: before.path.clone(),
             offset: len.min(HEADER_BYTES + before.header.capacity),

@@ -108,7 +108,7 @@ pub(crate) fn survey(
         }
     }
     let last = readable.last().map(|last| last.header.first);
-    let (loss, range) = match first_gap(&readable, purged) {
+    let (loss, range) = match first_gap(files, &log_dir, &readable, purged) {
         Some(gap) => (Loss::Gap(gap.clone()), gap.first..gap.next.first),
         None if last < newest || lost.iter().any(|(first, _)| Some(*first) > last) => {
             let from = last.map_or(0, |last| last + 1);
@@ -158,7 +158,12 @@ fn read(files: &dyn Files, path: &Path, whole: bool) -> io::Result<Result<Readab
 
 /// Returns the first gap between the readable segments. Only a segment's successor records where
 /// the segment ends, so a gap includes the readable segment before it.
-fn first_gap(readable: &[Readable], purged: Option<Purged>) -> Option<Gap> {
+fn first_gap(
+    files: &dyn Files,
+    log_dir: &Path,
+    readable: &[Readable],
+    purged: Option<Purged>,
+) -> Option<Gap> {
     let oldest = readable.first()?.header;
     if !is_beginning(&oldest, purged) {
         return Some(Gap {
@@ -169,8 +174,10 @@ fn first_gap(readable: &[Readable], purged: Option<Purged>) -> Option<Gap> {
         });
     }
     let mut pairs = readable.iter().zip(&readable[1..]);
-    let (before, after) =
-        pairs.find(|(before, after)| !follows(&before.header, before.len, &after.header))?;
+    let (before, after) = pairs.find(|(before, after)| {
+        let sealed = segment::Segment::new(log_dir, before.header);
+        !follows(files, &sealed, before.len, &after.header)
+    })?;
     Some(Gap {
         first: before.header.first,
         prev: before.header.prev,

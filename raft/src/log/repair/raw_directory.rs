@@ -168,6 +168,12 @@ impl Directory {
         gaps::skip(&*self.files, &self.dir, gap, at)
     }
 
+    /// Durably deletes the sealed segment that starts at `first`, which leaves a gap.
+    pub fn delete_segment(&self, first: Position) -> io::Result<()> {
+        segment::remove(&*self.files, &self.path(first))?;
+        self.files.sync_dir(&self.dir.join(LOG))
+    }
+
     /// Gives up the segments that start at or after `from`; see [`gaps::give_up`].
     pub fn give_up(&self, from: Position) -> io::Result<()> {
         gaps::give_up(&*self.files, &self.dir, from)

@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::support::*;
 use crate::env::Files;
 use crate::env::faulty::FaultyFiles;
+use crate::log::format::codec::{Kind, encode_members};
 use crate::log::format::names::{NODE_ID, PURGED, VOTE};
 use crate::log::{Directory, FlushMode, Gap, Log, Loss, Options, Wanted};
 use crate::types::{AppliedMark, Checkpoint, EntryId, Members};
@@ -236,4 +237,36 @@ async fn both_snapshot_files_are_restored_while_the_log_is_open() {
     files.power_cycle();
     let log = open(&files, TWO).unwrap();
     assert!(log.snapshot().await.unwrap().is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn unused_space_does_not_hide_the_loss_of_the_next_segment() {
+    const CAPACITY: u64 = 4096;
+    let whole = FaultyFiles::new(1);
+    let log = open(&whole, CAPACITY).unwrap();
+    vote_in(&log, 1).await;
+    append_all(&log, 1, 0, &[&"\0".repeat(100)]).await;
+    for index in [1, 2] {
+        let mut membership = entry(1, index, "");
+        membership.kind = Kind::Membership;
+        membership.payload = encode_members(&Members::default()).into();
+        append(&log, vec![membership]).await.unwrap();
+    }
+    let segments = log.reader().segments();
+    log.close().await.unwrap();
+    for has_table in [true, false] {
+        let files = whole.fork();
+        if !has_table {
+            files.unlink(&segment_path(0).with_extension("entries"));
+        }
+        assert_eq!(loss(&files), None, "a payload may end with zeros");
+        files.unlink(&segment_path(segments[1].0));
+        assert!(open(&files, CAPACITY).is_err());
+        let Some(Loss::Gap(gap)) = loss(&files) else {
+            panic!("no gap is found");
+        };
+        assert!(fill(&files, gap, &whole).unwrap());
+        let log = open(&files, CAPACITY).unwrap();
+        assert_eq!(log.reader().segments(), segments);
+    }
 }

@@ -29,6 +29,7 @@ pub(crate) fn options(segment_bytes: u64) -> Options {
         dir: PathBuf::from(DIR),
         group: "g".to_string(),
         node: 1,
+        is_witness: false,
         segment_bytes,
         cache_bytes: 0,
         direct_io: true,

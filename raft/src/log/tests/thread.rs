@@ -17,6 +17,7 @@ fn options(dir: &Path) -> Options {
         dir: dir.to_path_buf(),
         group: "g".to_string(),
         node: 1,
+        is_witness: false,
         segment_bytes: SEGMENT,
         cache_bytes: 4096,
         direct_io: true,

@@ -389,9 +389,15 @@ impl Writer {
     fn sync_and_mark(&mut self) -> io::Result<()> {
         self.sync_all()?;
         let committed = self.shared.state.lock().committed;
-        if let Some(active) = &mut self.active
-            && active.write_mark(self.durable, committed)?
-        {
+        let Some(active) = &mut self.active else {
+            return Ok(());
+        };
+        // The recovery of a remote replica keeps no entry after the recorded commit.
+        let is_stale = self.durable.1 == active.mark.position && committed > active.mark.committed;
+        if is_stale && crate::types::is_remote(self.shared.options.node) {
+            active.force_mark(self.durable, committed)?;
+            active.file.sync_data()?;
+        } else if active.write_mark(self.durable, committed)? {
             active.file.sync_data()?;
         }
         Ok(())

@@ -44,6 +44,8 @@ impl Writer {
         let (files, before) = (self.shared.files.clone(), self.removing.take());
         let (timeline, deletion) = (self.shared.timeline.clone(), self.shared.deletions.clone());
         let (shared, end) = (Arc::downgrade(&self.shared), self.shared.state.lock().end);
+        // A witness has room for only a few segments, so it frees their space at once.
+        let may_wait = !self.shared.options.is_witness;
         let remove = move || {
             let _ = before.map(JoinHandle::join);
             let _work = timeline.begin(Work::Retention);
@@ -53,7 +55,7 @@ impl Writer {
                     .upgrade()
                     .map_or(u64::MAX, |log| log.state.lock().end);
                 freed += header.capacity;
-                let removed = match keeps_up(freed, new_end.saturating_sub(end)) {
+                let removed = match may_wait && keeps_up(freed, new_end.saturating_sub(end)) {
                     true => segment::remove_gradually(files.as_ref(), path),
                     false => segment::remove(files.as_ref(), path),
                 };

@@ -90,6 +90,13 @@ impl DamagedLog {
         }
         let snapshots = sources
             .iter_mut()
+            // The snapshot of a witness has no state.
+            .filter(|source| {
+                !source
+                    .identity
+                    .as_ref()
+                    .is_some_and(|owner| owner.is_witness)
+            })
             .filter_map(|source| source.snapshot.take());
         let snapshot = snapshots.max_by_key(|snapshot| snapshot.mark.id);
         let covered = snapshot.as_ref().map(|snapshot| snapshot.mark.id);

@@ -18,10 +18,12 @@ use crate::log::Log;
 use crate::log::format::snapshot;
 use crate::peer::wire::codec::{self, SnapshotPart};
 use crate::peer::wire::frame::Kind;
+use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::AppendEntriesRequest;
-use crate::types::{AppliedMark, EntryId};
+use crate::types::{AppliedMark, EntryId, NodeId, is_remote};
 
-/// Size of one snapshot chunk in bytes. Heartbeats queue behind a chunk.
+/// Size of one snapshot chunk in bytes. Heartbeats queue behind a chunk. The first chunk must
+/// contain the whole applied mark, because a witness reads no other chunk.
 const PART_BYTES: usize = 128 << 10;
 /// Time within which a replica is expected to restart after receiving a snapshot.
 const RESTART_WAIT: Duration = Duration::from_secs(10);
@@ -37,9 +39,13 @@ pub(crate) struct CatchUp {
     bytes_per_second: u64,
     /// Time at which a replica last accepted a snapshot chunk.
     sent: Mutex<Option<Instant>>,
+    /// The same time for remote replicas.
+    sent_remotely: Mutex<Option<Instant>>,
     /// Replication streams whose replicas have not acknowledged this log index are aborted, because
     /// they have delayed a purge for too long.
     first_served: AtomicU64,
+    /// The same limit for remote replicas, which may not delay a purge if disk space is short.
+    first_served_remotely: AtomicU64,
 }
 
 impl CatchUp {
@@ -48,27 +54,42 @@ impl CatchUp {
             log,
             bytes_per_second,
             sent: Mutex::default(),
+            sent_remotely: Mutex::default(),
             first_served: AtomicU64::default(),
+            first_served_remotely: AtomicU64::default(),
         }
     }
 
     /// Returns whether a replica recently received the snapshot and will need the entries after it.
-    pub fn expects_replica(&self) -> bool {
-        let sent = self.sent.lock();
+    pub fn expects_replica(&self, includes_remote: bool) -> bool {
+        let remotely = self.sent_remotely.lock().filter(|_| includes_remote);
+        let sent = remotely.max(*self.sent.lock());
         sent.is_some_and(|sent| sent.elapsed() < RESTART_WAIT)
     }
 
     pub fn serve_from(&self, index: u64) {
         self.first_served.store(index, Ordering::Relaxed);
+        self.serve_remote_replicas_from(index);
     }
 
-    pub(crate) fn serves(&self, matched: u64) -> bool {
-        matched >= self.first_served.load(Ordering::Relaxed)
+    pub fn serve_remote_replicas_from(&self, index: u64) {
+        self.first_served_remotely.store(index, Ordering::Relaxed);
+    }
+
+    pub(crate) fn serves(&self, node: NodeId, matched: u64) -> bool {
+        let first = match is_remote(node) {
+            true => &self.first_served_remotely,
+            false => &self.first_served,
+        };
+        matched >= first.load(Ordering::Relaxed)
     }
 
     /// Sends the snapshot in chunks as the leader of `term`, resuming at the offset that the
     /// replica reports. An offer comes first, so that a replica which declines costs no disk read.
     pub(crate) async fn send_snapshot(&self, link: &Link, term: u64) -> io::Result<()> {
+        if self.log.is_witness() && !sabotage::on(Sabotage::WitnessSendsSnapshot) {
+            return Err(io::Error::other("a witness has no snapshot of the state"));
+        }
         let describe = |mark: &AppliedMark, total: usize| SnapshotPart {
             term,
             id: mark.id,
@@ -89,7 +110,11 @@ impl CatchUp {
             let rest = &bytes[part.offset as usize..];
             let chunk = &rest[..rest.len().min(PART_BYTES)];
             part.offset = send_part(link, &part, chunk).await?;
-            *self.sent.lock() = Some(Instant::now());
+            let sent = match is_remote(link.target) {
+                true => &self.sent_remotely,
+                false => &self.sent,
+            };
+            *sent.lock() = Some(Instant::now());
             sleep(Duration::from_secs_f64(
                 chunk.len() as f64 / self.bytes_per_second as f64,
             ))

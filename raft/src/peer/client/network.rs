@@ -134,9 +134,9 @@ impl Client {
     /// purge, so that openraft purges the entries it retained.
     fn streamed(&self, answer: StreamAppendResult) -> RpcResult<StreamAppendResult> {
         match &answer {
-            Ok(Some(matched)) if !self.catch_up.serves(matched.index()) => Err(unreachable(
-                "the replica is too slow: the entries that it needs are being deleted",
-            )),
+            Ok(Some(matched)) if !self.catch_up.serves(self.target, matched.index()) => Err(
+                unreachable("the replica is too slow: the entries that it needs are being deleted"),
+            ),
             _ => Ok(self.checked(answer)),
         }
     }

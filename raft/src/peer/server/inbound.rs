@@ -52,6 +52,8 @@ pub(crate) enum InboundError {
     LogTooLarge,
     #[error("the snapshot is damaged")]
     SnapshotDamaged,
+    #[error("it is a witness, which has no snapshot of the state")]
+    Witness,
     #[error(transparent)]
     Raft(#[from] openraft::errors::RaftError<TypeConfig>),
     #[error(transparent)]

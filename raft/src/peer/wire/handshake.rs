@@ -46,7 +46,7 @@ use crate::types::{NodeId, NodeName};
 /// Timeout for the whole handshake, on both sides.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Version of the peer protocol. Nodes with different versions reject each other.
-pub(crate) const FORMAT_VERSION: u16 = 11;
+pub(crate) const FORMAT_VERSION: u16 = 12;
 const MAGIC: [u8; 8] = *b"qlogpeer";
 const MAX_REASON_BYTES: usize = 512;
 

@@ -28,6 +28,10 @@ pub(crate) struct PeerStatus {
     pub disk_percent: u8,
     pub config: ConfigChecksum,
     pub contacts: Contacts,
+    /// True if the node's data directory is that of a witness.
+    pub is_witness: bool,
+    /// Index of the last entry that the node has fsynced and knows to be committed.
+    pub stored: Option<u64>,
 }
 
 /// A node's connections to the rest of its group.

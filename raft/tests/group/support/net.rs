@@ -1,5 +1,5 @@
 //! A network wrapper that can partition links in either direction without closing them, can
-//! hold back responses, and counts replication requests.
+//! hold back responses, and counts replication requests. It delays the links of remote replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -10,11 +10,13 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use quorumlog_raft::NodeId;
 use quorumlog_raft::env::{Net, PeerListener, PeerStream};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::Sleep;
+use quorumlog_raft::{NodeId, is_remote};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf, duplex, split};
+use tokio::time::{Instant, Sleep, sleep_until};
 
+/// One-way delay between a remote replica and any other node.
+pub const REMOTE_DELAY: Duration = Duration::from_millis(50);
 /// Frame kind of a replication request.
 const STREAM_APPEND: u8 = 21;
 /// Byte offset of the kind in a frame.
@@ -120,7 +122,14 @@ impl Net for TestNet {
             while self.cuts.is_cut(self.me, to) || self.cuts.is_cut(to, self.me) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
-            let stream = self.inner.connect(address).await?;
+            let mut stream = self.inner.connect(address).await?;
+            if is_remote(self.me) || is_remote(to) {
+                let (near, far) = duplex(1 << 20);
+                let (ours, theirs) = (split(far), split(stream));
+                tokio::spawn(copy_delayed(ours.0, theirs.1));
+                tokio::spawn(copy_delayed(theirs.0, ours.1));
+                stream = Box::new(near);
+            }
             let stream = CutStream {
                 from: self.me,
                 to,
@@ -133,6 +142,25 @@ impl Net for TestNet {
             Ok(Box::new(stream) as Box<dyn PeerStream>)
         })
     }
+}
+
+/// Writes each byte [`REMOTE_DELAY`] after it was read.
+async fn copy_delayed(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
+    let (sender, mut in_flight) = tokio::sync::mpsc::unbounded_channel();
+    let read = async move {
+        let mut buffer = vec![0; 64 << 10];
+        while let Ok(count @ 1..) = from.read(&mut buffer).await {
+            let _ = sender.send((Instant::now() + REMOTE_DELAY, buffer[..count].to_vec()));
+        }
+    };
+    let write = async move {
+        while let Some((due, bytes)) = in_flight.recv().await {
+            sleep_until(due).await;
+            let _ = to.write_all(&bytes).await;
+        }
+        let _ = to.shutdown().await;
+    };
+    tokio::join!(read, write);
 }
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);

@@ -42,6 +42,7 @@ fn nodes(slave_read: bool) -> BTreeMap<NodeId, NodeInfo> {
 
 fn view(node: NodeId, leader: Option<NodeId>, last_leader: Option<NodeId>) -> View {
     View {
+        witnesses: Vec::new(),
         node,
         role: if leader == Some(node) {
             Role::Leader

@@ -7,7 +7,8 @@ use crate::broker::status::health::Replica;
 
 /// Builds a group with one word per node. The letters mean: `L` leader, `f` follower, `s` no voter,
 /// `-` unreachable, `m` in maintenance, `d` full disk, `b` behind, `p` replaying, `r` resyncing,
-/// `N` new leader, `E` expired lease, `A` needs all copies. A digit is a node that it cannot dial.
+/// `N` new leader, `E` expired lease, `A` needs all copies, `W` witness. A digit is a node that it
+/// cannot dial.
 fn group(text: &str) -> Vec<Member> {
     let words: Vec<&str> = text.split(' ').collect();
     let names = |test: &dyn Fn(usize) -> bool| -> BTreeSet<String> {
@@ -51,10 +52,27 @@ fn group(text: &str) -> Vec<Member> {
         broker_id: None,
         address: None,
         votes: !word.contains('s'),
+        is_witness: word.contains('W'),
         in_maintenance: word.contains('m'),
         report: (!word.contains('-')).then(|| report(at, word)),
     };
     words.iter().enumerate().map(member).collect()
+}
+
+#[test]
+fn a_witness_cannot_lead_and_has_no_clients_to_wait_for() {
+    let members = group("LN f Wm");
+    let leader = members[0].report.as_ref().unwrap();
+    let obstacle = can_lead(&members[2], leader, &members).err();
+    assert_eq!(obstacle, Some(Obstacle::Witness));
+    assert_eq!(may_stop(&members[2], &members), Ok(2));
+}
+
+#[test]
+fn a_refilling_remote_replica_delays_no_maintenance() {
+    let mut members = group("m L W sr");
+    members[3].name = NodeName(quorumlog_raft::REMOTE_IDS.start).to_string();
+    assert_eq!(may_stop(&members[0], &members), Ok(2));
 }
 
 #[test]

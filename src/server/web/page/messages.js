@@ -8,7 +8,7 @@ function details(found, members) {
   const groups = passed => found.groups.filter(group => group.passed === passed).map(group => group.name).join(", ");
   return facts({
     stored: `${date(found.stored_ms)}, from ${found.sender}`,
-    "seen on nodes": members.filter(({ report }) => report?.applied_position > found.position).map(({ label }) => label).join(", "),
+    "seen on nodes": members.filter(({ report, is_witness }) => !is_witness && report?.applied_position > found.position).map(({ label }) => label).join(", "),
     "consumed or skipped by": groups(true),
     "not yet consumed by": groups(false),
     "dead letter": found.is_waiting_letter

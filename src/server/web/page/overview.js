@@ -39,20 +39,20 @@ export function pageOf(address, web, text) {
 }
 
 // Returns a link to the current view in another broker group, or its name if no page is reachable.
-export const pageOfGroup = ({ group, members }) => members.map(({ address, web }) => pageOf(address, web, group)).find(Boolean) ?? group;
+export const pageOfGroup = ({ group, members }) => members.filter(member => !member.is_witness).map(({ address, web }) => pageOf(address, web, group)).find(Boolean) ?? group;
 
 // Converts this node's group report to the form in which the node describes the other groups.
 const summaryOf = ({ group, health, mode, leader, members }) => ({
   group, mode, state: health.state, isOwn: true,
   master_slave: members.some(member => member.report?.master_slave),
-  members: members.map(member => ({ ...member, leads: member.name === leader, role: member.report?.role })),
+  members: members.map(member => ({ ...member, leads: member.name === leader, role: member.report && pictures.roleOf(member.report) })),
 });
 
 function groupCard(summary) {
   const { group, mode, problem, master_slave, members, isOwn } = summary;
   const state = summary.state ?? "unknown";
-  const member = ({ name, broker_id, address, leads, role }) => {
-    const [leader, other] = master_slave ? ["master", "slave"] : ["leader", role];
+  const member = ({ name, broker_id, address, leads, role, is_witness }) => {
+    const [leader, other] = master_slave ? ["master", "slave"] : ["leader", is_witness ? "witness" : role];
     return h("li", h(`i.dot.${leads ? "leader" : role ? "follower" : "bad"}`),
       h("span", master_slave ? `brokerId ${broker_id ?? "–"}` : name, " ", leads ? leader : role === "leader" ? `former ${leader}` : role ? other : "unreachable"),
       h("small", address));

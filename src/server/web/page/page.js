@@ -89,7 +89,7 @@ function drawUnreachable(error) {
   document.body.classList.add("stale");
   document.title = `Unreachable · ${last?.group.group ?? "quorumlog"}`;
   const what = error.cause ? error.message : `${ownName()}, which serves this page, is unreachable`;
-  const pages = last?.group.members.filter(({ name }) => name !== last.group.seen_from).map(({ address, report, label }) => pageOf(address, report?.web, label));
+  const pages = last?.group.members.filter(({ name, is_witness }) => name !== last.group.seen_from && !is_witness).map(({ address, report, label }) => pageOf(address, report?.web, label));
   const more = last && [`The data shown is from ${time(last.now_ms)}. The other nodes may be healthy: open the page of another node.`, pages];
   show("health", banner("warn", "? Unreachable", what, more));
 }

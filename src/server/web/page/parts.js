@@ -68,7 +68,7 @@ export const copyable = (line, purpose) => h("div.command", purpose && h("small"
 // Returns a command line that acts only on this broker group. Clients choose the `names`, so a name
 // must never be read as an option.
 export function commandLine(members, words, names = [], options = []) {
-  const flags = [...options, "--broker", members.find(member => member.report)?.report.address ?? "HOST:PORT"];
+  const flags = [...options, "--broker", members.find(member => member.report && !member.is_witness)?.report.address ?? "HOST:PORT"];
   const rest = names.some(name => name.startsWith("-")) ? [...flags, "--", ...names] : [...names, ...flags];
   return `quorumlog ${words} ${rest.map(quoted).join(" ")}`;
 }

@@ -2,6 +2,9 @@
 
 import { bytes, date, facts, h, meter, note, number, span } from "./parts.js";
 
+// The threshold of the alert QuorumlogRemoteReplicaBehind.
+const REMOTE_LAG_SECONDS = 60;
+
 export function nodes(group) {
   const leader = group.members.find(member => member.name === group.leader);
   const others = group.members.filter(member => member !== leader);
@@ -12,24 +15,33 @@ export function nodes(group) {
 
 export const ownLabel = group => group.members.find(member => member.name === group.seen_from).label;
 
-function node({ name, broker_id, address, report, in_maintenance }, group) {
+export const roleOf = ({ witness, is_remote, role }) => (witness ? "witness" : is_remote ? "remote replica" : role);
+
+// Describes how far and for how long the tail of a witness can still grow.
+function growth({ available_bytes, seconds_left }) {
+  if (available_bytes === 0) return h("b.bad.toned", "no further");
+  return [`by ${bytes(available_bytes)}`, seconds_left != null && [", ", h("b.warn.toned", `for ${span(1000 * seconds_left)}`)]];
+}
+
+function node({ name, broker_id, address, report, in_maintenance, is_witness }, group) {
   const isPreferred = group.members.some(member => member.report?.preferred_leaders?.includes(name));
   const masterSlave = group.members.some(member => member.report?.master_slave);
   const title = masterSlave ? `brokerId ${broker_id ?? "–"}` : name;
   const card = (tone, role, ...more) =>
     h(`div.node.${tone}`, { id: name }, h("div.head", h("h3", title), h("span.chip", role)),
-      h("p.note", address ?? "address unknown yet", isPreferred && " · preferred leader", in_maintenance && [" · ", h("b.warn.toned", "in maintenance")]), more);
+      h("p.note", address ?? (is_witness ? "witness" : "address unknown yet"), isPreferred && " · preferred leader", in_maintenance && [" · ", h("b.warn.toned", "in maintenance")]), more);
   if (!report) return card("bad", "unreachable", note(`The node is down, or ${ownLabel(group)} cannot reach it.`));
   const leads = name === group.leader;
   const used = 1 - report.disk_free / report.disk_bytes;
-  const [leader, otherRole] = masterSlave ? ["master", "slave"] : ["leader", report.role];
+  const [leader, otherRole] = masterSlave ? ["master", "slave"] : ["leader", roleOf(report)];
   const [tone, role] =
     leads ? (report.lease_left_ms > 0 ? ["leader", leader] : ["warn", `${leader}, no majority`])
     : report.role === "leader" ? ["warn", `former ${leader}`]
     : [group.leader ? "plain" : "warn", otherRole];
   return card(tone, role, facts({
     [masterSlave ? "epoch" : "term"]: `${masterSlave ? report.epoch : report.term}${group.leader ? "" : `, without a ${leader}`}`,
-    log: [report.damaged_segments > 0 && h("b.bad.toned", "damaged: "), bytes(report.end_position - report.first_position)],
+    [report.witness ? "tail" : "log"]: [report.damaged_segments > 0 && h("b.bad.toned", "damaged: "), bytes(report.witness?.bytes ?? report.end_position - report.first_position)],
+    "can grow": report.witness && growth(report.witness),
     uptime: span(report.now_ms - report.started_ms),
     disk: [report.disk_full && h("b.bad.toned", "full: "), report.disk_bytes > 0 ? `${Math.ceil(100 * used)} % used, ${bytes(report.disk_free)} free` : "unknown"],
   }), report.disk_bytes > 0 && meter(used, report.disk_full ? "bad" : "plain"));
@@ -43,6 +55,10 @@ function edge(member, leader) {
   const lag = replica.lag_bytes == null || (!member.report && replica.lag_bytes === 0) ? "lag unknown"
     : replica.lag_bytes === 0 ? "no lag"
     : `${bytes(replica.lag_bytes)}${seconds} ${replica.in_sync ? "in flight" : "behind"}`;
+  if (replica.is_remote) {
+    const isClose = replica.lag_bytes != null && !(replica.lag_seconds > REMOTE_LAG_SECONDS);
+    return h(`div.edge.${member.report && isClose ? "ok" : tone}`, h("b", "asynchronous"), h("i"), h("small", lag));
+  }
   return h(`div.edge.${tone}`, h("b", replica.in_sync ? "in sync" : "not in sync"), h("i"), h("small", lag));
 }
 

@@ -94,7 +94,7 @@ impl World {
         let runtime = runtime.enable_time().start_paused(true).build();
         runtime.expect("a runtime").block_on(async {
             let recovery = Recovery::plan(config, &env, from, &mut |_| {}).await?;
-            recovery.execute("simulation", &mut |_| {}).await
+            Ok(recovery.execute("simulation", &mut |_| {}).await?.group)
         })
     }
 }

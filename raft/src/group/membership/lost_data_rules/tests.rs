@@ -24,6 +24,8 @@ fn intact(voted: Option<(u64, NodeId)>, last: Option<EntryId>) -> Option<PeerSta
         last,
         leads: None,
         disk_percent: 0,
+        is_witness: false,
+        stored: None,
         contacts: Default::default(),
         accepts: Some(WriteKind::Messages),
         config: peers(3),
@@ -239,7 +241,7 @@ fn only_the_founder_of_a_recovered_group_is_trusted_alone() {
         (survivor, None, 1, false),
         (survivor, needs_resync(None), 1, false),
     ] {
-        let others = witnesses(&Others::from([(1, first), (2, second)]), sender);
+        let others = deciding_peers(&Others::from([(1, first), (2, second)]), sender);
         assert_eq!(
             vote(&others, sender, 5, last).is_ok(),
             accepted,

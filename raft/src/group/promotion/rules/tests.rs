@@ -25,14 +25,7 @@ fn address(node: NodeId) -> String {
 }
 
 fn report(node: NodeId) -> Report {
-    let peer = |node| {
-        (
-            node,
-            Peer {
-                address: address(node),
-            },
-        )
-    };
+    let peer = |node| (node, Peer::at(address(node)));
     Report {
         incarnation: node,
         address: address(node),
@@ -81,7 +74,7 @@ impl Case {
     }
 
     /// The master is down, and slave 3 saw it fail.
-    fn witnessed(&mut self) -> &mut Case {
+    fn saw_loss(&mut self) -> &mut Case {
         self.of(3).lost_master_of = Some(TERM);
         self.down(1)
     }
@@ -179,7 +172,7 @@ fn every_replica_in_the_best_log_or_at_a_name_server_must_respond() {
         let r = c.of(3);
         r.last = id(TERM, 91);
         r.members = report(3).members;
-        r.members.nodes.insert(4, Peer { address: address(4) })
+        r.members.nodes.insert(4, Peer::at(address(4)))
     }, waits_for("peer4"));
     check(|c| { c.down(3).accepted().promised(); }, leads(&[3], true));
     check(|c| c.down(3).accepted().elapsed = SKIP_AFTER / 2, waits_for("peer3"));
@@ -187,15 +180,15 @@ fn every_replica_in_the_best_log_or_at_a_name_server_must_respond() {
 
 #[test]
 #[rustfmt::skip]
-fn the_old_master_is_skipped_only_after_a_timeout_and_with_a_witness() {
-    let no_witness = || Step::Wait(Blocker::NoWitness(address(1)));
-    check(|c| { c.witnessed().promised(); }, leads(&[1], true));
-    check(|c| { c.down(1); }, no_witness());
-    check(|c| c.witnessed().of(2).last = id(TERM + 2, 91), no_witness());
-    check(|c| c.witnessed().elapsed = SKIP_AFTER / 2, waits_for("peer1"));
-    check(|c| c.witnessed().attempt.responded.insert(1), waits_for("peer1"));
-    check(|c| { c.witnessed().lists(listed(1, 1, "g")); }, waits_for("peer1"));
-    check(|c| c.witnessed().roster.is_complete = false, Step::Wait(Blocker::NoNameServer));
+fn the_old_master_is_skipped_only_after_a_timeout_and_with_a_loss_record() {
+    let no_loss_record = || Step::Wait(Blocker::NoLossRecord(address(1)));
+    check(|c| { c.saw_loss().promised(); }, leads(&[1], true));
+    check(|c| { c.down(1); }, no_loss_record());
+    check(|c| c.saw_loss().of(2).last = id(TERM + 2, 91), no_loss_record());
+    check(|c| c.saw_loss().elapsed = SKIP_AFTER / 2, waits_for("peer1"));
+    check(|c| c.saw_loss().attempt.responded.insert(1), waits_for("peer1"));
+    check(|c| { c.saw_loss().lists(listed(1, 1, "g")); }, waits_for("peer1"));
+    check(|c| c.saw_loss().roster.is_complete = false, Step::Wait(Blocker::NoNameServer));
     check(|c| c.roster.is_complete = false, Step::ChooseBallot(TERM));
     check(|c| { c.down(1).accepted().promised(); }, leads(&[1], true));
 }
@@ -224,7 +217,7 @@ fn a_master_without_a_recorded_address_waits_for_a_process_with_its_identity() {
     let lone_master = |case: &mut Case| {
         case.restart().down(2).down(3);
         let address = String::new();
-        case.of(1).members.nodes = [(1, Peer { address })].into();
+        case.of(1).members.nodes = [(1, Peer::at(address))].into();
     };
     check(lone_master, Step::ChooseBallot(TERM));
     let with_twin = |case: &mut Case| lone_master(case.lists(listed(1, 77, "g")));

@@ -105,7 +105,8 @@ fn an_entry_of_another_group_or_position_is_rejected() {
 #[test]
 fn memberships_round_trip() {
     let peer = |address: &str| Peer {
-        address: address.to_string(),
+        is_witness: address == "c:3",
+        ..Peer::at(address)
     };
     let members = Members {
         voters: vec![vec![1, 2], vec![2, 3]],

@@ -19,7 +19,7 @@ fn log_id(term: u64, index: u64) -> RaftLogId {
 fn three_nodes() -> Membership<NodeId, Peer> {
     let peer = |id: NodeId| {
         let address = format!("host{id}:40911");
-        (id, Peer { address })
+        (id, Peer::at(address))
     };
     let voters = vec![[1, 2].into(), [1, 2, 3].into()];
     let nodes: std::collections::BTreeMap<NodeId, Peer> = [1, 2, 3].map(peer).into();

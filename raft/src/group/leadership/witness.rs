@@ -1,0 +1,161 @@
+//! The brief leadership of a witness, which passes its tail to a data node.
+//!
+//! # Steps
+//!
+//! 1. The witness has no election timer. It waits until the data nodes have had their turn.
+//! 2. It campaigns only if a data voter lacks entries that the tail can supply.
+//! 3. As the leader it proposes nothing. It transfers leadership once a data voter has its log.
+//! 4. If replication makes no progress, it resigns and pauses. Its heartbeats would otherwise keep
+//!    the voters from electing a data node that the witness cannot dial.
+//!
+//! # Safety
+//!
+//! These are ordinary Raft elections. The steps decide only when they take place.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::connectivity::Connectivity;
+use super::transfer::{Reason, Transfers};
+use crate::log::Log;
+use crate::sabotage::{self, Sabotage};
+use crate::types::{EntryId, Role, View};
+
+/// Interval at which a leading witness looks for a successor.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Number of leases without progress after which a leading witness resigns.
+const STALLED_LEASES: u32 = 4;
+/// Number of leases for which a witness does not campaign after it has resigned. A data node that
+/// has seen a longer log waits up to four leases before it campaigns.
+const PAUSED_LEASES: u32 = 8;
+
+/// Returns whether a log that ends with `theirs` lacks entries of the tail, and none before it.
+/// The tail begins after `purged`, and ends with `last`.
+fn tail_helps(theirs: Option<EntryId>, purged: Option<EntryId>, last: Option<EntryId>) -> bool {
+    let index = |id: Option<EntryId>| id.map(|id| id.index);
+    let connects = theirs >= purged && index(theirs) >= index(purged);
+    theirs < last && (connects || sabotage::on(Sabotage::WitnessSendsSnapshot))
+}
+
+/// Runs the campaigns and the transfers of a witness.
+pub(crate) struct WitnessElections {
+    pub connectivity: Arc<Connectivity>,
+    pub transfers: Arc<Transfers>,
+    pub log: Log,
+}
+
+impl WitnessElections {
+    /// Performs the steps of the protocol. Never returns.
+    pub async fn run(self) {
+        let (lease, mut views) = (self.lease(), self.connectivity.view.clone());
+        loop {
+            let (view, silence) = (self.view(), self.connectivity.leader_contact.silence());
+            // Witnesses with equal timers would split the votes in every round.
+            let place = view.witnesses.partition_point(|node| *node < view.node);
+            let round = lease + lease / 3 * place as u32;
+            let wait = (round + lease / 2).saturating_sub(silence);
+            if view.role == Role::Leader {
+                self.lead(view.term).await;
+            } else if wait.is_zero() && !self.log.needs_resync() && self.is_needed(&view).await {
+                // An error means that the Raft core has stopped, which the watchdog handles.
+                let _ = self.connectivity.raft.trigger().elect(true).await;
+                let elected = views.wait_for(|view| view.role == Role::Leader);
+                let _ = timeout(round, elected).await.is_ok();
+            } else {
+                sleep(wait.max(lease / 4)).await;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn lease(&self) -> Duration {
+        self.connectivity.config.timers.election_max
+    }
+
+    fn view(&self) -> View {
+        self.connectivity.view.borrow().clone()
+    }
+
+    /// Returns true as soon as a data voter reports a log that the tail can complete.
+    async fn is_needed(&self, view: &View) -> bool {
+        let (mut asked, lease) = (FuturesUnordered::new(), self.lease());
+        for voter in &view.voters {
+            if let Some(link) = self.connectivity.links.get(*voter) {
+                asked.push(async move { link.peer_status(lease).await });
+            }
+        }
+        while let Some(status) = asked.next().await {
+            if let Some(status) = status.filter(|status| !status.is_witness)
+                && tail_helps(status.last, self.log.purged(), self.log.appended())
+            {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Returns the sum of the indexes that the voters have acknowledged in the term of `view`.
+    fn progress(&self, view: &View) -> u64 {
+        let (links, voters) = (&self.connectivity.links, view.voters.iter());
+        let matched = voters.filter_map(|voter| links.get(*voter)?.matched(view.term));
+        matched.map(|matched| matched.index).sum()
+    }
+
+    /// Performs the steps 3 and 4. Returns when this node no longer leads in `term`.
+    async fn lead(&self, term: u64) {
+        if sabotage::on(Sabotage::WitnessKeepsLeading) {
+            return;
+        }
+        if sabotage::on(Sabotage::WitnessAcceptsWrite) {
+            // Fault injection: leaves time for a write to arrive.
+            sleep(self.lease()).await;
+        }
+        let (mut best, mut since) = (0, Instant::now());
+        while since.elapsed() < STALLED_LEASES * self.lease() {
+            let view = self.view();
+            if (view.role, view.term) != (Role::Leader, term)
+                || (view.ready && self.transfers.run(Reason::Witness).await.is_ok())
+            {
+                return;
+            }
+            sleep(POLL_INTERVAL).await;
+            let progress = self.progress(&view);
+            if progress > best {
+                (best, since) = (progress, Instant::now());
+            }
+        }
+        tracing::warn!(
+            "this witness resigns, because no data node can take over the leadership. Start the \
+             data nodes, and check their disks and network paths"
+        );
+        self.transfers.end_term(term).await;
+        sleep(PAUSED_LEASES * self.lease()).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_witness_campaigns_only_for_a_log_that_its_tail_completes() {
+        let id = |term, index| Some(EntryId { term, index });
+        for (theirs, purged, helps) in [
+            (id(2, 10), id(2, 10), true),
+            (id(2, 90), id(2, 10), true),
+            (None, None, true),
+            (id(4, 20), id(2, 10), false),
+            (id(5, 15), id(2, 10), false),
+            (id(2, 9), id(2, 10), false),
+            (id(1, 15), id(2, 10), false),
+            (id(3, 9), id(2, 10), false),
+            (None, id(2, 10), false),
+        ] {
+            assert_eq!(tail_helps(theirs, purged, id(4, 20)), helps, "{theirs:?}");
+        }
+    }
+}

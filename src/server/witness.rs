@@ -1,0 +1,75 @@
+//! The client port of a witness, which serves only `GET_BROKER_RUNTIME_INFO`.
+//!
+//! Users are replicated state, so a witness cannot verify a login. With authentication, the port
+//! therefore requires the cluster secret. Users get the witness's report from a data node.
+
+use std::sync::Arc;
+
+use quorumlog_raft::env::ClientListener;
+use quorumlog_raft::tasks::Spawner;
+use tokio::time::Instant;
+
+use super::gateway::Gateway;
+use super::listener::serve_with;
+use super::remoting::Encoder;
+use super::remoting::client::{Client, ReplySlot};
+use super::remoting::read::Handler;
+use crate::api::{Cause, ClientResponse, Principal};
+use crate::broker::status::report;
+use crate::broker::status::witness::Witness;
+use crate::limits::Claim;
+use crate::protocol::codes::request::GET_BROKER_RUNTIME_INFO;
+use crate::protocol::frame::Frame;
+
+pub(super) const NO_USERS: &str = "this node is a witness, and has no users. Use a data node";
+pub(super) const NO_CLIENTS: &str = "this node is a witness, and serves no client. Use a data node";
+
+struct StatusPort {
+    witness: Arc<Witness>,
+    tasks: Spawner,
+}
+
+/// Serves requests on `socket`. Returns only if the socket fails permanently.
+pub(crate) async fn serve(
+    socket: Box<dyn ClientListener>,
+    witness: Arc<Witness>,
+    gateway: Gateway,
+    tasks: Spawner,
+) {
+    let port = Arc::new(StatusPort { witness, tasks });
+    serve_with(socket, port, Arc::new(gateway)).await;
+}
+
+impl Handler for StatusPort {
+    fn claim<'a>(&self, client: &Client, frame: &'a Frame) -> Claim<'a> {
+        let auth = &self.witness.config.security.auth;
+        if !auth.authenticates
+            || client.principal == Principal::Node
+            || auth.anonymous_codes.contains(&frame.header.code)
+        {
+            Claim::Exempt
+        } else {
+            Claim::Unverifiable
+        }
+    }
+
+    fn request(&self, client: &Arc<Client>, frame: Frame, _: Instant, slot: ReplySlot) -> bool {
+        let encoder = Encoder::of(&frame.header);
+        let is_admitted = matches!(self.claim(client, &frame), Claim::Exempt);
+        if !is_admitted {
+            slot.send(encoder.encode(Err(Cause::Denied.refusal(NO_USERS))));
+        } else if frame.header.code != GET_BROKER_RUNTIME_INFO {
+            slot.send(encoder.encode(Err(Cause::Unsupported.refusal(NO_CLIENTS))));
+        } else {
+            let witness = self.witness.clone();
+            let of = frame.header.ext.text(report::FIELD).map(str::to_string);
+            self.tasks.spawn_finite("witness status", async move {
+                let reply = witness.runtime_info(of.as_deref()).await;
+                slot.send(encoder.encode(reply.map(ClientResponse::from)));
+            });
+        }
+        is_admitted
+    }
+
+    fn closed(&self, _: &Arc<Client>) {}
+}
