@@ -344,8 +344,8 @@ fn spawn_replication(node: &Inner, listener: Box<dyn PeerListener>, views: Views
     let offer = install::offer(node.catch_up.clone(), links.clone(), node.view.clone());
     tasks.spawn("snapshot offers", offer);
     let disk = node.disk_space.clone();
-    let has_room = move || disk.has_room();
-    let purge = purge::run(node.raft.clone(), node.catch_up.clone(), has_room);
+    let has_spare_space = move || disk.has_spare_space();
+    let purge = purge::run(node.raft.clone(), node.catch_up.clone(), has_spare_space);
     tasks.spawn("purge", purge);
 }
 

@@ -48,11 +48,7 @@ impl Log {
         let needs_resync = resync_marker::exists(files, &options.dir.join(RESYNC_MARKER))?;
         let is_founder = resync_marker::exists(files, &options.dir.join(FOUNDER))?;
         let shared = Arc::new(Shared {
-            identity: Mutex::new(Identity {
-                group: options.group.clone(),
-                node: options.node,
-                is_witness: options.is_witness,
-            }),
+            identity: Mutex::new(owner(&options)),
             is_founder: AtomicBool::new(is_founder),
             options,
             log_dir: log_dir.clone(),
@@ -185,11 +181,7 @@ pub fn forget_identity(files: &dyn Files, dir: &Path) -> Result<(), OpenError> {
 fn claim(files: &dyn Files, options: &Options) -> Result<(VoteFile, Option<Vote>), OpenError> {
     let path = options.dir.join(NODE_ID);
     let vote_path = options.dir.join(VOTE);
-    let own = Identity {
-        group: options.group.clone(),
-        node: options.node,
-        is_witness: options.is_witness,
-    };
+    let own = owner(options);
     let foreign = |found: String| OpenError::Foreign {
         path: options.dir.clone(),
         found,
@@ -262,5 +254,14 @@ fn initial_state(
         failed: None,
         tables: VecDeque::new(),
         open_files: OpenFiles::default(),
+    }
+}
+
+/// Returns the identity that the directory must have.
+fn owner(options: &Options) -> Identity {
+    Identity {
+        group: options.group.clone(),
+        node: options.node,
+        is_witness: options.is_witness,
     }
 }

@@ -75,7 +75,7 @@ async fn no_acknowledgement_waits_for_a_distant_or_unreachable_remote_replica() 
         assert!(begun.elapsed() >= REMOTE_DELAY, "the link has no delay");
     }
     cluster.cuts.isolate(REMOTE);
-    // The writes continue until after the leader has closed the silent connection.
+    // The writes continue until after the leader has closed the unresponsive connection.
     for _ in 0..8 {
         write_to_all().await;
         sleep(Duration::from_millis(500)).await;
@@ -85,7 +85,7 @@ async fn no_acknowledgement_waits_for_a_distant_or_unreachable_remote_replica() 
 }
 
 #[tokio::test(start_paused = true, crate = "seeded_tokio")]
-async fn a_purge_waits_for_a_remote_replica_only_if_it_refills_and_the_disk_has_room() {
+async fn a_purge_waits_for_a_remote_replica_only_if_it_refills_and_the_disk_has_space() {
     let (mut cluster, leader) = start().await;
     cluster.stop_node(REMOTE).await;
     let is_down = || cluster.group(leader).disconnected_peers().contains(&REMOTE);

@@ -1,9 +1,8 @@
 //! Adding brokers to a deployment that has messages: a slave, a third voter, or a learner in
 //! controller mode.
 
-mod witness;
-
 mod remote;
+mod witness;
 
 use quorumlog_raft::log::identity_of;
 

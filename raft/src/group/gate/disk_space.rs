@@ -102,7 +102,7 @@ impl DiskSpace {
     }
 
     /// Returns whether this is a data node with so much free space that a purge can wait.
-    pub fn has_room(&self) -> bool {
+    pub fn has_spare_space(&self) -> bool {
         let margin = self.config.disk_reserve.max(2 * self.config.segment_bytes);
         !self.config.is_witness && self.available() > margin
     }
@@ -135,8 +135,8 @@ impl DiskSpace {
         }
     }
 
-    /// Returns whether a witness is full, and the other voters are no majority without those that
-    /// are down or far behind. A write would wait for a data node to catch up.
+    /// Returns whether a witness is full, and too many other voters are down or far behind for a
+    /// majority. A write would wait for a data node to catch up.
     fn needs_full_witness(&self, voters: &[NodeId], write_kind: WriteKind) -> bool {
         let is_full = |status: PeerStatus| status.is_witness && status.accepts < Some(write_kind);
         let mut statuses = voters.iter().filter_map(|voter| self.status_of(*voter));

@@ -255,7 +255,9 @@ async fn snapshot_of(link: &Link, config: &RaftConfig) -> Option<Checkpoint> {
             bytes.extend_from_slice(&chunk);
         }
         offset += chunk.len() as u64;
-        crc = crc32c::crc32c_append(crc, &chunk);
+        if config.is_witness {
+            crc = crc32c::crc32c_append(crc, &chunk);
+        }
     }
     match config.is_witness {
         true => snapshot::decode_without_image(&bytes).filter(|_| crc == snapshot::CRC_RESIDUE),

@@ -2,7 +2,7 @@
 //!
 //! The snapshot is saved first, and only then is openraft asked to purge. A replica that is
 //! catching up can delay a purge for a bounded time. Otherwise frequent purges would make it
-//! install one snapshot after another. A remote replica can do so only while the disk has room, so
+//! install one snapshot after another. A remote replica can do so only while the disk has space, so
 //! that the delay ends before writes are refused.
 
 use std::sync::Arc;
@@ -24,12 +24,16 @@ const WITNESS_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const RETRY_AFTER: Duration = Duration::from_secs(3);
 
 /// Saves and purges up to each checkpoint that the state machine requests, until the node stops.
-pub(crate) async fn run(raft: RaftNode, catch_up: Arc<CatchUp>, has_room: impl Fn() -> bool) {
+pub(crate) async fn run(
+    raft: RaftNode,
+    catch_up: Arc<CatchUp>,
+    has_spare_space: impl Fn() -> bool,
+) {
     let log = &catch_up.log;
     let mut wanted = log.wanted_snapshots();
     wanted.mark_changed();
     while wanted.changed().await.is_ok() {
-        let may_begin = || !catch_up.expects_replica(has_room());
+        let may_begin = || !catch_up.expects_replica(has_spare_space());
         let _ = timeout(HOLD_MAX, until(log, may_begin)).await;
         let checkpoint = wanted.borrow_and_update().clone();
         let Some(checkpoint) = checkpoint.filter(|new| Some(new.mark.id) > log.purged()) else {
@@ -43,7 +47,7 @@ pub(crate) async fn run(raft: RaftNode, catch_up: Arc<CatchUp>, has_room: impl F
         let saved = log.save_snapshot(checkpoint).await;
         drop(work);
         match saved {
-            Ok(()) => purge(&raft, &catch_up, index, &has_room).await,
+            Ok(()) => purge(&raft, &catch_up, index, &has_spare_space).await,
             Err(error) => {
                 tracing::warn!(
                     %error,
@@ -58,7 +62,12 @@ pub(crate) async fn run(raft: RaftNode, catch_up: Arc<CatchUp>, has_room: impl F
 
 /// Makes openraft purge up to `index`. Errors mean that the core has stopped, which the watchdog
 /// handles.
-async fn purge(raft: &RaftNode, catch_up: &CatchUp, index: u64, has_room: &impl Fn() -> bool) {
+async fn purge(
+    raft: &RaftNode,
+    catch_up: &CatchUp,
+    index: u64,
+    has_spare_space: &impl Fn() -> bool,
+) {
     let (metrics, log) = (raft.metrics(), &catch_up.log);
     // The core learns the applied index shortly after the state machine.
     let applied = || metrics.borrow_watched().last_applied.map(|id| id.index());
@@ -71,7 +80,7 @@ async fn purge(raft: &RaftNode, catch_up: &CatchUp, index: u64, has_room: &impl 
     // openraft resumes a postponed purge only as leader. On other nodes the next purge covers it.
     let leads = || metrics.borrow_watched().state.is_leader();
     let held = async {
-        until(log, || is_purged() || !leads() || !has_room()).await;
+        until(log, || is_purged() || !leads() || !has_spare_space()).await;
         catch_up.serve_remote_replicas_from(index);
         until(log, || is_purged() || !leads()).await;
     };

@@ -44,7 +44,7 @@ impl Writer {
         let (files, before) = (self.shared.files.clone(), self.removing.take());
         let (timeline, deletion) = (self.shared.timeline.clone(), self.shared.deletions.clone());
         let (shared, end) = (Arc::downgrade(&self.shared), self.shared.state.lock().end);
-        // A witness has room for only a few segments, so it frees their space at once.
+        // A witness has space for only a few segments, so it frees them immediately.
         let may_wait = !self.shared.options.is_witness;
         let remove = move || {
             let _ = before.map(JoinHandle::join);
