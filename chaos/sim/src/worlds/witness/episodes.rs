@@ -10,7 +10,7 @@ use quorumlog_raft::env::faulty::FaultyFiles;
 use super::ledger::REMOTE;
 use super::node::Change;
 use super::plan::{Damage, Episode, Plan, Victim};
-use super::world::{DISK_LATENCY_MAX_MS, Kind, Node, SEGMENT_BYTES, World};
+use super::world::{DISK_LATENCY_MAX_MS, DISK_RESERVE, Kind, Node, SEGMENT_BYTES, World};
 use crate::check::verdict::{Verdict, require, violated};
 use crate::driver::{Driver, Outcome};
 use crate::host::process::DIR;
@@ -352,9 +352,14 @@ impl World {
         }
     }
 
+    /// Makes a node reject all entries. A simulated log preallocates no segment, so without any
+    /// free space, the next roll would be a disk error.
     fn fill_disk(&self, machine: Machine) {
         self.trace.note(format_args!("n{machine} has a full disk"));
-        self.nodes[machine].host.disk.set_free(Some(0));
+        self.nodes[machine]
+            .host
+            .disk
+            .set_free(Some(DISK_RESERVE / 4));
     }
 
     /// Starts a stopped node with another disk.

@@ -27,6 +27,7 @@ use crate::member::{Member, address};
 use crate::trace::Trace;
 
 pub(super) const SEGMENT_BYTES: u64 = 8 << 10;
+pub(super) const DISK_RESERVE: u64 = 16 * SEGMENT_BYTES;
 pub(super) const DISK_LATENCY_MAX_MS: u64 = 15;
 const STEP_MS: u64 = 20;
 const TIMERS: Timers = Timers {
@@ -177,7 +178,7 @@ impl World {
         config.is_witness = node.kind == Kind::Witness;
         config.segment_bytes = SEGMENT_BYTES;
         config.cache_bytes = SEGMENT_BYTES as usize;
-        config.disk_reserve = SEGMENT_BYTES / 2;
+        config.disk_reserve = DISK_RESERVE;
         config.timers = TIMERS;
         if self.plan.is_async {
             config.flush = ASYNC_FLUSH;
