@@ -13,7 +13,6 @@ use tokio::sync::watch;
 use super::Group;
 use super::promotion::replica::Standing;
 use super::roster::{Process, Roster};
-use crate::sabotage::{self, Sabotage};
 use crate::types::{BoxError, NodeId, Peer, REMOTE_IDS, Role, epoch_of, is_remote};
 
 /// Each epoch allocates node ids from its own range of this size, because a promoted slave may not
@@ -33,11 +32,6 @@ pub enum LearnerError {
     /// Another membership change is in progress, or the Raft core has stopped.
     #[error(transparent)]
     Raft(BoxError),
-}
-
-/// Returns whether the copies of `node` count for acknowledgements.
-pub(super) fn counts(node: NodeId) -> bool {
-    !is_remote(node) || sabotage::on(Sabotage::RemoteCounts)
 }
 
 impl Group {

@@ -431,7 +431,7 @@ impl Group {
                 && self.behind(link, term) < rule.behind_max
         };
         let members = view.members.iter().copied();
-        let members = members.filter(|node| learners::counts(*node));
+        let members = members.filter(|node| roles::counts(*node));
         match role {
             Role::Leader => members.filter(keeps_up).collect(),
             _ => BTreeSet::new(),
@@ -475,7 +475,7 @@ impl Group {
             link.has(entry).await;
             Some(link.target)
         };
-        let counted = links.values().filter(|link| learners::counts(link.target));
+        let counted = links.values().filter(|link| roles::counts(link.target));
         let others: FuturesUnordered<_> = counted.cloned().map(has).collect();
         let inner = self.inner.clone();
         let own = async move {

@@ -13,9 +13,10 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::sleep;
 
 use crate::peer::Links;
+use crate::sabotage::{self, Sabotage};
 use crate::storage::RaftNode;
 use crate::storage::entry::members;
-use crate::types::{DATA_VOTERS_MIN, NodeId, NodeName, Role, View};
+use crate::types::{DATA_VOTERS_MIN, NodeId, NodeName, Role, View, is_remote};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const STATUS_AGE_MAX: Duration = Duration::from_secs(1);
@@ -28,6 +29,11 @@ pub(crate) fn is_witness(node: NodeId, view: &View, links: &Links) -> bool {
         Some(status) => status.is_witness,
         None => node != view.node && view.witnesses.contains(&node),
     }
+}
+
+/// Returns whether the copies of `node` count for acknowledgements.
+pub(crate) fn counts(node: NodeId) -> bool {
+    !is_remote(node) || sabotage::on(Sabotage::RemoteCounts)
 }
 
 /// Returns a member whose recorded role this node must correct as the leader.

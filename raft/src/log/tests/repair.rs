@@ -166,7 +166,7 @@ async fn a_check_repairs_each_damaged_block_before_the_next_one_fails() {
 
 #[tokio::test(start_paused = true)]
 async fn a_directory_of_another_format_version_is_not_treated_as_damaged() {
-    for version in [2, 4] {
+    for version in [2, 3, 5] {
         let (files, path) = (three_segments().await, Path::new(DIR).join(NODE_ID));
         let mut bytes = files.bytes(&path).expect("the file")[..29].to_vec();
         bytes[12] = version;
