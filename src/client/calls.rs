@@ -1,9 +1,11 @@
 //! Typed broker requests: pulls, message lookups, consumer offsets, topics and runtime info.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Deserialize;
+use tokio::time::{Instant, sleep};
 
 use super::connection::Connection;
 use super::error::ClientError;
@@ -13,6 +15,10 @@ use crate::protocol::message::Record;
 
 /// The bit of a pull's `sysFlag` that indicates a `subscription` field.
 const PULL_HAS_SUBSCRIPTION: i32 = 1 << 2;
+/// RocketMQ's remark for a request of its runtime info before it has sampled its throughput. The
+/// first sample is due 1 s after its start.
+const NO_SAMPLE: &str = "java.util.NoSuchElementException";
+const FIRST_SAMPLE_WAIT: Duration = Duration::from_secs(5);
 
 /// A message as a broker returns it: one validated commit log record.
 #[derive(Clone, Debug)]
@@ -165,6 +171,7 @@ impl Connection {
     }
 
     /// Returns the broker's runtime info, without the values that are expensive to compute.
+    /// Waits up to 5 s for the statistics of a RocketMQ broker that has just started.
     ///
     /// # Errors
     ///
@@ -175,6 +182,16 @@ impl Connection {
             table: BTreeMap<String, String>,
         }
         let request = Request::new(code::GET_BROKER_RUNTIME_INFO).with("brief", true);
-        Ok(self.call(&request).await?.json::<RuntimeInfo>()?.table)
+        let deadline = Instant::now() + FIRST_SAMPLE_WAIT;
+        loop {
+            match self.call(&request).await {
+                Err(ClientError::Code { remark, .. })
+                    if remark.starts_with(NO_SAMPLE) && Instant::now() < deadline =>
+                {
+                    sleep(Duration::from_millis(200)).await;
+                }
+                response => return Ok(response?.json::<RuntimeInfo>()?.table),
+            }
+        }
     }
 }

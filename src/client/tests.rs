@@ -59,6 +59,27 @@ async fn a_late_response_is_not_returned_for_the_next_request() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn runtime_info_waits_for_the_first_statistics_of_rocketmq() {
+    let no_sample = "java.util.NoSuchElementException, java.base/java.util.LinkedList.getLast";
+    let table = [
+        (no_sample, 6, true),
+        (no_sample, 99, false),
+        ("other", 1, false),
+    ];
+    for (remark, failures, succeeds) in table {
+        let connector = server(move |request| {
+            let reply = match request.header.opaque <= failures {
+                true => Reply::new(1).with_remark(remark),
+                false => Reply::new(0).with_body(bytes::Bytes::from(r#"{"table":{}}"#)),
+            };
+            vec![reply.answering(request.header.opaque)]
+        });
+        let connection = connector.await.connect(LIVE).await.unwrap();
+        assert_eq!(connection.runtime_info().await.is_ok(), succeeds);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_idle_connection_detects_that_the_server_closed_it() {
     let net = MemoryNet::default();
     let listener = net.listen(LIVE).await.unwrap();
