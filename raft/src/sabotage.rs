@@ -64,6 +64,8 @@ registry! {
     CopyUnproven = "copy-unproven";
     /// A replica that rejects entries stays in the in-sync set.
     RejectingInSync = "rejecting-in-sync";
+    /// A full follower also rejects the entries that block every commit.
+    FullBlocksCommit = "full-blocks-commit";
     /// A remote replica is in the in-sync set, and its copies count for acknowledgements.
     RemoteCounts = "remote-counts";
     /// Recovery trusts data that a failed fsync left in the page cache.

@@ -206,7 +206,11 @@ async fn entries_in_flight_are_committed_if_all_followers_are_suddenly_full() {
         let proposal = cluster.propose(leader, &[1]).await.unwrap();
         cluster.cuts.heal();
         let result = timeout(Duration::from_secs(2), proposal.result()).await;
-        assert_eq!(matches!(result, Ok(Ok(_))), is_committed);
+        assert_eq!(
+            matches!(result, Ok(Ok(_))),
+            is_committed,
+            "the commit of the entry"
+        );
         full_refusal(&cluster).await;
         assert_no_fatal_error(&cluster);
     }

@@ -26,6 +26,7 @@ use crate::env::{Env, Space, WriterMode};
 use crate::group::config::RaftConfig;
 use crate::log::Log;
 use crate::peer::{InboundError, Links, PeerStatus};
+use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::{AppendEntriesRequest, LogEntry, entry_id};
 use crate::types::{EntryId, NodeId, NodeName, Refusal, WriteKind};
 
@@ -209,7 +210,7 @@ impl DiskSpace {
     /// Returns whether the request fits, and its `first` new entry has been uncommitted for
     /// [`COMMIT_WAIT`]. The first call for an entry starts that time.
     fn unblocks_commit(&self, first: &LogEntry, request: &AppendEntriesRequest) -> bool {
-        if request.leader_commit >= Some(first.id) {
+        if request.leader_commit >= Some(first.id) || sabotage::on(Sabotage::FullBlocksCommit) {
             return false;
         }
         let (id, mut rejected) = (entry_id(&first.id), self.rejected.lock());
