@@ -247,7 +247,7 @@ async fn a_waiting_send_does_not_keep_a_large_frame_in_memory() {
 }
 
 /// Sends all requests in one TCP write, and returns the responses in request order.
-async fn in_one_write(to: SocketAddr, requests: impl Iterator<Item = Frame>) -> Vec<Frame> {
+pub async fn in_one_write(to: SocketAddr, requests: impl Iterator<Item = Frame>) -> Vec<Frame> {
     let mut bytes = BytesMut::new();
     let mut waiting = 0;
     for mut request in requests {

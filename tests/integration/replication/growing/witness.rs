@@ -1,5 +1,7 @@
 //! Groups of two data nodes and a witness, and the conversions from other deployments.
 
+mod faults;
+
 use quorumlog::broker::status::health::{GroupReport, State};
 use quorumlog_chaos::wire::{Identity, Signer};
 use quorumlog_raft::log::identity_of;
