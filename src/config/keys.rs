@@ -232,7 +232,7 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
             "Whether `SYNC_FLUSH` writes the log with [direct I/O](durability.md#direct-io)."),
         key("commitLogCacheBytes", number("bytes", MIB, 1 << 40), Fixed("8388608"),
             "The memory for the newest log entries, which consumers and replicas read without \
-             the disk."),
+             the disk. A witness uses at most 2 MiB."),
         key("diskReserveBytes", number("bytes", 0, LONG), Fixed("536870912"),
             "The [free space](durability.md#disk-reserve) below which sends are refused."),
         key("catchUpBytesPerSecond", number("bytes/s", MIB, 1 << 40), Fixed("33554432"),

@@ -6,6 +6,9 @@ use quorumlog_raft::group::{FlushMode, Timers};
 use crate::config::Config;
 use crate::store::begin_epoch_payload;
 
+/// The largest cache of a witness. Without consumers, it needs only the entries in flight.
+const WITNESS_CACHE_BYTES: usize = 2 << 20;
+
 /// Returns the Raft configuration of the node, with the role of a voter.
 pub(super) fn raft_config(config: &Config) -> RaftConfig {
     let (group, listen) = (&config.group, config.peer_listen());
@@ -15,7 +18,10 @@ pub(super) fn raft_config(config: &Config) -> RaftConfig {
         epoch_payload: begin_epoch_payload,
         segment_bytes: config.segment_bytes,
         direct_io: config.direct_io,
-        cache_bytes: config.cache_bytes,
+        cache_bytes: match config.is_witness {
+            true => config.cache_bytes.min(WITNESS_CACHE_BYTES),
+            false => config.cache_bytes,
+        },
         flush: if config.sync_flush {
             FlushMode::Sync
         } else {

@@ -24,6 +24,8 @@ pub struct Usage {
     pub resident: u64,
     /// Peak resident memory in bytes, since the start or the last reset.
     pub peak: u64,
+    /// The part of `resident` that maps files, such as the executable.
+    pub mapped: u64,
     /// Number of threads of the process.
     pub threads: u64,
     /// Number of open file descriptors of the process.
@@ -42,6 +44,7 @@ impl Usage {
         Ok(Usage {
             resident: status.vmrss.unwrap_or(0) * 1024,
             peak: status.vmhwm.unwrap_or(0) * 1024,
+            mapped: status.rssfile.unwrap_or(0) * 1024,
             threads: status.threads,
             fds: process.fd_count()? as u64,
         })

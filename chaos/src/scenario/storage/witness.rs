@@ -15,6 +15,8 @@ const MIB: u64 = 1 << 20;
 /// The default of `mappedFileSizeCommitLog`.
 const SEGMENT_BYTES: u64 = 64 * MIB;
 const RESIDENT_MAX: u64 = 64 * MIB;
+/// The most that mapped files count. A release build maps this much, a development build more.
+const MAPPED_MAX: u64 = 22 * MIB;
 /// A topic whose messages are not recorded in the history.
 const BULK: &str = "bulk";
 
@@ -103,7 +105,10 @@ pub async fn size(run: &mut Run, bytes: u64) -> Result {
             all_catch_up(run).await?;
         }
     }
-    let memory = run.cluster[WITNESS].usage()?.peak;
+    let usage = run.cluster[WITNESS].usage()?;
+    let excess = usage.mapped.saturating_sub(MAPPED_MAX);
+    run.measurement("MiB of mapped code not counted", excess as f64 / MIB as f64);
+    let memory = usage.peak - excess;
     let limits = [
         ("memory", memory, RESIDENT_MAX),
         ("disk", disk, 4 * SEGMENT_BYTES),
