@@ -148,6 +148,23 @@ impl CatchUp {
     }
 }
 
+/// Ends `requests` after one that needs purged entries. `purged` returns the last purged index.
+///
+/// A heartbeat can reveal a wiped replica while its stream is still connecting. openraft then sends
+/// a snapshot and purges, but replaces the old stream only when it ends. That stream would repeat
+/// an empty request forever, because the replica accepts it after the snapshot.
+pub(super) fn until_purged(
+    requests: impl Stream<Item = AppendEntriesRequest> + Send + Unpin,
+    purged: impl Fn() -> Option<u64> + Send,
+) -> impl Stream<Item = AppendEntriesRequest> + Send + Unpin {
+    // openraft would repeat a stream without any request immediately, so the first one is sent.
+    let mut continues = true;
+    requests.take_while(move |request| {
+        let has_next = request.prev_log_id.map(|id| id.index()) >= purged();
+        std::future::ready(std::mem::replace(&mut continues, has_next))
+    })
+}
+
 /// Sends one chunk of a snapshot, and returns the number of bytes that the replica has received.
 async fn send_part(link: &Link, part: &SnapshotPart, chunk: &[u8]) -> io::Result<u64> {
     let request = codec::encode_snapshot(part, chunk);

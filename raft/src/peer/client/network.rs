@@ -15,7 +15,7 @@ use openraft::vote::{RaftLeaderId, RaftVote as _};
 use tokio::time::Instant;
 
 use super::append_stream;
-use super::catch_up::CatchUp;
+use super::catch_up::{CatchUp, until_purged};
 use super::conn::unreachable;
 use super::link::Link;
 use super::links::Links;
@@ -233,7 +233,8 @@ impl RaftNetworkV2<TypeConfig> for Client {
         Box::pin(async move {
             let link = self.link()?;
             if self.purpose == Purpose::Replication {
-                let saved_term = self.saved_term.clone();
+                let (saved_term, log) = (self.saved_term.clone(), self.catch_up.log.clone());
+                let input = until_purged(input, move || log.purged().map(|id| id.index));
                 // openraft reads the commit index after it checks leadership. A pause between the
                 // two can combine an old vote with the commit index of a later term, and the
                 // replica would then apply entries that are about to be overwritten.
