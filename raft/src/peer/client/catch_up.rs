@@ -148,7 +148,7 @@ impl CatchUp {
     }
 }
 
-/// Ends `requests` after one that needs purged entries. `purged` returns the last purged index.
+/// Ends `requests` after a request that needs entries up to the index that `purged` returns.
 ///
 /// A heartbeat can reveal a wiped replica while its stream is still connecting. openraft then sends
 /// a snapshot and purges, but replaces the old stream only when it ends. That stream would repeat
