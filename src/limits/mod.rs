@@ -30,7 +30,7 @@ pub use self::backlog::Backlog;
 pub use self::buffers::{Account, Buffers, SEND_WAIT_MAX, Turn, WriteClass};
 pub use self::decompression::{DecompressionPool, MeasuredBatch, Reservation};
 pub use self::log_rate::LogRateLimit;
-pub use self::pacer::{Pacer, Priority, SendBudget, SendOrigin};
+pub use self::pacer::{Pacer, PendingPop, Priority, SendBudget, SendOrigin};
 pub use self::quota::{Permit, Quota};
 pub use self::resource::{Exceeded, Gauge, Resource};
 pub use self::send_rate::SendRate;

@@ -9,6 +9,9 @@
 //! consumer has one request for each queue, and needs a few rounds for each request. The rounds
 //! must therefore stay short, and a consumer must not queue behind producers. No time is reserved:
 //! without other work, the next round begins immediately.
+//!
+//! A pop also needs a commit, which takes longer with every send that starts meanwhile. Sends
+//! therefore pause when they get too far ahead of a pop, but for at most half of the time.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -19,9 +22,9 @@ use std::time::Duration;
 use futures_util::future::OptionFuture;
 use futures_util::{pending, poll};
 use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 use tokio::task::{block_in_place, yield_now};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 /// The order in which work gets the budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,14 +65,52 @@ pub enum SendOrigin {
 /// The time that the sends of one origin may take in a round: one slice for each worker.
 pub struct SendBudget {
     left_us: AtomicI64,
-    queue: Mutex<()>,
+    /// Its lock is the queue of the sends that wait for the next round.
+    period: Mutex<Period>,
+    /// Has one receiver for each [`PendingPop`] that began in the current period.
+    pops: parking_lot::Mutex<watch::Sender<()>>,
 }
+
+/// A few consecutive rounds of sends.
+struct Period {
+    begun: Instant,
+    rounds: u32,
+    /// The pops that began in the previous period.
+    earlier_pops: watch::Sender<()>,
+}
+
+impl Period {
+    /// The number of rounds in a period.
+    const ROUNDS: u32 = 4;
+    /// The longest pause at the end of a period.
+    const PAUSE_MAX: Duration = Duration::from_millis(10);
+
+    fn after(earlier_pops: watch::Sender<()>) -> Period {
+        Period {
+            begun: Instant::now(),
+            rounds: 0,
+            earlier_pops,
+        }
+    }
+
+    /// Waits for the pops that have lasted for the whole period, but no longer than the period.
+    async fn pause(&self) {
+        let limit = self.begun.elapsed().min(Period::PAUSE_MAX);
+        let _ = timeout(limit, self.earlier_pops.closed()).await;
+    }
+}
+
+/// A pop that waits for its commit. Dropping the value ends the pauses of sends for that pop.
+pub struct PendingPop(
+    #[expect(dead_code, reason = "held until the drop")] [watch::Receiver<()>; 3],
+);
 
 impl Default for SendBudget {
     fn default() -> SendBudget {
         SendBudget {
             left_us: AtomicI64::new(Pacer::SLICE.as_micros() as i64),
-            queue: Mutex::default(),
+            period: Mutex::new(Period::after(watch::Sender::default())),
+            pops: parking_lot::Mutex::default(),
         }
     }
 }
@@ -101,9 +142,15 @@ impl SendBudget {
         if !self.is_spent() {
             return;
         }
-        let _first = self.queue.lock().await;
+        let mut period = self.period.lock().await;
         if self.is_spent() {
             yield_now().await;
+            period.rounds += 1;
+            if period.rounds >= Period::ROUNDS {
+                // The future is boxed to keep the task of an ordinary connection small.
+                Box::pin(period.pause()).await;
+                *period = Period::after(std::mem::take(&mut self.pops.lock()));
+            }
             let budget = Pacer::SLICE * Handle::current().metrics().num_workers() as u32;
             self.left_us.store(budget.as_micros() as i64, Relaxed);
         }
@@ -150,6 +197,12 @@ impl Pacer {
     /// Returns the budget of the sends from `origin`.
     pub fn sends(&self, origin: SendOrigin) -> &SendBudget {
         &self.sends[origin as usize]
+    }
+
+    /// Registers a pop that sends must not get far ahead of.
+    pub fn pending_pop(&self) -> PendingPop {
+        let budgets = self.sends.each_ref();
+        PendingPop(budgets.map(|budget| budget.pops.lock().subscribe()))
     }
 
     /// Adds the time that a piece of work has taken.
@@ -235,6 +288,43 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+
+    /// Returns the time of 100 periods in which each round of sends takes 1 ms, while one pop after
+    /// another takes `commit_ms` and is followed by a break of `idle_ms`.
+    async fn flood_ms(commit_ms: u64, idle_ms: u64) -> u128 {
+        let (pacer, begun) = (Pacer::default(), Instant::now());
+        let sleep_ms = |ms| tokio::time::sleep(Duration::from_millis(ms));
+        let pops = async {
+            loop {
+                let pop = pacer.pending_pop();
+                sleep_ms(commit_ms).await;
+                drop(pop);
+                sleep_ms(idle_ms).await;
+            }
+        };
+        let sends = async {
+            let budget = pacer.sends(SendOrigin::Pipeline);
+            for _ in 0..100 * Period::ROUNDS {
+                budget.spend(Pacer::SLICE);
+                sleep_ms(1).await;
+                budget.turn().await;
+            }
+        };
+        tokio::select! {
+            () = pops => unreachable!(),
+            () = sends => begun.elapsed().as_millis(),
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn sends_pause_only_for_slow_commits_of_pops_and_for_at_most_half_of_the_time() {
+        let alone = u128::from(100 * Period::ROUNDS);
+        assert_eq!(flood_ms(1, 1).await, alone, "fast commits");
+        assert!(flood_ms(12, 1000).await <= alone + 12, "a slow consumer");
+        assert!(flood_ms(5000, 1).await <= alone + 12, "a stalled commit");
+        let shared = flood_ms(12, 1).await;
+        assert!((alone * 11 / 10..=2 * alone).contains(&shared), "{shared}");
+    }
 
     #[tokio::test]
     async fn many_ready_tasks_do_not_delay_other_tasks() {

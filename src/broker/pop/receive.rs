@@ -96,6 +96,9 @@ async fn pop(node: &Proposing<Pops>, request: &Request, args: &PopRequest) -> Ou
         };
         let count = messages.len() as u64;
         let _counted = node.charge(Resource::PopInFlight, request, &pop.group, count)?;
+        // A full response is the sign of a backlog.
+        let is_full = messages.len() == limits.messages_max;
+        let _pending = is_full.then(|| node.cluster.limits.pacer.pending_pop());
         let popped = match propose_pop(node, request, &pop, selections, messages).await {
             Ok(popped) => popped,
             // An error pauses the client for 3 s. The empty response is true only if no copy of
