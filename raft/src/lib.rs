@@ -47,7 +47,9 @@ pub mod timeline;
 pub mod types;
 
 pub use begin::poll_once;
-pub use group::{CallError, Done, Group, Proposal, ProposeError, RaftConfig, StartError};
+pub use group::{
+    CallError, Done, Group, LevelError, Proposal, ProposeError, RaftConfig, StartError,
+};
 pub use history::{Branch, Fork};
 pub use log::LogReader;
 pub use peer::{CALL_BYTES_MAX, CALLS_PER_LINK, NoAnswer, RollCallAnswer, roll_call};

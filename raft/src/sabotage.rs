@@ -204,6 +204,14 @@ registry! {
     WitnessKeepsLeading = "witness-keeps-leading";
     /// A full witness replaces a part of its tail by the leader's snapshot.
     WitnessTakesSnapshot = "witness-takes-snapshot";
+    /// The format level rises although a member does not respond.
+    RaiseWithoutMember = "raise-without-member";
+    /// The format level rises although a member cannot read it.
+    RaiseDespiteOld = "raise-despite-old";
+    /// A node stores and applies a format level that it cannot read.
+    LevelUnchecked = "level-unchecked";
+    /// A newer binary writes a new command before the group has its format level.
+    CommandBeforeLevel = "command-before-level";
     /// A leader never resumes after a transfer whose successor is not elected.
     EndlessTransfer = "endless-transfer";
     /// A connection attempt does not use the answer of an earlier name lookup.

@@ -3,6 +3,9 @@
 //! The `log` and `peer` modules encode these types. No openraft type appears on disk or on the
 //! wire.
 
+mod level;
+#[macro_use]
+mod tagged;
 mod terms;
 
 use std::collections::BTreeMap;
@@ -13,6 +16,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+pub use self::level::{Level, Levels};
 pub use self::terms::{Stamp, Terms};
 
 /// A node's id within its group, starting at 1: the number in its name (`n0`, `n1`, ... in
@@ -94,7 +98,7 @@ pub fn candidate_of(voted_for: NodeId) -> NodeId {
 pub(crate) const UNKNOWN_CANDIDATE: NodeId = proxy_of(0);
 
 /// Class of a write, which decides how much free disk space the write requires.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum WriteKind {
     /// A write that frees disk space: a deletion, or a copy that must precede a deletion. Accepted
     /// until free space falls below half of the disk reserve.
@@ -105,6 +109,8 @@ pub enum WriteKind {
     /// Messages. Accepted until free space falls below the disk reserve.
     Messages,
 }
+
+tagged!(WriteKind { 0 => Reclaim, 1 => State, 2 => Messages });
 
 /// Minimum number of voters that are not witnesses, in a group with a witness.
 pub(crate) const DATA_VOTERS_MIN: usize = 2;
@@ -117,6 +123,9 @@ pub struct Peer {
     pub address: String,
     /// Whether the member is a witness, which keeps only the tail of the log.
     pub is_witness: bool,
+    /// The group's format level when this record was written. openraft's membership has no field
+    /// for the whole group, so every member carries the level. See [`Members::level`].
+    pub level: Level,
 }
 
 impl Peer {
@@ -125,6 +134,7 @@ impl Peer {
         Peer {
             address: address.into(),
             is_witness: false,
+            level: Level::FIRST,
         }
     }
 }
@@ -145,6 +155,19 @@ pub struct Members {
     pub nodes: BTreeMap<NodeId, Peer>,
 }
 
+impl Members {
+    /// Returns the format level of the group: the highest level of any member.
+    pub fn level(&self) -> Level {
+        let levels = self.nodes.values().map(|peer| peer.level);
+        levels.max().unwrap_or_default()
+    }
+
+    /// Sets the format level of every member.
+    pub fn set_level(&mut self, level: Level) {
+        self.nodes.values_mut().for_each(|peer| peer.level = level);
+    }
+}
+
 /// Progress of a state machine: every entry up to and including `id` has been applied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppliedMark {
@@ -158,6 +181,13 @@ pub struct AppliedMark {
     pub members: Members,
     /// The terms up to the last applied entry.
     pub terms: Terms,
+}
+
+impl AppliedMark {
+    /// Returns the format level that is in effect after the last applied entry.
+    pub fn level(&self) -> Level {
+        self.members.level()
+    }
 }
 
 /// A committed entry. The state machine receives entries in log order.

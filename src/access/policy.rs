@@ -95,7 +95,7 @@ impl FromStr for Actions {
 }
 
 /// A type of resource.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// The cluster, by its `brokerClusterName`.
     Cluster,
@@ -107,8 +107,10 @@ pub enum Kind {
     Namespace,
 }
 
+quorumlog_raft::tagged!(Kind { 0 => Cluster, 1 => Topic, 2 => Group, 3 => Namespace });
+
 /// The resources that an entry applies to.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pattern {
     /// Every resource: `*`.
     Any,
@@ -117,6 +119,8 @@ pub enum Pattern {
     /// One resource: `Topic:orders`.
     Exact(Kind, String),
 }
+
+quorumlog_raft::tagged!(Pattern { 0 => Any, 1 => Prefix(kind, prefix), 2 => Exact(kind, name) });
 
 impl Pattern {
     /// Returns how specifically the pattern matches a resource, or `None` if it does not match.
@@ -209,13 +213,15 @@ mod networks {
 }
 
 /// One of the two policies of a user.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PolicyType {
     /// The policy that is consulted first.
     Custom,
     /// The policy that is consulted if no `Custom` entry applies.
     Default,
 }
+
+quorumlog_raft::tagged!(PolicyType { 0 => Custom, 1 => Default });
 
 /// The entries of a user's policies.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

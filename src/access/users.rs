@@ -53,9 +53,7 @@ pub struct UserFields {
 }
 
 /// A change of one user. Every change is idempotent, because `mqadmin` sends it to every node.
-///
-/// The order of the variants is part of the log format.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     /// Creates the user. Succeeds if an identical user exists.
     Create(UserFields),
@@ -71,6 +69,15 @@ pub enum Change {
     /// or there is no password, the name is only recorded.
     Initialize(Option<Secret>),
 }
+
+quorumlog_raft::tagged!(Change {
+    0 => Create(fields),
+    1 => Update(fields),
+    2 => Delete,
+    3 => Allow(policies),
+    4 => Revoke(entry),
+    5 => Initialize(secret),
+});
 
 /// The reason why a change is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -101,13 +108,55 @@ pub enum ChangeError {
     Full,
 }
 
+quorumlog_raft::tagged!(ChangeError {
+    0 => Name,
+    1 => Password,
+    2 => Exists,
+    3 => Missing,
+    4 => NeedsSuper,
+    5 => LastSuper,
+    6 => Full,
+});
+
 /// All users.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredUsers", into = "StoredUsers")]
 pub struct Users {
     by_name: BTreeMap<String, User>,
     names: BTreeMap<LoginId, String>,
     logins_issued: u64,
     initialized: BTreeSet<String>,
+}
+
+/// The checkpoint encoding of [`Users`], without the indexes.
+#[derive(Serialize, Deserialize)]
+struct StoredUsers {
+    users: Vec<User>,
+    logins_issued: u64,
+    initialized: BTreeSet<String>,
+}
+
+impl From<Users> for StoredUsers {
+    fn from(users: Users) -> StoredUsers {
+        StoredUsers {
+            users: users.by_name.into_values().collect(),
+            logins_issued: users.logins_issued,
+            initialized: users.initialized,
+        }
+    }
+}
+
+impl From<StoredUsers> for Users {
+    fn from(stored: StoredUsers) -> Users {
+        let by_login = |user: &User| Some((user.login?, user.name.clone()));
+        let by_name = |user: User| (user.name.clone(), user);
+        Users {
+            names: stored.users.iter().filter_map(by_login).collect(),
+            by_name: stored.users.into_iter().map(by_name).collect(),
+            logins_issued: stored.logins_issued,
+            initialized: stored.initialized,
+        }
+    }
 }
 
 impl User {

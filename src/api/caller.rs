@@ -94,7 +94,7 @@ impl fmt::Display for Owner {
 
 /// The identity of a caller for access control. There is no default: each transport must
 /// establish the principal of its connections.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Principal {
     /// A client without admin rights. Holds the address that `adminWhitelist` does not cover.
     Anonymous(IpAddr),
@@ -104,8 +104,10 @@ pub enum Principal {
     Node,
 }
 
+quorumlog_raft::tagged!(Principal { 0 => Anonymous(address), 1 => Admin, 2 => Node });
+
 /// The result of authentication. The node that receives a request from a client decides it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Login {
     /// The request needs no user: authentication is off, its code is on the whitelist, or it comes
     /// from a node.
@@ -115,6 +117,8 @@ pub enum Login {
     /// The user is verified, and its policies decide.
     Restricted(LoginId),
 }
+
+quorumlog_raft::tagged!(Login { 0 => Exempt, 1 => Authenticated(id), 2 => Restricted(id) });
 
 impl Login {
     /// Returns the id of the verified user.
@@ -127,7 +131,7 @@ impl Login {
 }
 
 /// The port on which a request arrived.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Listener {
     /// The broker port, `listenPort`.
     Broker,
@@ -138,6 +142,8 @@ pub enum Listener {
     /// The gRPC port, `grpcServerPort`.
     Grpc,
 }
+
+quorumlog_raft::tagged!(Listener { 0 => Broker, 1 => WriteFront, 2 => NameServer, 3 => Grpc });
 
 /// A client library and its version. Handlers use both to work around client defects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -60,7 +60,7 @@ pub struct PullResponse {
 }
 
 /// The status of a pull, modelled on RocketMQ's `GetMessageStatus`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PullStatus {
     /// The response holds at least one message.
     Found,
@@ -81,6 +81,18 @@ pub enum PullStatus {
     /// An admin reset the consumer group's offset in this queue.
     OffsetReset,
 }
+
+quorumlog_raft::tagged!(PullStatus {
+    0 => Found,
+    1 => NoMatch,
+    2 => NotInMemory,
+    3 => EmptyQueue,
+    4 => AtEnd,
+    5 => OffsetInEmptyQueue,
+    6 => OffsetTooSmall,
+    7 => OffsetTooLarge,
+    8 => OffsetReset,
+});
 
 impl PullStatus {
     /// Returns whether the consumer has read everything, so that a long poll may wait.
@@ -160,7 +172,7 @@ pub struct QueuePositionRequest {
 }
 
 /// A position in a queue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum QueuePosition {
     /// The offset of the first message.
     First,
@@ -177,6 +189,13 @@ pub enum QueuePosition {
     /// The store time of the first message.
     FirstStoreTime,
 }
+
+quorumlog_raft::tagged!(QueuePosition {
+    0 => First,
+    1 => End,
+    2 => At { time_ms, upper },
+    3 => FirstStoreTime,
+});
 
 /// The response to a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

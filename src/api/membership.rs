@@ -18,7 +18,7 @@ pub struct Process {
 }
 
 /// The state of a consumer. Between records with equal counters, a later variant wins.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Presence {
     /// The consumer is a member. Holds the process and the id of its last known connection.
     Connected(Process, u64),
@@ -29,6 +29,13 @@ pub enum Presence {
     /// The consumer has unregistered.
     Left,
 }
+
+quorumlog_raft::tagged!(Presence {
+    0 => Connected(process, connection),
+    1 => Detached,
+    2 => Disconnected,
+    3 => Left,
+});
 
 /// The membership of one client in one consumer group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,13 +64,15 @@ pub struct MemberCursor {
 }
 
 /// Exchanges member records with a peer.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MembersRequest {
     /// Passes on records that have just changed.
     Push(Vec<MemberRecord>),
     /// Asks for the records that have changed after a cursor, or for all records.
     Poll(Option<MemberCursor>),
 }
+
+quorumlog_raft::tagged!(MembersRequest { 0 => Push(records), 1 => Poll(cursor) });
 
 /// The response to [`MembersRequest::Poll`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -58,7 +58,7 @@ pub struct TypedSend {
 }
 
 /// The type of a message, as in the topic attribute `message.type`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MessageType {
     /// A message without any of the other types.
     Normal,
@@ -69,6 +69,8 @@ pub enum MessageType {
     /// The half message of a transaction.
     Transaction,
 }
+
+quorumlog_raft::tagged!(MessageType { 0 => Normal, 1 => Fifo, 2 => Delay, 3 => Transaction });
 
 impl MessageType {
     /// All types.
@@ -105,7 +107,7 @@ pub struct SendResponse {
 }
 
 /// The replication status of a committed write. The write is stored in all three cases.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AckStatus {
     /// All replicas that the acknowledgement policy requires have the write.
     Replicated,
@@ -114,6 +116,8 @@ pub enum AckStatus {
     /// Fewer replicas are in sync than the policy requires (`SLAVE_NOT_AVAILABLE`).
     NoSlave,
 }
+
+quorumlog_raft::tagged!(AckStatus { 0 => Replicated, 1 => SlaveTimeout, 2 => NoSlave });
 
 /// Passes a consumer's reply message to the producer that waits for it. Nothing is stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -136,7 +140,7 @@ pub struct SendBackRequest {
 }
 
 /// Reports the outcome of a transaction.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EndTransactionRequest {
     /// Makes the half message visible to consumers.
     Commit(HalfMessageRef),
@@ -145,6 +149,12 @@ pub enum EndTransactionRequest {
     /// The producer does not know the outcome yet. The transaction stays open.
     Unknown(HalfMessageRef),
 }
+
+quorumlog_raft::tagged!(EndTransactionRequest {
+    0 => Commit(half),
+    1 => Rollback(half),
+    2 => Unknown(half),
+});
 
 /// Identifies a half message. All fields must match the stored message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

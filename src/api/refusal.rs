@@ -1,7 +1,6 @@
 //! The error type of all requests.
 
 use quorumlog_raft::{NodeId, ProposeError, Refusal as LogRefusal};
-use serde::{Deserialize, Serialize};
 
 use super::response::ClientResponse;
 use crate::access::Denied;
@@ -16,7 +15,7 @@ pub type Outcome = Result<ClientResponse, Refusal>;
 ///
 /// Every variant except [`Refusal::Unknown`] is definite: the write is in no log and never will
 /// be. Each transport maps refusals to its own status codes.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum Refusal {
     /// The request failed a check. A retry of the same request fails in the same way.
     #[error("{message}")]
@@ -74,14 +73,26 @@ pub enum Refusal {
     WitnessFull,
     /// The local state lacks the requested item, but a node with newer state may have it. Holds the
     /// outcome to return if no other node has it. The router resolves this variant, so it is never
-    /// forwarded. It must stay the last variant, because serde skips it.
+    /// forwarded.
     #[error("the requested item is not in this node's state")]
-    #[serde(skip)]
     NotHere(Box<Outcome>),
 }
 
+quorumlog_raft::tagged!(Refusal {
+    0 => Invalid { cause, message },
+    1 => NoQuorum(text),
+    2 => NotLeader { leader },
+    3 => DiskFull { free, reserve },
+    4 => ReplicasFull,
+    5 => TooLarge { bytes, limit },
+    6 => Busy(text),
+    7 => Unavailable(text),
+    8 => Unknown(text),
+    9 => WitnessFull,
+} except NotHere);
+
 /// The check that an invalid request failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
     /// A field or the body is missing or cannot be decoded.
     Malformed,
@@ -134,6 +145,34 @@ pub enum Cause {
     /// The topic does not accept the type of the message.
     WrongMessageType,
 }
+
+quorumlog_raft::tagged!(Cause {
+    0 => Malformed,
+    1 => InvalidParameter,
+    2 => IllegalQueue,
+    3 => IllegalMessage,
+    4 => IllegalOperation,
+    5 => InvalidFilter,
+    6 => InvalidReceipt,
+    7 => Unsupported,
+    8 => Disabled,
+    9 => Denied,
+    10 => Forbidden,
+    11 => GroupForbidden,
+    12 => TopicForbidden,
+    13 => BroadcastForbidden,
+    14 => TopicNotFound,
+    15 => GroupNotFound,
+    16 => OffsetNotFound,
+    17 => MessageNotFound,
+    18 => ClientNotFound,
+    19 => SubscriptionNotFound,
+    20 => SubscriptionOutdated,
+    21 => TooManyPolls,
+    22 => Failed,
+    23 => Admin(code),
+    24 => WrongMessageType,
+});
 
 impl Cause {
     /// Returns a [`Refusal::Invalid`] with this cause. The message may quote the request, so it

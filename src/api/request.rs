@@ -30,14 +30,19 @@ pub trait Payload {
 
 /// Defines [`ClientRequest`], [`RequestKind`] and the [`Payload`] implementations from one list.
 macro_rules! requests {
-    ($($variant:ident($payload:ident),)*) => {
+    ($($tag:literal => $variant:ident($payload:ident),)*) => {
         /// A decoded request.
-        #[derive(Clone, Debug, Serialize, Deserialize)]
+        #[derive(Clone, Debug)]
         pub enum ClientRequest {
             $(#[doc = concat!("See [`", stringify!($payload), "`].")] $variant($payload),)*
             /// A request of an admin tool, as a remoting frame.
             Admin(Box<Frame>),
         }
+
+        quorumlog_raft::tagged!(ClientRequest {
+            $($tag => $variant(payload),)*
+            31 => Admin(frame),
+        });
 
         /// The type of a request. It selects the endpoint that handles the request.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -69,37 +74,37 @@ macro_rules! requests {
 }
 
 requests! {
-    Send(SendRequest),
-    Reply(ReplyRequest),
-    SendBack(SendBackRequest),
-    EndTransaction(EndTransactionRequest),
-    Recall(RecallRequest),
-    Pull(PullRequest),
-    Pop(PopRequest),
-    Peek(PeekRequest),
-    Notification(NotificationRequest),
-    Ack(AckRequest),
-    BatchAck(BatchAckRequest),
-    ChangeInvisible(ChangeInvisibleRequest),
-    CommitOffset(CommitOffsetRequest),
-    QueryOffset(QueryOffsetRequest),
-    QueuePosition(QueuePositionRequest),
-    QueryRoute(RouteRequest),
-    QueryAssignment(QueryAssignment),
-    Heartbeat(Heartbeat),
-    Unregister(UnregisterRequest),
-    CheckSubscription(CheckClientConfig),
-    ConsumerList(ConsumerListRequest),
-    Lock(LockRequest),
-    Unlock(UnlockRequest),
-    DeliveryRate(DeliveryRateRequest),
-    NodeReport(NodeReportRequest),
-    Members(MembersRequest),
-    Layout(LayoutRequest),
-    Renew(RenewRequest),
-    Release(ReleaseRequest),
-    DeadLetter(DeadLetterRequest),
-    Propose(ProposeRequest),
+    0 => Send(SendRequest),
+    1 => Reply(ReplyRequest),
+    2 => SendBack(SendBackRequest),
+    3 => EndTransaction(EndTransactionRequest),
+    4 => Recall(RecallRequest),
+    5 => Pull(PullRequest),
+    6 => Pop(PopRequest),
+    7 => Peek(PeekRequest),
+    8 => Notification(NotificationRequest),
+    9 => Ack(AckRequest),
+    10 => BatchAck(BatchAckRequest),
+    11 => ChangeInvisible(ChangeInvisibleRequest),
+    12 => CommitOffset(CommitOffsetRequest),
+    13 => QueryOffset(QueryOffsetRequest),
+    14 => QueuePosition(QueuePositionRequest),
+    15 => QueryRoute(RouteRequest),
+    16 => QueryAssignment(QueryAssignment),
+    17 => Heartbeat(Heartbeat),
+    18 => Unregister(UnregisterRequest),
+    19 => CheckSubscription(CheckClientConfig),
+    20 => ConsumerList(ConsumerListRequest),
+    21 => Lock(LockRequest),
+    22 => Unlock(UnlockRequest),
+    23 => DeliveryRate(DeliveryRateRequest),
+    24 => NodeReport(NodeReportRequest),
+    25 => Members(MembersRequest),
+    26 => Layout(LayoutRequest),
+    27 => Renew(RenewRequest),
+    28 => Release(ReleaseRequest),
+    29 => DeadLetter(DeadLetterRequest),
+    30 => Propose(ProposeRequest),
 }
 
 impl RequestKind {

@@ -1,7 +1,6 @@
 //! The set of all responses.
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use super::consume::{AssignmentResponse, HeartbeatResponse, OffsetResponse, PullResponse};
 use super::layout::LayoutResponse;
@@ -13,7 +12,7 @@ use crate::protocol::codes::response;
 use crate::protocol::frame::Reply;
 
 /// The result of a request that was carried out.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum ClientResponse {
     /// The request succeeded and has no result.
     Done,
@@ -60,6 +59,31 @@ pub enum ClientResponse {
     /// A node's command was applied at or before this log index.
     Applied(u64),
 }
+
+quorumlog_raft::tagged!(ClientResponse {
+    0 => Done,
+    1 => Send(response),
+    2 => Reply(queue),
+    3 => Recall(response),
+    4 => Pull(response),
+    5 => Pop(response),
+    6 => Peek(response),
+    7 => Notification(response),
+    8 => ChangeInvisible(response),
+    9 => Offset(response),
+    10 => StoreTime(time_ms),
+    11 => Route(route),
+    12 => Assignment(response),
+    13 => Heartbeat(response),
+    14 => Consumers(clients),
+    15 => Locked(queues),
+    16 => DeliveryRate(rate),
+    17 => NodeReport(json),
+    18 => Members(response),
+    19 => Layout(response),
+    20 => Admin(reply),
+    21 => Applied(index),
+});
 
 impl ClientResponse {
     /// Returns whether this is the response to a poll that found no message.

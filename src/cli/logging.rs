@@ -17,14 +17,18 @@ use tracing_subscriber::fmt::writer::MakeWriterExt;
 use super::CliError;
 use quorumlog::config::{LoggingConfig, PROFILE};
 
-/// The version and the build profile, as in the first log line.
+/// The version, the build profile and the format levels, as in the first log line.
 pub(super) static VERSION: LazyLock<String> = LazyLock::new(|| {
     let build = match PROFILE {
         _ if cfg!(feature = "sabotage") => "sabotage build: never for use".to_owned(),
         "dev" => "dev profile: not for production or benchmarks".to_owned(),
         profile => format!("{profile} profile"),
     };
-    format!("{} ({build})", env!("CARGO_PKG_VERSION"))
+    let (version, level) = (
+        env!("CARGO_PKG_VERSION"),
+        quorumlog_raft::Level::of_process(),
+    );
+    format!("{version} ({build}), reads format levels up to {level}")
 });
 
 /// Installs the global log subscriber, and logs the version. `RUST_LOG` sets the level.

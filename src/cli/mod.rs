@@ -75,6 +75,9 @@ enum Command {
     Maintenance(admin::leader::maintenance::MaintenanceCommand),
     /// Add a voter to a running Raft group, or remove a voter
     Voter(admin::voter::VoterArgs),
+    /// Show the progress of a rolling upgrade, or finalize the upgrade
+    #[command(subcommand)]
+    Upgrade(admin::leader::upgrade::UpgradeCommand),
     /// Drain a broker group before its removal, or remove a lost group from the name servers
     #[command(subcommand)]
     BrokerGroup(admin::broker_group::BrokerGroupCommand),
@@ -213,6 +216,7 @@ impl Cli {
             Command::Leader(command) => admin::leader::run(&command),
             Command::Maintenance(command) => admin::leader::maintenance::run(&command),
             Command::Voter(args) => admin::voter::run(&args),
+            Command::Upgrade(command) => command.run().map(|()| ExitCode::SUCCESS),
             Command::BrokerGroup(command) => {
                 admin::broker_group::run(command).map(|()| ExitCode::SUCCESS)
             }

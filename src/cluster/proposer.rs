@@ -469,7 +469,7 @@ impl Proposer {
         async move {
             match receiver.await {
                 Ok(Ok(WriteOutcome::Command(CommandOutcome::Rejected(why)))) => {
-                    Err(Cause::InvalidParameter.refusal(why))
+                    Err(Cause::InvalidParameter.refusal(why.to_string()))
                 }
                 Ok(Ok(WriteOutcome::Command(outcome))) => Ok(outcome),
                 Ok(Ok(other)) => Err(Refusal::Unknown(format!(

@@ -60,7 +60,7 @@ pub(crate) struct Stall {
 }
 
 /// The result of one copy of a write.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) enum CopyResult {
     /// Apply has decided. The outcome covers all copies.
     Applied(Outcome),
@@ -72,6 +72,13 @@ pub(crate) enum CopyResult {
     /// The copy may take effect. Holds the reason why its outcome is unknown.
     Lost(String),
 }
+
+quorumlog_raft::tagged!(CopyResult {
+    0 => Applied(outcome),
+    1 => NotProposed(outcome),
+    2 => Returned(stall),
+    3 => Lost(text),
+});
 
 /// A write that has no response yet.
 pub(super) struct OpenWrite {

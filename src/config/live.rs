@@ -161,6 +161,24 @@ impl Config {
         })
     }
 
+    /// Like [`Config::changed`], but skips each invalid value, which a later release may have
+    /// stored. An invalid retention value suspends deletion, because the file may retain less.
+    pub(crate) fn changed_where_valid(&self, changes: &Values) -> Config {
+        let (mut config, mut keeps_all) = (self.clone(), false);
+        for (key, value) in changes {
+            match config.changed(&Values::from([(key.clone(), value.clone())])) {
+                Ok(changed) => config = changed,
+                Err(_) => keeps_all |= self.values_of_retention().contains_key(key),
+            }
+        }
+        if keeps_all {
+            config.retention.hours = i32::MAX as u32;
+            config.retention.bytes = None;
+            config.retention.force_enabled = false;
+        }
+        config
+    }
+
     /// Returns the effective values, including defaults. They contain no secrets, so any client may
     /// read them.
     pub(crate) fn values(&self) -> Values {
@@ -358,6 +376,22 @@ mod tests {
             let changes = read_changes(&format!("{key}={other}")).unwrap();
             wanted.extend(changes.clone());
             assert_eq!(config.changed(&changes).unwrap().values(), wanted, "{key}");
+        }
+    }
+
+    #[test]
+    fn a_value_of_a_later_release_never_shortens_the_retention() {
+        let config = Config::parse("brokerIP1=10.0.0.5", "b.conf").unwrap();
+        for (key, hours, is_forced) in [
+            ("defaultMessageRequestMode", 720, true),
+            ("keyOfLaterRelease", 720, true),
+            ("fileReservedTime", i32::MAX as u32, false),
+        ] {
+            let mut changes = read_changes("fileReservedTime=720\nbrokerPermission=4").unwrap();
+            changes.insert(key.into(), "later".into());
+            let live = config.changed_where_valid(&changes);
+            assert_eq!((live.permission, live.retention.hours), (4, hours), "{key}");
+            assert_eq!(live.retention.force_enabled, is_forced, "{key}");
         }
     }
 

@@ -100,6 +100,15 @@ impl Target {
         })
     }
 
+    /// Raises the format level of a log that has no operations yet.
+    pub fn raise_level(&mut self, level: quorumlog_raft::Level) -> Result<(), ImportError> {
+        if level == quorumlog_raft::Level::FIRST {
+            return Ok(());
+        }
+        self.log.set_level(level);
+        self.begin_segment()
+    }
+
     /// Starts a segment. The next entry has the latest log time.
     pub fn begin_segment(&mut self) -> Result<(), ImportError> {
         self.append()?;

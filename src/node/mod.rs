@@ -35,7 +35,7 @@ use futures_util::future::BoxFuture;
 use quorumlog_raft::env::Env;
 use quorumlog_raft::group::{OnFatal, StartRole, exit_process};
 use quorumlog_raft::tasks::Tasks;
-use quorumlog_raft::{Group, LogReader, RaftConfig, StateMachine};
+use quorumlog_raft::{Group, Level, LogReader, RaftConfig, StateMachine};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
@@ -72,6 +72,8 @@ pub struct StartOptions {
     /// Whether to open the client ports and the HTTP port. If `false`, the caller passes requests
     /// to [`RunningNode::router`].
     pub open_ports: bool,
+    /// The highest format level that the node reads. The simulation sets it for each node.
+    pub level_max: Level,
     /// Called when the node cannot write its log, or loses a task. The default exits the process.
     pub on_fatal: OnFatal,
     /// Wraps the state machine, so that the simulation can observe applied entries.
@@ -86,6 +88,7 @@ impl Default for StartOptions {
             bootstrap: false,
             alone: false,
             open_ports: true,
+            level_max: Level::of_process(),
             on_fatal: exit_process(),
             wrap_machine: Box::new(|machine| Box::new(machine)),
             adjust_raft: Box::new(|_| {}),
@@ -143,6 +146,8 @@ async fn assemble(
     let tasks = Tasks::new(move |reason| on_task_exit(reason));
     let mut env = secured(env, &config)?;
     let controller_port = ControllerPort::install(&config, &mut env);
+    quorumlog_raft::log::check_readable(&*env.files, &config.dir, options.level_max)
+        .map_err(quorumlog_raft::StartError::from)?;
     data_dir::prepare(&*env.files, &config.dir)?;
     let ports = if options.open_ports {
         Some(BoundPorts::bind(&*env.ports, &mut config, &tasks).await?)
@@ -163,6 +168,7 @@ async fn assemble(
             .is_master_slave()
             .then(|| lookup::roster_source(&config, &env)),
         bootstraps: options.bootstrap,
+        level_max: options.level_max,
         ..raft_config(&config)
     };
     (options.adjust_raft)(&mut raft);

@@ -20,6 +20,7 @@ use crate::store::space::{BYTES_PER_MESSAGE, Demand};
 /// A salvage that has been checked but not executed. It holds the locks of its sources.
 pub struct Salvage {
     plan: Plan,
+    level: quorumlog_raft::Level,
     log_id: Option<quorumlog_raft::Stamp>,
     config: Config,
     env: Env,
@@ -55,13 +56,14 @@ impl Salvage {
         }
         log.check_replaceable(&raft_config(&config)).await?;
         check_unregistered(&config, env).await?;
-        let log_id = log.id();
+        let (log_id, level) = (log.id(), log.level());
         let plan = Plan::new(log, env, &mut reading(progress))?;
         let bytes = plan.report().bytes + plan.report().messages * BYTES_PER_MESSAGE;
         Demand::of_log(&config, bytes).check(&*env.files, &config.dir, Some(&config))?;
         Ok(Salvage {
             plan,
             log_id,
+            level,
             config,
             env: env.clone(),
         })
@@ -97,6 +99,7 @@ impl Salvage {
         );
         let mut target =
             Target::create_in(&config.group, self.log_id, config, &self.env).map_err(unwritten)?;
+        target.raise_level(self.level).map_err(unwritten)?;
         self.plan
             .write(&record, &mut reading(progress), &mut |step| {
                 let written = match step {

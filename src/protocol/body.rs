@@ -48,7 +48,7 @@ pub struct Heartbeat {
 }
 
 /// The way in which a consumer fetches messages.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ConsumeType {
     /// A pull consumer.
     Actively,
@@ -59,7 +59,11 @@ pub enum ConsumeType {
     Pop,
 }
 
+quorumlog_raft::tagged!(ConsumeType { 0 => Actively, 1 => Passively, 2 => Pop });
+
 /// The way in which a consumer group distributes messages.
+///
+/// Clients use the names in JSON. In bincode, the position of a variant is its tag.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum MessageModel {

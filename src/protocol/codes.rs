@@ -130,6 +130,7 @@ pub mod request {
         RESEND_DEAD_LETTERS = 30011,
         PURGE_DEAD_LETTERS = 30012,
         SET_MAINTENANCE = 30020,
+        FINALIZE_UPGRADE = 30030,
     }
 }
 

@@ -59,6 +59,8 @@ impl BatchAck {
 }
 
 /// The consumption mode of an assigned queue (RocketMQ's `MessageRequestMode`).
+///
+/// Clients use the names in JSON. In bincode, the position of a variant is its tag.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum Mode {

@@ -49,3 +49,18 @@ impl RecallHandle {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A producer can keep a handle across an upgrade.
+    #[test]
+    fn the_text_of_a_handle_is_frozen() {
+        let text = "djEgdCBiIDUga2V5IDcw";
+        let handle = RecallHandle::decode(text).unwrap();
+        assert_eq!((&*handle.topic, &*handle.broker_name), ("t", "b"));
+        assert_eq!((handle.due_ms, handle.offset), (5, 70));
+        assert_eq!(handle.encode(), text);
+    }
+}

@@ -205,6 +205,9 @@ fn finish(state: &mut State, entry: &Committed) {
             mark.id = entry.mark.id;
             mark.end = entry.mark.end;
         }
-        mark => *mark = Some(entry.mark.clone()),
+        mark => {
+            *mark = Some(entry.mark.clone());
+            state.enter_level(entry.mark.level());
+        }
     }
 }

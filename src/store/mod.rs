@@ -28,6 +28,8 @@ mod read;
 pub mod salvage;
 pub mod space;
 pub mod state;
+#[cfg(feature = "testing")]
+pub mod test_level;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
@@ -35,8 +37,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorumlog_raft::LogReader;
 use quorumlog_raft::env::{Env, WriterMode};
+use quorumlog_raft::{Level, LogReader};
 use tokio::sync::watch;
 
 use self::persist::checkpointer::Checkpointer;
@@ -70,7 +72,7 @@ pub use self::state::pending::transactions::endings::Ending;
 pub use self::state::pending::transactions::{Half, Producers, Stage, TransactionScope};
 pub use arriving::MessageArrivingListener;
 pub use clock::ClockState;
-pub use error::StoreError;
+pub use error::{StoreError, Unsupported};
 pub use machine::Machine;
 
 impl Store {
@@ -83,7 +85,8 @@ impl Store {
     /// # Errors
     ///
     /// Returns [`StoreError::Io`] if the directory is unusable, or if the start of the log was
-    /// purged and its snapshot cannot be read.
+    /// purged and its snapshot cannot be read. Returns [`StoreError::Unsupported`] for a checkpoint
+    /// of a format that this node does not read.
     pub fn open(dir: &Path, env: &Env, log: LogReader) -> Result<(Store, Machine), StoreError> {
         Store::open_over(dir, env, Arc::new(log))
     }
@@ -96,6 +99,8 @@ impl Store {
         let checkpoints = dir.join("checkpoint");
         let mut state = persist::restore::restore(&*env.files, &*log, &checkpoints)
             .map_err(StoreError::io(dir))?;
+        #[cfg(feature = "testing")]
+        state.level_max.replace(log.level_max());
         let (route_cache, cached_routes) = match env.writer {
             WriterMode::Thread => RouteCache::open(dir),
             WriterMode::Task => (None, CachedRoutes::default()),
@@ -172,7 +177,14 @@ impl Store {
     /// Each line has the time, the origin, the key, and the old and new values.
     pub fn setting_changes(&self) -> Vec<String> {
         let state = self.shared.read();
-        state.metadata.setting_changes.iter().cloned().collect()
+        let records = state.metadata.setting_changes.iter();
+        records.map(ToString::to_string).collect()
+    }
+
+    /// Returns the group's format level at the last applied entry. A command may be proposed only
+    /// if [`Command::level`] is not higher.
+    pub fn format_level(&self) -> Level {
+        self.shared.read().level
     }
 
     /// Returns a checksum of the replicated state. It is equal on replicas that have applied the

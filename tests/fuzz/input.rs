@@ -136,7 +136,9 @@ impl<'de> Deserializer<'de> for &mut Input<'_> {
         variants: &'static [Name],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        visitor.visit_enum(Items(self.below(variants.len()), self))
+        // Released tags count from 0. The command of the test level has a tag outside that range.
+        let released = variants.iter().filter(|name| **name != "PutLabeledTopic");
+        visitor.visit_enum(Items(self.below(released.count()), self))
     }
 
     fn is_human_readable(&self) -> bool {

@@ -17,8 +17,8 @@ use crate::requests;
 
 const STEPS_MAX: usize = 24;
 const CALL: u8 = 32;
-const FORWARDING_VERSION: u8 = 16;
-const COMMAND_VERSION: u8 = 8;
+const FORWARDING_VERSION: u8 = 1;
+const COMMAND_VERSION: u8 = 1;
 /// The variants of the calls that open a pass, and that hold a batch of writes.
 const OPEN_PASS: u32 = 1;
 const BATCH: u32 = 5;

@@ -120,7 +120,7 @@ fn rows_have_unique_names_and_kinds_that_the_runner_knows() {
     } in rows()
     {
         assert!(
-            kind == "scenario" || !words.is_empty(),
+            SCENARIO_KINDS.contains(&kind) || !words.is_empty(),
             "{name} runs nothing"
         );
         assert!(names.insert(name), "two rows have the name {name}");
@@ -146,7 +146,7 @@ fn every_script_and_test_mode_has_a_row() {
     let commands = rows().filter(|row| ["lint", "shell"].contains(&row.kind));
     let words: Vec<&str> = commands.flat_map(|row| row.words).collect();
     let required = "chaos/mutation-tests tests/ops/run tests/ops/container.js \
-                    tests/ops/keepalived.js \
+                    tests/ops/keepalived.js conf/package tests/ops/packages tests/ops/helm/run \
                     chaos/interruption-test TEST_DETERMINISM=1 TEST_CLOCK=real .ci/dependencies";
     for word in required.split(' ') {
         assert!(words.contains(&word), "no row runs {word}");

@@ -101,6 +101,7 @@ fn run_seed(args: Seed) -> std::io::Result<ExitCode> {
         World::Groups => args.run(groups::Plan::new, groups::run, &trace),
         World::Links => args.run(links::Plan::new, links::run, &trace),
         World::Witness => args.run(witness::Plan::new, witness::run, &trace),
+        World::Upgrades => args.run(witness::Plan::with_upgrade, witness::run, &trace),
         World::MasterSlave => args.run(master_slave::plan::Plan::new, master_slave::run, &trace),
     };
     trace.finish()?;

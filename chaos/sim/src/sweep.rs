@@ -30,6 +30,8 @@ pub enum World {
     Groups,
     /// Two data nodes, a witness and a remote replica
     Witness,
+    /// The nodes of `witness` during a rolling upgrade
+    Upgrades,
 }
 
 /// Settings that determine a run together with its seed.
@@ -39,7 +41,8 @@ pub struct Settings {
     #[arg(long, value_enum, default_value_t = World::Raft)]
     pub world: World,
     /// Minimum length of a run in simulated seconds [default: 20 for raft, 40 for master-slave, 30
-    /// for delivery, 8 for writes, 6 for forks, 30 for links, 20 for groups, 20 for witness]
+    /// for delivery, 8 for writes, 6 for forks, 30 for links, 20 for groups, 20 for witness, 10
+    /// for upgrades]
     #[arg(long)]
     seconds: Option<u64>,
 }
@@ -55,6 +58,7 @@ impl Settings {
             World::Forks => 6,
             World::Links => 30,
             World::Groups | World::Witness => 20,
+            World::Upgrades => 10,
         })
     }
 
@@ -85,6 +89,7 @@ impl Settings {
             World::Groups => totals.missing(groups::FLOORS, &[]),
             World::Links => totals.missing(links::FLOORS, &[]),
             World::Witness => totals.missing(witness::FLOORS, &[]),
+            World::Upgrades => totals.missing(witness::UPGRADE_FLOORS, &[]),
         }
     }
 }

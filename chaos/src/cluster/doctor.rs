@@ -111,7 +111,7 @@ impl Facility {
             Facility::Freeze => "install util-linux (fsfreeze) and the requirements of loop-xfs",
             Facility::FakeTime => "install faketime",
             Facility::OlderProgram => {
-                "build an earlier commit, and set QUORUMLOG_OLDER to the path of its binary"
+                "make a release build, and set QUORUMLOG_OLDER to the path of its binary"
             }
         }
     }

@@ -75,7 +75,7 @@ impl<'a> Blocks<'a> {
 
     fn index(&mut self) -> Option<IndexFile> {
         let mut header = self.block(68)?;
-        let is_known = header.take(8)? == b"QLINDEX\n" && header.u32()? == 4;
+        let is_known = header.take(8)? == b"QLINDEX\n" && header.u32()? == 1;
         let (segment, end) = (header.u64()?, header.u64()?);
         let queues = self.table(header.u32()?, 28, |row| {
             Some((row.u64()?, row.i32()?, row.i64()?, row.u32()?, row.u32()?))

@@ -76,7 +76,8 @@ fn parse_identity(bytes: &[u8]) -> Option<Identity> {
     let mut fields = Fields(bytes);
     let magic = fields.take(8)?;
     let crc = fields.u32()?;
-    if magic != b"QLNODEID" || fields.u32()? != 4 {
+    // Level 2 is the test level.
+    if magic != b"QLNODE01" || !(1..=2).contains(&fields.u32()?) {
         return None;
     }
     let node = fields.u64()?;

@@ -226,7 +226,7 @@ pub fn units(payload: &Bytes) -> Result<Units, PayloadError> {
         return Ok(Units::default());
     }
     let mut fields = Fields(payload);
-    if fields.u8() != Some(6) {
+    if fields.u8() != Some(1) {
         return Err(PayloadError::Version);
     }
     let count = fields.u32().ok_or(PayloadError::Truncated("unit count"))?;
@@ -296,7 +296,7 @@ fn write(kind: u8, content: &Bytes, start: usize) -> Result<Write, String> {
     let unit = match kind & 0x1f {
         1 => send(&content, start)?,
         kind @ (2 | 4 | 5) => delivery(kind, &content, start)?,
-        3 => Unit::Command(versioned(&content).ok_or("invalid command")?),
+        3 => Unit::Command(command(&content).ok_or("invalid command")?),
         7 => requeue(&content, start)?,
         8 if content.is_empty() => Unit::Empty,
         _ => return Err("unknown kind".to_owned()),
@@ -370,33 +370,37 @@ fn record(content: &Bytes, start: usize, fields: &mut Fields<'_>) -> Result<Plac
     }
 }
 
+/// Decodes a command. The tag 200 of the test level is a topic with a label.
+fn command(content: &[u8]) -> Option<Command> {
+    versioned(content).or_else(|| match versioned::<(u32, Topic, String)>(content)? {
+        (200, topic, _label) => Some(Command::PutTopic(topic)),
+        _ => None,
+    })
+}
+
 /// Decodes a value that follows the version of the commands.
 fn versioned<T: DeserializeOwned>(content: &[u8]) -> Option<T> {
     let (version, command) = content.split_first()?;
-    decode(command).filter(|_| *version == 8)
+    decode(command).filter(|_| *version == 1)
 }
 
-/// A membership entry: its version, the sets of voters, and the address of each member.
-type Membership = (u8, Vec<Vec<u64>>, Vec<(u64, String)>);
+/// A member: its id, its address, whether it is a witness, and the format level.
+type Member = (u64, String, bool, u16);
 
-/// Decodes a membership entry. Version 2 ends with the ids of the witnesses.
-fn membership(payload: &[u8]) -> Option<Membership> {
-    match payload.first()? {
-        1 => decode(payload),
-        2 => decode::<(Membership, Vec<u64>)>(payload).map(|(membership, _)| membership),
-        _ => None,
-    }
+/// Decodes a membership entry into the sets of voters and the members.
+fn membership(payload: &[u8]) -> Option<(Vec<Vec<u64>>, Vec<Member>)> {
+    decode(payload.strip_prefix(&[1])?)
 }
 
 /// Returns all members of a membership entry with their addresses, or `None` if it is invalid.
 pub fn members(payload: &[u8]) -> Option<BTreeMap<u64, String>> {
-    let (_version, _voters, addresses) = membership(payload)?;
-    Some(addresses.into_iter().collect())
+    let members = membership(payload)?.1.into_iter();
+    Some(members.map(|(id, address, ..)| (id, address)).collect())
 }
 
 /// Returns all voters of a membership entry.
 pub fn voters(payload: &[u8]) -> Option<Vec<u64>> {
-    let (_version, lists, _addresses) = membership(payload)?;
+    let (lists, _members) = membership(payload)?;
     let mut voters = lists.concat();
     voters.sort_unstable();
     voters.dedup();

@@ -91,7 +91,7 @@ impl Segment {
         };
         let mut copies = blocks.chunks(3 * 4096);
         let block = copies.find(is_whole).ok_or(FileError::DamagedHeader)?;
-        if u32_at(block, 8) != 2 {
+        if u32_at(block, 8) != 1 {
             return Err(FileError::Version);
         }
         if u32_at(block, 16) != group {

@@ -2,7 +2,7 @@
 
 use super::error::{Result, invalid};
 use super::network::{links, partition, peers};
-use super::process::{clock, graceful, kill, pause, starve, syscall};
+use super::process::{clock, graceful, kill, pause, starve, syscall, upgrade};
 use super::storage::directory::Lack;
 use super::{Fault, Run, clients, kinds, operator, storage};
 use crate::cluster::switch::isolated;
@@ -106,7 +106,7 @@ pub async fn perform(name: &str, run: &mut Run) -> Result {
         "snapshot-for-outdated" => storage::retention::outdated(run).await,
         "snapshot-crashes" => storage::retention::crashes(run).await,
         "snapshot-when-idle" => storage::retention::idle(run).await,
-        "rolling-upgrade" => graceful::rolling_upgrade(run).await,
+        "rolling-upgrade" => upgrade::rolling_upgrade(run).await,
         "newer-version" => storage::damage::newer_version(run).await,
         "topics-in-failover" => operator::topics(run).await,
         "backup-and-restore" => operator::backup(run).await,

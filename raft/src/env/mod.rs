@@ -11,6 +11,8 @@ pub mod memory;
 mod ports;
 pub mod random;
 pub mod real;
+#[cfg(any(test, feature = "testing"))]
+pub mod recorded;
 mod resolver;
 #[cfg(any(test, feature = "testing"))]
 pub mod seeded_tokio;

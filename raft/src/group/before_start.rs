@@ -22,7 +22,7 @@ use crate::peer::{
 };
 use crate::storage::entry::{AppendEntriesRequest, RaftVote, raft_log_id};
 use crate::storage::log_entry;
-use crate::types::NodeId;
+use crate::types::{Level, Levels, NodeId};
 
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum total size in bytes of the log entries in one response to a peer.
@@ -156,6 +156,10 @@ pub(super) fn status(log: &Log, incarnation: u64, config: ConfigChecksum) -> Pee
         accepts: None,
         is_witness: log.is_witness(),
         stored: log.stored(),
+        levels: Levels {
+            applied: Level::FIRST,
+            max: log.level_max(),
+        },
         config,
     }
 }

@@ -12,7 +12,7 @@ use ipnet::IpNet;
 
 use super::roster::Roster;
 use crate::log::FlushMode;
-use crate::types::NodeId;
+use crate::types::{Level, NodeId};
 
 /// Raft timing parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,6 +104,8 @@ pub struct RaftConfig {
     /// Whether this voter is a witness: it has no state machine, keeps only the entries that a data
     /// node may lack, and accepts no proposals. It must match the data directory.
     pub is_witness: bool,
+    /// The highest format level that this node reads.
+    pub level_max: Level,
     /// Builds the entry that starts a new offset epoch.
     pub epoch_payload: EpochPayload,
     /// Finds the other replicas for a repair during startup. Used only in master/slave mode.
@@ -162,6 +164,7 @@ impl RaftConfig {
             peers: peers.clone(),
             role: StartRole::Voter,
             is_witness: false,
+            level_max: Level::of_process(),
             epoch_payload: |_, record| Bytes::copy_from_slice(record.as_bytes()),
             roster_source: None,
             listen: listen.to_string(),

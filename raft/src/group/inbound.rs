@@ -31,12 +31,12 @@ use crate::peer::{
     ConfigChecksum, Inbound, InboundError, PeerStatus, Report, Response, Responses, SnapshotPart,
 };
 use crate::sabotage::{self, Sabotage};
-use crate::storage::RaftNode;
 use crate::storage::entry::{
     AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use crate::types::{EntryId, NodeId, PeerService, Role, View, epoch_of};
+use crate::storage::{AppliedAt, RaftNode};
+use crate::types::{EntryId, Levels, NodeId, PeerService, Role, View, epoch_of};
 
 /// Delay between the campaigns of successive followers after the leader disconnects. It lets the
 /// first candidate collect durable votes before the next one starts.
@@ -50,6 +50,7 @@ pub(crate) struct RaftInbound {
     pub leader_contact: Arc<LeaderContact>,
     pub connectivity: Arc<Connectivity>,
     pub view: watch::Receiver<View>,
+    pub applied: watch::Receiver<AppliedAt>,
     pub lost_data: Arc<LostDataGuard>,
     pub disk_space: Arc<DiskSpace>,
     pub log: Log,
@@ -230,7 +231,9 @@ impl Inbound for RaftInbound {
             let view = self.view.borrow();
             (view.role == Role::Leader).then_some(view.term)
         };
+        let (applied, max) = (self.applied.borrow().level, self.log.level_max());
         Some(PeerStatus {
+            levels: Levels { applied, max },
             leads,
             contacts: self.connectivity.contacts(),
             accepts: self.disk_space.accepts(),

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use super::Group;
 use super::promotion::replica::Standing;
 use super::roster::{Process, Roster};
+use crate::storage::entry;
 use crate::types::{BoxError, NodeId, Peer, REMOTE_IDS, Role, epoch_of, is_remote};
 
 /// Each epoch allocates node ids from its own range of this size, because a promoted slave may not
@@ -81,6 +82,14 @@ impl Group {
             // Record the master's own address too, so that its successor can contact it.
             wanted.insert(self.node(), Peer::at(&inner.config.peers[&self.node()]));
         }
+        // The change may replace every record, and the metrics may lack the latest level.
+        let level = inner.raft.with_raft_state(|state| {
+            entry::members(state.membership_state.effective().membership()).level()
+        });
+        let level = level
+            .await
+            .map_err(|error| LearnerError::Raft(error.into()))?;
+        wanted.values_mut().for_each(|peer| peer.level = level);
         let (is_known, replaced) = {
             let metrics = inner.metrics.borrow_watched();
             let members = metrics.membership_config.membership();

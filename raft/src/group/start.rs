@@ -36,8 +36,8 @@ use super::promotion::{self, expand, masterless};
 use super::view::Views;
 use super::{before_start, view};
 use crate::env::{Env, PeerListener, WriterMode, random};
-use crate::log::lost_vote;
 use crate::log::{Log, LogReader, OpenError, Options, Vote};
+use crate::log::{check_readable, lost_vote};
 use crate::peer::{self, CatchUp, ConfigChecksum, Identity, Links, Network};
 use crate::sabotage::{self, Sabotage};
 use crate::storage::{LogStore, Machine, RaftNode};
@@ -164,6 +164,7 @@ async fn recover(
     repairing: &Tasks,
     fatal: Fatal,
 ) -> Result<Recovered, StartError> {
+    check_readable(&*env.files, &config.dir, config.level_max)?;
     generation::load(&mut config, &*env.files)?;
     let us = identity(&config);
     let history = us.history.clone();
@@ -327,6 +328,7 @@ fn spawn_replication(node: &Inner, listener: Box<dyn PeerListener>, views: Views
         leader_contact: node.connectivity.leader_contact.clone(),
         connectivity: node.connectivity.clone(),
         view: node.view.clone(),
+        applied: node.applied.clone(),
         lost_data: node.lost_data.clone(),
         disk_space: node.disk_space.clone(),
         log: log.clone(),
@@ -572,6 +574,7 @@ async fn open_log(config: &RaftConfig, env: &Env) -> Result<Log, StartError> {
         group: config.group.clone(),
         node: config.node,
         is_witness: config.is_witness,
+        level_max: config.level_max,
         segment_bytes: config.segment_bytes,
         cache_bytes: config.cache_bytes,
         direct_io: config.direct_io,

@@ -14,7 +14,8 @@ use tokio::time::timeout;
 use super::membership::roles;
 use super::{Group, TRANSFER_LAG_MAX};
 use crate::peer::ConfigChecksum;
-use crate::types::{DATA_VOTERS_MIN, NodeId, NodeName, Peer};
+use crate::storage::entry;
+use crate::types::{DATA_VOTERS_MIN, Level, NodeId, NodeName, Peer};
 
 const VOTERS_MIN: usize = 3;
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(300);
@@ -42,6 +43,7 @@ struct Situation {
     /// leader asked them.
     fit: BTreeSet<NodeId>,
     witnesses: BTreeSet<NodeId>,
+    level: Level,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -112,6 +114,7 @@ impl Group {
         let one = BTreeSet::from([node]);
         let peer = Peer {
             is_witness: now.witnesses.contains(&node),
+            level: now.level,
             ..Peer::default()
         };
         let change = match next_step(&now, node, votes) {
@@ -166,7 +169,8 @@ impl Group {
                 timeout(RESPONSE_TIMEOUT, link.has(entry)).await.ok()?;
             }
             let has_log = !status.needs_resync && self.lag(*node) <= TRANSFER_LAG_MAX;
-            (has_log && status.config.same_nodes(ours)).then_some(*node)
+            let is_readable = status.levels.max >= self.level();
+            (has_log && is_readable && status.config.same_nodes(ours)).then_some(*node)
         }))
         .await;
         let settled = inner.raft.with_raft_state(|state| {
@@ -183,6 +187,7 @@ impl Group {
             .ok_or_else(|| not_yet("the previous membership change is not committed yet"))?;
         Ok(Situation {
             leader: self.node(),
+            level: entry::members(&members).level(),
             voters: members.voter_ids().collect(),
             members: members.nodes().map(|(node, _)| *node).collect(),
             witnesses: links.keys().copied().filter(is_witness).collect(),
@@ -226,6 +231,7 @@ mod tests {
         ] {
             let mut now = Situation {
                 leader: 1,
+                level: Level::FIRST,
                 voters: nodes(voters),
                 members: nodes(members),
                 is_joint: false,

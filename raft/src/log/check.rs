@@ -227,12 +227,13 @@ impl Log {
                 self.note_repair(&options.dir.join(name), "one of the file's two slots");
             }
         }
-        let own = self.shared.identity.lock().clone();
-        let (files, path) = (self.shared.files.clone(), options.dir.join(NODE_ID));
-        if self
-            .blocking(move || identity::repair(&*files, &path, &own))
-            .await?
-        {
+        let (shared, path) = (self.shared.clone(), options.dir.join(NODE_ID));
+        let repair = move || {
+            let _writing = shared.identity_file.lock();
+            let own = shared.identity.lock().clone();
+            identity::repair(&*shared.files, &path, &own)
+        };
+        if self.blocking(repair).await? {
             self.note_repair(&options.dir.join(NODE_ID), "one copy of the node identity");
         }
         Ok(())

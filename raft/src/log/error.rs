@@ -3,7 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::types::Position;
+use crate::sabotage::{self, Sabotage};
+use crate::types::{Level, Position};
 
 /// Reason why a data directory cannot be opened. Each message names the file. The remedy for
 /// damage depends on the role of the node, so the startup adds it.
@@ -67,6 +68,25 @@ pub enum OpenError {
         /// The format version that this program supports.
         known: u32,
     },
+    /// The directory, or data that the node has received for it, has a later format level.
+    #[error(
+        "{path}: the group needs format level {found}, but this program reads only levels up to \
+         {max}. The data is intact. Run a newer version (docs/upgrades.md)"
+    )]
+    Level {
+        /// The data directory.
+        path: PathBuf,
+        /// The level of the data.
+        found: Level,
+        /// The highest level that this program reads.
+        max: Level,
+    },
+    /// This data directory was written before the first release.
+    #[error(
+        "{0} has the unsupported format of an unreleased build, and was not changed. Run the \
+         build that wrote it, or start with an empty directory"
+    )]
+    Unreleased(PathBuf),
     /// Data that was known to be durable is damaged or missing.
     #[error(
         "{path}: {entry} at byte {offset} is damaged, before the durable position {durable}; the \
@@ -130,6 +150,15 @@ pub enum OpenError {
 }
 
 impl OpenError {
+    /// Fails if the level `found` of the data in `dir` is above `max`.
+    pub(crate) fn check_level(dir: &Path, found: Level, max: Level) -> Result<(), OpenError> {
+        if found <= max || sabotage::on(Sabotage::LevelUnchecked) {
+            return Ok(());
+        }
+        let path = dir.to_path_buf();
+        Err(OpenError::Level { path, found, max })
+    }
+
     pub(crate) fn io(path: &Path, source: io::Error) -> OpenError {
         OpenError::Io {
             path: path.to_path_buf(),

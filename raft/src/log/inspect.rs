@@ -22,7 +22,7 @@ use super::recovery::lost_vote::lost_vote;
 use super::recovery::segments::{count_purged, is_beginning};
 use super::recovery::tail::{Decision, Stop, beginning, decide};
 use crate::env::Files;
-use crate::types::{EntryId, Position};
+use crate::types::{EntryId, Level, Position};
 
 /// A problem found in a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -117,12 +117,14 @@ pub struct Inspected<'a> {
 ///
 /// # Errors
 ///
-/// Fails only if the log directory cannot be listed. Every other problem is a [`Finding`].
+/// Fails only if the log directory cannot be listed, or if the format is unsupported. Every other
+/// problem is a [`Finding`].
 pub fn inspect(
     dir: &Path,
     files: &dyn Files,
     visit: &mut dyn FnMut(&Inspected<'_>),
 ) -> Result<Report, OpenError> {
+    identity::check_readable(files, dir, Level::KNOWN)?;
     let mut report = Report::default();
     let newest = small_files(dir, files, &mut report);
     let log_dir = dir.join(LOG);

@@ -37,7 +37,7 @@ pub(crate) use self::check::Held;
 pub use self::error::{OpenError, ReadError};
 pub use self::format::generation::{base_name, supersedes};
 pub use self::format::header::Mark;
-pub use self::format::identity::{Identity, identity_in, identity_of};
+pub use self::format::identity::{Identity, check_readable, identity_in, identity_of};
 pub(crate) use self::format::note::Note;
 pub use self::format::purged::Purged;
 pub use self::format::vote::{Vote, vote_of};
@@ -55,8 +55,7 @@ pub(crate) use self::repair::replacement::Replacement;
 pub(crate) use self::shared::state::NewEntry;
 
 use self::format::codec::{self, Record};
-use self::format::identity;
-use self::format::names::{FOUNDER, NODE_ID, RESYNC_MARKER};
+use self::format::names::{FOUNDER, RESYNC_MARKER};
 use self::format::resync_marker;
 use self::read::entries;
 use self::shared::Shared;
@@ -167,19 +166,8 @@ impl Log {
 
     /// Durably changes the generation in the group name.
     pub async fn set_group_name(&self, name: &str) -> io::Result<()> {
-        let (shared, group) = (self.shared.clone(), name.to_string());
-        self.blocking(move || {
-            let (path, node) = (shared.options.dir.join(NODE_ID), shared.options.node);
-            let new = Identity {
-                group,
-                node,
-                is_witness: shared.options.is_witness,
-            };
-            identity::write(shared.files.as_ref(), &path, &new).map_err(io::Error::other)?;
-            *shared.identity.lock() = new;
-            Ok(())
-        })
-        .await
+        let group = name.to_string();
+        self.change_identity(move |own| own.group = group).await
     }
 
     /// Returns whether a recovery started this log's generation on this node, and no majority is

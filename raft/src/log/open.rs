@@ -1,8 +1,12 @@
 //! Opening a data directory: takes the lock, checks the identity, and runs log recovery.
 //!
 //! The checks that can reject a directory run before any live entry is modified.
+//!
+//! `node.id` also records the format level. That level rises before the directory receives data of
+//! the level, and never falls. An older program therefore rejects the directory without a change.
 
 use std::collections::VecDeque;
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -31,6 +35,7 @@ use super::writer::run;
 use super::writer::{Start, Writer};
 use crate::env::{DirLock, Env, Files};
 use crate::sabotage::{self, Sabotage};
+use crate::types::Level;
 
 impl Log {
     /// Opens or initializes the data directory, recovers the log and starts the writer.
@@ -41,14 +46,20 @@ impl Log {
         let files = env.files.as_ref();
         let log_dir = options.dir.join(LOG);
         let io = |source| OpenError::io(&log_dir, source);
+        identity::check_readable(files, &options.dir, options.level_max)?;
         files.create_dir_all(&log_dir).map_err(io)?;
         let lock = take_lock(files, &options.dir)?;
         sync_names(files, &options.dir, &log_dir)?;
+        let stored = identity::read(files, &options.dir.join(NODE_ID))?;
+        let level = stored.map_or(Level::FIRST, |stored| stored.level);
+        // The previous owner of the lock may have raised the level since the first check.
+        OpenError::check_level(&options.dir, level, options.level_max)?;
         let (state, start) = recover(files, &options, lock)?;
         let needs_resync = resync_marker::exists(files, &options.dir.join(RESYNC_MARKER))?;
         let is_founder = resync_marker::exists(files, &options.dir.join(FOUNDER))?;
         let shared = Arc::new(Shared {
-            identity: Mutex::new(owner(&options)),
+            identity: Mutex::new(owner(&options, level)),
+            identity_file: Mutex::new(()),
             is_founder: AtomicBool::new(is_founder),
             options,
             log_dir: log_dir.clone(),
@@ -68,6 +79,54 @@ impl Log {
         let writer = Writer::new(shared.clone(), start).map_err(io)?;
         run::start(&shared, writer, env.clock.clone()).map_err(io)?;
         Ok(Log::of(shared))
+    }
+
+    /// Returns the highest format level that this node reads.
+    pub fn level_max(&self) -> Level {
+        self.shared.options.level_max
+    }
+
+    /// Returns the format level that `node.id` records.
+    pub fn level_required(&self) -> Level {
+        self.shared.identity.lock().level
+    }
+
+    /// Fails, and reports a fatal error, if this node cannot read `level`.
+    pub fn check_level(&self, level: Level) -> io::Result<()> {
+        let checked = OpenError::check_level(&self.shared.options.dir, level, self.level_max());
+        checked.map_err(|error| {
+            self.shared.fatal.send_replace(Some(error.to_string()));
+            io::Error::other(error)
+        })
+    }
+
+    /// Durably records that the directory may contain data of `level`. Fails like
+    /// [`Log::check_level`], or on an I/O error.
+    pub async fn require_level(&self, level: Level) -> io::Result<()> {
+        self.check_level(level)?;
+        if level <= self.level_required() {
+            return Ok(());
+        }
+        self.change_identity(move |own| own.level = own.level.max(level))
+            .await
+    }
+
+    /// Durably changes `node.id`.
+    pub(super) async fn change_identity(
+        &self,
+        change: impl FnOnce(&mut Identity) + Send + 'static,
+    ) -> io::Result<()> {
+        let shared = self.shared.clone();
+        self.blocking(move || {
+            let _writing = shared.identity_file.lock();
+            let mut own = shared.identity.lock().clone();
+            change(&mut own);
+            let path = shared.options.dir.join(NODE_ID);
+            identity::write(&*shared.files, &path, &own).map_err(io::Error::other)?;
+            *shared.identity.lock() = own;
+            Ok(())
+        })
+        .await
     }
 }
 
@@ -140,7 +199,7 @@ fn take_lock(files: &dyn Files, dir: &Path) -> Result<Box<dyn DirLock>, OpenErro
         dir.join(LOCK)
     };
     files.lock(&path).map_err(|source| {
-        if source.kind() == std::io::ErrorKind::WouldBlock {
+        if source.kind() == io::ErrorKind::WouldBlock {
             OpenError::Locked {
                 path: dir.to_path_buf(),
             }
@@ -181,13 +240,15 @@ pub fn forget_identity(files: &dyn Files, dir: &Path) -> Result<(), OpenError> {
 fn claim(files: &dyn Files, options: &Options) -> Result<(VoteFile, Option<Vote>), OpenError> {
     let path = options.dir.join(NODE_ID);
     let vote_path = options.dir.join(VOTE);
-    let own = owner(options);
+    let stored = identity::read(files, &path)?;
+    let level = stored.as_ref().map_or(Level::FIRST, |stored| stored.level);
+    let own = owner(options, level);
     let foreign = |found: String| OpenError::Foreign {
         path: options.dir.clone(),
         found,
         expected: own.to_string(),
     };
-    match identity::read(files, &path)? {
+    match stored {
         // A node must never use the vote and the log of another node.
         Some(found) if found == own || sabotage::on(Sabotage::ForeignDirectory) => {
             return VoteFile::open(files, &vote_path);
@@ -258,10 +319,11 @@ fn initial_state(
 }
 
 /// Returns the identity that the directory must have.
-fn owner(options: &Options) -> Identity {
+fn owner(options: &Options, level: Level) -> Identity {
     Identity {
         group: options.group.clone(),
         node: options.node,
         is_witness: options.is_witness,
+        level,
     }
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::types::NodeId;
+use crate::types::{Level, NodeId};
 
 /// Maximum capacity of a segment in bytes. Offsets within a segment are 32-bit.
 pub(super) const MAX_SEGMENT: u64 = 2 << 30;
@@ -35,6 +35,8 @@ pub(crate) struct Options {
     pub group: String,
     pub node: NodeId,
     pub is_witness: bool,
+    /// The highest format level that the node reads.
+    pub level_max: Level,
     /// Capacity of a new segment in bytes, at most 2 GiB.
     pub segment_bytes: u64,
     /// Bytes of recent entries kept in memory.

@@ -74,6 +74,7 @@ impl Log {
 
     /// Durably saves a snapshot. The entries that it covers may be purged afterwards.
     pub async fn save_snapshot(&self, snapshot: Checkpoint) -> io::Result<()> {
+        self.require_level(snapshot.mark.level()).await?;
         let shared = self.shared.clone();
         self.blocking(move || {
             let mut kept = shared.snapshots.copies.lock();
@@ -87,6 +88,7 @@ impl Log {
 
     /// Durably saves a snapshot from the leader, to be installed at the next start.
     pub async fn save_received(&self, snapshot: Checkpoint) -> io::Result<()> {
+        self.require_level(snapshot.mark.level()).await?;
         let shared = self.shared.clone();
         self.blocking(move || shared.write_snapshot(&[RECEIVED], &snapshot))
             .await

@@ -128,7 +128,7 @@ pub(super) fn copy(
     check: CheckPayload<'_>,
     progress: OnProgress<'_>,
 ) -> Result<Contents, OfflineError> {
-    let owner = contents::owner(files, from)?;
+    let mut owner = contents::owner(files, from)?;
     contents::mark_unrecovered(files, to)?;
     let copier = Copier { files, from, to };
     let mut attempts = 1..=ATTEMPTS;
@@ -139,6 +139,8 @@ pub(super) fn copy(
         attempts.next();
         let extent = Extent::of(files, from);
         copier.copy_log(&mut |position| progress(extent.copied(position)))?;
+        // A running node may have raised its level during the copy.
+        owner.level = contents::owner(files, from)?.level;
         match contents::verify(files, to, owner.clone(), NODE_ID, check, progress) {
             Err(OfflineError::Damaged { .. }) if !attempts.is_empty() => {}
             Err(OfflineError::Damaged { what, .. }) => {

@@ -13,7 +13,7 @@ use crate::log::format::codec::decode_members;
 use crate::log::format::names::{DAMAGED, LOCK, LOG, NODE_ID, RESYNC_MARKER, UNRECOVERED};
 use crate::log::format::{header, identity, resync_marker, segment, snapshot};
 use crate::log::inspect::{Inspected, SegmentReport, inspect};
-use crate::types::{BoxError, EntryId, Members, is_remote};
+use crate::types::{BoxError, EntryId, Level, Members, is_remote};
 
 const UNRECOVERED_TEXT: &str =
     "This is a backup or an unfinished recovery. A node can use it after `quorumlog recover`.\n";
@@ -86,6 +86,7 @@ pub(super) fn has(files: &dyn Files, dir: &Path, name: &str) -> Result<bool, Off
 
 /// Returns the owner of `dir`. Fails if `dir` is neither a data directory nor a complete backup.
 pub(super) fn owner(files: &dyn Files, dir: &Path) -> Result<Identity, OfflineError> {
+    identity::check_readable(files, dir, Level::KNOWN)?;
     match identity::read(files, &dir.join(NODE_ID))? {
         Some(identity) => Ok(identity),
         None if has(files, dir, UNRECOVERED)? => Err(OfflineError::Incomplete(dir.into())),

@@ -23,7 +23,7 @@ use crate::log::format::generation::next_name;
 use crate::log::format::names::{FOUNDER, LOCK, LOG, NODE_ID, UNRECOVERED};
 use crate::log::format::{identity, resync_marker};
 use crate::log::{FlushMode, Identity, Log, LogReader, NewEntry, Options, Vote};
-use crate::types::{AppliedMark, Committed, EntryId, Stamp, Terms};
+use crate::types::{AppliedMark, Committed, EntryId, Level, Stamp, Terms};
 
 const UNFINISHED_TEXT: &str = "This is an unfinished import or salvage. Repeat that command.\n";
 /// The term of all payloads. The membership has term 0, as in a bootstrapped group.
@@ -85,6 +85,7 @@ impl NewLog {
             dir: dir.clone(),
             group: config.group.clone(),
             node: config.node,
+            level_max: config.level_max,
             is_witness: false,
             segment_bytes: config.segment_bytes,
             cache_bytes: 0,
@@ -127,6 +128,11 @@ impl NewLog {
     /// Fails if this entry or an earlier entry cannot be written.
     pub async fn append(&mut self, payload: Bytes) -> Result<Committed, OfflineError> {
         self.append_kind(Kind::Normal, payload).await
+    }
+
+    /// Sets the format level of the next membership. [`NewLog::begin_segment`] must follow.
+    pub fn set_level(&mut self, level: Level) {
+        self.mark.members.set_level(level);
     }
 
     /// Starts a segment by repeating the membership. Returns the entry without its payload.
@@ -202,6 +208,7 @@ impl NewLog {
         let identity = Identity {
             group: self.config.group.clone(),
             node: self.config.node,
+            level: self.mark.level(),
             is_witness: false,
         };
         identity::write(files, &dir.join(NODE_ID), &identity)?;

@@ -96,6 +96,7 @@ impl Recovery {
         let source = sources.backup;
         let (files, dir) = (&*env.files, source.unwrap_or(&config.dir).to_path_buf());
         let owner = contents::owner(files, &dir)?;
+        OpenError::check_level(&dir, owner.level, config.level_max)?;
         if owner.is_witness {
             return Err(OfflineError::Witness(dir));
         }
@@ -128,7 +129,7 @@ impl Recovery {
         let tail = best_tail(&config, env, sources, &running, &contents).await?;
         let mut common = contents.last;
         if let Some(tail) = &tail {
-            common = tail.verify(&contents, check).await?;
+            common = tail.verify(&contents, config.level_max, check).await?;
             contents.last = tail.last;
         }
         Ok(Recovery {
@@ -198,6 +199,8 @@ impl Recovery {
             group: next_name(&config.group, self.env.clock.wall_ms()),
             node: config.node,
             is_witness: false,
+            // The tail of a witness may have raised the level.
+            level: contents::owner(files, dir)?.level,
         };
         identity::write(files, &dir.join(NODE_ID), &identity)?;
         if config.peers.len() > 1 {
@@ -216,6 +219,7 @@ impl Recovery {
             dir: dir.clone(),
             group: identity.group.clone(),
             node: identity.node,
+            level_max: config.level_max,
             is_witness: false,
             segment_bytes: config.segment_bytes,
             cache_bytes: 0,
@@ -361,7 +365,9 @@ async fn begin_generation(
         committed: false,
     };
     log.save_vote(vote).await?;
-    let members = members_of(config);
+    let mut members = members_of(config);
+    members.set_level(log.last_members().await?.unwrap_or_default().level());
+    log.require_level(members.level()).await?;
     let entry = |kind, after: u64, payload: Bytes| NewEntry {
         kind,
         id: EntryId {

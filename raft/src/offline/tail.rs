@@ -15,16 +15,16 @@ use super::error::OfflineError;
 use crate::env::{DirLock, Env};
 use crate::group::{RaftConfig, peer_identity};
 use crate::history;
-use crate::log::format::codec::Kind;
+use crate::log::format::codec::{Kind, decode_members};
 use crate::log::format::header::{self, Header};
 use crate::log::format::names::{LOCK, VOTE};
 use crate::log::format::scan::{Scanner, Step};
 use crate::log::inspect::SegmentReport;
-use crate::log::{Log, NewEntry, Vote, beginning, supersedes};
+use crate::log::{Log, NewEntry, OpenError, Vote, beginning, supersedes};
 use crate::peer::{Link, RollCallAnswer};
 use crate::storage::entry::entry_id;
 use crate::storage::new_entry;
-use crate::types::{EntryId, UNKNOWN_CANDIDATE};
+use crate::types::{EntryId, Level, UNKNOWN_CANDIDATE};
 
 /// Timeout of the connection to a running witness, and of each request.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -121,6 +121,7 @@ impl Tail {
     pub async fn verify(
         &self,
         own: &Contents,
+        level_max: Level,
         check: CheckPayload<'_>,
     ) -> Result<EntryId, OfflineError> {
         let gap = || OfflineError::TailGap(self.name());
@@ -131,6 +132,9 @@ impl Tail {
         while after != Some(self.last) {
             for entry in self.read(after).await.map_err(|why| self.failed(why))? {
                 after = Some(entry.id);
+                if let Some(level) = level_of(&entry) {
+                    OpenError::check_level(Path::new(&self.name()), level, level_max)?;
+                }
                 if own.holds(entry.id) {
                     common = after;
                 } else if entry.kind == Kind::Normal && !entry.payload.is_empty() {
@@ -155,6 +159,8 @@ impl Tail {
         while log.appended() != Some(self.last) {
             let entries = self.read(log.appended()).await;
             let entries = entries.map_err(|why| io::Error::other(self.failed(why)))?;
+            let level = entries.iter().filter_map(level_of).max();
+            log.require_level(level.unwrap_or_default()).await?;
             log.append(entries, Box::new(|_| {}))?;
             log.barrier().await?;
         }
@@ -209,6 +215,12 @@ impl Tail {
         let witness = self.name();
         OfflineError::TailUnreadable { witness, source }
     }
+}
+
+/// Returns the format level that a membership entry sets.
+fn level_of(entry: &NewEntry) -> Option<Level> {
+    let members = (entry.kind == Kind::Membership).then(|| decode_members(&entry.payload));
+    Some(members??.level())
 }
 
 /// Returns the peer's entry at the index of `after`, or else its last deleted entry, and a batch of

@@ -96,6 +96,7 @@ impl Inbound for Shared {
             disk_percent: 0,
             is_witness: false,
             stored: None,
+            levels: Default::default(),
             contacts: Default::default(),
             accepts: Some(WriteKind::Messages),
             config: ConfigChecksum::of(&BTreeMap::new(), &[]),

@@ -10,7 +10,7 @@ use openraft::impls::leader_id_std::LeaderId;
 use openraft::{LogId, Membership, OptionalSend};
 
 use crate::checksum::Checksummed;
-use crate::types::{EntryId, Members, NodeId, Peer, Position, Stamp};
+use crate::types::{EntryId, Level, Members, NodeId, Peer, Position, Stamp};
 
 /// An opaque proposed payload.
 #[derive(Clone, PartialEq, Eq)]
@@ -85,6 +85,14 @@ pub(crate) struct LogEntry {
 }
 
 impl LogEntry {
+    /// Returns the format level that a membership entry sets.
+    pub(crate) fn level(&self) -> Option<Level> {
+        match &self.content {
+            EntryPayload::Membership(changed) => Some(members(changed).level()),
+            EntryPayload::Blank | EntryPayload::Normal(_) => None,
+        }
+    }
+
     /// Returns the entry's position plus its payload length: its end, not counting the frame.
     pub(crate) fn end(&self) -> Position {
         match &self.content {

@@ -320,6 +320,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
+        let entries: Vec<LogEntry> = entries.into_iter().collect();
+        let level = entries.iter().filter_map(LogEntry::level).max();
+        if let Some(level) = level {
+            self.log.require_level(level).await?;
+        }
         let entries = self.record(entries);
         self.log.wait_for_capacity().await;
         self.log.append(

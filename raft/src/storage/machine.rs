@@ -24,7 +24,9 @@ use crate::log::Log;
 use crate::log::format::codec::{FRAME_BYTES, encode_members, framed};
 use crate::sabotage::{self, Sabotage};
 use crate::timeline::Milestone;
-use crate::types::{AppliedMark, Committed, EntryId, NodeId, Peer, Position, Stamp, StateMachine};
+use crate::types::{
+    AppliedMark, Committed, EntryId, Level, NodeId, Peer, Position, Stamp, StateMachine,
+};
 
 /// Apply progress of this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -33,6 +35,8 @@ pub(crate) struct AppliedAt {
     pub id: Option<EntryId>,
     /// Position after the last applied entry.
     pub position: Position,
+    /// The format level in effect.
+    pub level: Level,
 }
 
 /// The last entry and the membership that a snapshot includes; `None` if nothing was applied.
@@ -108,6 +112,7 @@ impl Machine {
             .map_or(AppliedAt::default(), |mark| AppliedAt {
                 id: Some(mark.id),
                 position: mark.end,
+                level: mark.level(),
             });
         self.applied.send_replace(at);
     }
@@ -254,6 +259,12 @@ impl RaftStateMachine<TypeConfig> for Machine {
                         Some(index) <= self.log.committed().map(|id| id.index),
                         "entry {index} is applied before it is committed"
                     );
+                    // A repair copies entries into the log without an append.
+                    if let Some(level) = entry.level()
+                        && let Err(error) = self.log.require_level(level).await
+                    {
+                        break Err(error);
+                    }
                     let applied = self.apply_one(entry);
                     if let Some(responder) = responder {
                         // Publish first, so that a proposer that receives the result sees the entry

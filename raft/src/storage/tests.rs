@@ -97,6 +97,7 @@ impl StoreBuilder<TypeConfig, LogStore, Positioned, tempfile::TempDir> for Fresh
             group: "suite".to_string(),
             node: 0,
             is_witness: false,
+            level_max: crate::Level::FIRST,
             segment_bytes: self.segment_bytes,
             cache_bytes: self.cache_bytes,
             direct_io: true,

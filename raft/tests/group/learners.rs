@@ -6,7 +6,7 @@ use crate::support::{Cluster, eventually};
 use quorumlog_raft::env::seeded_tokio;
 use quorumlog_raft::group::{Blocker, Claim, Roster, StartRole};
 use quorumlog_raft::log::inspect::inspect;
-use quorumlog_raft::{InSync, Role};
+use quorumlog_raft::{InSync, Level, Role};
 
 const ALL: InSync = InSync {
     behind_max: 8 << 20,
@@ -351,4 +351,21 @@ async fn a_log_that_the_master_cannot_compare_is_replaced_by_its_snapshot() {
         dir.join("snapshot.received").exists()
     })
     .await;
+}
+
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
+async fn the_format_level_survives_the_replacement_of_every_member() {
+    let mut cluster = Cluster::new(2);
+    cluster.level_max = Level::TEST;
+    start_master(&mut cluster, 1).await;
+    cluster.leader().await;
+    cluster.group(1).raise_level(Level::TEST).await.unwrap();
+    let mut cluster = with_learners(cluster, &[2]).await;
+    cluster.write(1, b"old").await.unwrap();
+    cluster.all_applied(1).await;
+    cluster.stop_node(1).await;
+    cluster.stop_node(2).await;
+    promote(&mut cluster, 2, true).await;
+    cluster.write(2, b"new").await.unwrap();
+    assert_eq!(cluster.group(2).level(), Level::TEST);
 }

@@ -3,6 +3,7 @@
 
 mod full_disks;
 mod learners;
+mod levels;
 mod lost_files;
 mod peers;
 mod purge;

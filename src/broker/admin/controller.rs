@@ -1,12 +1,13 @@
 //! The admin requests of RocketMQ's controller, answered by the Raft group itself.
 //!
 //! They report the leader, the in-sync set and the log's terms (RocketMQ's epochs), transfer
-//! leadership, and remove slaves. `SET_VOTER` is an extension that adds or removes a voter.
+//! leadership, and remove slaves. `SET_VOTER` is an extension that adds or removes a voter, and
+//! `FINALIZE_UPGRADE` is an extension that raises the format level.
 
 use std::collections::BTreeMap;
 
 use quorumlog_raft::group::VoterError;
-use quorumlog_raft::{NodeId, NodeName, epoch_of};
+use quorumlog_raft::{Level, LevelError, NodeId, NodeName, epoch_of};
 
 use super::Admin;
 use super::ha::addresses;
@@ -23,6 +24,7 @@ use crate::protocol::frame::Reply;
 
 pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
     admin!(SET_VOTER => action set_voter, Admin(update_cluster)),
+    admin!(FINALIZE_UPGRADE => action finalize_upgrade, Admin(update_cluster)),
     admin!(CONTROLLER_ELECT_MASTER => action elect, Admin(update_cluster)),
     admin!(CONTROLLER_GET_BROKER_EPOCH_CACHE => read async epochs,
         Observer(get_cluster), ThisNode),
@@ -129,6 +131,29 @@ async fn set_voter(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
         Err(VoterError::NotYet(why)) => Err(refuse(response::SYSTEM_BUSY, why)),
         Err(VoterError::Refused(why)) => Err(invalid(&why)),
     }
+}
+
+/// Raises the group's format level to the field `level`, unless the group has reached that level.
+async fn finalize_upgrade(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+    let level = request.frame().header.ext.text("level");
+    let Some(Ok(level @ 1..)) = level.map(str::parse::<u16>) else {
+        let why = "the field level must be a format level, such as 2";
+        return Err(refuse(response::INVALID_PARAMETER, why));
+    };
+    let (group, names) = (&node.cluster.group, &node.cluster.names);
+    let Err(error) = group.raise_level(Level(level)).await else {
+        return Ok(Reply::new(response::SUCCESS).with("level", group.level()));
+    };
+    // Operators know a master or a slave by its address.
+    let text = error.to_string();
+    let labeled = |id| text.replacen(&NodeName(id).to_string(), &names.of(id), 1);
+    Err(match error {
+        LevelError::TooOld { node, .. } => refuse(response::INVALID_PARAMETER, labeled(node)),
+        LevelError::Unreachable(id) => refuse(response::SYSTEM_BUSY, labeled(id)),
+        LevelError::Changing => refuse(response::SYSTEM_BUSY, text),
+        LevelError::Refused(refusal) => refusal.into(),
+        LevelError::Unknown(_) => Refusal::Unknown(text),
+    })
 }
 
 /// Lists the terms in this node's log with their position ranges (`mqadmin getBrokerEpoch`).

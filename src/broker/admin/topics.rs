@@ -55,7 +55,22 @@ fn create(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
     let asked = CreateTopic::read(&request.frame().header.ext)
         .map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
     let topic = requested_topic(&asked, node.store.topic(asked.topic), &node.config)?;
+    #[cfg(feature = "testing")]
+    if labels_topics(node) {
+        return node.creation(request, Command::PutLabeledTopic(topic, "admin".into()));
+    }
     node.creation(request, Command::PutTopic(topic))
+}
+
+/// Returns whether the group has the test level, at which a topic gets a label.
+#[cfg(feature = "testing")]
+fn labels_topics(node: &Admin) -> bool {
+    use quorumlog_raft::sabotage::{self, Sabotage};
+    let level = match sabotage::on(Sabotage::CommandBeforeLevel) {
+        true => node.cluster.group.level_max(),
+        false => node.store.format_level(),
+    };
+    level >= quorumlog_raft::Level::TEST
 }
 
 /// Creates or updates all topics of a list atomically.

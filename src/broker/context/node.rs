@@ -125,10 +125,10 @@ impl Context {
         drop(known);
         let config = Arc::new(self.config.changed(&changes).unwrap_or_else(|why| {
             tracing::error!(
-                "ignoring the settings from updateBrokerConfig, because they are invalid on this \
-                 node: {why}"
+                "ignoring an invalid setting from updateBrokerConfig. If it concerns retention, \
+                 no messages are deleted until you change it: {why}"
             );
-            self.config.clone()
+            self.config.changed_where_valid(&changes)
         }));
         *self.live.write() = (changes, config.clone());
         config
@@ -289,6 +289,10 @@ impl Context {
                     charge(Resource::AutoCreatedTopics, name, is_known(name))?;
                 }
                 Command::PutTopic(TopicConfig { name, .. }) => {
+                    charge(Resource::Topics, name, is_known(name))?;
+                }
+                #[cfg(feature = "testing")]
+                Command::PutLabeledTopic(TopicConfig { name, .. }, _) => {
                     charge(Resource::Topics, name, is_known(name))?;
                 }
                 Command::PutTopics(topics) => {

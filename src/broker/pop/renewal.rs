@@ -131,3 +131,15 @@ async fn absent_holders(node: &Pops) -> BTreeSet<(String, u64)> {
     }
     holders
 }
+
+#[cfg(test)]
+mod tests {
+    use quorumlog_raft::env::recorded::Samples;
+
+    #[test]
+    fn the_hash_of_a_holder_is_frozen() {
+        let mut samples = Samples::default();
+        samples.add("client", &super::holder_of("client").to_be_bytes());
+        samples.assert_recorded("level-1/pop-holder.txt");
+    }
+}

@@ -33,6 +33,12 @@ pub struct NodeReport {
     pub mode: String,
     /// The quorumlog version.
     pub version: String,
+    /// The group's format level, as far as the node has applied the log.
+    pub format_level: u16,
+    /// The highest format level that the node's binary reads. It reads all lower levels too.
+    pub format_level_max: u16,
+    /// The format level that a binary must read to start with the node's data directory.
+    pub format_level_required: u16,
     /// The process id.
     pub process: u32,
     /// The address of the HTTP port, if it is open.
@@ -181,6 +187,7 @@ impl NodeReport {
 
 /// The part of the log that a witness keeps.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Tail {
     /// The size of the tail in bytes.
     pub bytes: u64,
@@ -192,6 +199,7 @@ pub struct Tail {
 
 /// The state of a broker's promotion to master, or the state that a promotion would reach now.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Promotion {
     /// The path of the broker's configuration file.
     pub config_file: String,
@@ -205,6 +213,7 @@ pub struct Promotion {
 
 /// The replication state of one member, as the leader sees it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Replica {
     /// The member's node name.
     pub name: String,

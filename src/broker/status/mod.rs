@@ -7,6 +7,7 @@ pub mod report;
 mod runtime_info;
 mod runtime_keys;
 mod state;
+pub mod upgrade;
 pub(crate) mod witness;
 
 use std::sync::Arc;

@@ -80,6 +80,8 @@ fn add_node_keys(node: &Reporting, table: &mut BTreeMap<String, String>) {
     let results = results.map(|(status, count)| format!("{status}={count}"));
     put("sendResults", results.collect::<Vec<_>>().join(";"));
     let group = &node.cluster.group;
+    put("formatLevel", group.level().to_string());
+    put("formatLevelMax", group.level_max().to_string());
     if group.view().borrow().role == Role::Leader {
         let behind = group
             .others()
@@ -91,6 +93,13 @@ fn add_node_keys(node: &Reporting, table: &mut BTreeMap<String, String>) {
             "inSyncReplicas",
             node.cluster.acks.in_sync().len().to_string(),
         );
+    }
+    #[cfg(feature = "testing")]
+    if node.store.format_level() >= quorumlog_raft::Level::TEST {
+        let state = node.store.test_level();
+        let topics: Vec<_> = state.labels.into_keys().collect();
+        put("testLabels", topics.join(","));
+        put("testEntries", state.entries.to_string());
     }
     put("inSyncChanges", node.cluster.acks.changes().join("; "));
     put("settingChanges", node.store.setting_changes().join("; "));

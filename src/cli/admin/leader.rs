@@ -1,7 +1,8 @@
 //! `quorumlog leader transfer`: moves the leadership of one broker group.
 
 pub(in crate::cli) mod maintenance;
-mod nodes;
+pub(super) mod nodes;
+pub(in crate::cli) mod upgrade;
 
 use std::process::ExitCode;
 

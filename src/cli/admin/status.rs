@@ -16,6 +16,7 @@ use crate::cli::error::UNKNOWN;
 use crate::cli::{CliResult, table};
 use quorumlog::broker::status::health::{GroupReport, Health, Member, NodeReport, Replica, State};
 use quorumlog::broker::status::report;
+use quorumlog::broker::status::upgrade::Upgrade;
 use quorumlog::client::{ClientError, Request};
 use quorumlog::config::standby_broker_id;
 use quorumlog::protocol::codes::request as code;
@@ -61,7 +62,7 @@ impl NodeStatus {
                 "lag_seconds": replica.lag_seconds,
             })
         };
-        json!({
+        let mut object = json!({
             "address": self.address, "group": node.group, "node": node.name, "role": node.role,
             "term": node.term, "leader": node.leader, "ready": node.ready,
             "appended": node.appended, "durable": node.durable, "committed": node.committed,
@@ -77,7 +78,11 @@ impl NodeStatus {
             "clock_skew_ms": node.clock_skew_ms, "preferred_leaders": node.preferred_leaders,
             "in_maintenance": node.maintenance.contains_key(&node.name),
             "dead_letters": node.dead_letters, "witness": node.witness,
-        })
+        });
+        object["version"] = json!(node.version);
+        object["format_level"] = json!(node.format_level);
+        object["format_level_max"] = json!(node.format_level_max);
+        object
     }
 }
 
@@ -150,6 +155,9 @@ impl GroupStatus {
         let mut text = format!("{}\n", self.summary);
         if !self.nodes.is_empty() {
             text += &format!("\n{}", render(&self.nodes, &self.members, verbose));
+        }
+        if !self.members.is_empty() {
+            text += &format!("{}\n", Upgrade::of(&self.members));
         }
         for why in &self.indirect {
             text += &format!("unreachable from this machine: {why}\n");

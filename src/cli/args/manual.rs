@@ -24,7 +24,7 @@ const TASKS: &[(&str, &str)] = &[
     ("Check and diagnose", "status doctor log bundle"),
     (
         "Maintain nodes",
-        "leader maintenance promote voter replica broker-group",
+        "leader maintenance upgrade promote voter replica broker-group",
     ),
     ("Back up and migrate", "backup recover import migrate"),
     ("Secure", "secure secret user acl"),

@@ -46,7 +46,7 @@ const WITHOUT_REPORT: &str = "serve, namesrv, cluster, secure, secret, bundle, m
 /// Commands that only read or add, or whose change another command reverses. `drill --on` has its
 /// own confirmation flag. All other commands are destructive.
 const NOT_DESTRUCTIVE: &str = "serve, namesrv, cluster, status, doctor, bundle, clients, send, \
-    read, query, backup, import, leader transfer, maintenance, \
+    read, query, backup, import, leader transfer, maintenance, upgrade status, \
     secure, secret, bench, drill, man, completions, log dump, log verify, config check, \
     config get, topic list, topic show, topic create, group list, group lag, group show, \
     group set-mode, dead-letter list, dead-letter show, \

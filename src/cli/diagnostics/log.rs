@@ -130,6 +130,9 @@ fn read(
         }
     };
     let report = inspect(dir, &*files, visit).map_err(|error| {
+        if !matches!(error, quorumlog_raft::log::OpenError::Io { .. }) {
+            return CliError::new(error.to_string());
+        }
         CliError::new(format!(
             "{error}. Specify a node's data directory (storePathRootDir), which contains `log`"
         ))

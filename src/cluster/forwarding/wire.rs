@@ -2,6 +2,9 @@
 //!
 //! A request or response consists of a version byte, a bincode header and a payload. The payload
 //! holds the message bodies of sends or the records of a pull, so the receiver does not copy them.
+//!
+//! Nodes of different releases exchange these messages. A new request, response or field needs a
+//! new tag, which a node sends only once the group has the format level that introduces the tag.
 
 use std::sync::Arc;
 
@@ -18,7 +21,7 @@ use crate::cluster::stats::downtime::Ledger;
 use crate::cluster::stream::{CopyResult, PassId, Stall};
 use crate::store::{ForwardedId, WriteId};
 
-const VERSION: u8 = 16;
+const VERSION: u8 = 1;
 /// The length in bytes of a peer message's prefix: the version byte and the header's length
 /// (`u64`).
 const PREFIX_BYTES: usize = 9;
@@ -31,7 +34,7 @@ pub(crate) const BATCH_WRITES_MAX: usize = 32;
 
 /// A request from one node to another. The sender encodes references, and the receiver decodes
 /// owned values.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug)]
 pub(crate) enum PeerRequest<R = ClientRequest> {
     /// Serve a read as if its caller had sent it to the receiving node.
     Forward(R, Forwarded),
@@ -46,6 +49,15 @@ pub(crate) enum PeerRequest<R = ClientRequest> {
     /// Serve writes in this order, and return all their results in one [`PeerAnswer::Batch`].
     Batch(Batch<R>),
 }
+
+quorumlog_raft::tagged!(PeerRequest<R> {
+    0 => Forward(request, forwarded),
+    1 => OpenPass(pass),
+    2 => Time,
+    3 => Downtime,
+    4 => WaitApplied(index),
+    5 => Batch(batch),
+});
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct OpenPass {
@@ -93,7 +105,7 @@ pub(crate) struct Forwarded {
 }
 
 /// The response to a [`PeerRequest`].
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) enum PeerAnswer {
     /// The request was served. The outcome reflects no entry after log index `applied`.
     Served {
@@ -108,6 +120,15 @@ pub(crate) enum PeerAnswer {
     Time(PeerTime),
     Downtime(Option<Ledger>),
 }
+
+quorumlog_raft::tagged!(PeerAnswer {
+    0 => Served { applied, outcome },
+    1 => NotServed,
+    2 => Pass(result),
+    3 => Batch(results, point),
+    4 => Time(time),
+    5 => Downtime(ledger),
+});
 
 /// A peer's message is invalid, usually because the nodes run different versions.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -267,9 +288,11 @@ impl PeerAnswer {
 
 #[cfg(test)]
 mod tests {
+    use quorumlog_raft::env::recorded::Samples;
+
     use super::*;
     use crate::api::{Cause, PeekResponse, SendRequest};
-    use crate::protocol::frame::Reply;
+    use crate::protocol::frame::{Frame, Reply};
     use crate::store::Deadline;
 
     const FORWARDED: Forwarded = Forwarded {
@@ -326,6 +349,52 @@ mod tests {
         let cut = bytes.len() - 1;
         let decoded = PeerRequest::decode(bytes.slice(..cut));
         assert_eq!(decoded.err(), Some(WireError::Short(cut)));
+    }
+
+    /// The schema freezes the fields. These samples cover the framing and the manual encodings.
+    #[test]
+    fn the_calls_of_level_1_are_frozen() {
+        let mut samples = Samples::default();
+        let raw = Bytes::from_static(b"\0\0\0\x1a\0\0\0\x16{\"code\":28,\"opaque\":1}");
+        let admin = ClientRequest::Admin(Box::new(Frame::decode_whole(raw).unwrap()));
+        samples.add("admin", &PeerRequest::Forward(&admin, FORWARDED).encode());
+        let request = ClientRequest::Send(send());
+        let write = |number| BatchedWrite {
+            request: &request,
+            caller: Caller::NODE,
+            id: WriteId {
+                session: 7,
+                number,
+                lowest: 1,
+                deadline: Deadline {
+                    generation: 2,
+                    ms: 300,
+                },
+            },
+            is_retry: false,
+            budget_ms: 1500,
+            body_bytes: 4,
+        };
+        let batch = Batch {
+            pass: PassId::default(),
+            number: 3,
+            writes: vec![write(1), write(2)],
+        };
+        samples.add("batch", &PeerRequest::Batch(batch).encode());
+        let peek = ClientResponse::Peek(PeekResponse {
+            remaining: 3,
+            records: Bytes::from_static(b"records"),
+        });
+        let reply = Reply::new(17).with("name", 1).with_body("body");
+        for (name, outcome) in [
+            ("records", Ok(peek)),
+            ("reply", Ok(reply.into())),
+            ("refusal", Err(Cause::TopicNotFound.refusal("text"))),
+        ] {
+            let applied = 300;
+            samples.add(name, &PeerAnswer::Served { applied, outcome }.encode());
+        }
+        samples.assert_recorded("level-1/calls.txt");
     }
 
     #[test]

@@ -371,3 +371,13 @@ async fn overtaking_keeps_each_entry_intact_and_each_outcome_with_its_write() {
     }
     assert_eq!(rig.proposer.shared.queue.lock().waiting_bytes, 0);
 }
+
+/// A delayed message or a retry is submitted without the number of a write stream.
+#[tokio::test(start_paused = true)]
+async fn a_pop_overtakes_the_deliveries_of_pending_messages() {
+    let rig = rig();
+    let _outcomes = ["a", "b"].map(|name| rig.submit(&name.repeat(BATCH_BYTES)));
+    let mut queue = rig.proposer.shared.queue.lock();
+    assert_eq!(queue.full.len(), 2);
+    assert_eq!(queue.place(Source::Pop), Some(0));
+}

@@ -307,7 +307,7 @@ impl<N: Send + Sync> Attempt<N> {
             WriteOutcome::Overtaken => no_effect("the write was overtaken by a later write"),
             WriteOutcome::Empty => no_effect("the write was interrupted, and had no effect"),
             WriteOutcome::Command(CommandOutcome::Rejected(why)) => {
-                Err(self.endpoint.rejection.refusal(why))
+                Err(self.endpoint.rejection.refusal(why.to_string()))
             }
             outcome => (self.finish)(&self.router.node, &self.request, outcome),
         };

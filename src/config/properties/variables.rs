@@ -10,12 +10,13 @@ use crate::config::keys;
 
 const PREFIX: &str = "QUORUMLOG_";
 /// The variables of the command-line tools and of the test harness, without the prefix.
-const NOT_KEYS: [&str; 5] = [
+const NOT_KEYS: [&str; 6] = [
     "ACCESS_KEY",
     "SECRET_KEY",
     "CLIENT_CONFIG",
     "CHAOS_OWNER",
     "SABOTAGE",
+    "TEST_LEVEL",
 ];
 
 /// The environment variables that set configuration keys, sorted by name.

@@ -402,6 +402,7 @@ fn admin_case(code: i32) -> (Call, Vec<Call>, Vec<Call>) {
         code::DELETE_EXPIRED_COMMITLOG
         | code::SET_VOTER
         | code::SET_MAINTENANCE
+        | code::FINALIZE_UPGRADE
         | code::CONTROLLER_ELECT_MASTER
         | code::CONTROLLER_CLEAN_BROKER_DATA => (plain(code), vec![]),
         _ => panic!("the request {code} has no case"),

@@ -149,6 +149,7 @@ pub(super) fn valid(code: i32) -> Option<(Vec<(&'static str, &'static str)>, Str
         343 | 352 => (vec![("group", "g")], body("")),
         30001 => (vec![("node", "n0"), ("votes", "true")], body("")),
         30020 => (vec![("node", "n0"), ("begins", "false")], body("")),
+        30030 => (vec![("level", "1")], body("")),
         323 => (vec![("topic", "t"), ("msgId", "")], body("")),
         30002 | 30003 => {
             let fields = [

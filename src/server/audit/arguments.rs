@@ -24,7 +24,7 @@ const FIELDS: &[&str] = &[
     "timestamp", "isForce", "queueId", "offset", "offsets", "outOfOrder",
     "producerGroup", "outcome", "firstId", "endId", "msgId",
     "username", "subject", "policyType", "resource", ALLOW_WEAK,
-    "clusterName", "brokerName", "brokerId", "node", "votes", "begins",
+    "clusterName", "brokerName", "brokerId", "node", "votes", "begins", "level",
     "brokerControllerIdsToClean", "isCleanLivingBroker",
     "namespace", "key",
 ];

@@ -72,3 +72,26 @@ pub(super) fn parse_transaction_id(text: &str) -> Option<HalfMessageRef> {
         producer_group: parts.next()?.to_string(),
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A client can return a handle to a node of another version.
+    #[test]
+    fn the_text_of_handles_is_frozen() {
+        let handle = ReceiptHandle {
+            is_retry: true,
+            queue: 1,
+            offset: 2,
+            pop_ms: 3,
+            expires_ms: 4,
+            broker_name: "b".into(),
+        };
+        assert_eq!(handle.to_string(), "true 1 2 3 4 b");
+        assert_eq!(ReceiptHandle::parse("true 1 2 3 4 b"), Some(handle));
+        let half = parse_transaction_id("1-2-a-b").unwrap();
+        assert_eq!((half.offset, half.position), (1, 2));
+        assert_eq!(transaction_id(&half), "1-2-a-b");
+    }
+}

@@ -132,7 +132,8 @@ fn convert(call: &Call, messages: &[Message]) -> Result<Vec<SendRequest>, Status
             Code::MessageBodyTooLarge,
             "the bodies of messages together have more than 16 MiB: split the call",
         )?;
-        let key = Some(idempotency_key(call, index, message));
+        let login = call.caller.login.id();
+        let key = Some(idempotency_key(login, &call.client_id, index, message));
         send.typed
             .iter_mut()
             .for_each(|typed| typed.idempotency_key = key);
@@ -145,17 +146,22 @@ fn convert(call: &Call, messages: &[Message]) -> Result<Vec<SendRequest>, Status
 ///
 /// The key covers the sender and the whole message, except for two fields that libraries set anew
 /// for each attempt.
-fn idempotency_key(call: &Call, index: usize, message: &Message) -> [u8; 16] {
+fn idempotency_key(
+    login: Option<LoginId>,
+    client_id: &str,
+    index: usize,
+    message: &Message,
+) -> [u8; 16] {
     let mut fields = message.clone();
     let body = std::mem::take(&mut fields.body);
     if let Some(system) = &mut fields.system_properties {
         (system.born_timestamp, system.queue_id) = (None, 0);
     }
-    let user = call.caller.login.id().map(LoginId::stable_text);
+    let user = login.map(LoginId::stable_text);
     let mut hasher = Xxh3::new();
     for part in [
         user.unwrap_or_default().as_bytes(),
-        call.client_id.as_bytes(),
+        client_id.as_bytes(),
         &(index as u64).to_le_bytes(),
         // The properties are encoded in the order of their names.
         &prost::Message::encode_to_vec(&fields),
@@ -323,5 +329,26 @@ pub(super) async fn recall(
             message_id: recalled.unique_key,
         }),
         _ => Err(unexpected()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorumlog_raft::env::recorded::Samples;
+
+    use super::*;
+
+    /// A retry can reach a node of another version.
+    #[test]
+    fn the_idempotency_key_is_frozen() {
+        let mut message = Message {
+            body: b"body".to_vec().into(),
+            ..Message::default()
+        };
+        message.system_properties.get_or_insert_default().message_id = "id".into();
+        let login = serde_json::from_str("7").unwrap();
+        let mut samples = Samples::default();
+        samples.add("key", &idempotency_key(login, "client", 2, &message));
+        samples.assert_recorded("level-1/idempotency-key.txt");
     }
 }

@@ -259,6 +259,8 @@ fn every_role(out: &mut Series, report: &NodeReport) {
     out.put("quorumlog_start_time_seconds", &[], started_seconds);
     for (name, value) in [
         ("quorumlog_term", report.term),
+        ("quorumlog_format_level", report.format_level.into()),
+        ("quorumlog_format_level_max", report.format_level_max.into()),
         ("quorumlog_log_first_position_bytes", report.first_position),
         ("quorumlog_log_end_position_bytes", report.end_position),
         ("quorumlog_disk_free_bytes", report.disk_free),

@@ -7,8 +7,9 @@ use bincode::Options;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Version byte that starts every encoded value.
-const VERSION: u8 = 8;
+/// Version byte that starts every encoded value. It does not follow the format level: a new level
+/// adds tags, and existing values keep their bytes.
+const VERSION: u8 = 1;
 
 /// A decoding error. The cause is a bug, corruption or a newer format, so a retry cannot help.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -23,11 +24,17 @@ pub(crate) enum CodecError {
 
 /// Encodes a value, preceded by the version byte.
 pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    let mut bytes = vec![VERSION];
-    bincode::DefaultOptions::new()
-        .serialize_into(&mut bytes, value)
-        .expect("plain data without a size limit always encodes into memory");
+    let mut bytes = Vec::new();
+    encode_into(&mut bytes, value);
     bytes
+}
+
+/// Like [`encode`], but appends to `bytes`.
+pub(crate) fn encode_into<T: Serialize>(bytes: &mut Vec<u8>, value: &T) {
+    bytes.push(VERSION);
+    bincode::DefaultOptions::new()
+        .serialize_into(bytes, value)
+        .expect("plain data without a size limit always encodes into memory");
 }
 
 /// Decodes exactly one value. Allocation is bounded by the length of `bytes`.

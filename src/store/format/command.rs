@@ -2,16 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumlog_raft::Level;
 use serde::{Deserialize, Serialize};
 
 use super::pop::{Pop, PopSelection, Receipt};
+use super::rejection::Rejection;
 use super::write_id::ForwardedId;
 use crate::access::Change;
 pub use crate::protocol::pop::RequestMode;
 use crate::store::index::queue_item::QueueKey;
 
 /// The change that a [`Command::Place`] makes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PlacementChange {
     /// Puts the node into maintenance, if a majority of these voters stays out of maintenance.
     BeginMaintenance(Vec<u64>),
@@ -22,6 +24,13 @@ pub enum PlacementChange {
     /// Ends the node's back-off, because the node has kept the leadership.
     Settled,
 }
+
+quorumlog_raft::tagged!(PlacementChange {
+    0 => BeginMaintenance(voters),
+    1 => EndMaintenance,
+    2 => Transfer,
+    3 => Settled,
+});
 
 /// Configuration of a topic, corresponding to RocketMQ's `TopicConfig`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -156,8 +165,9 @@ pub struct QueueId {
 
 /// A change of the replicated metadata.
 ///
-/// The order of the variants is part of the log format: add new variants at the end.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The fields and the effect of a released command never change. A new field needs a new command,
+/// which may be proposed only at the format level that introduces it.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Creates a topic or replaces its configuration. Its attributes are changes to the stored
     /// ones.
@@ -430,10 +440,69 @@ pub enum Command {
     },
     /// Changes the state of leader placement for the node with this id.
     Place(u64, PlacementChange),
+    /// Like [`Command::PutTopic`], and also sets the topic's label. Only the test level has labels.
+    #[cfg(feature = "testing")]
+    PutLabeledTopic(TopicConfig, String),
+}
+
+quorumlog_raft::tagged!(Command {
+    0 => PutTopic(config),
+    1 => EnsureTopic(config),
+    2 => DeleteTopic { name },
+    3 => PutGroup(config),
+    4 => EnsureGroup(config),
+    5 => CommitOffset { group, topic, queue, offset },
+    6 => Lock { group, client, queues },
+    7 => Unlock { group, client, queues },
+    8 => AnnounceNode(info),
+    9 => ResumeClock { wall_offset_ms },
+    10 => OpenSession { node, id, replaces },
+    11 => BeginEpoch { wall_ms, record },
+    12 => Recall { offset, bytes },
+    13 => RollBack { id, bytes },
+    14 => CheckHalves { node, halves },
+    15 => EnsureOffsets { group, topic, offsets },
+    16 => Pop(pop, selections),
+    17 => Acknowledge(receipts),
+    18 => ChangeInvisibleTime { receipt, until_ms, suspend },
+    19 => SetRequestMode { group, topic, mode },
+    20 => ResetOffsets { group, topic, offsets, by_pull },
+    21 => FollowReset { group, queue, offset, arrived },
+    22 => Trim { position, mins },
+    23 => PutTopics(topics),
+    24 => DeleteGroup { name, with_offsets },
+    25 => SetConfig { changes, caller },
+    26 => SetKeyValue { namespace, key, value },
+    27 => Noop,
+    28 => StepClock { wall_offset_ms },
+    29 => SwitchToPull { group, topic },
+    30 => ChangeUser { name, change, by_super },
+    31 => BeginQueues { topic, firsts },
+    32 => Renew { receipts, until_ms },
+    33 => Release { group, holder, until_ms, suspend },
+    34 => ForwardedPop(id, pop, selections),
+    35 => UnlockAll { group, client, except },
+    36 => CommitPulled { group, queue, offset, since },
+    37 => Undecided(id),
+    38 => PurgeDeadLetters { group, offsets },
+    39 => Place(node, change),
+    #[cfg(feature = "testing")]
+    200 => PutLabeledTopic(config, label),
+});
+
+impl Command {
+    /// Returns the format level that introduces the command.
+    pub fn level(&self) -> Level {
+        #[cfg(feature = "testing")]
+        if matches!(self, Command::PutLabeledTopic(..)) {
+            return Level::TEST;
+        }
+        Level::FIRST
+    }
 }
 
 /// The result of applying a [`Command`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CommandOutcome {
     /// The command was applied.
     Done,
@@ -449,7 +518,7 @@ pub enum CommandOutcome {
     /// or `None` if the message was no longer available.
     Popped(Vec<Option<i32>>),
     /// The command violates a precondition and has changed nothing. Holds the reason.
-    Rejected(String),
+    Rejected(Rejection),
     /// A numbered [`Command::ResetOffsets`] was applied.
     Reset {
         /// The queue id and the new consumer offset of each queue.
@@ -460,6 +529,18 @@ pub enum CommandOutcome {
     /// A numbered [`Command::ChangeInvisibleTime`] was applied with this `until_ms`.
     InvisibleUntil(i64),
 }
+
+quorumlog_raft::tagged!(CommandOutcome {
+    0 => Done,
+    1 => Locked(queues),
+    2 => NoSuchTopic,
+    3 => NoSuchGroup,
+    4 => Gone,
+    5 => Popped(failures),
+    6 => Rejected(rejection),
+    7 => Reset { offsets, by_pull },
+    8 => InvisibleUntil(until_ms),
+});
 
 /// Time in milliseconds after which a queue lock expires without renewal. Clients renew a lock
 /// every 20 s, and rely on it for 30 s.

@@ -46,6 +46,8 @@ pub fn command_text(command: &Command) -> String {
         Command::ChangeUser { name, .. } => format!("change user {name}"),
         Command::BeginQueues { topic, .. } => format!("begin queues of {topic}"),
         Command::PutTopic(topic) => format!("put topic {}", topic.name),
+        #[cfg(feature = "testing")]
+        Command::PutLabeledTopic(topic, _) => format!("put labeled topic {}", topic.name),
         Command::EnsureTopic(topic) => format!("ensure topic {}", topic.name),
         Command::DeleteTopic { name } => format!("delete topic {name}"),
         Command::PutGroup(group) => format!("put group {}", group.name),

@@ -7,7 +7,6 @@
 //! operation, in the same order. All numbers are little endian.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use serde::{Deserialize, Serialize};
 
 use super::codec;
 use super::command::{Command, CommandOutcome};
@@ -17,7 +16,7 @@ use super::write_id::Numbered;
 use crate::protocol::message::NewRecord;
 
 /// Version of the payload layout.
-pub(crate) const PAYLOAD_VERSION: u8 = 6;
+pub(crate) const PAYLOAD_VERSION: u8 = 1;
 /// Length in bytes of an entry payload's header: version (u8), number of operations (u32) and
 /// timestamp (i64).
 pub(crate) const PAYLOAD_HEADER_BYTES: usize = 13;
@@ -73,7 +72,7 @@ pub struct EntryBuilder {
 }
 
 /// The result of applying one operation of an entry.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WriteOutcome {
     /// The messages are stored. The records of a batch have consecutive offsets, and
     /// [`RECORD_PREFIX_BYTES`] bytes lie between them in the log.
@@ -123,6 +122,21 @@ pub enum WriteOutcome {
     /// The outcome of a command.
     Command(CommandOutcome),
 }
+
+quorumlog_raft::tagged!(WriteOutcome {
+    0 => Stored { queue, queue_offset, position, duplicate },
+    1 => Held { queue, queue_offset, position, due_ms, duplicate },
+    2 => NoSuchTopic,
+    3 => NoSuchQueue,
+    4 => NotNext,
+    5 => TooLate,
+    6 => Overtaken,
+    7 => Settled,
+    8 => Skipped,
+    9 => Empty,
+    10 => Repeated(outcome),
+    11 => Command(outcome),
+});
 
 impl WriteOutcome {
     /// Returns whether the operation's message is stored.

@@ -1,10 +1,12 @@
 //! Encoding of log entries: messages, deliveries and commands.
 
+pub(super) mod audit;
 pub(crate) mod codec;
 pub mod command;
 pub mod describe;
 pub mod entry;
 pub(super) mod pending;
 pub mod pop;
+pub mod rejection;
 pub(super) mod unit;
 pub(super) mod write_id;

@@ -47,13 +47,15 @@ impl Pop {
 }
 
 /// A queue that a pop reads.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PopQueue {
     /// The queue of the topic with this id.
     Topic(i32),
     /// The retry queue of the group and topic.
     Retry,
 }
+
+quorumlog_raft::tagged!(PopQueue { 0 => Topic(queue), 1 => Retry });
 
 /// The messages that a pop has read from one queue, and asks apply to make invisible.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,7 +101,7 @@ pub struct Requeue {
 }
 
 /// The state in which the leader found a message that it requeues.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expected {
     /// The message is in flight.
     InFlight {
@@ -113,6 +115,12 @@ pub enum Expected {
     /// The message is a dead letter of the group that has been neither resent nor purged.
     DeadLetter,
 }
+
+quorumlog_raft::tagged!(Expected {
+    0 => InFlight { pop_ms, until_ms },
+    1 => Waiting,
+    2 => DeadLetter,
+});
 
 /// The end of the invisible time of a message whose segment retention waits to delete. It precedes
 /// every log time.

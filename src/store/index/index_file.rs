@@ -20,7 +20,7 @@ use super::queue_item::{IndexEntry, IndexRange, QueueKey, TimerItem};
 
 pub(crate) const SUFFIX: &str = ".index";
 const MAGIC: [u8; 8] = *b"QLINDEX\n";
-const VERSION: u32 = 4;
+const VERSION: u32 = 1;
 const HEADER_BYTES: usize = 72;
 const CRC_BYTES: usize = 4;
 /// Number of values per block of an index file.

@@ -16,22 +16,21 @@ use std::path::{Path, PathBuf};
 use bytes::{BufMut, Bytes};
 use quorumlog_raft::env::Files;
 use quorumlog_raft::sabotage::{self, Sabotage};
-use quorumlog_raft::{Checkpoint, Position};
+use quorumlog_raft::{AppliedMark, Checkpoint, Level, Position};
 use serde::{Deserialize, Serialize};
 
 use super::dedup_keys;
 use super::files::{Fields, keep_only, read_file};
-use crate::store::format::codec;
+use super::sections::{self, Sections, damaged};
+use crate::store::error::Unsupported;
 use crate::store::format::command::TopicConfig;
 use crate::store::state::dedup::{EncodedSlot, Window, WindowBounds, position_of};
 use crate::store::state::queue::Queue;
-use crate::store::state::{Metadata, State, Topic};
+use crate::store::state::{State, Topic};
 
 pub(crate) const SUFFIX: &str = ".ckpt";
-const MAGIC: [u8; 8] = *b"QLCHECK\n";
-/// Format version. A checkpoint cannot be rebuilt once the log before it is purged, so after a
-/// release every new version must still read the previous one.
-const VERSION: u32 = 33;
+const MAGIC: [u8; 8] = *b"QLSTATE\n";
+const UNRELEASED_MAGIC: [u8; 8] = *b"QLCHECK\n";
 
 #[derive(Serialize, Deserialize)]
 struct TopicRow<'a> {
@@ -54,25 +53,28 @@ pub(crate) fn retain(
     keep_only(files, dir, dedup_keys::SUFFIX, kept)
 }
 
-fn encode_tables(state: &State) -> Vec<u8> {
+fn put_tables(bytes: &mut Vec<u8>, state: &State) {
     let topics = state.topics.sorted().into_iter().map(|topic| TopicRow {
         config: Cow::Borrowed(&topic.config),
         incarnation: topic.incarnation,
         queues: Cow::Borrowed(&topic.queues),
     });
-    codec::encode(&(&state.metadata, topics.collect::<Vec<_>>()))
+    sections::put(bytes, sections::TOPICS, &topics.collect::<Vec<_>>());
+    sections::put_metadata(bytes, &state.metadata, state.level);
 }
 
 /// Returns the CRC32C of the metadata and the queues. It omits the large deduplication window, in
 /// which a difference matters only once it changes a queue.
 pub(crate) fn digest(state: &State) -> u32 {
-    crc32c::crc32c(&encode_tables(state))
+    let mut bytes = Vec::new();
+    put_tables(&mut bytes, state);
+    crc32c::crc32c(&bytes)
 }
 
-/// Encodes the checkpoint file of `state`.
+/// Encodes the checkpoint file of `state`, at the format level of that state.
 pub(crate) fn encode(state: &State) -> Bytes {
     let mut bytes = MAGIC.to_vec();
-    bytes.put_u32_le(VERSION);
+    bytes.put_u16_le(state.level.0);
     let bounds = if sabotage::on(Sabotage::WindowNotKept) {
         // Fault injection: loses the deduplication window, so a retry after a restart is stored
         // twice.
@@ -80,14 +82,10 @@ pub(crate) fn encode(state: &State) -> Bytes {
     } else {
         state.window.bounds()
     };
-    for part in [
-        codec::encode(&state.mark),
-        encode_tables(state),
-        codec::encode(&bounds),
-    ] {
-        bytes.put_u64_le(part.len() as u64);
-        bytes.put_slice(&part);
-    }
+    sections::put(&mut bytes, sections::MARK, &state.mark);
+    sections::put(&mut bytes, sections::WINDOW, &bounds);
+    put_tables(&mut bytes, state);
+    bytes.put_u16_le(sections::END);
     bytes.put_u32_le(crc32c::crc32c(&bytes));
     bytes.into()
 }
@@ -99,10 +97,6 @@ pub(crate) fn with_keys(file: &[u8], slots: &[EncodedSlot]) -> Bytes {
     bytes.into()
 }
 
-fn damaged(what: impl ToString) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what.to_string())
-}
-
 /// Reads and verifies the checkpoint at position `end`, with its keys. The keys of purged segments
 /// come from the log's `snapshot`.
 pub(crate) fn read(
@@ -112,8 +106,7 @@ pub(crate) fn read(
     snapshot: impl FnOnce() -> io::Result<Option<Checkpoint>>,
 ) -> io::Result<Checkpoint> {
     let file = verify(read_file(files, &path(dir, end))?.freeze(), end)?;
-    let [_, _, bounds, _] = split(&file.bytes)?;
-    let bounds: WindowBounds = codec::decode(bounds).map_err(damaged)?;
+    let bounds: WindowBounds = split(&file.bytes)?.take(sections::WINDOW)?;
     if bounds.keys == 0 {
         return Ok(file);
     }
@@ -122,7 +115,7 @@ pub(crate) fn read(
     if !missing.is_empty()
         && let Some(snapshot) = snapshot()?
     {
-        let [.., purged] = split(&snapshot.bytes)?;
+        let purged = split(&snapshot.bytes)?.keys;
         let purged = purged.as_chunks().0.iter().copied();
         slots.splice(
             ..0,
@@ -140,8 +133,7 @@ pub(crate) fn read(
 
 /// Verifies that `bytes` are the checkpoint at position `end`.
 pub(crate) fn verify(bytes: Bytes, end: Position) -> io::Result<Checkpoint> {
-    let [mark, ..] = split(&bytes)?;
-    let mark: Option<_> = codec::decode(mark).map_err(damaged)?;
+    let mark: Option<_> = split(&bytes)?.take(sections::MARK)?;
     let found = mark.map(|mark| Checkpoint { mark, bytes });
     found
         .filter(|found| found.mark.end == end)
@@ -150,16 +142,20 @@ pub(crate) fn verify(bytes: Bytes, end: Position) -> io::Result<Checkpoint> {
 
 /// Decodes the state in a checkpoint. The list of sealed segments is left empty.
 pub(crate) fn decode(checkpoint: Checkpoint) -> io::Result<State> {
-    let [_, body, bounds, slots] = split(&checkpoint.bytes)?;
-    let (metadata, rows): (Metadata, Vec<TopicRow<'_>>) = codec::decode(body).map_err(damaged)?;
+    let mut parts = split(&checkpoint.bytes)?;
+    parts.take::<Option<AppliedMark>>(sections::MARK)?;
+    let bounds: WindowBounds = parts.take(sections::WINDOW)?;
+    let rows: Vec<TopicRow<'_>> = parts.take(sections::TOPICS)?;
     let mut state = State {
-        metadata,
-        window: Window::restore(codec::decode(bounds).map_err(damaged)?, slots.as_chunks().0)
+        metadata: sections::take_metadata(&mut parts)?,
+        level: parts.level,
+        window: Window::restore(bounds, parts.keys.as_chunks().0)
             .ok_or_else(|| damaged("the deduplication window is truncated"))?,
         segment: checkpoint.mark.end,
         mark: Some(checkpoint.mark),
         ..State::default()
     };
+    parts.finish()?;
     for row in rows {
         let mut topic = Topic::new(row.config.into_owned(), row.incarnation);
         // Fault injection: loses the queue ends, so offsets are reused.
@@ -171,23 +167,27 @@ pub(crate) fn decode(checkpoint: Checkpoint) -> io::Result<State> {
     Ok(state)
 }
 
-/// Verifies a checkpoint file, and splits it into the apply progress (last entry and membership),
-/// the metadata, and the bounds and the keys of the deduplication window.
-fn split(bytes: &[u8]) -> io::Result<[&[u8]; 4]> {
+/// Fails with [`Unsupported::Level`] if a checkpoint's level is above `max`.
+pub(super) fn check_level(level: Level, max: Level) -> io::Result<()> {
+    match level <= max {
+        true => Ok(()),
+        false => Err(io::Error::other(Unsupported::Level(level, max))),
+    }
+}
+
+/// Verifies a checkpoint file, and splits it into its sections.
+fn split(bytes: &[u8]) -> io::Result<Sections<'_>> {
     let mut fields = match bytes.split_last_chunk() {
         Some((checked, crc)) if crc32c::crc32c(checked) == u32::from_le_bytes(*crc) => {
             Fields(checked)
         }
         _ => return Err(damaged("checksum mismatch")),
     };
-    if (fields.array(), fields.u32()) != (Some(MAGIC), Some(VERSION)) {
-        return Err(damaged("the checkpoint has an unsupported format version"));
-    }
-    let mut part = || {
-        let length = fields.u64().and_then(|length| usize::try_from(length).ok());
-        length
-            .and_then(|length| fields.take(length))
-            .ok_or_else(|| damaged("the data is truncated"))
+    let level = match (fields.array::<8>(), fields.array::<2>()) {
+        (Some(MAGIC), Some(level)) => Level(u16::from_le_bytes(level)),
+        (Some(UNRELEASED_MAGIC), _) => return Err(io::Error::other(Unsupported::Unreleased)),
+        _ => return Err(damaged("the file is not a checkpoint")),
     };
-    Ok([part()?, part()?, part()?, fields.0])
+    check_level(level, Level::KNOWN)?;
+    Sections::split(fields, level).ok_or_else(|| damaged("a section is truncated or repeated"))
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use quorumlog_raft::log::{ReadError, ScannedEntry};
 use quorumlog_raft::timeline::{RunningWork, Timeline, Work};
-use quorumlog_raft::{Checkpoint, LogReader, Position};
+use quorumlog_raft::{Checkpoint, Level, LogReader, Position};
 
 /// The subset of [`LogReader`] that the store uses.
 pub(crate) trait LogBytes: Send + Sync + 'static {
@@ -25,6 +25,8 @@ pub(crate) trait LogBytes: Send + Sync + 'static {
     fn first_position(&self) -> Position;
     fn snapshot(&self) -> std::io::Result<Option<Checkpoint>>;
     fn purge_before(&self, checkpoint: Checkpoint);
+    /// Returns the highest format level that this node reads.
+    fn level_max(&self) -> Level;
     /// Records `work` in the node's timeline until the returned guard is dropped.
     fn begin(&self, work: Work) -> RunningWork {
         Timeline::default().begin(work)
@@ -32,6 +34,10 @@ pub(crate) trait LogBytes: Send + Sync + 'static {
 }
 
 impl LogBytes for LogReader {
+    fn level_max(&self) -> Level {
+        LogReader::level_max(self)
+    }
+
     fn read_cached(&self, position: Position, len: usize) -> Result<Option<Bytes>, ReadError> {
         LogReader::read_cached(self, position, len)
     }

@@ -7,4 +7,5 @@ pub(super) mod files;
 pub(super) mod log_bytes;
 pub(super) mod restore;
 pub(super) mod route_cache;
+pub(super) mod sections;
 pub(super) mod shared;

@@ -11,6 +11,7 @@ use quorumlog_raft::env::Files;
 use super::checkpoint;
 use super::files::keep_only;
 use super::log_bytes::LogBytes;
+use crate::store::error::Unsupported;
 use crate::store::index::index_file;
 use crate::store::index::sealed::Sealed;
 use crate::store::state::State;
@@ -28,6 +29,7 @@ pub(crate) fn restore(files: &dyn Files, log: &dyn LogBytes, dir: &Path) -> io::
     checkpoint::retain(files, dir, first + 1..=last_used)?;
     keep_only(files, &log.dir(), index_file::SUFFIX, first..active)?;
     let mut state = newest_state(files, log, dir, active)?;
+    checkpoint::check_level(state.level, log.level_max())?;
     let kept = state.metadata.trimmed + 1..=state.applied_end();
     let sealed = segments
         .into_iter()
@@ -53,6 +55,7 @@ pub(crate) fn newest_state(
         match checkpoint::read(files, dir, at, || log.snapshot()).and_then(checkpoint::decode) {
             Ok(state) => return Ok(state),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) if Unsupported::of(&error).is_some() => return Err(error),
             Err(error) => {
                 tracing::warn!("skipping the unusable checkpoint at position {at}: {error}")
             }

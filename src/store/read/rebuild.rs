@@ -210,6 +210,7 @@ fn replay(state: &mut State, entry: ScannedEntry, end: Position) -> Result<(), S
     terms.record(entry.id.term, entry.id.index, entry.stamp);
     let changed = entry.members.map(|members| (Some(entry.id), members));
     let (members_id, members) = changed.unwrap_or(before);
+    state.enter_level(members.level());
     state.mark = Some(AppliedMark {
         id: entry.id,
         end,

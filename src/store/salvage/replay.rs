@@ -193,6 +193,9 @@ impl Replay {
         if entry.segment > self.state.segment {
             self.state.seal(entry.segment);
         }
+        if let Some(level) = entry.level {
+            self.state.enter_level(level);
+        }
         if entry.payload.is_empty() {
             return Ok(());
         }
@@ -320,6 +323,8 @@ impl Replay {
                 self.state.metadata.pop_groups.pop(&pop.group, &pop.topic);
                 self.subscribe(&pop.group, &pop.topic);
             }
+            #[cfg(feature = "testing")]
+            Command::PutLabeledTopic(topic, _) => self.command_leniently(Command::PutTopic(topic)),
             Command::PutTopic(_)
             | Command::PutTopics(_)
             | Command::EnsureTopic(_)

@@ -58,6 +58,8 @@ impl State {
     ) -> Result<Bytes, EntryOpError> {
         let units = EntryOps::new(payload)?;
         self.advance_clock(units.time_ms);
+        #[cfg(feature = "testing")]
+        self.count_entry();
         let mut outcomes = OutcomeWriter::with_units(units.len());
         for unit in units {
             outcomes.push(&self.apply_once(unit?, context)?);
@@ -119,6 +121,8 @@ impl State {
             } => self.deliver(pending, bytes, record, context)?,
             EntryOp::Requeue { from, record } => self.requeue(&from, record, context)?,
             EntryOp::Command(command) => {
+                #[cfg(feature = "testing")]
+                self.check_decodable(&command)?;
                 let details = copy.and_then(|_| computed_values(&command));
                 let outcome = self.command_at(command, context.payload_position);
                 let details = details.filter(|_| outcome == CommandOutcome::Done);

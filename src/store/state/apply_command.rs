@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use chrono::DateTime;
-
 use super::pending::transactions::endings::Ending;
 use super::popped::Popped;
 use super::queue::Queue;
 use super::{Lock, SETTING_CHANGES_MAX, State, TOMBSTONES_MAX, Topic, TopicTombstone};
 use crate::protocol::pop::Mode;
+use crate::store::format::audit::{AuditEvent, AuditRecord};
 use crate::store::format::command::{
     Command, CommandOutcome, LOCK_EXPIRY_MS, NodeInfo, QueueId, SubscriptionGroupConfig,
     TopicConfig, merge_topic_attributes,
 };
 use crate::store::format::pending::PendingMessage;
+use crate::store::format::rejection::Rejection;
 
 /// Minimum log time, in milliseconds, between two sweeps of expired locks. A `Lock` command
 /// triggers the sweep, so all replicas sweep at the same entry.
@@ -29,7 +29,7 @@ impl State {
             Ok(()) => self.valid_command(command),
             Err(violation) => {
                 tracing::warn!("a command in the log has no effect: {violation}");
-                CommandOutcome::Rejected(violation.to_string())
+                CommandOutcome::Rejected(violation)
             }
         }
     }
@@ -37,6 +37,11 @@ impl State {
     fn valid_command(&mut self, command: Command) -> CommandOutcome {
         match command {
             Command::PutTopic(config) => self.put_topic(config),
+            #[cfg(feature = "testing")]
+            Command::PutLabeledTopic(config, label) => {
+                self.metadata.labels.insert(config.name.clone(), label);
+                self.put_topic(config)
+            }
             Command::EnsureTopic(config) => {
                 if self.topics.by_name(&config.name).is_none() {
                     self.put_topic(config);
@@ -98,7 +103,7 @@ impl State {
                     self.users_changed = true;
                     CommandOutcome::Done
                 }
-                Err(error) => CommandOutcome::Rejected(error.to_string()),
+                Err(error) => CommandOutcome::Rejected(Rejection::User(error)),
             },
             Command::Noop => CommandOutcome::Done,
             Command::Unlock {
@@ -136,7 +141,7 @@ impl State {
                 CommandOutcome::Done
             }
             Command::BeginEpoch { wall_ms, record } => {
-                self.audit_at(wall_ms, &record);
+                self.audit_at(wall_ms, AuditEvent::Epoch(record));
                 self.begin_epoch(wall_ms)
             }
             Command::Recall { offset, bytes } => self.discard(PendingMessage::Timer(offset), bytes),
@@ -238,42 +243,42 @@ impl State {
         CommandOutcome::Done
     }
 
-    /// Adds an audit line for each durability setting that differs from the node's last
+    /// Adds an audit record for each durability setting that differs from the node's last
     /// announcement.
     fn audit_settings(&mut self, info: &NodeInfo) {
         let Some(before) = self.metadata.nodes.get(&info.node) else {
             return;
         };
         let known: BTreeMap<_, _> = before.settings.iter().cloned().collect();
-        let (source, address) = (&info.settings_source, &info.address);
+        let mut source = info.settings_source.clone();
         // A note that was already in the file describes an earlier change.
-        let note = if source.note.is_empty() || source.note == before.settings_source.note {
-            String::new()
-        } else {
-            format!(", {}", source.note)
-        };
+        if source.note == before.settings_source.note {
+            source.note.clear();
+        }
         for (key, now) in &info.settings {
             let Some(was) = known.get(key).filter(|was| *was != now) else {
                 continue;
             };
-            let file = &source.file;
-            self.audit_change(&format!(
-                "{key}: {was} -> {now} at {address}, in {file}{note}"
-            ));
+            self.audit_change(AuditEvent::File {
+                key: key.clone(),
+                was: was.clone(),
+                now: now.clone(),
+                address: info.address.clone(),
+                source: source.clone(),
+            });
         }
     }
 
-    fn audit_change(&mut self, change: &str) {
-        self.audit_at(self.metadata.clock.wall_time_ms(), change);
+    pub(super) fn audit_change(&mut self, event: AuditEvent) {
+        self.audit_at(self.metadata.clock.wall_time_ms(), event);
     }
 
-    fn audit_at(&mut self, time_ms: i64, change: &str) {
-        let at = DateTime::from_timestamp_millis(time_ms).unwrap_or_default();
+    fn audit_at(&mut self, wall_ms: i64, event: AuditEvent) {
         let changes = &mut self.metadata.setting_changes;
         if changes.len() == SETTING_CHANGES_MAX {
             changes.pop_front();
         }
-        changes.push_back(format!("{} {change}", at.format("%F %TZ")));
+        changes.push_back(AuditRecord { wall_ms, event });
     }
 
     fn set_config(&mut self, changes: BTreeMap<String, String>, caller: &str) -> CommandOutcome {
@@ -285,10 +290,12 @@ impl State {
                 None => config.remove(&key),
             };
             if was != now {
-                let [was, now] = [was, now].map(|value| value.unwrap_or("as in the files".into()));
-                self.audit_change(&format!(
-                    "{key}: {was} -> {now}, by a request from {caller}"
-                ));
+                self.audit_change(AuditEvent::Request {
+                    key,
+                    was,
+                    now,
+                    caller: caller.to_string(),
+                });
             }
         }
         CommandOutcome::Done
@@ -352,6 +359,8 @@ impl State {
         };
         self.add_tombstone(&topic);
         self.metadata.dead_letters.trim(name, 0, i64::MAX);
+        #[cfg(feature = "testing")]
+        self.metadata.labels.remove(name);
         self.metadata.halves.orphan_topic(name);
         for retry_topic in self.remove_pops(|_, topic| topic == name) {
             self.delete_topic(&retry_topic);
@@ -404,7 +413,7 @@ impl State {
             .iter()
             .map(|(key, value)| key.len() + value.len());
         if sizes.sum::<usize>() > GROUP_ATTRIBUTES_BYTES_MAX {
-            return CommandOutcome::Rejected("the group's attributes are too large".into());
+            return CommandOutcome::Rejected(Rejection::GroupAttributes);
         }
         self.metadata.groups.insert(config.name.clone(), config);
         CommandOutcome::Done

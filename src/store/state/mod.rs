@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
-use quorumlog_raft::{AppliedMark, Position};
+use quorumlog_raft::{AppliedMark, Level, Position};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use self::changes::Changes;
@@ -43,6 +43,7 @@ use self::sessions::Sessions;
 use self::sessions::replacements::Replacements;
 use self::settings::Settings;
 use super::clock::ClockState;
+use super::format::audit::{AuditEvent, AuditRecord};
 use super::format::command::{
     NodeInfo, QueueId, RequestMode, SubscriptionGroupConfig, TopicConfig,
 };
@@ -170,8 +171,8 @@ fn read_name<'de, D: Deserializer<'de>>(from: D) -> Result<Arc<str>, D::Error> {
     String::deserialize(from).map(Arc::from)
 }
 
-/// The part of the state that is serialized directly into checkpoints.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+/// The replicated tables other than the topics. `persist::sections` defines their encoding.
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Metadata {
     pub groups: BTreeMap<String, SubscriptionGroupConfig>,
     pub nodes: BTreeMap<u64, NodeInfo>,
@@ -207,14 +208,20 @@ pub(crate) struct Metadata {
     pub replacements: Replacements,
     pub settings: Settings,
     pub users: Users,
-    /// Audit lines of setting changes, oldest first, at most [`SETTING_CHANGES_MAX`].
-    pub setting_changes: VecDeque<String>,
+    /// Audit records, oldest first, at most [`SETTING_CHANGES_MAX`].
+    pub setting_changes: VecDeque<AuditRecord>,
     pub next_incarnation: u64,
     /// First queue offset of the current epoch. No new message gets a lower offset.
     pub first_offset: i64,
     /// Tombstones of deleted topics, oldest first, at most [`TOMBSTONES_MAX`].
     pub tombstones: VecDeque<TopicTombstone>,
     pub dead_letters: DeadLetters,
+    /// The labels of topics, at the test level.
+    #[cfg(feature = "testing")]
+    pub labels: BTreeMap<String, String>,
+    /// The number of payloads that were applied at the test level.
+    #[cfg(feature = "testing")]
+    pub entries: u64,
 }
 
 /// The end offsets of a deleted topic's queues. A new topic of the same name continues from them,
@@ -226,7 +233,7 @@ pub(crate) struct TopicTombstone {
     pub ends: Vec<(i32, i64)>,
 }
 
-/// Maximum number of audit lines of setting changes.
+/// Maximum number of audit records.
 pub(crate) const SETTING_CHANGES_MAX: usize = 32;
 /// Maximum number of topic tombstones.
 pub(crate) const TOMBSTONES_MAX: usize = 10_000;
@@ -244,6 +251,12 @@ pub(crate) struct State {
     pub sealed: Arc<Vec<Arc<Sealed>>>,
     /// The last applied entry, or `None` before the first entry.
     pub mark: Option<AppliedMark>,
+    /// The group's format level at the last applied entry. It selects the rules of apply and the
+    /// sections of a checkpoint, whichever release this node runs.
+    pub level: Level,
+    /// The highest level that the running node reads, or `None` in a replay.
+    #[cfg(feature = "testing")]
+    pub level_max: Option<Level>,
     /// Start position of the active segment.
     pub segment: Position,
     /// Rows that have not been written to the route cache yet.
@@ -259,6 +272,14 @@ pub(crate) struct State {
 }
 
 impl State {
+    /// Adopts the format level of an applied membership. The level never decreases.
+    pub(crate) fn enter_level(&mut self, now: Level) {
+        if now > self.level {
+            let was = std::mem::replace(&mut self.level, now);
+            self.audit_change(AuditEvent::Level { was, now });
+        }
+    }
+
     /// Returns the position after the last applied entry.
     pub(crate) fn applied_end(&self) -> Position {
         self.mark.as_ref().map_or(0, |mark| mark.end)

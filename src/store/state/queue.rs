@@ -1,7 +1,7 @@
 //! The state of one queue: its offset range and the index entries in the active segment. Its size
 //! does not depend on the length of the log, because sealed segments have index files.
 
-pub(super) mod dead_letters;
+pub(crate) mod dead_letters;
 
 use std::ops::Range;
 

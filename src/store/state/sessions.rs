@@ -28,7 +28,7 @@
 //!
 //! The scheme assumes that session ids are never reused.
 
-pub(super) mod replacements;
+pub(crate) mod replacements;
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -11,6 +11,7 @@ use super::apply_pop::min_of;
 use crate::protocol::names::{QUEUES_MAX, is_pending_topic};
 use crate::store::format::command::{Command, TopicConfig};
 use crate::store::format::pop::{Pop, PopSelection};
+use crate::store::format::rejection::Rejection;
 use crate::store::index::queue_item::QueueKey;
 
 /// The bound on the absolute value of a time or a duration, in ms. It is about 285,000 years, and
@@ -22,61 +23,47 @@ const TOPIC_BYTES_MAX: usize = 512;
 /// The highest offset at which a command can start a queue. It leaves space for all later epochs.
 const FIRST_OFFSET_MAX: i64 = 1 << 61;
 
-/// The precondition that a command violates.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Violation {
-    #[error("an offset epoch must begin before any message of its segment")]
-    EpochAfterMessages,
-    #[error("a trim must list its queues in order, and cover only sealed segments")]
-    Trim,
-    #[error("a topic has an invalid name or too many queues")]
-    Topic,
-    #[error("the topic holds pending messages and cannot be deleted")]
-    PendingTopic,
-    #[error("a time is out of range")]
-    Time,
-    #[error("a queue offset is negative or out of order")]
-    Offset,
+fn require(condition: bool, rejection: Rejection) -> Result<(), Rejection> {
+    if condition { Ok(()) } else { Err(rejection) }
 }
 
-fn require(condition: bool, violation: Violation) -> Result<(), Violation> {
-    if condition { Ok(()) } else { Err(violation) }
+fn check_time(ms: i64) -> Result<(), Rejection> {
+    require((-TIME_MAX_MS..=TIME_MAX_MS).contains(&ms), Rejection::Time)
 }
 
-fn check_time(ms: i64) -> Result<(), Violation> {
-    require((-TIME_MAX_MS..=TIME_MAX_MS).contains(&ms), Violation::Time)
-}
-
-fn check_topic(topic: &TopicConfig) -> Result<(), Violation> {
+fn check_topic(topic: &TopicConfig) -> Result<(), Rejection> {
     let has_name = (1..=TOPIC_BYTES_MAX).contains(&topic.name.len());
     let queues = topic.read_queues.max(topic.write_queues);
-    require(has_name && queues <= QUEUES_MAX as u32, Violation::Topic)
+    require(has_name && queues <= QUEUES_MAX as u32, Rejection::Topic)
 }
 
-fn check_pop(pop: &Pop, selections: &[PopSelection]) -> Result<(), Violation> {
+fn check_pop(pop: &Pop, selections: &[PopSelection]) -> Result<(), Rejection> {
     [pop.pop_ms, pop.now_ms, pop.invisible_ms]
         .into_iter()
         .try_for_each(check_time)?;
     let ascends = |selection: &PopSelection| selection.offsets.is_sorted_by(|a, b| a < b);
-    require(selections.iter().all(ascends), Violation::Offset)
+    require(selections.iter().all(ascends), Rejection::Offset)
 }
 
 impl State {
     /// Checks that `command` can be applied to this state.
-    pub(super) fn validate(&self, command: &Command) -> Result<(), Violation> {
+    pub(super) fn validate(&self, command: &Command) -> Result<(), Rejection> {
+        require(command.level() <= self.level, Rejection::Level)?;
         match command {
             Command::PutTopic(topic) | Command::EnsureTopic(topic) => check_topic(topic),
+            #[cfg(feature = "testing")]
+            Command::PutLabeledTopic(topic, _) => check_topic(topic),
             Command::PutTopics(topics) => topics.iter().try_for_each(check_topic),
             Command::DeleteTopic { name } => {
-                require(!is_pending_topic(name), Violation::PendingTopic)
+                require(!is_pending_topic(name), Rejection::PendingTopic)
             }
             Command::BeginEpoch { .. } => {
                 let mut queues = self.topics.iter().flat_map(|topic| topic.queues.values());
                 let is_first = queues.all(|queue| queue.active.is_empty());
-                require(is_first, Violation::EpochAfterMessages)
+                require(is_first, Rejection::EpochAfterMessages)
             }
             Command::Trim { position, mins } => {
-                require(self.is_sealed(*position, mins), Violation::Trim)
+                require(self.is_sealed(*position, mins), Rejection::Trim)
             }
             Command::ResumeClock { wall_offset_ms } | Command::StepClock { wall_offset_ms } => {
                 check_time(*wall_offset_ms)
@@ -88,15 +75,15 @@ impl State {
                 check_pop(pop, selections)
             }
             Command::BeginQueues { topic, firsts } => {
-                require(!is_pending_topic(topic), Violation::Topic)?;
+                require(!is_pending_topic(topic), Rejection::Topic)?;
                 let is_valid = |(_, first): &(i32, i64)| (0..=FIRST_OFFSET_MAX).contains(first);
-                require(firsts.iter().all(is_valid), Violation::Offset)
+                require(firsts.iter().all(is_valid), Rejection::Offset)
             }
             Command::CommitOffset { offset, .. } | Command::CommitPulled { offset, .. } => {
-                require(*offset >= 0, Violation::Offset)
+                require(*offset >= 0, Rejection::Offset)
             }
             Command::EnsureOffsets { offsets, .. } | Command::ResetOffsets { offsets, .. } => {
-                require(offsets.iter().all(|(_, at)| *at >= 0), Violation::Offset)
+                require(offsets.iter().all(|(_, at)| *at >= 0), Rejection::Offset)
             }
             Command::PutGroup(_)
             | Command::EnsureGroup(_)

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorumlog_raft::log::{ReadError, ScannedEntry};
-use quorumlog_raft::{AppliedMark, Checkpoint, Committed, EntryId, Members, Position};
+use quorumlog_raft::{AppliedMark, Checkpoint, Committed, EntryId, Level, Members, Peer, Position};
 
 use crate::store::persist::log_bytes::LogBytes;
 
@@ -26,6 +26,8 @@ struct LogState {
     /// Number of leader changes so far.
     elections: u64,
     snapshot: Option<Checkpoint>,
+    /// The entry that has raised the format level to the highest known level.
+    raised: Option<EntryId>,
 }
 
 /// A log of segments in memory.
@@ -38,6 +40,7 @@ pub struct FakeLog {
     /// If set, no data is cached, so every non-blocking read fails.
     pub cold: Arc<AtomicBool>,
     pub reads: Arc<AtomicUsize>,
+    pub level_max: Level,
 }
 
 impl FakeLog {
@@ -48,6 +51,7 @@ impl FakeLog {
             dir: PathBuf::from("/node/log"),
             cold: Arc::default(),
             reads: Arc::default(),
+            level_max: Level::LATEST,
         }
     }
 
@@ -77,6 +81,15 @@ impl FakeLog {
         state.segments.push(position);
     }
 
+    /// Appends a membership entry with the test level.
+    #[cfg(feature = "testing")]
+    pub fn raise_level(&self) -> Committed {
+        self.begin_segment();
+        let id = self.append(Bytes::new()).id;
+        self.state.lock().raised = Some(id);
+        self.committed(id.index as usize)
+    }
+
     /// Gives later entries a new term.
     pub fn elect(&self) {
         self.state.lock().elections += 1;
@@ -104,6 +117,12 @@ impl LogState {
             term,
             index: number as u64,
         };
+        let members_id = self.raised.filter(|raised| raised.index <= id.index);
+        let mut members = Members::default();
+        if members_id.is_some() {
+            members.nodes.insert(1, Peer::at("n0:1"));
+            members.set_level(Level::KNOWN);
+        }
         Committed {
             id,
             segment: *self
@@ -116,8 +135,8 @@ impl LogState {
             mark: AppliedMark {
                 id,
                 end,
-                members_id: None,
-                members: Members::default(),
+                members_id,
+                members,
                 terms: self.terms[number].clone(),
             },
         }
@@ -136,6 +155,10 @@ impl LogState {
 }
 
 impl LogBytes for FakeLog {
+    fn level_max(&self) -> Level {
+        self.level_max
+    }
+
     fn read_cached(&self, position: Position, len: usize) -> Result<Option<Bytes>, ReadError> {
         if self.cold.load(Ordering::Relaxed) {
             return Ok(None);
@@ -179,7 +202,8 @@ impl LogBytes for FakeLog {
                     position: entry.payload_position - FRAME_BYTES,
                     payload_position: entry.payload_position,
                     payload: entry.payload,
-                    members: None,
+                    members: (entry.mark.members_id == Some(entry.id))
+                        .then_some(entry.mark.members),
                     stamp: None,
                 });
             }

@@ -1,6 +1,9 @@
 //! Tests of restarts with intact, damaged or missing checkpoints and index files.
 
 mod dedup;
+mod frozen;
+#[cfg(feature = "testing")]
+mod levels;
 
 use std::collections::BTreeSet;
 use std::path::Path;

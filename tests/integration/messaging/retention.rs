@@ -20,7 +20,8 @@ pub async fn displace(to: &Connection) {
     create_topic(to, "bulk").await;
     let end = to.max_offset("bulk", 0).await.unwrap();
     until("old messages are deleted", async || {
-        send(to, Message::new("bulk", 0, "k", vec![7; 300_000])).await;
+        let key = format!("{:?}", to.max_offset("bulk", 0).await.ok());
+        send(to, Message::new("bulk", 0, &key, vec![7; 300_000])).await;
         let min = min_offset(to, "bulk", 0).await;
         min.is_ok_and(|min| min > end + 4)
     })

@@ -1,7 +1,8 @@
 //! Adding brokers to a deployment that has messages: a slave, a third voter, or a learner in
-//! controller mode.
+//! controller mode. Also upgrades such a deployment.
 
 mod remote;
+mod upgrades;
 mod witness;
 
 use quorumlog_raft::log::identity_of;

@@ -1,4 +1,4 @@
-//! Restarting a group.
+//! Restarting and upgrading a group.
 
 use super::document::Runbook;
 use super::site::{Mode, PAIR, Site};
@@ -34,4 +34,23 @@ async fn restart_a_group_in_controller_mode() {
 #[ignore]
 async fn restart_a_master_and_its_slave() {
     restart_one_at_a_time(PAIR).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore]
+async fn upgrade_a_group_in_controller_mode() {
+    let runbook = Runbook::of("Upgrade a group");
+    let mut site = Site::start(Mode::Controller).await;
+    for at in 0..site.len() {
+        site[at].launch.environment = vec![("QUORUMLOG_TEST_LEVEL".into(), "2".into())];
+        site.restart(at, "").await;
+        site.connect(at).await;
+        site.healthy().await;
+    }
+    let status = site.run(0, runbook.code("upgrade status")).await;
+    assert!(status.contains(runbook.code("all members")), "{status}");
+    site.run(0, &format!("{} --yes", runbook.code("upgrade finalize")))
+        .await;
+    site.status("format level 2").await;
+    site.finish().await;
 }

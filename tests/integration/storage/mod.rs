@@ -1,5 +1,6 @@
 //! Full disks, lost files, backups and the recovery of a group.
 
+mod formats;
 mod full_disks;
 mod histories;
 pub mod import;

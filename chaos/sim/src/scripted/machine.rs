@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use quorumlog_chaos::simulator::{self, SimulatedProcess, Simulator, Stream};
+use quorumlog_raft::Level;
 use quorumlog_raft::env::{Env, WriterMode};
 use rustix::process::Signal;
 use tokio::sync::Notify;
@@ -47,6 +48,7 @@ struct Process {
     number: usize,
     machine: Machine,
     arguments: Vec<String>,
+    level_max: Level,
     log: File,
     /// The control file of libfaketime, if the process was started with that library.
     clock_file: Option<PathBuf>,
@@ -130,12 +132,16 @@ impl Simulator for Machine {
     fn spawn(&self, command: &Command, log: File) -> Box<dyn SimulatedProcess> {
         let mut variables = command.get_envs();
         let clock_file = variables.find(|(name, _)| *name == "FAKETIME_TIMESTAMP_FILE");
+        let is_newer = command.get_envs().any(|(name, value)| {
+            name == "QUORUMLOG_TEST_LEVEL" && value.is_some_and(|level| level == "2")
+        });
         let arguments = command.get_args().map(|word| word.display().to_string());
         let mut processes = lock(&self.processes);
         let process = Arc::new(Process {
             number: TEST + 1 + processes.len(),
             machine: self.clone(),
             arguments: arguments.collect(),
+            level_max: if is_newer { Level::TEST } else { Level::LATEST },
             log,
             clock_file: clock_file.and_then(|(_, path)| path).map(PathBuf::from),
             clock_offset: Arc::default(),
@@ -203,6 +209,7 @@ impl Process {
                 }),
                 writer: WriterMode::Task,
             },
+            level_max: self.level_max,
             is_restart: state.restarts > 0,
             stop: state.stop.clone(),
             claim: Box::new(move |address| claimant.claim(address)),

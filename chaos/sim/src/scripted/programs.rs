@@ -10,6 +10,7 @@ use clap::Parser;
 use quorumlog::config::{Claim, Config, LocalMachine, NameServerConfig};
 use quorumlog::node::{self, StartOptions};
 use quorumlog::server::name_server::Service;
+use quorumlog_raft::Level;
 use quorumlog_raft::env::Env;
 use quorumlog_raft::log::identity_of;
 use tokio::sync::Notify;
@@ -31,6 +32,8 @@ impl Exit {
 /// The services of the operating system for one program.
 pub(super) struct Context {
     pub env: Env,
+    /// The highest format level that the program reads.
+    pub level_max: Level,
     /// Whether the process has executed the program before.
     pub is_restart: bool,
     /// Notified by SIGTERM.
@@ -107,6 +110,7 @@ async fn serve(arguments: Serve, context: Context) -> Result<Exit, Box<dyn Error
     let options = StartOptions {
         bootstrap: arguments.bootstrap && !context.is_restart,
         alone: arguments.alone && !context.is_restart,
+        level_max: context.level_max,
         on_fatal: Box::new(move |why| {
             tracing::error!("{why}");
             (context.exit)(Exit::code(70));

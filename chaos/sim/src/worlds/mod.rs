@@ -7,7 +7,7 @@
 //! - [`forks`]: volumes that are wiped or rolled back, and then return.
 //! - [`links`]: one-way links, name lookups and leadership transfers.
 //! - [`groups`]: two groups, their name servers, and the consumers behind a group address.
-//! - [`witness`]: two data nodes, a witness and a remote replica.
+//! - [`witness`]: two data nodes, a witness and a remote replica, also during a rolling upgrade.
 
 pub mod delivery;
 pub mod forks;

@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// The peer protocol version. A hello with another version is rejected before any other check.
-pub const VERSION: u16 = 12;
+pub const VERSION: u16 = 1;
 /// Time to wait for a node's answer to a handshake. It is longer than the nodes' handshake timeout
 /// of 2 s.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
@@ -49,7 +49,7 @@ pub enum Answer {
 impl Hello<'_> {
     /// Encodes the hello: magic, version, group, sender, receiver and the sender's start id.
     pub fn frame(&self) -> Vec<u8> {
-        let mut payload = b"qlogpeer".to_vec();
+        let mut payload = b"qlograft".to_vec();
         payload.extend(self.version.to_le_bytes());
         payload.push(self.group.len() as u8);
         payload.extend(self.group.as_bytes());

@@ -1,9 +1,6 @@
-//! Graceful shutdown with SIGTERM: of the leader (P10), of all nodes in turn (P11), and during a
-//! rolling upgrade (O8).
+//! Graceful shutdown with SIGTERM: of the leader (P10), and of all nodes in turn (P11).
 
-use crate::cluster::doctor::older_program;
 use crate::measure::{End, recovery_after, unavailable};
-use crate::scenario::operator::hand_over;
 use crate::scenario::prelude::*;
 
 /// Time allowed from SIGTERM to the next acknowledgement. The goal on an idle machine is 500 ms.
@@ -48,34 +45,5 @@ pub async fn rolling_restart(run: &mut Run) -> Result {
     run.require_in_time(outage <= 3 * HANDS_OVER_WITHIN, || {
         format!("writes were unavailable for {outage:?}")
     });
-    Ok(())
-}
-
-/// Bootstraps the group with the older binary, then upgrades and downgrades it node by node. In
-/// every mix of versions, each node becomes the leader once.
-pub async fn rolling_upgrade(run: &mut Run) -> Result {
-    let programs = [run.server.clone(), older_program()?];
-    if fs_err::read(&programs[0])? == fs_err::read(&programs[1])? {
-        return Err(invalid("QUORUMLOG_OLDER is the same binary as the server"));
-    }
-    let mut setup = run.setup().with("mappedFileSizeCommitLog", "1048576");
-    setup.server = programs[1].clone();
-    run.start_loaded(setup, 200).await?;
-    for program in programs {
-        run.cluster.server = program;
-        for (at, fault) in [Fault::Stop(0), Fault::Kill(vec![1]), Fault::Stop(2)]
-            .into_iter()
-            .enumerate()
-        {
-            let fault = run.inject(fault).await?;
-            run.wait_acknowledged(100).await?;
-            run.end(fault).await?;
-            run.catches_up(at, PROGRESS_TIMEOUT).await?;
-            for to in 0..3 {
-                let leads = hand_over(run, to, "hand-over", &mut Vec::new()).await?;
-                run.require_in_time(leads, || format!("n{to} did not take over"));
-            }
-        }
-    }
     Ok(())
 }

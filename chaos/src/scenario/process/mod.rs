@@ -6,3 +6,4 @@ pub mod kill;
 pub mod pause;
 pub mod starve;
 pub mod syscall;
+pub mod upgrade;

@@ -133,6 +133,7 @@ impl Install {
     }
 
     async fn save(&self, snapshot: Checkpoint) -> std::io::Result<()> {
+        self.log.check_level(snapshot.mark.level())?;
         // A learner lacks messages until it has caught up, so the resync marker blocks its
         // promotion. A voter needs no marker, because it could not win an election.
         if self.is_learner {
@@ -143,6 +144,7 @@ impl Install {
 
     /// Saves the snapshot, and deletes the segments that it covers.
     async fn save_on_full_disk(&self, snapshot: Checkpoint) -> std::io::Result<()> {
+        self.log.check_level(snapshot.mark.level())?;
         let saved = self.save(snapshot.clone()).await;
         self.log.delete_segments_before(snapshot.mark.id).await?;
         match saved {

@@ -168,6 +168,7 @@ impl Sources {
             // With a snapshot from a later term, the next startup step finds that a vote was lost.
             if let Some(found) = snapshot_of(link, config).await
                 && survey.can_start_at(&found)
+                && found.mark.level() <= config.level_max
                 && (found.mark.id.term <= survey.voted || config.tolerates_lost_vote())
             {
                 return Some(found);

@@ -36,6 +36,7 @@ pub(crate) async fn expand_to_voters(
     if master_of(&members) != Some(config.node) || voted_for != Some(config.node) {
         return Ok(());
     }
+    let level = members.level();
     let slaves = members.nodes.into_keys();
     let slaves = slaves.filter(|node| *node != config.node).collect();
     let tag = ConfigChecksum::of(&config.peers, &config.must_match);
@@ -66,10 +67,11 @@ pub(crate) async fn expand_to_voters(
     };
     log.save_vote(vote).await.map_err(core)?;
     let voters = || config.peers.keys().copied();
-    let members = Members {
+    let mut members = Members {
         voters: vec![voters().collect()],
         nodes: voters().map(|node| (node, Peer::default())).collect(),
     };
+    members.set_level(level);
     append_members(log, &members).await.map_err(core)?;
     tracing::info!(
         voters = config.peers.len(),
@@ -176,6 +178,7 @@ mod tests {
             disk_percent: 0,
             is_witness: false,
             stored: None,
+            levels: Default::default(),
             contacts: Default::default(),
             accepts: None,
             config: ConfigChecksum::of(&BTreeMap::new(), &[]),

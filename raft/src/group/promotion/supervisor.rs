@@ -421,6 +421,7 @@ impl Supervisor {
         if members != own.members || members.nodes.len() > 1 {
             let address = own.address.clone();
             members.nodes.insert(replica.us.node, Peer::at(address));
+            members.set_level(own.members.level());
         }
         if members != own.members {
             contents.push(EntryPayload::Membership(membership(&members)?));

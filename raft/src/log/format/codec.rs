@@ -4,14 +4,11 @@
 //! Leader and followers use the same encoding, so a log prefix is byte-identical on every replica.
 //! `docs/format.md` specifies the layout.
 
-use std::collections::BTreeMap;
-
 use bincode::Options;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use crate::checksum::Checksummed;
-use crate::types::{EntryId, Members, NodeId, Peer, Position, Stamp};
+use crate::types::{EntryId, Members, Position, Stamp};
 
 /// Length in bytes of the frame that precedes every payload.
 pub(crate) const FRAME_BYTES: usize = 56;
@@ -21,6 +18,8 @@ pub(crate) const MAX_PAYLOAD: u32 = 256 << 20;
 /// Format version of the frame.
 const VERSION: u8 = 1;
 const MAGIC: u32 = 0x514c_4531;
+/// Format version of a membership payload.
+const MEMBERS_VERSION: u8 = 1;
 /// Largest encoded membership, in bytes.
 const MAX_MEMBERS: u64 = 1 << 20;
 
@@ -267,58 +266,20 @@ pub(crate) fn group_tag(group: &str) -> u32 {
     crc32c::crc32c(super::generation::base_name(group).as_bytes())
 }
 
-/// Serialized form of a membership entry's payload.
-#[derive(Serialize, Deserialize)]
-struct MembersRecord {
-    version: u8,
-    voters: Vec<Vec<NodeId>>,
-    nodes: Vec<(NodeId, String)>,
-}
-
 fn bincode_options() -> impl Options {
     bincode::DefaultOptions::new().with_limit(MAX_MEMBERS)
 }
 
-/// Encodes a membership as an entry payload of at most 1 MiB. A membership with witnesses has
-/// version 2, and ends with their ids.
+/// Encodes a membership as an entry payload of at most 1 MiB.
 pub(crate) fn encode_members(members: &Members) -> Bytes {
-    let witnesses = members.nodes.iter().filter(|(_, peer)| peer.is_witness);
-    let witnesses: Vec<NodeId> = witnesses.map(|(node, _)| *node).collect();
-    let record = MembersRecord {
-        version: if witnesses.is_empty() { 1 } else { 2 },
-        voters: members.voters.clone(),
-        nodes: members
-            .nodes
-            .iter()
-            .map(|(node, peer)| (*node, peer.address.clone()))
-            .collect(),
-    };
-    let bytes = match record.version {
-        1 => bincode_options().serialize(&record),
-        _ => bincode_options().serialize(&(record, witnesses)),
-    };
+    let bytes = bincode_options().serialize(&(MEMBERS_VERSION, members));
     bytes.expect("a membership is far below the limit").into()
 }
 
 /// Decodes the output of [`encode_members`]. Returns `None` if the bytes are invalid.
 pub(crate) fn decode_members(bytes: &[u8]) -> Option<Members> {
-    let (record, witnesses): (MembersRecord, Vec<NodeId>) = match bytes.first()? {
-        1 => (bincode_options().deserialize(bytes).ok()?, Vec::new()),
-        2 => bincode_options().deserialize(bytes).ok()?,
-        _ => return None,
-    };
-    let mut nodes: BTreeMap<NodeId, Peer> = record
-        .nodes
-        .into_iter()
-        .map(|(node, address)| (node, Peer::at(address)))
-        .collect();
-    for witness in witnesses {
-        nodes.get_mut(&witness)?.is_witness = true;
-    }
-    Some(Members {
-        voters: record.voters,
-        nodes,
-    })
+    let body = bytes.strip_prefix(&[MEMBERS_VERSION])?;
+    bincode_options().deserialize(body).ok()
 }
 
 /// Reads a little-endian `u32` at offset `at`. Panics if `bytes` is too short.

@@ -13,7 +13,7 @@ use crate::types::{EntryId, Position};
 /// Size of a segment's header in bytes, which is also the file offset of the first entry.
 pub(crate) const HEADER_BYTES: u64 = 4 * BLOCK;
 const MAGIC: &[u8; 8] = b"QLSEGMNT";
-pub(crate) const VERSION: u32 = 2;
+pub(crate) const VERSION: u32 = 1;
 const FIXED: usize = 72;
 const MARK_MAGIC: u32 = 0x514c_4d31;
 /// File offsets of the two copies of a segment's header. Each copy and each durable mark has its

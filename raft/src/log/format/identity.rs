@@ -1,6 +1,7 @@
 //! The `node.id` file, which records the group and node that own a data directory.
 //!
-//! The file holds two copies of the record, each in its own block.
+//! The file holds two copies of the record, each in its own block. Its layout is the same at
+//! every format level.
 
 use std::path::Path;
 
@@ -10,11 +11,11 @@ use super::codec::{u32_at, u64_at};
 use super::slots::BLOCK;
 use crate::env::{Env, Files};
 use crate::log::error::OpenError;
-use crate::types::{NodeId, NodeName};
+use crate::types::{Level, NodeId, NodeName};
 
-/// Format version of the data directory.
-pub const FORMAT: u32 = 4;
-const MAGIC: &[u8; 8] = b"QLNODEID";
+const MAGIC: &[u8; 8] = b"QLNODE01";
+/// The magic number of all builds before the first release.
+const UNRELEASED_MAGIC: &[u8; 8] = b"QLNODEID";
 const FIXED: usize = 28;
 const MAX_NAME: usize = 255;
 
@@ -27,6 +28,8 @@ pub struct Identity {
     pub node: NodeId,
     /// Whether the directory is that of a witness. The role of a directory never changes.
     pub is_witness: bool,
+    /// The highest format level that the directory may contain.
+    pub level: Level,
 }
 
 impl std::fmt::Display for Identity {
@@ -46,19 +49,33 @@ pub fn identity_in(files: &dyn Files, dir: &Path) -> Option<Identity> {
     read(files, &dir.join(super::names::NODE_ID)).ok()?
 }
 
-/// Reads the identity file. Returns `Ok(None)` if the file does not exist.
+/// Checks that a program that reads the levels up to `max` may use the data directory `dir`.
+/// Changes nothing.
+///
+/// # Errors
+///
+/// Fails if the directory has a later level, or the format of an unreleased build. A missing or
+/// damaged `node.id` is not an error.
+pub fn check_readable(files: &dyn Files, dir: &Path, max: Level) -> Result<(), OpenError> {
+    match read(files, &dir.join(super::names::NODE_ID)) {
+        Ok(Some(identity)) => OpenError::check_level(dir, identity.level, max),
+        Err(error @ OpenError::Unreleased(_)) => Err(error),
+        Ok(None) | Err(_) => Ok(()),
+    }
+}
+
+/// Reads the identity file, of any level. Returns `Ok(None)` if the file does not exist.
 pub(crate) fn read(files: &dyn Files, path: &Path) -> Result<Option<Identity>, OpenError> {
     let io = |source| OpenError::io(path, source);
     if !files.exists(path).map_err(io)? {
         return Ok(None);
     }
-    match decode(&read_bytes(files, path).map_err(io)?) {
-        Some((FORMAT, identity)) => Ok(Some(identity)),
-        Some((found, _)) => Err(OpenError::Version {
-            path: path.to_path_buf(),
-            found,
-            known: FORMAT,
-        }),
+    let bytes = read_bytes(files, path).map_err(io)?;
+    let mut copies = bytes.chunks(BLOCK as usize);
+    let is_unreleased = copies.any(|copy| copy.starts_with(UNRELEASED_MAGIC));
+    match decode(&bytes) {
+        Some(identity) => Ok(Some(identity)),
+        None if is_unreleased => Err(OpenError::Unreleased(path.parent().unwrap_or(path).into())),
         None => Err(OpenError::Damaged {
             path: path.to_path_buf(),
             offset: 0,
@@ -75,8 +92,8 @@ fn read_bytes(files: &dyn Files, path: &Path) -> std::io::Result<BytesMut> {
     Ok(bytes)
 }
 
-/// Returns the format version and identity from the first intact copy.
-fn decode(bytes: &[u8]) -> Option<(u32, Identity)> {
+/// Returns the identity from the first intact copy.
+fn decode(bytes: &[u8]) -> Option<Identity> {
     bytes.chunks(BLOCK as usize).find_map(|block| {
         let len = usize::from(u32_at(block.get(..FIXED)?, 24) as u16);
         let copy = block.get(..FIXED + len)?;
@@ -86,8 +103,9 @@ fn decode(bytes: &[u8]) -> Option<(u32, Identity)> {
             group,
             node: u64_at(copy, 16),
             is_witness: copy[26] == 1,
+            level: Level(u16::try_from(u32_at(copy, 12)).unwrap_or(u16::MAX)),
         };
-        is_intact.then_some((u32_at(copy, 12), identity))
+        is_intact.then_some(identity)
     })
 }
 
@@ -95,11 +113,20 @@ fn decode(bytes: &[u8]) -> Option<(u32, Identity)> {
 /// another node is left unchanged.
 pub(crate) fn repair(files: &dyn Files, path: &Path, own: &Identity) -> std::io::Result<bool> {
     let found = read_bytes(files, path)?;
-    if found == encode(own) || decode(&found).is_some_and(|(_, found)| found != *own) {
+    if found == encode(own) || decode(&found).is_some_and(|found| found != *own) {
         return Ok(false);
     }
     write(files, path, own).map_err(std::io::Error::other)?;
     Ok(true)
+}
+
+/// Durably records that `dir` may contain data of `level`. The log must not be open.
+pub(crate) fn raise_level(files: &dyn Files, dir: &Path, level: Level) -> Result<(), OpenError> {
+    let path = dir.join(super::names::NODE_ID);
+    match read(files, &path)? {
+        Some(own) if own.level < level => write(files, &path, &Identity { level, ..own }),
+        _ => Ok(()),
+    }
 }
 
 /// Writes the identity file atomically and durably.
@@ -122,7 +149,7 @@ fn encode(identity: &Identity) -> Vec<u8> {
     let name = identity.group.as_bytes();
     let mut bytes = vec![0; FIXED];
     bytes[..8].copy_from_slice(MAGIC);
-    bytes[12..16].copy_from_slice(&FORMAT.to_le_bytes());
+    bytes[12..16].copy_from_slice(&u32::from(identity.level.0).to_le_bytes());
     bytes[16..24].copy_from_slice(&identity.node.to_le_bytes());
     bytes[24..26].copy_from_slice(&(name.len() as u16).to_le_bytes());
     bytes[26] = u8::from(identity.is_witness);

@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use crate::env::Files;
 use crate::types::{AppliedMark, Checkpoint, Members};
 
-const MAGIC: &[u8; 8] = b"QLSNAP3\n";
+const MAGIC: &[u8; 8] = b"QLSNAPS\n";
 /// The CRC32C of any bytes that end with their own CRC32C, such as an intact snapshot.
 pub(crate) const CRC_RESIDUE: u32 = 0x4867_4bc7;
 pub(crate) const COPIES: [&str; 2] = ["snapshot.0", "snapshot.1"];

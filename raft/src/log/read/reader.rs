@@ -15,7 +15,7 @@ use crate::log::format::segment::Segment;
 use crate::log::recovery::tail::beginning;
 use crate::log::shared::Shared;
 use crate::timeline::Timeline;
-use crate::types::{Checkpoint, EntryId, Members, Position, Stamp};
+use crate::types::{Checkpoint, EntryId, Level, Members, Position, Stamp};
 
 /// Handle for reading the log by position. Cheap to clone. Disk reads do not block the log writer.
 #[derive(Clone)]
@@ -55,6 +55,11 @@ enum Location {
 impl LogReader {
     pub(crate) fn of(shared: Arc<Shared>) -> LogReader {
         LogReader { shared }
+    }
+
+    /// Returns the highest format level that this node reads.
+    pub fn level_max(&self) -> Level {
+        self.shared.options.level_max
     }
 
     /// Reads `len` bytes at `position` without blocking.

@@ -15,7 +15,7 @@ use crate::log::format::header::{self, HEADER_BYTES, Header, HeaderError};
 use crate::log::format::names::{LOG, PURGED, RESYNC_MARKER, VOTE};
 use crate::log::format::purged::{Purged, PurgedFile};
 use crate::log::format::vote::VoteFile;
-use crate::log::format::{resync_marker, segment, snapshot};
+use crate::log::format::{identity, resync_marker, segment, snapshot};
 use crate::log::recovery::segments::{count_purged, follows, is_beginning};
 use crate::types::{Checkpoint, EntryId, Position};
 
@@ -198,6 +198,7 @@ pub(crate) fn skip(files: &dyn Files, dir: &Path, gap: &Gap, at: &Checkpoint) ->
             segment::remove(files, &log_dir.join(segment::file_name(first)))?;
         }
     }
+    identity::raise_level(files, dir, at.mark.level()).map_err(io::Error::other)?;
     snapshot::write(files, dir, &snapshot::COPIES, at)?;
     let path = dir.join(PURGED);
     let (mut purged, _) = PurgedFile::open(files, &path).map_err(io::Error::other)?;

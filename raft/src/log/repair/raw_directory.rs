@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use serde::{Deserialize, Serialize};
 
 use super::gaps::{self, Gap, Survey};
 use super::patch::{Extent, Proven, entry_at};
@@ -25,13 +24,15 @@ use crate::types::{Checkpoint, Members, Position};
 const COPIED_BYTES: usize = 256 << 10;
 
 /// The data that a node requests for a repair.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Wanted {
     /// Encoded entries, starting at this position.
     Entries(Position),
     /// Bytes of the encoded snapshot, starting at this offset. The response is empty at the end.
     Snapshot(u64),
 }
+
+crate::tagged!(Wanted { 0 => Entries(position), 1 => Snapshot(offset) });
 
 /// The files of a log, which need not be open. All methods block on disk I/O.
 #[derive(Clone)]

@@ -28,6 +28,8 @@ pub(crate) struct Shared {
     pub options: Options,
     /// The content of `node.id`. An empty node may adopt a later generation than in `options`.
     pub identity: Mutex<Identity>,
+    /// Held while `node.id` is written, so that a repair cannot restore an earlier content.
+    pub identity_file: Mutex<()>,
     /// Whether the founder marker exists.
     pub is_founder: AtomicBool,
     pub log_dir: PathBuf,

@@ -3,6 +3,7 @@
 mod crash;
 mod damage;
 mod direct;
+mod frozen;
 mod lost_files;
 mod open_files;
 mod operations;

@@ -166,13 +166,24 @@ async fn a_check_repairs_each_damaged_block_before_the_next_one_fails() {
 
 #[tokio::test(start_paused = true)]
 async fn a_directory_of_another_format_version_is_not_treated_as_damaged() {
-    for version in [2, 3, 5] {
+    for (magic, version, text) in [
+        (b"QLNODE01", 2, "needs format level 2"),
+        (b"QLNODEID", 1, "unreleased"),
+        (b"QLNODEID", 4, "unreleased"),
+    ] {
         let (files, path) = (three_segments().await, Path::new(DIR).join(NODE_ID));
         let mut bytes = files.bytes(&path).expect("the file")[..29].to_vec();
+        bytes[..8].copy_from_slice(magic);
         bytes[12] = version;
         let crc = crc32c::crc32c(&bytes[12..]);
         bytes[8..12].copy_from_slice(&crc.to_le_bytes());
         files.put(&path, bytes);
-        assert!(matches!(open(&files, 120), Err(OpenError::Version { .. })));
+        // Any change of a file would fail with another error.
+        files.cut_after(0);
+        let Err(error @ (OpenError::Level { .. } | OpenError::Unreleased(_))) = open(&files, 120)
+        else {
+            panic!("version {version} is not rejected as unsupported");
+        };
+        assert!(error.to_string().contains(text), "{error}");
     }
 }

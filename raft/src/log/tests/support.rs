@@ -30,6 +30,7 @@ pub(crate) fn options(segment_bytes: u64) -> Options {
         group: "g".to_string(),
         node: 1,
         is_witness: false,
+        level_max: crate::Level::FIRST,
         segment_bytes,
         cache_bytes: 0,
         direct_io: true,

@@ -18,6 +18,7 @@ fn options(dir: &Path) -> Options {
         group: "g".to_string(),
         node: 1,
         is_witness: false,
+        level_max: crate::Level::FIRST,
         segment_bytes: SEGMENT,
         cache_bytes: 4096,
         direct_io: true,

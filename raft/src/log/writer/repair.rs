@@ -67,6 +67,7 @@ impl Writer {
                 VOTE => self.vote.restore(files, &path)?,
                 PURGED => self.purged.restore(files, &path)?,
                 _ => {
+                    let _writing = self.shared.identity_file.lock();
                     let own = self.shared.identity.lock().clone();
                     identity::write(files, &path, &own).map_err(io::Error::other)?;
                 }

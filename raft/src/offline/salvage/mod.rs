@@ -16,12 +16,12 @@ use super::error::OfflineError;
 use super::recovery::check_peers;
 use crate::env::{DirLock, Env, Files};
 use crate::group::RaftConfig;
-use crate::log::format::codec::{FRAME_BYTES, Kind, group_tag};
+use crate::log::format::codec::{FRAME_BYTES, Kind, decode_members, group_tag};
 use crate::log::format::header::HEADER_BYTES;
 use crate::log::format::names::{LOCK, UNRECOVERED};
 use crate::log::inspect::Inspected;
-use crate::log::{Identity, base_name};
-use crate::types::{Checkpoint, EntryId, Position, Stamp};
+use crate::log::{Identity, OpenError, base_name};
+use crate::types::{Checkpoint, EntryId, Level, Position, Stamp};
 
 /// The most recent log that can be assembled from some directories. It may have holes.
 pub struct DamagedLog {
@@ -46,6 +46,8 @@ pub struct IntactEntry {
     pub payload_position: Position,
     /// The payload for the state machine. It is empty for blank and membership entries.
     pub payload: Bytes,
+    /// The format level that the entry sets, if it is a membership entry.
+    pub level: Option<Level>,
     /// Whether the group may have committed another entry at this index.
     pub is_doubtful: bool,
 }
@@ -124,6 +126,15 @@ impl DamagedLog {
             .find_map(|source| source.identity.as_ref())
     }
 
+    /// Returns the highest format level that the directories may contain.
+    pub fn level(&self) -> Level {
+        self.sources
+            .iter()
+            .map(Source::level)
+            .max()
+            .unwrap_or_default()
+    }
+
     /// Returns the log id, if any intact file has it.
     pub fn id(&self) -> Option<Stamp> {
         self.sources.iter().find_map(|source| source.history().log)
@@ -173,9 +184,11 @@ impl DamagedLog {
     ///
     /// # Errors
     ///
-    /// Fails if the log is of another group, or if another configured node is running with data.
+    /// Fails if the log is of another group or of an unreadable format level, or if another
+    /// configured node is running with data.
     pub async fn check_replaceable(&self, config: &RaftConfig) -> Result<(), OfflineError> {
         for source in &self.sources {
+            OpenError::check_level(&source.dir, source.level(), config.level_max)?;
             if let Some(owner) = &source.identity
                 && source.group != group_tag(&config.group)
             {
@@ -220,12 +233,15 @@ impl DamagedLog {
                 let record = record.map_err(|_| OfflineError::Unstable(path.clone()))?;
                 position = record.end();
                 if Some(record.id.index) > covered {
+                    let is_membership = record.kind == Kind::Membership;
+                    let members = is_membership.then(|| decode_members(&record.payload));
                     visit(IntactEntry {
                         id: record.id,
                         prev_term: record.prev_term,
                         segment: run.segment,
                         position: record.position,
                         payload_position: record.position + FRAME_BYTES as u64,
+                        level: members.flatten().map(|members| members.level()),
                         is_doubtful: record.id.index >= run.certain_before,
                         payload: match record.kind {
                             Kind::Normal => record.payload.into(),

@@ -17,7 +17,7 @@ use crate::log::format::{identity, segment, snapshot};
 use crate::log::{Identity, OpenError};
 use crate::offline::damaged::{is_unreadable, names, read_leniently};
 use crate::offline::error::{OfflineError, at};
-use crate::types::{Checkpoint, EntryId, Members, Position};
+use crate::types::{Checkpoint, EntryId, Level, Members, Position};
 
 /// The intact parts of a data directory or a backup.
 #[derive(Default)]
@@ -48,10 +48,8 @@ pub(super) struct Source {
 impl Source {
     /// Reads the identity and the segment headers. `group` applies if none of them is intact.
     pub fn open(files: &dyn Files, dir: &Path, group: &str) -> Result<Source, OfflineError> {
-        let identity = match identity::read(files, &dir.join(NODE_ID)) {
-            Err(error @ OpenError::Version { .. }) => return Err(error.into()),
-            read => read.ok().flatten(),
-        };
+        identity::check_readable(files, dir, Level::KNOWN)?;
+        let identity = identity::read(files, &dir.join(NODE_ID)).ok().flatten();
         let names = names(files, &dir.join(LOG))?;
         let mut tag = identity.as_ref().map(|owner| group_tag(&owner.group));
         let mut source = Source {
@@ -83,6 +81,13 @@ impl Source {
         }
         source.group = tag.unwrap_or(group_tag(group));
         Ok(source)
+    }
+
+    /// Returns the highest format level that an intact file records.
+    pub fn level(&self) -> Level {
+        let recorded = self.identity.as_ref().map(|owner| owner.level);
+        let logged = self.members.as_ref().map(|members| members.level());
+        recorded.max(logged).unwrap_or_default()
     }
 
     pub fn path(&self, segment: Position) -> PathBuf {

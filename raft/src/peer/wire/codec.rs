@@ -126,12 +126,13 @@ struct AppendData {
     entries: u64,
 }
 
-#[derive(Serialize, Deserialize)]
 enum AppendAnswerData {
     Matched(Option<EntryId>),
     Conflict(EntryId),
     HigherVote(VoteData),
 }
+
+crate::tagged!(AppendAnswerData { 0 => Matched(id), 1 => Conflict(id), 2 => HigherVote(vote) });
 
 #[derive(Serialize, Deserialize)]
 struct TransferData {
@@ -140,7 +141,6 @@ struct TransferData {
     last: Option<EntryId>,
 }
 
-#[derive(Serialize, Deserialize)]
 enum TransferAnswerData {
     Accepted,
     VoteChanged {
@@ -152,6 +152,12 @@ enum TransferAnswerData {
         actual: Option<EntryId>,
     },
 }
+
+crate::tagged!(TransferAnswerData {
+    0 => Accepted,
+    1 => VoteChanged { expected, actual },
+    2 => LogNotFlushed { expected, actual },
+});
 
 fn options(limit: u64) -> impl Options {
     bincode::DefaultOptions::new().with_limit(limit)
@@ -548,8 +554,9 @@ pub(crate) fn encode_status(status: &PeerStatus) -> Vec<u8> {
     encode(status)
 }
 
+/// Decodes a status, and ignores the fields that a later version has appended.
 pub(crate) fn decode_status(payload: &[u8]) -> Result<PeerStatus, CodecError> {
-    decode("a status", payload)
+    Ok(decode_prefix("a status", payload)?.0)
 }
 
 pub(crate) fn encode_report(report: &Report) -> bincode::Result<Vec<u8>> {

@@ -45,9 +45,12 @@ use crate::types::{NodeId, NodeName};
 
 /// Timeout for the whole handshake, on both sides.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Version of the peer protocol. Nodes with different versions reject each other.
-pub(crate) const FORMAT_VERSION: u16 = 12;
-const MAGIC: [u8; 8] = *b"qlogpeer";
+/// Version of the peer protocol. Nodes with different versions reject each other, so a
+/// release extends the protocol through a format level instead.
+pub(crate) const FORMAT_VERSION: u16 = 1;
+const MAGIC: [u8; 8] = *b"qlograft";
+/// The magic number of all builds before the first release. They count as version 0.
+const UNRELEASED_MAGIC: [u8; 8] = *b"qlogpeer";
 const MAX_REASON_BYTES: usize = 512;
 
 /// This node's identity and parameters for the handshake.
@@ -245,8 +248,11 @@ fn admit(greeting: &Greeting, us: &Identity, knows: impl Fn(NodeId) -> bool) -> 
     Ok(())
 }
 
+/// Returns the encoding of handshakes. A later version may append fields, which are ignored.
 fn options() -> impl Options {
-    bincode::DefaultOptions::new().with_limit(MAX_HANDSHAKE_BYTES as u64)
+    bincode::DefaultOptions::new()
+        .with_limit(MAX_HANDSHAKE_BYTES as u64)
+        .allow_trailing_bytes()
 }
 
 fn hello_frame(hello: &Hello) -> Result<OutFrame, FrameError> {
@@ -276,6 +282,9 @@ pub(crate) fn read_history(payload: &[u8]) -> Option<Summary> {
 fn read_hello(frame: &Frame) -> Result<Greeting, HandshakeError> {
     let payload: &Bytes = &frame.payload;
     let foreign = || HandshakeError::Foreign(FirstBytes::of(payload));
+    if frame.kind == Kind::Hello && payload.starts_with(&UNRELEASED_MAGIC) {
+        return Ok(Greeting::OtherVersion(0));
+    }
     if frame.kind != Kind::Hello || payload.len() < 10 || payload[..8] != MAGIC {
         return Err(foreign());
     }

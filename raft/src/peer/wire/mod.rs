@@ -6,3 +6,6 @@ pub(crate) mod group_name;
 pub(crate) mod handshake;
 pub(crate) mod peer_status;
 pub(crate) mod writer;
+
+#[cfg(test)]
+mod tests;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{EntryId, Members, NodeId, WriteKind};
+use crate::types::{EntryId, Levels, Members, NodeId, WriteKind};
 
 /// A node's response to a status request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +32,7 @@ pub(crate) struct PeerStatus {
     pub is_witness: bool,
     /// Index of the last entry that the node has fsynced and knows to be committed.
     pub stored: Option<u64>,
+    pub levels: Levels,
 }
 
 /// A node's connections to the rest of its group.
@@ -90,10 +91,11 @@ impl ConfigChecksum {
         peers: &BTreeMap<NodeId, String>,
         others: &[(&'static str, String)],
     ) -> ConfigChecksum {
+        let lines = others.iter().map(|(key, value)| format!("{key}={value}\n"));
         let mut tag = ConfigChecksum {
             nodes: 0,
             addresses: 0,
-            others: crc32c::crc32c(format!("{others:?}").as_bytes()),
+            others: lines.fold(0, |crc, line| crc32c::crc32c_append(crc, line.as_bytes())),
         };
         for (node, address) in peers {
             tag.nodes = crc32c::crc32c_append(tag.nodes, &node.to_le_bytes());

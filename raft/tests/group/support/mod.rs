@@ -16,7 +16,7 @@ use quorumlog_raft::env::Env;
 use quorumlog_raft::env::memory::MemoryNet;
 use quorumlog_raft::group::Timers;
 use quorumlog_raft::{
-    AppliedMark, Checkpoint, Committed, EntryId, Group, NodeId, PeerService, Proposal,
+    AppliedMark, Checkpoint, Committed, EntryId, Group, Level, NodeId, PeerService, Proposal,
     ProposeError, RaftConfig, Role, StateMachine, WriteKind,
 };
 use tempfile::TempDir;
@@ -103,6 +103,8 @@ pub struct Cluster {
     /// Free bytes below which a node refuses messages.
     pub disk_reserve: u64,
     pub timers: Timers,
+    /// The highest format level of the nodes that start from now on.
+    pub level_max: Level,
     pub net: MemoryNet,
 }
 
@@ -136,6 +138,7 @@ impl Cluster {
             disks: (1..=count).map(|node| (node, Arc::default())).collect(),
             disk_reserve: 0,
             timers: Timers::default(),
+            level_max: Level::FIRST,
             net: MemoryNet::default(),
         }
     }
@@ -162,6 +165,7 @@ impl Cluster {
         RaftConfig {
             disk_reserve: self.disk_reserve,
             timers: self.timers,
+            level_max: self.level_max,
             ..config(self.dir.path(), "g", node, &self.peers)
         }
     }

@@ -8,7 +8,7 @@ use crate::protocol::names::{group_of, is_retry_topic, pop_retry_topic};
 
 /// The way in which a group last consumed a topic. It decides where retries go. The configured
 /// request mode cannot decide that, because RocketMQ's proxy pops in any mode.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Consumption {
     #[default]
     Pop,
@@ -18,6 +18,8 @@ pub(crate) enum Consumption {
     /// The group has pulled the topic, and then its ordinary retry topic. Its retries move there.
     PullWithRetries,
 }
+
+quorumlog_raft::tagged!(Consumption { 0 => Pop, 1 => Pull, 2 => PullWithRetries });
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Entry {

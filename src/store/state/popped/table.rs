@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{IN_FLIGHT_MAX, POP_MESSAGES_MAX, Popped};
 
@@ -31,18 +31,40 @@ fn weight(popped: &Popped) -> usize {
 }
 
 /// The messages in flight by group, stored topic and queue. No entry is empty.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PopTable {
     groups: BTreeMap<String, Holder>,
     /// The sum of the groups' weights.
     weight: usize,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Holder {
-    topics: BTreeMap<String, BTreeMap<i32, Popped>>,
+    topics: ByTopic,
     /// The sum of the queues' weights.
     weight: usize,
+}
+
+type ByTopic = BTreeMap<String, BTreeMap<i32, Popped>>;
+
+/// The checkpoint encoding omits the weights.
+impl Serialize for PopTable {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        let groups = self.groups.iter();
+        to.collect_map(groups.map(|(group, holder)| (group, &holder.topics)))
+    }
+}
+
+impl<'de> Deserialize<'de> for PopTable {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<PopTable, D::Error> {
+        let mut table = PopTable::default();
+        for (group, topics) in BTreeMap::<String, ByTopic>::deserialize(from)? {
+            let weight: usize = topics.values().flat_map(BTreeMap::values).map(weight).sum();
+            table.weight += weight;
+            table.groups.insert(group, Holder { topics, weight });
+        }
+        Ok(table)
+    }
 }
 
 impl PopTable {

@@ -87,6 +87,15 @@ impl DeadLetters {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::format::codec;
+
+    /// If an update of `roaring` compressed runs, releases would have different state digests.
+    #[test]
+    fn a_dense_bitmap_is_frozen_without_run_containers() {
+        let mut letters = DeadLetters::default();
+        letters.add("%DLQ%g", 0, 0..1 << 16);
+        assert!(codec::encode(&letters).ends_with(&[0xff; 8192]));
+    }
 
     #[test]
     fn dead_letters_wait_across_offset_epochs_until_they_are_purged_or_trimmed() {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::store::format::command::{CommandOutcome, PlacementChange};
+use crate::store::format::rejection::Rejection;
 
 const BACK_OFF_MIN_MS: i64 = 30_000;
 const BACK_OFF_MAX_MS: i64 = 4 * 60_000;
@@ -51,11 +52,7 @@ impl PlacementState {
             PlacementChange::BeginMaintenance(voters) => {
                 let stays = |voter: &&u64| **voter != node && !self.maintenance.contains_key(voter);
                 if voters.iter().filter(stays).count() <= voters.len() / 2 {
-                    return CommandOutcome::Rejected(
-                        "the voters that are not in maintenance would be no majority. End the \
-                         maintenance of another node, or add a voter"
-                            .into(),
-                    );
+                    return CommandOutcome::Rejected(Rejection::Maintenance);
                 }
                 self.maintenance.insert(node, now_ms);
                 self.transfers.clear();

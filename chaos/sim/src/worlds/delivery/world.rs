@@ -28,7 +28,7 @@ const PHASE_MAX_MS: u64 = 180_000;
 const LEFTOVERS_MAX_MS: u64 = 20_000;
 /// Maximum size in bytes of a checkpoint when all messages are consumed. The topics, groups and
 /// offsets of a run take about two thirds of it.
-const IDLE_CHECKPOINT_BYTES_MAX: usize = 3072;
+const IDLE_CHECKPOINT_BYTES_MAX: usize = 3400;
 /// Size in bytes of each delivery in the bounded list of requeued deliveries.
 const REQUEUE_BYTES: usize = 14;
 

@@ -1,5 +1,7 @@
 //! The faults of each episode, and the progress that the group must make during and after them.
 
+mod upgrade;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -74,6 +76,7 @@ impl World {
             self.trace.note(format_args!("{episode:?}"));
             self.play(episode)?;
             self.heal()?;
+            self.await_level()?;
         }
         Ok(())
     }
@@ -97,6 +100,8 @@ impl World {
                 self.replace(self.find(victim), Kind::Witness)
             }
             Episode::RemoteOutage => self.lose_remote(),
+            Episode::MixedVersions => self.mix_versions(),
+            Episode::Finalize(victim, volume) => self.finalize(victim, volume),
         }
     }
 

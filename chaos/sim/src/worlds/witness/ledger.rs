@@ -14,6 +14,8 @@ use crate::check::verdict::{Violation, violated};
 
 pub(super) const SERVES_NOTHING: &str = "I-56 a witness serves no state";
 pub(super) const REMOTE: &str = "I-58 a remote replica neither counts nor delays";
+pub(super) const ALL_READ: &str = "I-59 the level rises only if all members read it";
+pub(super) const KEEPS_LEVEL: &str = "I-60 the level stays and excludes older binaries";
 const NO_LOSS: &str = "I-1 committed entries are the same on all nodes";
 const ABSENT: &str = "I-3 a refused write is never applied";
 /// Number of sealed segments that retention keeps.
@@ -153,6 +155,7 @@ impl StateMachine for HashChain {
 
     fn advance(&mut self, entry: &Committed) {
         let mut input = entry.payload.to_vec();
+        input.extend(entry.mark.level().0.to_le_bytes());
         if let Some(before) = self.state.take() {
             input.extend_from_slice(&before.bytes);
             if self.purges && before.mark.end == entry.segment {

@@ -15,7 +15,7 @@ mod plan;
 mod world;
 
 pub use self::episodes::run;
-pub use self::plan::{Damage, Episode, Plan, Victim};
+pub use self::plan::{Damage, Episode, Plan, Victim, Volume};
 
 /// Minimum totals of the counters per 100 seeds.
 pub(crate) const FLOORS: &[(&str, u64)] = &[
@@ -28,4 +28,13 @@ pub(crate) const FLOORS: &[(&str, u64)] = &[
     ("full_witnesses", 5),
     ("replacements", 5),
     ("remote_outages", 2),
+];
+
+/// Like [`FLOORS`], for [`Plan::with_upgrade`].
+pub(crate) const UPGRADE_FLOORS: &[(&str, u64)] = &[
+    ("acknowledged", 5000),
+    ("downgrades", 25),
+    ("interrupted_raises", 25),
+    ("old_binary_exits", 90),
+    ("snapshots", 10),
 ];

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use quorumlog_raft::env::Env;
 use quorumlog_raft::{
-    Group, InSync, NodeId, NodeName, PeerService, ProposeError, RaftConfig, WriteKind, is_remote,
+    Group, InSync, Level, NodeId, NodeName, PeerService, ProposeError, RaftConfig, WriteKind,
+    is_remote,
 };
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
@@ -19,7 +20,7 @@ use crate::host::process::{Control, Exit};
 
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 const CHANGE_INTERVAL: Duration = Duration::from_millis(100);
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
 const RESPONDS: InSync = InSync {
     behind_max: u64::MAX,
     unreachable_after: Duration::from_secs(1),
@@ -31,6 +32,7 @@ pub(super) enum Change {
     AddVoter(NodeId),
     RemoveVoter(NodeId),
     AddRemote(NodeId, String),
+    Raise(Level),
 }
 
 /// The change that every leader attempts until it is complete.
@@ -146,5 +148,6 @@ async fn attempt(group: &Group, change: &Change) -> Option<String> {
         Change::AddVoter(node) => group.set_voter(*node, true).await.err()?.to_string(),
         Change::RemoveVoter(node) => group.set_voter(*node, false).await.err()?.to_string(),
         Change::AddRemote(node, at) => group.add_learner(*node, at).await.err()?.to_string(),
+        Change::Raise(level) => group.raise_level(*level).await.err()?.to_string(),
     })
 }

@@ -29,6 +29,17 @@ pub enum Damage {
     Deleted,
 }
 
+/// The disk with which an old binary returns after an upgrade is finalized.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Volume {
+    /// The node's own disk.
+    Current,
+    /// A copy from before the finalization.
+    Earlier,
+    /// A new disk.
+    Empty,
+}
+
 /// A sequence of faults that begins and ends with all nodes in sync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Episode {
@@ -50,6 +61,10 @@ pub enum Episode {
     ReplaceAndBack,
     /// The remote replica is unreachable, and then it is the only node that the leader reaches.
     RemoteOutage,
+    /// One member has the old binary, and the operator attempts to raise the format level.
+    MixedVersions,
+    /// The format level rises under faults, and then a voter returns with the old binary.
+    Finalize(Victim, Volume),
 }
 
 /// The parameters of one run.
@@ -81,6 +96,23 @@ impl Plan {
                 .map(|_| episode(rng, has_remote))
                 .collect(),
         }
+    }
+
+    /// Like [`Plan::new`], but half of the episodes run with mixed versions, and the others after
+    /// the finalization.
+    pub fn with_upgrade(seed: u64, seconds: u64) -> Plan {
+        let (mut plan, rng) = (
+            Plan::new(seed, seconds),
+            &mut Rng::new(seed.rotate_left(32)),
+        );
+        let victim = *pick(&[Victim::Leader, Victim::Follower, Victim::Witness], rng);
+        let volume = *pick(&[Volume::Current, Volume::Earlier, Volume::Empty], rng);
+        let later = plan.episodes.split_off(plan.episodes.len() / 2);
+        plan.episodes.insert(0, Episode::MixedVersions);
+        plan.episodes.push(Episode::MixedVersions);
+        plan.episodes.push(Episode::Finalize(victim, volume));
+        plan.episodes.extend(later);
+        plan
     }
 }
 

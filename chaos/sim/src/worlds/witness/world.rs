@@ -10,9 +10,11 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use quorumlog_chaos::rng::Rng;
 use quorumlog_raft::group::{FlushMode, StartRole, Timers};
-use quorumlog_raft::{Committed, Group, NodeId, Position, REMOTE_IDS, RaftConfig, Role, Status};
+use quorumlog_raft::{
+    Committed, Group, Level, NodeId, Position, REMOTE_IDS, RaftConfig, Role, Status,
+};
 
-use super::ledger::SharedLedger;
+use super::ledger::{ALL_READ, KEEPS_LEVEL, SharedLedger};
 use super::node::{NodeProcess, Operator};
 use super::plan::Plan;
 use crate::check::counts::Counters;
@@ -50,6 +52,8 @@ pub(super) enum Kind {
 pub(super) struct Node {
     pub id: NodeId,
     pub kind: Kind,
+    /// The highest format level that the installed binary reads.
+    pub level_max: Level,
     pub host: Member,
     pub group: Rc<OnceCell<Group>>,
     /// The status after the last step, if the node runs.
@@ -93,6 +97,8 @@ pub(super) struct World {
     pub operator: Rc<RefCell<Operator>>,
     pub counts: Counters,
     pub trace: Arc<Trace>,
+    /// The format level that the group may have, and must have at the end of an episode.
+    pub level: Level,
     /// The leader of each term.
     leaders: BTreeMap<u64, Machine>,
     now_ms: u64,
@@ -131,6 +137,7 @@ impl World {
             operator: Rc::default(),
             counts: Counters::default(),
             trace,
+            level: Level::FIRST,
             leaders: BTreeMap::new(),
             now_ms: 0,
         }
@@ -146,6 +153,7 @@ impl World {
                 _ => machine as NodeId + 1,
             },
             kind,
+            level_max: self.level,
             host: Member::new(self.plan.seed, machine, DISK_LATENCY_MAX_MS),
             group: Rc::default(),
             status: None,
@@ -176,6 +184,7 @@ impl World {
         let peers: BTreeMap<_, _> = voters.map(|node| (node.id, node.address())).collect();
         let mut config = RaftConfig::voter("sim", node.id, &peers, &node.address(), Path::new(DIR));
         config.is_witness = node.kind == Kind::Witness;
+        config.level_max = node.level_max;
         config.segment_bytes = SEGMENT_BYTES;
         config.cache_bytes = SEGMENT_BYTES as usize;
         config.disk_reserve = DISK_RESERVE;
@@ -219,6 +228,11 @@ impl World {
         self.simulation.destroy(process, loses_power);
         (node.group, node.status) = (Rc::default(), None);
         match exit {
+            Some(Exit::Failed(why) | Exit::Refused(why)) if why.contains("needs format level") => {
+                require(node.level_max < self.level, ALL_READ, text)?;
+                node.level_max = self.level;
+                self.counts.add("old_binary_exits");
+            }
             Some(Exit::Failed(_) | Exit::Refused(_)) if !loses_power => {
                 let may_exit = std::mem::take(&mut node.may_exit);
                 require(may_exit, "I-22 a node exits only after a disk error", text)?;
@@ -247,6 +261,11 @@ impl World {
         let (Some(status), Some(group)) = (&node.status, node.group.get()) else {
             return Ok(());
         };
+        for (limit, invariant) in [(self.level, ALL_READ), (node.level_max, KEEPS_LEVEL)] {
+            if group.level() > limit {
+                return violated(invariant, format!("n{machine} is above level {limit}"));
+            }
+        }
         let fork = group.forks().borrow().values().next().copied();
         if let Some(fork) = fork {
             let evidence = format!("n{machine}: {fork:?}");

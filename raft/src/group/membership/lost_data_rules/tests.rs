@@ -26,6 +26,7 @@ fn intact(voted: Option<(u64, NodeId)>, last: Option<EntryId>) -> Option<PeerSta
         disk_percent: 0,
         is_witness: false,
         stored: None,
+        levels: Default::default(),
         contacts: Default::default(),
         accepts: Some(WriteKind::Messages),
         config: peers(3),

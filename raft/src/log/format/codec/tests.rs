@@ -1,4 +1,5 @@
 use super::*;
+use crate::types::Peer;
 
 const GROUP: u32 = 7;
 
@@ -110,7 +111,7 @@ fn memberships_round_trip() {
     };
     let members = Members {
         voters: vec![vec![1, 2], vec![2, 3]],
-        nodes: BTreeMap::from([(1, peer("a:1")), (2, peer("b:2")), (3, peer("c:3"))]),
+        nodes: [(1, peer("a:1")), (2, peer("b:2")), (3, peer("c:3"))].into(),
     };
     let bytes = encode_members(&members);
     assert_eq!(decode_members(&bytes), Some(members));

@@ -1,0 +1,169 @@
+//! `quorumlog upgrade`: shows the format levels of the broker groups, and raises them.
+//!
+//! The reports only select the level and explain obstacles. The leader checks every member again.
+
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use super::nodes::Nodes;
+use crate::cli::CliError;
+use crate::cli::admin::broker::Broker;
+use crate::cli::admin::cluster::{Cluster, Common};
+use crate::cli::admin::output;
+use crate::cli::args::{Confirm, positive_duration};
+use quorumlog::broker::status::health::{GroupReport, Member};
+use quorumlog::broker::status::upgrade::{Stage, Upgrade};
+use quorumlog::client::Request;
+use quorumlog::protocol::codes::request::FINALIZE_UPGRADE;
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+#[derive(clap::Subcommand, Debug)]
+pub(in crate::cli) enum UpgradeCommand {
+    /// Show the format level of each broker group, and the version of each member
+    Status {
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Raise the format level to the highest that all members read; older binaries cannot return
+    Finalize {
+        /// The time limit for retries. It is safe to run the command again
+        #[arg(long, value_name = "DURATION", default_value = "30s")]
+        #[arg(value_parser = positive_duration)]
+        timeout: Duration,
+        #[command(flatten)]
+        confirm: Confirm,
+        #[command(flatten)]
+        common: Common,
+    },
+}
+
+impl UpgradeCommand {
+    pub fn run(self) -> Result<(), CliError> {
+        match self {
+            UpgradeCommand::Status { common } => common.run(status),
+            UpgradeCommand::Finalize {
+                timeout,
+                confirm,
+                common,
+            } => common.change(|cluster| finalize(cluster, confirm, timeout)),
+        }
+    }
+}
+
+fn nodes(broker: &Broker) -> Nodes {
+    Nodes(broker.group.addresses.clone())
+}
+
+fn status(cluster: &Cluster) -> Result<(), CliError> {
+    let (mut objects, mut sections) = (Vec::new(), Vec::new());
+    for (broker, group) in cluster.ask(|broker| nodes(broker).report())? {
+        let upgrade = Upgrade::of(&group.members);
+        let rows: Vec<_> = group.members.iter().map(member_row).collect();
+        let columns = ["node", "version", "level", "level_required", "level_max"];
+        let table = output::table(&columns, &rows, "");
+        sections.push(format!("{}: {upgrade}\n\n{table}", group.group));
+        objects.push(json!({
+            "broker": group.group, "state": upgrade.state(), "level": upgrade.level,
+            "members": rows,
+        }));
+        if let Some(member) = group.members.iter().find(|member| member.report.is_none()) {
+            let error = CliError::unknown(format!("{} does not respond", member.label));
+            cluster.record::<()>(&broker.group, Err(error));
+        }
+    }
+    cluster.print(&objects.into(), &sections.join("\n"))
+}
+
+fn member_row(member: &Member) -> Value {
+    let report = member.report.as_ref();
+    json!({
+        "node": member.label, "address": member.address,
+        "version": report.map(|node| &node.version),
+        "level": report.map(|node| node.format_level),
+        "level_required": report.map(|node| node.format_level_required),
+        "level_max": report.map(|node| node.format_level_max),
+    })
+}
+
+/// The change of one group's level. Both levels are equal if the group needs no change.
+#[derive(serde::Serialize)]
+struct Step {
+    broker: String,
+    previous: u16,
+    level: u16,
+}
+
+impl Step {
+    fn of(group: GroupReport) -> Result<Step, CliError> {
+        let upgrade = Upgrade::of(&group.members);
+        let obstacle = format!("nothing was changed at {upgrade}");
+        let level = match upgrade.stage {
+            Stage::Current => upgrade.level,
+            Stage::Ready(level) => level,
+            Stage::Mixed(_) => return Err(CliError::new(obstacle)),
+            Stage::Unknown(_) => return Err(CliError::unknown(obstacle)),
+        };
+        Ok(Step {
+            broker: group.group,
+            previous: upgrade.level,
+            level,
+        })
+    }
+
+    fn raises(&self) -> bool {
+        self.level > self.previous
+    }
+
+    fn describe(&self) -> String {
+        let (broker, from, to) = (&self.broker, self.previous, self.level);
+        format!("the format level of {broker} from {from} to {to}")
+    }
+
+    /// Repeats the request until its result is known. The request names the confirmed level, so a
+    /// late copy changes nothing.
+    fn execute(&self, nodes: &Nodes, timeout: Duration) -> Result<(), CliError> {
+        let request = Request::new(FINALIZE_UPGRADE).with("level", self.level);
+        let started = Instant::now();
+        loop {
+            match nodes.change(&request) {
+                Err(error) if error.is_unknown() && started.elapsed() < timeout => {
+                    std::thread::sleep(RETRY_INTERVAL);
+                }
+                result => return result,
+            }
+        }
+    }
+}
+
+/// Changes no group unless all selected groups are ready.
+fn finalize(cluster: &Cluster, confirm: Confirm, timeout: Duration) -> Result<(), CliError> {
+    let mut steps = cluster.ask(|broker| Step::of(nodes(broker).report()?))?;
+    cluster.require_all()?;
+    let raising = steps.iter().filter(|(_, step)| step.raises());
+    let changes: Vec<_> = raising.map(|(_, step)| step.describe()).collect();
+    if !changes.is_empty() {
+        let changes = changes.join(", and ");
+        let action = format!("raise {changes}. Older binaries can then no longer read the data");
+        if !confirm.ask(cluster.json, &steps_json(&steps), &action)? {
+            return Ok(());
+        }
+        cluster.apply_to(&mut steps, |broker, step| {
+            step.execute(&nodes(broker), timeout)
+        })?;
+    }
+    let lines = steps.iter().map(|(_, step)| match step.raises() {
+        true => format!("raised {}\n", step.describe()),
+        false => format!(
+            "{} is already at format level {}\n",
+            step.broker, step.level
+        ),
+    });
+    cluster.print(&steps_json(&steps), &lines.collect::<String>())
+}
+
+fn steps_json(steps: &[(&Broker, Step)]) -> Value {
+    let groups: Vec<_> = steps.iter().map(|(_, step)| step).collect();
+    json!({"groups": groups})
+}
