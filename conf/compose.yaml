@@ -19,6 +19,8 @@ x-environment: &environment
   QUORUMLOG_CLUSTER_SECRET_FILE: /run/secrets/cluster-secret
 
 x-node: &node
+  # Set QUORUMLOG_IMAGE to the image of a release, and replace --build with --no-build.
+  image: ${QUORUMLOG_IMAGE:-}
   build: {context: .., dockerfile: conf/Containerfile}
   restart: unless-stopped
   stop_grace_period: 30s

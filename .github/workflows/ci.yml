@@ -3,6 +3,7 @@ name: CI
 on:
   push:
     branches: [main]
+    tags: ["v*"]
   pull_request:
 
 permissions:
@@ -20,3 +21,24 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: .ci/run
+
+  packages:
+    if: github.event_name == 'push'
+    needs: ci
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    # Podman needs mounts to build the image.
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+      - run: apt-get update
+      - run: apt-get install -y --no-install-recommends debhelper lintian podman python3 runc
+      - run: conf/package
+      - run: lintian --allow-root --fail-on error target/packages/*.deb
+      - uses: actions/upload-artifact@v4
+        with:
+          name: packages
+          path: target/packages
+          if-no-files-found: error
