@@ -37,7 +37,8 @@ export class Network {
     fs.writeFileSync(`${this.dir}/resolv.conf`, `nameserver ${SUBNET}.1\n`);
     fs.writeFileSync(`${this.dir}/hosts`, "");
     shell('"$1" secret "$2"', PROGRAM, `${this.dir}/secret`);
-    const script = `ip link set lo up; ip link add br0 type bridge; ip address add ${SUBNET}.1/24 dev br0; ip link set br0 up
+    // Without its own MAC address, the bridge would change it when a container comes or goes.
+    const script = `ip link set lo up; ip link add br0 address 02:00:00:00:00:01 type bridge; ip address add ${SUBNET}.1/24 dev br0; ip link set br0 up
       mount --bind "$0/resolv.conf" /etc/resolv.conf
       exec dnsmasq --no-daemon --conf-file=/dev/null --no-resolv --no-hosts --local=/#/ --addn-hosts="$0/hosts"`;
     this.dns = this.start("unshare", ["--net", "--mount", "sh", "-ec", script, this.dir], `${this.dir}/dns.log`);

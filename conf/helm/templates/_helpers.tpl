@@ -1,0 +1,101 @@
+{{/* The labels that select all pods of the release. */}}
+{{- define "quorumlog.selector" -}}
+app.kubernetes.io/name: quorumlog
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- define "quorumlog.labels" -}}
+{{ include "quorumlog.selector" . }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version | replace "+" "_" }}
+{{- end }}
+
+{{/* The DNS domain of the pods. */}}
+{{- define "quorumlog.domain" -}}
+{{ .Release.Name }}-nodes.{{ .Release.Namespace }}.svc
+{{- end }}
+
+{{/* The groups as a JSON array, with their defaults, object names and addresses. */}}
+{{- define "quorumlog.groups" }}
+  {{- $groups := list }}
+  {{- $domain := include "quorumlog.domain" . }}
+  {{- range $index, $group := deepCopy .Values.groups }}
+    {{- $name := printf "%s-%s" $.Release.Name .name | lower | replace "_" "-" }}
+    {{- $voters := .voters | default 3 | int }}
+    {{- $hosts := list }}
+    {{- $peers := list }}
+    {{- range $id := until $voters }}
+      {{- if and $group.witness (eq $id 2) }}
+        {{- $peers = append $peers (printf "n2-%s-witness-0.%s:40911" $name $domain) }}
+      {{- else }}
+        {{- $hosts = append $hosts (printf "%s-%d.%s" $name $id $domain) }}
+        {{- $peers = append $peers (printf "n%d-%s:40911" $id (last $hosts)) }}
+      {{- end }}
+    {{- end }}
+    {{- $ports := dict "broker" 10911 "grpc" 8081 "namesrv" 9876 }}
+    {{- $ports = mergeOverwrite $ports (dig "external" "ports" dict $group) }}
+    {{- $_ := set $ports "vip" (sub $ports.broker 2) }}
+    {{- if ge $index 2 }}
+      {{- $ports = omit $ports "namesrv" }}
+    {{- end }}
+    {{- $host := dig "external" "host" (printf "%s.%s.svc" $name $.Release.Namespace) $group }}
+    {{- $groups = append $groups (merge $group (dict
+      "objectName" $name "voters" $voters "dataHosts" $hosts "peers" (join ";" $peers)
+      "host" $host "ports" $ports "isNameServer" (lt $index 2))) }}
+  {{- end }}
+  {{- toJson $groups }}
+{{- end }}
+
+{{/* The configuration keys that the chart sets. Arguments: root, group, role. */}}
+{{- define "quorumlog.keys" }}
+{{- $groups := include "quorumlog.groups" .root | fromJsonArray }}
+storePathRootDir: /var/lib/quorumlog/store
+listenPort: 10911
+metricsExporterType: PROM
+metricsPromExporterHost: 0.0.0.0
+metricsPromExporterPort: 5557
+enableDLegerCommitLog: true
+brokerName: {{ .group.name | quote }}
+dLegerGroup: {{ .group.name | quote }}
+dLegerPeers: {{ .group.peers }}
+witness: {{ eq .role "witness" }}
+{{- if .root.Values.security.enabled }}
+securityDir: /run/secrets/quorumlog
+# A certificate cannot list the IP addresses of future pods.
+brokerIP1: $(POD_NAME).{{ include "quorumlog.domain" .root }}
+{{- else }}
+clusterSecretFile: /run/secrets/quorumlog/cluster.secret
+brokerIP1: $(POD_IP)
+{{- end }}
+{{- if eq .role "witness" }}
+dLegerSelfId: n2
+{{- else }}
+dLegerSelfId: n$(POD_INDEX)
+brokerGroupAddress: "{{ .group.host }}:{{ .group.ports.broker }}"
+# gRPC routes contain the host of the group address with this port.
+grpcServerPort: {{ .group.ports.grpc }}
+namesrvListenPort: {{ ternary 9876 0 .group.isNameServer }}
+{{- if gt (len $groups) 1 }}
+namesrvAddr: {{ concat (index $groups 0).dataHosts (index $groups 1).dataHosts | join ":9876;" }}:9876
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* All configuration keys as environment variables. Arguments: root, group, role. */}}
+{{- define "quorumlog.variables" }}
+{{- $keys := include "quorumlog.keys" . | fromYaml }}
+{{- $reserved := keys $keys | join " " | upper | splitList " " }}
+{{- range $config := list .root.Values.config .group.config }}
+  {{- range $key, $value := $config }}
+    {{- if has (regexReplaceAll "[._]" $key "" | upper) $reserved }}
+      {{- fail (printf "The chart sets %s. Remove the key from config" $key) }}
+    {{- end }}
+    {{- $_ := set $keys $key $value }}
+  {{- end }}
+{{- end }}
+{{- range $key, $value := $keys }}
+- name: QUORUMLOG_{{ $key | replace "." "_" | upper }}
+  {{- /* Without toJson, a large number would have an exponent. */}}
+  value: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,35 @@
+{{- /* Rejects the mistakes that values.schema.json cannot describe. It creates no object. */}}
+{{- $claims := list (print .Release.Name "-nodes") }}
+{{- range $group := include "quorumlog.groups" . | fromJsonArray }}
+  {{- /* The name of a StatefulSet, which can end in -witness, has at most 52 characters. */}}
+  {{- if gt (len .objectName) 44 }}
+    {{- fail (printf "%s exceeds 44 characters. Shorten the release or group name" .objectName) }}
+  {{- end }}
+  {{- if and .witness (ne (int .voters) 3) }}
+    {{- fail (printf "%s has a witness. Set voters to 3" .name) }}
+  {{- end }}
+  {{- $own := list .objectName (print .objectName "-witness") (print .objectName "-external") }}
+  {{- range .ports }}
+    {{- $own = append $own (printf "%s:%v" $group.host .) }}
+  {{- end }}
+  {{- range $own }}
+    {{- if has . $claims }}
+      {{- fail (printf "%s is used twice. Give each group its own name and addresses" .) }}
+    {{- end }}
+    {{- $claims = append $claims . }}
+  {{- end }}
+  {{- if .external }}
+    {{- if not (or $.Values.security.enabled $.Values.security.allowInsecureExternal) }}
+      {{- fail "external needs security.enabled or security.allowInsecureExternal" }}
+    {{- end }}
+    {{- range $port, $_ := omit .ports "vip" }}
+      {{- if and (eq $group.external.type "NodePort") (not (dig "ports" $port 0 $group.external)) }}
+        {{- fail (printf "%s uses node ports. Set external.ports.%s" $group.name $port) }}
+      {{- end }}
+    {{- end }}
+  {{- end }}
+  {{- $installed := lookup "apps/v1" "StatefulSet" $.Release.Namespace .objectName }}
+  {{- if ne .peers (dig "metadata" "annotations" "quorumlog/peers" .peers $installed) }}
+    {{- fail (printf "The voters of %s cannot change. Restore voters and witness" .name) }}
+  {{- end }}
+{{- end }}

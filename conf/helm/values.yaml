@@ -1,0 +1,91 @@
+# See docs/kubernetes.md.
+
+image:
+  # Required: the repository to which you have pushed the image.
+  repository: ""
+  # The default is the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # For example: [{name: my-registry}]
+  pullSecrets: []
+
+# The broker groups. The data nodes of the first two groups are also the name servers.
+groups:
+  - name: broker-a
+    # The number of voters, including a witness. It cannot change after the installation.
+    # voters: 3
+    # Makes the last of three voters a witness. It cannot change after the installation.
+    # witness: false
+    # Keys that override `config` in this group.
+    # config: {preferredLeaderId: n0}
+    # A Service for clients outside the cluster. Its address becomes the group address.
+    # external:
+    #   host: mq-a.example.com
+    #   type: LoadBalancer # or NodePort, which needs `ports`, or ClusterIP behind your own proxy
+    #   ports: {broker: 10911, grpc: 8081, namesrv: 9876}
+    #   annotations: {}
+    #   loadBalancerSourceRanges: []
+
+# Keys of docs/configuration.md for all nodes, such as `fileReservedTime: 168`.
+config: {}
+
+security:
+  # An existing Secret with the key cluster.secret.
+  secretName: quorumlog
+  # Enforces TLS, authentication and authorization. The Secret then also needs the keys server.pem,
+  # server.key, admin.json, ca.pem and client.conf.
+  enabled: false
+  # Allows `external` without `enabled`. Everyone who reaches the address can then send and read.
+  allowInsecureExternal: false
+
+monitoring:
+  # Creates a PodMonitor for the Prometheus Operator.
+  podMonitor: false
+  # With security.enabled: an existing Secret with the keys username and password.
+  loginSecretName: ""
+  # The labels by which Prometheus selects the PodMonitor and the PrometheusRule.
+  labels: {}
+  # Creates a PrometheusRule: --set-file monitoring.rules=conf/alerts.yml
+  rules: ""
+  # Creates a ConfigMap for Grafana's sidecar: --set-file monitoring.dashboard=conf/grafana.json
+  dashboard: ""
+
+# Two voters of a group never share a value of this node label. They also prefer different zones.
+# An empty value allows a group on one machine, for development.
+topologyKey: kubernetes.io/hostname
+
+# The time for clients and the other nodes to settle before an update stops the next pod.
+minReadySeconds: 10
+
+# The pods of data nodes.
+data:
+  # Kubernetes does not allow an upgrade to change the next two values.
+  storage: 100Gi
+  storageClassName: ""
+  # A CPU limit would throttle heartbeats and cause elections.
+  resources:
+    requests: {cpu: "1", memory: 2Gi}
+  annotations: {}
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+
+# The pods of witnesses.
+witness:
+  # The volume must hold all writes while a data node is down.
+  storage: 20Gi
+  storageClassName: ""
+  resources:
+    requests: {cpu: 500m, memory: 256Mi}
+  annotations: {}
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
