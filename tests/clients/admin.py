@@ -31,8 +31,8 @@ def connect(address):
     return context.wrap_socket(connection)
 
 
-def exchange(connection, code, body=b"", **fields):
-    """Sends one request, and returns the header and the body of the response."""
+def request(code, body=b"", **fields):
+    """Returns the frame of a request."""
     fields = {name: str(value) for name, value in fields.items()}
     if "QUORUMLOG_ACCESS_KEY" in os.environ:
         fields["AccessKey"] = os.environ["QUORUMLOG_ACCESS_KEY"]
@@ -40,10 +40,16 @@ def exchange(connection, code, body=b"", **fields):
         signature = hmac.digest(os.environ["QUORUMLOG_SECRET_KEY"].encode(), text, "sha1")
         fields["Signature"] = base64.b64encode(signature).decode()
     header = json.dumps({"code": code, "language": "JAVA", "version": 513, "opaque": 1, "extFields": fields}).encode()
-    connection.sendall(struct.pack(">II", 4 + len(header) + len(body), len(header)) + header + body)
+    return struct.pack(">II", 4 + len(header) + len(body), len(header)) + header + body
+
+
+def exchange(connection, code, body=b"", **fields):
+    """Sends one request, and returns the header and the body of the response."""
+    connection.sendall(request(code, body, **fields))
     with connection.makefile("rb") as stream:
-        frame = stream.read(int.from_bytes(stream.read(4), "big"))
-    if not frame:
+        length = int.from_bytes(stream.read(4), "big")
+        frame = stream.read(length)
+    if not frame or len(frame) < length:
         raise OSError(f"the connection was closed after request {code}")
     end = 4 + int.from_bytes(frame[1:4], "big")
     return json.loads(frame[4:end]), frame[end:]

@@ -62,6 +62,9 @@ def secure(binary, out):
 class Machine:
     """A network namespace that runs one server."""
 
+    # Whether the server gets more CPU time than other processes.
+    is_preferred = True
+
     def __init__(self, address, command, log):
         self.address, self.command, self.log = address, command, log
         shell(f"""ip netns add {address}; ip link add name to-{address} type veth peer name eth0 netns {address}
@@ -75,9 +78,12 @@ class Machine:
         with open(self.log, "ab") as log:
             # A JVM that is starting must not take the CPU from the servers. Linux may divide the
             # CPU between process sessions first, so each server has its own.
-            command = ["nice", "-n", "-5", *self.inside.split(), *self.command]
+            priority = ["nice", "-n", "-5"] if self.is_preferred else []
+            command = [*priority, *self.inside.split(), *self.command]
             self.process = subprocess.Popen(command, stdout=log, stderr=log,
-                                            start_new_session=True)
+                                            start_new_session=self.is_preferred)
+        if not self.is_preferred:
+            return
         # The nice value of a process counts only within its session.
         with contextlib.suppress(OSError):
             Path(f"/proc/{self.process.pid}/autogroup").write_text("-5")
