@@ -56,6 +56,8 @@ registry! {
     ConflictMatched = "conflict-matched";
     /// A wiped node votes and follows before it has resynced.
     WipedNodeVotes = "emptied-votes";
+    /// A restarted node votes and campaigns although another voter has a more recent log.
+    LostTailVotes = "lost-tail-votes";
     /// Recovery does not detect that the newest segment is missing.
     MissingSegmentIgnored = "newest-not-missed";
     /// Entries are acknowledged although the file of the active segment was deleted.

@@ -25,6 +25,7 @@ use super::leadership::connectivity::Connectivity;
 use super::leadership::contact::LeaderContact;
 use super::maintenance::install::Install;
 use super::membership::lost_data::LostDataGuard;
+use super::membership::lost_tail::LostTailGuard;
 use super::promotion::replica::Replica;
 use crate::log::{Log, Wanted};
 use crate::peer::{
@@ -52,6 +53,7 @@ pub(crate) struct RaftInbound {
     pub view: watch::Receiver<View>,
     pub applied: watch::Receiver<AppliedAt>,
     pub lost_data: Arc<LostDataGuard>,
+    pub lost_tail: Arc<LostTailGuard>,
     pub disk_space: Arc<DiskSpace>,
     pub log: Log,
     pub install: Arc<Install>,
@@ -152,6 +154,9 @@ impl Inbound for RaftInbound {
         if let Err(why) = self.lost_data.check_vote(&request) {
             return why.response();
         }
+        if !self.lost_tail.allows(&request) {
+            return InboundError::AwaitsBetterLog.response();
+        }
         if let Some(replica) = self.replica.clone() {
             return Box::pin(replica.promise(request));
         }
@@ -165,6 +170,9 @@ impl Inbound for RaftInbound {
         }
         if let Err(why) = self.lost_data.check_vote(&request) {
             return why.response();
+        }
+        if !self.lost_tail.allows(&request) {
+            return InboundError::AwaitsBetterLog.response();
         }
         let raft = self.raft.clone();
         Box::pin(async move { Ok(raft.pre_vote(request).await?) })

@@ -19,6 +19,7 @@ use super::leadership::connectivity::Connectivity;
 use super::leadership::transfer::Transfers;
 use super::maintenance::install::Install;
 use super::membership::lost_data::LostDataGuard;
+use super::membership::lost_tail::LostTailGuard;
 use super::promotion::replica::Replica;
 use super::view;
 use crate::env::Env;
@@ -41,6 +42,7 @@ pub(super) struct Inner {
     pub links: Links,
     pub catch_up: Arc<CatchUp>,
     pub lost_data: Arc<LostDataGuard>,
+    pub lost_tail: Arc<LostTailGuard>,
     /// The state of the master/slave protocol, or `None` in other modes.
     pub replica: Option<Arc<Replica>>,
     pub connectivity: Arc<Connectivity>,

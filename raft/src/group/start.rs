@@ -29,6 +29,7 @@ use super::maintenance::tail::{self, Boundaries, TailMachine};
 use super::maintenance::watchdog::{self, OnFatal};
 use super::maintenance::{purge, scrub};
 use super::membership::lost_data::LostDataGuard;
+use super::membership::lost_tail::LostTailGuard;
 use super::membership::{bootstrap, forks, generation, roles};
 use super::promotion::replica::Replica;
 use super::promotion::supervisor::Supervisor;
@@ -237,12 +238,14 @@ async fn start_core(
         links.set_peer_address(*node, address);
     }
     let lost_data = Arc::new(LostDataGuard::new(&config, log.clone(), links.clone()));
+    let lost_tail = Arc::new(LostTailGuard::new(&config, log.clone(), links.clone()));
     let catch_up = Arc::new(CatchUp::new(log.clone(), config.catch_up_rate));
-    let voted = log.clone();
+    let (voted, guard) = (log.clone(), lost_tail.clone());
     let network = Network {
         catch_up: catch_up.clone(),
         is_master_slave: store.is_master_slave,
         links: links.clone(),
+        may_campaign: Arc::new(move |request| guard.allows(request)),
         saved_term: Arc::new(move || voted.vote().map_or(0, |vote| vote.term)),
     };
     let raft = RaftNode::new(config.node, settings, network, store, recovered.machine);
@@ -267,6 +270,7 @@ async fn start_core(
         links,
         catch_up,
         lost_data,
+        lost_tail,
         replica: None,
         connectivity,
         is_outvoted: Default::default(),
@@ -330,6 +334,7 @@ fn spawn_replication(node: &Inner, listener: Box<dyn PeerListener>, views: Views
         view: node.view.clone(),
         applied: node.applied.clone(),
         lost_data: node.lost_data.clone(),
+        lost_tail: node.lost_tail.clone(),
         disk_space: node.disk_space.clone(),
         log: log.clone(),
         replica: node.replica.clone(),
@@ -358,6 +363,8 @@ fn spawn_membership(node: &Inner, mode: Mode) {
     if let Mode::Elections = mode {
         let guard = guard.clone();
         tasks.spawn_finite("resync", async move { guard.run().await });
+        let lost_tail = node.lost_tail.clone();
+        tasks.spawn_finite("lost tail", async move { lost_tail.run().await });
     }
     // A bootstrap starts an election, so a witness leaves it to the data nodes.
     if !config.is_learner() && !config.is_witness && !matches!(mode, Mode::MasterSlave(Some(_))) {

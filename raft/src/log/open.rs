@@ -81,6 +81,11 @@ impl Log {
         Ok(Log::of(shared))
     }
 
+    /// Returns whether [`Log::open`] has removed invalid data after the last entry.
+    pub(crate) fn has_truncated_tail(&self) -> bool {
+        self.shared.state.lock().has_truncated_tail
+    }
+
     /// Returns the highest format level that this node reads.
     pub fn level_max(&self) -> Level {
         self.shared.options.level_max
@@ -315,6 +320,7 @@ fn initial_state(
         failed: None,
         tables: VecDeque::new(),
         open_files: OpenFiles::default(),
+        has_truncated_tail: segments.has_truncated_tail,
     }
 }
 

@@ -5,6 +5,7 @@ mod full_disks;
 mod learners;
 mod levels;
 mod lost_files;
+mod lost_tail;
 mod peers;
 mod purge;
 mod remote;

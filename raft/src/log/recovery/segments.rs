@@ -23,6 +23,8 @@ pub(crate) struct Segments {
     pub active: Option<Table>,
     /// Sequence number and content of the active segment's newest durable mark.
     pub mark: (u64, Mark),
+    /// Whether recovery has removed invalid data after the last entry.
+    pub has_truncated_tail: bool,
 }
 
 /// Fails if the newest segment that the vote file records is missing and no newer segment exists.
@@ -79,6 +81,7 @@ pub(crate) fn find(
         all: Vec::new(),
         active: None,
         mark: (0, Mark::default()),
+        has_truncated_tail: false,
     };
     // File length of the previous segment.
     let mut len = 0;
@@ -175,6 +178,7 @@ fn recover_last(files: &dyn Files, found: &mut Segments) -> Result<(), OpenError
     let recovered = recover(&last.path, &file, &last.header, &found.mark.1)?;
     let table = recovered.table;
     if recovered.decision == Decision::Truncate {
+        found.has_truncated_tail = true;
         tracing::warn!(
             path = %last.path.display(),
             end = table.end,

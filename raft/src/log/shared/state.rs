@@ -60,6 +60,8 @@ pub(crate) struct State {
     /// LRU cache of the entry tables of sealed segments. The most recently used table is last.
     pub tables: VecDeque<Arc<Table>>,
     pub open_files: OpenFiles,
+    /// Whether recovery has removed invalid data after the last entry.
+    pub has_truncated_tail: bool,
 }
 
 fn invalid(text: String) -> io::Error {

@@ -35,6 +35,7 @@ use crate::types::{NodeId, NodeName, Peer, UNKNOWN_CANDIDATE};
 pub(crate) struct Network {
     pub links: Links,
     pub saved_term: SavedTerm,
+    pub may_campaign: MayCampaign,
     pub catch_up: Arc<CatchUp>,
     /// Whether the node runs as a master or a slave.
     pub is_master_slave: bool,
@@ -42,6 +43,9 @@ pub(crate) struct Network {
 
 /// Returns the term of this node's last saved vote.
 pub(crate) type SavedTerm = Arc<dyn Fn() -> u64 + Send + Sync>;
+
+/// Returns whether this node may send a request for a vote or a pre-vote.
+pub(crate) type MayCampaign = Arc<dyn Fn(&VoteRequest) -> bool + Send + Sync>;
 
 /// The kind of traffic that a client carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +62,7 @@ pub(crate) struct Client {
     purpose: Purpose,
     catch_up: Arc<CatchUp>,
     saved_term: SavedTerm,
+    may_campaign: MayCampaign,
     is_master_slave: bool,
 }
 
@@ -74,6 +79,7 @@ impl Network {
             purpose,
             catch_up: self.catch_up.clone(),
             saved_term: self.saved_term.clone(),
+            may_campaign: self.may_campaign.clone(),
             is_master_slave: self.is_master_slave,
         }
     }
@@ -97,6 +103,13 @@ impl Client {
     fn link(&self) -> RpcResult<Arc<Link>> {
         let (link, name) = (self.links.get(self.target), NodeName(self.target));
         link.ok_or_else(|| unreachable(format!("node {name} is not in dLegerPeers")))
+    }
+
+    fn check_campaign(&self, request: &VoteRequest) -> RpcResult<()> {
+        match (self.may_campaign)(request) {
+            true => Ok(()),
+            false => Err(unreachable("another voter may have a more recent log")),
+        }
     }
 
     /// Sends one control request and decodes its response, within openraft's timeout `bound`.
@@ -266,6 +279,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
     }
 
     async fn vote(&mut self, request: VoteRequest, option: RPCOption) -> RpcResult<VoteResponse> {
+        self.check_campaign(&request)?;
         let (head, decode) = (codec::encode_vote(&request), codec::decode_vote_answer);
         self.ask(Kind::Vote, head, option.hard_ttl(), decode).await
     }
@@ -275,6 +289,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         request: VoteRequest,
         option: RPCOption,
     ) -> RpcResult<VoteResponse> {
+        self.check_campaign(&request)?;
         let (head, decode) = (codec::encode_vote(&request), codec::decode_vote_answer);
         self.ask(Kind::PreVote, head, option.hard_ttl(), decode)
             .await

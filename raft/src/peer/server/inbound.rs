@@ -24,6 +24,8 @@ pub(crate) enum InboundError {
     Repairing,
     #[error("this node has just started, and a lease that it granted before may still be valid")]
     LeaseMayHold,
+    #[error("this node has restarted, and waits for a voter that may have a more recent log")]
+    AwaitsBetterLog,
     #[error("node {0} has lost its data and has not resynced yet: {1}")]
     LostData(NodeName, BoxError),
     #[error("this node needs a resync and cannot become leader")]

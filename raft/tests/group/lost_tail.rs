@@ -1,0 +1,97 @@
+//! Tests of elections after a node has truncated an acknowledged entry as a torn write.
+
+use std::fs;
+use std::time::Duration;
+
+use quorumlog_raft::NodeId;
+use quorumlog_raft::env::seeded_tokio;
+use tokio::time::{Instant, sleep};
+
+use crate::support::Cluster;
+
+/// Size of a segment's header, which contains the durable mark.
+const HEADER_BYTES: usize = 16 << 10;
+const PAYLOAD: [u8; 64] = [1; 64];
+
+/// Returns a stopped group and its nodes. The first has an acknowledged entry, the second has it
+/// with a flipped bit beyond the durable mark, and the third lacks it.
+async fn crashed() -> (Cluster, [NodeId; 3]) {
+    let mut cluster = Cluster::start(3).await;
+    cluster.acknowledge(&[0]).await;
+    sleep(Duration::from_secs(2)).await;
+    let intact = cluster.leader().await;
+    let (damaged, behind) = (intact % 3 + 1, (intact + 1) % 3 + 1);
+    cluster.stop_node(behind).await;
+    let segment = {
+        let reader = cluster.group(damaged).reader();
+        let (first, _) = reader.segments().pop().unwrap();
+        reader.dir().join(format!("{first:020}.seg"))
+    };
+    let before = fs::read(&segment).unwrap();
+    cluster.write(intact, &PAYLOAD).await.unwrap();
+    cluster.stop_node(damaged).await;
+    cluster.stop_node(intact).await;
+
+    // Unlike a graceful stop, a crash does not advance the mark.
+    let mut bytes = fs::read(&segment).unwrap();
+    bytes[..HEADER_BYTES].copy_from_slice(&before[..HEADER_BYTES]);
+    let at = bytes.windows(PAYLOAD.len()).position(|it| it == PAYLOAD);
+    bytes[at.unwrap() + PAYLOAD.len() / 2] ^= 1;
+    fs::write(&segment, bytes).unwrap();
+    (cluster, [intact, damaged, behind])
+}
+
+/// Starts a node that does not campaign for at least `delay`.
+async fn start_slow(cluster: &mut Cluster, node: NodeId, delay: Duration) {
+    let mut config = cluster.config(node);
+    config.timers.election_max = delay;
+    cluster.start_node_with(node, config).await;
+}
+
+async fn assert_entry_survives(cluster: &Cluster, intact: NodeId) {
+    assert_eq!(cluster.leader().await, intact, "the leader lacks the entry");
+    cluster.all_have(2).await;
+}
+
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
+async fn a_restarted_node_elects_the_most_recent_log() {
+    for starts_early in [false, true] {
+        let (mut cluster, [intact, damaged, behind]) = crashed().await;
+        // The next start finds no trace of the truncation.
+        cluster.start_node(damaged).await;
+        cluster.stop_node(damaged).await;
+        cluster.start_node(damaged).await;
+        if starts_early {
+            // The time without peers does not count.
+            sleep(Duration::from_secs(5)).await;
+        }
+        start_slow(&mut cluster, intact, Duration::from_secs(1)).await;
+        cluster.start_node(behind).await;
+        assert_entry_survives(&cluster, intact).await;
+    }
+}
+
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
+async fn a_node_with_a_truncated_tail_waits_for_a_late_voter() {
+    let (mut cluster, [intact, damaged, behind]) = crashed().await;
+    cluster.start_node(damaged).await;
+    cluster.start_node(behind).await;
+    sleep(Duration::from_millis(900)).await;
+    cluster.start_node(intact).await;
+    assert_entry_survives(&cluster, intact).await;
+}
+
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
+async fn a_voter_that_is_down_or_never_campaigns_only_delays_the_election() {
+    for (responds, seconds) in [(false, 3), (true, 5)] {
+        let (mut cluster, [intact, damaged, behind]) = crashed().await;
+        if responds {
+            start_slow(&mut cluster, intact, Duration::from_secs(60)).await;
+        }
+        cluster.start_node(damaged).await;
+        cluster.start_node(behind).await;
+        let since = Instant::now();
+        cluster.leader_among(&[damaged, behind]).await;
+        assert!(since.elapsed() < Duration::from_secs(seconds));
+    }
+}
