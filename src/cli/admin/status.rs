@@ -16,7 +16,7 @@ use crate::cli::error::UNKNOWN;
 use crate::cli::{CliResult, table};
 use quorumlog::broker::status::health::{GroupReport, Health, Member, NodeReport, Replica, State};
 use quorumlog::broker::status::report;
-use quorumlog::broker::status::upgrade::Upgrade;
+use quorumlog::broker::status::upgrade::{Stage, Upgrade};
 use quorumlog::client::{ClientError, Request};
 use quorumlog::config::standby_broker_id;
 use quorumlog::protocol::codes::request as code;
@@ -157,7 +157,13 @@ impl GroupStatus {
             text += &format!("\n{}", render(&self.nodes, &self.members, verbose));
         }
         if !self.members.is_empty() {
-            text += &format!("{}\n", Upgrade::of(&self.members));
+            let upgrade = Upgrade::of(&self.members);
+            // A member that does not respond is no sign of an upgrade.
+            if upgrade.is_unfinished || matches!(upgrade.stage, Stage::Mixed(_) | Stage::Ready(_)) {
+                text += &format!("{upgrade}\n");
+            } else if verbose {
+                text += &format!("format level {}\n", upgrade.level);
+            }
         }
         for why in &self.indirect {
             text += &format!("unreachable from this machine: {why}\n");
@@ -385,7 +391,8 @@ fn render(nodes: &[NodeStatus], members: &[Member], verbose: bool) -> String {
     if verbose {
         text += &details(nodes, master_slave);
     } else if let Some((_, best)) = best_informed(nodes) {
-        text += &format!("group {}, mode {}\n", best.group, best.mode);
+        let (group, mode, level) = (&best.group, &best.mode, best.format_level);
+        text += &format!("group {group}, mode {mode}, format level {level}\n");
     }
     text.extend(leader.map(notices));
     text.extend(reports(nodes).filter_map(tail_line));
