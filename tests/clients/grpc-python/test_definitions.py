@@ -140,14 +140,18 @@ class DefinitionsTest(unittest.TestCase):
             self.assertTrue(set(differences(self.source.replace(right, wrong))) - known, wrong)
 
     def test_methods(self):
-        table = re.search(r"match method \{\n(.*?)\n +_ => Err", read("server/grpc/methods.rs"),
+        table = re.search(r"unary! \{\n(.*?)\n +_ => Err", read("server/grpc/methods.rs"),
                           re.DOTALL)[1]
         # RocketMQ's proxy does not serve these methods either.
         omitted = {"PullMessage", "UpdateOffset", "GetOffset", "QueryOffset"}
-        served = re.findall(r'"(\w+)" =>', table)
+        served = re.findall(r'"(\w+)"(?:, \w+)? =>', table)
         self.assertEqual(sorted(set(SERVICE.methods_by_name) - omitted), sorted(served))
-        unary = re.findall(r'"(\w+)" => unary!\(\s*"(\w+)",[^)]*?(\w+),?\s*\)', table)
-        expected = [(it.name, it.name, it.output_type.name) for it in SERVICE.methods
+        unary = []
+        for name, module, handler in re.findall(r'"(\w+)", \w+ => (?:(\w+)::)?(\w+);', table):
+            source = read(f"server/grpc/{module or 'methods'}.rs")
+            response = re.search(rf"fn {handler}\([^{{]*-> Result<(?:grpc::)?(\w+)", source)[1]
+            unary.append((name, response))
+        expected = [(it.name, it.output_type.name) for it in SERVICE.methods
                     if it.name not in omitted and not it.server_streaming]
         self.assertEqual(sorted(expected), sorted(unary))
         self.assertIn(f'"/{SERVICE.full_name}/"', read("protocol/grpc.rs"))
