@@ -1,7 +1,7 @@
 //! `quorumlog leader transfer`: moves the leadership of one broker group.
 
 pub(in crate::cli) mod maintenance;
-pub(super) mod nodes;
+mod nodes;
 pub(in crate::cli) mod upgrade;
 
 use std::process::ExitCode;

@@ -12,7 +12,7 @@ use quorumlog::protocol::codes::response;
 const TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The addresses of the group's nodes.
-pub(in crate::cli::admin) struct Nodes(pub Vec<String>);
+pub(super) struct Nodes(pub Vec<String>);
 
 impl Nodes {
     pub fn find(servers: &ServerArgs) -> Result<Nodes, CliError> {
