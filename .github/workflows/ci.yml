@@ -35,6 +35,8 @@ jobs:
       - uses: actions/checkout@v4
       - run: apt-get update
       - run: apt-get install -y --no-install-recommends debhelper lintian podman python3 runc
+      # The checkout belongs to another user, and the packages take their time from the commit.
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: conf/package
       - run: lintian --allow-root --fail-on error target/packages/*.deb
       - uses: actions/upload-artifact@v4

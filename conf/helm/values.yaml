@@ -3,7 +3,7 @@
 image:
   # Required: the repository to which you have pushed the image.
   repository: ""
-  # The default is the chart's appVersion.
+  # The default is the chart's appVersion. To pin a digest, write TAG@sha256:DIGEST.
   tag: ""
   pullPolicy: IfNotPresent
   # For example: [{name: my-registry}]
@@ -82,6 +82,8 @@ witness:
   tolerations: []
   priorityClassName: ""
 
+# If the platform assigns user IDs, set runAsUser, runAsGroup and fsGroup to null. Do not change the
+# user after the installation, because only the owner can open a data directory.
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 65532

@@ -83,18 +83,23 @@ namesrvAddr: {{ concat (index $groups 0).dataHosts (index $groups 1).dataHosts |
 
 {{/* All configuration keys as environment variables. Arguments: root, group, role. */}}
 {{- define "quorumlog.variables" }}
-{{- $keys := include "quorumlog.keys" . | fromYaml }}
-{{- $reserved := keys $keys | join " " | upper | splitList " " }}
+{{- $keys := dict }}
+{{- range $key, $value := include "quorumlog.keys" . | fromYaml }}
+  {{- $_ := set $keys (upper $key) $value }}
+{{- end }}
+{{- $reserved := keys $keys }}
 {{- range $config := list .root.Values.config .group.config }}
   {{- range $key, $value := $config }}
-    {{- if has (regexReplaceAll "[._]" $key "" | upper) $reserved }}
+    {{- /* A node rejects two spellings of one key. */}}
+    {{- $name := regexReplaceAll "[._]" $key "" | upper }}
+    {{- if has $name $reserved }}
       {{- fail (printf "The chart sets %s. Remove the key from config" $key) }}
     {{- end }}
-    {{- $_ := set $keys $key $value }}
+    {{- $_ := set $keys $name $value }}
   {{- end }}
 {{- end }}
 {{- range $key, $value := $keys }}
-- name: QUORUMLOG_{{ $key | replace "." "_" | upper }}
+- name: QUORUMLOG_{{ $key }}
   {{- /* Without toJson, a large number would have an exponent. */}}
   value: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }}
 {{- end }}

@@ -5,7 +5,7 @@
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ .Release.Name | quote }}
   labels: {{- $labels | nindent 4 }}
 spec:
   # The alert rules expect the job quorumlog.
@@ -38,7 +38,7 @@ spec:
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  name: {{ $.Release.Name }}
+  name: {{ $.Release.Name | quote }}
   labels: {{- $labels | nindent 4 }}
 spec: {{- nindent 2 . }}
 {{- end }}

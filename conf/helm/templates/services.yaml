@@ -2,7 +2,7 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ .Release.Name | quote }}
   labels: {{- include "quorumlog.labels" . | nindent 4 }}
 spec:
   selector: {{- include "quorumlog.selector" . | nindent 4 }}

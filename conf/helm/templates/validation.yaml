@@ -1,4 +1,10 @@
 {{- /* Rejects the mistakes that values.schema.json cannot describe. It creates no object. */}}
+{{- if not (regexMatch "^[a-z][^.]*$" .Release.Name) }}
+  {{- fail "The release name is the name of a Service. Start it with a letter, and use no dot" }}
+{{- end }}
+{{- if regexMatch ":[^/]*$" .Values.image.repository }}
+  {{- fail "image.repository has a tag or a digest. Set image.tag to TAG or TAG@DIGEST instead" }}
+{{- end }}
 {{- $claims := list (print .Release.Name "-nodes") }}
 {{- range $group := include "quorumlog.groups" . | fromJsonArray }}
   {{- /* The name of a StatefulSet, which can end in -witness, has at most 52 characters. */}}
@@ -19,6 +25,13 @@
     {{- $claims = append $claims . }}
   {{- end }}
   {{- if .external }}
+    {{- if not (regexMatch `^([\w.-]+|\[[0-9A-Fa-f:.]+\])$` .host) }}
+      {{- fail (printf "%s is not a host. Omit any port, and put IPv6 in brackets" .host) }}
+    {{- end }}
+    {{- /* The pods also listen on the external gRPC port. */}}
+    {{- if has (int .ports.grpc) (list 5557 9876 10909 10910 10911 10912 40911) }}
+      {{- fail (printf "The pods already use port %v. Change external.ports.grpc" .ports.grpc) }}
+    {{- end }}
     {{- if not (or $.Values.security.enabled $.Values.security.allowInsecureExternal) }}
       {{- fail "external needs security.enabled or security.allowInsecureExternal" }}
     {{- end }}

@@ -9,8 +9,8 @@ import { Network, says, succeeds } from "../network.js";
 import { CHART, VALUES, environment, output } from "./kubernetes.js";
 
 const TO_JSON = "import json, sys, yaml; print(json.dumps([each for each in yaml.safe_load_all(sys.stdin) if each]))";
-const template = values => run("helm", ["template", "mq", CHART, "-n", "shop", "-f", "-"], JSON.stringify({ image: { repository: "quorumlog" }, ...values }));
-const render = async values => JSON.parse(execFileSync("/usr/bin/python3", ["-c", TO_JSON], { input: await output(template(values)) }));
+const template = (values, release = "mq") => run("helm", ["template", release, CHART, "-n", "shop", "-f", "-"], JSON.stringify({ image: { repository: "quorumlog" }, ...values }));
+const render = async (values, release) => JSON.parse(execFileSync("/usr/bin/python3", ["-c", TO_JSON], { input: await output(template(values, release)) }));
 
 test("the chart passes helm lint, and has the version of the program", async () => {
   for (const values of ["--set=image.repository=quorumlog", `--values=${VALUES}`]) await output(run("helm", ["lint", "--strict", CHART, values]));
@@ -32,11 +32,22 @@ test("mistakes in the values are rejected", async () => {
     [{ security, groups: [{ name: "a", external: { ...external, type: "NodePort" } }] }, /Set external.ports.broker/],
     [{ security, monitoring: { podMonitor: true } }, /Set monitoring.loginSecretName/],
     [{ config: { dleger_self_id: "n0" } }, /The chart sets/],
+    [{ image: { repository: "quorumlog@sha256:0123" } }, /Set image.tag/],
+    [{ security, groups: [{ name: "a", external: { host: "mq:10911" } }] }, /is not a host/],
+    [{ security, groups: [{ name: "a", external: { host: "fd00::1" } }] }, /IPv6 in brackets/],
+    [{ security, groups: [{ name: "a", external: { ...external, ports: { grpc: 10912 } } }] }, /already use port 10912/],
   ]) await assert.rejects(render(values), reason);
+  for (const release of ["1mq", "mq.prod"]) await assert.rejects(render({}, release), /The release name/);
+});
+
+test("a parent's condition, a registry port, IPv6 and a name that is a YAML boolean are accepted", async () => {
+  const groups = [{ name: "a", external: { host: "[fd00::1]" } }];
+  const objects = await render({ enabled: true, image: { repository: "localhost:5000/quorumlog" }, security: { enabled: true }, groups }, "no");
+  for (const { metadata } of objects) assert.match(metadata.name, /^no/);
 });
 
 test("a group overrides the common keys, and numbers keep their digits", async () => {
-  const objects = await render({ config: { slaveReadEnable: true, fileReservedBytes: 2 ** 40 }, groups: [{ name: "a", config: { slaveReadEnable: false } }] });
+  const objects = await render({ config: { slaveReadEnable: true, fileReservedBytes: 2 ** 40 }, groups: [{ name: "a", config: { slave_read_enable: false } }] });
   const { metadata, spec } = objects.find(object => object.kind === "StatefulSet").spec.template;
   const env = environment(spec.containers[0], metadata);
   assert.deepEqual([env.QUORUMLOG_SLAVEREADENABLE, env.QUORUMLOG_FILERESERVEDBYTES], ["false", "1099511627776"]);
