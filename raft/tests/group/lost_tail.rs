@@ -3,8 +3,10 @@
 use std::fs;
 use std::time::Duration;
 
-use quorumlog_raft::NodeId;
 use quorumlog_raft::env::seeded_tokio;
+use quorumlog_raft::{NodeId, Role};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
 use tokio::time::{Instant, sleep};
 
 use crate::support::Cluster;
@@ -82,15 +84,47 @@ async fn a_node_with_a_truncated_tail_waits_for_a_late_voter() {
 }
 
 #[tokio::test(start_paused = true, crate = "seeded_tokio")]
+async fn a_slow_voter_keeps_the_entry_in_random_schedules() {
+    for seed in 0..8_u64 {
+        println!("seed {seed}");
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut below = |end: u64| random.next_u64() % end;
+        let (mut cluster, [intact, damaged, behind]) = crashed().await;
+        // The last seeds exceed the short wait.
+        let delay = Duration::from_millis(300 + 650 * seed);
+        start_slow(&mut cluster, intact, delay).await;
+        let mut others = [damaged, behind];
+        others.rotate_left(below(2) as usize);
+        for node in others {
+            sleep(Duration::from_millis(below(400))).await;
+            cluster.start_node(node).await;
+        }
+        // A second start does not know of the truncation, and keeps the short wait.
+        if seed < 3 {
+            sleep(Duration::from_millis(below(1000))).await;
+            cluster.stop_node(damaged).await;
+            cluster.start_node(damaged).await;
+        }
+        cluster.all_have(2).await;
+    }
+}
+
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_voter_that_is_down_or_never_campaigns_only_delays_the_election() {
-    for (responds, seconds) in [(false, 3), (true, 5)] {
+    for (responds, seconds) in [(false, 3), (true, 63)] {
         let (mut cluster, [intact, damaged, behind]) = crashed().await;
         if responds {
-            start_slow(&mut cluster, intact, Duration::from_secs(60)).await;
+            start_slow(&mut cluster, intact, Duration::from_secs(120)).await;
         }
         cluster.start_node(damaged).await;
         cluster.start_node(behind).await;
         let since = Instant::now();
+        if responds {
+            sleep(Duration::from_secs(59)).await;
+            for node in [damaged, behind] {
+                assert_ne!(cluster.role(node), Role::Leader);
+            }
+        }
         cluster.leader_among(&[damaged, behind]).await;
         assert!(since.elapsed() < Duration::from_secs(seconds));
     }

@@ -1,4 +1,6 @@
-//! Changes of master in which a replica is stale, moved, wiped or new.
+//! Changes of master in which a replica is stale, moved, wiped or new, or has lost its tail.
+
+use std::os::unix::fs::FileExt;
 
 use quorumlog::node::role::RoleFiles;
 use quorumlog_raft::env::Env;
@@ -242,4 +244,86 @@ async fn a_master_does_not_take_its_own_old_address_for_a_copy() {
     pair.restart_with(0, "brokerIP1=127.0.0.2");
     sleep(Duration::from_secs(2)).await;
     store(&pair, 0, 0..1).await;
+}
+
+/// Key and body of the message that [`lose_tail`] destroys.
+const LAST_KEY: &str = "last-acknowledged";
+
+/// Stores a message, kills broker `at`, and destroys that broker's copy beyond the durable mark.
+/// The copy gets a flipped bit if `is_corrupt`. Otherwise it vanishes, as in a power failure.
+async fn lose_tail(pair: &mut Pair, at: usize, is_corrupt: bool) {
+    const HEADER_BYTES: usize = 16 << 10;
+    sleep(Duration::from_secs(2)).await;
+    let files = std::fs::read_dir(pair.store(at).join("log")).unwrap();
+    let paths = files.map(|file| file.unwrap().path());
+    let segments = paths.filter(|path| path.extension().is_some_and(|suffix| suffix == "seg"));
+    let mut options = std::fs::File::options();
+    let segment = options.read(true).write(true).open(segments.max().unwrap());
+    let segment = segment.unwrap();
+    let read = || {
+        let mut bytes = vec![0_u8; 4 * HEADER_BYTES];
+        assert!(segment.read_at(&mut bytes, 0).unwrap() > HEADER_BYTES);
+        bytes
+    };
+    let mut damaged = read();
+    assert_eq!(send(&pair.connect(0).await, TOPIC, LAST_KEY).await, SEND_OK);
+    sleep(Duration::from_millis(10)).await;
+    pair.kill(at);
+    let written = read();
+    let mut windows = written.windows(LAST_KEY.len());
+    let position = windows.position(|bytes| bytes == LAST_KEY.as_bytes());
+    let position = position.expect("the message is in this segment");
+    if is_corrupt {
+        damaged[HEADER_BYTES..].copy_from_slice(&written[HEADER_BYTES..]);
+        damaged[position] ^= 1;
+    }
+    segment.write_all_at(&damaged, 0).unwrap();
+}
+
+async fn assert_tail_survives(pair: &Pair, master: usize) {
+    pair.until_in_sync(master, 2).await;
+    let master = pair.connect(master).await;
+    let found = master.query_messages(TOPIC, LAST_KEY).await;
+    assert_eq!(found.expect("a response").len(), 1);
+}
+
+#[apply(simulated)]
+async fn a_master_fetches_its_lost_tail_from_its_slave() {
+    let mut pair = pair().await;
+    lose_tail(&mut pair, 0, true).await;
+    pair.spawn(0);
+    assert_tail_survives(&pair, 0).await;
+}
+
+#[apply(simulated)]
+async fn a_master_with_a_lost_tail_waits_for_a_late_slave() {
+    let mut pair = pair().await;
+    lose_tail(&mut pair, 0, false).await;
+    pair.kill(1);
+    pair.spawn(0);
+    // A master that may acknowledge alone would continue after 30 s.
+    sleep(Duration::from_secs(35)).await;
+    pair.spawn(1);
+    assert_tail_survives(&pair, 0).await;
+}
+
+#[apply(simulated)]
+async fn a_promoted_slave_fetches_its_lost_tail_from_the_running_master() {
+    let mut pair = pair().await;
+    lose_tail(&mut pair, 1, false).await;
+    pair.promote(1).await;
+    pair.until_said(1, "was promoted to master").await;
+    assert_tail_survives(&pair, 1).await;
+}
+
+#[apply(simulated)]
+async fn a_promoted_slave_with_a_lost_tail_waits_for_the_old_master() {
+    let mut pair = pair().await;
+    lose_tail(&mut pair, 1, true).await;
+    pair.kill(0);
+    pair.set_master(0, false);
+    pair.promote(1).await;
+    pair.until_said(1, "no response from the old master").await;
+    pair.spawn(0);
+    assert_tail_survives(&pair, 1).await;
 }
