@@ -7,11 +7,14 @@ use quorumlog::broker::status::health::{GroupReport, NodeReport, State};
 use quorumlog::protocol::codes::request::{CONTROLLER_ELECT_MASTER, FINALIZE_UPGRADE};
 use quorumlog::protocol::codes::response::{INVALID_PARAMETER, NO_PERMISSION, SYSTEM_BUSY};
 use quorumlog_chaos::wire::{Identity, Signer};
+use quorumlog_sim::scripted::FREE_BYTES;
 
-use super::{BROKER, Sent, first_message, group_keys};
+use super::{BROKER, Sent, TOPIC, first_message, group_keys};
+use crate::common::clocks::{self, HOUR_MS, PROBES, probe};
 use crate::common::prelude::*;
 use crate::common::test_dir;
 use crate::messaging::retention::{KEYS, displace};
+use crate::replication::followers::in_one_write;
 
 const OLD: u16 = 1;
 const NEW: u16 = 2;
@@ -222,6 +225,70 @@ async fn a_finalization_survives_a_lost_response_a_restart_and_old_binaries() {
     install(&mut brokers, 2, NEW);
     healthy_at(&brokers, NEW).await;
     sent.are_served_by(&brokers.connect(2).await).await;
+}
+
+#[apply(simulated)]
+async fn a_finalization_after_a_clock_step_keeps_pipelined_sends_in_order_and_fires_no_timer() {
+    let dir = test_dir();
+    let clock = [clocks::clock(&dir.path().join("clock"), 0)];
+    let mut brokers = Pair::of_files(files("")).await;
+    first_message(&brokers.connect(0).await).await;
+    roll(&mut brokers, &[1, 2], NEW).await;
+    brokers.environment.extend(clock[0].environment());
+    brokers.spawn(0);
+    healthy_at(&brokers, OLD).await;
+    let leader = make_leader(&brokers, 0).await;
+    healthy_at(&brokers, OLD).await;
+    create_topic(&leader, PROBES).await;
+    let message = |number: i64| Message::new(TOPIC, 0, &number.to_string(), "body");
+    let timer = message(0).with_property("TIMER_DELAY_SEC", "3600");
+    call_ok(&leader, send_request(&timer)).await;
+
+    clocks::set(&clock, 24 * HOUR_MS);
+    let sends = (1..=20).map(|number| send_request(&message(number)));
+    let mut requests: Vec<_> = sends.collect();
+    requests.insert(10, finalize(NEW));
+    let mut replies = in_one_write(brokers.address(1), requests.into_iter()).await;
+    let finalized = replies.remove(10);
+    assert_eq!(finalized.number("level"), Some(2_i64), "{finalized:?}");
+    for (offset, reply) in (1_i64..).zip(replies) {
+        let result = (reply.code, reply.number("queueOffset"));
+        assert_eq!(result, (code::SUCCESS, Some(offset)), "{reply:?}");
+    }
+    // A leader steps group wall time after 10 s.
+    sleep(Duration::from_secs(14)).await;
+    probe(&leader, 0).await.expect("the time of the majority");
+    assert_eq!(leader.max_offset(TOPIC, 0).await, Ok(21));
+}
+
+#[apply(simulated)]
+async fn a_finalization_on_full_disks_does_not_restore_the_messages_of_a_recreated_topic() {
+    let mut brokers = Pair::of_files(files("")).await;
+    first_message(&brokers.connect(0).await).await;
+    roll(&mut brokers, &[0, 1, 2], NEW).await;
+    let reserve = |bytes: u64| format!("diskReserveBytes={bytes}");
+    (0..3).for_each(|at| brokers.restart_with(at, &reserve(FREE_BYTES + FREE_BYTES / 8)));
+    let node = brokers.connect(0).await;
+    until_ok("a deletion", async || node.delete_topic(TOPIC).await).await;
+    finalize_returns(&node, 0, "").await;
+    create_topic(&node, TOPIC).await;
+    let message = Message::new(TOPIC, 0, "recreated", "body");
+    let refusal = node.request(send_request(&message)).await.expect("a reply");
+    assert!(
+        refusal.remark_text().contains("diskReserveBytes"),
+        "{refusal:?}"
+    );
+
+    (0..3).for_each(|at| brokers.restart_with(at, &reserve(FREE_BYTES / 8)));
+    healthy_at(&brokers, NEW).await;
+    assert_eq!(put(&brokers.connect(0).await, &message).await, 1);
+    for at in 0..3 {
+        let node = brokers.connect(at).await;
+        until_served(&node, TOPIC, &[(1, "recreated".into())]).await;
+        assert_eq!(min_offset(&node, TOPIC, 0).await, Ok(1));
+        let table = node.runtime_info().await.expect("a table");
+        assert_eq!(table["testLabels"], TOPIC);
+    }
 }
 
 #[apply(simulated)]
