@@ -97,3 +97,17 @@ pub(super) fn group(
 pub fn standby_broker_id(address: &str) -> u64 {
     1001 + u64::from(crc32c::crc32c(address.as_bytes()) % 1_000_000)
 }
+
+#[cfg(test)]
+mod tests {
+    use quorumlog_raft::env::recorded::Samples;
+
+    use super::*;
+
+    #[test]
+    fn the_id_of_a_standby_is_frozen() {
+        let mut samples = Samples::default();
+        samples.add("id", &standby_broker_id("10.0.0.1:10911").to_be_bytes());
+        samples.assert_recorded("level-1/standby-id.txt");
+    }
+}

@@ -219,7 +219,27 @@ pub(super) async fn follow(config: Config, group: Group, conflict: Arc<Notify>) 
 
 #[cfg(test)]
 mod tests {
+    use quorumlog_raft::env::faulty::FaultyFiles;
+    use quorumlog_raft::env::recorded::Samples;
+
     use super::*;
+    use crate::store::read_file;
+
+    #[test]
+    fn the_file_of_the_voters_is_frozen() {
+        let env = Env {
+            files: Arc::new(FaultyFiles::new(1)),
+            ..Env::real()
+        };
+        let mut config = Config::parse("brokerIP1=127.0.0.1", "test").unwrap();
+        config.dir = "/node".into();
+        let voters = Voters::from([(1, "b:1".to_string()), (2, "a:1".to_string())]);
+        record(&config, &env, &voters).unwrap();
+        let (path, mut samples) = (config.dir.join(CONTROLLERS_FILE), Samples::default());
+        assert_eq!(controller_voters(&read_text(&*env.files, &path)), voters);
+        samples.add(CONTROLLERS_FILE, &read_file(&*env.files, &path).unwrap());
+        samples.assert_recorded("level-1/voters-file.txt");
+    }
 
     /// Parses answers such as `b2 c3?`: an address, a node id, and `?` for a blank node.
     fn answers(text: &str) -> Answers {

@@ -46,3 +46,24 @@ pub(super) fn raft_config(config: &Config) -> RaftConfig {
         ..RaftConfig::voter(&group.name, group.node, &group.peers, &listen, &config.dir)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use quorumlog_raft::env::recorded::Samples;
+
+    use super::*;
+
+    #[test]
+    fn the_settings_that_must_match_are_frozen() {
+        let mut samples = Samples::default();
+        // The defaults count too, because an upgrade keeps the configuration file.
+        for lines in ["", "brokerClusterName=c\nmessageDelayLevel=1s 2m 3h"] {
+            let text = format!("brokerIP1=127.0.0.1\nbrokerName=b\n{lines}");
+            let config = Config::parse(&text, "test").unwrap();
+            for (key, value) in raft_config(&config).must_match {
+                samples.add(key, value.as_bytes());
+            }
+        }
+        samples.assert_recorded("level-1/must-match.txt");
+    }
+}

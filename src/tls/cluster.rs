@@ -212,3 +212,18 @@ impl ClientCertVerifier for KnownKeys {
 
     raw_key_signatures!();
 }
+
+#[cfg(test)]
+mod tests {
+    use quorumlog_raft::env::recorded::Samples;
+
+    use super::*;
+
+    #[test]
+    fn the_key_of_a_secret_is_frozen() {
+        let mut samples = Samples::default();
+        let key = key_pair(&[7; 32]).unwrap();
+        samples.add("public key", &key.cert[0]);
+        samples.assert_recorded("level-1/cluster-key.txt");
+    }
+}

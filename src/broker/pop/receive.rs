@@ -257,7 +257,7 @@ impl<'a> Plan<'a> {
 
     fn pop_now(&self, invisible_ms: i64) -> Pop {
         let source = self.source;
-        let attempt = source.attempt.as_ref().map(|id| xxh3_64(id.as_bytes()));
+        let attempt = source.attempt.as_deref().map(attempt_hash);
         Pop {
             group: source.group.to_string(),
             topic: source.topic.to_string(),
@@ -530,5 +530,24 @@ impl<'a> Plan<'a> {
             ReadOutcome::NoneMatched { next, .. } => (Vec::new(), next),
             _ => (Vec::new(), from),
         })
+    }
+}
+
+/// Returns the value that identifies an attempt in the log. Its retry may reach another node.
+fn attempt_hash(id: &str) -> u64 {
+    xxh3_64(id.as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use quorumlog_raft::env::recorded::Samples;
+
+    use super::*;
+
+    #[test]
+    fn the_hash_of_an_attempt_is_frozen() {
+        let mut samples = Samples::default();
+        samples.add("attempt", &attempt_hash("attempt").to_be_bytes());
+        samples.assert_recorded("level-1/pop-attempt.txt");
     }
 }

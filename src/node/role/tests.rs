@@ -1,7 +1,9 @@
 use quorumlog_raft::env::faulty::FaultyFiles;
+use quorumlog_raft::env::recorded::Samples;
 
 use super::RecordedRole::{Master, Slave};
 use super::*;
+use crate::store::read_file;
 
 const SYNC: &str = "brokerRole=SYNC_MASTER\ninSyncReplicas=2";
 const ADAPTIVE: &str =
@@ -91,4 +93,23 @@ fn the_recorded_role_is_read_back_after_a_power_loss() {
         let history = files.take().unwrap();
         assert_eq!((history.previous, history.alone), (Some(Slave), alone));
     }
+}
+
+#[test]
+fn the_role_files_are_frozen() {
+    let env = Env {
+        files: Arc::new(FaultyFiles::new(1)),
+        ..Env::real()
+    };
+    let (dir, mut samples) = (Path::new("/node"), Samples::default());
+    let mut add = |name: &str| samples.add(name, &read_file(&*env.files, &dir.join(name)).unwrap());
+    let files = RoleFiles::new(&env, dir);
+    for role in [BrokerRole::Slave { broker_id: 1 }, BrokerRole::Master] {
+        files.record_role(Some(role)).unwrap();
+        add("brokerRole");
+    }
+    files.request_promotion(true).unwrap();
+    add("brokerRole");
+    add("alone");
+    samples.assert_recorded("level-1/role-files.txt");
 }

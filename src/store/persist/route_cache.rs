@@ -160,6 +160,11 @@ impl RouteCache {
         })
     }
 
+    #[cfg(test)]
+    pub(crate) fn database(&self) -> &sled::Db {
+        &self.db
+    }
+
     /// Writes and flushes the rows. The cache must not be used after an error.
     pub(crate) fn write(&self, rows: &ChangedRows) -> Result<(), CacheError> {
         marked(&self.mark, || {

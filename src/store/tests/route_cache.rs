@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use quorumlog_raft::env::recorded::Samples;
+
 use super::world::{Node, topic};
 use crate::store::persist::route_cache::RouteCache;
 use crate::store::state::changes;
@@ -101,4 +103,27 @@ fn a_table_that_changed_a_lot_is_written_as_a_whole() {
     assert!(matches!(&rows, changes::Rows::Some(_)));
     rows.add(10_000);
     assert_eq!(rows, changes::Rows::All);
+}
+
+#[test]
+fn the_rows_of_the_cache_are_frozen() {
+    let (dir, node) = (tempfile::tempdir().unwrap(), node_with_everything());
+    let rows = node
+        .store
+        .shared
+        .read()
+        .changed_rows(&changes::Changes::all());
+    let cache = RouteCache::open(dir.path()).0.unwrap();
+    cache.write(&rows).unwrap();
+    let mut samples = Samples::default();
+    for table in ["topics", "nodes"] {
+        let tree = cache.database().open_tree(table).unwrap();
+        assert!(!tree.is_empty(), "{table}");
+        for row in tree.iter() {
+            let (key, value) = row.unwrap();
+            samples.add(format!("{table} key"), &key);
+            samples.add(format!("{table} value"), &value);
+        }
+    }
+    samples.assert_recorded("level-1/route-cache.txt");
 }

@@ -1,4 +1,5 @@
 //! The released formats do not change. `tests/formats/README.md` lists all such tests.
 
 mod directories;
+mod names;
 mod schema;

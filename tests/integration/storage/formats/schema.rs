@@ -18,23 +18,23 @@ const UNFROZEN: [&str; 3] = ["cli/", "import/", "server/web/"];
 const INDENT: &str = "\n    ";
 
 /// An item, a field, a variant or a row of a table.
-struct Part {
+pub(super) struct Part {
     attributes: Vec<String>,
     is_public: bool,
     /// The tokens after the attributes and the visibility.
     tokens: Vec<TokenTree>,
 }
 
-fn is_punct(token: &TokenTree, wanted: char) -> bool {
+pub(super) fn is_punct(token: &TokenTree, wanted: char) -> bool {
     matches!(token, TokenTree::Punct(punct) if punct.as_char() == wanted)
 }
 
-fn is_block(token: &TokenTree) -> bool {
+pub(super) fn is_block(token: &TokenTree) -> bool {
     matches!(token, TokenTree::Group(group) if group.delimiter() == Delimiter::Brace)
 }
 
 /// Returns the content of the first pair of brackets of any kind.
-fn content(tokens: &[TokenTree]) -> Vec<TokenTree> {
+pub(super) fn content(tokens: &[TokenTree]) -> Vec<TokenTree> {
     let stream = tokens.iter().find_map(|token| match token {
         TokenTree::Group(group) => Some(group.stream()),
         _ => None,
@@ -54,7 +54,7 @@ fn list(tokens: &[TokenTree]) -> Vec<Part> {
 }
 
 /// Formats tokens independently of their layout and comments.
-fn text(tokens: &[TokenTree]) -> String {
+pub(super) fn text(tokens: &[TokenTree]) -> String {
     let mut out = String::new();
     for token in tokens {
         let next = match token {
@@ -212,11 +212,11 @@ fn split(block: &[TokenTree]) -> Vec<Part> {
     items.filter_map(Part::parse).collect()
 }
 
-fn parse(source: &str) -> Vec<Part> {
+pub(super) fn parse(source: &str) -> Vec<Part> {
     split(&Vec::from_iter(source.parse::<TokenStream>().unwrap()))
 }
 
-fn definitions(items: &[Part]) -> Vec<String> {
+pub(super) fn definitions(items: &[Part]) -> Vec<String> {
     items.iter().flat_map(|item| define(item, items)).collect()
 }
 
