@@ -38,6 +38,8 @@ const ACKS_DURING_FAULT: usize = 20;
 
 /// Text in the checker's evidence that identifies a send that did not complete in time.
 const TIMEOUT_EVIDENCE: &str = "did not complete within";
+/// Text in the checker's evidence that identifies a queue that was not read at the end.
+const UNREAD_EVIDENCE: &str = "no last drain";
 
 /// An error that prevents a run from being executed or recorded.
 #[derive(Debug, thiserror::Error)]
@@ -184,16 +186,14 @@ fn judge(scenario: &Scenario, seed: u64, dir: &Path, left: Left, events: &[Event
     found.inconclusive.extend(report.short);
     for each in &report.violations {
         let text = format!("{}: {}", each.invariant, each.evidence);
-        let of_time = match each.invariant {
-            Invariant::Refusal => each.evidence.contains(TIMEOUT_EVIDENCE),
-            Invariant::Recovers | Invariant::WritesContinue => true,
-            _ => false,
+        let kind = match each.invariant {
+            Invariant::Refusal if each.evidence.contains(TIMEOUT_EVIDENCE) => &mut found.late,
+            Invariant::Recovers | Invariant::WritesContinue => &mut found.late,
+            // The error that prevented the drain is already a finding, and decides the verdict.
+            Invariant::NoLoss if each.evidence.contains(UNREAD_EVIDENCE) => &mut found.inconclusive,
+            _ => &mut found.violations,
         };
-        if of_time {
-            found.late.push(text)
-        } else {
-            found.violations.push(text)
-        }
+        kind.push(text);
     }
     let (verdict, reason) = found.decide();
     Record {
@@ -280,6 +280,8 @@ impl Run {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::sample;
+    use crate::scenario::error::ScenarioError;
 
     #[test]
     fn only_scenarios_that_are_named_may_be_skipped() {
@@ -292,6 +294,27 @@ mod tests {
             [None, Some("a"), Some("b"), Some("")].map(may_skip),
             [true, true, false, false]
         );
+    }
+
+    #[test]
+    fn the_error_that_prevented_the_drain_decides_the_verdict() {
+        let scenario = &crate::scenario::find("leader-kill").unwrap();
+        let send = What::Invoke(sample::send("k"));
+        let events = [(1, send), (2, sample::stored(0))].map(|(t, what)| sample::event(t, 1, what));
+        for (error, verdict) in [
+            (ScenarioError::Invalid("cause".into()), Verdict::Unjudged),
+            (ScenarioError::Late("cause".into()), Verdict::Broken),
+        ] {
+            let mut left = Left {
+                found: Found::default(),
+                options: Options::default(),
+                files: Vec::new(),
+            };
+            left.found.add(&error);
+            let record = judge(scenario, 1, Path::new(""), left, &events);
+            assert_eq!(record.verdict, verdict, "{}", record.reason);
+            assert!(record.reason.starts_with("cause"), "{}", record.reason);
+        }
     }
 
     #[test]
