@@ -20,8 +20,16 @@ pub fn limit_malloc_arenas() {
     }
 }
 
+#[cfg(test)]
+thread_local! {
+    /// The number of times that this thread has released free memory.
+    pub(super) static RELEASES: std::cell::Cell<u32> = const { std::cell::Cell::new(0) };
+}
+
 /// Returns the free pages of all arenas to the operating system. This takes milliseconds.
 pub(super) fn release_free_memory() {
+    #[cfg(test)]
+    RELEASES.set(RELEASES.get() + 1);
     #[cfg(target_env = "gnu")]
     malloc_trim(0);
 }

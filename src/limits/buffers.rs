@@ -320,6 +320,7 @@ impl Drop for Account {
 mod tests {
     use super::*;
     use crate::limits::Resource;
+    use crate::limits::allocator::RELEASES;
 
     const MIB: usize = 1 << 20;
 
@@ -341,6 +342,28 @@ mod tests {
         assert_eq!(buffers.gauge.rejections(), 1);
         drop(accounts);
         assert_eq!(buffers.gauge.used(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn free_memory_is_released_only_after_a_peak() {
+        let buffers = Buffers::new(Arc::new(Gauge::new(Resource::Buffers, 8 << 20)));
+        let account = buffers.open(0, Owner::of_address([10, 0, 0, 1].into()));
+        let before = RELEASES.get();
+        for (mib, releases) in [
+            (4, 0),
+            (0, 0),
+            (8, 0),
+            (6, 0),
+            (5, 1),
+            (2, 2),
+            (0, 2),
+            (5, 2),
+        ] {
+            account.set(mib * MIB, [0; 2]);
+            assert_eq!(RELEASES.get() - before, releases, "at {mib} MiB");
+        }
+        drop(account);
+        assert_eq!(RELEASES.get() - before, 3, "after the connection's end");
     }
 
     #[tokio::test(start_paused = true)]

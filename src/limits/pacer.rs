@@ -205,6 +205,12 @@ impl Pacer {
         PendingPop(budgets.map(|budget| budget.pops.lock().subscribe()))
     }
 
+    /// Returns the number of [`PendingPop`]s that began in the current period.
+    #[cfg(test)]
+    pub fn pending_pops(&self) -> usize {
+        self.sends[0].pops.lock().receiver_count()
+    }
+
     /// Adds the time that a piece of work has taken.
     pub fn spend(&self, time: Duration) {
         self.spent_us.fetch_add(time.as_micros() as u64, Relaxed);

@@ -1,4 +1,4 @@
-//! The share of one connection in the window of the write stream.
+//! The share of one connection in the window of the write stream, and the share of pops.
 
 use tokio::time::sleep;
 
@@ -98,5 +98,28 @@ async fn the_window_bounds_the_outcomes_of_pipelined_resets() {
     for _ in 0..40 {
         let header = admin.frame().await.header;
         assert_eq!(header.code, 0, "{:?}", header.remark);
+    }
+}
+
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
+async fn only_a_full_pop_holds_back_sends_and_only_until_its_response() {
+    for (messages_max, pending) in [("2", 1), ("3", 0)] {
+        let group = with_topic(Mode::DLedger, "").await;
+        let pacer = &group.leader.node.cluster.limits.pacer;
+        let fields = [("attemptId", ""), ("maxMsgNums", messages_max)];
+        let pop = with(code::POP_MESSAGE, &fields);
+        // The first pop creates the offsets.
+        pop.at(&group.leader).await;
+        for tag in ["A", "B"] {
+            group.leader.client().send("t", tag).await;
+        }
+        sleep(ms(200)).await;
+        group.cut_input(&group.leader);
+        let during_commit = async {
+            sleep(ms(20)).await;
+            assert_eq!(pacer.pending_pops(), pending, "at most {messages_max}");
+        };
+        tokio::join!(pop.at(&group.leader), during_commit);
+        assert_eq!(pacer.pending_pops(), 0);
     }
 }
