@@ -44,6 +44,8 @@ registry! {
     SyncRetried = "sync-retried";
     /// The durable mark records the written position instead of the fsynced position.
     MarkAhead = "mark-ahead";
+    /// With `flushDurableMark`, an entry is acknowledged before the durable mark covers it.
+    AckBeforeMark = "ack-before-mark";
     /// A direct write repeats the last partial block of the log without reading it first.
     PartialBlockUnread = "partial-block-unread";
     /// The zeros that precede the log's growth start one block early.

@@ -191,6 +191,9 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
     ("Acknowledgement", &[
         key("flushDiskType", Text("`SYNC_FLUSH` or `ASYNC_FLUSH`"), Fixed("SYNC_FLUSH"),
             "Whether a replica calls fsync before it confirms a message."),
+        key("flushDurableMark", Flag, Fixed("false"),
+            "Whether `SYNC_FLUSH` also fsyncs the [durable mark](durability.md#torn-writes) before \
+             it confirms a message. Set it on all nodes."),
         key("flushIntervalCommitLog", number("ms", 1, 60_000), Fixed("500"),
             "The interval between fsyncs with `ASYNC_FLUSH`."),
         key("totalReplicas", REPLICAS, Unset,

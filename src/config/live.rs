@@ -253,6 +253,7 @@ impl Config {
                     &"ASYNC_FLUSH"
                 },
             ),
+            ("flushDurableMark", &self.flush_mark),
             ("flushIntervalCommitLog", &self.flush_interval.as_millis()),
             ("mappedFileSizeCommitLog", &self.segment_bytes),
             ("commitLogDirectIo", &self.direct_io),

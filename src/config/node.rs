@@ -76,6 +76,8 @@ pub struct Config {
     pub acks: AckPolicy,
     /// Whether entries are fsynced before they count as durable (`flushDiskType=SYNC_FLUSH`).
     pub sync_flush: bool,
+    /// Whether the durable mark is fsynced too (`flushDurableMark`). Requires `sync_flush`.
+    pub flush_mark: bool,
     /// The interval between fsyncs with `ASYNC_FLUSH` (`flushIntervalCommitLog`).
     pub flush_interval: Duration,
     /// The size of a log segment in bytes (`mappedFileSizeCommitLog`).
@@ -271,6 +273,7 @@ impl Config {
             is_witness: source.flag("witness")?,
             acks,
             sync_flush: sync_flush(&source, &mut warnings)?,
+            flush_mark: source.flag("flushDurableMark")?,
             flush_interval: source.millis("flushIntervalCommitLog")?,
             segment_bytes: source.number("mappedFileSizeCommitLog")?,
             direct_io: source.flag("commitLogDirectIo")?,
@@ -659,6 +662,11 @@ fn name_servers(source: &Source<'_>) -> Result<Vec<String>, ConfigError> {
 fn sync_flush(source: &Source<'_>, warnings: &mut Vec<String>) -> Result<bool, ConfigError> {
     match source.text("flushDiskType") {
         "SYNC_FLUSH" => Ok(true),
+        "ASYNC_FLUSH" if source.flag("flushDurableMark")? => Err(source.error(
+            "flushDurableMark",
+            "flushDurableMark=true needs flushDiskType=SYNC_FLUSH",
+            "Remove one of the two keys",
+        )),
         "ASYNC_FLUSH" => {
             warnings.push(source.warn(
                 "flushDiskType",

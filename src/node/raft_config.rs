@@ -22,12 +22,12 @@ pub(super) fn raft_config(config: &Config) -> RaftConfig {
             true => config.cache_bytes.min(WITNESS_CACHE_BYTES),
             false => config.cache_bytes,
         },
-        flush: if config.sync_flush {
-            FlushMode::Sync
-        } else {
-            FlushMode::Async {
+        flush: match (config.sync_flush, config.flush_mark) {
+            (true, false) => FlushMode::Sync,
+            (true, true) => FlushMode::Marked,
+            (false, _) => FlushMode::Async {
                 interval: config.flush_interval,
-            }
+            },
         },
         timers: Timers {
             heartbeat: config.heartbeat,

@@ -133,7 +133,7 @@ pub struct RaftConfig {
     /// Size in bytes of the in-memory cache of recent log entries, which serves replication and
     /// reads at the tail.
     pub cache_bytes: usize,
-    /// Whether [`FlushMode::Sync`] appends with direct I/O where the file system supports it.
+    /// Whether appends that wait for an fsync use direct I/O where the file system supports it.
     pub direct_io: bool,
     /// Lets a majority of empty nodes create the group without the unreachable voters
     /// (`--bootstrap`).

@@ -13,6 +13,9 @@ pub(super) const MAX_SEGMENT: u64 = 2 << 30;
 pub enum FlushMode {
     /// Acknowledge after `fdatasync` (`flushDiskType=SYNC_FLUSH`, the default).
     Sync,
+    /// Acknowledge after a second `fdatasync`, which stores a durable mark that covers the entry
+    /// (`flushDurableMark=true`). Recovery then never mistakes its corruption for a torn write.
+    Marked,
     /// Acknowledge after the write, and fsync on a timer (`ASYNC_FLUSH`). A power loss can lose
     /// acknowledged entries.
     Async {
@@ -23,7 +26,7 @@ pub enum FlushMode {
 
 impl FlushMode {
     pub(super) fn waits(self) -> bool {
-        self == FlushMode::Sync
+        !matches!(self, FlushMode::Async { .. })
     }
 }
 
@@ -44,6 +47,6 @@ pub(crate) struct Options {
     /// Bytes that must remain free on the disk after the next segment is preallocated.
     pub reserve: u64,
     pub flush: FlushMode,
-    /// Whether [`FlushMode::Sync`] appends with direct I/O where the file system supports it.
+    /// Whether appends that wait for an fsync use direct I/O where the file system supports it.
     pub direct_io: bool,
 }

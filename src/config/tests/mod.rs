@@ -124,6 +124,15 @@ fn invalid_values_are_reported_with_file_line_and_fix() {
 }
 
 #[test]
+fn a_flushed_mark_needs_synchronous_flushes() {
+    assert!(parse(&format!("{SINGLE}flushDurableMark=true")).flush_mark);
+    assert_eq!(
+        error(SINGLE, "flushDurableMark=true\nflushDiskType=ASYNC_FLUSH"),
+        "b.conf:2: flushDurableMark=true needs flushDiskType=SYNC_FLUSH. Remove one of the two keys"
+    );
+}
+
+#[test]
 fn invalid_dledger_keys_are_reported_with_a_fix() {
     for [key, line, expected] in cases(include_str!("invalid_dledger_keys.txt")) {
         assert_eq!(error(&group_with(key, line), ""), expected);

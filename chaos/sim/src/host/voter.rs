@@ -165,6 +165,7 @@ fn config(plan: &Plan, node: Node) -> Config {
         plan.deduplication,
     );
     let mut config = broker_config(ip(node), plan.segment_bytes, &keys);
+    config.flush_mark = plan.seed % 10 == 4;
     // These values are below the minimums that the parser accepts.
     if plan.has_file_faults() {
         // Deleting a few segments must be able to restore the reserve.

@@ -4,6 +4,7 @@
 
 use std::future::Future;
 use std::io;
+use std::path::Path;
 use std::pin::Pin;
 
 use futures_util::FutureExt;
@@ -12,7 +13,8 @@ use tokio::sync::oneshot;
 
 use super::support::*;
 use crate::env::faulty::FaultyFiles;
-use crate::log::{Log, Vote};
+use crate::log::format::{header, segment};
+use crate::log::{FlushMode, Log, Options, Vote};
 use crate::types::EntryId;
 
 /// Segment capacity in bytes, enough for a few entries. Appends to such a segment are buffered.
@@ -237,8 +239,18 @@ fn started(mut answer: Answer) -> Answer {
     }
 }
 
-async fn round(files: &FaultyFiles, model: &mut Model, segment: u64, steps: &[Step]) {
-    let Ok(log) = open(files, segment) else {
+/// Returns the number of entries before the newest durable mark, or `None` without a segment.
+fn marked(files: &FaultyFiles) -> Option<usize> {
+    let newest = segment::list(files, &Path::new(DIR).join("log"))
+        .ok()?
+        .pop()?;
+    let bytes = files.bytes(&segment_path(newest)).expect("a listed file");
+    let (_, mark) = header::read_mark(&bytes).expect("an intact mark");
+    Some(mark.last.map_or(0, |last| last.index as usize + 1))
+}
+
+async fn round(files: &FaultyFiles, model: &mut Model, options: Options, steps: &[Step]) {
+    let Ok(log) = Log::open(options, &env(files)) else {
         // Only the scheduled power loss can make this fail. The caller reopens the log without one.
         return;
     };
@@ -260,13 +272,20 @@ async fn round(files: &FaultyFiles, model: &mut Model, segment: u64, steps: &[St
     model.collect();
 }
 
-async fn survives(seed: u64, segment: u64, rounds: Vec<(Vec<Step>, u64)>) {
+async fn survives(seed: u64, segment: u64, flush: FlushMode, rounds: Vec<(Vec<Step>, u64)>) {
     let files = FaultyFiles::new(seed);
     let mut model = Model::default();
     for (steps, power) in rounds {
         files.cut_after(power);
-        round(&files, &mut model, segment, &steps).await;
+        let options = Options {
+            flush,
+            ..options(segment)
+        };
+        round(&files, &mut model, options, &steps).await;
         files.power_cycle();
+        if let (FlushMode::Marked, Some(marked)) = (flush, marked(&files)) {
+            assert!(marked >= model.durable, "a durable entry is not marked");
+        }
         let log = match open(&files, segment) {
             Ok(log) => log,
             Err(error) => panic!("the log does not open after a power loss: {error}"),
@@ -276,6 +295,22 @@ async fn survives(seed: u64, segment: u64, rounds: Vec<(Vec<Step>, u64)>) {
         log.close().await.expect("closes");
         model.term += 1;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn recovered_entries_are_marked_before_the_log_opens() {
+    let files = FaultyFiles::new(1);
+    let log = open(&files, DIRECT_SEGMENT).expect("opens");
+    append_all(&log, 1, 0, &["00", "01"]).await;
+    files.power_cycle();
+    assert_eq!(marked(&files), Some(0));
+    let options = Options {
+        flush: FlushMode::Marked,
+        ..options(DIRECT_SEGMENT)
+    };
+    let _log = Log::open(options, &env(&files)).expect("opens");
+    files.power_cycle();
+    assert_eq!(marked(&files), Some(2));
 }
 
 #[tokio::test(start_paused = true)]
@@ -309,13 +344,14 @@ async fn a_new_directory_needs_resync_wherever_its_first_start_is_interrupted() 
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: 800, failure_persistence: None, ..ProptestConfig::default()
+        cases: 1200, failure_persistence: None, ..ProptestConfig::default()
     })]
 
     #[test]
     fn data_reported_durable_survives_any_power_loss(
         seed in any::<u64>(),
         segment in prop::sample::select(&[SEGMENT, DIRECT_SEGMENT]),
+        flush in prop::sample::select(&[FlushMode::Sync, FlushMode::Marked]),
         rounds in prop::collection::vec((prop::collection::vec(step(), 1..25), 0..120u64), 1..5),
     ) {
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -323,6 +359,6 @@ proptest! {
             .start_paused(true)
             .build()
             .expect("a runtime");
-        runtime.block_on(survives(seed, segment, rounds));
+        runtime.block_on(survives(seed, segment, flush, rounds));
     }
 }

@@ -95,6 +95,18 @@ impl Active {
         Ok(true)
     }
 
+    /// Writes the durable mark to both slots, so that either slot alone holds it, and fsyncs.
+    pub fn save_mark(
+        &mut self,
+        durable: (Option<EntryId>, Position),
+        committed: Option<EntryId>,
+    ) -> io::Result<()> {
+        for _ in 0..2 {
+            self.force_mark(durable, committed)?;
+        }
+        self.file.sync_data()
+    }
+
     pub fn force_mark(
         &mut self,
         (last, position): (Option<EntryId>, Position),

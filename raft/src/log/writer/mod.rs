@@ -25,6 +25,7 @@ use super::format::header::Mark;
 use super::format::purged::PurgedFile;
 use super::format::segment::Segment;
 use super::format::vote::VoteFile;
+use super::options::FlushMode;
 use super::shared::Shared;
 use super::shared::queue::{Done, Job};
 use crate::env::{DirLock, LogFile};
@@ -110,6 +111,8 @@ impl Writer {
             closing: None,
             _lock: start.lock,
         };
+        // Recovery has kept the entries beyond the mark, and the node will report them as durable.
+        writer.mark_before_reporting()?;
         writer.prepare_next();
         Ok(writer)
     }
@@ -313,11 +316,26 @@ impl Writer {
                 synced?
             }
         }
+        self.mark_before_reporting()?;
         self.check_active()?;
         self.dirty = false;
         self.durable = self.written;
         self.progress(self.written, true);
         Ok(())
+    }
+
+    /// Under [`FlushMode::Marked`], saves a durable mark after the written entries. Those entries
+    /// must have been fsynced.
+    fn mark_before_reporting(&mut self) -> io::Result<()> {
+        let applies = self.shared.options.flush == FlushMode::Marked
+            && !sabotage::on(Sabotage::AckBeforeMark);
+        match &mut self.active {
+            Some(active) if applies => {
+                let committed = self.shared.state.lock().committed;
+                active.save_mark(self.written, committed)
+            }
+            _ => Ok(()),
+        }
     }
 
     fn progress(&self, (last, end): (Option<EntryId>, Position), durable: bool) {

@@ -43,7 +43,7 @@ struct FlushTimer {
 impl FlushTimer {
     fn new(flush: FlushMode, clock: Arc<dyn Clock>) -> FlushTimer {
         let interval = match flush {
-            FlushMode::Sync => None,
+            FlushMode::Sync | FlushMode::Marked => None,
             FlushMode::Async { interval } => Some(interval),
         };
         FlushTimer {

@@ -29,10 +29,7 @@ impl Writer {
         // like damage. Write them unconditionally, because after a failed fsync the values just
         // read may exist only in the page cache.
         let committed = self.shared.state.lock().committed;
-        for _ in 0..2 {
-            active.force_mark((last, end), committed)?;
-        }
-        active.file.sync_data()?;
+        active.save_mark((last, end), committed)?;
         self.vote.save_newest(Some(active.segment.header.first))?;
         self.unlink(what.dropped.iter().rev())?;
         segment::truncate(active.file.as_ref(), &active.segment, end)?;

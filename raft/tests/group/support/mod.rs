@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use quorumlog_raft::env::Env;
 use quorumlog_raft::env::memory::MemoryNet;
-use quorumlog_raft::group::Timers;
+use quorumlog_raft::group::{FlushMode, Timers};
 use quorumlog_raft::{
     AppliedMark, Checkpoint, Committed, EntryId, Group, Level, NodeId, PeerService, Proposal,
     ProposeError, RaftConfig, Role, StateMachine, WriteKind,
@@ -103,6 +103,7 @@ pub struct Cluster {
     /// Free bytes below which a node refuses messages.
     pub disk_reserve: u64,
     pub timers: Timers,
+    pub flush: FlushMode,
     /// The highest format level of the nodes that start from now on.
     pub level_max: Level,
     pub net: MemoryNet,
@@ -138,6 +139,7 @@ impl Cluster {
             disks: (1..=count).map(|node| (node, Arc::default())).collect(),
             disk_reserve: 0,
             timers: Timers::default(),
+            flush: FlushMode::Sync,
             level_max: Level::FIRST,
             net: MemoryNet::default(),
         }
@@ -165,6 +167,7 @@ impl Cluster {
         RaftConfig {
             disk_reserve: self.disk_reserve,
             timers: self.timers,
+            flush: self.flush,
             level_max: self.level_max,
             ..config(self.dir.path(), "g", node, &self.peers)
         }
@@ -185,6 +188,12 @@ impl Cluster {
     }
 
     pub async fn start_node_with(&mut self, node: NodeId, config: RaftConfig) {
+        let started = self.starting(node, config).await;
+        self.nodes.insert(node, started);
+    }
+
+    /// Returns the start of a node, which can wait for other nodes. The caller adds it to `nodes`.
+    pub fn starting(&self, node: NodeId, config: RaftConfig) -> impl Future<Output = Node> + use<> {
         let machine = Recorder {
             poison: self.poison.clone(),
             ..Recorder::default()
@@ -200,15 +209,14 @@ impl Cluster {
             Box::new(move |reason| {
                 said.lock().unwrap().get_or_insert(reason);
             }),
-        )
-        .await
-        .unwrap();
-        let node_ = Node {
-            group,
-            machine,
-            fatal,
-        };
-        self.nodes.insert(node, node_);
+        );
+        async move {
+            Node {
+                group: group.await.unwrap(),
+                machine,
+                fatal,
+            }
+        }
     }
 
     /// Sets the free bytes that a node's disk reports.
