@@ -13,7 +13,12 @@ const SEND_OK: Option<i32> = Some(0);
 
 /// Starts a master and one slave, and creates the topic.
 async fn pair() -> Pair {
-    let pair = Pair::start(1, "").await;
+    pair_with("").await
+}
+
+/// Like [`pair`], with further `lines` in both files.
+async fn pair_with(lines: &str) -> Pair {
+    let pair = Pair::start(1, lines).await;
     pair.until_filled(1).await;
     create_topic(&pair.connect(0).await, TOPIC).await;
     pair.until_in_sync(0, 2).await;
@@ -249,7 +254,7 @@ async fn a_master_does_not_take_its_own_old_address_for_a_copy() {
 /// Key and body of the message that [`lose_tail`] destroys.
 const LAST_KEY: &str = "last-acknowledged";
 
-/// Stores a message, kills broker `at`, and destroys that broker's copy beyond the durable mark.
+/// Stores a message, kills broker `at` before it is idle, and destroys that broker's copy.
 /// The copy gets a flipped bit if `is_corrupt`. Otherwise it vanishes, as in a power failure.
 async fn lose_tail(pair: &mut Pair, at: usize, is_corrupt: bool) {
     const HEADER_BYTES: usize = 16 << 10;
@@ -274,7 +279,7 @@ async fn lose_tail(pair: &mut Pair, at: usize, is_corrupt: bool) {
     let position = windows.position(|bytes| bytes == LAST_KEY.as_bytes());
     let position = position.expect("the message is in this segment");
     if is_corrupt {
-        damaged[HEADER_BYTES..].copy_from_slice(&written[HEADER_BYTES..]);
+        damaged = written;
         damaged[position] ^= 1;
     }
     segment.write_all_at(&damaged, 0).unwrap();
@@ -326,4 +331,18 @@ async fn a_promoted_slave_with_a_lost_tail_waits_for_the_old_master() {
     pair.until_said(1, "no response from the old master").await;
     pair.spawn(0);
     assert_tail_survives(&pair, 1).await;
+}
+
+#[apply(simulated)]
+async fn a_broker_that_waits_for_a_repair_finds_its_peer_at_a_new_address() {
+    for (damaged, intact) in [(0, 1), (1, 0)] {
+        let mut pair = pair_with("flushDiskType=SYNC_FLUSH\nflushDurableMark=true").await;
+        lose_tail(&mut pair, damaged, true).await;
+        pair.kill(intact);
+        pair.spawn(damaged);
+        pair.until_said(damaged, "no other node can supply a copy")
+            .await;
+        pair.move_to_new_ports(intact).await;
+        assert_tail_survives(&pair, 0).await;
+    }
 }

@@ -25,6 +25,9 @@ const RECOVER: &str = "If no replica is intact, run `quorumlog recover` on this 
                        (docs/runbooks.md#recover-from-the-last-surviving-node)";
 const SALVAGE: &str = "If no replica is intact, keep all files and run `quorumlog recover \
                        --accept-loss` (docs/runbooks.md#salvage-a-damaged-log)";
+const SALVAGE_TAIL: &str = "If there is no leader, start the data nodes. If one of them is lost, \
+                            pass this directory to `quorumlog recover --accept-loss` on the other \
+                            (docs/runbooks.md#salvage-a-damaged-log)";
 
 /// Returns the remedies for the node `config`, as sentences without the final period.
 pub(crate) fn remedy(config: &RaftConfig, cause: Cause) -> String {
@@ -34,7 +37,10 @@ pub(crate) fn remedy(config: &RaftConfig, cause: Cause) -> String {
     };
     match config.role {
         StartRole::Master(_) => format!("{PROMOTE}. {last_resort}"),
-        _ if config.is_witness => RESYNC.to_string(),
+        _ if config.is_witness => match cause {
+            Cause::Log => format!("{RESYNC}. {SALVAGE_TAIL}"),
+            Cause::Vote => RESYNC.to_string(),
+        },
         _ if config.is_sole_voter() => last_resort.to_string(),
         _ => format!("{RESYNC}. {last_resort}"),
     }

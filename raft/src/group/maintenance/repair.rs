@@ -362,6 +362,7 @@ impl Starting {
             return self.patch_unopened(path).await;
         }
         let links = self.known_links().await;
+        self.add_listed(&links).await;
         // In master/slave mode, a replica may register later.
         if links.all().is_empty() && self.config.roster_source.is_none() {
             return Ok(false);
@@ -371,7 +372,6 @@ impl Starting {
         self.serving_copies(&links, async {
             // Survey before each attempt, because an operator may have restored the file.
             while let Some(survey) = self.survey(path).await? {
-                self.add_listed(&links).await;
                 let (begun, mut reasons) = (Instant::now(), Reasons::new());
                 let recovered = fetcher.sources.recover(&self.config, &survey, &mut reasons);
                 let failure = match (recovered.await?, &survey.loss) {
@@ -410,7 +410,6 @@ impl Starting {
             while !fetcher.sources.restore_snapshot(&self.config, log).await? {
                 fetcher.log_failure(0, &no_copy(&lost.to_string(), &Reasons::new()));
                 sleep(RESPONSE_TIMEOUT).await;
-                self.add_listed(&links).await;
             }
             tracing::warn!("{lost}: repaired with another node's snapshot");
             log.begin_at_snapshot().await
@@ -530,7 +529,7 @@ impl Starting {
 
     /// Runs `work` while serving copies to peers, which may be waiting for a repair too. The
     /// listener is closed while a peer is leader, because a leader assumes that a connected node
-    /// serves clients.
+    /// serves clients. `links` follows the peers that register later or at another address.
     async fn serving_copies<T>(&self, links: &Links, work: impl Future<Output = T>) -> T {
         let give = async {
             loop {
@@ -546,8 +545,15 @@ impl Starting {
                 }
             }
         };
+        let follow_peers = async {
+            loop {
+                sleep(RESPONSE_TIMEOUT).await;
+                self.add_listed(links).await;
+            }
+        };
         tokio::select! {
             done = work => done,
+            never = follow_peers => never,
             never = give => never,
         }
     }
