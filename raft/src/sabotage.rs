@@ -153,6 +153,8 @@ registry! {
     FollowerReads = "follower-reads";
     /// A frame's buffer is allocated at the length that the frame announces.
     AnnouncedLength = "announced-length";
+    /// An admin request runs although its client has closed the connection.
+    AbandonedRequestRuns = "abandoned-request-runs";
     /// A new master leads without fetching the entries that only other replicas have.
     FetchSkipped = "fetch-skipped";
     /// A master continues although a name server lists a master of a later term.

@@ -461,6 +461,12 @@ impl<N> Endpoints<N> {
         table.get(&kind).copied()
     }
 
+    /// Returns whether the listener serves requests of this kind to [`Audience::Admin`].
+    pub fn is_admin(&self, listener: Listener, kind: RequestKind) -> bool {
+        let endpoint = self.find(listener, kind);
+        endpoint.is_some_and(|endpoint| matches!(endpoint.audience, Audience::Admin(_)))
+    }
+
     /// Returns the endpoint of a request. Forwarded requests are checked again.
     ///
     /// # Errors

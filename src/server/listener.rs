@@ -17,7 +17,7 @@ use super::remoting::client::{Client, ReplySlot};
 use super::remoting::connection::run_connection;
 use super::remoting::read::Handler;
 use super::remoting::{claim, dispatch};
-use crate::api::Listener;
+use crate::api::{Listener, RequestKind};
 use crate::broker::Node;
 use crate::broker::connection_closed;
 use crate::cluster::router::Router;
@@ -41,6 +41,10 @@ struct Routed {
 impl Handler for Routed {
     fn claim<'a>(&self, client: &Client, frame: &'a Frame) -> Claim<'a> {
         claim(self.router.authorizer(), client.principal, frame)
+    }
+
+    fn is_admin(&self, kind: RequestKind) -> bool {
+        self.router.endpoints().is_admin(self.listener, kind)
     }
 
     fn request(

@@ -15,7 +15,7 @@ use super::listener::serve_with;
 use super::remoting::client::{Client, ReplySlot};
 use super::remoting::read;
 use super::remoting::{Encoder, Origin};
-use crate::api::{Listener, Login, Outcome};
+use crate::api::{Listener, Login, Outcome, RequestKind};
 use crate::broker::naming::{NameServer, Standalone, common_endpoints, expire_brokers};
 use crate::cluster::endpoint::authorizer::Authorizer;
 use crate::cluster::endpoint::{Audience, Endpoints, Handler, Prepared};
@@ -101,6 +101,10 @@ impl Service {
 }
 
 impl read::Handler for Service {
+    fn is_admin(&self, kind: RequestKind) -> bool {
+        self.endpoints.is_admin(Listener::NameServer, kind)
+    }
+
     fn request(
         &self,
         client: &Arc<Client>,

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
@@ -52,14 +53,26 @@ const INLINE_SEND_BYTES_MAX: usize = 1024 * 1024 + 64 * 1024;
 const INLINE_BYTES_MAX: usize = 32 * 1024;
 /// The sends in a receive buffer of more bytes are a [`SendOrigin::Pipeline`].
 const SINGLE_BYTES_MAX: usize = 16 * 1024;
+/// The time for which an admin request waits for the end of its connection. If both were held up in
+/// the network, the end follows within a round trip.
+const CLOSE_WAIT: Duration = Duration::from_millis(5);
+/// The time for which the result of that wait is valid, counted from its start. It is far below the
+/// timeouts of the tools.
+const CLOSE_CHECK_VALID: Duration = Duration::from_millis(500);
 
 static FRAME_LINES: LogRateLimit = LogRateLimit::new();
+static ABANDONED_LINES: LogRateLimit = LogRateLimit::new();
 
 /// The receiver of a listener's requests and connection events.
 pub(in crate::server) trait Handler: Send + Sync + 'static {
     /// Returns the identity that [`Handler::request`] will verify.
     fn claim<'a>(&self, _: &Client, _: &'a Frame) -> Claim<'a> {
         Claim::Exempt
+    }
+
+    /// Returns whether requests of this kind delete, reconfigure or reset.
+    fn is_admin(&self, _: RequestKind) -> bool {
+        false
     }
 
     /// Starts processing one request. Must not block. Returns `false` after a failed login.
@@ -88,6 +101,12 @@ pub(in crate::server) trait Handler: Send + Sync + 'static {
 struct Input<R> {
     from: R,
     buffer: BytesMut,
+    /// The length of the buffer before its frames were decoded. They use memory until they start.
+    held_bytes: usize,
+    /// The bytes that [`Input::has_ended`] has read. The next reads take them first.
+    ahead: BytesMut,
+    /// The start of the last wait that found the stream open. A read resets it.
+    open_at: Option<Instant>,
     read_size: usize,
     /// The arrival time of the first bytes of the incomplete frame.
     begun: Option<Instant>,
@@ -98,6 +117,20 @@ struct Input<R> {
 }
 
 impl<R: AsyncRead + Unpin> Input<R> {
+    fn new(from: R) -> Input<R> {
+        Input {
+            from,
+            buffer: BytesMut::new(),
+            held_bytes: 0,
+            ahead: BytesMut::new(),
+            open_at: None,
+            read_size: READ_BYTES_MIN,
+            begun: None,
+            has_waited: false,
+            turn: None,
+        }
+    }
+
     /// Reads more bytes once flow control permits it. Returns 0 at the end of the stream.
     async fn fill(&mut self, connection: &Client) -> io::Result<usize> {
         connection.may_read().await;
@@ -115,6 +148,12 @@ impl<R: AsyncRead + Unpin> Input<R> {
             // Reserve by the bytes that have arrived, never by the length that the frame announces.
             buffer.reserve(self.read_size.max(buffer.len().min(READ_BYTES_MAX)));
             let limit = read_limit(announced, buffer.len());
+            if !self.ahead.is_empty() {
+                let count = limit.min(self.ahead.len());
+                buffer.extend_from_slice(&self.ahead[..count]);
+                self.ahead = BytesMut::from(&self.ahead[count..]);
+                return Poll::Ready(Ok(count));
+            }
             let polled = pin!(from.read_buf(&mut buffer.limit(limit))).poll(task);
             if polled.is_pending() && buffer.len() < READ_BYTES_MIN {
                 *buffer = BytesMut::from(&buffer[..]);
@@ -135,8 +174,39 @@ impl<R: AsyncRead + Unpin> Input<R> {
         } else {
             (self.read_size / 2).max(READ_BYTES_MIN)
         };
-        connection.set_input_bytes(self.buffer.len());
+        self.open_at = None;
+        self.count_memory(connection);
         Ok(count)
+    }
+
+    fn count_memory(&mut self, connection: &Client) {
+        self.held_bytes = self.buffer.len();
+        connection.set_input_bytes(self.held_bytes + self.ahead.len());
+    }
+
+    /// Returns whether the stream ends within [`CLOSE_WAIT`] and [`READ_BYTES_MAX`]. The requests
+    /// of one read share a wait. A pause of the process during or after that wait repeats it.
+    async fn has_ended(&mut self, connection: &Client) -> bool {
+        let is_valid = |open_at: Instant| open_at.elapsed() < CLOSE_CHECK_VALID;
+        while !self.open_at.is_some_and(is_valid) {
+            let begun = Instant::now();
+            let ends = async {
+                while self.ahead.len() < READ_BYTES_MAX {
+                    let room = READ_BYTES_MAX - self.ahead.len();
+                    let mut ahead = (&mut self.ahead).limit(room);
+                    if !matches!(self.from.read_buf(&mut ahead).await, Ok(1..)) {
+                        return true;
+                    }
+                    connection.set_input_bytes(self.held_bytes + self.ahead.len());
+                }
+                false
+            };
+            if timeout(CLOSE_WAIT, ends).await == Ok(true) {
+                return true;
+            }
+            self.open_at = Some(begun);
+        }
+        false
     }
 
     /// Updates the state of the incomplete frame after `frames` frames were dispatched.
@@ -145,7 +215,7 @@ impl<R: AsyncRead + Unpin> Input<R> {
             (self.begun, self.has_waited, self.turn) = (None, false, None);
             // The rest of the buffer must not keep the allocation of a large frame alive.
             self.buffer = BytesMut::from(&self.buffer[..]);
-            connection.set_input_bytes(self.buffer.len());
+            self.count_memory(connection);
         }
         if !self.buffer.is_empty() {
             self.begun.get_or_insert_with(Instant::now);
@@ -181,14 +251,7 @@ pub(in crate::server) async fn read_requests(
     activity: &Activity,
     pacer: &Pacer,
 ) {
-    let mut input = Input {
-        from,
-        buffer: BytesMut::new(),
-        read_size: READ_BYTES_MIN,
-        begun: None,
-        has_waited: false,
-        turn: None,
-    };
+    let mut input = Input::new(from);
     let is_go_consumer = AtomicBool::new(false);
     let mut dispatcher = Dispatcher {
         connection,
@@ -232,7 +295,7 @@ pub(in crate::server) async fn read_requests(
             }
         }
         activity.moved();
-        match dispatcher.dispatch_all(&mut input.buffer).await {
+        match dispatcher.dispatch_all(&mut input).await {
             Ok(frames) => input.dispatched(frames, connection),
             Err((error, first)) => return log_bad_frame(connection.peer, &error, &first),
         }
@@ -281,12 +344,13 @@ impl Dispatcher<'_> {
     /// first bytes of the invalid frame.
     async fn dispatch_all(
         &mut self,
-        buffer: &mut BytesMut,
+        input: &mut Input<impl AsyncRead + Unpin>,
     ) -> Result<usize, (FrameError, Vec<u8>)> {
         self.pacer.turn(self.priority).await;
         let mut slice_start = Instant::now();
-        let (mut frames, mut sends) = (0, Sends::in_buffer(buffer.len()));
+        let (mut frames, mut sends) = (0, Sends::in_buffer(input.buffer.len()));
         loop {
+            let buffer = &mut input.buffer;
             let mut first = [0_u8; 16];
             let shown = buffer.len().min(first.len());
             first[..shown].copy_from_slice(&buffer[..shown]);
@@ -312,7 +376,7 @@ impl Dispatcher<'_> {
                         self.connection.close();
                         return Ok(frames);
                     };
-                    if self.dispatch(frame, attempt, now, &mut sends).await {
+                    if self.dispatch(frame, attempt, now, &mut sends, input).await {
                         slice_start = Instant::now();
                     }
                 }
@@ -324,6 +388,16 @@ impl Dispatcher<'_> {
             }
             frames += 1;
         }
+    }
+
+    /// Returns whether a request is dropped if its client has closed the connection.
+    ///
+    /// A request carries no time, and can wait in a socket or in the network for minutes. A tool
+    /// that has timed out closes its connection. Its deletion must spare a topic created since.
+    fn needs_client(&self, frame: &Frame, kind: RequestKind) -> bool {
+        !frame.header.is_oneway()
+            && self.handler.is_admin(kind)
+            && !sabotage::on(Sabotage::AbandonedRequestRuns)
     }
 
     fn spend(&mut self, time: Duration) {
@@ -377,6 +451,7 @@ impl Dispatcher<'_> {
         attempt: Attempt<'_>,
         mut arrived: Instant,
         sends: &mut Sends,
+        input: &mut Input<impl AsyncRead + Unpin>,
     ) -> bool {
         let (connection, kind) = (self.connection, kind_of(frame.header.code));
         if kind == RequestKind::Pull && frame.header.language == LANGUAGE_GO {
@@ -406,6 +481,15 @@ impl Dispatcher<'_> {
             // The router refuses a send of this age.
             arrived -= SEND_WAIT_MAX;
         }
+        if !is_send && self.needs_client(&frame, kind) {
+            let begun = Instant::now();
+            // The future is boxed to keep the task of an ordinary connection small.
+            if Box::pin(input.has_ended(connection)).await {
+                log_abandoned(connection.peer, frame.header.code);
+                return true;
+            }
+            waits |= input.open_at >= Some(begun);
+        }
         let reply = ReplySlot::new(connection, frame.header.is_oneway(), cost);
         let start = || self.handler.request(connection, frame, arrived, reply);
         let is_authentic = if is_large {
@@ -429,6 +513,12 @@ async fn wait_answered(connection: &Client, limit: Duration) {
     }
 }
 
+fn log_abandoned(peer: SocketAddr, code: i32) {
+    if let Some(suppressed) = ABANDONED_LINES.allow() {
+        tracing::warn!(%peer, code, suppressed, "dropping an admin request whose client has left");
+    }
+}
+
 fn log_bad_frame(peer: SocketAddr, error: &FrameError, first: &[u8]) {
     if let Some(suppressed) = FRAME_LINES.allow() {
         let what = match first.first() {
@@ -441,18 +531,4 @@ fn log_bad_frame(peer: SocketAddr, error: &FrameError, first: &[u8]) {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_read_ends_with_a_large_frame() {
-        for (announced, received, expected) in [
-            (0, 3, READ_BYTES_MAX),
-            (LARGE_FRAME_BYTES, 100, READ_BYTES_MAX),
-            (LARGE_FRAME_BYTES + 1, LARGE_FRAME_BYTES, 1),
-            (4 << 20, 1 << 20, 3 << 20),
-        ] {
-            assert_eq!(read_limit(announced, received), expected, "{announced}");
-        }
-    }
-}
+mod tests;

@@ -1,6 +1,7 @@
 //! Failover with the default timers. The leader is killed or paused; no acknowledged message is
 //! lost, and writes resume in about a second.
 
+mod abandoned;
 mod placement;
 
 use quorumlog_chaos::measure::{recovery_after, sends};
