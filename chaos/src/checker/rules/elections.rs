@@ -9,22 +9,25 @@ use crate::checker::report::Findings;
 use crate::history::{Event, What};
 
 pub fn check(events: &[Event], nodes: &Nodes<'_>, findings: &mut Findings) {
-    one_leader(nodes, findings);
+    let leaders = one_leader(nodes, findings);
     for (node, steps) in &nodes.steps {
-        votes_are_kept(events, node, steps, findings);
+        votes_are_kept(events, node, steps, &leaders, findings);
     }
 }
 
+/// The first report of each term's leader: its id, the reporting node, and the time.
+type Leaders<'a> = BTreeMap<u64, (u64, &'a str, u64)>;
+
 /// Checks election safety, using both a node's own role and the leader that each node names.
-fn one_leader(nodes: &Nodes<'_>, findings: &mut Findings) {
-    let mut leaders: BTreeMap<u64, (u64, &str)> = BTreeMap::new();
+fn one_leader<'a>(nodes: &'a Nodes<'_>, findings: &mut Findings) -> Leaders<'a> {
+    let mut leaders = Leaders::new();
     for (node, view) in nodes.in_time() {
         let Some(term) = view.term.filter(|term| *term > 0) else {
             continue;
         };
         let own = view.id.filter(|_| view.leads);
         for leader in [own, view.leader].into_iter().flatten() {
-            let (known, reported_by) = *leaders.entry(term).or_insert((leader, node));
+            let (known, reported_by, _) = *leaders.entry(term).or_insert((leader, node, view.t));
             if known != leader {
                 findings.add(Invariant::ElectionSafety, || {
                     format!(
@@ -35,6 +38,7 @@ fn one_leader(nodes: &Nodes<'_>, findings: &mut Findings) {
             }
         }
     }
+    leaders
 }
 
 /// The vote that a node reported.
@@ -48,11 +52,17 @@ struct Vote {
 
 /// Checks vote persistence. Within one term, a vote may change only once, and only to the elected
 /// leader.
-fn votes_are_kept(events: &[Event], node: &str, steps: &[Step], findings: &mut Findings) {
+fn votes_are_kept(
+    events: &[Event],
+    node: &str,
+    steps: &[Step],
+    leaders: &Leaders<'_>,
+    findings: &mut Findings,
+) {
     let mut kept = Vote::default();
     for step in steps {
         let (t, vote) = match step {
-            Step::View(view) => (view.t, vote_of(view)),
+            Step::View(view) => (view.t, vote_of(view, leaders)),
             Step::Dump { t, at } => (*t, vote_in(&events[*at])),
             Step::Wiped => {
                 kept = Vote::default();
@@ -86,11 +96,16 @@ fn votes_are_kept(events: &[Event], node: &str, steps: &[Step], findings: &mut F
     }
 }
 
-fn vote_of(view: &View) -> Option<Vote> {
+/// Returns the vote of an observation. A node with a slow disk reports the vote that it has taken
+/// from a leader before it names that leader, so the earlier reports of other nodes count too.
+fn vote_of(view: &View, leaders: &Leaders<'_>) -> Option<Vote> {
+    let term = view.term?;
+    let reported = leaders.get(&term).filter(|(.., since)| *since <= view.t);
+    let leader = view.leader.or(reported.map(|(id, ..)| *id));
     Some(Vote {
-        term: view.term?,
+        term,
         voted_for: view.voted_for,
-        elected: view.voted_for.is_some() && view.leader == view.voted_for,
+        elected: leader.is_some() && leader == view.voted_for,
     })
 }
 
@@ -104,4 +119,38 @@ fn vote_in(event: &Event) -> Option<Vote> {
         voted_for: log.voted_for,
         elected: log.elected,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns whether observations of (node, vote, leader) in one term violate an invariant.
+    fn violates(views: &[(&str, &str, &str)]) -> bool {
+        let event = |(t, (node, vote, leader)): (u64, &(&str, &str, &str))| {
+            let table = [
+                ("raftTerm", "4"),
+                ("raftVotedFor", vote),
+                ("raftLeader", leader),
+            ];
+            let table = table.map(|(name, value)| (name.to_owned(), value.to_owned()));
+            let (a, node, table) = ("adm".to_owned(), (*node).to_owned(), table.into());
+            let what = What::Obs { node, table };
+            Event { t, a, op: t, what }
+        };
+        let events = Vec::from_iter((0..).zip(views).map(event));
+        let mut findings = Findings::default();
+        check(&events, &Nodes::build(&events), &mut findings);
+        !findings.report(Default::default()).counts.is_empty()
+    }
+
+    #[test]
+    fn a_vote_changes_only_to_a_leader_that_was_elected_before() {
+        let (own, changed) = (("n1", "2", ""), ("n1", "3", ""));
+        assert!(!violates(&[own, ("n1", "3", "3")]));
+        assert!(!violates(&[own, ("n2", "3", "3"), changed]));
+        assert!(violates(&[own, changed, ("n2", "3", "3")]));
+        assert!(violates(&[own, ("n0", "1", "1"), changed]));
+        assert!(violates(&[("n2", "3", "3"), changed, own]));
+    }
 }
