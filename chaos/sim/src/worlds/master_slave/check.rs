@@ -142,9 +142,12 @@ impl Checker {
         let master = takeover.broker;
         let has_asked = self.takeovers.saw_name_server.contains(&master);
         let lasts = |since| has_lasted(site, since, REACHABLE_AFTER_MS);
+        let log_of = |broker| site.directory(broker).and_then(|directory| directory.log());
+        // A recovery also begins a log, and keeps the messages.
+        let kept = log_of(master).map(|log| log.messages).unwrap_or_default();
+        let missing = &self.acknowledged - &kept;
         for broker in site.brokers().filter(|broker| *broker != master) {
-            let log = site.directory(broker).and_then(|directory| directory.log());
-            let has_data = log.is_some_and(|log| !log.messages.is_disjoint(&self.acknowledged));
+            let has_data = log_of(broker).is_some_and(|log| !log.messages.is_disjoint(&missing));
             let why = if !has_asked && site.up_since(master).is_some() {
                 "it has not reached any name server"
             } else if lasts(site.up_since(broker))
