@@ -155,6 +155,8 @@ registry! {
     AnnouncedLength = "announced-length";
     /// An admin request runs although its client has closed the connection.
     AbandonedRequestRuns = "abandoned-request-runs";
+    /// The time of an admin request starts when a paused node reads it.
+    PauseNotCounted = "pause-not-counted";
     /// A new master leads without fetching the entries that only other replicas have.
     FetchSkipped = "fetch-skipped";
     /// A master continues although a name server lists a master of a later term.

@@ -7,6 +7,7 @@
 
 mod decision;
 mod pass;
+mod pauses;
 pub(crate) mod peer_slot;
 mod peers;
 mod reads;
@@ -16,22 +17,26 @@ mod state;
 mod writes;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::tasks::Tasks;
+use tokio::time::Instant;
 
+use self::pauses::Pauses;
 use self::reads::ReplyTo;
 use self::sender::Sender;
 pub use self::state::Router;
 use super::Cluster;
-use super::endpoint::Endpoints;
+use super::endpoint::{Audience, Endpoints};
 use super::proposer::Proposing;
 use super::request::Request;
 use crate::api::{Refusal, RequestKind, Responder};
 use crate::limits::SEND_WAIT_MAX;
 
 impl<N: Send + Sync> Router<N> {
-    /// Creates a router, and adds the sender of the write stream to `tasks`.
+    /// Creates a router, and adds its background work to `tasks`.
     pub(crate) fn start(
         node: Arc<N>,
         cluster: Cluster,
@@ -46,8 +51,10 @@ impl<N: Send + Sync> Router<N> {
             endpoints,
             observe,
             passes: Mutex::default(),
-            rests_until: Mutex::new(tokio::time::Instant::now()),
+            rests_until: Mutex::new(Instant::now()),
+            pauses: Arc::new(Pauses::new()),
         });
+        tasks.spawn("pause detection", router.pauses.clone().run());
         tasks.spawn("write stream", Sender::run(router.clone()));
         router
     }
@@ -67,6 +74,12 @@ impl<N: Send + Sync> Router<N> {
             ))));
         }
         request.deadline = request.arrived + endpoint.time_limit;
+        if matches!(endpoint.audience, Audience::Admin(_)) {
+            match self.admin_deadline(request.arrived, endpoint.time_limit) {
+                Ok(deadline) => request.deadline = deadline,
+                Err(refusal) => return responder.respond(Err(refusal)),
+            }
+        }
         request.outcome_bytes = endpoint.outcome_bytes;
         if endpoint.kind == RequestKind::Send || endpoint.kind.is_poll() {
             let last_client = &self.stats().last_client;
@@ -80,5 +93,23 @@ impl<N: Send + Sync> Router<N> {
         } else {
             self.start_read(endpoint, request, ReplyTo::Client(responder), user_changes);
         }
+    }
+
+    /// Returns the deadline of an admin request, or refuses one with under a quarter of its time.
+    ///
+    /// The time includes a pause of this node that the request may have spent in its socket. A tool
+    /// may have timed out meanwhile, and its deletion must spare a topic that was created since.
+    fn admin_deadline(&self, read: Instant, time_limit: Duration) -> Result<Instant, Refusal> {
+        if sabotage::on(Sabotage::PauseNotCounted) {
+            return Ok(read + time_limit);
+        }
+        let age = read.elapsed().max(self.pauses.recent());
+        if age > time_limit * 3 / 4 {
+            return Err(Refusal::Busy(format!(
+                "this node was paused, and the request may be {age:.1?} old; if you still want \
+                 its effect, send it again"
+            )));
+        }
+        Ok(Instant::now() + (time_limit - age))
     }
 }

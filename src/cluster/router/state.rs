@@ -8,6 +8,7 @@ use quorumlog_raft::tasks::detach;
 use quorumlog_raft::{NodeId, poll_once};
 
 use super::pass::Pass;
+use super::pauses::Pauses;
 use crate::api::Refusal;
 use crate::cluster::Cluster;
 use crate::cluster::endpoint::authorizer::Authorizer;
@@ -30,6 +31,7 @@ pub struct Router<N: 'static> {
     pub(super) passes: Mutex<BTreeMap<NodeId, Arc<tokio::sync::Mutex<Pass>>>>,
     /// The time at which the handlers of large writes are back within their share of the time.
     pub(super) rests_until: Mutex<tokio::time::Instant>,
+    pub(super) pauses: Arc<Pauses>,
 }
 
 impl<N: Send + Sync> Router<N> {
