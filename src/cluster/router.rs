@@ -7,7 +7,7 @@
 
 mod decision;
 mod pass;
-mod pauses;
+pub(crate) mod pauses;
 pub(crate) mod peer_slot;
 mod peers;
 mod reads;
@@ -17,19 +17,15 @@ mod state;
 mod writes;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::tasks::Tasks;
-use tokio::time::Instant;
 
-use self::pauses::Pauses;
 use self::reads::ReplyTo;
 use self::sender::Sender;
 pub use self::state::Router;
 use super::Cluster;
-use super::endpoint::{Audience, Endpoints};
+use super::endpoint::Endpoints;
 use super::proposer::Proposing;
 use super::request::Request;
 use crate::api::{Refusal, RequestKind, Responder};
@@ -51,10 +47,14 @@ impl<N: Send + Sync> Router<N> {
             endpoints,
             observe,
             passes: Mutex::default(),
-            rests_until: Mutex::new(Instant::now()),
-            pauses: Arc::new(Pauses::new()),
+            rests_until: Mutex::new(tokio::time::Instant::now()),
+            pauses: Default::default(),
         });
-        tasks.spawn("pause detection", router.pauses.clone().run());
+        let pauses = router.pauses.clone();
+        tasks.spawn(
+            "pause detection",
+            async move { match pauses.watch().await {} },
+        );
         tasks.spawn("write stream", Sender::run(router.clone()));
         router
     }
@@ -73,13 +73,10 @@ impl<N: Send + Sync> Router<N> {
                  keep fewer sends in flight"
             ))));
         }
-        request.deadline = request.arrived + endpoint.time_limit;
-        if matches!(endpoint.audience, Audience::Admin(_)) {
-            match self.admin_deadline(request.arrived, endpoint.time_limit) {
-                Ok(deadline) => request.deadline = deadline,
-                Err(refusal) => return responder.respond(Err(refusal)),
-            }
-        }
+        request.deadline = match self.pauses.deadline(&request, endpoint) {
+            Ok(deadline) => deadline,
+            Err(refusal) => return responder.respond(Err(refusal)),
+        };
         request.outcome_bytes = endpoint.outcome_bytes;
         if endpoint.kind == RequestKind::Send || endpoint.kind.is_poll() {
             let last_client = &self.stats().last_client;
@@ -93,23 +90,5 @@ impl<N: Send + Sync> Router<N> {
         } else {
             self.start_read(endpoint, request, ReplyTo::Client(responder), user_changes);
         }
-    }
-
-    /// Returns the deadline of an admin request, or refuses one with under a quarter of its time.
-    ///
-    /// The time includes a pause of this node that the request may have spent in its socket. A tool
-    /// may have timed out meanwhile, and its deletion must spare a topic that was created since.
-    fn admin_deadline(&self, read: Instant, time_limit: Duration) -> Result<Instant, Refusal> {
-        if sabotage::on(Sabotage::PauseNotCounted) {
-            return Ok(read + time_limit);
-        }
-        let age = read.elapsed().max(self.pauses.recent());
-        if age > time_limit * 3 / 4 {
-            return Err(Refusal::Busy(format!(
-                "this node was paused, and the request may be {age:.1?} old; if you still want \
-                 its effect, send it again"
-            )));
-        }
-        Ok(Instant::now() + (time_limit - age))
     }
 }

@@ -20,6 +20,7 @@ use crate::broker::naming::{NameServer, Standalone, common_endpoints, expire_bro
 use crate::cluster::endpoint::authorizer::Authorizer;
 use crate::cluster::endpoint::{Audience, Endpoints, Handler, Prepared};
 use crate::cluster::request::Request;
+use crate::cluster::router::pauses::Pauses;
 use crate::config::NameServerConfig;
 use crate::limits::Limits;
 use crate::protocol::frame::{Frame, Reply};
@@ -31,6 +32,7 @@ pub struct Service {
     endpoints: Endpoints<Standalone>,
     gateway: Arc<Gateway>,
     authorizer: Authorizer,
+    pauses: Pauses,
 }
 
 impl Service {
@@ -52,6 +54,7 @@ impl Service {
             endpoints: Endpoints::new(&[], &[common_endpoints()]),
             gateway: Arc::new(Gateway::new(config.access.clone(), limits, tls)),
             authorizer: Authorizer::disabled(),
+            pauses: Pauses::default(),
         })
     }
 
@@ -61,6 +64,7 @@ impl Service {
             () = serve_with(socket, self.clone(), self.gateway.clone()) => {}
             never = expire_brokers(&self.server) => match never {},
             never = self.gateway.tls.clone().reload() => match never {},
+            never = self.pauses.watch() => match never {},
         }
     }
 
@@ -81,6 +85,7 @@ impl Service {
 
     fn handle(&self, request: &Request) -> Outcome {
         let endpoint = self.endpoints.admit(request, &self.authorizer)?;
+        self.pauses.deadline(request, endpoint)?;
         let outcome = match endpoint.handler {
             Handler::Read(_, read) => read(&self.server, request).now_or_never(),
             Handler::Write(_, prepare, _) => match prepare(&self.server, request)? {
@@ -182,6 +187,21 @@ mod tests {
         }
         closed_codes.sort_unstable();
         assert_eq!(closed_codes, [103, 104, 205, 216, 322, 327, 904]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_deletion_that_may_have_waited_for_a_pause_is_refused() {
+        let service = service();
+        let code_of = |code| call(&service, "127.0.0.1:1", code).code;
+        let mut watch = std::pin::pin!(service.pauses.watch());
+        assert!(futures_util::poll!(&mut watch).is_pending());
+        tokio::time::advance(std::time::Duration::from_secs(5)).await;
+        assert_eq!(code_of(code::REGISTER_BROKER), response::SUCCESS);
+        assert_eq!(
+            code_of(code::DELETE_TOPIC_IN_NAMESRV),
+            response::SYSTEM_BUSY
+        );
+        assert_eq!(code_of(code::GET_ROUTEINFO_BY_TOPIC), response::SUCCESS);
     }
 
     #[test]
