@@ -1,7 +1,7 @@
 //! Counts a pause of the process, such as SIGSTOP or swapping, against the time of admin requests.
 //!
-//! Requests carry no time, so one that is read after a pause may be as old as that pause. Its tool
-//! may have timed out meanwhile, and its deletion must spare a topic that was created since. A
+//! Requests carry no time, so a request that is read after a pause may be as old as that pause. Its
+//! tool may have timed out meanwhile, and its deletion must spare a topic that was created since. A
 //! timer ticks only while the runtime runs and reads its sockets, so a pause is a gap in the ticks.
 
 use std::collections::VecDeque;
