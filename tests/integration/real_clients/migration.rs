@@ -37,12 +37,15 @@ impl Old {
     }
 
     /// Starts a broker with the store `n<at>`. Its configuration also becomes `old.conf`.
+    ///
+    /// RocketMQ records commits in batches, every 3 s by default. If it checks transactions more
+    /// often than that, it can check and commit the same transaction again and again.
     fn broker(&self, at: usize, keys: &str) -> Running {
         let keys = format!(
             "{keys}brokerIP1=127.0.0.1\nnamesrvAddr={}\nstorePathRootDir={}\n\
              mappedFileSizeCommitLog=8388608\nmappedFileSizeTimerLog=1048576\nmaxHashSlotNum=1000\n\
              maxIndexNum=100000\ntransactionCheckInterval=2000\ntransactionTimeOut=2000\n\
-             transactionCheckMax=1000\n\
+             transactionCheckMax=1000\ntransactionOpBatchInterval=200\n\
              waitTimeMillsInSendQueue=15000\nosPageCacheBusyTimeOutMills=15000\n",
             self.name_server,
             self.site.path(&format!("n{at}")).display()
