@@ -23,32 +23,28 @@ async fn start(run: &mut Run) -> Result {
     start_with(run, setup).await
 }
 
-/// Returns the first log positions of a node's oldest and newest segments.
-fn bounds(run: &Run, at: usize) -> Result<(u64, u64)> {
-    let files = damage::files_ending(&run.cluster[at].store.join("log"), ".seg")?;
-    let firsts = files
-        .iter()
-        .filter_map(|path| path.file_stem()?.to_str()?.parse().ok());
-    Ok((firsts.clone().min().unwrap_or(0), firsts.max().unwrap_or(0)))
+/// Returns the first log positions of a node's oldest and newest segments. A node that has just
+/// installed a snapshot has no segment.
+fn bounds(run: &Run, at: usize) -> Option<(u64, u64)> {
+    let segments = damage::segments(&run.cluster[at].store).ok()?;
+    Some((segments.first()?.first, segments.last()?.first))
 }
 
 /// Waits until the other nodes have purged all entries that the stopped or paused node `at` has.
 async fn leave_behind(run: &mut Run, at: usize) -> Result {
+    // The node's own segments do not show how far it is, because it may have only a snapshot.
+    let newest = (0..3).filter_map(|node| Some(bounds(run, node)?.1)).max();
     // A paused node finds further entries in its sockets when it resumes.
-    let end = bounds(run, at)?.1
-        + if run.cluster[at].is_paused {
-            8 << 20
-        } else {
-            1 << 20
-        };
-    let purged = |other: usize| bounds(run, other % 3).is_ok_and(|(first, _)| first > end);
+    let margin_mib = if run.cluster[at].is_paused { 8 } else { 1 };
+    let end = newest.ok_or_else(|| invalid("no node has a segment"))? + (margin_mib << 20);
+    let purged = |other: usize| bounds(run, other % 3).is_some_and(|(first, _)| first > end);
     let are_purged = async || ensure(purged(at + 1) && purged(at + 2), NOT_DELETED);
     wait_until(2 * PROGRESS_TIMEOUT, are_purged).await
 }
 
 async fn is_purged(run: &Run, at: usize) -> Result {
     wait_until(PROGRESS_TIMEOUT, async || match bounds(run, at) {
-        Ok((1.., _)) => Ok(()),
+        Some((1.., _)) => Ok(()),
         _ => Err("nothing is purged"),
     })
     .await
@@ -112,11 +108,16 @@ pub async fn outdated(run: &mut Run) -> Result {
     Ok(())
 }
 
-/// The system calls and files with which a snapshot is received and installed. A purge also makes
-/// the calls in the middle of the list.
-const STEPS: [(&str, &str); 10] = [
+/// System calls and the name of the file that they apply to.
+type Step = (&'static str, &'static str);
+
+/// The steps with which a snapshot is received.
+const RECEPTION: [Step; 2] = [
     ("fdatasync", "snapshot.received.tmp"),
     ("rename", "snapshot.received.tmp"),
+];
+/// The steps of a purge. The installation of a snapshot includes them.
+const PURGE: [Step; 7] = [
     ("ftruncate", "snapshot.0.tmp"),
     ("fdatasync", "snapshot.0.tmp"),
     ("rename", "snapshot.0.tmp"),
@@ -124,41 +125,69 @@ const STEPS: [(&str, &str); 10] = [
     ("rename", "snapshot.1.tmp"),
     ("pwritev,pwrite64", "purged"),
     ("fdatasync", "purged"),
-    ("unlink", "snapshot.received"),
 ];
+const INSTALLATION_BEGINS: Step = ("open,openat", "snapshot.received");
+const INSTALLATION_ENDS: Step = ("unlink", "snapshot.received");
 
 pub async fn crashes(run: &mut Run) -> Result {
     run.disks = Disks::create(3, Kind::Xfs, Disk::create)?;
     start(run).await?;
-    let steps = STEPS[2..9]
-        .iter()
-        .map(|step| (step, false))
-        .chain(STEPS.iter().map(|step| (step, true)));
-    for (&(call, file), installs) in steps {
+    for step in PURGE {
         let at = run.some_follower().await?;
-        let kill = SyscallFault::new(call, Effect::Kill).on(&run.cluster[at].store.join(file));
-        let crash = run.fault("crash", format!("{call} {file}, installing: {installs}"));
-        let mut traced = None;
-        if installs {
-            kill_one(run, at).await?;
-            leave_behind(run, at).await?;
-            run.cluster[at].launch = kill.launch();
-            run.cluster.spawn(at)?;
-            run.cluster[at].launch = Launch::default();
-        } else {
-            traced = Some(kill.inject(run.cluster[at].pid()?)?);
-        }
-        let status = run.cluster.wait_end(at, PROGRESS_TIMEOUT).await?;
-        run.require(status.signal() == Some(9), || {
-            format!("n{at} exited with {status} instead of being killed at {call} {file}")
-        });
+        let crash = run.fault("crash", format!("purge: {step:?}"));
+        let traced = kill_at(run, at, step).inject(run.cluster[at].pid()?)?;
+        wait_killed(run, at, step).await?;
         drop(traced);
-        run.disks[at].cut()?;
-        run.disks[at].power_on()?;
+        cut_power(run, at)?;
         run.end(crash).await?;
         is_back(run, at).await?;
     }
+    for step in RECEPTION {
+        crash_while_behind(run, &[step]).await?;
+    }
+    // A node also purges its old log while it waits for a snapshot. The first crash leaves a
+    // received snapshot, so that the second one interrupts the installation and not that purge.
+    // The steps on `purged` come earlier, because every start rewrites that file. The log's own
+    // tests cut the power at the installation's write to it.
+    for step in PURGE.into_iter().chain([INSTALLATION_ENDS]) {
+        crash_while_behind(run, &[INSTALLATION_BEGINS, step]).await?;
+    }
     Ok(())
+}
+
+/// Makes a follower need a snapshot. Starts it once for each of `steps`, and cuts its power there.
+async fn crash_while_behind(run: &mut Run, steps: &[Step]) -> Result {
+    let at = run.some_follower().await?;
+    let crash = run.fault("crash", format!("snapshot: {steps:?}"));
+    kill_one(run, at).await?;
+    leave_behind(run, at).await?;
+    for &step in steps {
+        run.cluster[at].launch = kill_at(run, at, step).launch();
+        run.cluster.spawn(at)?;
+        run.cluster[at].launch = Launch::default();
+        wait_killed(run, at, step).await?;
+        cut_power(run, at)?;
+    }
+    run.end(crash).await?;
+    is_back(run, at).await
+}
+
+fn kill_at(run: &Run, at: usize, (calls, file): Step) -> SyscallFault {
+    SyscallFault::new(calls, Effect::Kill).on(&run.cluster[at].store.join(file))
+}
+
+async fn wait_killed(run: &mut Run, at: usize, step: Step) -> Result {
+    let status = run.cluster.wait_end(at, PROGRESS_TIMEOUT).await?;
+    run.require(status.signal() == Some(9), || {
+        format!("n{at} exited with {status} instead of being killed at {step:?}")
+    });
+    Ok(())
+}
+
+/// Discards the writes that an exited node has not fsynced.
+fn cut_power(run: &Run, at: usize) -> Result {
+    run.disks[at].cut()?;
+    Ok(run.disks[at].power_on()?)
 }
 
 /// Starts a cluster whose messages expire at once, but are deleted only by [`delete_expired`].
@@ -207,7 +236,7 @@ pub async fn idle(run: &mut Run) -> Result {
     start_expired(run, small_segments(run), 3).await?;
     let at = run.some_follower().await?;
     delete_expired(run, at).await?;
-    let has_one = |at| bounds(run, at).is_ok_and(|(first, last)| first == last);
+    let has_one = |at| bounds(run, at).is_some_and(|(first, last)| first == last);
     let are_purged = async || ensure((0..3).all(has_one), NOT_DELETED);
     wait_until(PROGRESS_TIMEOUT, are_purged).await?;
     kill_one(run, at).await?;
@@ -264,9 +293,9 @@ pub async fn disk_ratios(run: &mut Run) -> Result {
     let one = run.minority_fault("fill", "the leader's disk to 87 %");
     fill(run, leader, 87)?;
     sleep(secs(2)).await;
-    let first = bounds(run, leader)?.0;
-    run.require(first == 0, || {
-        format!("a single full disk caused the log to be deleted up to {first}")
+    let first = bounds(run, leader).map(|(first, _)| first);
+    run.require(first == Some(0), || {
+        format!("a single full disk caused the log to be deleted up to {first:?}")
     });
     drop(one);
     let _all = run.fault("fill", "all disks to 87 %, then to 96 %");
