@@ -211,12 +211,17 @@ impl Drainer {
         let connection = (environment.dial)(node.address, self.timeout)
             .await
             .map_err(wire)?;
-        let mut pull = Pull::new(Self::GROUP, &self.topic, queue, i64::from(i32::MAX));
-        let ends = connection.pull(&pull).await.map_err(wire)?;
-        pull.offset = ends.min;
-        let records = connection.pull_up_to(pull, ends.max).await.map_err(wire)?;
+        let pull = |offset| Pull::new(Self::GROUP, &self.topic, queue, offset);
+        let beyond = pull(i64::from(i32::MAX));
+        let ends = connection.pull(&beyond).await.map_err(wire)?;
+        let records = connection.pull_up_to(pull(ends.min), ends.max).await;
+        let records = records.map_err(wire)?;
+        // Retention may have deleted messages during the read. They must not look like a gap.
+        let min = connection.pull(&beyond).await.map_err(wire)?.min;
+        let deleted = ends.min..min;
         let got = records
             .iter()
+            .filter(|record| !deleted.contains(&record.offset))
             .map(|record| got_of(record, &self.topic, queue));
         let got: Vec<Got> = got.collect();
         // A send with an unknown outcome may have been stored after the maximum offset was queried.
@@ -224,7 +229,7 @@ impl Drainer {
             .last()
             .map_or(ends.max, |last| last.off + 1)
             .max(ends.max);
-        Ok((got, ends.min, max))
+        Ok((got, min, max))
     }
 }
 

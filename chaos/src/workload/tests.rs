@@ -1,13 +1,14 @@
-//! Tests of the workload against a stub server that acknowledges every send and stores nothing.
+//! Tests of the workload against stub servers that acknowledge every send and store nothing.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 
 use super::{DrainError, Drainer, Node, Producers, got_of};
-use crate::history::Recorder;
+use crate::history::{Recorder, Reply, What};
 use crate::wire::sample::{DEAD, PATIENCE, server};
 use crate::wire::{
     Connection, FLAG_RESPONSE, Frame, HeaderKind, SendOptions, WireError, code, decode_records,
@@ -42,6 +43,50 @@ async fn a_node_that_is_not_ready_is_not_drained() {
         matches!(drained, Err(DrainError::Apart { .. })),
         "{drained:?}"
     );
+}
+
+/// Responds for a queue with the offsets 5 to 7, and skips the last two. In the topic `deleted`,
+/// retention removes all three after the first was read. In any other topic the two are lost.
+fn skipping_node(request: &Frame) -> Frame {
+    static FIRST_WAS_READ: AtomicBool = AtomicBool::new(false);
+    if request.code == code::RUNTIME_INFO {
+        return Frame::request(code::SUCCESS).with_body(r#"{"table":{}}"#);
+    }
+    if request.code != code::PULL {
+        let stored = Frame::request(code::SUCCESS).with("msgId", "0");
+        return stored.with("queueId", 0).with("queueOffset", 7);
+    }
+    let is_first = request.number("queueOffset") == Some(5);
+    let is_deleted =
+        request.ext["topic"] == "deleted" && FIRST_WAS_READ.fetch_or(is_first, Ordering::Relaxed);
+    let reply = if is_first {
+        Frame::request(code::SUCCESS).with_body(crate::wire::sample::record())
+    } else {
+        Frame::request(code::PULL_OFFSET_MOVED)
+    };
+    reply
+        .with("nextBeginOffset", if is_first { 6 } else { 8 })
+        .with("minOffset", if is_deleted { 8 } else { 5 })
+        .with("maxOffset", 8)
+        .with("suggestWhichBrokerId", 0)
+}
+
+#[tokio::test]
+async fn a_drain_shows_a_gap_for_a_loss_but_not_for_a_concurrent_deletion() {
+    // Columns: topic, recorded minimum offset, recorded offsets.
+    for (topic, first, offsets) in [("deleted", 8, vec![]), ("lost", 5, vec![5])] {
+        let (name, address) = ("n0".to_owned(), server(skipping_node).await);
+        let recorder = Arc::new(Recorder::in_memory(|| 0));
+        let mut drainer = Drainer::new(vec![Node { name, address }], topic, 1);
+        drainer.timeout = PATIENCE;
+        drainer.drain_all(&recorder).await.unwrap();
+        let last = recorder.events().unwrap().pop().unwrap();
+        let What::Ok(Reply::Drain { got, min, max }) = last.what else {
+            panic!("{last:?} is not a drain");
+        };
+        let read = Vec::from_iter(got.iter().map(|got| got.off));
+        assert_eq!((min, read, max), (first, offsets, 8), "{topic}");
+    }
 }
 
 #[tokio::test]

@@ -89,6 +89,8 @@ fn take(
             }
             return pulled.next;
         }
+        // Retention deleted the message during the read.
+        Ok(pulled) if run.options.retention && pulled.min > offset => return pulled.min,
         Ok(pulled) => format!("code {} without messages", pulled.code),
         // Only the client detected the corruption. The node served the bytes as valid.
         Err(WireError::Malformed(what)) => {
