@@ -527,7 +527,7 @@ impl Cluster {
     /// and reaches no working leader either.
     fn has_lost_majority(&self) -> bool {
         let unreachable = self.group.unreachable_peers(LOST_AFTER);
-        let is_lost = leave_no_majority(&unreachable, &self.group.view().borrow().voters);
+        let is_lost = leave_no_majority(&unreachable, &self.group.expected_voters());
         is_lost && !self.group.connectivity().reaches_leader()
     }
 

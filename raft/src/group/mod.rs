@@ -426,6 +426,14 @@ impl Group {
         commits.lock().progress(applied, Instant::now())
     }
 
+    /// Returns the voters, or the configured peers while the log of this node is empty.
+    pub fn expected_voters(&self) -> Vec<NodeId> {
+        match self.inner.view.borrow().voters.as_slice() {
+            [] => self.inner.config.peers.keys().copied().collect(),
+            voters => voters.to_vec(),
+        }
+    }
+
     /// Returns the ids of all peers that this node has a link to, connected or not.
     pub fn others(&self) -> Vec<NodeId> {
         self.inner.links.all().keys().copied().collect()
