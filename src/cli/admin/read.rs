@@ -329,7 +329,7 @@ impl Cursor {
         if self.committed.replace(next) == Some(next) {
             return Ok(());
         }
-        broker.execute(async |node| node.commit_offset(&self.pull, next).await)
+        broker.change(async |node| node.commit_offset(&self.pull, next).await)
     }
 }
 

@@ -257,17 +257,22 @@ impl Reset<'_> {
     }
 
     /// Raises each offset to the first retained message of its queue, so that retention does not
-    /// invalidate an undo. Fails unless each queue has one offset that is not beyond its end.
+    /// invalidate an undo. Fails if an offset has no queue, or is beyond the end of its queue.
     fn retained(&self, offsets: &[i64], queues: usize) -> Result<Vec<i64>, CliError> {
         let rows = self.by_queue_id(self.broker.queues(self.topic)?, queues)?;
         let mut pairs = rows.iter().zip(offsets);
-        if offsets.len() != queues || pairs.any(|((_, ends), offset)| *offset > ends.max_offset) {
+        if offsets.len() > queues || pairs.any(|((_, ends), offset)| *offset > ends.max_offset) {
             return Err(CliError::new(format!(
                 "--to-offsets takes {}, none beyond the end of its queue. See `quorumlog topic \
                  show {}`",
                 counted(queues as i64, "offset"),
                 self.topic
             )));
+        }
+        // An undo must still work after the topic has gained queues.
+        if offsets.len() < queues {
+            let first = offsets.len();
+            self.warn(&format!("the queues from {first} on keep their offsets"));
         }
         let mut retained = Vec::new();
         for ((queue, QueueEnds { min_offset, .. }), &offset) in rows.into_iter().zip(offsets) {

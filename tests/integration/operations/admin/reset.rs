@@ -269,6 +269,17 @@ async fn the_undo_restores_the_messages_that_retention_has_left() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_undo_works_after_the_topic_has_gained_queues() {
+    let (cluster, _) = acknowledged_out_of_order(Setup::single(), Mode::Pull).await;
+    let printed = run(&cluster, "group reset g --to latest -y").unwrap();
+    cluster.create_topic("g", 5).await;
+    let undone = undo(&printed, &cluster.name_servers());
+    assert!(undone.contains("the queues from 3 on keep"), "{undone}");
+    let to = cluster.connect_leader().await;
+    assert_eq!(to.consumer_offset("g", "g", 0).await, Ok(Some(1)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_undo_selects_the_same_servers_and_quotes_its_words() {
     let cluster = Cluster::start_with(Setup::single()).await;
     let to = cluster.connect_leader().await;
