@@ -103,8 +103,8 @@ pub(crate) fn start(
                 clients::membership::identify(&node.clients, request);
                 pull::read::commit_offset(&node.pull, request);
             },
-            relayed: |node, request, response, applied| {
-                naming::record_relayed(&node.naming, request, response, applied)
+            relayed: |node, request, outcome, applied| {
+                naming::relay_route(&node.naming, request, outcome, applied)
             },
         },
         tasks,

@@ -11,8 +11,9 @@ use quorumlog_raft::{NodeId, View};
 use super::Naming;
 use super::registry::UNREACHABLE_AFTER;
 use super::route::RouteInputs;
+use super::rule;
 use super::system_topics::node_info;
-use crate::api::{ClientRequest, ClientResponse, GrpcAddresses};
+use crate::api::{Cause, ClientRequest, ClientResponse, GrpcAddresses, Outcome, RouteRequest};
 use crate::broker::context::Context;
 use crate::cluster::request::Request;
 use crate::config::Config;
@@ -26,7 +27,7 @@ pub(super) fn topic(node: &Naming, name: &str) -> Option<TopicConfig> {
     let cached = || cached_topics(node).iter().find(|topic| topic.name == name);
     let own = node.store.topic(name).or_else(|| cached().cloned());
     match node.relayed.lock().newer_than(name, applied) {
-        Some(relayed) => Some(TopicConfig {
+        Some(relayed) => relayed.topic.as_ref().map(|relayed| TopicConfig {
             attributes: own.map(|topic| topic.attributes).unwrap_or_default(),
             ..relayed.clone()
         }),
@@ -43,21 +44,35 @@ fn cached_topics(node: &Context) -> &[TopicConfig] {
     }
 }
 
-/// Records the response of a peer that had applied the log up to `applied`, if it is a route.
-pub(crate) fn record_relayed(
+/// Records the route of a peer that had applied the log up to `applied`, and adds the broker groups
+/// that have registered only with this node. Returns any other outcome unchanged.
+pub(crate) fn relay_route(
     node: &Naming,
     request: &Request,
-    response: &ClientResponse,
+    outcome: Outcome,
     applied: u64,
-) {
-    let is_own = |entry: &&RouteBroker| entry.name == node.config.broker_name;
-    if let (ClientRequest::QueryRoute(asked), ClientResponse::Route(route)) =
-        (&request.body, response)
-        && let Some(name) = &asked.topic
-        && let Some(entry) = route.brokers.iter().find(is_own)
-    {
-        node.relayed.lock().record(name, entry, applied);
+) -> Outcome {
+    let ClientRequest::QueryRoute(RouteRequest {
+        topic: Some(name), ..
+    }) = &request.body
+    else {
+        return outcome;
+    };
+    let relayed = match &outcome {
+        Ok(ClientResponse::Route(route)) => route.brokers.as_slice(),
+        Err(refusal) if refusal.cause() == Some(Cause::TopicNotFound) => &[],
+        _ => return outcome,
+    };
+    let entry_of = |group: &str| relayed.iter().find(|entry| entry.name == group);
+    let own = entry_of(&node.config.broker_name);
+    // Without this condition, a client could record any number of absent topics.
+    if own.is_some() || topic(node, name).is_some() {
+        node.relayed.lock().record(name, own, applied);
     }
+    let mut brokers = node.brokers.lock().route(name);
+    brokers.retain(|entry| entry_of(rule::group_of(&entry.name)).is_none());
+    brokers.extend_from_slice(relayed);
+    rule::merge(brokers).map_or(outcome, |route| Ok(ClientResponse::Route(route)))
 }
 
 /// Returns the group's route for a topic, or `None` if this node does not know the topic.

@@ -39,7 +39,7 @@ pub(crate) use self::endpoints::{
     common_endpoints,
 };
 pub(crate) use self::layout::relay_recall;
-pub(crate) use self::local_group::record_relayed;
+pub(crate) use self::local_group::relay_route;
 pub(crate) use self::queues::read_queues;
 pub use self::registration::BrokerName;
 pub(crate) use self::registration::{Registration, ServerKind, registration};

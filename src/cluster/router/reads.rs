@@ -332,14 +332,8 @@ impl<N: Send + Sync> Pending<N> {
         loop {
             let leader = view.borrow_and_update().leader;
             if let Some((outcome, applied)) = self.ask_informed_peer(leader).await {
-                if let Ok(response) = &outcome {
-                    (self.router.observers.relayed)(
-                        &self.router.node,
-                        &self.request,
-                        response,
-                        applied,
-                    );
-                }
+                let relayed = self.router.observers.relayed;
+                let outcome = relayed(&self.router.node, &self.request, outcome, applied);
                 return Some(Served::Elsewhere(outcome));
             }
             if was_outdated && cluster.verdict().routes.is_ok() {

@@ -9,7 +9,7 @@ use quorumlog_raft::{NodeId, poll_once};
 
 use super::pass::Pass;
 use super::pauses::Pauses;
-use crate::api::{ClientResponse, Refusal};
+use crate::api::{Outcome, Refusal};
 use crate::cluster::Cluster;
 use crate::cluster::endpoint::authorizer::Authorizer;
 use crate::cluster::endpoint::{Endpoint, Endpoints};
@@ -21,8 +21,9 @@ use crate::cluster::stats::Stats;
 pub(crate) struct Observers<N> {
     /// Called with each admitted request of a local client, before the request is routed.
     pub admitted: fn(&N, &Request),
-    /// Called with a peer's response to a lookup, and with the applied index of that peer.
-    pub relayed: fn(&N, &Request, &ClientResponse, u64),
+    /// Called with a peer's outcome of a lookup, and with the applied index of that peer. Returns
+    /// the outcome for the client.
+    pub relayed: fn(&N, &Request, Outcome, u64) -> Outcome,
 }
 
 /// The entry point for all requests to one node.

@@ -607,7 +607,7 @@ async fn a_slow_read_is_rejected_if_the_node_is_no_longer_leader() {
     let tasks = &server.running.tasks;
     let observers = crate::cluster::router::Observers {
         admitted: |_, _| {},
-        relayed: |_, _, _, _| {},
+        relayed: |_, _, outcome, _| outcome,
     };
     let router = Router::start(server.node.clone(), cluster, routes, observers, tasks);
     let address = "127.0.0.1:2";

@@ -215,6 +215,35 @@ async fn the_name_server_returns_the_current_route_without_its_own_node() {
 }
 
 #[apply(simulated)]
+async fn relayed_routes_include_the_own_registrants_and_revive_no_deleted_topic() {
+    let mut held = Held::start(Absence::Killed, false).await;
+    let name_server = held.cluster.connect_name_server(held.follower).await;
+    let queues = json!({"readQueueNums": 2, "writeQueueNums": 2, "perm": 6});
+    let table = json!({"topicConfigTable": {"foreign": queues, TOPIC: queues}});
+    let registration = Frame::request(request::REGISTER_BROKER)
+        .with("clusterName", "other")
+        .with("brokerName", "other")
+        .with("brokerId", 0)
+        .with("brokerAddr", "192.0.2.1:10911")
+        .with_body(json!({"topicConfigSerializeWrapper": table}).to_string());
+    call_ok(&name_server, registration).await;
+    for topic in ["foreign", TOPIC] {
+        let route = name_server.route(topic).await.unwrap();
+        assert!(route.has_master("other"), "{route:?}");
+        assert_eq!(route.has_master(BROKER), topic == TOPIC);
+    }
+
+    name_server.route("late").await.unwrap();
+    let leader = held.cluster.connect(held.leader).await;
+    leader.delete_topic("late").await.unwrap();
+    name_server.route("late").await.unwrap_err();
+    let others = Vec::from_iter((0..3).filter(|at| *at != held.follower));
+    held.cluster.kill(&others);
+    sleep(Duration::from_secs(3)).await;
+    name_server.route("late").await.unwrap_err();
+}
+
+#[apply(simulated)]
 async fn the_group_is_degraded_and_grpc_clients_are_turned_away_until_the_replay_ends() {
     let mut held = Held::start(Absence::Killed, false).await;
     let address = grpc::address(&held.cluster, held.follower);
