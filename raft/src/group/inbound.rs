@@ -14,7 +14,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream;
 use futures_util::stream::BoxStream;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::StreamAppendError;
+use openraft::raft::AppendError;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -33,9 +33,10 @@ use crate::peer::{
 };
 use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
+use crate::storage::forced_vote::{is_forced, vote_despite_lease};
 use crate::storage::{AppliedAt, RaftNode};
 use crate::types::{EntryId, Levels, NodeId, PeerService, Role, View, epoch_of};
 
@@ -148,7 +149,7 @@ impl Inbound for RaftInbound {
     fn vote(&self, request: VoteRequest) -> Response<VoteResponse> {
         // The lease does not apply to a transfer: the leader requested it and has given up its
         // lease.
-        if !request.leadership_transfer && self.leader_contact.previous_lease_may_hold(self.lease) {
+        if !is_forced(&request) && self.leader_contact.previous_lease_may_hold(self.lease) {
             return InboundError::LeaseMayHold.response();
         }
         if let Err(why) = self.lost_data.check_vote(&request) {
@@ -161,6 +162,9 @@ impl Inbound for RaftInbound {
             return Box::pin(replica.promise(request));
         }
         let raft = self.raft.clone();
+        if is_forced(&request) {
+            return Box::pin(async move { Ok(vote_despite_lease(&raft, request).await?) });
+        }
         Box::pin(async move { Ok(raft.vote(request).await?) })
     }
 
@@ -182,14 +186,8 @@ impl Inbound for RaftInbound {
         if let Err(why) = self.admit_append(&request) {
             return why.response();
         }
-        let (raft, previous) = (self.raft.clone(), request.prev_log_id);
-        let last = request.entries.last().map(|entry| entry.id).or(previous);
-        Box::pin(async move {
-            match (raft.append_entries(request).await?, previous) {
-                (AppendEntriesResponse::Conflict, None) => Err(InboundError::ImpossibleConflict),
-                (answer, _) => Ok(answer.into_stream_result(previous, last)),
-            }
-        })
+        let raft = self.raft.clone();
+        Box::pin(async move { Ok(raft.append_entries(request).await?.map_err(Into::into)) })
     }
 
     fn stream(
@@ -202,12 +200,12 @@ impl Inbound for RaftInbound {
             .stream_append(admitted)
             .map(|answer| match answer {
                 // Fault injection: reports a conflict as a match.
-                Ok(Err(StreamAppendError::Conflict(at)))
+                Ok(Err(AppendError::Conflict { log_id, .. }))
                     if sabotage::on(Sabotage::ConflictMatched) =>
                 {
-                    Ok(Ok(Some(at)))
+                    Ok(Ok(Some(log_id)))
                 }
-                answer => Ok(answer?),
+                answer => Ok(answer?.map_err(Into::into)),
             })
             .chain(rejection)
             .boxed()

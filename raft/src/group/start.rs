@@ -480,9 +480,8 @@ fn raft_config(config: &RaftConfig) -> Result<Arc<Config>, StartError> {
         // Without pre-vote, a node that returns from a partition deposes a healthy leader (Raft
         // thesis section 9.6).
         enable_pre_vote: Some(!sabotage::on(Sabotage::NoPreVote)),
-        // A restarted leader that lost its log tail would reuse log ids, and the logs would diverge
-        // undetected.
-        enable_leader_restore: Some(sabotage::on(Sabotage::LeaderRestored)),
+        // A restarted leader would otherwise campaign without a pre-vote, and depose its successor.
+        enable_leader_restore: Some(false),
         // A restarted node must not campaign while a lease that it granted may be valid; see
         // `campaign`. A master is elected only by its supervisor.
         enable_elect: !config.is_master_slave()
@@ -499,7 +498,7 @@ fn raft_config(config: &RaftConfig) -> Result<Arc<Config>, StartError> {
         max_payload_entries: 300,
         api_channel_size: Some(1024),
         // Short steps, so that replication resumes soon after a node returns.
-        backoff: "50ms 100ms 150ms ...500ms".into(),
+        backoff: Some("50ms 100ms 150ms ...500ms".into()),
         install_snapshot_timeout: 10_000,
         ..Config::default()
     };

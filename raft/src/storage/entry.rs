@@ -7,7 +7,7 @@ use std::io;
 use bytes::Bytes;
 use openraft::entry::{EntryPayload, RaftEntry, RaftPayload};
 use openraft::impls::leader_id_std::LeaderId;
-use openraft::{LogId, Membership, OptionalSend};
+use openraft::{ChangeMembers, LogId, Membership, OptionalSend};
 
 use crate::checksum::Checksummed;
 use crate::types::{EntryId, Level, Members, NodeId, Peer, Position, Stamp};
@@ -47,7 +47,9 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = LeaderId<u64, NodeId>;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
-    type Payload = EntryPayload<Payload, NodeId, Peer>;
+    type Membership = RaftMembership;
+    type MembershipEdit = ChangeMembers<NodeId, Peer>;
+    type Payload = EntryContent;
     type Entry = LogEntry;
     type Responder<T>
         = super::reply::Reply<T>
@@ -64,9 +66,11 @@ impl openraft::RaftTypeConfig for TypeConfig {
 pub(crate) type TermId = <LeaderId<u64, NodeId> as openraft::vote::RaftLeaderId>::Committed;
 pub(crate) type RaftLogId = LogId<TermId>;
 pub(crate) type RaftVote = openraft::impls::Vote<LeaderId<u64, NodeId>>;
-pub(crate) type EntryContent = EntryPayload<Payload, NodeId, Peer>;
+pub(crate) type RaftMembership = Membership<NodeId, Peer>;
+pub(crate) type EntryContent = EntryPayload<Payload, RaftMembership>;
 pub(crate) type AppendEntriesRequest = openraft::raft::AppendEntriesRequest<TypeConfig>;
-pub(crate) type AppendEntriesResponse = openraft::raft::AppendEntriesResponse<TypeConfig>;
+pub(crate) type AppendResult = openraft::raft::AppendResult<TypeConfig>;
+/// An [`AppendResult`] without the conflict hint, which the peer format lacks.
 pub(crate) type StreamAppendResult = openraft::raft::StreamAppendResult<TypeConfig>;
 pub(crate) type TransferLeaderRequest = openraft::raft::TransferLeaderRequest<TypeConfig>;
 pub(crate) type TransferLeaderResponse = openraft::raft::TransferLeaderResponse<TypeConfig>;
@@ -125,11 +129,7 @@ impl RaftEntry for LogEntry {
         (self.id.committed_leader_id(), self.id.index())
     }
 
-    fn set_log_id(&mut self, new: RaftLogId) {
-        self.id = new;
-    }
-
-    fn get_membership(&self) -> Option<Membership<NodeId, Peer>> {
+    fn get_membership(&self) -> Option<RaftMembership> {
         self.content.get_membership()
     }
 }
@@ -148,7 +148,7 @@ pub(crate) fn raft_log_id(id: EntryId) -> RaftLogId {
 }
 
 /// Converts an openraft membership to [`Members`].
-pub(crate) fn members(membership: &Membership<NodeId, Peer>) -> Members {
+pub(crate) fn members(membership: &RaftMembership) -> Members {
     Members {
         voters: membership
             .get_joint_config()
@@ -163,7 +163,7 @@ pub(crate) fn members(membership: &Membership<NodeId, Peer>) -> Members {
 }
 
 /// Converts [`Members`] to an openraft membership. Fails if a voter is not listed in `nodes`.
-pub(crate) fn membership(members: &Members) -> io::Result<Membership<NodeId, Peer>> {
+pub(crate) fn membership(members: &Members) -> io::Result<RaftMembership> {
     if members.voters.is_empty() && members.nodes.is_empty() {
         return Ok(Membership::default());
     }

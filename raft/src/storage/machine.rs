@@ -17,16 +17,14 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::entry::{
-    Applied, LogEntry, Payload, RaftLogId, TermId, TypeConfig, entry_id, members, membership,
-    raft_log_id,
+    Applied, LogEntry, Payload, RaftLogId, RaftMembership, TermId, TypeConfig, entry_id, members,
+    membership, raft_log_id,
 };
 use crate::log::Log;
 use crate::log::format::codec::{FRAME_BYTES, encode_members, framed};
 use crate::sabotage::{self, Sabotage};
 use crate::timeline::Milestone;
-use crate::types::{
-    AppliedMark, Committed, EntryId, Level, NodeId, Peer, Position, Stamp, StateMachine,
-};
+use crate::types::{AppliedMark, Committed, EntryId, Level, Position, Stamp, StateMachine};
 
 /// Apply progress of this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -43,8 +41,8 @@ pub(crate) struct AppliedAt {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SnapshotData(pub Option<AppliedMark>);
 
-type Meta = SnapshotMeta<TermId, NodeId, Peer>;
-type MachineSnapshot = Snapshot<TermId, NodeId, Peer, SnapshotData>;
+type Meta = SnapshotMeta<TermId, RaftMembership>;
+type MachineSnapshot = Snapshot<TermId, RaftMembership, SnapshotData>;
 
 /// Wraps the caller's state machine for openraft.
 pub(crate) struct Machine {
@@ -56,7 +54,7 @@ pub(crate) struct Machine {
     /// applied.
     pub mark: Option<AppliedMark>,
     /// The membership in effect at the last applied entry, in openraft's form.
-    stored: StoredMembership<TermId, NodeId, Peer>,
+    stored: StoredMembership<TermId, RaftMembership>,
     /// First position of the segment that holds the last applied entry.
     segment: Position,
     applied: watch::Sender<AppliedAt>,
@@ -200,7 +198,7 @@ impl Machine {
     }
 }
 
-fn stored(mark: &AppliedMark) -> io::Result<StoredMembership<TermId, NodeId, Peer>> {
+fn stored(mark: &AppliedMark) -> io::Result<StoredMembership<TermId, RaftMembership>> {
     Ok(StoredMembership::new(
         mark.members_id.map(raft_log_id),
         membership(&mark.members)?,
@@ -237,7 +235,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
 
     async fn applied_state(
         &mut self,
-    ) -> Result<(Option<RaftLogId>, StoredMembership<TermId, NodeId, Peer>), io::Error> {
+    ) -> Result<(Option<RaftLogId>, StoredMembership<TermId, RaftMembership>), io::Error> {
         let mut id = self.mark.as_ref().map(|mark| mark.id);
         if sabotage::on(Sabotage::EntrySkipped) {
             id = id.map(|id| self.skip_next_committed(id));

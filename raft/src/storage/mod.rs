@@ -3,6 +3,7 @@
 //! openraft types appear only here and in the `peer` and `group` modules.
 
 pub(crate) mod entry;
+pub(crate) mod forced_vote;
 mod log_store;
 mod machine;
 mod reply;

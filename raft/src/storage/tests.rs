@@ -7,11 +7,11 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{OptionalSend, StorageError, StoredMembership};
 use std::io;
 
-use super::entry::{RaftLogId, TermId, TypeConfig, entry_id};
+use super::entry::{RaftLogId, RaftMembership, TermId, TypeConfig, entry_id};
 use super::{LogStore, Machine, SnapshotData};
 use crate::env::{Env, WriterMode};
 use crate::log::{FlushMode, Log, Options};
-use crate::types::{AppliedMark, Committed, NodeId, Peer, StateMachine};
+use crate::types::{AppliedMark, Committed, StateMachine};
 
 struct Stateless;
 
@@ -40,7 +40,7 @@ impl RaftStateMachine<TypeConfig> for Positioned {
 
     async fn applied_state(
         &mut self,
-    ) -> Result<(Option<RaftLogId>, StoredMembership<TermId, NodeId, Peer>), io::Error> {
+    ) -> Result<(Option<RaftLogId>, StoredMembership<TermId, RaftMembership>), io::Error> {
         self.0.applied_state().await
     }
 
@@ -68,7 +68,7 @@ impl RaftStateMachine<TypeConfig> for Positioned {
 
     async fn install_snapshot(
         &mut self,
-        _: &openraft::SnapshotMeta<TermId, NodeId, Peer>,
+        _: &openraft::SnapshotMeta<TermId, RaftMembership>,
         snapshot: SnapshotData,
     ) -> Result<(), io::Error> {
         self.1 = Some(snapshot.clone());
@@ -77,7 +77,7 @@ impl RaftStateMachine<TypeConfig> for Positioned {
 
     async fn get_current_snapshot(
         &mut self,
-    ) -> Result<Option<openraft::Snapshot<TermId, NodeId, Peer, SnapshotData>>, io::Error> {
+    ) -> Result<Option<openraft::Snapshot<TermId, RaftMembership, SnapshotData>>, io::Error> {
         self.1.clone().map(SnapshotData::with_meta).transpose()
     }
 }

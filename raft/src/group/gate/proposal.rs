@@ -118,11 +118,9 @@ pub(crate) async fn outcome(
 
 /// Classifies an openraft error as a definite refusal or an unknown outcome.
 ///
-/// openraft returns `ForwardToLeader` only for proposals that it never appended. In 0.10.0-alpha.37
-/// it does so in three places of core/raft_core.rs: in `write_entries`, before any log id is
-/// assigned (lines 657-665); in the expected-leader check (1763-1778); and in membership changes
-/// (482-485, 524-529). Only the first applies to proposals. An entry that was appended and then
-/// overwritten gets `LogEntryDiscarded` (2476, 2498), or no result if the core stops.
+/// openraft returns `ForwardToLeader` only for proposals that it never appended, as the
+/// documentation of `ClientWriteError` states. An entry that was appended and then overwritten gets
+/// `LogEntryDiscarded`, or no result if the core stops.
 fn meaning(error: ClientWriteError<TypeConfig>, lease: Duration) -> ProposeError {
     match error {
         ClientWriteError::ForwardToLeader(forward) => {

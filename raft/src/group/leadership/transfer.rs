@@ -27,8 +27,8 @@ use tokio::time::{sleep, timeout};
 
 use super::connectivity::Connectivity;
 use crate::group::gate::disk_space::DiskSpace;
-use crate::group::promotion::replica::promise_request;
 use crate::sabotage::{self, Sabotage};
+use crate::storage::forced_vote::{promise_request, vote_despite_lease};
 use crate::types::{NodeId, NodeName, Role, UNKNOWN_CANDIDATE, View, WriteKind};
 
 /// Number of leases within which a successor must be elected.
@@ -298,7 +298,7 @@ impl Transfers {
     /// Gives up the leadership of `term`. Has no effect if this node has voted in a later term.
     pub async fn end_term(&self, term: u64) {
         let request = promise_request(term + 1, UNKNOWN_CANDIDATE);
-        let _ = self.connectivity.raft.vote(request).await;
+        let _ = vote_despite_lease(&self.connectivity.raft, request).await;
     }
 }
 

@@ -33,6 +33,7 @@ use crate::log::Log;
 use crate::peer::Links;
 use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::{VoteRequest, entry_id};
+use crate::storage::forced_vote::is_forced;
 use crate::types::{EntryId, NodeId};
 
 /// Number of leases for which a voter with a more recent log has precedence.
@@ -103,7 +104,7 @@ impl LostTailGuard {
     /// Returns whether this node may send or grant `request`, which is a vote or a pre-vote.
     pub fn allows(&self, request: &VoteRequest) -> bool {
         // The successor in a transfer has the leader's log.
-        if request.leadership_transfer || self.has_caught_up.load(Ordering::Acquire) {
+        if is_forced(request) || self.has_caught_up.load(Ordering::Acquire) {
             return true;
         }
         let candidate = request.vote.leader_id.voted_for;

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::vote::{RaftLeaderId, RaftVote as _};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -21,10 +20,9 @@ use crate::group::roster::Roster;
 use crate::log::{Log, Note};
 use crate::peer::{Identity, InboundError, Links, Report};
 use crate::storage::RaftNode;
-use crate::storage::entry::{
-    AppendEntriesRequest, RaftVote, VoteRequest, VoteResponse, entry_id, members, raft_log_id,
-};
-use crate::types::{EntryId, NodeId, candidate_of, proxy_of};
+use crate::storage::entry::{AppendEntriesRequest, VoteRequest, VoteResponse, entry_id, members};
+use crate::storage::forced_vote::{promise_request, vote_despite_lease};
+use crate::types::{NodeId, candidate_of, proxy_of};
 
 /// Time limit for the writes in flight to reach the slaves before a master steps down.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(400);
@@ -271,7 +269,7 @@ impl Replica {
             .borrow_watched()
             .membership_config
             .clone();
-        let slaves = BTreeSet::from_iter(stored.membership().learner_ids());
+        let slaves = BTreeSet::from_iter(stored.membership().non_write_voter_ids());
         let links = self.links.all();
         let connected = links.values().filter(|link| link.current().is_some());
         let connected = connected.filter(|link| slaves.contains(&link.target));
@@ -293,16 +291,6 @@ impl Replica {
         let own = candidate == self.us.node;
         let candidate = if own { proxy_of(candidate) } else { candidate };
         let _voting = self.voting.lock().await;
-        Ok(self.raft.vote(promise_request(term, candidate)).await?)
-    }
-}
-
-/// Returns a vote request that openraft grants for its term alone.
-pub(crate) fn promise_request(term: u64, candidate: NodeId) -> VoteRequest {
-    VoteRequest {
-        vote: RaftVote::from_leader_id(RaftLeaderId::new(term, candidate), false),
-        last_log_id: Some(raft_log_id(EntryId { term, index: 0 })),
-        // A transfer overrides the old master's lease.
-        leadership_transfer: true,
+        Ok(vote_despite_lease(&self.raft, promise_request(term, candidate)).await?)
     }
 }

@@ -11,14 +11,14 @@ use futures_util::future::join_all;
 use openraft::EntryPayload;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::entry::RaftEntry;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::AppendEntriesRequest;
 use openraft::vote::{RaftLeaderId, RaftVote as _};
 use rand::Rng;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::compare::{self, Comparison};
 use super::contact::State;
-use super::replica::{Replica, Standing, promise_request};
+use super::replica::{Replica, Standing};
 use super::rules::{self, Attempt, Blocker, SKIP_AFTER, Situation, Step, Takeover};
 use crate::env::{Env, random};
 use crate::group::config::{Claim, EpochPayload};
@@ -27,6 +27,7 @@ use crate::log::{Note, supersedes};
 use crate::peer::{Link, Report};
 use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::{LogEntry, Payload, RaftVote, entry_id, membership, raft_log_id};
+use crate::storage::forced_vote::promise_request;
 use crate::types::{EntryId, NodeId, Peer, UNKNOWN_CANDIDATE, epoch_of, proxy_of};
 
 /// Interval between the polls of a candidate that has just begun.
@@ -389,8 +390,8 @@ impl Supervisor {
             leader_commit: None,
         });
         match appended.await.map_err(io::Error::other)? {
-            AppendEntriesResponse::Success => Ok(()),
-            _ => Err(io::Error::other("another takeover has begun")),
+            Ok(_) => Ok(()),
+            Err(_) => Err(io::Error::other("another takeover has begun")),
         }
     }
 

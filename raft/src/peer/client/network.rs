@@ -8,7 +8,7 @@ use futures_util::{Stream, StreamExt};
 use openraft::base::BoxFuture as RaftFuture;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
-use openraft::raft::{SnapshotResponse, StreamAppendError};
+use openraft::raft::{AppendError, SnapshotResponse, StreamAppendError};
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 
 use openraft::vote::{RaftLeaderId, RaftVote as _};
@@ -25,7 +25,7 @@ use crate::peer::wire::frame::Kind;
 use crate::sabotage::{self, Sabotage};
 use crate::storage::SnapshotData;
 use crate::storage::entry::{
-    AppendEntriesRequest, AppendEntriesResponse, RaftLogId, RaftVote, StreamAppendResult,
+    AppendEntriesRequest, AppendResult, RaftLogId, RaftVote, StreamAppendResult,
     TransferLeaderRequest, TransferLeaderResponse, TypeConfig, VoteRequest, VoteResponse,
     raft_log_id,
 };
@@ -132,7 +132,7 @@ impl Client {
         &self,
         request: &AppendEntriesRequest,
         bound: Duration,
-    ) -> RpcResult<StreamAppendResult> {
+    ) -> RpcResult<AppendResult> {
         let head = codec::encode_single_append(request);
         let sent = Instant::now();
         let answer = self
@@ -140,17 +140,17 @@ impl Client {
             .await?;
         let term = request.vote.leader_id.term;
         self.link()?.answered(term, sent, 0, &answer);
-        Ok(end_repeated_term(term, self.checked(answer)))
+        Ok(end_repeated_term(term, self.checked(answer)).map_err(Into::into))
     }
 
     /// Checks a response in a replication stream. Aborts the stream of a replica that is delaying a
     /// purge, so that openraft purges the entries it retained.
-    fn streamed(&self, answer: StreamAppendResult) -> RpcResult<StreamAppendResult> {
+    fn streamed(&self, answer: StreamAppendResult) -> RpcResult<AppendResult> {
         match &answer {
             Ok(Some(matched)) if !self.catch_up.serves(self.target, matched.index()) => Err(
                 unreachable("the replica is too slow: the entries that it needs are being deleted"),
             ),
-            _ => Ok(self.checked(answer)),
+            _ => Ok(self.checked(answer).map_err(Into::into)),
         }
     }
 
@@ -174,8 +174,8 @@ impl Client {
         };
         match self.append(&request, DEAD_AFTER).await? {
             Ok(_) => Ok(vote),
-            Err(StreamAppendError::HigherVote(higher)) => Ok(higher),
-            Err(StreamAppendError::Conflict(_)) => {
+            Err(AppendError::HigherVote(higher)) => Ok(higher),
+            Err(AppendError::Conflict { .. }) => {
                 let link = self.link()?;
                 self.catch_up
                     .send_snapshot(&link, vote.leader_id.term)
@@ -230,16 +230,15 @@ impl RaftNetworkV2<TypeConfig> for Client {
         &mut self,
         request: AppendEntriesRequest,
         option: RPCOption,
-    ) -> RpcResult<AppendEntriesResponse> {
-        let result = self.append(&request, option.hard_ttl()).await?;
-        Ok(result.into())
+    ) -> RpcResult<AppendResult> {
+        self.append(&request, option.hard_ttl()).await
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> RaftFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult>>>>
+    ) -> RaftFuture<'s, RpcResult<BoxStream<'s, RpcResult<AppendResult>>>>
     where
         S: Stream<Item = AppendEntriesRequest> + Send + Unpin + 'static,
     {

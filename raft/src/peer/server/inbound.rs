@@ -32,8 +32,6 @@ pub(crate) enum InboundError {
     CannotLead,
     #[error("the disk of node {0} is full: it rejects entries until space is freed")]
     DiskFull(NodeName),
-    #[error("a request without a previous log id cannot conflict")]
-    ImpossibleConflict,
     #[error("this node is configured as a voter, and has missed a promotion")]
     MissedPromotion,
     #[error("this slave is comparing its log with the master's")]

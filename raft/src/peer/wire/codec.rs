@@ -21,6 +21,7 @@ use crate::storage::entry::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse, entry_id, members,
     membership, raft_log_id,
 };
+use crate::storage::forced_vote::{forced, is_forced};
 use crate::types::{EntryId, Members, NodeId, NodeName, Stamp};
 
 /// Payload format version. The handshake rejects peers of other versions, so any other version byte
@@ -233,7 +234,7 @@ pub(crate) fn encode_vote(request: &VoteRequest) -> Vec<u8> {
     encode(&VoteRequestData {
         vote: (&request.vote).into(),
         last: ids(&request.last_log_id),
-        transfer: request.leadership_transfer,
+        transfer: is_forced(request),
     })
 }
 
@@ -243,9 +244,12 @@ pub(crate) fn decode_vote(payload: &[u8], from: NodeId) -> Result<VoteRequest, C
     let vote = data.vote.into();
     signed_by(&vote, from)?;
     check_plausible("a vote request", data.vote, false, &[])?;
-    let mut request = VoteRequest::new(vote, data.last.map(raft_log_id));
-    request.leadership_transfer = data.transfer;
-    Ok(request)
+    let request = VoteRequest::new(vote, data.last.map(raft_log_id));
+    Ok(if data.transfer {
+        forced(request)
+    } else {
+        request
+    })
 }
 
 pub(crate) fn encode_vote_answer(answer: &VoteResponse) -> Vec<u8> {

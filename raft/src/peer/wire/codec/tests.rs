@@ -219,7 +219,9 @@ fn votes_transfers_and_responses_round_trip() {
     for transfer in [false, true] {
         for last in [None, Some(log_id(2, 9))] {
             let mut request = VoteRequest::new(vote(1 << 61, 1, false), last);
-            request.leadership_transfer = transfer;
+            if transfer {
+                request = forced(request);
+            }
             assert_eq!(decode_vote(&encode_vote(&request), 1).unwrap(), request);
             let answer = VoteResponse::new(vote(7, 3, true), last, transfer);
             let read = decode_vote_answer(&encode_vote_answer(&answer)).unwrap();
