@@ -76,7 +76,7 @@ impl Budget {
     }
 
     /// Reserves room for `payload` bytes within the limit on proposals in flight. Fails if this
-    /// node may no longer propose during the wait.
+    /// node may no longer propose during or after the wait.
     pub(crate) async fn share(
         &self,
         payload: usize,
@@ -87,7 +87,9 @@ impl Budget {
         tokio::pin!(share);
         loop {
             match timeout(GATE_EVERY, &mut share).await {
-                Ok(Ok(share)) => return Ok(share),
+                // Another thread can close the gate and pass `all_done` after the caller's check.
+                // The proposal could then enter the log between the two entries of a new epoch.
+                Ok(Ok(share)) => return gate().map(|()| share),
                 // The semaphore is never closed. If it were, nothing has been proposed yet.
                 Ok(Err(_)) => return Err(Refusal::Stopping),
                 Err(_) => gate()?,
@@ -202,6 +204,14 @@ mod tests {
             matches!(outcome, Err(ProposeError::Unknown(_))),
             "{outcome:?}"
         );
+    }
+
+    #[tokio::test]
+    async fn a_closed_gate_refuses_a_proposal_that_does_not_wait() {
+        let budget = Budget::new();
+        let share = budget.share(1, || Err(Refusal::NotReady)).await;
+        assert_eq!(share.unwrap_err(), Refusal::NotReady);
+        budget.all_done().await;
     }
 
     #[tokio::test(start_paused = true)]
