@@ -48,6 +48,7 @@ impl<N: Send + Sync> Router<N> {
             endpoints,
             observers,
             passes: Mutex::default(),
+            committing_offset: Mutex::default(),
             rests_until: Mutex::new(tokio::time::Instant::now()),
             pauses: Default::default(),
         });

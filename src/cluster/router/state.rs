@@ -39,6 +39,8 @@ pub struct Router<N: 'static> {
     pub(super) passes: Mutex<BTreeMap<NodeId, Arc<tokio::sync::Mutex<Pass>>>>,
     /// The time at which the handlers of large writes are back within their share of the time.
     pub(super) rests_until: Mutex<tokio::time::Instant>,
+    /// A lock that is held from the validation of an offset commit until the commit is queued.
+    pub(super) committing_offset: Mutex<()>,
     pub(super) pauses: Arc<Pauses>,
 }
 

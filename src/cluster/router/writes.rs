@@ -121,13 +121,15 @@ impl<N: Send + Sync> Router<N> {
             unreachable!("{:?} is not a write", endpoint.kind);
         };
         let is_local = request.forwarded_by.is_none();
+        // The passes of different nodes run in parallel. Without the lock, an explicit commit could
+        // overtake the validated offset of an earlier pull, which would then overwrite the commit.
+        let is_commit = endpoint.kind == RequestKind::CommitOffset;
+        let _in_order = is_commit.then(|| self.committing_offset.lock());
         let attempt = Attempt {
             router: self.clone(),
             endpoint,
             finish,
-            was_idle: is_local
-                && endpoint.kind == RequestKind::CommitOffset
-                && self.cluster.proposer.is_idle(),
+            was_idle: is_local && is_commit && self.cluster.proposer.is_idle(),
             request,
             origin,
             _permit: None,
