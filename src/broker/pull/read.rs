@@ -57,6 +57,9 @@ pub(crate) fn commit_offset(node: &Pulls, request: &Request) {
     };
     let (store, group, topic, queue) = (&node.store, &pull.group, &pull.topic, pull.queue);
     let from = request.caller.address;
+    // The point is read first. Otherwise it could include a reset or a deletion that the checks
+    // below have missed, and apply would not drop the outdated offset.
+    let pulled_after = node.cluster.applied_point();
     let is_valid = check(pull, store.group(group), store.topic(topic), from).is_ok();
     if is_valid && store.pending_reset(group, topic, queue).is_none() {
         let commit = CommitOffsetRequest {
@@ -64,7 +67,7 @@ pub(crate) fn commit_offset(node: &Pulls, request: &Request) {
             topic: topic.to_string(),
             queue,
             offset: pull.commit_offset,
-            pulled_after: Some(node.cluster.applied_point()),
+            pulled_after: Some(pulled_after),
         };
         node.offsets.commit(commit, request.caller);
     }
