@@ -104,8 +104,11 @@ impl<'a> Delivery<'a> {
         let mut first = Vec::new();
         // Fault injection: skipping this step can lose an acknowledged message when it is due.
         if !sabotage::on(Sabotage::DueDropped) {
-            self.fit(node.store.topic(self.topic).as_ref());
-            if node.store.topic(self.topic).is_none() {
+            let destination = node.store.topic(self.topic);
+            self.fit(destination.as_ref());
+            // A second lookup of the same topic could follow its deletion, and recreate the topic.
+            let was_found = destination.is_some_and(|topic| topic.name == self.topic);
+            if !was_found && !node.store.has_topic(self.topic) {
                 let topic = TopicConfig::plain(self.topic, 1, PERM_READ_WRITE);
                 first.push(Command::EnsureTopic(topic));
             }
