@@ -98,7 +98,10 @@ impl Authorizer {
         name: &str,
         proves: impl FnOnce(&Secret) -> bool,
     ) -> Result<Login, Refusal> {
-        let (users, knowledge) = (self.users(), *self.knowledge.borrow());
+        // The knowledge is read first. Otherwise the users from before a replay could count as
+        // current, which would deny a valid login.
+        let knowledge = *self.knowledge.borrow();
+        let users = self.users();
         let user = users.get(name);
         // The proof is checked for an unknown user too, so that the time reveals nothing.
         let is_proved = proves(user.map_or(&Secret::new(""), |user| &user.password));
