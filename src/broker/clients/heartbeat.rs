@@ -18,7 +18,7 @@ use crate::access::{Actions, Grant};
 use crate::api::{
     Caller, Cause, ClientResponse, HeartbeatResponse, Outcome, Refusal, UnregisterRequest,
 };
-use crate::cluster::endpoint::{Endpoint, client};
+use crate::cluster::endpoint::{Endpoint, client, needs};
 use crate::cluster::request::Request;
 use crate::limits::Pacer;
 use crate::protocol::body::{CheckClientConfig, EXPRESSION_TAG, Heartbeat};
@@ -62,6 +62,12 @@ async fn heartbeat(node: &Clients, request: &Request, heartbeat: &Heartbeat) -> 
         let records = membership::update(node, |shared| {
             shared.heartbeat(client.id(), &request.caller, &heartbeat, node.log_time_ms())
         });
+        // `remove_revoked_clients` can run between the admission and the registration. The revoked
+        // client would then keep its queues until the registration expires.
+        let authorizer = &node.cluster.authorizer;
+        authorizer
+            .check(&request.caller, |grant| needs::client(request, grant))
+            .inspect_err(|_| unregister_connection(node, client.id()))?;
         membership::push(node, records.unwrap_or_default()).await;
     }
     let groups = heartbeat.consumers.into_iter().map(|data| data.group);
