@@ -24,7 +24,10 @@ use crate::store::{NodeInfo, TopicConfig};
 /// Returns the newest settings of a topic that this node has known.
 pub(super) fn topic(node: &Naming, name: &str) -> Option<TopicConfig> {
     let applied = node.store.applied_index();
-    let cached = || cached_topics(node).iter().find(|topic| topic.name == name);
+    // The cache is read first. Otherwise the replay could end in between, and neither source would
+    // have the topic.
+    let cache = cached_topics(node);
+    let cached = || cache.iter().find(|topic| topic.name == name);
     let own = node.store.topic(name).or_else(|| cached().cloned());
     match node.relayed.lock().newer_than(name, applied) {
         Some(relayed) => relayed.topic.as_ref().map(|relayed| TopicConfig {
@@ -118,8 +121,10 @@ pub(super) fn knows_topics(node: &Context) -> bool {
 
 /// Returns the group's topic names, possibly unsorted and with duplicates.
 pub(super) fn topics(node: &Context) -> Vec<String> {
+    // The cache is read first, or the list would be incomplete if the replay ended in between.
+    let cache = cached_topics(node);
     let mut names = node.store.topic_names();
-    names.extend(cached_topics(node).iter().map(|topic| topic.name.clone()));
+    names.extend(cache.iter().map(|topic| topic.name.clone()));
     names
 }
 
