@@ -120,6 +120,9 @@ impl Shared {
         let Some((picks, next)) = self.select(request, bounds)? else {
             return Ok(ReadOutcome::WouldBlock);
         };
+        // The selection includes messages that were applied after the bounds were read. With the
+        // earlier end, a client would compute a negative lag.
+        let max = max.max(next);
         if picks.is_empty() {
             return Ok(ReadOutcome::NoneMatched { next, min, max });
         }

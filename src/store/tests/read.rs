@@ -355,3 +355,26 @@ fn bytes_behind_reach_from_the_message_to_the_end() {
     assert_eq!(node.store.bytes_behind("orders", 0, 1), None);
     assert_eq!(node.store.bytes_behind("orders", 2, 0), None);
 }
+
+#[test]
+fn a_read_during_apply_ends_within_the_reported_bounds() {
+    let mut node = node(1 << 20);
+    let store = node.store.clone();
+    let sends = 2_000;
+    let reader = std::thread::spawn(move || {
+        let mut end = 0_i64;
+        while end < sends {
+            // Reading the last message again keeps every read on the path that selects messages.
+            let from = (end - 1).max(0);
+            let outcome = store.read("orders", 0, from, ALL, &Filter::All, HOST, Wait::Yes);
+            if let ReadOutcome::Found { next, max, .. } = outcome.unwrap() {
+                assert!(next <= max, "the next offset {next} is beyond {max}");
+                end = next;
+            }
+        }
+    });
+    for number in 0..sends {
+        stored(node.send(&Message::new("orders", 0, &number.to_string())));
+    }
+    reader.join().unwrap();
+}
