@@ -34,9 +34,10 @@ impl Clients {
         let pulled = self.traffic.pulled(group, topic);
         for queue in queues.iter_mut().filter(|queue| queue.in_flight == 0) {
             if let Some(pulled) = pulled.get(&queue.queue) {
-                let from = |offset| self.store.messages_from(topic, queue.queue, offset);
                 queue.pulled = (*pulled).clamp(queue.next, queue.end);
-                queue.in_flight = (from(queue.next) - from(queue.pulled)).clamp(0, queue.lag);
+                let offsets = queue.next..queue.pulled;
+                let count = self.store.messages_in(topic, queue.queue, offsets);
+                queue.in_flight = count.min(queue.lag);
             }
         }
         queues

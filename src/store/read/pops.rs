@@ -1,6 +1,7 @@
 //! Queries about POP consumption: available messages, and messages that must be requeued.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use crate::protocol::names::pop_retry_topic;
 use crate::store::Store;
@@ -156,6 +157,15 @@ impl Store {
         state
             .queue(topic, queue)
             .map_or(0, |queue| queue.count_from(from))
+    }
+
+    /// Returns the number of messages in a range of offsets. The difference between two results of
+    /// [`Store::messages_from`] is wrong if the queue grows in between.
+    pub fn messages_in(&self, topic: &str, queue: i32, offsets: Range<i64>) -> i64 {
+        let state = self.shared.read();
+        state
+            .queue(topic, queue)
+            .map_or(0, |queue| queue.count_in(offsets))
     }
 
     /// Returns the request mode (pull or POP) that was set for a group and topic, if any.
