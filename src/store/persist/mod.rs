@@ -9,3 +9,4 @@ pub(super) mod restore;
 pub(super) mod route_cache;
 pub(super) mod sections;
 pub(super) mod shared;
+pub(super) mod state_lock;

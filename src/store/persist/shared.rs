@@ -5,12 +5,13 @@ use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
-use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::{Mutex, RwLockReadGuard, RwLockWriteGuard};
 use quorumlog_raft::env::Files;
 use tokio::sync::watch;
 
 use super::log_bytes::LogBytes;
 use super::route_cache::CachedRoutes;
+use super::state_lock::{StateGuard, StateLock};
 use crate::access::Users;
 use crate::limits::Pacer;
 use crate::store::arriving::MessageArrivingListener;
@@ -20,7 +21,7 @@ use crate::store::state::State;
 
 pub(crate) struct Shared {
     /// Apply takes the write lock once per entry. Readers never hold the lock during disk I/O.
-    state: RwLock<State>,
+    state: StateLock<State>,
     pub log: Arc<dyn LogBytes>,
     pub files: Arc<dyn Files>,
     /// The checkpoint directory. Index files are next to the log's segments.
@@ -53,7 +54,7 @@ impl Shared {
         Shared {
             clock: Mutex::new(state.metadata.clock),
             users: watch::Sender::new(Arc::new(state.metadata.users.clone())),
-            state: RwLock::new(state),
+            state: StateLock::new(state),
             log,
             files,
             checkpoints,
@@ -67,7 +68,7 @@ impl Shared {
         }
     }
 
-    pub(crate) fn read(&self) -> RwLockReadGuard<'_, State> {
+    pub(crate) fn read(&self) -> StateGuard<RwLockReadGuard<'_, State>> {
         self.state.read()
     }
 
@@ -77,7 +78,7 @@ impl Shared {
         Pacer::unblocking(|| read(&self.state.upgradable_read()))
     }
 
-    pub(crate) fn write(&self) -> RwLockWriteGuard<'_, State> {
+    pub(crate) fn write(&self) -> StateGuard<RwLockWriteGuard<'_, State>> {
         self.state.write()
     }
 }
