@@ -44,7 +44,8 @@ impl Pulls {
         {
             return 0;
         }
-        // Apply reads the view while it has locked the state.
+        // `is_leaving` can wait for the state lock. A borrowed view would meanwhile block the next
+        // change of the view, and every reader behind that change.
         let leader = view.leader;
         drop(view);
         if self.is_leaving() {
