@@ -348,6 +348,12 @@ async fn a_wiped_follower_resyncs_without_an_election() {
 
 #[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_follower_that_restarts_still_honours_the_lease_it_had_confirmed() {
+    for is_wiped in [false, true] {
+        check_lease_after_restart(is_wiped).await;
+    }
+}
+
+async fn check_lease_after_restart(is_wiped: bool) {
     let mut cluster = Cluster::new(3);
     let timers = Timers {
         heartbeat: Duration::from_millis(50),
@@ -371,8 +377,11 @@ async fn a_follower_that_restarts_still_honours_the_lease_it_had_confirmed() {
     sleep(2 * timers.election_max).await;
     assert!(cluster.group(leader).lease_read().is_ok());
     cluster.stop_node(restarted).await;
-    cluster.cuts.isolate(leader);
+    cluster.cuts.block_dialing(leader, restarted);
     let restart = config(&cluster, restarted);
+    if is_wiped {
+        std::fs::remove_dir_all(&restart.dir).unwrap();
+    }
     cluster.start_node_with(restarted, restart).await;
     eventually("the rival or the restarted node leads", || {
         [restarted, rival]

@@ -5,14 +5,7 @@
 //! 1. The leader asks the voters which voters they can dial, and how much disk space they have.
 //! 2. It chooses a successor that reaches a majority with enough space.
 //! 3. It closes its gate for the rest of the term, and openraft asks the successor to campaign.
-//! 4. If the leader knows no other leader after two leases, it ends its term and campaigns.
-//!    openraft never resumes heartbeats in the term of a transfer, and no follower may be able to
-//!    win.
-//!
-//! # Safety
-//!
-//! The leader ends its term by giving its vote of the next term to a candidate that does not exist.
-//! That vote elects nobody, and it fails if the node has already voted in that term.
+//! 4. If no successor is elected within an election timeout, openraft lets the leader campaign.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -27,9 +20,7 @@ use tokio::time::{sleep, timeout};
 
 use super::connectivity::Connectivity;
 use crate::group::gate::disk_space::DiskSpace;
-use crate::sabotage::{self, Sabotage};
-use crate::storage::forced_vote::{promise_request, vote_despite_lease};
-use crate::types::{NodeId, NodeName, Role, UNKNOWN_CANDIDATE, View, WriteKind};
+use crate::types::{NodeId, NodeName, Role, View, WriteKind};
 
 /// Number of leases within which a successor must be elected.
 const LEASES_MAX: u32 = 2;
@@ -259,8 +250,8 @@ impl Transfers {
         choose(reason, leader, &others, view.voters.len() / 2 + 1)
     }
 
-    /// Performs the steps 3 and 4. An error means that the Raft core has stopped, which the
-    /// watchdog handles.
+    /// Performs step 3, and waits for the next leader. An error means that the Raft core has
+    /// stopped, which the watchdog handles.
     async fn hand_over(&self, to: NodeId) {
         let Connectivity {
             raft, config, view, ..
@@ -283,22 +274,9 @@ impl Transfers {
         let is_late = timeout(LEASES_MAX * config.timers.election_max, elected)
             .await
             .is_err();
-        if is_late && !sabotage::on(Sabotage::EndlessTransfer) {
-            tracing::warn!(
-                to = %NodeName(to),
-                "the transfer of leadership has not completed: this node campaigns again"
-            );
-            self.end_term(term).await;
-            if !config.is_witness {
-                let _ = raft.trigger().elect(true).await;
-            }
+        if is_late {
+            tracing::warn!(to = %NodeName(to), "the transfer of leadership has not completed");
         }
-    }
-
-    /// Gives up the leadership of `term`. Has no effect if this node has voted in a later term.
-    pub async fn end_term(&self, term: u64) {
-        let request = promise_request(term + 1, UNKNOWN_CANDIDATE);
-        let _ = vote_despite_lease(&self.connectivity.raft, request).await;
     }
 }
 

@@ -10,7 +10,8 @@
 //!
 //! # Safety
 //!
-//! These are ordinary Raft elections. The steps decide only when they take place.
+//! These are ordinary Raft elections. The steps decide only when they take place. The witness
+//! resigns by giving its vote of the next term to a candidate that does not exist.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +24,8 @@ use super::connectivity::Connectivity;
 use super::transfer::{Reason, Transfers};
 use crate::log::Log;
 use crate::sabotage::{self, Sabotage};
-use crate::types::{EntryId, Role, View};
+use crate::storage::forced_vote::{promise_request, vote_despite_lease};
+use crate::types::{EntryId, Role, UNKNOWN_CANDIDATE, View};
 
 /// Interval at which a leading witness looks for a successor.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -117,10 +119,15 @@ impl WitnessElections {
         let (mut best, mut since) = (0, Instant::now());
         while since.elapsed() < STALLED_LEASES * self.lease() {
             let view = self.view();
-            if (view.role, view.term) != (Role::Leader, term)
-                || (view.ready && self.transfers.run(Reason::Witness).await.is_ok())
-            {
+            if (view.role, view.term) != (Role::Leader, term) {
                 return;
+            }
+            if view.ready && self.transfers.run(Reason::Witness).await.is_ok() {
+                return;
+            }
+            // openraft ends a failed transfer with the election timer, which a witness lacks.
+            if self.transfers.has_started(term) {
+                return self.resign(term).await;
             }
             sleep(POLL_INTERVAL).await;
             let progress = self.progress(&view);
@@ -132,8 +139,14 @@ impl WitnessElections {
             "this witness resigns, because no data node can take over the leadership. Start the \
              data nodes, and check their disks and network paths"
         );
-        self.transfers.end_term(term).await;
+        self.resign(term).await;
         sleep(PAUSED_LEASES * self.lease()).await;
+    }
+
+    /// Gives up the leadership of `term`. Has no effect if this node has voted in a later term.
+    async fn resign(&self, term: u64) {
+        let request = promise_request(term + 1, UNKNOWN_CANDIDATE);
+        let _ = vote_despite_lease(&self.connectivity.raft, request).await;
     }
 }
 

@@ -245,20 +245,10 @@ impl RaftNetworkV2<TypeConfig> for Client {
         Box::pin(async move {
             let link = self.link()?;
             if self.purpose == Purpose::Replication {
-                let (saved_term, log) = (self.saved_term.clone(), self.catch_up.log.clone());
+                let log = self.catch_up.log.clone();
                 let input = until_purged(input, move || log.purged().map(|id| id.index));
-                // openraft reads the commit index after it checks leadership. A pause between the
-                // two can combine an old vote with the commit index of a later term, and the
-                // replica would then apply entries that are about to be overwritten.
-                let current = self
-                    .catch_up
-                    .clone()
-                    .limited(input)
-                    .take_while(move |request| {
-                        std::future::ready(request.vote.leader_id.term >= saved_term())
-                    });
                 let client: &'s Client = self;
-                let answers = append_stream::open(link, current);
+                let answers = append_stream::open(link, self.catch_up.clone().limited(input));
                 let answers: BoxStream<'s, _> =
                     Box::pin(answers.map(|answer| client.streamed(answer?)));
                 return Ok(answers);

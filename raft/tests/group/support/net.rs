@@ -1,5 +1,5 @@
 //! A network wrapper that can partition links in either direction without closing them, can
-//! hold back responses, and counts replication requests. It delays the links of remote replicas.
+//! hold back responses, and counts replication requests. It can make the links of a node slow.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -13,7 +13,7 @@ use futures_util::future::BoxFuture;
 use quorumlog_raft::env::{Net, PeerListener, PeerStream};
 use quorumlog_raft::{NodeId, is_remote};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf, duplex, split};
-use tokio::time::{Instant, Sleep, sleep_until};
+use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 /// One-way delay between a remote replica and any other node.
 pub const REMOTE_DELAY: Duration = Duration::from_millis(50);
@@ -22,10 +22,20 @@ const STREAM_APPEND: u8 = 21;
 /// Byte offset of the kind in a frame.
 const KIND_AT: usize = 8;
 
+/// The properties of all links of one node, in each direction.
+#[derive(Clone, Copy)]
+pub struct Uplink {
+    pub delay: Duration,
+    pub bytes_per_ms: Option<u64>,
+}
+
 /// The current partitions, shared by all nodes of a group.
 pub struct Cuts {
     nodes: BTreeMap<String, NodeId>,
     cut: Mutex<BTreeSet<(NodeId, NodeId)>>,
+    /// The pairs in which the first node cannot dial the second, but can respond to it.
+    undialed: Mutex<BTreeSet<(NodeId, NodeId)>>,
+    uplinks: Mutex<BTreeMap<NodeId, Uplink>>,
     /// For each (requester, responder) whose responses are held, the bytes that may still pass.
     held: Mutex<BTreeMap<(NodeId, NodeId), usize>>,
     /// Number of replication requests that all nodes have sent.
@@ -37,6 +47,8 @@ impl Cuts {
         Cuts {
             nodes: peers.iter().map(|(id, at)| (at.clone(), *id)).collect(),
             cut: Mutex::default(),
+            undialed: Mutex::default(),
+            uplinks: Mutex::default(),
             held: Mutex::default(),
             requests: AtomicUsize::new(0),
         }
@@ -45,6 +57,28 @@ impl Cuts {
     /// Blocks traffic from `from` to `to`.
     pub fn cut_one_way(&self, from: NodeId, to: NodeId) {
         self.cut.lock().unwrap().insert((from, to));
+    }
+
+    /// Blocks the connections that `from` opens to `to`, like a firewall.
+    pub fn block_dialing(&self, from: NodeId, to: NodeId) {
+        self.undialed.lock().unwrap().insert((from, to));
+    }
+
+    /// Sets the properties of the future connections from and to `node`.
+    pub fn set_uplink(&self, node: NodeId, uplink: Uplink) {
+        self.uplinks.lock().unwrap().insert(node, uplink);
+    }
+
+    fn uplink(&self, node: NodeId) -> Option<Uplink> {
+        let remote = is_remote(node).then_some(Uplink {
+            delay: REMOTE_DELAY,
+            bytes_per_ms: None,
+        });
+        self.uplinks.lock().unwrap().get(&node).copied().or(remote)
+    }
+
+    fn blocks_requests(&self, from: NodeId, to: NodeId) -> bool {
+        self.is_cut(from, to) || self.undialed.lock().unwrap().contains(&(from, to))
     }
 
     /// Blocks traffic between two nodes in both directions.
@@ -78,6 +112,7 @@ impl Cuts {
 
     pub fn heal(&self) {
         self.cut.lock().unwrap().clear();
+        self.undialed.lock().unwrap().clear();
         self.held.lock().unwrap().clear();
     }
 
@@ -119,15 +154,15 @@ impl Net for TestNet {
         Box::pin(async move {
             let address = &address.replace("localhost", "127.0.0.1");
             let to = self.cuts.nodes[address];
-            while self.cuts.is_cut(self.me, to) || self.cuts.is_cut(to, self.me) {
+            while self.cuts.blocks_requests(self.me, to) || self.cuts.is_cut(to, self.me) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             let mut stream = self.inner.connect(address).await?;
-            if is_remote(self.me) || is_remote(to) {
-                let (near, far) = duplex(1 << 20);
+            if let Some(uplink) = self.cuts.uplink(self.me).or(self.cuts.uplink(to)) {
+                let (near, far) = duplex(256 << 10);
                 let (ours, theirs) = (split(far), split(stream));
-                tokio::spawn(copy_delayed(ours.0, theirs.1));
-                tokio::spawn(copy_delayed(theirs.0, ours.1));
+                tokio::spawn(copy_delayed(ours.0, theirs.1, uplink));
+                tokio::spawn(copy_delayed(theirs.0, ours.1, uplink));
                 stream = Box::new(near);
             }
             let stream = CutStream {
@@ -144,13 +179,20 @@ impl Net for TestNet {
     }
 }
 
-/// Writes each byte [`REMOTE_DELAY`] after it was read.
-async fn copy_delayed(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
+/// Copies bytes with the delay and the bandwidth of `uplink`.
+async fn copy_delayed(
+    mut from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin,
+    uplink: Uplink,
+) {
     let (sender, mut in_flight) = tokio::sync::mpsc::unbounded_channel();
     let read = async move {
         let mut buffer = vec![0; 64 << 10];
         while let Ok(count @ 1..) = from.read(&mut buffer).await {
-            let _ = sender.send((Instant::now() + REMOTE_DELAY, buffer[..count].to_vec()));
+            if let Some(rate) = uplink.bytes_per_ms {
+                sleep(Duration::from_millis(count as u64 / rate)).await;
+            }
+            let _ = sender.send((Instant::now() + uplink.delay, buffer[..count].to_vec()));
         }
     };
     let write = async move {
@@ -246,7 +288,7 @@ impl AsyncWrite for CutStream {
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
         let this = &mut *self;
-        let stopped = || this.cuts.is_cut(this.from, this.to);
+        let stopped = || this.cuts.blocks_requests(this.from, this.to);
         std::task::ready!(passes(stopped, &mut this.write_later, cx));
         let written = std::task::ready!(Pin::new(&mut this.stream).poll_write(cx, buf))?;
         this.count_requests(&buf[..written]);
