@@ -244,6 +244,7 @@ async fn start_core(
     let network = Network {
         catch_up: catch_up.clone(),
         is_master_slave: store.is_master_slave,
+        timeout: config.timers.election_max,
         links: links.clone(),
         may_campaign: Arc::new(move |request| guard.allows(request)),
         saved_term: Arc::new(move || voted.vote().map_or(0, |vote| vote.term)),

@@ -167,6 +167,7 @@ async fn pair() -> Pair {
         fake,
         gate,
         network: Network {
+            timeout: Duration::from_millis(300),
             may_campaign: Arc::new(|_| true),
             catch_up: Arc::new(super::CatchUp::new(log, 1 << 20)),
             links,

@@ -39,6 +39,9 @@ pub(crate) struct Network {
     pub catch_up: Arc<CatchUp>,
     /// Whether the node runs as a master or a slave.
     pub is_master_slave: bool,
+    /// The timeout of heartbeats, votes and transfers. openraft proposes the interval as the
+    /// timeout of a heartbeat, with which a distant voter could never renew the lease.
+    pub timeout: Duration,
 }
 
 /// Returns the term of this node's last saved vote.
@@ -64,6 +67,7 @@ pub(crate) struct Client {
     saved_term: SavedTerm,
     may_campaign: MayCampaign,
     is_master_slave: bool,
+    timeout: Duration,
 }
 
 impl Network {
@@ -81,6 +85,7 @@ impl Network {
             saved_term: self.saved_term.clone(),
             may_campaign: self.may_campaign.clone(),
             is_master_slave: self.is_master_slave,
+            timeout: self.timeout,
         }
     }
 }
@@ -112,7 +117,7 @@ impl Client {
         }
     }
 
-    /// Sends one control request and decodes its response, within openraft's timeout `bound`.
+    /// Sends one control request and decodes its response, within the timeout `bound`.
     async fn ask<T>(
         &self,
         kind: Kind,
@@ -229,15 +234,15 @@ impl RaftNetworkV2<TypeConfig> for Client {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> RpcResult<AppendResult> {
-        self.append(&request, option.hard_ttl()).await
+        self.append(&request, self.timeout).await
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> RaftFuture<'s, RpcResult<BoxStream<'s, RpcResult<AppendResult>>>>
     where
         S: Stream<Item = AppendEntriesRequest> + Send + Unpin + 'static,
@@ -254,11 +259,10 @@ impl RaftNetworkV2<TypeConfig> for Client {
                 return Ok(answers);
             }
             let client: &'s Client = self;
-            let bound = option.hard_ttl();
             let answers = futures_util::stream::unfold(Some(input), move |input| async move {
                 let mut input = input?;
                 let request = input.next().await?;
-                let answer = client.append(&request, bound).await;
+                let answer = client.append(&request, client.timeout).await;
                 let more = matches!(answer, Ok(Ok(_)));
                 Some((answer, more.then_some(input)))
             });
@@ -267,21 +271,20 @@ impl RaftNetworkV2<TypeConfig> for Client {
         })
     }
 
-    async fn vote(&mut self, request: VoteRequest, option: RPCOption) -> RpcResult<VoteResponse> {
+    async fn vote(&mut self, request: VoteRequest, _option: RPCOption) -> RpcResult<VoteResponse> {
         self.check_campaign(&request)?;
         let (head, decode) = (codec::encode_vote(&request), codec::decode_vote_answer);
-        self.ask(Kind::Vote, head, option.hard_ttl(), decode).await
+        self.ask(Kind::Vote, head, self.timeout, decode).await
     }
 
     async fn pre_vote(
         &mut self,
         request: VoteRequest,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> RpcResult<VoteResponse> {
         self.check_campaign(&request)?;
         let (head, decode) = (codec::encode_vote(&request), codec::decode_vote_answer);
-        self.ask(Kind::PreVote, head, option.hard_ttl(), decode)
-            .await
+        self.ask(Kind::PreVote, head, self.timeout, decode).await
     }
 
     async fn full_snapshot(
@@ -304,14 +307,13 @@ impl RaftNetworkV2<TypeConfig> for Client {
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> RpcResult<TransferLeaderResponse> {
         let (head, decode) = (
             codec::encode_transfer(&request),
             codec::decode_transfer_answer,
         );
-        self.ask(Kind::Transfer, head, option.hard_ttl(), decode)
-            .await
+        self.ask(Kind::Transfer, head, self.timeout, decode).await
     }
 }
 
