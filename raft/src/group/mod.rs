@@ -587,9 +587,10 @@ impl Group {
     pub async fn status(&self) -> Status {
         let inner = &self.inner;
         let metrics = inner.metrics.borrow_watched().clone();
-        let (appended, durable) = (inner.log.appended(), inner.log.durable());
-        let (end_position, durable_position) =
-            (inner.log.end_position(), inner.log.durable_position());
+        // A later read could find the log purged beyond the applied position.
+        let first_position = inner.log.reader().first_position();
+        let ready = inner.view.borrow().ready;
+        let (applied, ends) = status::applied_and_ends(&inner.applied, &inner.log);
         // The vote is read after the log's end, so a truncated log is never reported in the old
         // term. openraft can publish a new term before the vote of that term.
         let published = &metrics.vote.leader_id;
@@ -598,7 +599,6 @@ impl Group {
             _ => (published.term, published.voted_for),
         };
         let role_state = RoleState::of(&metrics).after_vote(vote_term);
-        let applied = *inner.applied.borrow();
         let index = |id: Option<EntryId>| id.map(|id| id.index);
         Status {
             node: inner.config.node,
@@ -608,15 +608,15 @@ impl Group {
             // Term 0 has no real vote, only the one under which the first membership was written.
             voted_for: (vote_term > 0).then_some(candidate_of(voted_for)),
             leader: role_state.leader,
-            ready: inner.view.borrow().ready,
-            appended: index(appended),
-            durable: index(durable),
+            ready,
+            appended: index(ends.appended),
+            durable: index(ends.durable),
             committed: metrics.local_committed.as_ref().map(|id| id.index()),
             applied: index(applied.id),
-            first_position: inner.log.reader().first_position(),
-            end_position,
+            first_position,
+            end_position: ends.position,
             applied_position: applied.position,
-            durable_position,
+            durable_position: ends.durable_position,
             disk_free: inner.disk_space.free(),
             disk_bytes: inner.disk_space.size(),
             disk_full: inner.disk_space.accepts() < Some(WriteKind::Messages),

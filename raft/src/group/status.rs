@@ -1,11 +1,14 @@
-//! Replica status as seen by the leader.
+//! The progress of this node, and that of the replicas as the leader sees it.
 
 use std::time::Duration;
 
 use openraft::metrics::RaftMetrics;
 use openraft::type_config::alias::InstantOf;
+use tokio::sync::watch;
 
+use crate::log::{Ends, Log};
 use crate::peer::Links;
+use crate::storage::AppliedAt;
 use crate::storage::entry::TypeConfig;
 use crate::types::{NodeId, ReplicaStatus};
 
@@ -13,6 +16,16 @@ use crate::types::{NodeId, ReplicaStatus};
 /// crate.
 pub(crate) fn age(instant: InstantOf<TypeConfig>) -> Duration {
     openraft::Instant::elapsed(&instant)
+}
+
+/// Returns the last applied entry, and ends of the log that are not before it.
+pub(crate) fn applied_and_ends(
+    applied: &watch::Receiver<AppliedAt>,
+    log: &Log,
+) -> (AppliedAt, Ends) {
+    // In the other order, an entry could be appended and applied between the two reads.
+    let applied = *applied.borrow();
+    (applied, log.ends())
 }
 
 /// Returns the status of the other members if this node is the leader, and an empty list otherwise.
@@ -42,4 +55,29 @@ pub(crate) fn replicas(metrics: &RaftMetrics<TypeConfig>, links: &Links) -> Vec<
             }
         })
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::env::faulty::FaultyFiles;
+    use crate::log::tests::support::{entry, open, queue};
+
+    #[tokio::test]
+    async fn an_entry_that_is_applied_during_a_read_is_within_the_log() {
+        let log = open(&FaultyFiles::new(1), 1 << 20).unwrap();
+        let (publisher, applied) = watch::channel(AppliedAt::default());
+        std::thread::scope(|scope| {
+            // The reader blocks at the applied entry until this closure returns.
+            publisher.send_modify(|at| {
+                scope.spawn(|| {
+                    let (applied, ends) = applied_and_ends(&applied, &log);
+                    assert!(applied.id.is_some() && applied.id <= ends.appended);
+                });
+                std::thread::sleep(Duration::from_millis(50));
+                drop(queue(&log, vec![entry(1, 0, "first")]));
+                at.id = log.appended();
+            });
+        });
+    }
 }

@@ -77,6 +77,14 @@ pub(crate) struct Log {
     _owner: Arc<Owner>,
 }
 
+/// The last entries of a log, and the positions after them.
+pub(crate) struct Ends {
+    pub appended: Option<EntryId>,
+    pub durable: Option<EntryId>,
+    pub position: Position,
+    pub durable_position: Position,
+}
+
 /// Guard that stops the writer when the last [`Log`] handle is dropped.
 struct Owner(Arc<Shared>);
 
@@ -112,8 +120,15 @@ impl Log {
         self.shared.state.lock().last
     }
 
-    pub fn durable_position(&self) -> Position {
-        self.shared.state.lock().durable_end
+    /// Returns the ends of the log at one instant.
+    pub(crate) fn ends(&self) -> Ends {
+        let state = self.shared.state.lock();
+        Ends {
+            appended: state.last,
+            durable: state.durable,
+            position: state.end,
+            durable_position: state.durable_end,
+        }
     }
 
     /// Returns the last entry that is durable on this node.
