@@ -380,10 +380,16 @@ static RESOLVER: LazyLock<Resolver> = LazyLock::new(|| {
     Resolver::new(async |address| Ok(tokio::net::lookup_host(address).await?.collect()))
 });
 
+/// The bytes of a peer connection that may wait in the kernel before they are transmitted. With the
+/// default of 4 MiB, a slow link would seem to be stalled, and heartbeats would wait for seconds.
+const UNSENT_BYTES_MAX: u32 = 256 << 10;
+
 fn prepare(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     // Without this timeout, writes to an unreachable peer succeed until the send buffer is full.
     rustix::net::sockopt::set_tcp_user_timeout(stream, DEAD_AFTER.as_millis() as u32)?;
+    // Some sandboxed kernels lack this option, and connections work without it.
+    let _is_supported = socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
     Ok(())
 }
 

@@ -18,7 +18,7 @@ pub(crate) use self::client::catch_up::CatchUp;
 pub(crate) use self::client::conn::RequestError;
 pub(crate) use self::client::lease_grant::LeaseGrant;
 pub use self::client::link::CALLS_PER_LINK;
-pub(crate) use self::client::link::Link;
+pub(crate) use self::client::link::{Activity, Link};
 pub(crate) use self::client::links::Links;
 pub(crate) use self::client::network::Network;
 pub use self::roll_call::{NoAnswer, RollCallAnswer, roll_call};

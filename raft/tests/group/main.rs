@@ -1,6 +1,7 @@
 //! Integration tests of groups of nodes in one process. They form one binary, so that they link
 //! once and run in parallel.
 
+mod elections;
 mod full_disks;
 mod learners;
 mod levels;

@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::connectivity::Connectivity;
 use super::transfer::{Reason, Transfers};
 use crate::log::Log;
+use crate::peer::Activity;
 use crate::sabotage::{self, Sabotage};
 use crate::storage::forced_vote::{promise_request, vote_despite_lease};
 use crate::types::{EntryId, Role, UNKNOWN_CANDIDATE, View};
@@ -41,6 +42,17 @@ fn tail_helps(theirs: Option<EntryId>, purged: Option<EntryId>, last: Option<Ent
     let index = |id: Option<EntryId>| id.map(|id| id.index);
     let connects = theirs >= purged && index(theirs) >= index(purged);
     theirs < last && (connects || sabotage::on(Sabotage::WitnessSendsSnapshot))
+}
+
+/// Returns whether the replication has made no progress for `limit` since the election.
+///
+/// A request that was sent within that time may finish, however large it is. Its stream fails if
+/// the bytes stop moving. Later requests do not count, or retries would postpone the end forever.
+fn is_stalled(voters: &[Activity], elected: Instant, limit: Duration, now: Instant) -> bool {
+    let answers = voters.iter().filter_map(|voter| voter.answered);
+    let deadline = answers.fold(elected, Instant::max) + limit;
+    let mut in_flight = voters.iter().filter_map(|voter| voter.oldest_sent);
+    now >= deadline && in_flight.all(|sent| sent >= deadline)
 }
 
 /// Runs the campaigns and the transfers of a witness.
@@ -100,11 +112,10 @@ impl WitnessElections {
         false
     }
 
-    /// Returns the sum of the indexes that the voters have acknowledged in the term of `view`.
-    fn progress(&self, view: &View) -> u64 {
-        let (links, voters) = (&self.connectivity.links, view.voters.iter());
-        let matched = voters.filter_map(|voter| links.get(*voter)?.matched(view.term));
-        matched.map(|matched| matched.index).sum()
+    fn activities(&self) -> Vec<Activity> {
+        let voters = self.view().voters.into_iter();
+        let links = voters.filter_map(|voter| self.connectivity.links.get(voter));
+        links.map(|link| *link.activity.lock()).collect()
     }
 
     /// Performs the steps 3 and 4. Returns when this node no longer leads in `term`.
@@ -116,8 +127,9 @@ impl WitnessElections {
             // Fault injection: leaves time for a write to arrive.
             sleep(self.lease()).await;
         }
-        let (mut best, mut since) = (0, Instant::now());
-        while since.elapsed() < STALLED_LEASES * self.lease() {
+        let elected = Instant::now();
+        let limit = STALLED_LEASES * self.lease();
+        while !is_stalled(&self.activities(), elected, limit, Instant::now()) {
             let view = self.view();
             if (view.role, view.term) != (Role::Leader, term) {
                 return;
@@ -130,10 +142,6 @@ impl WitnessElections {
                 return self.resign(term).await;
             }
             sleep(POLL_INTERVAL).await;
-            let progress = self.progress(&view);
-            if progress > best {
-                (best, since) = (progress, Instant::now());
-            }
         }
         tracing::warn!(
             "this witness resigns, because no data node can take over the leadership. Start the \
@@ -153,6 +161,29 @@ impl WitnessElections {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_request_in_flight_postpones_the_resignation_but_a_retry_does_not() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        // The election is at 10 s, and the limit is 2 s.
+        for (answered, oldest_sent, now, expected) in [
+            (None, None, 11, false),
+            (None, None, 12, true),
+            (Some(3), None, 11, false),
+            (Some(20), None, 21, false),
+            (Some(20), Some(21), 60, false),
+            (Some(20), Some(22), 23, true),
+        ] {
+            let voter = Activity {
+                answered: answered.map(at),
+                oldest_sent: oldest_sent.map(at),
+            };
+            let voters = [voter, Activity::default()];
+            let found = is_stalled(&voters, at(10), Duration::from_secs(2), at(now));
+            assert_eq!(found, expected, "{answered:?} {oldest_sent:?} {now}");
+        }
+    }
 
     #[test]
     fn a_witness_campaigns_only_for_a_log_that_its_tail_completes() {

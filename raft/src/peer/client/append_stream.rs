@@ -233,6 +233,7 @@ where
         });
         if self.window.is_empty() {
             self.progress = sent.at;
+            self.link.activity.lock().oldest_sent = Some(sent.at);
         }
         self.window_bytes += sent.bytes;
         self.window.push_back(sent);
@@ -253,8 +254,19 @@ where
         let answer = codec::decode_append_answer(&frame.payload).map_err(unreachable)?;
         if let Some(sent) = sent {
             self.link.answered(sent.term, sent.at, sent.end, &answer);
+            let mut activity = self.link.activity.lock();
+            activity.oldest_sent = self.window.front().map(|next| next.at);
+            if sent.last.is_some() {
+                activity.answered = Some(self.progress);
+            }
         }
         Ok(answer)
+    }
+}
+
+impl<S> Drop for AppendStream<S> {
+    fn drop(&mut self) {
+        self.link.activity.lock().oldest_sent = None;
     }
 }
 

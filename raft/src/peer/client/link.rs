@@ -66,6 +66,15 @@ struct Signals {
     has_called: Notify,
 }
 
+/// The activity of the replication to a peer.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Activity {
+    /// The time of the last match or conflict of a request with entries.
+    pub answered: Option<Instant>,
+    /// The time at which the oldest request in flight was sent.
+    pub oldest_sent: Option<Instant>,
+}
+
 /// The link from this node to another.
 pub(crate) struct Link {
     pub target: NodeId,
@@ -78,6 +87,7 @@ pub(crate) struct Link {
     accepted: Arc<()>,
     /// The peer's latest status, and the time of its arrival.
     status: parking_lot::Mutex<Option<(Instant, PeerStatus)>>,
+    pub activity: parking_lot::Mutex<Activity>,
     latest_grant: LatestGrant,
     matched: watch::Sender<Matched>,
     /// A lock held by the next call to enter the call lane, which preserves the order of calls.
@@ -111,6 +121,7 @@ impl Link {
             signals,
             status: Default::default(),
             accepted: Arc::default(),
+            activity: Default::default(),
             latest_grant: LatestGrant::default(),
             matched: watch::Sender::default(),
             turn: Mutex::default(),
