@@ -536,9 +536,9 @@ fn peers(config: &Config, live: Option<&GroupReport>) -> Vec<Finding> {
     };
     let group = &config.group;
     let nodes = group.peers.iter().filter(|(node, _)| **node != group.node);
-    // A grant is two round trips old when the next one arrives.
-    let read_lease = config.election_max / 2;
-    let nodes = nodes.map(|(node, address)| (group.names[node].as_str(), address, read_lease));
+    // The read lease must cover a heartbeat interval and two round trips.
+    let within = (config.election_max / 2).saturating_sub(config.heartbeat);
+    let nodes = nodes.map(|(node, address)| (group.names[node].as_str(), address, within));
     let servers = config
         .name_servers
         .iter()
@@ -554,7 +554,7 @@ fn peers(config: &Config, live: Option<&GroupReport>) -> Vec<Finding> {
                 "{name} at {address}: round trip {:.1} ms",
                 took.as_secs_f64() * 1000.0
             );
-            let advice = "Set raftHeartbeatInterval to the round-trip time, and the \
+            let advice = "Set raftHeartbeatInterval to twice the round-trip time, and the \
                           election timeouts to three and six times the interval";
             Level::Warn
                 .when(took * 2 > within)
