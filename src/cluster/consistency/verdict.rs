@@ -89,6 +89,10 @@ impl Facts {
             (Progress::Current, true) => Ok(Usable::Current),
             // A remote replica is expected to lag, and its site has no other node.
             (Progress::Behind, true) if self.is_remote => Ok(Usable::Current),
+            // Fault injection: ignores the age of the state.
+            (Progress::Behind, _) if sabotage::on(Sabotage::ReadyWhileBehind) => {
+                Ok(Usable::Current)
+            }
             (Progress::Behind, _) => Err(Reason::Behind),
             // A refill can stop for lack of a leader. Its state has the users of the past.
             (_, false) if self.has_newer_peer => Err(Reason::Behind),
@@ -99,8 +103,6 @@ impl Facts {
 
     fn writes(&self) -> Result<(), Reason> {
         match self.state() {
-            // Fault injection: ignores the age of the state.
-            Err(Reason::Behind) if sabotage::on(Sabotage::ReadyWhileBehind) => Ok(()),
             Err(reason) => Err(reason),
             Ok(_) if !self.has_replayed => Err(Reason::Starting),
             Ok(Usable::LastKnown) => Err(Reason::NoLeader),
