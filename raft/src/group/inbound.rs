@@ -1,12 +1,9 @@
 //! Dispatch of peer requests to the Raft core and the `PeerService` of a running node.
 //!
-//! Votes and appends pass this node's own checks before openraft sees them: the lease after a
-//! restart, the resync rules, the master/slave protocol, and disk space. This module also starts an
-//! early election when the connection from the leader closes.
+//! Votes and appends pass this node's own checks before openraft sees them: the election rules, the
+//! resync rules, the master/slave protocol, and disk space.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -17,15 +14,15 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::AppendError;
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::sleep;
 
 use super::before_start;
+use super::election::observer::Observer;
+use super::election::rules::Objection;
 use super::gate::disk_space::DiskSpace;
 use super::leadership::connectivity::Connectivity;
 use super::leadership::contact::LeaderContact;
 use super::maintenance::install::Install;
 use super::membership::lost_data::LostDataGuard;
-use super::membership::lost_tail::LostTailGuard;
 use super::promotion::replica::Replica;
 use crate::log::{Log, Wanted};
 use crate::peer::{
@@ -40,10 +37,6 @@ use crate::storage::forced_vote::{is_forced, vote_despite_lease};
 use crate::storage::{AppliedAt, RaftNode};
 use crate::types::{EntryId, Levels, NodeId, PeerService, Role, View, epoch_of};
 
-/// Delay between the campaigns of successive followers after the leader disconnects. It lets the
-/// first candidate collect durable votes before the next one starts.
-const CAMPAIGN_STEP: Duration = Duration::from_millis(60);
-
 /// Handler for the peer requests of a running node.
 #[derive(Clone)]
 pub(crate) struct RaftInbound {
@@ -54,7 +47,7 @@ pub(crate) struct RaftInbound {
     pub view: watch::Receiver<View>,
     pub applied: watch::Receiver<AppliedAt>,
     pub lost_data: Arc<LostDataGuard>,
-    pub lost_tail: Arc<LostTailGuard>,
+    pub election: Arc<Observer>,
     pub disk_space: Arc<DiskSpace>,
     pub log: Log,
     pub install: Arc<Install>,
@@ -62,36 +55,16 @@ pub(crate) struct RaftInbound {
     pub replica: Option<Arc<Replica>>,
     /// Whether this node was a master or a slave, and is now configured as one of several voters.
     pub is_expanding: bool,
-    /// Whether this node may start an election.
-    pub campaigns: bool,
     /// Random id of this process.
     pub incarnation: u64,
     /// Checksums of this node's configuration.
     pub config: ConfigChecksum,
-    /// Time after a leader's last message during which this node does not campaign.
-    pub lease: Duration,
 }
 
-/// Returns the delay before this node campaigns after the leader `lost` disconnects, or `None` if
-/// it should not campaign.
-///
-/// Followers wait for the lease to expire and then campaign in order of id. openraft's own timer
-/// would take 150 to 300 ms longer.
-fn campaign_after(view: &View, lost: NodeId, lease: Duration) -> Option<Duration> {
-    if view.role != Role::Follower || view.leader != Some(lost) {
-        return None;
+impl From<Objection> for InboundError {
+    fn from(objection: Objection) -> InboundError {
+        InboundError::VoteWithheld(objection.into())
     }
-    let others = view.voters.iter().filter(|voter| **voter != lost);
-    let others = others.filter(|voter| !view.witnesses.contains(voter));
-    let place = others.take_while(|voter| **voter != view.node).count();
-    let in_voters = view.voters.contains(&view.node);
-    in_voters.then(|| lease + CAMPAIGN_STEP * (place as u32 + 1))
-}
-
-/// Returns whether the node still follows `lost` and has received nothing from it for a whole
-/// lease.
-fn still_gone(view: &View, lost: NodeId, silence: Duration, lease: Duration) -> bool {
-    view.role == Role::Follower && view.leader == Some(lost) && silence >= lease
 }
 
 impl RaftInbound {
@@ -147,16 +120,8 @@ impl Inbound for RaftInbound {
     }
 
     fn vote(&self, request: VoteRequest) -> Response<VoteResponse> {
-        // The lease does not apply to a transfer: the leader requested it and has given up its
-        // lease.
-        if !is_forced(&request) && self.leader_contact.previous_lease_may_hold(self.lease) {
-            return InboundError::LeaseMayHold.response();
-        }
-        if let Err(why) = self.lost_data.check_vote(&request) {
-            return why.response();
-        }
-        if !self.lost_tail.allows(&request) {
-            return InboundError::AwaitsBetterLog.response();
+        if let Err(why) = self.election.check_vote(&request) {
+            return InboundError::from(why).response();
         }
         if let Some(replica) = self.replica.clone() {
             return Box::pin(replica.promise(request));
@@ -169,14 +134,8 @@ impl Inbound for RaftInbound {
     }
 
     fn pre_vote(&self, request: VoteRequest) -> Response<VoteResponse> {
-        if self.leader_contact.previous_lease_may_hold(self.lease) {
-            return InboundError::LeaseMayHold.response();
-        }
-        if let Err(why) = self.lost_data.check_vote(&request) {
-            return why.response();
-        }
-        if !self.lost_tail.allows(&request) {
-            return InboundError::AwaitsBetterLog.response();
+        if let Err(why) = self.election.check_vote(&request) {
+            return InboundError::from(why).response();
         }
         let raft = self.raft.clone();
         Box::pin(async move { Ok(raft.pre_vote(request).await?) })
@@ -212,8 +171,8 @@ impl Inbound for RaftInbound {
     }
 
     fn transfer(&self, request: TransferLeaderRequest) -> Response<TransferLeaderResponse> {
-        if !self.lost_data.may_vote() {
-            return InboundError::CannotLead.response();
+        if let Err(why) = self.election.check_transfer() {
+            return InboundError::from(why).response();
         }
         let raft = self.raft.clone();
         Box::pin(async move { Ok(raft.handle_transfer_leader(request).await?) })
@@ -265,66 +224,6 @@ impl Inbound for RaftInbound {
         if let Some(replica) = &self.replica {
             replica.disconnected(from);
         }
-        let after = campaign_after(&self.view.borrow(), from, self.lease);
-        let may_lead = self.lost_data.may_vote() && self.campaigns;
-        let Some(after) = after.filter(|_| may_lead) else {
-            return;
-        };
-        if self.leader_contact.campaigning.swap(true, Ordering::AcqRel) {
-            return;
-        }
-        let (raft, leader_contact) = (self.raft.clone(), self.leader_contact.clone());
-        let (view, lease) = (self.view.clone(), self.lease);
-        crate::tasks::detach(async move {
-            sleep(after).await;
-            leader_contact.campaigning.store(false, Ordering::Release);
-            let gone = still_gone(&view.borrow(), from, leader_contact.silence(), lease);
-            if gone {
-                // Use a pre-vote, which has no effect if the other nodes can still reach the
-                // leader.
-                let _ = raft.trigger().elect(true).await;
-            }
-        });
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_followers_of_the_lost_leader_campaign_and_they_take_turns() {
-        let lease = Duration::from_millis(300);
-        let view = |node, role, leader| View {
-            node,
-            role,
-            term: 3,
-            leader,
-            last_leader: leader,
-            led_since: tokio::time::Instant::now(),
-            leader_changed: false,
-            ready: true,
-            replayed: true,
-            voters: vec![1, 2, 3],
-            members: vec![1, 2, 3],
-            witnesses: Vec::new(),
-        };
-        let ms = |ms| Some(Duration::from_millis(ms));
-        let table = [
-            (view(1, Role::Follower, Some(2)), 2, ms(360)),
-            (view(3, Role::Follower, Some(2)), 2, ms(420)),
-            (view(1, Role::Follower, Some(2)), 3, None),
-            (view(1, Role::Follower, None), 2, None),
-            (view(1, Role::Leader, Some(1)), 2, None),
-            (view(1, Role::Candidate, None), 2, None),
-            (view(4, Role::Follower, Some(2)), 2, None),
-        ];
-        for (view, lost, expected) in table {
-            assert_eq!(campaign_after(&view, lost, lease), expected, "{view:?}");
-        }
-        let follower = view(1, Role::Follower, Some(2));
-        assert!(still_gone(&follower, 2, lease, lease));
-        assert!(!still_gone(&follower, 2, Duration::from_millis(299), lease));
-        assert!(!still_gone(&follower, 3, lease, lease));
+        self.election.record_disconnect(from);
     }
 }

@@ -11,6 +11,7 @@ use openraft::type_config::alias::WatchReceiverOf;
 use tokio::sync::watch;
 
 use super::config::RaftConfig;
+use super::election::observer::Observer;
 use super::gate::admission::{self, GateInput, LastOpen};
 use super::gate::disk_space::DiskSpace;
 use super::gate::proposal::{Budget, ProposeError};
@@ -19,7 +20,6 @@ use super::leadership::connectivity::Connectivity;
 use super::leadership::transfer::Transfers;
 use super::maintenance::install::Install;
 use super::membership::lost_data::LostDataGuard;
-use super::membership::lost_tail::LostTailGuard;
 use super::promotion::replica::Replica;
 use super::view;
 use crate::env::Env;
@@ -42,7 +42,7 @@ pub(super) struct Inner {
     pub links: Links,
     pub catch_up: Arc<CatchUp>,
     pub lost_data: Arc<LostDataGuard>,
-    pub lost_tail: Arc<LostTailGuard>,
+    pub election: Arc<Observer>,
     /// The state of the master/slave protocol, or `None` in other modes.
     pub replica: Option<Arc<Replica>>,
     pub connectivity: Arc<Connectivity>,
@@ -102,6 +102,14 @@ impl Inner {
             input.alone = true;
         }
         admission::lead(&input)?;
+        debug_assert!(
+            !input.transfer_started,
+            "the gate is open during a transfer"
+        );
+        debug_assert!(
+            !self.config.is_witness || sabotage::on(Sabotage::WitnessAcceptsWrite),
+            "the gate of a witness is open"
+        );
         if self.replica.as_deref().is_some_and(Replica::holds_writes)
             || Arc::strong_count(&self.beginning_epoch) > 1
         {

@@ -1,11 +1,12 @@
 //! A running node of a Raft group: startup, the gate, proposals, status, and calls to peers.
 //!
-//! [`Group`] is the broker's interface to this crate. The submodules `gate`, `membership`,
-//! `promotion` and `maintenance` document the leader lease, lost-data recovery, promotion and
-//! repair.
+//! [`Group`] is the broker's interface to this crate. The submodules `gate`, `election`,
+//! `membership`, `promotion` and `maintenance` document the leader lease, the election rules,
+//! lost-data recovery, promotion and repair.
 
 mod before_start;
 mod config;
+mod election;
 mod gate;
 mod inbound;
 mod inner;
@@ -650,6 +651,17 @@ impl Group {
     /// They can still win an election.
     pub fn avoid_successors(&self, nodes: BTreeSet<NodeId>) {
         self.inner.transfers.avoided.send_replace(nodes);
+    }
+
+    /// Describes the rule by which this voter delays an election, if no leader contacts it. The text
+    /// follows the node's name, as in "n2 does not vote for n1: ...".
+    pub fn election_obstacle(&self) -> Option<String> {
+        let config = &self.inner.config;
+        let leads = self.inner.view.borrow().role == Role::Leader;
+        if leads || !config.campaigns() || self.connectivity().active_leader().is_some() {
+            return None;
+        }
+        self.inner.election.obstacle()
     }
 
     /// Returns whether this node has lost data, and may not vote until its resync is complete.

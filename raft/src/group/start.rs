@@ -13,6 +13,9 @@ use rand::Rng;
 use tokio::sync::watch;
 
 use super::config::{Claim, RaftConfig, StartError, StartRole};
+use super::election::campaigns;
+use super::election::observer::Observer;
+use super::election::witness::WitnessLeadership;
 use super::gate::admission::LastOpen;
 use super::gate::disk_space::DiskSpace;
 use super::gate::proposal::Budget;
@@ -21,7 +24,6 @@ use super::inner::Inner;
 use super::leadership::connectivity::Connectivity;
 use super::leadership::contact::LeaderContact;
 use super::leadership::transfer::Transfers;
-use super::leadership::witness::WitnessElections;
 use super::maintenance::install::{self, Install};
 use super::maintenance::remedy::with_remedy;
 use super::maintenance::repair::{self, Starting};
@@ -29,7 +31,6 @@ use super::maintenance::tail::{self, Boundaries, TailMachine};
 use super::maintenance::watchdog::{self, OnFatal};
 use super::maintenance::{purge, scrub};
 use super::membership::lost_data::LostDataGuard;
-use super::membership::lost_tail::LostTailGuard;
 use super::membership::{bootstrap, forks, generation, roles};
 use super::promotion::replica::Replica;
 use super::promotion::supervisor::Supervisor;
@@ -238,26 +239,36 @@ async fn start_core(
         links.set_peer_address(*node, address);
     }
     let lost_data = Arc::new(LostDataGuard::new(&config, log.clone(), links.clone()));
-    let lost_tail = Arc::new(LostTailGuard::new(&config, log.clone(), links.clone()));
+    let leader_contact = Arc::new(LeaderContact::new(watch::Sender::default()));
+    let election = Arc::new(Observer::new(
+        config.clone(),
+        log.clone(),
+        lost_data.clone(),
+        leader_contact.clone(),
+        views.core.subscribe(),
+    ));
     let catch_up = Arc::new(CatchUp::new(log.clone(), config.catch_up_rate));
-    let (voted, guard) = (log.clone(), lost_tail.clone());
+    let voted = log.clone();
+    let observer = election.clone();
     let network = Network {
         catch_up: catch_up.clone(),
         is_master_slave: store.is_master_slave,
         timeout: config.timers.election_max,
         links: links.clone(),
-        may_campaign: Arc::new(move |request| guard.allows(request)),
+        may_campaign: Arc::new(move |request| Ok(observer.check_vote(request)?)),
         saved_term: Arc::new(move || voted.vote().map_or(0, |vote| vote.term)),
     };
     let raft = RaftNode::new(config.node, settings, network, store, recovered.machine);
     let raft = raft.await.map_err(core_error)?;
+    // No leader could contact this node during its replay.
+    leader_contact.reset_silence();
     let disk_space = Arc::new(DiskSpace::new(log.clone(), config.clone(), links.clone()));
     let connectivity = Arc::new(Connectivity {
         config: config.clone(),
         raft: raft.clone(),
         links: links.clone(),
         view: views.core.subscribe(),
-        leader_contact: Arc::new(LeaderContact::new(watch::Sender::default())),
+        leader_contact,
         findings: Default::default(),
     });
     Ok(Inner {
@@ -272,7 +283,7 @@ async fn start_core(
         links,
         catch_up,
         lost_data,
-        lost_tail,
+        election,
         replica: None,
         connectivity,
         is_outvoted: Default::default(),
@@ -336,15 +347,13 @@ fn spawn_replication(node: &Inner, listener: Box<dyn PeerListener>, views: Views
         view: node.view.clone(),
         applied: node.applied.clone(),
         lost_data: node.lost_data.clone(),
-        lost_tail: node.lost_tail.clone(),
+        election: node.election.clone(),
         disk_space: node.disk_space.clone(),
         log: log.clone(),
         replica: node.replica.clone(),
         is_expanding: config.expands_to_voters(),
-        campaigns: config.campaigns() && !config.is_witness,
         incarnation: node.us.incarnation,
         config: ConfigChecksum::of(&config.peers, &config.must_match),
-        lease: config.timers.election_max,
     });
     let serve = peer::serve(listener, node.us.clone(), links.clone(), inbound);
     tasks.spawn("peer listener", serve);
@@ -365,8 +374,6 @@ fn spawn_membership(node: &Inner, mode: Mode) {
     if let Mode::Elections = mode {
         let guard = guard.clone();
         tasks.spawn_finite("resync", async move { guard.run().await });
-        let lost_tail = node.lost_tail.clone();
-        tasks.spawn_finite("lost tail", async move { lost_tail.run().await });
     }
     // A bootstrap starts an election, so a witness leaves it to the data nodes.
     if !config.is_learner() && !config.is_witness && !matches!(mode, Mode::MasterSlave(Some(_))) {
@@ -380,6 +387,10 @@ fn spawn_membership(node: &Inner, mode: Mode) {
         tasks.spawn_finite("comparison of configurations", compare);
         let connect = bootstrap::connect_learners(raft.clone(), node.links.clone());
         tasks.spawn_finite("links to learners", connect);
+        tasks.spawn(
+            "campaigns",
+            campaigns::run(raft.clone(), node.election.clone()),
+        );
         if !config.is_witness {
             spawn_data_voter(node);
         }
@@ -388,9 +399,6 @@ fn spawn_membership(node: &Inner, mode: Mode) {
 
 fn spawn_data_voter(node: &Inner) {
     let Inner { tasks, raft, .. } = node;
-    let lease = node.config.timers.election_max;
-    let campaign = campaign(raft.clone(), node.lost_data.clone(), lease);
-    tasks.spawn_finite("first campaign", campaign);
     let transfer = node.transfers.clone().avoid_full_disk();
     tasks.spawn("transfer from a full disk", transfer);
     let (links, view) = (node.links.clone(), node.view.clone());
@@ -403,18 +411,23 @@ fn spawn_witness(node: &Inner, boundaries: Boundaries) {
     let (config, raft, links) = (node.config.clone(), node.raft.clone(), node.links.clone());
     let release = tail::release(config, raft, log.clone(), links, boundaries);
     tasks.spawn("release of the tail", release);
-    let elections = WitnessElections {
+    let leadership = WitnessLeadership {
         connectivity: node.connectivity.clone(),
         transfers: node.transfers.clone(),
-        log: log.clone(),
+        observer: node.election.clone(),
     };
-    tasks.spawn("elections of the witness", elections.run());
+    tasks.spawn_finite("leadership of the witness", leadership.run());
 }
 
 fn spawn_monitors(node: &Inner, fatal: Fatal) {
     let Inner { tasks, env, .. } = node;
     tasks.spawn("disk space", node.disk_space.clone().watch(env.clone()));
-    tasks.spawn("connectivity", node.connectivity.clone().poll());
+    let connectivity = node.connectivity.clone();
+    let election = node.election.clone();
+    tasks.spawn("statuses of the peers", async move {
+        let report = |peer, status| election.record_status(peer, status);
+        connectivity.poll(|| election.poll_interval(), report).await;
+    });
     let dying = watchdog::wait(node.raft.clone(), node.log.fatal());
     let (config, name) = (node.config.clone(), node.us.group.clone());
     let superseded = generation::follow(config, name, node.log.clone(), node.lost_data.clone());
@@ -460,14 +473,6 @@ fn check(config: &RaftConfig) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Enables elections once any lease granted by the previous process has expired and this node needs
-/// no resync.
-async fn campaign(raft: RaftNode, lost_data: Arc<LostDataGuard>, lease: Duration) {
-    tokio::time::sleep(lease).await;
-    lost_data.wait_until_may_vote().await;
-    raft.runtime_config().elect(true);
-}
-
 /// Returns openraft's configuration. Each deviation from the defaults is explained below.
 fn raft_config(config: &RaftConfig) -> Result<Arc<Config>, StartError> {
     let ms = |duration: Duration| duration.as_millis() as u64;
@@ -483,10 +488,9 @@ fn raft_config(config: &RaftConfig) -> Result<Arc<Config>, StartError> {
         enable_pre_vote: Some(!sabotage::on(Sabotage::NoPreVote)),
         // A restarted leader would otherwise campaign without a pre-vote, and depose its successor.
         enable_leader_restore: Some(false),
-        // A restarted node must not campaign while a lease that it granted may be valid; see
-        // `campaign`. A master is elected only by its supervisor.
-        enable_elect: !config.is_master_slave()
-            && (config.is_sole_voter() || sabotage::on(Sabotage::NoRestartLease)),
+        // `election::campaigns` enables the timer of other voters. A master is elected only by its
+        // supervisor.
+        enable_elect: !config.is_master_slave() && config.is_sole_voter(),
         // A leader that receives no responses pauses its heartbeats, so that the others can elect a
         // new leader.
         quorum_loss_probe_interval: Some(2 * ms(timers.election_max)),

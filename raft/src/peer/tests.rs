@@ -168,7 +168,7 @@ async fn pair() -> Pair {
         gate,
         network: Network {
             timeout: Duration::from_millis(300),
-            may_campaign: Arc::new(|_| true),
+            may_campaign: Arc::new(|_| Ok(())),
             catch_up: Arc::new(super::CatchUp::new(log, 1 << 20)),
             links,
             is_master_slave: false,
@@ -361,7 +361,7 @@ async fn a_lease_grant_starts_when_its_own_request_was_sent() {
     let mut beat = request(1, 0);
     beat.entries.clear();
     let now = tokio::time::Instant::now();
-    heart.append_entries(beat, option()).await.unwrap();
+    heart.append_entries(beat, option()).await.unwrap().unwrap();
     assert_eq!(link.lease_grant(1).unwrap().sent, now);
 }
 

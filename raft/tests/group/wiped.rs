@@ -55,6 +55,10 @@ async fn a_wiped_node_does_not_elect_a_node_that_may_lack_acknowledged_entries()
     cluster.start_node(lacks).await;
     cluster.start_node(wiped).await;
     assert_no_leader(&cluster).await;
+    assert_eq!(
+        cluster.group(wiped).election_obstacle().unwrap(),
+        "does not vote for n1: it has not finished its resync, and node n0 has not responded"
+    );
 
     // Once the complete node is back, the group accepts writes and the wiped node resyncs.
     cluster.start_node(full).await;

@@ -4,24 +4,27 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::contact::LeaderContact;
 use crate::group::config::RaftConfig;
 use crate::group::gate::quorum::Quorum;
-use crate::peer::{Contacts, Link, Links};
+use crate::peer::{Contacts, Link, Links, PeerStatus};
 use crate::sabotage::{self, Sabotage};
 use crate::storage::RaftNode;
 use crate::types::{NodeId, Role, View, is_remote};
 
 /// Interval between the status requests of a leader, which must notice a full disk early.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Interval between the status requests of other nodes, and the timeout of every such request.
+/// Interval between the status requests of other nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Timeout of a status request. It ends before the next round, which would otherwise skip the peer.
+const POLL_TIMEOUT: Duration = POLL_INTERVAL.saturating_sub(Duration::from_millis(10));
 /// Maximum age at which a peer's status is still used.
 const STATUS_AGE_MAX: Duration = Duration::from_millis(1200);
 /// Time after which a link that is down or silent counts as missing. A reconnect takes less.
@@ -31,6 +34,11 @@ const SILENT_AFTER: Duration = Duration::from_secs(3);
 /// Time for which a link counts as missing after it has stalled. A link that drops only large
 /// packets works briefly after each reconnect.
 const STALL_HOLD_DOWN: Duration = Duration::from_secs(3);
+
+// One lost response must not make a status too old, and a status must expire before its sender
+// counts as cut off.
+const _: () = assert!(2 * POLL_INTERVAL.as_millis() < STATUS_AGE_MAX.as_millis());
+const _: () = assert!(STATUS_AGE_MAX.as_millis() < SILENT_AFTER.as_millis());
 
 /// The conclusions that outlast the observations on which they are based.
 #[derive(Default)]
@@ -55,23 +63,41 @@ pub struct Connectivity {
 }
 
 impl Connectivity {
-    /// Requests the status of all peers periodically. Never returns.
-    pub(crate) async fn poll(self: Arc<Self>) {
+    /// Requests the status of all peers periodically, and passes each status to `report`.
+    /// `interval_max` can shorten the interval. Never returns.
+    pub(crate) async fn poll(
+        &self,
+        interval_max: impl Fn() -> Option<Duration>,
+        report: impl Fn(NodeId, PeerStatus),
+    ) {
+        let mut requests = FuturesUnordered::new();
+        // Each peer has its own request, so that a silent peer does not delay the others.
+        let mut asked = BTreeSet::new();
         loop {
-            let (leads, links) = (self.view.borrow().role == Role::Leader, self.links.all());
-            let asked = links.values().map(|link| self.poll_peer(link));
-            let interval = if leads {
-                LEADER_POLL_INTERVAL
-            } else {
-                POLL_INTERVAL
+            for link in self.links.all().values() {
+                if asked.insert(link.target) {
+                    let link = link.clone();
+                    requests.push(async move { (link.target, self.poll_peer(&link).await) });
+                }
+            }
+            let interval = match self.view.borrow().role {
+                Role::Leader => LEADER_POLL_INTERVAL,
+                _ => POLL_INTERVAL,
             };
-            join(join_all(asked), sleep(interval)).await;
+            let next_round = Instant::now() + interval.min(interval_max().unwrap_or(interval));
+            while let Ok(Some((node, status))) = timeout_at(next_round, requests.next()).await {
+                asked.remove(&node);
+                if let Some(status) = status {
+                    report(node, status);
+                }
+            }
+            sleep_until(next_round).await;
         }
     }
 
     /// Requests the status of one peer, and records its consequences.
-    async fn poll_peer(&self, link: &Link) {
-        let status = link.peer_status(POLL_INTERVAL).await;
+    async fn poll_peer(&self, link: &Link) -> Option<PeerStatus> {
+        let status = link.peer_status(POLL_TIMEOUT).await;
         let with_leader = status.filter(|status| status.contacts.active_leader.is_some());
         if let Some(index) = with_leader.and_then(|status| status.stored) {
             let commits = &self.leader_contact.commits;
@@ -85,6 +111,7 @@ impl Connectivity {
             let writes_to = status.and_then(|status| status.contacts.writes_to);
             self.update_cut_off(link.target, writes_to);
         }
+        status
     }
 
     /// Records whether `node`, whose writes go to `writes_to`, is cut off from the working leader.

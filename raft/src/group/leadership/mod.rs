@@ -8,4 +8,3 @@ pub(crate) mod connectivity;
 pub(crate) mod contact;
 pub(crate) mod progress;
 pub(crate) mod transfer;
-pub(crate) mod witness;

@@ -17,8 +17,8 @@ use crate::peer::{ConfigChecksum, Links};
 use crate::storage::RaftNode;
 use crate::types::{NodeId, NodeName, Peer};
 
-/// Timeout of a status request, and the delay before it is retried.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Interval at which the comparison of configurations looks for a voter's first status.
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Bootstraps the group, unless this node already has a log or a leader contacts it first.
 ///
@@ -91,9 +91,9 @@ pub(crate) async fn compare_config(links: Links, config: RaftConfig) {
         .filter(|(node, _)| config.peers.contains_key(node));
     let compared = voters.map(|(node, link)| async {
         let theirs = loop {
-            match link.peer_status(STATUS_TIMEOUT).await {
+            match link.recent_status(Duration::MAX) {
                 Some(reported) => break reported.config,
-                None => sleep(STATUS_TIMEOUT).await,
+                None => sleep(STATUS_INTERVAL).await,
             }
         };
         if let Some(difference) = ours.difference(theirs) {

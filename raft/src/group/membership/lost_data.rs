@@ -41,12 +41,12 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::lost_data_rules::{self as rules, Blocked, Others};
+use super::lost_data_rules::{self as rules, Others, Resync};
 use crate::group::config::RaftConfig;
 use crate::log::Log;
 use crate::peer::{ConfigChecksum, InboundError, Links, PeerStatus};
 use crate::sabotage::{self, Sabotage};
-use crate::storage::entry::{AppendEntriesRequest, VoteRequest, entry_id};
+use crate::storage::entry::AppendEntriesRequest;
 use crate::types::{EntryId, NodeId, NodeName};
 
 /// Interval between two rounds of status requests to the peers.
@@ -88,21 +88,8 @@ impl LostDataGuard {
         }
     }
 
-    /// Returns whether this node may vote, follow and campaign without restrictions.
-    pub fn may_vote(&self) -> bool {
-        // Before its data was lost, the node may have voted or acknowledged entries.
-        self.is_resynced() || sabotage::on(Sabotage::WipedNodeVotes)
-    }
-
     fn is_resynced(&self) -> bool {
         !*self.needs_resync.borrow()
-    }
-
-    /// Waits until [`LostDataGuard::may_vote`] is true.
-    pub async fn wait_until_may_vote(&self) {
-        if !self.may_vote() {
-            self.wait_until_resynced().await;
-        }
     }
 
     /// Waits until this node has resynced, or has established that the group is new.
@@ -112,47 +99,31 @@ impl LostDataGuard {
         let _ = needs_resync.wait_for(|needs_resync| !needs_resync).await;
     }
 
-    /// Checks a vote request before openraft sees it. The error is sent to the candidate. Learners
-    /// are not restricted, because their votes do not count.
-    pub fn check_vote(&self, request: &VoteRequest) -> Result<(), InboundError> {
-        if self.may_vote() || self.peers.is_none() {
-            return Ok(());
+    /// Returns the facts for the restrictions, or `None` if this node has none. Learners are not
+    /// restricted, because they count neither in an election nor towards a commit.
+    pub fn resync(&self) -> Option<Resync> {
+        if self.is_resynced() || self.peers.is_none() || sabotage::on(Sabotage::WipedNodeVotes) {
+            return None;
         }
-        let vote = request.vote.leader_id;
-        let last = request.last_log_id.as_ref().map(entry_id);
-        let others = rules::deciding_peers(&self.others(), vote.voted_for);
-        self.check_one_history(&others)?;
-        rules::vote(&others, vote.voted_for, vote.term, last).map_err(|why| self.rejection(why))
-    }
-
-    /// Checks an append request before openraft sees it. Learners are not restricted, because they
-    /// do not count towards a commit.
-    pub fn check_append(&self, request: &AppendEntriesRequest) -> Result<(), InboundError> {
-        if self.may_vote() || self.peers.is_none() {
-            return Ok(());
-        }
-        let leader = request.vote.leader_id;
-        let others = rules::deciding_peers(&self.others(), leader.voted_for);
-        self.check_one_history(&others)?;
-        rules::follow(&others, leader.voted_for, leader.term).map_err(|why| self.rejection(why))
-    }
-
-    /// Fails if the peers have different histories. This node would give one of them a majority,
-    /// although it may have acknowledged entries of the other.
-    fn check_one_history(&self, others: &Others) -> Result<(), InboundError> {
+        let others = self.others();
         let history = self.links.history();
         let summaries: Vec<_> = others.keys().map(|node| history.of_peer(*node)).collect();
         let is_forked = summaries
             .iter()
             .any(|one| summaries.iter().any(|other| one.fork_from(other).is_some()));
-        if is_forked && !sabotage::on(Sabotage::EmptyNodeChooses) {
-            return Err(self.rejection(Blocked::Forked));
-        }
-        Ok(())
+        Some(Resync { others, is_forked })
     }
 
-    fn rejection(&self, why: Blocked) -> InboundError {
-        InboundError::LostData(NodeName(self.node), why.into())
+    /// Checks an append request before openraft sees it.
+    pub fn check_append(&self, request: &AppendEntriesRequest) -> Result<(), InboundError> {
+        let Some(resync) = self.resync() else {
+            return Ok(());
+        };
+        let leader = request.vote.leader_id;
+        resync
+            .deciding_peers(leader.voted_for)
+            .and_then(|others| rules::follow(&others, leader.voted_for, leader.term))
+            .map_err(|why| InboundError::LostData(NodeName(self.node), why.into()))
     }
 
     fn others(&self) -> Others {

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::peer::{ConfigChecksum, PeerStatus};
+use crate::sabotage::{self, Sabotage};
 use crate::types::{EntryId, NodeId, NodeName};
 
 /// The latest status of each peer; `None` if the peer has not responded.
@@ -27,6 +28,26 @@ pub(crate) enum Blocked {
     Forked,
     #[error("only {intact} of the other nodes have intact data, {needed} are required")]
     TooManyNeedResync { intact: usize, needed: usize },
+}
+
+/// The knowledge of a voter that needs a resync.
+#[derive(Clone, Debug)]
+pub(crate) struct Resync {
+    pub others: Others,
+    /// Whether two of the peers have logs with different histories.
+    pub is_forked: bool,
+}
+
+impl Resync {
+    /// Like [`deciding_peers`], but fails if those peers have different histories. This node would
+    /// give one of them a majority, although it may have acknowledged entries of the other.
+    pub fn deciding_peers(&self, sender: NodeId) -> Result<Others, Blocked> {
+        let peers = deciding_peers(&self.others, sender);
+        if self.is_forked && peers.len() > 1 && !sabotage::on(Sabotage::EmptyNodeChooses) {
+            return Err(Blocked::Forked);
+        }
+        Ok(peers)
+    }
 }
 
 /// Returns the minimum number of intact nodes that intersects every majority of `nodes`. Together,
@@ -181,4 +202,4 @@ pub(crate) fn is_resync_complete(
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

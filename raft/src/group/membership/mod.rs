@@ -6,5 +6,4 @@ pub(super) mod generation;
 pub(super) mod level;
 pub(crate) mod lost_data;
 pub(crate) mod lost_data_rules;
-pub(crate) mod lost_tail;
 pub(crate) mod roles;

@@ -29,7 +29,7 @@ use crate::storage::entry::{
     TransferLeaderRequest, TransferLeaderResponse, TypeConfig, VoteRequest, VoteResponse,
     raft_log_id,
 };
-use crate::types::{NodeId, NodeName, Peer, UNKNOWN_CANDIDATE};
+use crate::types::{BoxError, NodeId, NodeName, Peer, UNKNOWN_CANDIDATE};
 
 /// Factory for openraft's RPC clients. All clients for one peer share that peer's link.
 pub(crate) struct Network {
@@ -47,8 +47,8 @@ pub(crate) struct Network {
 /// Returns the term of this node's last saved vote.
 pub(crate) type SavedTerm = Arc<dyn Fn() -> u64 + Send + Sync>;
 
-/// Returns whether this node may send a request for a vote or a pre-vote.
-pub(crate) type MayCampaign = Arc<dyn Fn(&VoteRequest) -> bool + Send + Sync>;
+/// Checks that this node may send a request for a vote or a pre-vote.
+pub(crate) type MayCampaign = Arc<dyn Fn(&VoteRequest) -> Result<(), BoxError> + Send + Sync>;
 
 /// The kind of traffic that a client carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,10 +111,7 @@ impl Client {
     }
 
     fn check_campaign(&self, request: &VoteRequest) -> RpcResult<()> {
-        match (self.may_campaign)(request) {
-            true => Ok(()),
-            false => Err(unreachable("another voter may have a more recent log")),
-        }
+        (self.may_campaign)(request).map_err(unreachable)
     }
 
     /// Sends one control request and decodes its response, within the timeout `bound`.

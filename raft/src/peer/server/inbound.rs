@@ -22,14 +22,10 @@ pub(crate) enum InboundError {
     Starting,
     #[error("the node is repairing its log")]
     Repairing,
-    #[error("this node has just started, and a lease that it granted before may still be valid")]
-    LeaseMayHold,
-    #[error("this node has restarted, and waits for a voter that may have a more recent log")]
-    AwaitsBetterLog,
+    #[error("this node withholds its vote: {0}")]
+    VoteWithheld(BoxError),
     #[error("node {0} has lost its data and has not resynced yet: {1}")]
     LostData(NodeName, BoxError),
-    #[error("this node needs a resync and cannot become leader")]
-    CannotLead,
     #[error("the disk of node {0} is full: it rejects entries until space is freed")]
     DiskFull(NodeName),
     #[error("this node is configured as a voter, and has missed a promotion")]

@@ -4,7 +4,7 @@ use super::*;
 use crate::peer::ConfigChecksum;
 use crate::types::WriteKind;
 
-fn id(term: u64, index: u64) -> Option<EntryId> {
+pub(crate) fn id(term: u64, index: u64) -> Option<EntryId> {
     Some(EntryId { term, index })
 }
 
@@ -15,7 +15,7 @@ fn peers(nodes: u64) -> ConfigChecksum {
     )
 }
 
-fn intact(voted: Option<(u64, NodeId)>, last: Option<EntryId>) -> Option<PeerStatus> {
+pub(crate) fn intact(voted: Option<(u64, NodeId)>, last: Option<EntryId>) -> Option<PeerStatus> {
     Some(PeerStatus {
         incarnation: 7,
         is_founder: false,

@@ -16,33 +16,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
-use super::connectivity::Connectivity;
-use super::transfer::{Reason, Transfers};
-use crate::log::Log;
+use super::observer::Observer;
+use crate::group::leadership::connectivity::Connectivity;
+use crate::group::leadership::transfer::{Reason, Transfers};
 use crate::peer::Activity;
 use crate::sabotage::{self, Sabotage};
 use crate::storage::forced_vote::{promise_request, vote_despite_lease};
-use crate::types::{EntryId, Role, UNKNOWN_CANDIDATE, View};
+use crate::types::{Role, UNKNOWN_CANDIDATE, View};
 
 /// Interval at which a leading witness looks for a successor.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Number of leases without progress after which a leading witness resigns.
 const STALLED_LEASES: u32 = 4;
-/// Number of leases for which a witness does not campaign after it has resigned. A data node that
-/// has seen a longer log waits up to four leases before it campaigns.
-const PAUSED_LEASES: u32 = 8;
-
-/// Returns whether a log that ends with `theirs` lacks entries of the tail, and none before it.
-/// The tail begins after `purged`, and ends with `last`.
-fn tail_helps(theirs: Option<EntryId>, purged: Option<EntryId>, last: Option<EntryId>) -> bool {
-    let index = |id: Option<EntryId>| id.map(|id| id.index);
-    let connects = theirs >= purged && index(theirs) >= index(purged);
-    theirs < last && (connects || sabotage::on(Sabotage::WitnessSendsSnapshot))
-}
 
 /// Returns whether the replication has made no progress for `limit` since the election.
 ///
@@ -55,33 +42,23 @@ fn is_stalled(voters: &[Activity], elected: Instant, limit: Duration, now: Insta
     now >= deadline && in_flight.all(|sent| sent >= deadline)
 }
 
-/// Runs the campaigns and the transfers of a witness.
-pub(crate) struct WitnessElections {
+/// Ends each term in which this witness leads.
+pub(crate) struct WitnessLeadership {
     pub connectivity: Arc<Connectivity>,
     pub transfers: Arc<Transfers>,
-    pub log: Log,
+    pub observer: Arc<Observer>,
 }
 
-impl WitnessElections {
-    /// Performs the steps of the protocol. Never returns.
+impl WitnessLeadership {
+    /// Runs until the Raft core stops.
     pub async fn run(self) {
-        let (lease, mut views) = (self.lease(), self.connectivity.view.clone());
-        loop {
-            let (view, silence) = (self.view(), self.connectivity.leader_contact.silence());
-            // Witnesses with equal timers would split the votes in every round.
-            let place = view.witnesses.partition_point(|node| *node < view.node);
-            let round = lease + lease / 3 * place as u32;
-            let wait = (round + lease / 2).saturating_sub(silence);
-            if view.role == Role::Leader {
-                self.lead(view.term).await;
-            } else if wait.is_zero() && !self.log.needs_resync() && self.is_needed(&view).await {
-                // An error means that the Raft core has stopped, which the watchdog handles.
-                let _ = self.connectivity.raft.trigger().elect(true).await;
-                let elected = views.wait_for(|view| view.role == Role::Leader);
-                let _ = timeout(round, elected).await.is_ok();
-            } else {
-                sleep(wait.max(lease / 4)).await;
-            }
+        let mut views = self.connectivity.view.clone();
+        while views
+            .wait_for(|view| view.role == Role::Leader)
+            .await
+            .is_ok()
+        {
+            self.lead(self.view().term).await;
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -92,24 +69,6 @@ impl WitnessElections {
 
     fn view(&self) -> View {
         self.connectivity.view.borrow().clone()
-    }
-
-    /// Returns true as soon as a data voter reports a log that the tail can complete.
-    async fn is_needed(&self, view: &View) -> bool {
-        let (mut asked, lease) = (FuturesUnordered::new(), self.lease());
-        for voter in &view.voters {
-            if let Some(link) = self.connectivity.links.get(*voter) {
-                asked.push(async move { link.peer_status(lease).await });
-            }
-        }
-        while let Some(status) = asked.next().await {
-            if let Some(status) = status.filter(|status| !status.is_witness)
-                && tail_helps(status.last, self.log.purged(), self.log.appended())
-            {
-                return true;
-            }
-        }
-        false
     }
 
     fn activities(&self) -> Vec<Activity> {
@@ -147,8 +106,8 @@ impl WitnessElections {
             "this witness resigns, because no data node can take over the leadership. Start the \
              data nodes, and check their disks and network paths"
         );
+        self.observer.record_resignation();
         self.resign(term).await;
-        sleep(PAUSED_LEASES * self.lease()).await;
     }
 
     /// Gives up the leadership of `term`. Has no effect if this node has voted in a later term.
@@ -182,24 +141,6 @@ mod tests {
             let voters = [voter, Activity::default()];
             let found = is_stalled(&voters, at(10), Duration::from_secs(2), at(now));
             assert_eq!(found, expected, "{answered:?} {oldest_sent:?} {now}");
-        }
-    }
-
-    #[test]
-    fn a_witness_campaigns_only_for_a_log_that_its_tail_completes() {
-        let id = |term, index| Some(EntryId { term, index });
-        for (theirs, purged, helps) in [
-            (id(2, 10), id(2, 10), true),
-            (id(2, 90), id(2, 10), true),
-            (None, None, true),
-            (id(4, 20), id(2, 10), false),
-            (id(5, 15), id(2, 10), false),
-            (id(2, 9), id(2, 10), false),
-            (id(1, 15), id(2, 10), false),
-            (id(3, 9), id(2, 10), false),
-            (None, id(2, 10), false),
-        ] {
-            assert_eq!(tail_helps(theirs, purged, id(4, 20)), helps, "{theirs:?}");
         }
     }
 }

@@ -1,0 +1,166 @@
+//! Collects the facts on which the election rules decide.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+
+use super::lost_tail::LostTail;
+use super::rules::{Candidate, Facts, Objection};
+use crate::group::config::RaftConfig;
+use crate::group::leadership::contact::LeaderContact;
+use crate::group::membership::lost_data::LostDataGuard;
+use crate::log::Log;
+use crate::peer::PeerStatus;
+use crate::storage::entry::{VoteRequest, entry_id};
+use crate::storage::forced_vote::is_forced;
+use crate::types::{NodeId, NodeName, View};
+
+/// The past events that matter for elections.
+#[derive(Default)]
+struct Events {
+    /// The latest status of each voter, with its time. It changes together with `lost_tail`, or a
+    /// voter's first status could meet a wait that has already expired.
+    statuses: BTreeMap<NodeId, (Instant, PeerStatus)>,
+    lost_tail: Option<LostTail>,
+    disconnected: Option<Instant>,
+    campaigned: Option<Instant>,
+    resigned: Option<Instant>,
+}
+
+/// The source of a node's [`Facts`]. No method does I/O.
+pub(crate) struct Observer {
+    config: RaftConfig,
+    log: Log,
+    lost_data: Arc<LostDataGuard>,
+    leader_contact: Arc<LeaderContact>,
+    view: watch::Receiver<View>,
+    started: Instant,
+    events: Mutex<Events>,
+    /// Signals that the leader's last connection has closed.
+    pub(super) disconnects: Notify,
+}
+
+impl Observer {
+    pub fn new(
+        config: RaftConfig,
+        log: Log,
+        lost_data: Arc<LostDataGuard>,
+        leader_contact: Arc<LeaderContact>,
+        view: watch::Receiver<View>,
+    ) -> Observer {
+        Observer {
+            events: Mutex::new(Events {
+                lost_tail: LostTail::new(&config, &log),
+                ..Events::default()
+            }),
+            config,
+            log,
+            lost_data,
+            leader_contact,
+            view,
+            started: Instant::now(),
+            disconnects: Notify::new(),
+        }
+    }
+
+    pub(super) fn facts(&self) -> Facts {
+        let view = self.view.borrow().clone();
+        let resync = self.lost_data.resync();
+        let ends = self.log.ends();
+        let purged = self.log.purged();
+        let lease = self.config.timers.election_max;
+        let mut events = self.events.lock();
+        events
+            .lost_tail
+            .take_if(|tail| tail.has_caught_up(ends.durable));
+        let recent = |node| {
+            let (at, status) = events.statuses.get(node)?;
+            (at.elapsed() <= lease).then_some(*status)
+        };
+        let others = self.config.peers.keys().filter(|node| **node != view.node);
+        let since = |event: Option<Instant>| event.map_or(Duration::MAX, |at| at.elapsed());
+        Facts {
+            peers: others.map(|node| (*node, recent(node))).collect(),
+            view,
+            is_witness: self.config.is_witness,
+            lease,
+            last: ends.appended,
+            purged,
+            resync,
+            restart: events.lost_tail.as_ref().map(LostTail::facts),
+            since_start: self.started.elapsed(),
+            since_contact: self.leader_contact.silence(),
+            since_disconnect: since(events.disconnected),
+            since_campaign: since(events.campaigned),
+            since_resignation: since(events.resigned),
+        }
+    }
+
+    /// Checks a request for a vote or a pre-vote, which this node has received or is about to send.
+    pub fn check_vote(&self, request: &VoteRequest) -> Result<(), Objection> {
+        self.facts().may_support(Candidate {
+            node: request.vote.leader_id.voted_for,
+            term: request.vote.leader_id.term,
+            last: request.last_log_id.as_ref().map(entry_id),
+            is_successor: is_forced(request),
+        })
+    }
+
+    /// Checks that this node may take part in a transfer of the leadership.
+    pub fn check_transfer(&self) -> Result<(), Objection> {
+        let facts = self.facts();
+        facts.may_support(Candidate {
+            is_successor: true,
+            ..facts.own_candidacy()
+        })
+    }
+
+    /// Describes the rule by which this voter delays an election. The text follows the node's name.
+    pub fn obstacle(&self) -> Option<String> {
+        let facts = self.facts();
+        let withheld = facts.best_peer().and_then(|peer| {
+            let why = facts.may_support(peer).err()?;
+            Some(format!("does not vote for {}: {why}", NodeName(peer.node)))
+        });
+        let objection = facts.next_campaign().err();
+        withheld.or(objection.map(|why| format!("does not campaign: {why}")))
+    }
+
+    /// Returns the interval at which the rules need the statuses of the voters, if they need them.
+    pub fn poll_interval(&self) -> Option<Duration> {
+        let is_restricted = self.log.needs_resync() || self.events.lock().lost_tail.is_some();
+        let is_needed = self.config.campaigns() && (self.config.is_witness || is_restricted);
+        is_needed.then_some(self.config.timers.election_max / 4)
+    }
+
+    pub fn record_status(&self, node: NodeId, status: PeerStatus) {
+        if !self.config.peers.contains_key(&node) {
+            return;
+        }
+        let mut events = self.events.lock();
+        events.statuses.insert(node, (Instant::now(), status));
+        if let Some(lost_tail) = &mut events.lost_tail {
+            lost_tail.record(node, status);
+        }
+    }
+
+    /// Records that the last connection from `node` has closed.
+    pub fn record_disconnect(&self, node: NodeId) {
+        if self.view.borrow().leader == Some(node) {
+            self.events.lock().disconnected = Some(Instant::now());
+            self.disconnects.notify_one();
+        }
+    }
+
+    pub(super) fn record_campaign(&self) {
+        self.events.lock().campaigned = Some(Instant::now());
+    }
+
+    pub(super) fn record_resignation(&self) {
+        self.events.lock().resigned = Some(Instant::now());
+    }
+}

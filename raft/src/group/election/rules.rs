@@ -1,0 +1,260 @@
+//! Decides which candidates a node supports, and when it campaigns. Pure functions, without I/O.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::group::membership::lost_data_rules::{self, Blocked, Resync};
+use crate::peer::PeerStatus;
+use crate::sabotage::{self, Sabotage};
+use crate::types::{EntryId, NodeId, NodeName, Role, View};
+
+/// Delay between the campaigns of successive followers after the leader disconnects. It lets the
+/// first candidate collect durable votes before the next one starts.
+const CAMPAIGN_STEP: Duration = Duration::from_millis(60);
+/// Number of leases after which openraft's timer has expired, even if the node has seen a longer
+/// log: the lease itself, an election timeout, and a penalty of two leases.
+const TIMER_LEASES_MAX: u32 = 4;
+/// Number of leases for which a node that has truncated its log waits for an unresponsive voter.
+const UNRESPONSIVE_LEASES: u32 = 4;
+/// Number of leases for which a witness does not campaign after it has resigned.
+const PAUSED_LEASES: u32 = 8;
+/// Number of leases for which a voter with a more recent log has precedence.
+const AHEAD_LEASES: u32 = 10;
+/// Replaces [`AHEAD_LEASES`] after a truncation, if the voter can dial a majority. With the default
+/// lease, it equals the time after which the watchdog stops a node that hangs.
+const ELECTABLE_LEASES: u32 = 200;
+
+// A wait that gives another node its turn must outlast that node's timer.
+const _: () = assert!(TIMER_LEASES_MAX < PAUSED_LEASES && TIMER_LEASES_MAX < AHEAD_LEASES);
+const _: () = assert!(UNRESPONSIVE_LEASES < AHEAD_LEASES && AHEAD_LEASES < ELECTABLE_LEASES);
+
+/// The state of a node on which its votes and campaigns depend. The time since an event that has
+/// not occurred is [`Duration::MAX`].
+#[derive(Clone, Debug)]
+pub(crate) struct Facts {
+    pub view: View,
+    pub is_witness: bool,
+    pub lease: Duration,
+    /// The last entry of the log.
+    pub last: Option<EntryId>,
+    /// The last entry that was deleted from the start of the log.
+    pub purged: Option<EntryId>,
+    /// The other configured voters, each with its status if that is at most one lease old.
+    pub peers: BTreeMap<NodeId, Option<PeerStatus>>,
+    /// Set while the node is a voter that may have lost entries or votes.
+    pub resync: Option<Resync>,
+    /// Set until the node has caught up with a leader after its start.
+    pub restart: Option<Restart>,
+    pub since_start: Duration,
+    /// The time since the last request of a leader, or since the start.
+    pub since_contact: Duration,
+    /// The time since the leader's last connection to this node closed.
+    pub since_disconnect: Duration,
+    /// The time since the last campaign that [`Campaign::After`] has started.
+    pub since_campaign: Duration,
+    /// The time since this witness resigned for lack of progress.
+    pub since_resignation: Duration,
+}
+
+/// The state of the protocol in `lost_tail`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Restart {
+    /// Whether the start has removed invalid data from the end of the log.
+    pub has_truncated: bool,
+    /// The time since a voter last responded for the first time, or since the start.
+    pub since_new_voter: Duration,
+    /// The time since a voter last responded as an active leader, or since the start.
+    pub since_leader: Duration,
+}
+
+/// A node that asks for a vote or a pre-vote. It can be the deciding node itself.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Candidate {
+    pub node: NodeId,
+    pub term: u64,
+    pub last: Option<EntryId>,
+    /// Whether the leader has asked the candidate to succeed it.
+    pub is_successor: bool,
+}
+
+/// The reason why a node withholds a vote, or does not campaign. "It" is that node.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Objection {
+    #[error("it has just started, and a lease that it granted before may still be valid")]
+    LeaseMayHold,
+    #[error("it has not finished its resync")]
+    Resyncing,
+    #[error("it has not finished its resync, and {0}")]
+    LostData(#[from] Blocked),
+    #[error(
+        "it has restarted, and waits up to {left:.1?} for {}, which may have a more recent log",
+        NodeName(*.node)
+    )]
+    BetterLog { node: NodeId, left: Duration },
+    #[error("it is a witness, and its tail completes the log of no responding data node")]
+    TailNotNeeded,
+    #[error("it is a witness, and has resigned because no data node stored its tail")]
+    Resigned,
+}
+
+/// The time of a node's next campaign. Every campaign begins with a pre-vote.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Campaign {
+    /// The node campaigns when openraft's election timer expires.
+    OnTimeout,
+    /// The node campaigns after this delay, unless the facts change.
+    After(Duration),
+}
+
+impl Facts {
+    /// Decides whether this node may vote for `candidate`. openraft then applies Raft's own rules.
+    pub fn may_support(&self, candidate: Candidate) -> Result<(), Objection> {
+        self.check_resync(candidate)?;
+        // The leader has given up its lease, and its successor has its whole log.
+        if candidate.is_successor {
+            return Ok(());
+        }
+        // A leader may serve reads on a grant of the previous process. openraft renews that grant
+        // from the stored vote, which a wiped or rolled-back directory lacks.
+        if self.since_start <= self.lease && !sabotage::on(Sabotage::NoRestartLease) {
+            return Err(Objection::LeaseMayHold);
+        }
+        self.check_restart(candidate)
+    }
+
+    /// Decides when this voter campaigns if no leader contacts it.
+    pub fn next_campaign(&self) -> Result<Campaign, Objection> {
+        self.may_support(self.own_candidacy())?;
+        if self.is_witness {
+            return self.witness_delay().map(Campaign::After);
+        }
+        let early = self.delay_after_disconnect();
+        Ok(early.map_or(Campaign::OnTimeout, Campaign::After))
+    }
+
+    /// Returns this node as a candidate for the next term.
+    pub fn own_candidacy(&self) -> Candidate {
+        Candidate {
+            node: self.view.node,
+            term: self.view.term + 1,
+            last: self.last,
+            is_successor: false,
+        }
+    }
+
+    /// Returns the responding, intact peer with the most recent log, as a candidate for a new term.
+    pub fn best_peer(&self) -> Option<Candidate> {
+        let responding = self
+            .peers
+            .iter()
+            .filter_map(|(node, status)| Some((*node, (*status)?)));
+        let intact = responding.filter(|(_, status)| !status.needs_resync);
+        let (node, status) = intact.max_by_key(|(_, status)| (status.last, !status.is_witness))?;
+        Some(Candidate {
+            node,
+            term: u64::MAX,
+            last: status.last,
+            is_successor: false,
+        })
+    }
+
+    /// Applies the steps 1 to 3 of `membership::lost_data`.
+    fn check_resync(&self, candidate: Candidate) -> Result<(), Objection> {
+        let Some(resync) = &self.resync else {
+            return Ok(());
+        };
+        if candidate.node == self.view.node {
+            return Err(Objection::Resyncing);
+        }
+        let others = resync.deciding_peers(candidate.node)?;
+        lost_data_rules::vote(&others, candidate.node, candidate.term, candidate.last)?;
+        Ok(())
+    }
+
+    /// Applies the steps 2 and 3 of `lost_tail`.
+    fn check_restart(&self, candidate: Candidate) -> Result<(), Objection> {
+        let Some(restart) = self.restart else {
+            return Ok(());
+        };
+        for (&node, &status) in &self.peers {
+            let left = self.precedence(restart, status, candidate.last);
+            if node != candidate.node && !left.is_zero() {
+                return Err(Objection::BetterLog { node, left });
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns how much longer a voter has precedence over a candidate whose log ends with `last`.
+    fn precedence(
+        &self,
+        restart: Restart,
+        voter: Option<PeerStatus>,
+        last: Option<EntryId>,
+    ) -> Duration {
+        let majority = self.peers.len().div_ceil(2) as u32 + 1;
+        let mut elapsed = restart.since_new_voter;
+        let leases = match voter {
+            None if restart.has_truncated => UNRESPONSIVE_LEASES,
+            None => 0,
+            Some(voter) if voter.needs_resync || voter.last <= last => 0,
+            Some(voter) if voter.contacts.reached_voters.count_ones() < majority => AHEAD_LEASES,
+            Some(_) => {
+                // The time would otherwise expire under a leader that cannot replicate.
+                elapsed = elapsed.min(restart.since_leader);
+                if restart.has_truncated {
+                    ELECTABLE_LEASES
+                } else {
+                    AHEAD_LEASES
+                }
+            }
+        };
+        (self.lease * leases).saturating_sub(elapsed)
+    }
+
+    /// Followers of a disconnected leader wait for the lease to expire, and then campaign once, in
+    /// the order of their ids. openraft's timer would take another election timeout.
+    fn delay_after_disconnect(&self) -> Option<Duration> {
+        let view = &self.view;
+        let leader = view.leader.filter(|_| view.role == Role::Follower)?;
+        // Requests that were queued at the disconnect can be recorded shortly after it.
+        let has_returned = self.since_contact + CAMPAIGN_STEP < self.since_disconnect;
+        if has_returned || self.since_campaign <= self.since_disconnect {
+            return None;
+        }
+        let is_eligible = |voter: &&NodeId| **voter != leader && !view.witnesses.contains(voter);
+        let mut eligible = view.voters.iter().filter(is_eligible);
+        let place = eligible.position(|voter| *voter == view.node)?;
+        let delay = self.lease + CAMPAIGN_STEP * (place as u32 + 1);
+        Some(delay.saturating_sub(self.since_disconnect))
+    }
+
+    /// Applies the steps 1, 2 and 4 of `witness`.
+    fn witness_delay(&self) -> Result<Duration, Objection> {
+        if self.since_resignation < self.lease * PAUSED_LEASES {
+            return Err(Objection::Resigned);
+        }
+        let mut responding = self.peers.values().flatten();
+        if !responding.any(|peer| !peer.is_witness && self.tail_completes(peer.last)) {
+            return Err(Objection::TailNotNeeded);
+        }
+        // Witnesses with equal timers would split the votes in every round.
+        let place = self
+            .view
+            .witnesses
+            .partition_point(|node| *node < self.view.node);
+        let round = self.lease + self.lease / 3 * place as u32;
+        let turn_of_data_nodes = (round + self.lease / 2).saturating_sub(self.since_contact);
+        Ok(turn_of_data_nodes.max(round.saturating_sub(self.since_campaign)))
+    }
+
+    /// Returns whether a log that ends with `theirs` lacks entries of this log, and none before it.
+    fn tail_completes(&self, theirs: Option<EntryId>) -> bool {
+        let index = |id: Option<EntryId>| id.map(|id| id.index);
+        let connects = theirs >= self.purged && index(theirs) >= index(self.purged);
+        theirs < self.last && (connects || sabotage::on(Sabotage::WitnessSendsSnapshot))
+    }
+}
+
+#[cfg(test)]
+mod tests;
