@@ -134,7 +134,7 @@ impl Inbound for RaftInbound {
     }
 
     fn pre_vote(&self, request: VoteRequest) -> Response<VoteResponse> {
-        if let Err(why) = self.election.check_vote(&request) {
+        if let Err(why) = self.election.check_pre_vote(&request) {
             return InboundError::from(why).response();
         }
         let raft = self.raft.clone();

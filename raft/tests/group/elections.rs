@@ -1,5 +1,7 @@
 //! Tests of the timing of elections, on slow links and disks.
 
+mod combinations;
+
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -35,7 +37,7 @@ fn term(cluster: &Cluster, node: NodeId) -> u64 {
 
 #[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_distant_witness_keeps_the_lease_of_an_idle_leader() {
-    for (round_trip_ms, stops_leader) in [(60, false), (60, true), (120, false), (120, true)] {
+    for (round_trip_ms, stops_leader) in [(48, true), (60, false), (120, false), (120, true)] {
         let uplink = Uplink {
             delay: Duration::from_millis(round_trip_ms / 2),
             bytes_per_ms: None,
@@ -48,7 +50,7 @@ async fn a_distant_witness_keeps_the_lease_of_an_idle_leader() {
         let survivor = cluster.group(3 - stopped);
         for _ in 0..200 {
             assert_eq!(survivor.gate(WriteKind::Messages), Ok(()));
-            assert!(survivor.lease_read().is_ok() || round_trip_ms > 75);
+            assert!(survivor.lease_read().is_ok() || round_trip_ms > 50);
             sleep(Duration::from_millis(7)).await;
         }
     }

@@ -26,11 +26,7 @@ async fn crashed(flush: FlushMode) -> (Cluster, [NodeId; 3]) {
     let intact = cluster.leader().await;
     let (damaged, behind) = (intact % 3 + 1, (intact + 1) % 3 + 1);
     cluster.stop_node(behind).await;
-    let segment = {
-        let reader = cluster.group(damaged).reader();
-        let (first, _) = reader.segments().pop().unwrap();
-        reader.dir().join(format!("{first:020}.seg"))
-    };
+    let segment = cluster.active_segment(damaged);
     cluster.write(intact, &PAYLOAD).await.unwrap();
     // Unlike a graceful stop, a crash does not advance the mark.
     let mut bytes = fs::read(&segment).unwrap();

@@ -100,14 +100,17 @@ impl Observer {
         }
     }
 
-    /// Checks a request for a vote or a pre-vote, which this node has received or is about to send.
+    /// Checks a vote request, which this node has received or is about to send.
     pub fn check_vote(&self, request: &VoteRequest) -> Result<(), Objection> {
         self.facts().may_support(Candidate {
-            node: request.vote.leader_id.voted_for,
-            term: request.vote.leader_id.term,
-            last: request.last_log_id.as_ref().map(entry_id),
+            term: Some(request.vote.leader_id.term),
             is_successor: is_forced(request),
+            ..pre_candidate(request)
         })
+    }
+
+    pub fn check_pre_vote(&self, request: &VoteRequest) -> Result<(), Objection> {
+        self.facts().may_support(pre_candidate(request))
     }
 
     /// Checks that this node may take part in a transfer of the leadership.
@@ -162,5 +165,14 @@ impl Observer {
 
     pub(super) fn record_resignation(&self) {
         self.events.lock().resigned = Some(Instant::now());
+    }
+}
+
+fn pre_candidate(request: &VoteRequest) -> Candidate {
+    Candidate {
+        node: request.vote.leader_id.voted_for,
+        term: None,
+        last: request.last_log_id.as_ref().map(entry_id),
+        is_successor: false,
     }
 }

@@ -71,7 +71,8 @@ pub(crate) struct Restart {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Candidate {
     pub node: NodeId,
-    pub term: u64,
+    /// The term of a real vote, or `None` for a pre-vote.
+    pub term: Option<u64>,
     pub last: Option<EntryId>,
     /// Whether the leader has asked the candidate to succeed it.
     pub is_successor: bool,
@@ -132,17 +133,17 @@ impl Facts {
         Ok(early.map_or(Campaign::OnTimeout, Campaign::After))
     }
 
-    /// Returns this node as a candidate for the next term.
+    /// Returns this node as the candidate of a pre-vote.
     pub fn own_candidacy(&self) -> Candidate {
         Candidate {
             node: self.view.node,
-            term: self.view.term + 1,
+            term: None,
             last: self.last,
             is_successor: false,
         }
     }
 
-    /// Returns the responding, intact peer with the most recent log, as a candidate for a new term.
+    /// Returns the intact peer with the most recent log, as the candidate of a pre-vote.
     pub fn best_peer(&self) -> Option<Candidate> {
         let responding = self
             .peers
@@ -152,7 +153,7 @@ impl Facts {
         let (node, status) = intact.max_by_key(|(_, status)| (status.last, !status.is_witness))?;
         Some(Candidate {
             node,
-            term: u64::MAX,
+            term: None,
             last: status.last,
             is_successor: false,
         })
@@ -167,7 +168,10 @@ impl Facts {
             return Err(Objection::Resyncing);
         }
         let others = resync.deciding_peers(candidate.node)?;
-        lost_data_rules::vote(&others, candidate.node, candidate.term, candidate.last)?;
+        // A pre-vote conflicts with no vote. A candidate that reaches only this node learns no later
+        // term, so it could otherwise never pass the term of another voter.
+        let term = candidate.term.unwrap_or(u64::MAX);
+        lost_data_rules::vote(&others, candidate.node, term, candidate.last)?;
         Ok(())
     }
 

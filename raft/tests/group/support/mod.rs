@@ -5,7 +5,7 @@ pub mod disks;
 pub mod net;
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -327,6 +327,13 @@ impl Cluster {
             mark: marks.iter().find(|mark| mark.end == kept).unwrap().clone(),
             bytes: Bytes::new(),
         });
+    }
+
+    /// Returns the path of the segment to which a node appends.
+    pub fn active_segment(&self, node: NodeId) -> PathBuf {
+        let reader = self.group(node).reader();
+        let (first, _) = reader.segments().pop().unwrap();
+        reader.dir().join(format!("{first:020}.seg"))
     }
 
     pub fn has_purged(&self, node: NodeId) -> bool {

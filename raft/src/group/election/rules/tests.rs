@@ -90,6 +90,25 @@ fn each_withheld_vote_has_a_reason() {
 }
 
 #[test]
+fn the_vote_of_a_peer_blocks_the_vote_of_a_wiped_node_but_not_its_pre_vote() {
+    let mut facts = facts("wiped");
+    let others = &mut facts.resync.as_mut().unwrap().others;
+    others.insert(3, intact(Some((5, 3)), id(4, 20)));
+    for (term, is_supported) in [(None, true), (Some(5), false), (Some(6), true)] {
+        let candidate = Candidate {
+            node: 2,
+            term,
+            ..facts.own_candidacy()
+        };
+        assert_eq!(
+            facts.may_support(candidate).is_ok(),
+            is_supported,
+            "{term:?}"
+        );
+    }
+}
+
+#[test]
 fn a_node_campaigns_only_if_it_would_vote_for_itself() {
     for (words, expected) in [
         ("", Ok(OnTimeout)),
