@@ -164,6 +164,8 @@ pub struct NodeReport {
     pub digests: BTreeMap<u64, u32>,
     /// Whether the node has lost data, and may not vote until its resync is complete.
     pub needs_resync: bool,
+    /// The rule by which the node delays an election. The text follows the node's name.
+    pub election_obstacle: Option<String>,
     /// The lowest number of in-sync replicas with which the node's policy returns `SEND_OK`.
     pub copies_min: usize,
     /// Whether the node's acknowledgement policy asks for more than one copy.
@@ -207,6 +209,8 @@ pub struct Tail {
     pub available_bytes: u64,
     /// The time until then at the recent rate, or `None` if the tail does not grow.
     pub seconds_left: Option<u64>,
+    /// Whether the witness leads, in order to pass the tail to a data node.
+    pub is_passing: bool,
 }
 
 /// The state of a broker's promotion to master, or the state that a promotion would reach now.
@@ -734,20 +738,42 @@ fn writes(
             "no running data node has the log before the tail of the witness".to_string(),
             Some("The group waits for the other data node. Do not delete its data."),
         ),
-        (None, None) => (
-            "no leader is reachable".to_string(),
-            Some(
-                "An election takes about a second. If this persists, check the nodes' logs for a \
-                 node that may not vote. Only if the data of a majority is permanently lost, see \
-                 `quorumlog recover`.",
-            ),
-        ),
+        (None, None) => no_leader(members),
     };
     (
         State::Unavailable,
         format!("writes are refused because {why}"),
         advice,
     )
+}
+
+/// Returns the reason why a running majority has no leader, and the advice.
+fn no_leader(members: &[Member]) -> (String, Option<&'static str>) {
+    let is_passing = |report: &&NodeReport| report.witness.is_some_and(|tail| tail.is_passing);
+    if let Some(witness) = reports(members).find(is_passing) {
+        let data_nodes = reports(members).filter(|node| node.witness.is_none() && !node.is_remote);
+        let stored = data_nodes.map(|node| node.end_position).max();
+        let stored = stored.unwrap_or(witness.first_position);
+        let why = format!(
+            "the witness {} is passing its tail to a data node ({} bytes are left)",
+            witness.label,
+            witness.end_position.saturating_sub(stored)
+        );
+        return (
+            why,
+            Some("Writes resume afterwards. Stop no node meanwhile."),
+        );
+    }
+    let mut why = vec!["no leader is reachable".to_string()];
+    for report in reports(members) {
+        if let Some(obstacle) = &report.election_obstacle {
+            why.push(format!("{} {obstacle}", report.label));
+        }
+    }
+    let advice = "An election takes about a second. If this persists, see \
+                  docs/failover.md#conditions-for-a-leader. Only if the data of a majority is \
+                  permanently lost, see `quorumlog recover`.";
+    (why.join("; "), Some(advice))
 }
 
 /// Returns the result of [`writes`] for a group whose leader accepts writes.
@@ -896,6 +922,20 @@ mod tests {
             let sentence = assess(&group(letters)).to_string();
             assert!(sentence.starts_with(begins), "{letters}: {sentence}");
         }
+    }
+
+    #[test]
+    fn a_witness_that_passes_its_tail_is_no_reason_for_a_recovery() {
+        let mut members = group("-fw");
+        let witness = members[2].report.as_mut().unwrap();
+        witness.end_position = 501;
+        witness.witness.as_mut().unwrap().is_passing = true;
+        let health = assess(&members).to_string();
+        assert!(
+            health.contains("to a data node (500 bytes are left)"),
+            "{health}"
+        );
+        assert!(!health.contains("recover"), "{health}");
     }
 
     #[test]

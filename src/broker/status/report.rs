@@ -207,6 +207,7 @@ pub(super) fn of_process(config: &Config, group: &Group, status: &Status) -> Nod
         damaged_segments: group.reader().damaged_segments() as u64,
         damage: group.reader().damage(),
         needs_resync: group.needs_resync(),
+        election_obstacle: group.election_obstacle(),
         ready: status.ready && (group.progress() == Progress::Current || config.is_remote()),
         ..of_raft(status)
     }

@@ -97,6 +97,7 @@ impl Witness {
     /// Builds this node's report.
     pub async fn report(&self) -> NodeReport {
         let status = self.status().await;
+        let is_passing = self.group.status().await.role == Role::Leader;
         let available_bytes = match status.disk_full {
             true => 0,
             false => self.group.disk_available(),
@@ -110,6 +111,7 @@ impl Witness {
                 bytes: tail_bytes(&status),
                 available_bytes,
                 seconds_left: seconds_left(&sizes, segment_bytes, available_bytes),
+                is_passing,
             }),
             ..report::of_process(&self.config, &self.group, &status)
         }

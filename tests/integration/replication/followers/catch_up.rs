@@ -324,6 +324,14 @@ async fn a_refill_without_a_leader_revives_no_deleted_user() {
     let gone = connect(&identity("gone"), held.cluster.address(held.follower)).await;
     let found = format!("{:?}", gone.query_messages(TOPIC, "k").await);
     assert!(found.contains("cannot verify the credentials"), "{found}");
+
+    let third = 3 - held.leader - held.follower;
+    let summary = report(&held.cluster, third).await.health.summary;
+    let reason = format!(
+        "n{} does not vote for n{third}: it has not finished",
+        held.follower
+    );
+    assert!(summary.contains(&reason), "{summary}");
 }
 
 #[apply(simulated)]
