@@ -58,6 +58,9 @@ pub(super) struct ServeArgs {
 /// Makes a broker restart and read its configuration file again.
 pub(super) const RESTART_SIGNAL: Signal = Signal::USR1;
 
+/// The highest default number of worker threads, which is also the highest number that CI runs.
+const WORKERS_MAX: usize = 8;
+
 /// Action of the process after its node has stopped.
 enum Exit {
     Stop,
@@ -91,6 +94,8 @@ pub(super) fn run(args: &ServeArgs) -> CliResult {
         builder.worker_threads(workers());
     }
     let runtime = runtime(builder.thread_name("broker"))?;
+    let count = runtime.metrics().num_workers();
+    tracing::info!(count, "worker threads (TOKIO_WORKER_THREADS)");
     let outcome = runtime.block_on(serve(config, args));
     // A task that is inside `block_in_place` outlives the timers, and panics when it next uses one.
     // The node has stopped, so that thread must not abort the exit or the restart.
@@ -146,7 +151,7 @@ pub(super) fn raise_descriptor_limit() {
 /// switches than two workers.
 fn workers() -> usize {
     let cores = std::thread::available_parallelism().map_or(2, usize::from);
-    (cores / 2).max(1)
+    (cores / 2).clamp(1, WORKERS_MAX)
 }
 
 async fn serve(config: Config, args: &ServeArgs) -> Result<Exit, CliError> {
