@@ -104,6 +104,7 @@ pub async fn perform(name: &str, run: &mut Run) -> Result {
         "hand-overs" => operator::hand_overs(run).await,
         "snapshot-for-emptied" => storage::retention::emptied(run).await,
         "snapshot-for-outdated" => storage::retention::outdated(run).await,
+        "snapshot-between-versions" => storage::retention::between_versions(run).await,
         "snapshot-crashes" => storage::retention::crashes(run).await,
         "snapshot-when-idle" => storage::retention::idle(run).await,
         "rolling-upgrade" => upgrade::rolling_upgrade(run).await,

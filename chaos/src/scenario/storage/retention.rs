@@ -4,6 +4,7 @@
 use std::os::unix::process::ExitStatusExt as _;
 
 use super::{kill_one, small_segments, wait_segments, wipe};
+use crate::cluster::doctor::older_program;
 use crate::scenario::prelude::*;
 
 /// The text that a node logs when it installs a snapshot.
@@ -101,6 +102,24 @@ pub async fn outdated(run: &mut Run) -> Result {
         let at = run.cluster.leader().await?;
         let outage = run.inject(fault(vec![at])).await?;
         leave_behind(run, at).await?;
+        run.end(outage).await?;
+        gets_snapshot(run, at).await?;
+        is_back(run, at).await?;
+    }
+    Ok(())
+}
+
+/// Sends a snapshot from the older binary to the newer binary, and another in the other direction.
+pub async fn between_versions(run: &mut Run) -> Result {
+    let older = older_program()?;
+    let mut setup = small_segments(run).with("fileReservedBytes", "2097152");
+    setup.server = older.clone();
+    start_with(run, setup).await?;
+    // Both peers of node 0 are older, and both peers of node 2 are newer.
+    for (at, program) in [(0, run.server.clone()), (1, run.server.clone()), (2, older)] {
+        let outage = run.inject(Fault::Stop(at)).await?;
+        leave_behind(run, at).await?;
+        run.cluster.server = program;
         run.end(outage).await?;
         gets_snapshot(run, at).await?;
         is_back(run, at).await?;
