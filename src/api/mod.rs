@@ -41,6 +41,7 @@ pub use produce::{
     ReplyRequest, SendBackRequest, SendRequest, SendResponse, TypedSend,
 };
 pub use refusal::{Cause, Outcome, Refusal};
+pub(crate) use request::REPLY_WITHIN;
 pub use request::{
     ClientRequest, NodeReportRequest, Payload, ProposeRequest, RequestKind, RouteRequest,
 };

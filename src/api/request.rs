@@ -22,6 +22,10 @@ use crate::protocol::body::{CheckClientConfig, Heartbeat};
 use crate::protocol::frame::Frame;
 use crate::protocol::pop::QueryAssignment;
 
+/// The default time from the arrival of a request to its response. It is below the clients'
+/// default timeout of 3 s.
+pub(crate) const REPLY_WITHIN: Duration = Duration::from_millis(2600);
+
 /// The content of one variant of [`ClientRequest`].
 pub trait Payload {
     /// Returns the content of `request`, or `None` if `request` is another variant.

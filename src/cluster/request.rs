@@ -7,12 +7,10 @@ use quorumlog_raft::NodeId;
 use tokio::time::Instant;
 
 use crate::api::{Caller, ClientChannel, ClientRequest, Payload};
+pub(crate) use crate::api::REPLY_WITHIN;
 use crate::protocol::frame::Frame;
 use crate::store::{ForwardedId, WriteId};
 
-/// The default time from the arrival of a request to its response. It is below the clients'
-/// default timeout of 3 s.
-pub(crate) const REPLY_WITHIN: Duration = Duration::from_millis(2600);
 /// The part of a request's time that is reserved for the leader's response to travel back.
 pub(crate) const RESPONSE_MARGIN: Duration = Duration::from_millis(100);
 /// The largest write that is proposed whatever its owner has queued, in bytes. The connections'

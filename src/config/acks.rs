@@ -4,15 +4,18 @@
 
 use std::time::Duration;
 
+use quorumlog_raft::env::DEAD_AFTER;
+
 use super::read::{ConfigError, Source};
+use crate::api::REPLY_WITHIN;
 
 /// The lower bound of `haMaxGapNotInSync`, in bytes. A healthy replica can lag this far while a
 /// large message and the entries after it are in flight.
 const IN_FLIGHT_BYTES: u64 = 8 << 20;
 /// The effective upper bound of `slaveTimeout`: the response deadline of a write.
-const WAIT_MAX: Duration = Duration::from_millis(2600);
+const WAIT_MAX: Duration = REPLY_WITHIN;
 /// The effective upper bound of `haMaxTimeSlaveNotCatchup`: the timeout of a peer connection.
-const SILENCE_MAX: Duration = Duration::from_millis(2500);
+const SILENCE_MAX: Duration = DEAD_AFTER;
 
 /// The replicas that must store a message before it is acknowledged, in addition to the Raft
 /// majority.

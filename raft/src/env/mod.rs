@@ -249,7 +249,7 @@ pub trait PeerListener: Send + Sync + 'static {
 }
 
 /// Time without any sign of life after which a peer connection is considered dead.
-pub(crate) const DEAD_AFTER: Duration = Duration::from_millis(2500);
+pub const DEAD_AFTER: Duration = Duration::from_millis(2500);
 
 /// The kind of error with which [`Net::connect`] fails if the other end runs but is not
 /// authenticated.
