@@ -133,8 +133,7 @@ class Soak:
             for name in names:
                 with contextlib.suppress(FileNotFoundError):
                     blocks += Path(folder, name).stat().st_blocks
-        kib = int((process / "status").read_text().split("VmRSS:")[1].split()[0])
-        return Usage(kib >> 10, blocks >> 11, len(os.listdir(process / "fd")))
+        return Usage(node.mib(), blocks >> 11, len(os.listdir(process / "fd")))
 
     def inject_faults(self):
         """Draws the faults from shuffled decks. Restarts hide leaks, so the last third has none."""

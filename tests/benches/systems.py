@@ -14,6 +14,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT / "tests/clients"))
 import admin
+import launcher
 
 NODES = range(3)
 BROKER = "bench"
@@ -70,9 +71,7 @@ class System(contextlib.ExitStack):
         return self.args.out / f"system{self.number}-{name}.log"
 
     def spawn(self, name, command, **environment):
-        with self.log(name).open("ab") as log:
-            process = subprocess.Popen(list(map(str, command)), cwd=self.dir, stdout=log,
-                                       stderr=log, env=os.environ | environment)
+        process = launcher.spawn(command, self.log(name), environment, cwd=self.dir)
         self.processes[name] = process
         self.callback(process.wait)
         self.callback(process.kill)
@@ -80,7 +79,7 @@ class System(contextlib.ExitStack):
     def configure(self, name, keys):
         """Writes a configuration file, and returns the options that name it."""
         file = self.dir / f"{name}.conf"
-        file.write_text("".join(f"{key}={value}\n" for key, value in keys.items()))
+        launcher.write_config(file, keys)
         return ["-c", file]
 
     def broker_keys(self, node):
@@ -88,9 +87,7 @@ class System(contextlib.ExitStack):
                     storePathRootDir=self.dir / f"n{node}/store")
 
     def dledger_keys(self, node):
-        peers = ";".join(f"n{peer}-{self.address(PEER, peer)}" for peer in NODES)
-        return dict(enableDLegerCommitLog="true", dLegerGroup=BROKER, dLegerPeers=peers,
-                    dLegerSelfId=f"n{node}")
+        return launcher.dledger_keys(BROKER, [self.address(PEER, peer) for peer in NODES], node)
 
     def check(self):
         """Exits if a process has ended, or if the disk is nearly full."""
@@ -176,8 +173,9 @@ class Quorumlog(System):
                 namesrvListenPort=self.port(NAMING, node), fileReservedBytes=2 * 10**9)
             if node not in data_nodes:
                 keys["witness"] = "true"
-            options = self.configure(f"n{node}", keys | self.keys)
-            self.spawn(f"n{node}", [self.binary, "serve", *options], **self.environment)
+            file = self.dir / f"n{node}.conf"
+            command = launcher.prepare_node(self.binary, file, keys | self.keys)
+            self.spawn(f"n{node}", command, **self.environment)
         self.wait_for(self.require_healthy)
         node = self.wait_for(self.leader)
         if "secure" in self.words:

@@ -5,16 +5,15 @@ nothing outlives the suite. The suite and its clients have the address CLIENTS.
 """
 
 import atexit
-import contextlib
 import json
 import os
 import shutil
 import subprocess
 import sys
 import time
-from pathlib import Path
 
 import admin
+import launcher
 
 CLIENTS = "10.0.0.100"
 GET_RUNTIME_INFO = 28
@@ -59,38 +58,29 @@ def secure(binary, out):
             "authorizationEnabled": "true", "initAuthenticationUser": '{"username":"root","password":"password-of-root"}'}
 
 
-class Machine:
+class Machine(launcher.Server):
     """A network namespace that runs one server."""
 
     # Whether the server gets more CPU time than other processes.
     is_preferred = True
 
     def __init__(self, address, command, log):
-        self.address, self.command, self.log = address, command, log
+        self.address = address
         shell(f"""ip netns add {address}; ip link add name to-{address} type veth peer name eth0 netns {address}
                   ip link set to-{address} master switch up; ip -n {address} address add {address}/24 dev eth0
                   ip -n {address} link set eth0 up; ip -n {address} link set lo up""")
         self.inside = f"nsenter --net=/run/netns/{address}"
-        self.start()
-        atexit.register(self.kill)
+        # A JVM that is starting must not take the CPU from the servers. Linux may divide the
+        # CPU between process sessions first, so each server has its own.
+        priority = ["nice", "-n", "-5"] if self.is_preferred else []
+        super().__init__([*priority, *self.inside.split(), *command], log,
+                         start_new_session=self.is_preferred)
 
     def start(self):
-        with open(self.log, "ab") as log:
-            # A JVM that is starting must not take the CPU from the servers. Linux may divide the
-            # CPU between process sessions first, so each server has its own.
-            priority = ["nice", "-n", "-5"] if self.is_preferred else []
-            command = [*priority, *self.inside.split(), *self.command]
-            self.process = subprocess.Popen(command, stdout=log, stderr=log,
-                                            start_new_session=self.is_preferred)
-        if not self.is_preferred:
-            return
-        # The nice value of a process counts only within its session.
-        with contextlib.suppress(OSError):
-            Path(f"/proc/{self.process.pid}/autogroup").write_text("-5")
-
-    def kill(self):
-        self.process.kill()
-        self.process.wait()
+        super().start()
+        if self.is_preferred:
+            # The nice value of a process counts only within its session.
+            launcher.set_session_nice(self.process, -5)
 
     def drop_packets(self, peers):
         """Drops all packets from and to the addresses `peers`."""
@@ -111,14 +101,14 @@ class Group:
 
     def __init__(self, binary, out, name, addresses, **settings):
         self.name, self.nodes = name, []
-        peers = ";".join(f"n{n}-{address}:40911" for n, address in enumerate(addresses))
+        peers = [f"{address}:40911" for address in addresses]
         for n, address in enumerate(addresses):
             keys = dict(brokerName=name, brokerIP1=address, storePathRootDir=out / "store" / name / f"n{n}",
-                        enableDLegerCommitLog="true", dLegerGroup=name, dLegerPeers=peers, dLegerSelfId=f"n{n}",
+                        **launcher.dledger_keys(name, peers, n),
                         adminWhitelist="10.0.0.0/24", **settings)
             file = out / f"{name}-n{n}.conf"
-            file.write_text("".join(f"{key}={value}\n" for key, value in keys.items()))
-            self.nodes.append(Machine(address, [binary, "serve", "-c", file], file.with_suffix(".log")))
+            command = launcher.prepare_node(binary, file, keys)
+            self.nodes.append(Machine(address, command, file.with_suffix(".log")))
 
     def running(self):
         return [node for node in self.nodes if node.process.poll() is None]
