@@ -25,12 +25,9 @@ def failure(code, remark):
 
 
 def records(data):
-    """Yields the stored messages in a remoting body."""
-    while data:
-        size, offset, position, length = struct.unpack_from(">I16xqq48xI", data)
-        end = 88 + length
-        yield Record(offset, position, data[88:end], data[end + 1:end + 1 + data[end]].decode())
-        data = data[size:]
+    """Yields the stored messages in a remoting body, with the fields that the soak compares."""
+    for message in admin.decode(data):
+        yield Record(message.offset, message.position, message.body, message.topic)
 
 
 def varint(number):
@@ -83,14 +80,6 @@ class Client:
         if self.socket:
             self.socket.close()
         self.socket = None
-
-    def read(self, length):
-        data = b""
-        while len(data) < length:
-            if not (part := self.socket.recv(length - len(data))):
-                raise OSError("the connection was closed")
-            data += part
-        return data
 
     def call(self, *arguments, **fields):
         try:
@@ -150,8 +139,9 @@ class Grpc(Client):
     def response(self):
         body = b""
         while True:
-            word, flags, stream = struct.unpack(">IBI", self.read(9))
-            kind, data = word & 255, self.read(word >> 8)
+            word, flags, stream = struct.unpack(">IBI", admin.read_exactly(self.socket, 9))
+            kind = word & 255
+            data = admin.read_exactly(self.socket, word >> 8)
             if kind == GOAWAY or (kind == RESET and stream == self.stream):
                 raise OSError("the node ended the call")
             if kind in (SETTINGS, PING) and not flags & ACK:

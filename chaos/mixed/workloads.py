@@ -220,9 +220,7 @@ class Resolver(Worker):
         with listener.socket:
             listener.socket.sendall(admin.request(HEARTBEAT, json.dumps(heartbeat).encode()))
             while not self.load.is_stopped:
-                total, length = struct.unpack(">II", listener.read(8))
-                header = json.loads(listener.read(length))
-                body = listener.read(total - 4 - length)
+                header, body = admin.receive(listener.socket)
                 if header["code"] == CHECK:
                     self.answer(header["extFields"], next(records(body)))
 

@@ -1,4 +1,7 @@
-"""Creates a topic and a group on the cluster at NAMESRV_ADDR, for clients without an admin API.
+"""The remoting client of the client suites, the soaks and the benchmarks.
+
+As a program, it creates a topic and a group on the cluster at NAMESRV_ADDR, for clients without an
+admin API.
 
 Usage: admin.py NAME [MESSAGE_TYPE [GROUP_SETTINGS_AS_JSON]]
 """
@@ -18,7 +21,7 @@ SEND, PULL, CREATE_TOPIC, GET_ROUTE, CREATE_GROUP = 10, 11, 17, 105, 200
 PULL_NOT_FOUND = 19
 # The system flags of a body that is compressed with zlib.
 ZLIB = 0x301
-Stored = namedtuple("Stored", "queue body properties")
+Stored = namedtuple("Stored", "queue offset position body topic properties")
 
 
 def connect(address):
@@ -43,25 +46,52 @@ def request(code, body=b"", **fields):
     return struct.pack(">II", 4 + len(header) + len(body), len(header)) + header + body
 
 
-def exchange(connection, code, body=b"", **fields):
-    """Sends one request, and returns the header and the body of the response."""
-    connection.sendall(request(code, body, **fields))
-    with connection.makefile("rb") as stream:
-        length = int.from_bytes(stream.read(4), "big")
-        frame = stream.read(length)
-    if not frame or len(frame) < length:
-        raise OSError(f"the connection was closed after request {code}")
+def read_exactly(connection, length):
+    """Returns the next `length` bytes. Raises OSError if the connection ends before them."""
+    data = bytearray()
+    while len(data) < length:
+        part = connection.recv(length - len(data))
+        if not part:
+            raise OSError("the connection was closed")
+        data += part
+    return bytes(data)
+
+
+def receive(connection):
+    """Returns the header and the body of the next frame."""
+    length = int.from_bytes(read_exactly(connection, 4), "big")
+    frame = read_exactly(connection, length)
     end = 4 + int.from_bytes(frame[1:4], "big")
     return json.loads(frame[4:end]), frame[end:]
 
 
+def exchange(connection, code, body=b"", **fields):
+    """Sends one request, and returns the header and the body of the response."""
+    connection.sendall(request(code, body, **fields))
+    return receive(connection)
+
+
+def pipeline(address, requests):
+    """Sends a list of (code, fields, body) requests, and returns the response bodies.
+
+    The bodies are in the order of their arrival. Raises OSError if any request fails.
+    """
+    bodies = []
+    with connect(address) as connection:
+        for code, fields, body in requests:
+            connection.sendall(request(code, body, **fields))
+        for code, _, _ in requests:
+            reply, body = receive(connection)
+            if reply["code"] != 0:
+                raise OSError(f"{address} answered request {code} with {reply['code']}: "
+                              f"{reply.get('remark')}")
+            bodies.append(body)
+    return bodies
+
+
 def call(address, code, body=b"", **fields):
     """Sends one request and returns the response body. Raises OSError if the request fails."""
-    with connect(address) as connection:
-        reply, body = exchange(connection, code, body, **fields)
-    if reply["code"] != 0:
-        raise OSError(f"{address} answered request {code} with {reply['code']}: {reply.get('remark')}")
-    return body
+    return pipeline(address, [(code, fields, body)])[0]
 
 
 def patiently(attempt, seconds=60):
@@ -108,15 +138,18 @@ def send(address, topic, body, flags=0, **properties):
          properties=text)
 
 
-def decode(queue, records):
-    """Yields the messages of a pull response. The hosts in the records must be IPv4 addresses."""
+def decode(records):
+    """Yields the messages in a frame's body. The hosts in the records must be IPv4 addresses."""
     start = 0
     while start < len(records):
-        size, body_size = struct.unpack_from(">I80xI", records, start)
+        size, queue, offset, position, body_size = struct.unpack_from(
+            ">I8xI4xqq48xI", records, start)
         body_end = start + 88 + body_size
-        text = records[body_end + 1 + records[body_end] + 2:start + size].decode()
+        topic_end = body_end + 1 + records[body_end]
+        topic = records[body_end + 1:topic_end].decode()
+        text = records[topic_end + 2:start + size].decode()
         properties = dict(pair.split("\x01", 1) for pair in text.split("\x02") if pair)
-        yield Stored(queue, records[start + 88:body_end], properties)
+        yield Stored(queue, offset, position, records[start + 88:body_end], topic, properties)
         start += size
 
 
@@ -135,7 +168,7 @@ def read_topic(address, topic, queues=4):
                     break
                 if reply["code"] != 0:
                     raise OSError(f"{address} answered a pull from {topic} with {reply}")
-                messages += decode(queue, records)
+                messages += decode(records)
                 offset = reply["extFields"]["nextBeginOffset"]
     return messages
 
