@@ -21,7 +21,7 @@ x-environment: &environment
 x-node: &node
   # Set QUORUMLOG_IMAGE to the image of a release, and replace --build with --no-build.
   image: ${QUORUMLOG_IMAGE:-}
-  build: {context: .., dockerfile: conf/Containerfile}
+  build: {context: .., dockerfile: conf/packaging/Containerfile}
   restart: unless-stopped
   stop_grace_period: 30s
   secrets: [cluster-secret]

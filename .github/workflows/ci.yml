@@ -37,7 +37,7 @@ jobs:
       - run: apt-get install -y --no-install-recommends debhelper lintian podman python3 runc
       # The checkout belongs to another user, and the packages take their time from the commit.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: conf/package
+      - run: conf/packaging/package
       - run: lintian --allow-root --fail-on error target/packages/*.deb
       - uses: actions/upload-artifact@v4
         with:

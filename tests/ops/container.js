@@ -1,6 +1,6 @@
-// Runs the steps of conf/Containerfile without a container runtime, and queries the resulting
-// broker. Each stage is a folder, the local Rust toolchain replaces the build image, and a chroot
-// in a network namespace replaces the container. Run it as root:
+// Runs the steps of conf/packaging/Containerfile without a container runtime, and queries the
+// resulting broker. Each stage is a folder, the local Rust toolchain replaces the build image, and
+// a chroot in a network namespace replaces the container. Run it as root:
 //
 //   node tests/ops/container.js [PROFILE=dev]
 
@@ -38,7 +38,7 @@ const STEPS = {
 fs.rmSync(top, { recursive: true, force: true });
 fs.mkdirSync(`${top}/context`, { recursive: true });
 shell('tar c --exclude-from=.dockerignore . | tar x -C "$1"', { cwd: ROOT }, `${top}/context`);
-for (const [line, step, text] of read("conf/Containerfile").matchAll(/^(\w+) (.*)/gm)) {
+for (const [line, step, text] of read("conf/packaging/Containerfile").matchAll(/^(\w+) (.*)/gm)) {
   console.log(line);
   STEPS[step](text);
 }
