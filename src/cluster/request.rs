@@ -6,8 +6,8 @@ use std::time::Duration;
 use quorumlog_raft::NodeId;
 use tokio::time::Instant;
 
-use crate::api::{Caller, ClientChannel, ClientRequest, Payload};
 pub(crate) use crate::api::REPLY_WITHIN;
+use crate::api::{Caller, ClientChannel, ClientRequest, Payload};
 use crate::protocol::frame::Frame;
 use crate::store::{ForwardedId, WriteId};
 

@@ -1,6 +1,6 @@
 //! `quorumlog acl`: lists and changes the policies of users, and imports RocketMQ 4's accounts.
 
-pub(in crate::cli) mod user;
+pub(crate) mod user;
 
 use std::path::{Path, PathBuf};
 
@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use super::broker::Broker;
 use super::cluster::{Cluster, Common};
 use super::output;
-use crate::cli::CliError;
-use crate::cli::args::Confirm;
+use crate::CliError;
+use crate::args::Confirm;
 use quorumlog::access::plain::{self, Account};
 use quorumlog::access::wire::{self, AclInfo, EntryInfo, PolicyInfo, UserInfo};
 use quorumlog::access::{Pattern, password};
@@ -23,7 +23,7 @@ const COLUMNS: [&str; 7] = [
 ];
 
 #[derive(clap::Subcommand, Debug)]
-pub(in crate::cli) enum AclCommand {
+pub(crate) enum AclCommand {
     /// List the policy entries
     List {
         /// Show only the entries of this user
@@ -58,7 +58,7 @@ pub(in crate::cli) enum AclCommand {
 }
 
 #[derive(clap::Args, Debug)]
-pub(in crate::cli) struct EntryArgs {
+pub(crate) struct EntryArgs {
     /// The user's name
     user: String,
     /// Pub, Sub, Create, Update, Delete, Get, List or All, separated by commas
@@ -73,7 +73,7 @@ pub(in crate::cli) struct EntryArgs {
     common: Common,
 }
 
-pub(in crate::cli) fn run(command: AclCommand) -> Result<(), CliError> {
+pub(crate) fn run(command: AclCommand) -> Result<(), CliError> {
     match command {
         AclCommand::List { user, common } => common.run(|cluster| list(cluster, user.as_deref())),
         AclCommand::Allow(args) => put(&args, "Allow"),

@@ -8,8 +8,8 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::cli::client::{self, BrokerGroup};
-use crate::cli::{CliError, runtime};
+use crate::client::{self, BrokerGroup};
+use crate::{CliError, runtime};
 use quorumlog::client::{ClientError, Connection, Request, Response};
 use quorumlog::protocol::body::offsets::read_rows;
 use quorumlog::protocol::body::stats::{Progress, QueueEnds};

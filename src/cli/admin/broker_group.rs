@@ -1,9 +1,9 @@
 //! `quorumlog broker-group`: drains a broker group, shows its backlog, and removes a lost group
 //! from the name servers.
 
-pub(in crate::cli) mod cleanup;
-pub(in crate::cli) mod migrate;
-pub(in crate::cli) mod settings;
+pub(crate) mod cleanup;
+pub(crate) mod migrate;
+pub(crate) mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -15,8 +15,8 @@ use super::broker::{Broker, CONNECT_TIMEOUT, lag, messages};
 use super::cluster::{Cluster, Common};
 use super::group;
 use super::output::{self, time};
-use crate::cli::CliError;
-use crate::cli::client::{self, Identity, ServerArgs, concurrently, groups_of};
+use crate::CliError;
+use crate::client::{self, Identity, ServerArgs, concurrently, groups_of};
 use quorumlog::client::{ClientError, Connection, Connector, Request, split_addresses};
 use quorumlog::config::{Config, Inspection};
 use quorumlog::protocol::codes::{request as code, response};
@@ -24,7 +24,7 @@ use quorumlog::protocol::names::{TRANSACTION_GIVEN_UP_TOPIC, is_system_topic};
 use quorumlog::protocol::permission::{PERM_READ, PERM_READ_WRITE, PERM_WRITE};
 
 #[derive(clap::Subcommand, Debug)]
-pub(in crate::cli) enum BrokerGroupCommand {
+pub(crate) enum BrokerGroupCommand {
     /// Remove the group's writable queues from all routes (brokerPermission=4)
     Drain(Which),
     /// Restore the writable queues of a drained group (brokerPermission=6)
@@ -42,7 +42,7 @@ pub(in crate::cli) enum BrokerGroupCommand {
 }
 
 #[derive(clap::Args, Debug)]
-pub(in crate::cli) struct Which {
+pub(crate) struct Which {
     /// The brokerName of the group
     name: String,
     /// Name server addresses; NAMESRV_ADDR sets the default
@@ -66,7 +66,7 @@ impl Which {
     }
 }
 
-pub(in crate::cli) fn run(command: BrokerGroupCommand) -> Result<(), CliError> {
+pub(crate) fn run(command: BrokerGroupCommand) -> Result<(), CliError> {
     match command {
         BrokerGroupCommand::Drain(which) => permit(&which, PERM_READ, "stop sending to it"),
         BrokerGroupCommand::Resume(which) => permit(&which, PERM_READ_WRITE, "send to it again"),

@@ -10,12 +10,12 @@ use serde_json::{Value, json};
 
 use super::broker::{Broker, CONNECT_TIMEOUT, Purpose};
 use super::output;
-use crate::cli::CliError;
-use crate::cli::args::Confirm;
-use crate::cli::client::{BrokerGroup, ServerArgs, concurrently, only_group};
+use crate::CliError;
+use crate::args::Confirm;
+use crate::client::{BrokerGroup, ServerArgs, concurrently, only_group};
 
 #[derive(clap::Args, Debug)]
-pub(in crate::cli) struct Common {
+pub(crate) struct Common {
     /// Print JSON instead of text
     #[arg(long)]
     pub(super) json: bool,

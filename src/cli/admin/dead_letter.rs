@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::broker::Broker;
 use super::cluster::{Cluster, Common, PerGroup};
 use super::output::{cell, counted, time};
-use crate::cli::{CliError, args};
+use crate::{CliError, args};
 use quorumlog::client::{ClientError, Request};
 use quorumlog::protocol::body::dead_letters::{BATCH_MAX, Letter, Page, Settled};
 use quorumlog::protocol::codes::{request as code, response};
@@ -25,7 +25,7 @@ type Counts = BTreeMap<String, i64>;
 type Letters<'a> = Vec<(&'a Broker, Letter)>;
 
 #[derive(clap::Subcommand, Debug)]
-pub(in crate::cli) enum DeadLetterCommand {
+pub(crate) enum DeadLetterCommand {
     /// Count the dead letters of each consumer group, or list those of one group
     List {
         /// The consumer group
@@ -61,7 +61,7 @@ pub(in crate::cli) enum DeadLetterCommand {
 }
 
 #[derive(clap::Args, Debug)]
-pub(in crate::cli) struct Change {
+pub(crate) struct Change {
     /// The consumer group
     group: String,
     #[command(flatten)]
@@ -74,7 +74,7 @@ pub(in crate::cli) struct Change {
 
 #[derive(clap::Args, Clone, Debug, Default)]
 #[group(requires = "group")]
-pub(in crate::cli) struct Filter {
+pub(crate) struct Filter {
     /// Select only the messages of this original topic
     #[arg(short, long)]
     topic: Option<String>,
@@ -146,7 +146,7 @@ const PURGE: Action = Action {
     out_of_order: false,
 };
 
-pub(in crate::cli) fn run(command: DeadLetterCommand) -> Result<(), CliError> {
+pub(crate) fn run(command: DeadLetterCommand) -> Result<(), CliError> {
     let (change, action) = match command {
         DeadLetterCommand::List {
             group,

@@ -1,6 +1,6 @@
 //! `quorumlog group`: lists consumer groups, shows their lag, and resets their offsets.
 
-pub(in crate::cli) mod clients;
+pub(crate) mod clients;
 mod losses;
 mod manage;
 mod reset;
@@ -13,8 +13,8 @@ use super::broker::{Broker, lag, no_such_topic};
 use super::cluster::{Cluster, Common, PerGroup};
 use super::dead_letter;
 use super::output::counted;
-use crate::cli::CliError;
-use crate::cli::args::{Confirm, when};
+use crate::CliError;
+use crate::args::{Confirm, when};
 use quorumlog::protocol::body::MessageQueue;
 use quorumlog::protocol::body::stats::Progress;
 use quorumlog::protocol::names::is_retry_topic;
@@ -28,7 +28,7 @@ type Queues = Vec<(MessageQueue, Progress)>;
 
 #[derive(clap::Subcommand, Debug)]
 #[command(after_help = GROUP_CREATION_HINT)]
-pub(in crate::cli) enum GroupCommand {
+pub(crate) enum GroupCommand {
     /// List the consumer groups and their lag
     List(Common),
     /// Show a group's lag (the number of unconsumed messages) in each queue
@@ -54,7 +54,7 @@ pub(in crate::cli) enum GroupCommand {
 }
 
 #[derive(clap::Args, Debug)]
-pub(in crate::cli) struct Which {
+pub(crate) struct Which {
     /// The consumer group
     group: String,
     /// Limit the command to this topic [default: all topics that the group consumes]
@@ -64,7 +64,7 @@ pub(in crate::cli) struct Which {
     common: Common,
 }
 
-pub(in crate::cli) fn run(command: GroupCommand) -> Result<(), CliError> {
+pub(crate) fn run(command: GroupCommand) -> Result<(), CliError> {
     match command {
         GroupCommand::List(common) => common.run(list),
         GroupCommand::Lag(which) => which.common.run(|cluster| show_lag(cluster, &which)),

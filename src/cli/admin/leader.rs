@@ -1,8 +1,8 @@
 //! `quorumlog leader transfer`: moves the leadership of one broker group.
 
-pub(in crate::cli) mod maintenance;
+pub(crate) mod maintenance;
 mod nodes;
-pub(in crate::cli) mod upgrade;
+pub(crate) mod upgrade;
 
 use std::process::ExitCode;
 
@@ -12,7 +12,7 @@ use serde_json::json;
 use self::nodes::{Nodes, member};
 use super::cluster::Common;
 use super::output;
-use crate::cli::{CliError, CliResult};
+use crate::{CliError, CliResult};
 use quorumlog::broker::placement::rules::{Obstacle, better_leaders, can_lead};
 use quorumlog::broker::status::health::{GroupReport, NodeReport};
 use quorumlog::client::Request;
@@ -20,7 +20,7 @@ use quorumlog::config::node_id;
 use quorumlog::protocol::codes::request;
 
 #[derive(clap::Subcommand, Debug)]
-pub(in crate::cli) enum LeaderCommand {
+pub(crate) enum LeaderCommand {
     /// Transfer the leadership to another voter
     Transfer {
         /// The successor's id, such as n1, or its address [default: the best other voter]
@@ -30,7 +30,7 @@ pub(in crate::cli) enum LeaderCommand {
     },
 }
 
-pub(in crate::cli) fn run(LeaderCommand::Transfer { node, common }: &LeaderCommand) -> CliResult {
+pub(crate) fn run(LeaderCommand::Transfer { node, common }: &LeaderCommand) -> CliResult {
     let nodes = Nodes::find(&common.servers)?;
     let group = nodes.report()?;
     if group.reports().any(|report| report.master_slave) {

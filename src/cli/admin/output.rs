@@ -3,12 +3,12 @@
 use chrono::{DateTime, SecondsFormat};
 use serde_json::Value;
 
-pub(in crate::cli) use crate::cli::args::print;
-use crate::cli::table;
+pub(crate) use crate::args::print;
+use crate::table;
 
 /// Renders the fields `columns` of JSON objects as a table, or returns `empty` if there are no
 /// rows.
-pub(in crate::cli) fn table(columns: &[&str], rows: &[Value], empty: &str) -> String {
+pub(crate) fn table(columns: &[&str], rows: &[Value], empty: &str) -> String {
     if rows.is_empty() {
         return format!("{empty}\n");
     }
@@ -28,7 +28,7 @@ pub(in crate::cli) fn table(columns: &[&str], rows: &[Value], empty: &str) -> St
 
 /// Formats a table cell. Control characters are escaped, so that a message cannot inject terminal
 /// escape sequences.
-pub(in crate::cli) fn cell(value: &Value) -> String {
+pub(crate) fn cell(value: &Value) -> String {
     let shown = |char: char| {
         if char.is_control() {
             char.escape_default().to_string()
@@ -51,7 +51,7 @@ pub(super) fn time(ms: i64) -> Option<String> {
 }
 
 /// Formats a count with a singular or plural noun: "1 queue", "1,200 messages".
-pub(in crate::cli) fn counted(count: i64, what: &str) -> String {
+pub(crate) fn counted(count: i64, what: &str) -> String {
     format!(
         "{} {what}{}",
         table::thousands(count.unsigned_abs()),

@@ -8,9 +8,9 @@ use chrono::{DateTime, SecondsFormat};
 use serde_json::{Value, json};
 
 use super::output;
-use crate::cli::args::Format;
-use crate::cli::client::{self, BrokerGroup, RequestError, ServerArgs, concurrently};
-use crate::cli::error::{CliResult, UNKNOWN};
+use crate::args::Format;
+use crate::client::{self, BrokerGroup, RequestError, ServerArgs, concurrently};
+use crate::error::{CliResult, UNKNOWN};
 use quorumlog::client::{ClientError, Connection, StoredMessage, resolves_to};
 use quorumlog::protocol::message::{Record, parse_offset_message_id, property};
 use quorumlog::protocol::names::is_pending_topic;
@@ -22,7 +22,7 @@ use quorumlog::protocol::names::is_pending_topic;
                   [UNKNOWN] response, \"not stored\" is final. If the producer received no \
                   response, the send may still be in progress."
 )]
-pub(in crate::cli) struct QueryArgs {
+pub(crate) struct QueryArgs {
     /// A message key, a unique id (UNIQ_KEY), or the offset message id that the broker returned
     key: String,
     /// Search only this topic
@@ -45,7 +45,7 @@ const NAME_SERVER_TIMEOUT: Duration = Duration::from_secs(2);
 const FIND_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-pub(in crate::cli) fn run(args: &QueryArgs) -> CliResult {
+pub(crate) fn run(args: &QueryArgs) -> CliResult {
     let started = Instant::now();
     let mut search = search(args);
     while search.found.is_empty() && search.can_retry && started.elapsed() <= FIND_TIMEOUT {

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use super::broker::{Broker, lag, no_such_topic};
 use super::cluster::{Cluster, Common, PerGroup};
 use super::output::{cell, counted};
-use crate::cli::CliError;
-use crate::cli::args::when;
+use crate::CliError;
+use crate::args::when;
 use quorumlog::client::{Pull, StoredMessage};
 use quorumlog::protocol::codes::response;
 use quorumlog::protocol::message::{Record, record_json};
@@ -24,7 +24,7 @@ const SESSION_LENGTH: Duration = Duration::from_secs(10);
 pub(super) const NO_GROUP: &str = "TOOLS_CONSUMER";
 
 #[derive(clap::Args, Debug)]
-pub(in crate::cli) struct ReadArgs {
+pub(crate) struct ReadArgs {
     /// The topic to read
     topic: String,
     /// Consume as this group: start at its offsets and commit new offsets. A group that does not
@@ -90,7 +90,7 @@ impl Reading {
     }
 }
 
-pub(in crate::cli) fn run(args: &ReadArgs) -> Result<(), CliError> {
+pub(crate) fn run(args: &ReadArgs) -> Result<(), CliError> {
     let (topic, group) = (&args.topic, args.group.as_deref().unwrap_or(NO_GROUP));
     names::check_group(group).map_err(CliError::of)?;
     let with_remedy = |text: &str| {

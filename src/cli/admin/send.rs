@@ -13,16 +13,16 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use quorumlog_raft::env::Env;
 
 use self::destination::{Destination, PRODUCER_GROUP};
-pub(in crate::cli) use self::input::SendArgs;
+pub(crate) use self::input::SendArgs;
 use self::input::lines;
 use super::broker::{Broker, CONNECT_TIMEOUT, no_such_topic};
-use crate::cli::CliError;
-use crate::cli::client::{BrokerGroup, call_first, only_group};
+use crate::CliError;
+use crate::client::{BrokerGroup, call_first, only_group};
 use quorumlog::client::{Connection, NewMessage};
 use quorumlog::protocol::message::{new_unique_key, property};
 use quorumlog::protocol::permission::PERM_WRITE;
 
-pub(in crate::cli) fn run(args: &SendArgs) -> Result<(), CliError> {
+pub(crate) fn run(args: &SendArgs) -> Result<(), CliError> {
     let Some(topic) = args.topic.as_deref().filter(|_| !args.records) else {
         return records::run(args);
     };

@@ -11,9 +11,9 @@ use quorumlog_raft::Role;
 use serde_json::{Value, json};
 
 use super::output;
-use crate::cli::client::{self, BrokerGroup, RequestError, ServerArgs, concurrently, connector};
-use crate::cli::error::UNKNOWN;
-use crate::cli::{CliResult, table};
+use crate::client::{self, BrokerGroup, RequestError, ServerArgs, concurrently, connector};
+use crate::error::UNKNOWN;
+use crate::{CliResult, table};
 use quorumlog::broker::status::health::{GroupReport, Health, Member, NodeReport, Replica, State};
 use quorumlog::broker::status::report;
 use quorumlog::broker::status::upgrade::{Stage, Upgrade};
@@ -26,7 +26,7 @@ use quorumlog::protocol::codes::request as code;
     after_help = "Exit status: 0 if every broker group is healthy or degraded, 1 if a group is \
                   unavailable, 3 if the state of a group is unknown."
 )]
-pub(in crate::cli) struct StatusArgs {
+pub(crate) struct StatusArgs {
     #[command(flatten)]
     servers: ServerArgs,
     /// Print a JSON array with one object per node
@@ -172,7 +172,7 @@ impl GroupStatus {
     }
 }
 
-pub(in crate::cli) fn run(args: &StatusArgs) -> CliResult {
+pub(crate) fn run(args: &StatusArgs) -> CliResult {
     let groups = concurrently(&args.servers.groups(TIMEOUT)?, GroupStatus::fetch);
     let text = match &groups[..] {
         [only] => only.text(args.verbose),

@@ -10,8 +10,8 @@ use self::settings::{MessageType, UpdateArgs, permission};
 use super::broker::{Broker, lag, messages, no_such_topic};
 use super::cluster::{Cluster, Common, PerGroup};
 use super::output::{counted, time};
-use crate::cli::CliError;
-use crate::cli::args::Confirm;
+use crate::CliError;
+use crate::args::Confirm;
 use quorumlog::client::Request;
 use quorumlog::protocol::body::stats::QueueEnds;
 use quorumlog::protocol::body::{MessageQueue, TopicSettings};
@@ -21,7 +21,7 @@ use quorumlog::protocol::names;
 type Queues = Vec<(MessageQueue, QueueEnds)>;
 
 #[derive(clap::Subcommand, Debug)]
-pub(in crate::cli) enum TopicCommand {
+pub(crate) enum TopicCommand {
     /// List the topics and their message counts
     List {
         /// Include system topics and retry topics
@@ -64,7 +64,7 @@ pub(in crate::cli) enum TopicCommand {
     },
 }
 
-pub(in crate::cli) fn run(command: TopicCommand) -> Result<(), CliError> {
+pub(crate) fn run(command: TopicCommand) -> Result<(), CliError> {
     match command {
         TopicCommand::List { all, common } => common.run(|cluster| list(cluster, all)),
         TopicCommand::Create {

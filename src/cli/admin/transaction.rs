@@ -9,15 +9,15 @@ use serde_json::{Value, json};
 use super::broker::Broker;
 use super::cluster::{Cluster, Common};
 use super::output::{counted, time};
-use crate::cli::CliError;
-use crate::cli::args::Confirm;
+use crate::CliError;
+use crate::args::Confirm;
 use quorumlog::client::Request;
 use quorumlog::protocol::codes::{request as code, response};
 use quorumlog::protocol::message::{offset_message_id, records};
 use quorumlog::protocol::names::TRANSACTION_GIVEN_UP_TOPIC;
 
 #[derive(clap::Subcommand, Debug)]
-pub(in crate::cli) enum TransactionCommand {
+pub(crate) enum TransactionCommand {
     /// Count the open transactions of each producer group, or list those of one group
     List {
         /// The producer group
@@ -49,7 +49,7 @@ pub(in crate::cli) enum TransactionCommand {
 }
 
 #[derive(clap::Args, Debug)]
-pub(in crate::cli) struct Selection {
+pub(crate) struct Selection {
     /// The producer group
     group: String,
     /// The transaction ids that `quorumlog transaction list GROUP` shows
@@ -83,7 +83,7 @@ struct Batch {
     remaining: i64,
 }
 
-pub(in crate::cli) fn run(command: TransactionCommand) -> Result<(), CliError> {
+pub(crate) fn run(command: TransactionCommand) -> Result<(), CliError> {
     match command {
         TransactionCommand::List {
             group,

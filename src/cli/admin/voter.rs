@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use crate::cli::args::{Confirm, Format, positive_duration};
-use crate::cli::client::{ServerArgs, call_first};
-use crate::cli::{CliError, CliResult};
+use crate::args::{Confirm, Format, positive_duration};
+use crate::client::{ServerArgs, call_first};
+use crate::{CliError, CliResult};
 use quorumlog::client::Request;
 use quorumlog::protocol::codes::{request, response};
 
@@ -25,7 +25,7 @@ enum Change {
 }
 
 #[derive(clap::Args, Debug)]
-pub(in crate::cli) struct VoterArgs {
+pub(crate) struct VoterArgs {
     change: Change,
     /// The node's dLegerSelfId, such as n3
     node: String,
@@ -40,7 +40,7 @@ pub(in crate::cli) struct VoterArgs {
     servers: ServerArgs,
 }
 
-pub(in crate::cli) fn run(args: &VoterArgs) -> CliResult {
+pub(crate) fn run(args: &VoterArgs) -> CliResult {
     let mut nodes = args.servers.nodes_of_one_group(REQUEST_TIMEOUT)?;
     let (name, votes) = (&args.node, args.change == Change::Add);
     let action = match args.change {

@@ -5,10 +5,10 @@ use std::io::IsTerminal;
 use serde_json::Value;
 
 use super::format::print;
-use crate::cli::CliError;
+use crate::CliError;
 
 #[derive(clap::Args, Clone, Copy, Debug)]
-pub(in crate::cli) struct Confirm {
+pub(crate) struct Confirm {
     /// Do not ask for confirmation
     #[arg(short, long)]
     pub yes: bool,

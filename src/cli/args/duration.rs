@@ -6,7 +6,7 @@ use std::time::Duration;
 const MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 #[derive(Debug, PartialEq, thiserror::Error)]
-pub(in crate::cli) enum InvalidDuration {
+pub(crate) enum InvalidDuration {
     #[error("expected a number with a unit, such as 500ms, 30s, 5m or 2h")]
     Malformed,
     #[error("the duration must be shorter than 10 years")]
@@ -16,7 +16,7 @@ pub(in crate::cli) enum InvalidDuration {
 }
 
 /// Parses a number with a unit. Only zero needs no unit.
-pub(in crate::cli) fn duration(text: &str) -> Result<Duration, InvalidDuration> {
+pub(crate) fn duration(text: &str) -> Result<Duration, InvalidDuration> {
     match humantime::parse_duration(text) {
         Ok(duration) if duration < MAX => Ok(duration),
         Ok(_) => Err(InvalidDuration::TooLong),
@@ -25,7 +25,7 @@ pub(in crate::cli) fn duration(text: &str) -> Result<Duration, InvalidDuration> 
 }
 
 /// Like [`duration`], but rejects zero.
-pub(in crate::cli) fn positive_duration(text: &str) -> Result<Duration, InvalidDuration> {
+pub(crate) fn positive_duration(text: &str) -> Result<Duration, InvalidDuration> {
     match duration(text)? {
         Duration::ZERO => Err(InvalidDuration::Zero),
         duration => Ok(duration),

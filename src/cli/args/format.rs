@@ -4,10 +4,10 @@ use std::io::{ErrorKind, Write};
 
 use serde_json::Value;
 
-use crate::cli::CliError;
+use crate::CliError;
 
 #[derive(clap::Args, Clone, Copy, Debug, Default)]
-pub(in crate::cli) struct Format {
+pub(crate) struct Format {
     /// Print JSON instead of text
     #[arg(long)]
     pub json: bool,
@@ -31,7 +31,7 @@ impl Format {
 }
 
 /// Prints `json` or `text` and a newline. Exits with status 141, like SIGPIPE, on a closed pipe.
-pub(in crate::cli) fn print(as_json: bool, json: &Value, text: &str) -> Result<(), CliError> {
+pub(crate) fn print(as_json: bool, json: &Value, text: &str) -> Result<(), CliError> {
     let written = if as_json {
         writeln!(std::io::stdout(), "{json}")
     } else {

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use clap::Command;
 use clap_complete::Shell;
 
-use crate::cli::{CliError, CliResult};
+use crate::{CliError, CliResult};
 
 /// The headings of the first help page, and the commands under each heading.
 const TASKS: &[(&str, &str)] = &[
@@ -33,7 +33,7 @@ const TASKS: &[(&str, &str)] = &[
 ];
 
 /// Lists the subcommands in the help of `root` by task. clap has only one heading for them.
-pub(in crate::cli) fn grouped_by_task(root: Command) -> Command {
+pub(crate) fn grouped_by_task(root: Command) -> Command {
     let styles = root.get_styles();
     let (header, literal) = (styles.get_header(), styles.get_literal());
     let mut page = "{about}\n\n{usage-heading} {usage}\n".to_string();
@@ -52,7 +52,7 @@ pub(in crate::cli) fn grouped_by_task(root: Command) -> Command {
 }
 
 /// Prints the main manual page, or writes one page per command to `dir`.
-pub(in crate::cli) fn man(command: Command, dir: Option<&Path>) -> CliResult {
+pub(crate) fn man(command: Command, dir: Option<&Path>) -> CliResult {
     finish(match dir {
         Some(dir) => {
             std::fs::create_dir_all(dir).and_then(|()| clap_mangen::generate_to(command, dir))
@@ -61,7 +61,7 @@ pub(in crate::cli) fn man(command: Command, dir: Option<&Path>) -> CliResult {
     })
 }
 
-pub(in crate::cli) fn completions(mut command: Command, shell: Shell) -> CliResult {
+pub(crate) fn completions(mut command: Command, shell: Shell) -> CliResult {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut command, "quorumlog", &mut script);
     finish(io::stdout().write_all(&script))
@@ -81,7 +81,7 @@ mod tests {
     use clap::CommandFactory;
 
     use super::*;
-    use crate::cli::Cli;
+    use crate::Cli;
 
     #[test]
     fn the_first_help_page_lists_each_command_once_in_short_sections() {

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 use indicatif::{HumanBytes, HumanDuration};
 use quorumlog_raft::offline::Progress;
 
-use crate::cli::table::thousands;
+use crate::table::thousands;
 
 /// Shows progress on standard error: in place on a terminal, and otherwise as occasional lines. A
 /// short command shows nothing. The line is cleared on drop.
-pub(in crate::cli) struct ProgressLine {
+pub(crate) struct ProgressLine {
     is_terminal: bool,
     format: fn(u64) -> String,
     step: String,

@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 #[derive(Clone, Debug)]
-pub(in crate::cli) struct Setting {
+pub(crate) struct Setting {
     pub key: String,
     /// The value. It is never empty, so that an unset shell variable cannot reset a key.
     pub value: String,
@@ -11,7 +11,7 @@ pub(in crate::cli) struct Setting {
 
 #[derive(Debug, thiserror::Error)]
 #[error("expected KEY=VALUE")]
-pub(in crate::cli) struct InvalidSetting;
+pub(crate) struct InvalidSetting;
 
 impl FromStr for Setting {
     type Err = InvalidSetting;

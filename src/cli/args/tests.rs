@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::{Arg, Command, CommandFactory};
 
-use crate::cli::Cli;
+use crate::Cli;
 
 /// Each flag that commands describe in different words: its name, its value names, and the one
 /// meaning that all descriptions share. A new use must have that meaning, or another name.

@@ -4,16 +4,16 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use chrono::DateTime;
 
-pub(in crate::cli) const HELP: &str =
+pub(crate) const HELP: &str =
     "earliest, latest, a duration before now (10m, 2h), or a timestamp (2026-03-01T12:00:00Z)";
 
 #[derive(Debug, PartialEq, thiserror::Error)]
 #[error("expected {HELP}")]
-pub(in crate::cli) struct InvalidWhen;
+pub(crate) struct InvalidWhen;
 
 /// Parses one of the forms in [`HELP`] into milliseconds since the Unix epoch. `earliest` is 0 and
 /// `latest` is `i64::MAX`.
-pub(in crate::cli) fn parse(text: &str) -> Result<i64, InvalidWhen> {
+pub(crate) fn parse(text: &str) -> Result<i64, InvalidWhen> {
     let now = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();

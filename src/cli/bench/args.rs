@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use crate::cli::args::duration;
-use crate::cli::client::default_name_servers;
+use crate::args::duration;
+use crate::client::default_name_servers;
 
 /// The options that `produce`, `consume` and `latency` share.
 #[derive(Args, Debug)]
@@ -39,7 +39,7 @@ pub(super) struct Common {
 }
 
 #[derive(Args, Debug)]
-pub(in crate::cli) struct ProduceArgs {
+pub(crate) struct ProduceArgs {
     #[command(flatten)]
     pub(super) common: Common,
     /// Requests in flight on each connection
@@ -77,7 +77,7 @@ pub(in crate::cli) struct ProduceArgs {
 }
 
 #[derive(Args, Debug)]
-pub(in crate::cli) struct ConsumeArgs {
+pub(crate) struct ConsumeArgs {
     #[command(flatten)]
     pub(super) common: Common,
     /// Maximum number of messages per pull
@@ -90,7 +90,7 @@ pub(in crate::cli) struct ConsumeArgs {
 }
 
 #[derive(Args, Debug)]
-pub(in crate::cli) struct LatencyArgs {
+pub(crate) struct LatencyArgs {
     #[command(flatten)]
     pub(super) common: Common,
     /// Send rates in messages per second, which are measured one after the other
@@ -139,7 +139,7 @@ pub(in crate::cli) struct LatencyArgs {
 }
 
 #[derive(Args, Debug)]
-pub(in crate::cli) struct DiskArgs {
+pub(crate) struct DiskArgs {
     /// A directory on the disk to measure; the test file is removed afterwards
     #[arg(long, default_value = ".")]
     pub(super) dir: PathBuf,

@@ -14,7 +14,7 @@ use serde::Serialize;
 
 use super::args::DiskArgs;
 use super::report::Latency;
-use crate::cli::{CliError, CliResult};
+use crate::{CliError, CliResult};
 
 const APPEND_BYTES: usize = 1024;
 const BLOCK_BYTES: usize = 1024 * 1024;

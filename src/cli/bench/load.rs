@@ -15,7 +15,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::replies::Replies;
 use super::target::{Finder, Target};
 use super::template::{Keys, OPAQUE_BASE, OPAQUE_RANGE, Shape, Template};
-use crate::cli::client::Identity;
+use crate::client::Identity;
 use quorumlog::protocol::codes::response;
 
 /// The delay after a rejected send, which prevents a busy loop.

@@ -4,8 +4,8 @@ use procfs::ProcResult;
 use procfs::process::Process;
 use serde::Serialize;
 
-use crate::cli::CliError;
-use crate::cli::table::thousands;
+use crate::CliError;
+use crate::table::thousands;
 
 /// A process's total CPU time (user and system) and current resident memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,8 +13,8 @@ use super::report::{Latency, Report};
 use super::target::{Finder, Target};
 use super::template::run_id;
 use super::window::{self, Window};
-use crate::cli::error::exit_status;
-use crate::cli::{CliError, CliResult};
+use crate::error::exit_status;
+use crate::{CliError, CliResult};
 
 /// The time to wait for outstanding responses after the last request.
 const DRAIN: Duration = Duration::from_secs(3);

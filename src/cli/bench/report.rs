@@ -8,7 +8,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 
 use super::procs::{Usage, usage_lines};
-use crate::cli::table::thousands;
+use crate::table::thousands;
 
 /// Request latency percentiles, in milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]

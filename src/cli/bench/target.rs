@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use super::args::Common;
-use crate::cli::CliError;
-use crate::cli::client::{BrokerGroup, RequestError, ServerArgs, call_first, concurrently};
+use crate::CliError;
+use crate::client::{BrokerGroup, RequestError, ServerArgs, call_first, concurrently};
 use quorumlog::client::{QueueData, Request, TopicRoute};
 use quorumlog::config::PROFILE;
 use quorumlog::protocol::codes::{request, response};

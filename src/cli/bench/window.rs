@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::procs::{self, Usage};
 use super::report::progress;
-use crate::cli::CliError;
+use crate::CliError;
 
 /// The duration of the measured interval, and process samples from its start and its end.
 pub(super) struct Window {

@@ -6,7 +6,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use super::{CREDENTIALS_HINT, Identity, NAMESRV, RequestError, call_first, default_name_servers};
-use crate::cli::CliError;
+use crate::CliError;
 use quorumlog::client::{ClusterInfo, split_addresses};
 use quorumlog::protocol::codes::response;
 use quorumlog::protocol::names::FRONT;
@@ -16,7 +16,7 @@ const GRACE: Duration = Duration::from_millis(300);
 
 /// The options that select the brokers to which a command connects.
 #[derive(clap::Args, Clone, Debug)]
-pub(in crate::cli) struct ServerArgs {
+pub(crate) struct ServerArgs {
     /// Name server addresses; NAMESRV_ADDR sets the default
     #[arg(short, long, value_name = "HOST:PORT[;HOST:PORT]")]
     #[arg(default_value_t = default_name_servers())]
@@ -35,7 +35,7 @@ pub(in crate::cli) struct ServerArgs {
 
 /// A broker group as the name servers list it, or as `--broker` names it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::cli) struct BrokerGroup {
+pub(crate) struct BrokerGroup {
     /// The `brokerName`. It is empty with `--broker`.
     pub name: String,
     /// The `brokerClusterName`. It is empty with `--broker`.
@@ -52,7 +52,7 @@ pub(in crate::cli) struct BrokerGroup {
     "the name servers have lost all nodes of this broker group. Start the nodes, or run \
      `quorumlog broker-group forget {0}` if the group was removed"
 )]
-pub(in crate::cli) struct LostGroup(String);
+pub(crate) struct LostGroup(String);
 
 impl BrokerGroup {
     /// Returns the addresses, or the reason why a lost group has none.
@@ -199,7 +199,7 @@ impl ServerArgs {
 }
 
 /// Returns the only element of `groups`. The error states that `what` needs one group.
-pub(in crate::cli) fn only_group<'a>(
+pub(crate) fn only_group<'a>(
     groups: &'a [BrokerGroup],
     what: &str,
 ) -> Result<&'a BrokerGroup, CliError> {
@@ -215,7 +215,7 @@ pub(in crate::cli) fn only_group<'a>(
 }
 
 /// Returns the registered and the lost groups of one name server. Write fronts are skipped.
-pub(in crate::cli) fn groups_of(info: ClusterInfo) -> Vec<BrokerGroup> {
+pub(crate) fn groups_of(info: ClusterInfo) -> Vec<BrokerGroup> {
     let registered = info
         .broker_addr_table
         .into_values()
@@ -253,7 +253,7 @@ fn merge(listed: impl Iterator<Item = BrokerGroup>) -> Vec<BrokerGroup> {
 
 /// Runs the blocking function `work` on each item in its own thread, so that an unresponsive server
 /// does not delay the others. Returns the results in the order of the items.
-pub(in crate::cli) fn concurrently<I: Send, T: Send>(
+pub(crate) fn concurrently<I: Send, T: Send>(
     items: impl IntoIterator<Item = I>,
     work: impl Fn(I) -> T + Sync,
 ) -> Vec<T> {

@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use super::nodes::Nodes;
 use super::page::PageProxy;
-use crate::cli::{CliError, client};
+use crate::{CliError, client};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The time limit for an election, and for a restarted node to catch up.

@@ -15,8 +15,8 @@ use quorumlog_chaos::workload::{self, Drainer, Producers, create_topic};
 use tokio::time::sleep;
 
 use super::plan::Node;
-use crate::cli::CliError;
-use crate::cli::client::{self, groups_of};
+use crate::CliError;
+use crate::client::{self, groups_of};
 
 const MESSAGES: u64 = 1000;
 const CONNECTIONS: u64 = 8;

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use tempfile::{NamedTempFile, TempDir};
 
-use crate::cli::CliError;
+use crate::CliError;
 
 const PREFIX: &str = "quorumlog-cluster-";
 const MARKER: &str = "temporary.lock";

@@ -9,7 +9,7 @@ use quorumlog_chaos::cluster::ServerProcess;
 use rustix::process::Signal;
 
 use super::plan::{Node, config_text};
-use crate::cli::CliError;
+use crate::CliError;
 
 /// The time between SIGTERM and SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(6);
@@ -168,7 +168,7 @@ fn spawn(node: &Node) -> Result<ServerProcess, CliError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::cluster::plan::plan;
+    use crate::cluster::plan::plan;
 
     #[test]
     fn the_error_for_a_port_in_use_names_the_port_and_the_flag() {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use quorumlog_chaos::workload;
 
-use crate::cli::CliError;
+use crate::CliError;
 
 /// The default client port of the first node, as in RocketMQ's DLedger quick start.
 pub(super) const BASE_PORT: u16 = 30911;

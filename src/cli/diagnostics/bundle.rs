@@ -13,13 +13,13 @@ use tokio::runtime::Builder;
 use tokio::time::timeout;
 
 use super::doctor::{Examined, examine};
-use crate::cli::client::Identity;
-use crate::cli::logging;
-use crate::cli::{CliError, CliResult, runtime};
+use crate::client::Identity;
+use crate::logging;
+use crate::{CliError, CliResult, runtime};
 use quorumlog::config::{Variables, without_secrets};
 
 #[derive(clap::Args, Debug)]
-pub(in crate::cli) struct BundleArgs {
+pub(crate) struct BundleArgs {
     /// The node's configuration file
     #[arg(short = 'c', long = "config", value_name = "FILE")]
     config: PathBuf,
@@ -39,7 +39,7 @@ const PROC_FILES: [&str; 5] = ["version", "loadavg", "meminfo", "diskstats", "pr
 /// The name of a file in the archive, and its contents or the error that prevented collecting them.
 type Part = (String, io::Result<String>);
 
-pub(in crate::cli) fn run(args: &BundleArgs) -> CliResult {
+pub(crate) fn run(args: &BundleArgs) -> CliResult {
     let text =
         std::fs::read(&args.config).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
     let text = text.map_err(|error| {
@@ -66,7 +66,7 @@ pub(in crate::cli) fn run(args: &BundleArgs) -> CliResult {
     if !variables.is_empty() {
         files.push(("environment.txt".to_string(), variables));
     }
-    let mut notes = format!("quorumlog {}\n", *crate::cli::logging::VERSION);
+    let mut notes = format!("quorumlog {}\n", *crate::logging::VERSION);
     for (name, part) in parts(args, &examine(&args.config)) {
         match part {
             Ok(text) => files.push((name, redact(&text, &hidden))),

@@ -6,14 +6,14 @@ use std::process::ExitCode;
 use quorumlog_raft::log::identity_of;
 use serde_json::json;
 
-use crate::cli::admin::broker_group::settings::SettingsCommand;
-use crate::cli::args::Format;
-use crate::cli::{CliError, CliResult};
+use crate::admin::broker_group::settings::SettingsCommand;
+use crate::args::Format;
+use crate::{CliError, CliResult};
 use quorumlog::config::{BrokerRole, Config, Copies, Inspection, Variables};
 use quorumlog::tls::Acceptor;
 
 #[derive(clap::Subcommand, Debug)]
-pub(in crate::cli) enum ConfigCommand {
+pub(crate) enum ConfigCommand {
     /// Validate a file, and explain when it acknowledges a message and how it handles failures
     Check {
         /// The broker configuration file
@@ -26,7 +26,7 @@ pub(in crate::cli) enum ConfigCommand {
     Running(SettingsCommand),
 }
 
-pub(in crate::cli) fn run(command: &ConfigCommand) -> CliResult {
+pub(crate) fn run(command: &ConfigCommand) -> CliResult {
     match command {
         ConfigCommand::Check { file, format } => check(file, *format)?,
         ConfigCommand::Running(command) => command.run()?,

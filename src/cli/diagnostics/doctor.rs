@@ -17,10 +17,10 @@ use quorumlog_raft::log::identity_of;
 use tokio::runtime::Builder;
 use tokio::time::timeout;
 
-use crate::cli::args::Format;
-use crate::cli::bench;
-use crate::cli::client::{Identity, group_report};
-use crate::cli::{runtime, serve};
+use crate::args::Format;
+use crate::bench;
+use crate::client::{Identity, group_report};
+use crate::{runtime, serve};
 use quorumlog::broker::status::health::{GroupReport, State};
 use quorumlog::client::Connector;
 use quorumlog::config::{BrokerRole, Config, Inspection, TlsMode, node_id, password_files};
@@ -33,7 +33,7 @@ use quorumlog::tls::{Acceptor, SecureNet, certificate_covers, certificate_expiry
     after_help = "Run this command on the node's machine, as the user that runs the node. Exit \
                   status: 0 if no check failed, 1 otherwise."
 )]
-pub(in crate::cli) struct DoctorArgs {
+pub(crate) struct DoctorArgs {
     /// The node's configuration file
     #[arg(short = 'c', long = "config", value_name = "FILE")]
     config: PathBuf,
@@ -63,7 +63,7 @@ enum Level {
 }
 
 #[derive(serde::Serialize)]
-pub(in crate::cli) struct Finding {
+pub(crate) struct Finding {
     level: Level,
     check: &'static str,
     text: String,
@@ -98,13 +98,13 @@ impl fmt::Display for Finding {
 
 /// The results of all checks. `config` is present if the configuration is valid, and `group` is
 /// present if the node is running.
-pub(in crate::cli) struct Examined {
+pub(crate) struct Examined {
     pub findings: Vec<Finding>,
     pub config: Option<Config>,
     pub group: Option<GroupReport>,
 }
 
-pub(in crate::cli) fn run(args: &DoctorArgs) -> ExitCode {
+pub(crate) fn run(args: &DoctorArgs) -> ExitCode {
     let findings = examine(&args.config).findings;
     if args.format.json {
         serve::print_line(io::stdout(), &serde_json::json!(findings).to_string());
@@ -123,7 +123,7 @@ pub(in crate::cli) fn run(args: &DoctorArgs) -> ExitCode {
     ))
 }
 
-pub(in crate::cli) fn examine(file: &Path) -> Examined {
+pub(crate) fn examine(file: &Path) -> Examined {
     let owner_of = |dir: &Path| identity_of(dir).map(|identity| identity.node);
     let config = match Config::load(file, "", &Inspection(owner_of)) {
         Ok(config) => config,

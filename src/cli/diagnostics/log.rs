@@ -9,16 +9,16 @@ use quorumlog_raft::log::inspect::{Inspected, Report, inspect};
 use quorumlog_raft::offline::{Extent, read_intact};
 use serde_json::{Value, json};
 
-use crate::cli::args::{Format, ProgressLine};
-use crate::cli::error::exit_status;
-use crate::cli::table;
-use crate::cli::{CliError, CliResult};
+use crate::args::{Format, ProgressLine};
+use crate::error::exit_status;
+use crate::table;
+use crate::{CliError, CliResult};
 use quorumlog::protocol::message::{Record, record_json};
 use quorumlog::store::format::describe::{Described, command_text, describe};
 
 /// Prints one line per entry from the index `first` on, followed by any damage found. With
 /// `messages`, prints one JSON line per message instead, and reports damage on standard error.
-pub(in crate::cli) fn dump(
+pub(crate) fn dump(
     dir: &Path,
     force: bool,
     messages: bool,
@@ -73,7 +73,7 @@ pub(in crate::cli) fn dump(
 }
 
 /// Verifies all entries and messages, and prints the segments, the totals and any damage found.
-pub(in crate::cli) fn verify(dir: &Path, force: bool, format: Format) -> CliResult {
+pub(crate) fn verify(dir: &Path, force: bool, format: Format) -> CliResult {
     let mut counts = Counts::default();
     let extent = Extent::of(&*Env::real().files, dir);
     let mut show = ProgressLine::of_log("verifying");

@@ -10,8 +10,8 @@ use tokio::runtime::Builder;
 
 use super::stage::server;
 use super::terminal::{print_json, print_line, set_format, word};
-use crate::cli::args::Format;
-use crate::cli::{CliResult, runtime, table};
+use crate::args::Format;
+use crate::{CliResult, runtime, table};
 
 pub(super) fn run(format: Format) -> CliResult {
     set_format(format);

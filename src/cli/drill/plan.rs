@@ -6,7 +6,7 @@ use std::path::Path;
 use quorumlog_chaos::drill::{ExternalCluster, Kind, Named};
 
 use super::terminal::print_line;
-use crate::cli::CliError;
+use crate::CliError;
 
 /// Reads the cluster file and prints the plan. Returns the cluster only if `yes` confirms the plan.
 pub(super) fn confirm(

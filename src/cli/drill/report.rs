@@ -10,13 +10,13 @@ use quorumlog_chaos::drill::report::{
 use quorumlog_chaos::workload::Node;
 
 use super::terminal::{self, print_line};
-use crate::cli::{CliError, CliResult};
+use crate::{CliError, CliResult};
 
 /// Writes the report files, prints the summary, and returns the exit code for the verdict.
 pub(super) fn finish(clock: &Clock, target: Target, drills: Vec<Drill>, out: &Path) -> CliResult {
     let report = Report {
         version: VERSION,
-        tool: format!("quorumlog {}", *crate::cli::logging::VERSION),
+        tool: format!("quorumlog {}", *crate::logging::VERSION),
         command: command_line(),
         begun_ms: clock.wall_ms,
         took_ms: (clock.started.elapsed().as_secs_f64() * 1000.0).round(),

@@ -15,7 +15,7 @@ use tokio::runtime::Builder;
 
 use super::report::places;
 use super::terminal::{self, print_line};
-use crate::cli::{CliError, runtime};
+use crate::{CliError, runtime};
 
 const NODES: usize = 3;
 

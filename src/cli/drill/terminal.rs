@@ -6,8 +6,8 @@ use std::sync::OnceLock;
 
 use quorumlog_chaos::drill::report::{Drill, QUANTITIES, Report, Run, Verdict};
 
-use crate::cli::args::Format;
-use crate::cli::table;
+use crate::args::Format;
+use crate::table;
 
 /// The output format of the process, which runs one drill command.
 static FORMAT: OnceLock<Format> = OnceLock::new();

@@ -10,12 +10,12 @@ use tokio::runtime::Builder;
 
 use super::report::{Clock, create_output_dir, finish, places};
 use super::terminal::{self, print_line};
-use crate::cli::args::{Format, positive_duration};
-use crate::cli::client::default_name_servers;
-use crate::cli::{CliError, CliResult, runtime};
+use crate::args::{Format, positive_duration};
+use crate::client::default_name_servers;
+use crate::{CliError, CliResult, runtime};
 
 #[derive(Args, Debug)]
-pub(in crate::cli) struct WatchArgs {
+pub(crate) struct WatchArgs {
     /// Name server addresses of the cluster; NAMESRV_ADDR sets the default
     #[arg(short, long, value_name = "HOST:PORT[;HOST:PORT]")]
     #[arg(default_value_t = default_name_servers())]

@@ -8,18 +8,18 @@ use quorumlog_raft::env::Env;
 use serde_json::{Value, json};
 
 use super::{check_user, load, other_nodes};
-use crate::cli::admin::output::{self, counted};
-use crate::cli::args::ProgressLine;
-use crate::cli::client::{call_first, concurrently};
-use crate::cli::error::{CliError, CliResult};
-use crate::cli::serve;
+use crate::admin::output::{self, counted};
+use crate::args::ProgressLine;
+use crate::client::{call_first, concurrently};
+use crate::error::{CliError, CliResult};
+use crate::serve;
 use quorumlog::client::split_addresses;
 use quorumlog::import::{BrokerConf, Findings, Import, RecordCounts, Report};
 
 const NAME_SERVER_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(clap::Args, Debug)]
-pub(in crate::cli) struct ImportArgs {
+pub(crate) struct ImportArgs {
     /// Configuration file of the stopped RocketMQ broker
     #[arg(long, value_name = "OLD_BROKER_CONF")]
     from: PathBuf,
@@ -43,7 +43,7 @@ pub(in crate::cli) struct ImportArgs {
     json: bool,
 }
 
-pub(in crate::cli) fn run(args: &ImportArgs) -> CliResult {
+pub(crate) fn run(args: &ImportArgs) -> CliResult {
     let config = load(&args.config)?;
     let import = Import {
         conf: BrokerConf::load(&args.from).map_err(CliError::of)?,

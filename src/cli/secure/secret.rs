@@ -11,7 +11,7 @@ use std::process::ExitCode;
 
 use tempfile::NamedTempFile;
 
-use crate::cli::{CliError, CliResult};
+use crate::{CliError, CliResult};
 use quorumlog::tls::generate_secret;
 
 /// The comments that record the last step in the file.
@@ -19,7 +19,7 @@ const STEP_1: &str = "# rotation step 1 of 3: the new secret is accepted";
 const STEP_2: &str = "# rotation step 2 of 3: the new secret is presented";
 
 #[derive(clap::Args, Debug)]
-pub(in crate::cli) struct SecretArgs {
+pub(crate) struct SecretArgs {
     /// The file for clusterSecretFile
     file: PathBuf,
     /// Take the next of the three steps that replace the secret in an existing file
@@ -27,7 +27,7 @@ pub(in crate::cli) struct SecretArgs {
     rotate: bool,
 }
 
-pub(in crate::cli) fn run(args: &SecretArgs) -> CliResult {
+pub(crate) fn run(args: &SecretArgs) -> CliResult {
     let file = args.file.display();
     let failed = |error: io::Error| match error.kind() {
         io::ErrorKind::AlreadyExists => {

@@ -10,7 +10,7 @@ use self::rules::Violations;
 use self::sources::{Files, Sources};
 
 /// Source folders of the workspace's crates.
-const CRATES: [&str; 4] = ["src", "raft/src", "chaos/src", "chaos/sim/src"];
+const CRATES: [&str; 5] = ["src", "src/cli", "raft/src", "chaos/src", "chaos/sim/src"];
 /// Folders of integration tests.
 const TEST_FOLDERS: [&str; 3] = ["tests", "raft/tests", "chaos/sim/tests"];
 
@@ -48,25 +48,24 @@ const REMARKS: [&str; 2] = ["api/consume.rs: queues", "api/pop.rs: receipt"];
 const LAYERS: [(&[&str], &str); 3] = [
     (
         &[],
-        "protocol access api limits config tls client store cluster broker server import node cli",
+        "protocol access api limits config tls client store cluster broker server import node",
     ),
     (&["store"], "index format state persist read salvage"),
     (&["broker"], BROKER),
 ];
 
 fn files(folder: &str) -> Files {
-    let files = sources::read(&Path::new(env!("CARGO_MANIFEST_DIR")).join(folder));
+    let mut files = sources::read(&Path::new(env!("CARGO_MANIFEST_DIR")).join(folder));
+    if folder == "src" {
+        // The command line and the build script are crates of their own.
+        files.retain(|name, _| !name.starts_with("cli/") && name != "build.rs");
+    }
     assert!(!files.is_empty(), "{folder} has no Rust files");
     files
 }
 
 fn parse(folder: &str) -> Sources {
-    let sources = Sources::parse(&files(folder));
-    if folder == "src" {
-        sources.with_library("quorumlog")
-    } else {
-        sources
-    }
+    Sources::parse(&files(folder))
 }
 
 /// Applies a rule to each folder, and fails with all violations.
@@ -116,7 +115,10 @@ fn test_files_follow_one_naming_convention() {
 #[test]
 fn only_the_drill_and_cluster_commands_import_the_harness() {
     check(&["src", "raft/src"], |folder| {
-        rules::harness_imports(&parse(folder))
+        rules::harness_imports(&parse(folder), &[])
+    });
+    check(&["src/cli"], |folder| {
+        rules::harness_imports(&parse(folder), &["drill", "cluster"])
     });
 }
 

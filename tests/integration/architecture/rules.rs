@@ -13,9 +13,6 @@ pub type Violations = BTreeSet<String>;
 /// Maximum number of modules directly in a folder.
 pub const MODULES_MAX: usize = 15;
 
-/// Modules that may use the test harness: the commands that run drills and throw-away groups.
-const HARNESS_USERS: [&str; 2] = ["cli::drill", "cli::cluster"];
-
 /// Modules that must work for every transport.
 const DATA_PLANE: [&str; 7] = [
     "broker::context",
@@ -148,13 +145,11 @@ pub fn test_file_names(files: &Files) -> Violations {
     found
 }
 
-/// Only [`HARNESS_USERS`] import the test harness.
-pub fn harness_imports(sources: &Sources) -> Violations {
+/// Only the modules in `allowed` import the test harness.
+pub fn harness_imports(sources: &Sources, allowed: &[&str]) -> Violations {
     let harness = format!("{EXTERNAL}::quorumlog_chaos");
     let mut imports = sources.imports();
-    imports.retain(|each| {
-        is_within(&each.path, &[&harness]) && !is_within(&each.from, &HARNESS_USERS)
-    });
+    imports.retain(|each| is_within(&each.path, &[&harness]) && !is_within(&each.from, allowed));
     let modules = imports.iter().map(|import| import.from.join("::"));
     modules
         .map(|module| format!("{module} imports quorumlog_chaos"))

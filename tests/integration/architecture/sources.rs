@@ -68,8 +68,6 @@ pub struct Sources {
     pub fields: BTreeSet<(Segments, String)>,
     /// Pairs of a module and a field that it declares as visible beyond its parent module.
     pub open_fields: BTreeSet<(Segments, String)>,
-    /// Name by which the crate's binary refers to its library.
-    library: Option<&'static str>,
     test_modules: Vec<Segments>,
     inline_modules: BTreeSet<Segments>,
     /// Targets of `use` declarations, by module and bound name.
@@ -105,12 +103,6 @@ impl Sources {
         sources
     }
 
-    /// Resolves paths that start with `name` within this crate, as the crate's binary writes them.
-    pub fn with_library(mut self, name: &'static str) -> Sources {
-        self.library = Some(name);
-        self
-    }
-
     /// Returns every path of the crate, resolved.
     pub fn imports(&self) -> Vec<Import> {
         let resolve = |(module, written, reexport): &(Segments, Segments, bool)| {
@@ -142,7 +134,6 @@ impl Sources {
         for (at, name) in written.iter().enumerate() {
             match name.as_str() {
                 "crate" => path.clear(),
-                _ if at == 0 && self.library == Some(name.as_str()) => path.clear(),
                 "self" => {}
                 "super" => drop(path.pop()),
                 _ => {

@@ -9,7 +9,7 @@ fn files(list: &[(&str, &str)]) -> Files {
 }
 
 fn parse(list: &[(&str, &str)]) -> Sources {
-    Sources::parse(&files(list)).with_library("quorumlog")
+    Sources::parse(&files(list))
 }
 
 #[track_caller]
@@ -27,7 +27,7 @@ fn an_upward_import_is_found_wherever_it_is_written() {
         "fn f() { assert!(g(&crate::high::X)); }",
         "macro_rules! m { () => { $crate::high::X } }",
         "mod inner { type Y = super::super::high::X; }",
-        "#[cfg(test)]\nmod tests;\nuse quorumlog::high::X;",
+        "#[cfg(test)]\nmod tests;\nuse crate::high::X;",
     ] {
         let sources = parse(&[("low.rs", code), ("high.rs", "")]);
         let found = rules::layer_order(&sources, &[], &["low", "high"]);
@@ -138,7 +138,7 @@ fn an_import_of_the_harness_is_found_outside_its_commands() {
         ("node.rs", "fn f() { quorumlog_chaos::wire::resolve() }"),
     ]);
     assert_found(
-        rules::harness_imports(&sources),
+        rules::harness_imports(&sources, &["cli::drill"]),
         &[
             "cli::drills imports quorumlog_chaos",
             "node imports quorumlog_chaos",

@@ -6,10 +6,10 @@
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use crate::cli::CliError;
-use crate::cli::admin::broker::Broker;
-use crate::cli::admin::cluster::{Cluster, Common, PerGroup};
-use crate::cli::args::Confirm;
+use crate::CliError;
+use crate::admin::broker::Broker;
+use crate::admin::cluster::{Cluster, Common, PerGroup};
+use crate::args::Confirm;
 use quorumlog::access::wire::UserInfo;
 use quorumlog::access::{Secret, password};
 use quorumlog::client::Request;
@@ -18,7 +18,7 @@ use quorumlog::protocol::codes::request as code;
 use quorumlog::tls::generate_secret;
 
 #[derive(clap::Subcommand, Debug)]
-pub(in crate::cli) enum UserCommand {
+pub(crate) enum UserCommand {
     /// List the users
     List(Common),
     /// Create a user, and print its generated password
@@ -43,7 +43,7 @@ pub(in crate::cli) enum UserCommand {
 }
 
 #[derive(clap::Args, Debug)]
-pub(in crate::cli) struct UserArgs {
+pub(crate) struct UserArgs {
     /// The user's name, which clients pass as accessKey
     name: String,
     /// Read the password from the first line of standard input
@@ -62,7 +62,7 @@ pub(in crate::cli) struct UserArgs {
     common: Common,
 }
 
-pub(in crate::cli) fn run(command: UserCommand) -> Result<(), CliError> {
+pub(crate) fn run(command: UserCommand) -> Result<(), CliError> {
     match command {
         UserCommand::List(common) => common.run(list),
         UserCommand::Create(user) => put(code::AUTH_CREATE_USER, !user.password_stdin, &user),

@@ -3,14 +3,14 @@
 use serde_json::json;
 
 use super::settings::BrokerSettings;
-use crate::cli::CliError;
-use crate::cli::admin::cluster::Common;
-use crate::cli::args::Confirm;
+use crate::CliError;
+use crate::admin::cluster::Common;
+use crate::args::Confirm;
 use quorumlog::client::Request;
 use quorumlog::protocol::codes::request as code;
 
 #[derive(clap::Subcommand, Debug)]
-pub(in crate::cli) enum RetentionCommand {
+pub(crate) enum RetentionCommand {
     /// Delete the segments that are older than fileReservedTime, without waiting for deleteWhen
     DeleteExpired {
         #[command(flatten)]
@@ -41,7 +41,7 @@ impl RetentionCommand {
 }
 
 #[derive(clap::Subcommand, Debug)]
-pub(in crate::cli) enum ReplicaCommand {
+pub(crate) enum ReplicaCommand {
     /// Remove a stopped slave or learner, so that the group no longer waits for it
     Remove {
         /// The brokerId of the replica

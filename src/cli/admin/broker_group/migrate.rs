@@ -14,11 +14,11 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use crate::cli::admin::broker::{Broker, CONNECT_TIMEOUT};
-use crate::cli::admin::output::{self, counted};
-use crate::cli::args::{Confirm, Format, duration};
-use crate::cli::client::{self, BrokerGroup, ServerArgs};
-use crate::cli::error::{CliError, CliResult};
+use crate::admin::broker::{Broker, CONNECT_TIMEOUT};
+use crate::admin::output::{self, counted};
+use crate::args::{Confirm, Format, duration};
+use crate::client::{self, BrokerGroup, ServerArgs};
+use crate::error::{CliError, CliResult};
 
 use quorumlog::client::{Request, split_addresses};
 use quorumlog::import::drain::{Backlog, may_lose_send_backs};
@@ -37,7 +37,7 @@ const SEND_BACK_WARNING: &str = "WARNING: a draining broker refuses send-backs. 
                                  that they fail to consume. Upgrade them first.";
 
 #[derive(clap::Args, Debug)]
-pub(in crate::cli) struct MigrateArgs {
+pub(crate) struct MigrateArgs {
     /// The brokerName of the RocketMQ group
     #[arg(long, value_name = "NAME")]
     from: String,
@@ -78,7 +78,7 @@ pub(in crate::cli) struct MigrateArgs {
     format: Format,
 }
 
-pub(in crate::cli) fn run(args: &MigrateArgs) -> CliResult {
+pub(crate) fn run(args: &MigrateArgs) -> CliResult {
     let (from, old) = (&args.from, args.leader(&args.from, false)?);
     let Some(to) = args.into.as_ref().filter(|_| !args.undo) else {
         args.at_name_servers(code::ADD_WRITE_PERM_OF_BROKER)?;

@@ -4,17 +4,17 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 
-use crate::cli::CliError;
-use crate::cli::admin::broker::Broker;
-use crate::cli::admin::cluster::{Cluster, Common, PerGroup};
-use crate::cli::args::{Confirm, Setting};
+use crate::CliError;
+use crate::admin::broker::Broker;
+use crate::admin::cluster::{Cluster, Common, PerGroup};
+use crate::args::{Confirm, Setting};
 use quorumlog::client::Request;
 use quorumlog::config::live::{OVERRIDDEN, Values, as_properties, check_changes};
 use quorumlog::config::raw_properties;
 use quorumlog::protocol::codes::request as code;
 
 #[derive(clap::Subcommand, Debug)]
-pub(in crate::cli) enum SettingsCommand {
+pub(crate) enum SettingsCommand {
     /// Show the effective settings of each leader, or of the node that --broker names
     Get {
         /// The keys to show [default: all]

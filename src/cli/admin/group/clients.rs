@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use crate::cli::CliError;
-use crate::cli::admin::broker::Broker;
-use crate::cli::admin::cluster::Common;
+use crate::CliError;
+use crate::admin::broker::Broker;
+use crate::admin::cluster::Common;
 use quorumlog::client::Request;
 use quorumlog::protocol::codes::request as code;
 
@@ -15,7 +15,7 @@ const INNER_PRODUCER: &str = "CLIENT_INNER_PRODUCER";
 
 #[derive(clap::Args, Debug)]
 #[command(after_help = "A client is listed after its first heartbeat.")]
-pub(in crate::cli) struct ClientsArgs {
+pub(crate) struct ClientsArgs {
     /// List only the members of this consumer group or producer group
     #[arg(short, long)]
     group: Option<String>,

@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
-use crate::cli::CliError;
-use crate::cli::admin::cluster::Cluster;
-use crate::cli::admin::output::counted;
+use crate::CliError;
+use crate::admin::cluster::Cluster;
+use crate::admin::output::counted;
 use quorumlog::client::Request;
 use quorumlog::protocol::body::stats::DeletedUnread;
 use quorumlog::protocol::codes::request as code;

@@ -2,11 +2,11 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::cli::CliError;
-use crate::cli::admin::broker::{Broker, lag, messages, no_such_topic};
-use crate::cli::admin::cluster::{Cluster, Common, PerGroup};
-use crate::cli::admin::output::counted;
-use crate::cli::args::{Confirm, Setting};
+use crate::CliError;
+use crate::admin::broker::{Broker, lag, messages, no_such_topic};
+use crate::admin::cluster::{Cluster, Common, PerGroup};
+use crate::admin::output::counted;
+use crate::args::{Confirm, Setting};
 use quorumlog::client::Request;
 use quorumlog::protocol::body::groups::GroupSettings;
 use quorumlog::protocol::codes::{request as code, response};
@@ -26,7 +26,7 @@ const KEYS_HELP: &str = "Common keys (`quorumlog group show` lists all):
   whichBrokerWhenConsumeSlowly=1  The broker from which they read a large backlog";
 
 #[derive(clap::Subcommand, Debug)]
-pub(in crate::cli) enum ManageCommand {
+pub(crate) enum ManageCommand {
     /// Show the settings of a group
     Show(Named),
     /// Create a group before its first consumer starts
@@ -71,7 +71,7 @@ pub(in crate::cli) enum ManageCommand {
 }
 
 #[derive(clap::Args, Debug)]
-pub(in crate::cli) struct Named {
+pub(crate) struct Named {
     /// The consumer group
     group: String,
     #[command(flatten)]

@@ -9,12 +9,12 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use super::manage;
-use crate::cli::CliError;
-use crate::cli::admin::broker::{Broker, lag};
-use crate::cli::admin::cluster::Cluster;
-use crate::cli::admin::output::counted;
-use crate::cli::args::Confirm;
-use crate::cli::client::ServerArgs;
+use crate::CliError;
+use crate::admin::broker::{Broker, lag};
+use crate::admin::cluster::Cluster;
+use crate::admin::output::counted;
+use crate::args::Confirm;
+use crate::client::ServerArgs;
 use quorumlog::client::Request;
 use quorumlog::protocol::body::MessageQueue;
 use quorumlog::protocol::body::stats::{Progress, QueueEnds};

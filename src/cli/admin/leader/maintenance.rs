@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use super::nodes::{Nodes, member};
-use crate::cli::admin::cluster::Common;
-use crate::cli::admin::output;
-use crate::cli::error::exit_status;
-use crate::cli::{CliError, CliResult, args};
+use crate::admin::cluster::Common;
+use crate::admin::output;
+use crate::error::exit_status;
+use crate::{CliError, CliResult, args};
 use quorumlog::broker::placement::rules::{StopError, copies_without, may_stop};
 use quorumlog::broker::status::health::Member;
 use quorumlog::client::Request;
@@ -23,7 +23,7 @@ const EXIT_STATUS: &str =
     "Exit status: 0 if the node is safe to stop, 1 if it is not, 3 if the result is unknown.";
 
 #[derive(clap::Subcommand, Debug)]
-pub(in crate::cli) enum MaintenanceCommand {
+pub(crate) enum MaintenanceCommand {
     /// Move the leadership and the clients off a node, and wait until it is safe to stop
     #[command(after_help = EXIT_STATUS)]
     Begin {
@@ -41,7 +41,7 @@ pub(in crate::cli) enum MaintenanceCommand {
 }
 
 #[derive(clap::Args, Debug)]
-pub(in crate::cli) struct Target {
+pub(crate) struct Target {
     /// The node's id, such as n1, or its address
     node: String,
     #[command(flatten)]
@@ -49,7 +49,7 @@ pub(in crate::cli) struct Target {
 }
 
 #[derive(clap::Args, Debug)]
-pub(in crate::cli) struct CheckArgs {
+pub(crate) struct CheckArgs {
     /// Do not wait for clients to leave the node. They lose their connections when it stops
     #[arg(long)]
     ignore_clients: bool,
@@ -57,7 +57,7 @@ pub(in crate::cli) struct CheckArgs {
     target: Target,
 }
 
-pub(in crate::cli) fn run(command: &MaintenanceCommand) -> CliResult {
+pub(crate) fn run(command: &MaintenanceCommand) -> CliResult {
     use MaintenanceCommand::{Begin, Check, End};
     let target = match command {
         Begin { check, .. } | Check(check) => &check.target,

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::cli::CliError;
-use crate::cli::client::{ServerArgs, call_first, connector, group_report};
+use crate::CliError;
+use crate::client::{ServerArgs, call_first, connector, group_report};
 use quorumlog::broker::status::health::{GroupReport, Member};
 use quorumlog::client::{ClientError, Request};
 use quorumlog::config::node_id;

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::nodes::Nodes;
-use crate::cli::CliError;
-use crate::cli::admin::broker::Broker;
-use crate::cli::admin::cluster::{Cluster, Common};
-use crate::cli::admin::output;
-use crate::cli::args::{Confirm, positive_duration};
+use crate::CliError;
+use crate::admin::broker::Broker;
+use crate::admin::cluster::{Cluster, Common};
+use crate::admin::output;
+use crate::args::{Confirm, positive_duration};
 use quorumlog::broker::status::health::{GroupReport, Member};
 use quorumlog::broker::status::upgrade::{Stage, Upgrade};
 use quorumlog::client::Request;
@@ -20,7 +20,7 @@ use quorumlog::protocol::codes::request::FINALIZE_UPGRADE;
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(clap::Subcommand, Debug)]
-pub(in crate::cli) enum UpgradeCommand {
+pub(crate) enum UpgradeCommand {
     /// Show the format level of each broker group, and the version of each member
     Status {
         #[command(flatten)]

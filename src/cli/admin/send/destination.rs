@@ -5,9 +5,9 @@ use std::time::Instant;
 use serde_json::json;
 
 use super::input::SendArgs;
-use crate::cli::CliError;
-use crate::cli::admin::broker::{Broker, CONNECT_TIMEOUT};
-use crate::cli::admin::output;
+use crate::CliError;
+use crate::admin::broker::{Broker, CONNECT_TIMEOUT};
+use crate::admin::output;
 use quorumlog::api::AckStatus;
 use quorumlog::client::{NewMessage, SendError};
 use quorumlog::protocol::message::property;

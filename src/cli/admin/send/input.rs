@@ -2,11 +2,11 @@
 
 use std::io::{BufRead, IsTerminal, stdin};
 
-use crate::cli::CliError;
-use crate::cli::admin::cluster::Common;
+use crate::CliError;
+use crate::admin::cluster::Common;
 
 #[derive(clap::Args, Debug)]
-pub(in crate::cli) struct SendArgs {
+pub(crate) struct SendArgs {
     /// The topic to send to [default with --records: the topic of each record]
     #[arg(required_unless_present = "records")]
     pub(super) topic: Option<String>,

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use super::destination::{Destination, PRODUCER_GROUP};
 use super::input::{SendArgs, lines};
-use crate::cli::CliError;
-use crate::cli::admin::broker::{Broker, CONNECT_TIMEOUT, no_such_topic};
-use crate::cli::client::only_group;
+use crate::CliError;
+use crate::admin::broker::{Broker, CONNECT_TIMEOUT, no_such_topic};
+use crate::client::only_group;
 use quorumlog::client::NewMessage;
 use quorumlog::protocol::message::{
     JsonRecord, SYS_FLAG_PREPARED, SYS_FLAG_TRANSACTION_MASK, property,

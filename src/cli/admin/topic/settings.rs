@@ -4,10 +4,10 @@
 
 use serde_json::{Value, json};
 
-use crate::cli::CliError;
-use crate::cli::admin::broker::{Broker, no_such_topic};
-use crate::cli::admin::cluster::{Cluster, Common};
-use crate::cli::args::Confirm;
+use crate::CliError;
+use crate::admin::broker::{Broker, no_such_topic};
+use crate::admin::cluster::{Cluster, Common};
+use crate::args::Confirm;
 use quorumlog::client::Request;
 use quorumlog::protocol::body::TopicSettings;
 use quorumlog::protocol::codes::request as code;
@@ -17,7 +17,7 @@ use quorumlog::protocol::permission::PERM_READ_WRITE;
 const TYPE_ATTRIBUTE: &str = "message.type";
 
 #[derive(clap::Args, Debug)]
-pub(in crate::cli) struct MessageType {
+pub(crate) struct MessageType {
     /// The type of the messages that gRPC clients may send; MIXED allows all types
     #[arg(long, value_name = "TYPE", ignore_case = true)]
     #[arg(value_parser = ["NORMAL", "FIFO", "DELAY", "TRANSACTION", "MIXED"])]
@@ -42,7 +42,7 @@ enum Permission {
 #[derive(clap::Args, Debug)]
 #[command(group = clap::ArgGroup::new("change").required(true).multiple(true)
     .args(["queues", "read_queues", "permission", "message_type"]))]
-pub(in crate::cli) struct UpdateArgs {
+pub(crate) struct UpdateArgs {
     /// The topic name
     topic: String,
     /// The number of queues in each broker group. Removed queues stay readable

@@ -14,7 +14,7 @@ use prost::Message;
 use quorumlog_raft::env::PeerStream;
 use tokio::task::JoinSet;
 
-use crate::cli::client::Identity;
+use crate::client::Identity;
 use quorumlog::access::{Credentials, signature};
 use quorumlog::protocol::grpc::PATH_PREFIX;
 

@@ -17,12 +17,12 @@ use super::grpc::{GrpcConsumer, GrpcProducer};
 use super::ledger::Shared;
 use super::pace::Pace;
 use super::producer::Producer;
-use crate::cli::CliError;
-use crate::cli::bench::args::LatencyArgs;
-use crate::cli::bench::target::Target;
-use crate::cli::bench::template::{Keys, Shape, Template};
-use crate::cli::client::Identity;
-use crate::cli::error::runtime;
+use crate::CliError;
+use crate::bench::args::LatencyArgs;
+use crate::bench::target::Target;
+use crate::bench::template::{Keys, Shape, Template};
+use crate::client::Identity;
+use crate::error::runtime;
 use quorumlog::tls;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

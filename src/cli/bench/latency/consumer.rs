@@ -12,9 +12,9 @@ use quorumlog_raft::env::PeerStream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::ledger::Shared;
-use crate::cli::bench::consume::{encode_signed, pull_fields, queue_fields};
-use crate::cli::bench::target::Target;
-use crate::cli::bench::template::{Keys, OPAQUE_BASE};
+use crate::bench::consume::{encode_signed, pull_fields, queue_fields};
+use crate::bench::target::Target;
+use crate::bench::template::{Keys, OPAQUE_BASE};
 use quorumlog::protocol::codes::{request, response};
 use quorumlog::protocol::frame::Frame;
 use quorumlog::protocol::header::Ext;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::consumer::Consumer;
-use crate::cli::CliError;
-use crate::cli::bench::target::Target;
-use crate::cli::bench::template::Keys;
-use crate::cli::client::call_first;
+use crate::CliError;
+use crate::bench::target::Target;
+use crate::bench::template::Keys;
+use crate::client::call_first;
 use quorumlog::client::{ClientError, Connection, Pull, Request};
 use quorumlog::protocol::codes::request;
 

@@ -16,7 +16,7 @@ use super::channel::{Call, Channel};
 use super::consumer::{Consumer, INVISIBLE_MS, LONG_POLL_MS, MESSAGES_MAX, PAUSE};
 use super::ledger::Shared;
 use super::pace::Pace;
-use crate::cli::bench::template::Keys;
+use crate::bench::template::Keys;
 use quorumlog::protocol::codes::response;
 use quorumlog::protocol::grpc::{self, ClientType, Code, Content, Resource, Status};
 

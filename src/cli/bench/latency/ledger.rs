@@ -12,7 +12,7 @@ use roaring::RoaringBitmap;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::schedule::Schedule;
-use crate::cli::bench::template::OPAQUE_RANGE;
+use crate::bench::template::OPAQUE_RANGE;
 use quorumlog::protocol::codes::response;
 
 /// The upper bound of the histograms, in microseconds. It exceeds the longest possible run.

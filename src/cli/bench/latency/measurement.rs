@@ -6,11 +6,11 @@ use hdrhistogram::Histogram;
 use serde::Serialize;
 
 use super::ledger::{Ledger, Stage};
-use crate::cli::bench::args::LatencyArgs;
-use crate::cli::bench::procs::{Usage, total_cpu, usage_lines};
-use crate::cli::bench::target::Target;
-use crate::cli::bench::window::Window;
-use crate::cli::table::thousands;
+use crate::bench::args::LatencyArgs;
+use crate::bench::procs::{Usage, total_cpu, usage_lines};
+use crate::bench::target::Target;
+use crate::bench::window::Window;
+use crate::table::thousands;
 
 /// The share of the target rate below which the rate counts as not reached. The tolerance covers
 /// the messages that are in flight at the ends of the measured interval.
@@ -301,7 +301,7 @@ mod tests {
     use std::time::{Duration, Instant};
 
     use super::*;
-    use crate::cli::bench::latency::schedule::Schedule;
+    use crate::bench::latency::schedule::Schedule;
 
     /// Returns a run of 100 warm-up and 1,000 measured messages, of which the first `completed`
     /// are acknowledged after 0.5 ms and delivered to both groups after 0.8 ms.

@@ -34,8 +34,8 @@ use super::args::LatencyArgs;
 use super::target::{Finder, Target, profiles};
 use super::template::run_id;
 use super::window;
-use crate::cli::error::exit_status;
-use crate::cli::{CliError, CliResult};
+use crate::error::exit_status;
+use crate::{CliError, CliResult};
 
 /// The interval at which the end of a run is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

@@ -111,7 +111,7 @@ impl Drop for Pace {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::bench::latency::ledger::Ledger;
+    use crate::bench::latency::ledger::Ledger;
 
     #[tokio::test]
     async fn a_late_producer_catches_up_only_until_the_end_of_the_schedule() {

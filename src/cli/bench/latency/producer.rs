@@ -9,8 +9,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 
 use super::ledger::Shared;
 use super::pace::Pace;
-use crate::cli::bench::replies::Replies;
-use crate::cli::bench::template::{Keys, OPAQUE_BASE, Template};
+use crate::bench::replies::Replies;
+use crate::bench::template::{Keys, OPAQUE_BASE, Template};
 
 /// The size at which a late producer stops adding messages to one write.
 const WRITE_BYTES: usize = 64 * 1024;
@@ -84,9 +84,9 @@ mod tests {
     use tokio::io::DuplexStream;
 
     use super::*;
-    use crate::cli::bench::latency::ledger::Ledger;
-    use crate::cli::bench::latency::schedule::Schedule;
-    use crate::cli::bench::template::Shape;
+    use crate::bench::latency::ledger::Ledger;
+    use crate::bench::latency::schedule::Schedule;
+    use crate::bench::template::Shape;
 
     /// Reads nothing until `until`, and then acknowledges `count` sends without delay.
     async fn stalled_broker(

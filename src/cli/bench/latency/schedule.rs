@@ -8,8 +8,8 @@ use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, 
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe::Receiver;
 
-use crate::cli::CliError;
-use crate::cli::bench::template::OPAQUE_RANGE;
+use crate::CliError;
+use crate::bench::template::OPAQUE_RANGE;
 
 /// Evenly spaced send times for the messages `0..total`. A batch has one send time.
 #[derive(Clone, Copy, Debug)]

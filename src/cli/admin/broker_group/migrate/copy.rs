@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 
 use super::observe;
-use crate::cli::CliError;
-use crate::cli::admin::broker::Broker;
+use crate::CliError;
+use crate::admin::broker::Broker;
 use quorumlog::client::Request;
 use quorumlog::import::tables::Tables;
 use quorumlog::import::{Catalog, Findings, is_built_in};

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::de::DeserializeOwned;
 
-use crate::cli::CliError;
-use crate::cli::admin::broker::Broker;
-use crate::cli::admin::read::NO_GROUP;
+use crate::CliError;
+use crate::admin::broker::Broker;
+use crate::admin::read::NO_GROUP;
 use quorumlog::client::{Pull, Request, Response, decode_json};
 use quorumlog::config::raw_properties;
 use quorumlog::import::BrokerConf;

@@ -15,5 +15,5 @@ fn main() {
         name => name.unwrap_or("unknown"),
     };
     println!("cargo::rustc-env=BUILD_PROFILE={name}");
-    println!("cargo::rerun-if-changed=../.cargo/profile.rs");
+    println!("cargo::rerun-if-changed=build.rs");
 }

@@ -25,8 +25,26 @@ use std::process::ExitCode;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use self::args::manual;
-pub use self::error::CliError;
-use self::error::{CliResult, runtime};
+use self::error::{CliError, CliResult, runtime};
+
+fn main() -> ExitCode {
+    quorumlog::limits::limit_malloc_arenas();
+    match quorumlog_raft::sabotage::warning() {
+        Ok(None) => {}
+        Ok(Some(warning)) => eprintln!("quorumlog: {warning}"),
+        Err(error) => {
+            eprintln!("quorumlog: {error}");
+            return ExitCode::FAILURE;
+        }
+    }
+    match Cli::of_process().run() {
+        Ok(code) => code,
+        Err(error) => {
+            eprintln!("quorumlog: {error}");
+            error.exit_code()
+        }
+    }
+}
 
 /// The command line.
 #[derive(Parser, Debug)]
@@ -43,7 +61,7 @@ use self::error::{CliResult, runtime};
                   quorumlog group reset billing --to earliest\n\n\
                   RUST_LOG sets the log level: error, warn, info or debug."
 )]
-pub struct Cli {
+struct Cli {
     #[command(subcommand)]
     command: Command,
     /// A file with accessKey, secretKey and tls.* keys; QUORUMLOG_CLIENT_CONFIG sets the default
