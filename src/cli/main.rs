@@ -11,6 +11,7 @@ mod cluster;
 mod diagnostics;
 mod drill;
 mod error;
+mod import;
 mod logging;
 mod namesrv;
 mod promote;
@@ -82,7 +83,7 @@ enum Command {
     /// Make a new group from the last surviving node or from a backup; can lose messages
     Recover(recover::RecoverArgs),
     /// Make a new node's data directory from the store of a stopped RocketMQ broker
-    Import(recover::import::ImportArgs),
+    Import(import::ImportArgs),
     /// Move the traffic of a running RocketMQ broker group to a quorumlog group, without downtime
     Migrate(admin::broker_group::migrate::MigrateArgs),
     /// Move the leadership to another node
@@ -90,12 +91,12 @@ enum Command {
     Leader(admin::leader::LeaderCommand),
     /// Move the leadership and the clients off a node, and check that it can stop
     #[command(subcommand)]
-    Maintenance(admin::leader::maintenance::MaintenanceCommand),
+    Maintenance(admin::maintenance::MaintenanceCommand),
     /// Add a voter to a running Raft group, or remove a voter
     Voter(admin::voter::VoterArgs),
     /// Show the progress of a rolling upgrade, or finalize the upgrade
     #[command(subcommand)]
-    Upgrade(admin::leader::upgrade::UpgradeCommand),
+    Upgrade(admin::upgrade::UpgradeCommand),
     /// Drain a broker group before its removal, or remove a lost group from the name servers
     #[command(subcommand)]
     BrokerGroup(admin::broker_group::BrokerGroupCommand),
@@ -229,10 +230,10 @@ impl Cli {
             Command::Promote(args) => promote::run(&args),
             Command::Backup(args) => recover::backup(&args),
             Command::Recover(args) => recover::recover(&args),
-            Command::Import(args) => recover::import::run(&args),
+            Command::Import(args) => import::run(&args),
             Command::Migrate(args) => admin::broker_group::migrate::run(&args),
             Command::Leader(command) => admin::leader::run(&command),
-            Command::Maintenance(command) => admin::leader::maintenance::run(&command),
+            Command::Maintenance(command) => admin::maintenance::run(&command),
             Command::Voter(args) => admin::voter::run(&args),
             Command::Upgrade(command) => command.run().map(|()| ExitCode::SUCCESS),
             Command::BrokerGroup(command) => {

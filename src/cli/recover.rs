@@ -1,7 +1,5 @@
 //! `quorumlog backup` and `quorumlog recover`. [`quorumlog::node::recover`] implements both.
 
-pub(super) mod import;
-
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -247,12 +245,12 @@ fn unfinished(error: impl std::error::Error) -> CliError {
 
 /// Loads the configuration. In controller mode it defines new voters, so the node's id follows from
 /// its address and not from its directory.
-fn load(file: &Path) -> Result<Config, CliError> {
+pub(super) fn load(file: &Path) -> Result<Config, CliError> {
     Config::load(file, "", &|_: &Path| None).map_err(CliError::of)
 }
 
 /// Fails if this process would create files that the owner of the data directory cannot write.
-fn check_user(dir: &Path) -> Result<(), CliError> {
+pub(super) fn check_user(dir: &Path) -> Result<(), CliError> {
     match dir.metadata().map(|metadata| metadata.uid()) {
         Ok(owner) if owner != 0 && rustix::process::geteuid().is_root() => {
             Err(CliError::new(format!(
@@ -265,7 +263,7 @@ fn check_user(dir: &Path) -> Result<(), CliError> {
 }
 
 /// Returns the end of the sentence that names the nodes to start.
-fn other_nodes(config: &Config) -> &'static str {
+pub(super) fn other_nodes(config: &Config) -> &'static str {
     match (config.role, config.group.peers.len()) {
         (Some(_), _) => ", and then its slaves with empty data directories",
         (None, 1) => "",

@@ -1,16 +1,12 @@
 //! `quorumlog leader transfer`: moves the leadership of one broker group.
 
-pub(crate) mod maintenance;
-mod nodes;
-pub(crate) mod upgrade;
-
 use std::process::ExitCode;
 
 use quorumlog_raft::{NodeId, NodeName};
 use serde_json::json;
 
-use self::nodes::{Nodes, member};
 use super::cluster::Common;
+use super::nodes::{Nodes, member};
 use super::output;
 use crate::{CliError, CliResult};
 use quorumlog::broker::placement::rules::{Obstacle, better_leaders, can_lead};

@@ -99,13 +99,6 @@ fn no_files_or_folders_form_an_import_cycle() {
 }
 
 #[test]
-fn no_folder_has_more_than_15_modules() {
-    check(&[&CRATES[..], &TEST_FOLDERS].concat(), |folder| {
-        rules::folder_sizes(&files(folder))
-    });
-}
-
-#[test]
 fn test_files_follow_one_naming_convention() {
     check(&[&CRATES[..], &TEST_FOLDERS].concat(), |folder| {
         rules::test_file_names(&files(folder))

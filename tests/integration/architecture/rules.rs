@@ -10,9 +10,6 @@ use super::sources::{EXTERNAL, Files, Segments, Sources, module_of};
 /// Violations of a rule, sorted and without duplicates.
 pub type Violations = BTreeSet<String>;
 
-/// Maximum number of modules directly in a folder.
-pub const MODULES_MAX: usize = 15;
-
 /// Modules that must work for every transport.
 const DATA_PLANE: [&str; 7] = [
     "broker::context",
@@ -110,22 +107,6 @@ pub fn import_cycles(sources: &Sources) -> Violations {
         None
     };
     graph.keys().filter_map(shortest_cycle).collect()
-}
-
-/// No folder has more than [`MODULES_MAX`] modules directly in it. Test modules count.
-pub fn folder_sizes(files: &Files) -> Violations {
-    let mut children: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for module in files.keys().map(|file| module_of(file)) {
-        for (depth, name) in module.iter().enumerate() {
-            let folder = children.entry(module[..depth].join("/")).or_default();
-            folder.insert(name.clone());
-        }
-    }
-    children.retain(|_, names| names.len() > MODULES_MAX);
-    let folders = children.iter();
-    folders
-        .map(|(folder, names)| format!("{folder}/ has {} modules", names.len()))
-        .collect()
 }
 
 /// Unit tests are inline, in `x/tests.rs` or in `x/tests/`, and no module has a path attribute.

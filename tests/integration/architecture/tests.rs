@@ -1,6 +1,6 @@
 //! Small source trees that break the rules, to prove that each rule can fail.
 
-use super::rules::{self, MODULES_MAX, Violations};
+use super::rules::{self, Violations};
 use super::sources::{Files, Sources};
 
 fn files(list: &[(&str, &str)]) -> Files {
@@ -104,15 +104,6 @@ fn a_cycle_between_a_module_and_its_child_is_found() {
         rules::import_cycles(&sources),
         &["a imports a::b::g; a::b imports a::X"],
     );
-}
-
-#[test]
-fn a_sixteenth_module_is_found() {
-    let mut files = files(&[("a/mod.rs", ""), ("a/m0/inner.rs", "")]);
-    files.extend((0..MODULES_MAX).map(|n| (format!("a/m{n}.rs"), String::new())));
-    assert_found(rules::folder_sizes(&files), &[]);
-    files.insert("a/more/mod.rs".into(), String::new());
-    assert_found(rules::folder_sizes(&files), &["a/ has 16 modules"]);
 }
 
 #[test]

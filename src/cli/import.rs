@@ -7,11 +7,11 @@ use std::time::Duration;
 use quorumlog_raft::env::Env;
 use serde_json::{Value, json};
 
-use super::{check_user, load, other_nodes};
 use crate::admin::output::{self, counted};
 use crate::args::ProgressLine;
 use crate::client::{call_first, concurrently};
 use crate::error::{CliError, CliResult};
+use crate::recover::{check_user, load, other_nodes};
 use crate::serve;
 use quorumlog::client::split_addresses;
 use quorumlog::import::{BrokerConf, Findings, Import, RecordCounts, Report};
