@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use self::shares::{Demand, Lanes, OUTCOME_BYTES_MAX, Path, ROUND_WRITES, Turn, Usage};
+use self::shares::{Demand, OUTCOME_BYTES_MAX, Path, ROUND_WRITES, Turn, Usage, WriteLanes};
 use super::request::{RESPONSE_MARGIN, Request};
 use crate::api::{Outcome, Refusal, RequestKind, Responder};
 use crate::limits::Permit;
@@ -117,7 +117,7 @@ struct State {
     lowest: u64,
     window: VecDeque<Slot>,
     window_max: usize,
-    lanes: Lanes<OpenWrite>,
+    lanes: WriteLanes<OpenWrite>,
     /// The time of the leader's latest decision about a write, while other writes waited for room.
     last_decision: Option<Instant>,
     /// Whether an open write may need the clock to end.
@@ -136,7 +136,7 @@ struct Slot {
 
 impl Slot {
     /// Removes the write, which keeps only its place in the window.
-    fn end(&mut self, lanes: &mut Lanes<OpenWrite>) -> Option<OpenWrite> {
+    fn end(&mut self, lanes: &mut WriteLanes<OpenWrite>) -> Option<OpenWrite> {
         let ended = Usage {
             slots: 0,
             outcome_bytes: 0,

@@ -32,13 +32,13 @@ pub trait LocalMachine {
 
     /// Reserves a local address until the process exits, so that brokers that start concurrently
     /// on one machine choose different addresses.
-    fn claim(&self, address: &str) -> Claim {
+    fn claim(&self, address: &str) -> AddressClaim {
         claim(address)
     }
 
     /// Returns whether a voter keeps the address at which it last ran.
     fn keeps(&self, address: &str) -> bool {
-        self.claim(address) == Claim::Ours
+        self.claim(address) == AddressClaim::Ours
     }
 }
 
@@ -216,7 +216,7 @@ fn place(
 
 /// The result of trying to reserve a peer address on this machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Claim {
+pub enum AddressClaim {
     /// Another process of this machine uses the address.
     Taken,
     /// The address is not local. It belongs to another machine, or to this machine behind NAT.
@@ -241,29 +241,29 @@ fn find_own_id(
         .map(|(id, _)| *id)
         .collect();
     match named[..] {
-        [only] if machine.claim(&peers[&only]) != Claim::Taken => Some(only),
+        [only] if machine.claim(&peers[&only]) != AddressClaim::Taken => Some(only),
         _ => {
             let mut ours = peers
                 .iter()
-                .filter(|(_, address)| machine.claim(address) == Claim::Ours);
+                .filter(|(_, address)| machine.claim(address) == AddressClaim::Ours);
             ours.next().map(|(id, _)| *id)
         }
     }
 }
 
 /// Implements [`LocalMachine::claim`] with an abstract Unix socket.
-fn claim(address: &str) -> Claim {
+fn claim(address: &str) -> AddressClaim {
     static CLAIMED: Mutex<Option<UnixListener>> = Mutex::new(None);
     let name = SocketAddr::from_abstract_name(format!("quorumlog {address}"));
     let Ok(claimed) = name.and_then(|name| UnixListener::bind_addr(&name)) else {
-        return Claim::Taken;
+        return AddressClaim::Taken;
     };
     match TcpListener::bind(address) {
         Ok(_) => {
             *CLAIMED.lock() = Some(claimed);
-            Claim::Ours
+            AddressClaim::Ours
         }
-        Err(error) if error.kind() == ErrorKind::AddrInUse => Claim::Taken,
-        Err(_) => Claim::Elsewhere,
+        Err(error) if error.kind() == ErrorKind::AddrInUse => AddressClaim::Taken,
+        Err(_) => AddressClaim::Elsewhere,
     }
 }

@@ -23,7 +23,8 @@ mod tests;
 
 pub use acks::{AckPolicy, Copies, ReplicaConfig};
 pub use controller::{
-    CONTROLLERS_FILE, Claim, Inspection, LocalMachine, assign_voters, voters as controller_voters,
+    AddressClaim, CONTROLLERS_FILE, Inspection, LocalMachine, assign_voters,
+    voters as controller_voters,
 };
 pub(crate) use group::PREFERRED_LEADER;
 pub use group::{AddressError, MainSite, MembershipConfig, check_address, node_id};

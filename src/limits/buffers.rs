@@ -72,11 +72,11 @@ pub struct Buffers {
     large_frames: Arc<Semaphore>,
     /// The bytes of writes in progress by class. Flow control keeps each near a sixth of the limit.
     writes: [AtomicU64; 2],
-    lanes: Mutex<BTreeMap<Owner, Arc<Lane>>>,
+    lanes: Mutex<BTreeMap<Owner, Arc<AddressLane>>>,
 }
 
 /// The flow control of all connections of one address.
-struct Lane {
+struct AddressLane {
     /// The number of accounts. It changes only under the lock of `Buffers::lanes`.
     connections: AtomicU64,
     /// The bytes of large frames that the address may receive at a time: from users, and from
@@ -112,7 +112,7 @@ pub struct Account {
     buffers: Arc<Buffers>,
     id: u64,
     holding: Arc<Holding>,
-    lane: Arc<Lane>,
+    lane: Arc<AddressLane>,
     writes: [AtomicU64; 2],
 }
 
@@ -143,7 +143,7 @@ impl Buffers {
         let mut lanes = self.lanes.lock();
         let lane = lanes.entry(owner).or_insert_with(|| {
             let large_bytes = (self.gauge.limit / 4).clamp(FRAME_BYTES_MAX as u64, u32::MAX.into());
-            Arc::new(Lane {
+            Arc::new(AddressLane {
                 connections: AtomicU64::new(0),
                 large_frames: [(); 2].map(|()| Arc::new(Semaphore::new(large_bytes as usize))),
                 writes: Default::default(),

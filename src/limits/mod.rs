@@ -35,7 +35,7 @@ pub use self::quota::{Permit, Quota};
 pub use self::resource::{Exceeded, Gauge, Resource};
 pub use self::send_rate::SendRate;
 pub use self::stored::{Charge, StoredQuota};
-pub use self::strangers::{Admission, Attempt, Claim, Strangers};
+pub use self::strangers::{Admission, ClaimedIdentity, LoginAttempt, Strangers};
 
 /// The configured value of each limit.
 pub type LimitValues = BTreeMap<Resource, u64>;

@@ -61,7 +61,7 @@ pub struct Admission {
 
 /// The identity that a request claims.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Claim<'a> {
+pub enum ClaimedIdentity<'a> {
     /// The request needs no login.
     Exempt,
     /// The node is loading its users, and rejects right and wrong passwords alike.
@@ -72,7 +72,7 @@ pub enum Claim<'a> {
 
 /// The permission to check the credentials of one request.
 #[must_use]
-pub struct Attempt<'a> {
+pub struct LoginAttempt<'a> {
     admission: &'a Admission,
     check: Check<'a>,
 }
@@ -185,16 +185,16 @@ impl Admission {
     }
 
     /// Waits until the credentials of a request may be checked. Can be cancelled.
-    pub async fn attempt(&self, claim: Claim<'_>) -> Attempt<'_> {
+    pub async fn attempt(&self, claim: ClaimedIdentity<'_>) -> LoginAttempt<'_> {
         let check = match claim {
-            Claim::User(name) => match self.proved(name) {
+            ClaimedIdentity::User(name) => match self.proved(name) {
                 Some(user) => Check::Proved(user),
                 // The future is boxed to keep the tasks of connections and calls small.
                 None => Box::pin(self.turn(name)).await,
             },
-            Claim::Exempt | Claim::Unverifiable => Check::NoUser,
+            ClaimedIdentity::Exempt | ClaimedIdentity::Unverifiable => Check::NoUser,
         };
-        Attempt {
+        LoginAttempt {
             admission: self,
             check,
         }
@@ -235,7 +235,7 @@ impl Drop for Admission {
     }
 }
 
-impl Attempt<'_> {
+impl LoginAttempt<'_> {
     /// Returns whether the attempt was subject to the budget, and may therefore have waited.
     pub fn is_budgeted(&self) -> bool {
         matches!(self.check, Check::Unproved(_))
@@ -275,14 +275,25 @@ mod tests {
         let strangers = Limits::new(&Default::default()).strangers;
         let admission = strangers.arrive([10, 0, 0, 1].into(), true);
         for (name, is_authentic) in [("ann", true), ("bob", true), ("bob", false), ("bob", false)] {
-            let attempt = admission.attempt(Claim::User(name)).await;
+            let attempt = admission.attempt(ClaimedIdentity::User(name)).await;
             attempt.finish(is_authentic);
         }
-        assert!(!admission.attempt(Claim::User("ann")).await.is_budgeted());
+        assert!(
+            !admission
+                .attempt(ClaimedIdentity::User("ann"))
+                .await
+                .is_budgeted()
+        );
 
-        admission.attempt(Claim::User("bob")).await.finish(true);
+        admission
+            .attempt(ClaimedIdentity::User("bob"))
+            .await
+            .finish(true);
         let begun = Instant::now();
-        admission.attempt(Claim::User("eve")).await.finish(true);
+        admission
+            .attempt(ClaimedIdentity::User("eve"))
+            .await
+            .finish(true);
         assert_eq!(begun.elapsed(), Duration::ZERO);
     }
 
@@ -291,15 +302,15 @@ mod tests {
         let strangers = Limits::new(&Default::default()).strangers;
         let admission = strangers.arrive([10, 0, 0, 1].into(), true);
         for (claim, is_authentic, is_budgeted, is_stranger) in [
-            (Claim::Unverifiable, false, false, true),
-            (Claim::User("eve"), false, true, true),
-            (Claim::User("eve"), true, true, false),
-            (Claim::User("root"), false, true, false),
-            (Claim::User("eve"), true, false, false),
-            (Claim::Exempt, true, false, false),
-            (Claim::User("root"), false, true, false),
-            (Claim::User("eve"), false, false, false),
-            (Claim::User("eve"), false, true, false),
+            (ClaimedIdentity::Unverifiable, false, false, true),
+            (ClaimedIdentity::User("eve"), false, true, true),
+            (ClaimedIdentity::User("eve"), true, true, false),
+            (ClaimedIdentity::User("root"), false, true, false),
+            (ClaimedIdentity::User("eve"), true, false, false),
+            (ClaimedIdentity::Exempt, true, false, false),
+            (ClaimedIdentity::User("root"), false, true, false),
+            (ClaimedIdentity::User("eve"), false, false, false),
+            (ClaimedIdentity::User("eve"), false, true, false),
         ] {
             let attempt = admission.attempt(claim).await;
             assert_eq!(attempt.is_budgeted(), is_budgeted, "{claim:?}");

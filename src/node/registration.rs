@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep};
 use super::lookup::version_request;
 use crate::broker::Node;
 use crate::broker::naming::{
-    ALL_TOPICS, BrokerName, CLAIM, CLAIM_INTERVAL, CONFLICT, Claim, GROUP_ADDRESS, IS_QUORUMLOG,
-    LISTED, LOST_MAJORITY, MEMBERSHIP, Registration, ServerKind, TOPICS_BEFORE, TOPICS_FROM,
+    ALL_TOPICS, BrokerName, CLAIM, CLAIM_INTERVAL, CONFLICT, GROUP_ADDRESS, IS_QUORUMLOG, LISTED,
+    LOST_MAJORITY, MEMBERSHIP, NameClaim, Registration, ServerKind, TOPICS_BEFORE, TOPICS_FROM,
     registration,
 };
 use crate::client::{ClientError, Connection, Connector, Request};
@@ -158,7 +158,7 @@ async fn claim(node: &Node, connection: &Connection, server: &str, next: &mut Op
     }
     *next = Some(Instant::now() + CLAIM_INTERVAL);
     let request = version_request(&node.config, &node.config.address())
-        .with(CLAIM, json!(Claim::of(node)).to_string());
+        .with(CLAIM, json!(NameClaim::of(node)).to_string());
     // A slow response is no reason to close the connection, which would remove the routes.
     let response = connection.call(&request).await.ok();
     let mut known = node.name_conflicts.write();

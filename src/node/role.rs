@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorumlog_raft::env::{Env, Files};
-use quorumlog_raft::group::{Claim, StartRole};
+use quorumlog_raft::group::{MasterClaim, StartRole};
 use quorumlog_raft::log::identity_in;
 use quorumlog_raft::tasks::Tasks;
 use quorumlog_raft::{Group, is_remote};
@@ -74,7 +74,7 @@ pub(super) fn plan_start(config: &Config, history: &RoleHistory) -> StartRole {
             // over availability, and the master waits without a limit.
             let acks = &config.acks;
             let acks_alone = !acks.is_enabled || matches!(acks.copies, Copies::AtMost(_));
-            StartRole::Master(Claim {
+            StartRole::Master(MasterClaim {
                 is_promotion,
                 accepts_loss: history.alone,
                 patience: (acks_alone && !is_promotion).then_some(SLAVE_WAIT),

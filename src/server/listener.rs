@@ -22,7 +22,7 @@ use crate::broker::Node;
 use crate::broker::connection_closed;
 use crate::cluster::router::Router;
 use crate::limits::LogRateLimit;
-use crate::limits::{self, Admission, Claim, LimitValues};
+use crate::limits::{self, Admission, ClaimedIdentity, LimitValues};
 use crate::protocol::frame::Frame;
 
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -39,7 +39,7 @@ struct Routed {
 }
 
 impl Handler for Routed {
-    fn claim<'a>(&self, client: &Client, frame: &'a Frame) -> Claim<'a> {
+    fn claim<'a>(&self, client: &Client, frame: &'a Frame) -> ClaimedIdentity<'a> {
         claim(self.router.authorizer(), client.principal, frame)
     }
 

@@ -17,7 +17,7 @@ use super::remoting::read::Handler;
 use crate::api::{Cause, ClientResponse, Principal};
 use crate::broker::status::report;
 use crate::broker::status::witness::Witness;
-use crate::limits::Claim;
+use crate::limits::ClaimedIdentity;
 use crate::protocol::codes::request::GET_BROKER_RUNTIME_INFO;
 use crate::protocol::frame::Frame;
 
@@ -41,21 +41,21 @@ pub(crate) async fn serve(
 }
 
 impl Handler for StatusPort {
-    fn claim<'a>(&self, client: &Client, frame: &'a Frame) -> Claim<'a> {
+    fn claim<'a>(&self, client: &Client, frame: &'a Frame) -> ClaimedIdentity<'a> {
         let auth = &self.witness.config.security.auth;
         if !auth.authenticates
             || client.principal == Principal::Node
             || auth.anonymous_codes.contains(&frame.header.code)
         {
-            Claim::Exempt
+            ClaimedIdentity::Exempt
         } else {
-            Claim::Unverifiable
+            ClaimedIdentity::Unverifiable
         }
     }
 
     fn request(&self, client: &Arc<Client>, frame: Frame, _: Instant, slot: ReplySlot) -> bool {
         let encoder = Encoder::of(&frame.header);
-        let is_admitted = matches!(self.claim(client, &frame), Claim::Exempt);
+        let is_admitted = matches!(self.claim(client, &frame), ClaimedIdentity::Exempt);
         if !is_admitted {
             slot.send(encoder.encode(Err(Cause::Denied.refusal(NO_USERS))));
         } else if frame.header.code != GET_BROKER_RUNTIME_INFO {

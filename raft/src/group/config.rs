@@ -48,7 +48,7 @@ pub enum StartRole {
     Voter,
     /// A node in master/slave mode that tries to become the master. If another node has replaced
     /// it, it runs as a slave.
-    Master(Claim),
+    Master(MasterClaim),
     /// A node in master/slave mode that only follows a master.
     Slave,
     /// A node that replicates the log of a group of voters. It never bootstraps the group or leads.
@@ -64,7 +64,7 @@ pub enum StartRole {
 /// The terms on which a node tries to become the master. By default it only resumes its own earlier
 /// role, and waits for all replicas without a time limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Claim {
+pub struct MasterClaim {
     /// Whether an operator has asked this node to replace the current master.
     pub is_promotion: bool,
     /// Whether an operator has given up the unreachable replicas, and the entries that only they

@@ -34,7 +34,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 pub use self::config::{
-    Claim, EpochPayload, RaftConfig, RosterSource, StartError, StartRole, Timers,
+    EpochPayload, MasterClaim, RaftConfig, RosterSource, StartError, StartRole, Timers,
 };
 pub use self::gate::proposal::{Done, MAX_PAYLOAD_BYTES, Proposal, ProposeError};
 use self::gate::quorum::Quorum;

@@ -12,7 +12,7 @@ use openraft::{Config, SnapshotPolicy};
 use rand::Rng;
 use tokio::sync::watch;
 
-use super::config::{Claim, RaftConfig, StartError, StartRole};
+use super::config::{MasterClaim, RaftConfig, StartError, StartRole};
 use super::election::campaigns;
 use super::election::observer::Observer;
 use super::election::witness::WitnessLeadership;
@@ -72,7 +72,7 @@ pub(super) fn start(
 enum Mode {
     Elections,
     /// The node runs a takeover if it has a claim.
-    MasterSlave(Option<Claim>),
+    MasterSlave(Option<MasterClaim>),
 }
 
 /// A node whose log and state machine are ready for the Raft core.
@@ -312,7 +312,7 @@ fn spawn_repair(node: &Inner) {
     tasks.spawn("scrub of segments", scrub::segments(log.clone()));
 }
 
-async fn spawn_master_slave(node: &Inner, claim: Option<Claim>) -> Arc<Replica> {
+async fn spawn_master_slave(node: &Inner, claim: Option<MasterClaim>) -> Arc<Replica> {
     let (tasks, env) = (&node.tasks, node.env.clone());
     let (us, raft, log) = (node.us.clone(), node.raft.clone(), node.log.clone());
     let (links, disk_space) = (node.links.clone(), node.disk_space.clone());

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::support::{Cluster, eventually};
 use quorumlog_raft::env::seeded_tokio;
-use quorumlog_raft::group::{Blocker, Claim, Roster, StartRole};
+use quorumlog_raft::group::{Blocker, MasterClaim, Roster, StartRole};
 use quorumlog_raft::log::inspect::inspect;
 use quorumlog_raft::{InSync, Level, Role};
 
@@ -39,7 +39,7 @@ async fn start_learner(cluster: &mut Cluster, node: u64) {
 }
 
 async fn start_master(cluster: &mut Cluster, node: u64) {
-    start_as(cluster, node, StartRole::Master(Claim::default())).await;
+    start_as(cluster, node, StartRole::Master(MasterClaim::default())).await;
 }
 
 #[tokio::test(start_paused = true, crate = "seeded_tokio")]
@@ -99,7 +99,7 @@ async fn with_learners(mut cluster: Cluster, learners: &[u64]) -> Cluster {
 
 /// Promotes a stopped learner to sole voter. With `accepts_loss`, unreachable replicas are removed.
 async fn promote(cluster: &mut Cluster, node: u64, accepts_loss: bool) {
-    let claim = Claim {
+    let claim = MasterClaim {
         is_promotion: true,
         accepts_loss,
         patience: None,
@@ -258,9 +258,9 @@ async fn a_running_leader_hands_over_its_whole_log_and_stops_leading() {
     start_as(
         &mut cluster,
         1,
-        StartRole::Master(Claim {
+        StartRole::Master(MasterClaim {
             patience,
-            ..Claim::default()
+            ..MasterClaim::default()
         }),
     )
     .await;
@@ -275,9 +275,9 @@ async fn a_slave_that_was_down_when_its_master_failed_is_not_promoted_silently()
     cluster.stop_node(2).await;
     cluster.write(1, b"only on the master").await.unwrap();
     cluster.stop_node(1).await;
-    let claim = Claim {
+    let claim = MasterClaim {
         is_promotion: true,
-        ..Claim::default()
+        ..MasterClaim::default()
     };
     start_as(&mut cluster, 2, StartRole::Master(claim)).await;
     tokio::time::sleep(Duration::from_secs(60)).await;

@@ -22,7 +22,7 @@ const VALID_FOR: Duration = Duration::from_secs(6);
 /// The names that a node uses, and the identity of its group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Claim {
+pub(crate) struct NameClaim {
     broker_name: String,
     address: String,
     group_address: Option<String>,
@@ -31,9 +31,9 @@ pub(crate) struct Claim {
     log_id: Option<u64>,
 }
 
-impl Claim {
-    pub fn of(node: &Context) -> Claim {
-        Claim {
+impl NameClaim {
+    pub fn of(node: &Context) -> NameClaim {
+        NameClaim {
             broker_name: node.config.broker_name.clone(),
             address: node.config.address(),
             group_address: node.config.group_address.as_deref().map(str::to_lowercase),
@@ -43,7 +43,7 @@ impl Claim {
     }
 
     /// Returns the cause and the remedy, if the two claims conflict.
-    fn conflict_with(&self, other: &Claim) -> Option<String> {
+    fn conflict_with(&self, other: &NameClaim) -> Option<String> {
         let (name, address) = (&other.broker_name, &other.address);
         // The claim of a node's previous process outlasts a power loss.
         if *address == self.address {
@@ -72,15 +72,15 @@ impl Claim {
 
 /// The latest claim on each open connection, with the time of its arrival.
 #[derive(Default)]
-pub(super) struct Claims(BTreeMap<u64, (Instant, Claim)>);
+pub(super) struct Claims(BTreeMap<u64, (Instant, NameClaim)>);
 
 impl Claims {
     /// Records a claim, and returns a conflict with another claim or with the `local` group.
     pub fn record(
         &mut self,
         connection: u64,
-        claim: Claim,
-        local: Option<&Claim>,
+        claim: NameClaim,
+        local: Option<&NameClaim>,
         now: Instant,
     ) -> Option<String> {
         self.0
@@ -102,9 +102,9 @@ mod tests {
     use super::*;
 
     /// Parses the fields in their order. `-` stands for a missing value.
-    fn claim(text: &str) -> Claim {
+    fn claim(text: &str) -> NameClaim {
         let fields: Vec<_> = text.split(' ').collect();
-        Claim {
+        NameClaim {
             broker_name: fields[0].into(),
             address: fields[1].into(),
             group_address: (fields[2] != "-").then(|| fields[2].into()),

@@ -10,7 +10,7 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::Naming;
-use super::claims::Claim;
+use super::claims::NameClaim;
 use super::registry::{Registrant, TopicRange};
 use super::rule::{LEADER_ID, group_of};
 use super::server::NameServer;
@@ -40,7 +40,7 @@ pub(crate) const GROUP_ADDRESS: &str = "groupAddress";
 pub(crate) const LISTED: &str = "listed";
 /// Extension field of a registration with [`Registrant::membership`] as JSON.
 pub(crate) const MEMBERSHIP: &str = "membership";
-/// Extension field of `QUERY_DATA_VERSION` with a [`Claim`] as JSON.
+/// Extension field of `QUERY_DATA_VERSION` with a [`NameClaim`] as JSON.
 pub(crate) const CLAIM: &str = "claim";
 /// Extension field of the reply to a claim, with the description of a conflict.
 pub(crate) const CONFLICT: &str = "conflict";
@@ -416,7 +416,7 @@ fn data_version(server: &impl NameServer, request: &Request) -> Result<Reply, Re
         term.map(|term| json!({"counter": 0, "stateVersion": term, "timestamp": 0}).to_string());
     let mut reply = success();
     if let (Some(claim), Some(client)) = (json_field(request, CLAIM)?, &request.channel) {
-        let (local, now) = (server.local_group().map(Claim::of), Instant::now());
+        let (local, now) = (server.local_group().map(NameClaim::of), Instant::now());
         let claims = &mut server.registry().claims;
         if let Some(conflict) = claims.record(client.id(), claim, local.as_ref(), now) {
             reply = reply.with(CONFLICT, conflict);

@@ -32,7 +32,7 @@ use std::sync::Arc;
 
 use quorumlog_raft::tasks::Tasks;
 
-pub(crate) use self::claims::{CLAIM_INTERVAL, Claim};
+pub(crate) use self::claims::{CLAIM_INTERVAL, NameClaim};
 pub(crate) use self::endpoints::{
     ALL_TOPICS, ALLOWS_PARTIAL, CLAIM, CONFLICT, GROUP_ADDRESS, IS_QUORUMLOG, LISTED,
     LOCAL_GROUP_ENDPOINTS, LOST_MAJORITY, MEMBERSHIP, TOPICS_BEFORE, TOPICS_FROM, WAS_REPLICATED,

@@ -36,7 +36,7 @@ struct Pops {
 }
 
 /// The queues that one pop has claimed. Dropping the value releases them.
-pub(crate) struct Claim<'a> {
+pub(crate) struct QueueClaim<'a> {
     registry: &'a PopClaims,
     long_polls: &'a LongPolls,
     key: Key,
@@ -49,7 +49,7 @@ impl PopClaims {
         self.0.lock()
     }
 
-    pub fn enter<'a>(&'a self, long_polls: &'a LongPolls, source: &PopSource) -> Claim<'a> {
+    pub fn enter<'a>(&'a self, long_polls: &'a LongPolls, source: &PopSource) -> QueueClaim<'a> {
         let key = (source.group.to_string(), source.topic.to_string());
         let mut all = self.lock();
         let pops = all.entry(key.clone()).or_default();
@@ -59,7 +59,7 @@ impl PopClaims {
             .entry((source.queue.max(ANY_QUEUE), source.orderly))
             .or_default()
             .clone();
-        Claim {
+        QueueClaim {
             registry: self,
             long_polls,
             key,
@@ -69,7 +69,7 @@ impl PopClaims {
     }
 }
 
-impl Claim<'_> {
+impl QueueClaim<'_> {
     /// Claims unclaimed queues until they provide `wanted` messages. The messages of a repeated
     /// attempt need no claim, because no other pop can take them.
     ///
@@ -133,7 +133,7 @@ impl Claim<'_> {
     }
 }
 
-impl Drop for Claim<'_> {
+impl Drop for QueueClaim<'_> {
     fn drop(&mut self) {
         self.release();
         let mut all = self.registry.lock();

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Pops;
-use super::claims::{Claim, NotBefore, WaitQueue};
+use super::claims::{NotBefore, QueueClaim, WaitQueue};
 use super::renewal::holder_of;
 use super::rules::{self, PoppedMessage};
 use crate::api::{
@@ -351,7 +351,7 @@ impl<'a> Plan<'a> {
     /// without messages.
     async fn claim(
         &self,
-        claim: &mut Claim<'_>,
+        claim: &mut QueueClaim<'_>,
         poll: &LongPolls,
         wanted: usize,
     ) -> Option<Vec<(PopQueue, Available)>> {

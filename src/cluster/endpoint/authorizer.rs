@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use crate::access::{Denied, Grant, Secret, User, Users};
 use crate::api::{Caller, Cause, Login, Refusal};
 use crate::config::AuthConfig;
-use crate::limits::Claim;
+use crate::limits::ClaimedIdentity;
 
 /// The remark for every failed login. It does not reveal whether the user exists.
 const LOGIN_FAILED: &str =
@@ -85,10 +85,10 @@ impl Authorizer {
     }
 
     /// Returns the claim of a request that must log in as `name`.
-    pub fn claim<'a>(&self, name: &'a str) -> Claim<'a> {
+    pub fn claim<'a>(&self, name: &'a str) -> ClaimedIdentity<'a> {
         match *self.knowledge.borrow() {
-            Knowledge::Loading => Claim::Unverifiable,
-            Knowledge::LastKnown | Knowledge::Current => Claim::User(name),
+            Knowledge::Loading => ClaimedIdentity::Unverifiable,
+            Knowledge::LastKnown | Knowledge::Current => ClaimedIdentity::User(name),
         }
     }
 

@@ -71,7 +71,7 @@ pub(super) struct NodeState {
 
 /// The history of one read.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Attempt {
+pub(super) struct ReadHistory {
     /// Whether a peer has forwarded the read. Such a read is never forwarded again.
     pub is_forwarded: bool,
     /// The result of waiting for this node to catch up, if the read has waited.
@@ -106,7 +106,7 @@ pub(super) enum ReadStep {
 pub(super) fn next_read_step(
     placement: Placement,
     state: &NodeState,
-    attempt: Attempt,
+    attempt: ReadHistory,
 ) -> ReadStep {
     if let Some(step) = stale_step(placement, state, attempt) {
         return step;
@@ -146,7 +146,7 @@ pub(super) fn next_read_step(
 }
 
 /// Returns the step of a read that this node may serve from its own state.
-fn stale_step(placement: Placement, state: &NodeState, attempt: Attempt) -> Option<ReadStep> {
+fn stale_step(placement: Placement, state: &NodeState, attempt: ReadHistory) -> Option<ReadStep> {
     let serves = match placement {
         Placement::ThisNode | Placement::EachNode(_) | Placement::NodeOfClient => {
             return Some(ReadStep::ServeHere);

@@ -39,7 +39,7 @@ use quorumlog_raft::{CallError, NodeId, Refusal as LogRefusal, View, WriteKind, 
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep};
 
-use super::decision::{AfterRead, Attempt, NodeState, ReadStep, after_read, next_read_step};
+use super::decision::{AfterRead, NodeState, ReadHistory, ReadStep, after_read, next_read_step};
 use super::state::{Router, begin};
 use crate::access::Users;
 use crate::api::{Cause, ClientChannel, ClientResponse, Outcome, Refusal, Responder};
@@ -82,7 +82,7 @@ struct Pending<N: 'static> {
     /// For a long poll, its share of `maxLongPollBytes`, or the reason why it may not wait.
     poll_permit: Option<Result<Permit, Exceeded>>,
     user_changes: UserChanges,
-    attempt: Attempt,
+    attempt: ReadHistory,
     /// The reason why forwarding has failed last.
     failure: Option<String>,
     /// Whether a leader may have served a copy whose response this node does not have.
@@ -124,9 +124,9 @@ impl<N: Send + Sync> Router<N> {
             poll_permit: self.admit_poll(&mut request),
             // An action that has begun cannot be denied any more.
             user_changes: user_changes.filter(|_| !endpoint.is_action()),
-            attempt: Attempt {
+            attempt: ReadHistory {
                 is_forwarded,
-                ..Attempt::default()
+                ..ReadHistory::default()
             },
             router: self.clone(),
             endpoint,

@@ -52,7 +52,7 @@ pub(super) enum Origin {
 }
 
 /// One copy of a write at the leader.
-struct Attempt<N: 'static> {
+struct WriteAttempt<N: 'static> {
     router: Arc<Router<N>>,
     endpoint: &'static Endpoint<N>,
     finish: Finish<N>,
@@ -125,7 +125,7 @@ impl<N: Send + Sync> Router<N> {
         // overtake the validated offset of an earlier pull, which would then overwrite the commit.
         let is_commit = endpoint.kind == RequestKind::CommitOffset;
         let _in_order = is_commit.then(|| self.committing_offset.lock());
-        let attempt = Attempt {
+        let attempt = WriteAttempt {
             router: self.clone(),
             endpoint,
             finish,
@@ -163,7 +163,7 @@ impl<N: Send + Sync> Router<N> {
     }
 }
 
-impl<N: Send + Sync> Attempt<N> {
+impl<N: Send + Sync> WriteAttempt<N> {
     /// Runs the handler of an ordered write, and accounts for the time that a large write takes.
     fn prepare_and_propose(
         mut self,

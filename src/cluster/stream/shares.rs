@@ -191,7 +191,7 @@ impl Path {
     }
 }
 
-struct Lane<W> {
+struct WriteLane<W> {
     waiting: VecDeque<W>,
     holds: Usage,
 }
@@ -204,16 +204,16 @@ pub(super) enum Turn<W> {
 }
 
 /// The writes that have no number yet, and the holdings of the numbered writes, by client address.
-pub(super) struct Lanes<W> {
-    by_client: HashMap<SocketAddr, Lane<W>, FixedState>,
+pub(super) struct WriteLanes<W> {
+    by_client: HashMap<SocketAddr, WriteLane<W>, FixedState>,
     /// The lanes with waiting writes, least recently served first.
     turns: VecDeque<SocketAddr>,
     total: Usage,
 }
 
-impl<W> Default for Lanes<W> {
+impl<W> Default for WriteLanes<W> {
     fn default() -> Self {
-        Lanes {
+        WriteLanes {
             by_client: HashMap::default(),
             turns: VecDeque::new(),
             total: Usage::default(),
@@ -221,7 +221,7 @@ impl<W> Default for Lanes<W> {
     }
 }
 
-impl<W> Lanes<W> {
+impl<W> WriteLanes<W> {
     pub fn is_empty(&self) -> bool {
         self.turns.is_empty()
     }
@@ -233,7 +233,7 @@ impl<W> Lanes<W> {
 
     /// Adds a write to the lane of `client`. `push` selects the end.
     pub fn add(&mut self, client: SocketAddr, write: W, push: fn(&mut VecDeque<W>, W)) {
-        let lane = self.by_client.entry(client).or_insert_with(|| Lane {
+        let lane = self.by_client.entry(client).or_insert_with(|| WriteLane {
             waiting: VecDeque::new(),
             holds: Usage::default(),
         });

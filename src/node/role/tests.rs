@@ -20,7 +20,7 @@ fn config(lines: &str) -> Config {
 #[test]
 fn the_start_role_follows_from_the_configuration_the_previous_role_and_the_flag() {
     let master = |is_promotion, accepts_loss, seconds: Option<u64>| {
-        StartRole::Master(Claim {
+        StartRole::Master(MasterClaim {
             is_promotion,
             accepts_loss,
             patience: seconds.map(Duration::from_secs),

@@ -205,12 +205,12 @@ fn failed(status: Status) -> SendResultEntry {
 /// Starts a send immediately, and returns the future of its result.
 fn store(call: &Call, mut send: SendRequest) -> BoxFuture<'_, SendResultEntry> {
     let key = send.typed.as_ref().and_then(|typed| typed.idempotency_key);
-    // A key that two sends may share still serves the `Attempt`: "unknown" is never false.
+    // A key that two sends may share still serves the `SendAttempt`: "unknown" is never false.
     if let Some(typed) = &mut send.typed {
         typed.idempotency_key = key.filter(|_| call.library().is_deduplicated);
     }
     let producer_group = is_half(&send).then(|| send.producer_group.to_string());
-    let attempt = Attempt { call, key };
+    let attempt = SendAttempt { call, key };
     let entry = move |outcome| {
         let outcome = attempt.end(outcome);
         call.node().cluster.stats.send_results.count(&outcome);
@@ -242,13 +242,13 @@ fn store(call: &Call, mut send: SendRequest) -> BoxFuture<'_, SendResultEntry> {
 
 /// One attempt to send a message. The node remembers the attempt if the message may be stored
 /// although the client has seen a failure, which includes a call that the client has cancelled.
-struct Attempt<'a> {
+struct SendAttempt<'a> {
     call: &'a Call,
     /// The key to remember on drop.
     key: Option<[u8; 16]>,
 }
 
-impl Attempt<'_> {
+impl SendAttempt<'_> {
     /// Returns the outcome for the client. A refusal after a remembered attempt becomes unknown.
     fn end(mut self, outcome: Outcome) -> Outcome {
         match &outcome {
@@ -273,7 +273,7 @@ impl Attempt<'_> {
     }
 }
 
-impl Drop for Attempt<'_> {
+impl Drop for SendAttempt<'_> {
     fn drop(&mut self) {
         if let Some(key) = self.key {
             let service = &self.call.connection.service;

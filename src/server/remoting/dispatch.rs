@@ -19,7 +19,7 @@ use crate::cluster::request::Request;
 use crate::cluster::router::Router;
 use crate::cluster::stats::Stats;
 use crate::cluster::stats::metrics::Call;
-use crate::limits::{Claim, LogRateLimit};
+use crate::limits::{ClaimedIdentity, LogRateLimit};
 use crate::protocol::codes::response;
 use crate::protocol::frame::{Frame, Reply};
 use crate::protocol::unsupported;
@@ -115,9 +115,9 @@ pub(in crate::server) fn claim<'a>(
     authorizer: &Authorizer,
     principal: Principal,
     frame: &'a Frame,
-) -> Claim<'a> {
+) -> ClaimedIdentity<'a> {
     if is_exempt(authorizer, principal, frame) {
-        return Claim::Exempt;
+        return ClaimedIdentity::Exempt;
     }
     let name = frame.header.ext.text(signature::ACCESS_KEY);
     authorizer.claim(name.unwrap_or_default())

@@ -24,7 +24,8 @@ use super::client::{Client, Cost, ReplySlot};
 use super::decode::kind_of;
 use crate::api::{ClientChannel, RequestKind};
 use crate::limits::{
-    Admission, Attempt, Claim, LogRateLimit, Pacer, Priority, SEND_WAIT_MAX, SendOrigin, Turn,
+    Admission, ClaimedIdentity, LogRateLimit, LoginAttempt, Pacer, Priority, SEND_WAIT_MAX,
+    SendOrigin, Turn,
 };
 use crate::protocol::frame::{FRAME_BYTES_MAX, Frame, FrameError};
 use crate::protocol::header::LANGUAGE_GO;
@@ -66,8 +67,8 @@ static ABANDONED_LINES: LogRateLimit = LogRateLimit::new();
 /// The receiver of a listener's requests and connection events.
 pub(in crate::server) trait Handler: Send + Sync + 'static {
     /// Returns the identity that [`Handler::request`] will verify.
-    fn claim<'a>(&self, _: &Client, _: &'a Frame) -> Claim<'a> {
-        Claim::Exempt
+    fn claim<'a>(&self, _: &Client, _: &'a Frame) -> ClaimedIdentity<'a> {
+        ClaimedIdentity::Exempt
     }
 
     /// Returns whether requests of this kind delete, reconfigure or reset.
@@ -406,7 +407,7 @@ impl Dispatcher<'_> {
     }
 
     /// Waits until the signature of a frame may be checked. Returns `None` if the node stops first.
-    async fn login_turn(&self, frame: &Frame) -> Option<Attempt<'_>> {
+    async fn login_turn(&self, frame: &Frame) -> Option<LoginAttempt<'_>> {
         let stopped = async {
             self.handler.stopping().await;
             sleep(SHUTDOWN_SERVE_TIME).await;
@@ -448,7 +449,7 @@ impl Dispatcher<'_> {
     async fn dispatch(
         &self,
         frame: Frame,
-        attempt: Attempt<'_>,
+        attempt: LoginAttempt<'_>,
         mut arrived: Instant,
         sends: &mut Sends,
         input: &mut Input<impl AsyncRead + Unpin>,

@@ -7,7 +7,7 @@ use std::process::ExitStatus;
 use std::sync::Arc;
 
 use clap::Parser;
-use quorumlog::config::{Claim, Config, LocalMachine, NameServerConfig};
+use quorumlog::config::{AddressClaim, Config, LocalMachine, NameServerConfig};
 use quorumlog::node::{self, StartOptions};
 use quorumlog::server::name_server::Service;
 use quorumlog_raft::Level;
@@ -49,13 +49,13 @@ impl LocalMachine for Context {
         identity_of(dir).map(|identity| identity.node)
     }
 
-    fn claim(&self, address: &str) -> Claim {
+    fn claim(&self, address: &str) -> AddressClaim {
         if !address.starts_with("127.") {
-            Claim::Elsewhere
+            AddressClaim::Elsewhere
         } else if (self.claim)(address) {
-            Claim::Ours
+            AddressClaim::Ours
         } else {
-            Claim::Taken
+            AddressClaim::Taken
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::group::config::Claim;
+use crate::group::config::MasterClaim;
 use crate::group::roster::Roster;
 use crate::peer::Report;
 use crate::sabotage::{self, Sabotage};
@@ -84,8 +84,8 @@ impl Blocker {
 
 /// The progress of one takeover.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Attempt {
-    pub claim: Claim,
+pub(super) struct TakeoverAttempt {
+    pub claim: MasterClaim,
     /// The last entry of the candidate's log before it fetched anything, if that is known.
     pub began_with: Option<EntryId>,
     /// The term that the replicas are asked to promise, once the candidate has chosen it.
@@ -104,7 +104,7 @@ pub(super) struct Situation<'a> {
     /// The reports of the responding replicas. They include the candidate's own report.
     pub reports: &'a BTreeMap<NodeId, Report>,
     pub roster: &'a Roster,
-    pub attempt: &'a Attempt,
+    pub attempt: &'a TakeoverAttempt,
     /// Time since the attempt began, or since a replica last stopped responding.
     pub elapsed: Duration,
 }

@@ -19,9 +19,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::compare::{self, Comparison};
 use super::contact::State;
 use super::replica::{Replica, Standing};
-use super::rules::{self, Attempt, Blocker, SKIP_AFTER, Situation, Step, Takeover};
+use super::rules::{self, Blocker, SKIP_AFTER, Situation, Step, Takeover, TakeoverAttempt};
 use crate::env::{Env, random};
-use crate::group::config::{Claim, EpochPayload};
+use crate::group::config::{EpochPayload, MasterClaim};
 use crate::group::roster::Roster;
 use crate::log::{Note, supersedes};
 use crate::peer::{Link, Report};
@@ -43,7 +43,7 @@ pub(crate) struct Supervisor {
     env: Env,
     epoch_payload: EpochPayload,
     /// The takeover in progress, and the time at which it began or last lost a replica.
-    attempt: Option<(Attempt, Instant)>,
+    attempt: Option<(TakeoverAttempt, Instant)>,
     /// The start of the process, and so of its takeover. Unlike the time in `attempt`, a flapping
     /// connection does not reset it.
     started: Instant,
@@ -61,7 +61,7 @@ impl Supervisor {
         replica: Arc<Replica>,
         env: Env,
         epoch_payload: EpochPayload,
-        claim: Option<Claim>,
+        claim: Option<MasterClaim>,
     ) -> Supervisor {
         // Only a takeover that has changed the log commits a vote for the proxy.
         let proxy = proxy_of(replica.us.node);
@@ -69,10 +69,10 @@ impl Supervisor {
         let was_interrupted = vote.is_some_and(|vote| vote.committed && vote.voted_for == proxy);
         // A node that needs a resync may have lost the end of its log.
         let is_complete = !was_interrupted && !replica.log.needs_resync();
-        let attempt = claim.map(|claim| Attempt {
+        let attempt = claim.map(|claim| TakeoverAttempt {
             claim,
             began_with: replica.log.appended().filter(|_| is_complete),
-            ..Attempt::default()
+            ..TakeoverAttempt::default()
         });
         Supervisor {
             replica,
@@ -204,7 +204,7 @@ impl Supervisor {
         if own.is_damaged {
             return Ok(Some(Blocker::Damaged(own.address.clone())));
         }
-        let mut attempt = Attempt::default();
+        let mut attempt = TakeoverAttempt::default();
         attempt.claim.is_promotion = true;
         let step = rules::next_step(Situation {
             group: &self.replica.us.group.get(),
@@ -399,7 +399,7 @@ impl Supervisor {
     async fn lead(
         &mut self,
         ballot: u64,
-        claim: &Claim,
+        claim: &MasterClaim,
         own: &Report,
         takeover: &Takeover,
     ) -> io::Result<()> {
@@ -524,7 +524,7 @@ impl Supervisor {
     }
 }
 
-fn waiting_message(blocker: &Blocker, claim: &Claim) -> String {
+fn waiting_message(blocker: &Blocker, claim: &MasterClaim) -> String {
     let remedy = match claim.patience {
         _ if !blocker.can_be_accepted() => String::new(),
         Some(patience) => format!(". It proceeds anyway after {} s", patience.as_secs()),
@@ -536,7 +536,7 @@ fn waiting_message(blocker: &Blocker, claim: &Claim) -> String {
 }
 
 /// Describes a takeover for the node's log and for the replicated audit trail.
-fn audit_record(ballot: u64, claim: &Claim, own: &Report, takeover: &Takeover) -> String {
+fn audit_record(ballot: u64, claim: &MasterClaim, own: &Report, takeover: &Takeover) -> String {
     let event = if claim.is_promotion {
         "was promoted to master"
     } else {

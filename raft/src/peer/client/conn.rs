@@ -19,7 +19,7 @@ use crate::history::History;
 use crate::peer::wire::frame::{Frame, FrameReader, Kind, MAX_FRAME_BYTES, OutFrame};
 use crate::peer::wire::handshake::Welcome;
 use crate::peer::wire::writer::{
-    HARD_IDLE_TIMEOUT, Lanes, Outgoing, Progress, Ticket, lanes, write_frames,
+    FrameLanes, HARD_IDLE_TIMEOUT, Outgoing, Progress, Ticket, lanes, write_frames,
 };
 use crate::storage::entry::TypeConfig;
 
@@ -50,7 +50,7 @@ struct Waiting {
 /// Handle for sending requests on a connection. The connection lives as long as the future returned
 /// by [`Conn::start`], not as long as this handle.
 pub(crate) struct Conn {
-    lanes: Lanes,
+    lanes: FrameLanes,
     waiting: Arc<Mutex<Waiting>>,
     next_id: AtomicU64,
     pub progress: Arc<Progress>,

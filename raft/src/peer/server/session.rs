@@ -24,7 +24,9 @@ use crate::peer::client::link::CALLS_PER_LINK;
 use crate::peer::wire::codec::{self, CodecError};
 use crate::peer::wire::frame::{Frame, FrameError, FrameReader, Kind, MAX_FRAME_BYTES, OutFrame};
 use crate::peer::wire::handshake::{Hello, read_history};
-use crate::peer::wire::writer::{APPEND_FRAMES, Lanes, Outgoing, Progress, lanes, write_frames};
+use crate::peer::wire::writer::{
+    APPEND_FRAMES, FrameLanes, Outgoing, Progress, lanes, write_frames,
+};
 use crate::storage::entry::{AppendEntriesRequest, StreamAppendResult};
 use crate::types::{NodeId, NodeName};
 
@@ -110,7 +112,7 @@ pub(crate) async fn run(
 }
 
 async fn respond_to_call(
-    lanes: Lanes,
+    lanes: FrameLanes,
     id: u64,
     result: Result<Bytes, &'static str>,
     turn: OwnedSemaphorePermit,
@@ -139,7 +141,7 @@ struct Session {
     /// The latest summary of the peer's log on this connection.
     theirs: Summary,
     inbound: Arc<dyn Inbound>,
-    lanes: Lanes,
+    lanes: FrameLanes,
     /// Request tasks, which are aborted when the session ends.
     tasks: JoinSet<()>,
     /// The tasks of application calls. Each returns the id of its call.

@@ -148,7 +148,7 @@ fn since(event_ms: &AtomicU64, now_ms: u64) -> Duration {
 
 /// The sending ends of a connection's lanes.
 #[derive(Clone)]
-pub(crate) struct Lanes {
+pub(crate) struct FrameLanes {
     pub control: mpsc::Sender<Outgoing>,
     pub appends: mpsc::Sender<Outgoing>,
     pub calls: mpsc::Sender<Outgoing>,
@@ -163,12 +163,12 @@ pub(crate) struct LaneEnds {
     pub history: Option<watch::Receiver<Summary>>,
 }
 
-pub(crate) fn lanes() -> (Lanes, LaneEnds) {
+pub(crate) fn lanes() -> (FrameLanes, LaneEnds) {
     let (control, control_end) = mpsc::channel(CONTROL_FRAMES);
     let (appends, appends_end) = mpsc::channel(APPEND_FRAMES);
     let (calls, calls_end) = mpsc::channel(CALL_FRAMES);
     (
-        Lanes {
+        FrameLanes {
             control,
             appends,
             calls,

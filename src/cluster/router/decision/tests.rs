@@ -69,7 +69,7 @@ fn step(placement: Placement, words: &str) -> ReadStep {
         slave_read: has("slave-read"),
         registers: has("registers"),
     };
-    let attempt = Attempt {
+    let attempt = ReadHistory {
         is_forwarded: has("forwarded"),
         has_caught_up: (has("caught-up") || has("slow")).then(|| has("caught-up")),
         lacks_item: has("lacks"),

@@ -21,7 +21,7 @@ use crate::server::grpc::call::Call;
 use crate::server::grpc::connection::WatchedStream;
 use crate::server::grpc::framing::Use;
 use crate::server::grpc::libraries::FailedPoll;
-use crate::server::grpc::session::polls::{Attempt, Poll};
+use crate::server::grpc::session::polls::{Poll, PollAttempt};
 
 /// The invisible time of a message until it is renewed. Heartbeats arrive every 10 s.
 pub(super) const UNRENEWED: Duration = Duration::from_secs(15);
@@ -53,7 +53,7 @@ struct Evidence {
     attempt_id: Option<u64>,
     responded: Instant,
     deadline: Instant,
-    next_poll: Option<Attempt>,
+    next_poll: Option<PollAttempt>,
     /// The time between the first and the latest call that have arrived after the deadline.
     running_after_deadline: Duration,
 }
@@ -192,7 +192,7 @@ mod tests {
                 attempt_id,
                 responded: at(10),
                 deadline: at(23),
-                next_poll: next.map(|(seconds, id)| Attempt {
+                next_poll: next.map(|(seconds, id)| PollAttempt {
                     arrived: at(seconds),
                     id,
                 }),

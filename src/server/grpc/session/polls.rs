@@ -16,7 +16,7 @@ pub(crate) struct Polls(Mutex<BTreeMap<u64, Weak<Poll>>>);
 
 /// The start of a poll.
 #[derive(Clone, Copy)]
-pub(crate) struct Attempt {
+pub(crate) struct PollAttempt {
     pub arrived: Instant,
     /// The hash of the attempt id, if the client sends one.
     pub id: Option<u64>,
@@ -25,8 +25,8 @@ pub(crate) struct Attempt {
 pub(crate) struct Poll {
     polls: Arc<Polls>,
     assignment: u64,
-    pub attempt: Attempt,
-    pub next: OnceLock<Attempt>,
+    pub attempt: PollAttempt,
+    pub next: OnceLock<PollAttempt>,
 }
 
 impl Polls {
@@ -40,7 +40,7 @@ impl Polls {
         let poll = Arc::new(Poll {
             polls: self.clone(),
             assignment: queue.map_or(0, |queue| xxh3_64(&queue.encode_to_vec())),
-            attempt: Attempt {
+            attempt: PollAttempt {
                 arrived,
                 id: (!id.is_empty()).then(|| xxh3_64(id.as_bytes())),
             },

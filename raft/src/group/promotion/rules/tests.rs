@@ -12,7 +12,7 @@ struct Case {
     node: NodeId,
     reports: BTreeMap<NodeId, Report>,
     roster: Roster,
-    attempt: Attempt,
+    attempt: TakeoverAttempt,
     elapsed: Duration,
 }
 
@@ -113,7 +113,7 @@ fn check<T>(change: impl FnOnce(&mut Case) -> T, expected: Step) {
             is_complete: true,
             brokers: Vec::new(),
         },
-        attempt: Attempt::default(),
+        attempt: TakeoverAttempt::default(),
         elapsed: SKIP_AFTER,
     };
     case.attempt.claim.is_promotion = true;
