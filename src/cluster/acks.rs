@@ -106,7 +106,8 @@ impl Acks {
     }
 
     fn required(&self, in_sync: usize) -> RequiredAcks {
-        let (copies, in_sync_min) = (self.policy.copies, self.policy.in_sync_min);
+        let copies = self.policy.copies;
+        let in_sync_min = self.policy.in_sync_min;
         match required_acks(copies, in_sync_min, in_sync, true) {
             RequiredAcks::Refuse if in_sync_min <= self.majority() => {
                 RequiredAcks::Copies(in_sync_min)
@@ -151,7 +152,8 @@ impl Acks {
         let Some((since, in_sync)) = too_few else {
             return Ok(());
         };
-        let (count, names) = (in_sync.len(), self.list(&in_sync));
+        let count = in_sync.len();
+        let names = self.list(&in_sync);
         assert!(count < required_min, "{count} of {required_min} suffice");
         let why = format!("{count} of {required_min} replicas are in sync ({names})");
         Err((Refusal::NoQuorum(why), since.elapsed()))

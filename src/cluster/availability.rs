@@ -25,8 +25,10 @@ const LOGGED_FROM_MS: u64 = 250;
 /// stops.
 pub(crate) async fn run(cluster: Cluster, dir: PathBuf) {
     let path = dir.join(FILE);
-    let (env, downtime) = (cluster.group.env().clone(), cluster.downtime.clone());
-    let (files, file) = (env.files.clone(), path.clone());
+    let env = cluster.group.env().clone();
+    let downtime = cluster.downtime.clone();
+    let files = env.files.clone();
+    let file = path.clone();
     let load = move || downtime.load(&*files, &file);
     // Without the file, the peers' ledgers remain.
     let _ = env.writer.spawn_blocking(load).await;
@@ -40,7 +42,8 @@ pub(crate) async fn run(cluster: Cluster, dir: PathBuf) {
 }
 
 async fn sample(cluster: &Cluster) {
-    let (group, downtime) = (&cluster.group, &cluster.downtime);
+    let group = &cluster.group;
+    let downtime = &cluster.downtime;
     let mut view = group.view();
     let mut accepted = false;
     loop {
@@ -80,7 +83,9 @@ async fn save(cluster: &Cluster, path: PathBuf) {
     let env = cluster.group.env();
     loop {
         sleep(SAVE_INTERVAL).await;
-        let (downtime, files, path) = (cluster.downtime.clone(), env.files.clone(), path.clone());
+        let downtime = cluster.downtime.clone();
+        let files = env.files.clone();
+        let path = path.clone();
         // A failure only makes the next outage appear longer. The log reports disk problems.
         let save = move || downtime.save(&*files, &path);
         let _ = env.writer.spawn_blocking(save).await;

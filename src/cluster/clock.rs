@@ -84,7 +84,8 @@ impl Estimate {
     /// Returns the nearest estimate that agrees with a peer's reading, which was taken between the
     /// monotonic times `asked_ms` and `answered_ms`.
     fn after_response(self, peer: LogTime, asked_ms: i64, answered_ms: i64) -> Estimate {
-        let (lowest, highest) = (peer.ms - answered_ms, peer.ms - asked_ms);
+        let lowest = peer.ms - answered_ms;
+        let highest = peer.ms - asked_ms;
         Estimate {
             generation: peer.generation,
             ahead_ms: if peer.generation == self.generation {

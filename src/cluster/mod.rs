@@ -228,7 +228,8 @@ impl Cluster {
         };
         tasks.spawn("freshness", watch_freshness(cluster.clone()));
         tasks.spawn("announce readiness", announce_readiness(cluster.clone()));
-        let (stats, view) = (cluster.stats.clone(), cluster.group.view());
+        let stats = cluster.stats.clone();
+        let view = cluster.group.view();
         tasks.spawn_finite("leader changes", stats::count_leader_changes(stats, view));
         cluster
     }
@@ -603,7 +604,8 @@ async fn announce_readiness(cluster: Cluster) {
 /// second of uncertainty. The delay covers brief lease lapses, because an error pauses a client for
 /// 3 s.
 async fn watch_freshness(cluster: Cluster) {
-    let (mut view, outdated) = (cluster.group.view(), &cluster.reads.outdated);
+    let mut view = cluster.group.view();
+    let outdated = &cluster.reads.outdated;
     let mut uncertain_since: Option<Instant> = None;
     loop {
         let now = Instant::now();
@@ -666,7 +668,8 @@ mod tests {
             (5, vec![2, 3], false),
             (5, vec![2, 3, 4], true),
         ] {
-            let (gone, voters) = (BTreeSet::from_iter(gone), Vec::from_iter(1..=count));
+            let gone = BTreeSet::from_iter(gone);
+            let voters = Vec::from_iter(1..=count);
             assert_eq!(
                 leave_no_majority(&gone, &voters),
                 expected,

@@ -402,13 +402,15 @@ impl Proposer {
         }
         let before = queue.builder.len();
         encode(&kept, &mut queue.builder);
-        let (units, writes) = (queue.builder.units(), queue.writes.len());
+        let units = queue.builder.units();
+        let writes = queue.writes.len();
         assert_eq!(units, writes + 1, "`encode` must append one write");
         let bytes = queue.builder.len() - before;
         if bytes > ENCODED_WRITE_BYTES_MAX {
             queue.builder.remove_last(before);
             drop(queue);
-            let (bytes, limit) = (bytes as u64, ENCODED_WRITE_BYTES_MAX as u64);
+            let bytes = bytes as u64;
+            let limit = ENCODED_WRITE_BYTES_MAX as u64;
             done(kept, Err(Refusal::TooLarge { bytes, limit }));
             return false;
         }
@@ -508,7 +510,8 @@ async fn drive(shared: Arc<Shared>) {
             fail(batch.writes, &Refusal::NotLeader { leader: None });
             continue;
         }
-        let (deadline, write_kind) = (batch.first_deadline(), batch.write_kind());
+        let deadline = batch.first_deadline();
+        let write_kind = batch.write_kind();
         let begun = Instant::now();
         let proposed = if deadline <= begun {
             None
@@ -584,7 +587,8 @@ async fn complete_entry(
         if let Ok(result) = timeout_at(deadline, &mut outcome).await {
             break result;
         }
-        let (now, why) = (Instant::now(), "no majority confirmed the write in time");
+        let now = Instant::now();
+        let why = "no majority confirmed the write in time";
         let late = writes
             .iter_mut()
             .filter_map(|write| write.take_if(|write| write.deadline <= now));
@@ -620,7 +624,8 @@ async fn deliver_confirmed(acks: &Acks, done: &Done, writes: Vec<Option<Queued>>
         })
         .unzip();
     deliver(&done.result, others, AckStatus::Replicated);
-    let (begun, mut waited) = (Instant::now(), Duration::ZERO);
+    let begun = Instant::now();
+    let mut waited = Duration::ZERO;
     let latest = begun + acks.wait();
     let until = |write: &Queued| write.deadline.min(latest);
     while let Some(next) = waiting.iter().flatten().map(until).min() {

@@ -323,10 +323,12 @@ impl State {
             self.lowest += 1;
             self.lanes.release(slot.client, slot.holds);
         }
-        let (slots, held) = (self.window.len() as u64, self.lanes.slots() as u64);
+        let slots = self.window.len() as u64;
+        let held = self.lanes.slots() as u64;
         assert_eq!(slots, held, "every slot is held by a lane");
         assert!(slots <= OPEN_NUMBERS_MAX, "the window has {slots} slots");
-        let (cursor, end) = (self.cursor, self.lowest + slots);
+        let cursor = self.cursor;
+        let end = self.lowest + slots;
         assert!(cursor <= Some(end), "the cursor {cursor:?} is beyond {end}");
     }
 }
@@ -403,7 +405,8 @@ impl Stream {
     /// Appends the next copies of the pass to `copies`. Each must get one call of
     /// [`Stream::record`]. Returns false if the pass has ended.
     pub fn take(&self, now: Instant, log_now: Deadline, copies: &mut Vec<Arc<Request>>) -> bool {
-        let (mut guard, mut ended) = (self.state.lock(), Ended::new());
+        let mut guard = self.state.lock();
+        let mut ended = Ended::new();
         let state = &mut *guard;
         let Some(cursor) = state.cursor else {
             return false;
@@ -470,7 +473,8 @@ impl Stream {
 
     /// Ends the writes that must not wait any longer. `stall` is the reason why no pass can open.
     pub fn expire(&self, now: Instant, stall: Option<&Stall>) {
-        let (mut guard, mut ended) = (self.state.lock(), Ended::new());
+        let mut guard = self.state.lock();
+        let mut ended = Ended::new();
         let state = &mut *guard;
         state.lanes.retain(|write| {
             let Some(refusal) = write.expiry(now, stall) else {

@@ -40,7 +40,8 @@ const IDLE_WITH_PENDING_MAX_MS: i64 = 10_000;
 /// Maintains the clocks. Never returns.
 pub(crate) async fn run(cluster: Cluster) {
     let mut view = cluster.group.view();
-    let (mut stepper, mut was_skewed) = (Stepper::default(), false);
+    let mut stepper = Stepper::default();
+    let mut was_skewed = false;
     loop {
         let (leader, leads) = {
             let view = view.borrow_and_update();
@@ -280,7 +281,8 @@ mod tests {
             (5, &[HOUR, HOUR, 0, 0, 0], None),
         ];
         for (voters, offsets, expected) in table {
-            let (mut stepper, start) = (Stepper::default(), Instant::now());
+            let mut stepper = Stepper::default();
+            let start = Instant::now();
             let steps = [start, start + STEP_AFTER].map(|now| {
                 let median = Median::of(offsets.to_vec(), voters)?;
                 stepper.observe(0, median, now)
@@ -291,7 +293,8 @@ mod tests {
 
     #[test]
     fn a_step_needs_ten_seconds_of_uninterrupted_skew() {
-        let (mut stepper, start) = (Stepper::default(), Instant::now());
+        let mut stepper = Stepper::default();
+        let start = Instant::now();
         for (second, offset_ms, expected) in [
             (0, HOUR, None),
             (9, HOUR, None),

@@ -117,7 +117,8 @@ impl Inbound for BeforeStart {
         if self.is_witness && matches!(from, Wanted::Snapshot(_)) {
             return InboundError::Witness.response();
         }
-        let (directory, mode) = (self.directory.clone(), self.mode);
+        let directory = self.directory.clone();
+        let mode = self.mode;
         let copies = async move { mode.spawn_blocking(move || directory.copies(from)).await? };
         copies.err_into().boxed()
     }

@@ -81,7 +81,8 @@ impl RaftInbound {
     ///
     /// A node that is becoming a voter does not compare logs, so it rejects every later epoch.
     fn check_master(&self, request: &AppendEntriesRequest) -> Result<(), InboundError> {
-        let (log, epoch) = (&self.log, epoch_of(request.vote.leader_id.term));
+        let log = &self.log;
+        let epoch = epoch_of(request.vote.leader_id.term);
         let is_old = |last: EntryId| last.term > 0 && epoch > epoch_of(last.term);
         let has_missed = || !log.needs_resync() && log.appended().is_some_and(is_old);
         match &self.replica {
@@ -182,12 +183,14 @@ impl Inbound for RaftInbound {
         if self.log.is_witness() && matches!(from, Wanted::Snapshot(_)) {
             return InboundError::Witness.response();
         }
-        let (log, directory) = (self.log.clone(), self.log.directory());
+        let log = self.log.clone();
+        let directory = self.log.directory();
         Box::pin(async move { Ok(log.blocking(move || directory.copies(from)).await?) })
     }
 
     fn snapshot(&self, from: NodeId, part: SnapshotPart, bytes: Bytes) -> Response<u64> {
-        let (install, shortage) = (self.install.clone(), self.disk_space.shortage());
+        let install = self.install.clone();
+        let shortage = self.disk_space.shortage();
         Box::pin(async move { install.receive(from, part, bytes, shortage).await })
     }
 
@@ -196,7 +199,8 @@ impl Inbound for RaftInbound {
             let view = self.view.borrow();
             (view.role == Role::Leader).then_some(view.term)
         };
-        let (applied, max) = (self.applied.borrow().level, self.log.level_max());
+        let applied = self.applied.borrow().level;
+        let max = self.log.level_max();
         Some(PeerStatus {
             levels: Levels { applied, max },
             leads,

@@ -149,7 +149,8 @@ impl Group {
 
     /// Describes this process for the rosters of the other brokers.
     pub fn process(&self) -> Process {
-        let (config, view) = (&self.inner.config, self.inner.view.borrow());
+        let config = &self.inner.config;
+        let view = self.inner.view.borrow();
         Process {
             group: config.group.clone(),
             node: config.node,

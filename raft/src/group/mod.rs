@@ -181,7 +181,8 @@ impl Group {
     }
 
     fn upgrade(&self) -> Upgrade<'_> {
-        let (applied, max) = (self.level(), self.level_max());
+        let applied = self.level();
+        let max = self.level_max();
         Upgrade {
             node: self.node(),
             own: Levels { applied, max },
@@ -484,7 +485,8 @@ impl Group {
     pub fn in_sync(&self, rule: &InSync) -> BTreeSet<NodeId> {
         let inner = &self.inner;
         let view = inner.view.borrow();
-        let (role, term) = (view.role, view.term);
+        let role = view.role;
+        let term = view.term;
         // An idle follower responds only to heartbeats, so allow for three of them.
         let heartbeats = 3 * inner.config.timers.heartbeat;
         let unreachable_after = rule.unreachable_after.min(DEAD_AFTER).max(heartbeats);
@@ -700,7 +702,8 @@ impl Group {
             return Ok(Vec::new());
         };
         let first = log.purged().map_or(0, |purged| purged.index + 1);
-        let (reading, upto) = (log.clone(), last.index);
+        let reading = log.clone();
+        let upto = last.index;
         let ends = log
             .blocking(move || reading.last_of_terms(first, upto))
             .await?;

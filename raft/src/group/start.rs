@@ -113,7 +113,8 @@ async fn run(
     on_fatal: OnFatal,
 ) -> Result<Inner, StartError> {
     check(&config)?;
-    let (stopping, on_fatal) = (Arc::default(), Arc::new(on_fatal));
+    let stopping = Arc::default();
+    let on_fatal = Arc::new(on_fatal);
     let fatal = Fatal { stopping, on_fatal };
     let repairing = fatal.new_tasks();
     let boundaries = Boundaries::default();
@@ -231,8 +232,10 @@ async fn start_core(
     views: &Views,
     fatal: &Fatal,
 ) -> Result<Inner, StartError> {
-    let (config, store) = (recovered.config, recovered.store);
-    let (log, applied) = (store.log.clone(), store.applied.clone());
+    let config = recovered.config;
+    let store = recovered.store;
+    let log = store.log.clone();
+    let applied = store.applied.clone();
     let settings = raft_config(&config)?;
     let links = Links::start(&recovered.us, &config.peers, recovered.env.net.clone());
     for (node, address) in &config.leaders() {
@@ -304,7 +307,8 @@ async fn start_core(
 
 fn spawn_repair(node: &Inner) {
     let Inner { tasks, log, .. } = node;
-    let (config, links) = (node.config.clone(), node.links.clone());
+    let config = node.config.clone();
+    let links = node.links.clone();
     let repair = repair::while_running(config, log.clone(), links, node.env.clone());
     tasks.spawn("repair", repair);
     tasks.spawn("scrub of file names", scrub::names(log.clone()));
@@ -313,9 +317,13 @@ fn spawn_repair(node: &Inner) {
 }
 
 async fn spawn_master_slave(node: &Inner, claim: Option<MasterClaim>) -> Arc<Replica> {
-    let (tasks, env) = (&node.tasks, node.env.clone());
-    let (us, raft, log) = (node.us.clone(), node.raft.clone(), node.log.clone());
-    let (links, disk_space) = (node.links.clone(), node.disk_space.clone());
+    let tasks = &node.tasks;
+    let env = node.env.clone();
+    let us = node.us.clone();
+    let raft = node.raft.clone();
+    let log = node.log.clone();
+    let links = node.links.clone();
+    let disk_space = node.disk_space.clone();
     let clock = env.clock.clone();
     let replica = Replica::open(us, raft, log, links, disk_space, clock, claim.is_some()).await;
     let supervisor = Supervisor::new(replica.clone(), env, node.config.epoch_payload, claim);
@@ -332,7 +340,8 @@ fn spawn_replication(node: &Inner, listener: Box<dyn PeerListener>, views: Views
     let Inner { log, links, .. } = node;
     let retire = generation::retire_founder(config.clone(), log.clone(), links.clone());
     tasks.spawn_finite("founder marker", retire);
-    let (history, is_outvoted) = (node.us.history.clone(), node.is_outvoted.clone());
+    let history = node.us.history.clone();
+    let is_outvoted = node.is_outvoted.clone();
     let save = forks::save_summaries(config.clone(), node.env.clone(), history.clone());
     tasks.spawn("history summaries", save);
     let rejoin = forks::rejoin_if_outvoted(config.clone(), log.clone(), history, is_outvoted);
@@ -369,7 +378,8 @@ fn spawn_replication(node: &Inner, listener: Box<dyn PeerListener>, views: Views
 
 fn spawn_membership(node: &Inner, mode: Mode) {
     let Inner { tasks, config, .. } = node;
-    let (raft, guard) = (&node.raft, &node.lost_data);
+    let raft = &node.raft;
+    let guard = &node.lost_data;
     // In master/slave mode, the supervisor removes the resync marker.
     if let Mode::Elections = mode {
         let guard = guard.clone();
@@ -401,14 +411,17 @@ fn spawn_data_voter(node: &Inner) {
     let Inner { tasks, raft, .. } = node;
     let transfer = node.transfers.clone().avoid_full_disk();
     tasks.spawn("transfer from a full disk", transfer);
-    let (links, view) = (node.links.clone(), node.view.clone());
+    let links = node.links.clone();
+    let view = node.view.clone();
     let record = roles::record(raft.clone(), links, view, node.changing_voters.clone());
     tasks.spawn("roles of the members", record);
 }
 
 fn spawn_witness(node: &Inner, boundaries: Boundaries) {
     let Inner { tasks, log, .. } = node;
-    let (config, raft, links) = (node.config.clone(), node.raft.clone(), node.links.clone());
+    let config = node.config.clone();
+    let raft = node.raft.clone();
+    let links = node.links.clone();
     let release = tail::release(config, raft, log.clone(), links, boundaries);
     tasks.spawn("release of the tail", release);
     let leadership = WitnessLeadership {
@@ -429,7 +442,8 @@ fn spawn_monitors(node: &Inner, fatal: Fatal) {
         connectivity.poll(|| election.poll_interval(), report).await;
     });
     let dying = watchdog::wait(node.raft.clone(), node.log.fatal());
-    let (config, name) = (node.config.clone(), node.us.group.clone());
+    let config = node.config.clone();
+    let name = node.us.group.clone();
     let superseded = generation::follow(config, name, node.log.clone(), node.lost_data.clone());
     tasks.spawn_finite("watchdog", async move {
         fatal.report(tokio::select! {

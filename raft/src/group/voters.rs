@@ -63,7 +63,8 @@ enum Step {
 /// Returns the next step towards making `node` a voter if `votes` is set, or removing it from the
 /// group otherwise.
 fn next_step(now: &Situation, node: NodeId, votes: bool) -> Step {
-    let (is_member, is_voter) = (now.members.contains(&node), now.voters.contains(&node));
+    let is_member = now.members.contains(&node);
+    let is_voter = now.voters.contains(&node);
     let after = &now.voters ^ &BTreeSet::from([node]);
     let unfit = Vec::from_iter(&after - &now.fit);
     let data = &after - &now.witnesses;

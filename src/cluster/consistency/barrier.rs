@@ -40,9 +40,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn callers_share_the_next_write_but_not_one_that_has_started() {
-        let (barrier, done) = (Barrier::default(), AtomicUsize::new(0));
+        let barrier = Barrier::default();
+        let done = AtomicUsize::new(0);
         let pass = |after| {
-            let (barrier, done) = (&barrier, &done);
+            let barrier = &barrier;
+            let done = &done;
             async move {
                 sleep(Duration::from_millis(after)).await;
                 let before = done.load(Ordering::Relaxed);

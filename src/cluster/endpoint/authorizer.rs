@@ -133,7 +133,8 @@ impl Authorizer {
         rule: impl FnOnce(&Grant<'_>) -> Result<(), Denied>,
     ) -> Result<(), Refusal> {
         let check = |user: &User| {
-            let (ip, cluster) = (caller.address.ip().to_canonical(), &self.cluster);
+            let ip = caller.address.ip().to_canonical();
+            let cluster = &self.cluster;
             match caller.login {
                 Login::Restricted(_) => Ok(rule(&Grant { user, ip, cluster })?),
                 _ => Ok(()),

@@ -210,7 +210,8 @@ impl PeerRequest<&ClientRequest> {
     /// Like [`PeerRequest::encode`], but refuses a request that is larger than a peer link accepts.
     pub fn encode_checked(&self) -> Result<Bytes, Refusal> {
         let call = self.encode();
-        let (bytes, limit) = (call.len() as u64, CALL_BYTES_MAX as u64);
+        let bytes = call.len() as u64;
+        let limit = CALL_BYTES_MAX as u64;
         (bytes <= limit)
             .then_some(call)
             .ok_or(Refusal::TooLarge { bytes, limit })

@@ -340,7 +340,8 @@ async fn overtaking_keeps_each_entry_intact_and_each_outcome_with_its_write() {
     let command = |number: usize| Command::DeleteTopic {
         name: number.to_string().repeat(writes[number].1),
     };
-    let (mut rig, mut outcomes) = (rig(), Vec::new());
+    let mut rig = rig();
+    let mut outcomes = Vec::new();
     for (number, (source, _)) in writes.into_iter().enumerate() {
         let (sender, receiver) = oneshot::channel();
         let handling = Handling {
@@ -358,7 +359,8 @@ async fn overtaking_keeps_each_entry_intact_and_each_outcome_with_its_write() {
         outcomes.push(receiver);
     }
     for numbers in [vec![0_usize, 2, 3], vec![1], vec![4, 5, 7], vec![6]] {
-        let (entry, mut expected) = (rig.next().await, EntryBuilder::new());
+        let entry = rig.next().await;
+        let mut expected = EntryBuilder::new();
         for number in &numbers {
             expected.push_command(&command(*number));
         }

@@ -103,7 +103,8 @@ mod tests {
         ] {
             advance(Duration::from_millis(paused_ms)).await;
             sleep(Duration::from_millis(running_ms)).await;
-            let (found, longest) = (pauses.longest(), Duration::from_millis(longest_ms));
+            let found = pauses.longest();
+            let longest = Duration::from_millis(longest_ms);
             let expected = longest.saturating_sub(TICK)..=longest;
             assert!(expected.contains(&found), "{found:?} for {longest:?}");
         }

@@ -149,7 +149,8 @@ impl<N: Send + Sync> Router<N> {
             number,
             writes,
         } = batch;
-        let (share, arrived) = (header_bytes / writes.len().max(1), Instant::now());
+        let share = header_bytes / writes.len().max(1);
+        let arrived = Instant::now();
         let start = |pass: &mut Pass, write: BatchedWrite| {
             // An entry has the time of its first write, so apply cannot detect every late copy.
             let left = self.cluster.clock.time_until(write.id.deadline);
@@ -172,7 +173,8 @@ impl<N: Send + Sync> Router<N> {
             return PeerAnswer::NotServed;
         };
         // The lock is fair, so the batches keep their order while one of them waits for the pacer.
-        let (mut pass, pacer) = (pass.lock().await, &self.cluster.limits.pacer);
+        let mut pass = pass.lock().await;
+        let pacer = &self.cluster.limits.pacer;
         if let Some(ClientRequest::Send(_)) = writes.first().map(|write| &write.request) {
             let budget = pacer.sends(SendOrigin::Peer);
             budget.turn().await;

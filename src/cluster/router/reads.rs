@@ -279,7 +279,9 @@ impl<N: Send + Sync> Pending<N> {
 
     /// Runs the handler on this node. Returns `None` if another step must follow.
     async fn serve_here(&mut self, was_fresh: bool) -> Option<Served> {
-        let (router, endpoint, request) = (&self.router, self.endpoint, &self.request);
+        let router = &self.router;
+        let endpoint = self.endpoint;
+        let request = &self.request;
         let outcome = tokio::select! {
             biased;
             refusal = revoked(router, endpoint, request, &mut self.user_changes) => {
@@ -390,7 +392,8 @@ impl<N: Send + Sync> Pending<N> {
         if let Err(refusal) = self.admit() {
             return Some(Served::Here(Err(refusal)));
         }
-        let (router, client) = (self.router.clone(), self.request.channel.clone());
+        let router = self.router.clone();
+        let client = self.request.channel.clone();
         let is_long_poll = !self.request.body.long_poll().is_zero();
         let is_action = self.endpoint.is_action();
         self.request.forwarded_id = router.cluster.next_forwarded_id(&self.request);
@@ -411,8 +414,10 @@ impl<N: Send + Sync> Pending<N> {
 
     /// Returns the leader's outcome, or the reason why the request may be forwarded again.
     async fn ask_leader(&mut self, leader: NodeId) -> Result<Outcome, String> {
-        let (cluster, is_action) = (&self.router.cluster, self.endpoint.is_action());
-        let (forwarding, wanted) = (&cluster.forwarding, self.request.long_poll());
+        let cluster = &self.router.cluster;
+        let is_action = self.endpoint.is_action();
+        let forwarding = &cluster.forwarding;
+        let wanted = self.request.long_poll();
         let poll_permit = (!wanted.is_zero()).then(|| forwarding.admit_long_poll(&self.request));
         let granted = match poll_permit {
             Some(Some(_)) => wanted,
@@ -529,7 +534,8 @@ async fn run<N>(router: &Router<N>, endpoint: &Endpoint<N>, request: &Request) -
     if !endpoint.is_expensive {
         return handler.await;
     }
-    let (limits, owner) = (&router.cluster.limits, request.caller.owner());
+    let limits = &router.cluster.limits;
+    let owner = request.caller.owner();
     let _waits = limits.queued_reads.acquire(owner, request.read_weight())?;
     Box::pin(limits.pacer.large_response(handler)).await
 }

@@ -41,7 +41,8 @@ impl<N: Send + Sync> Sender<N> {
     pub async fn run(router: Arc<Router<N>>) {
         let cluster = router.cluster.clone();
         let replaces = cluster.store.session_of(cluster.node());
-        let (mut sender, mut view) = (Sender { router, replaces }, cluster.group.view());
+        let mut sender = Sender { router, replaces };
+        let mut view = cluster.group.view();
         loop {
             let (leader, term) = leadership_of(&view.borrow_and_update());
             // Without a leader, this node's own gate supplies the reason.
@@ -96,7 +97,8 @@ impl<N: Send + Sync> Sender<N> {
 
     /// Asks `leader` to open a pass, and this node's session if that is necessary.
     async fn open(&mut self, leader: NodeId, pass: PassId) -> Result<(), Stall> {
-        let (cluster, replaces) = (&self.router.cluster, self.replaces);
+        let cluster = &self.router.cluster;
+        let replaces = self.replaces;
         let open = OpenPass { pass, replaces };
         let asked_ms = cluster.group.env().clock.boot_ms();
         let is_local = leader == cluster.node();
@@ -128,10 +130,14 @@ impl<N: Send + Sync> Sender<N> {
     }
 
     async fn send_all(&self, leader: NodeId, id: PassId) {
-        let (router, cluster) = (&self.router, &self.router.cluster);
-        let (stream, is_local) = (&cluster.stream, leader == cluster.node());
-        let (mut pass, mut copies) = (Pass::new(id), Vec::new());
-        let (mut tick, mut busy) = (pin!(sleep(Duration::ZERO)), Duration::ZERO);
+        let router = &self.router;
+        let cluster = &self.router.cluster;
+        let stream = &cluster.stream;
+        let is_local = leader == cluster.node();
+        let mut pass = Pass::new(id);
+        let mut copies = Vec::new();
+        let mut tick = pin!(sleep(Duration::ZERO));
+        let mut busy = Duration::ZERO;
         stream.begin_pass(is_local);
         while stream.take(Instant::now(), cluster.clock.now(), &mut copies) {
             let begun = Instant::now();
@@ -167,7 +173,8 @@ impl<N: Send + Sync> Sender<N> {
     fn forward(&self, leader: NodeId, pass: &mut Pass, copies: &mut Vec<Arc<Request>>) {
         let shape_of = |copy: &Arc<Request>| Shape::of(copy, self.router.endpoint_of(copy));
         while let Some(length) = Shape::first_batch(copies.iter().map(shape_of)) {
-            let (router, id) = (self.router.clone(), pass.id);
+            let router = self.router.clone();
+            let id = pass.id;
             let batch: Vec<_> = copies.drain(..length).collect();
             match wire::encode_batch(id, pass.batches, &batch) {
                 Ok(call) => {

@@ -62,7 +62,8 @@ impl Shape {
     /// Returns the shape of the batch with `write` added, or `None` if the write needs a new batch.
     fn joined(self, write: Shape) -> Option<Shape> {
         let distance = self.deadline.max(write.deadline) - self.deadline.min(write.deadline);
-        let (writes, bytes) = (self.writes + write.writes, self.bytes + write.bytes);
+        let writes = self.writes + write.writes;
+        let bytes = self.bytes + write.bytes;
         let fits = self.kind == write.kind
             && self.kind.is_some()
             && self.skips_replicas == write.skips_replicas

@@ -72,7 +72,8 @@ impl<N: Send + Sync> Router<N> {
 
     /// Returns the endpoint of a request that has been admitted or validated.
     pub(super) fn endpoint_of(&self, request: &Request) -> &'static Endpoint<N> {
-        let (listener, kind) = (request.caller.listener, request.body.kind());
+        let listener = request.caller.listener;
+        let kind = request.body.kind();
         let endpoint = self.endpoints.find(listener, kind);
         endpoint.expect("an admitted request has an endpoint")
     }

@@ -78,12 +78,15 @@ impl<N: Send + Sync> Router<N> {
         from: NodeId,
         open: OpenPass,
     ) -> Result<OpenedPass, Stall> {
-        let (cluster, id, replaces) = (&self.cluster, open.pass.session, open.replaces);
+        let cluster = &self.cluster;
+        let id = open.pass.session;
+        let replaces = open.replaces;
         if let Admission::Wait(stall) = self.admission(WriteKind::Reclaim, from == cluster.node()) {
             return Err(stall);
         }
         if replaces != Some(id) && cluster.store.session_of(from) == replaces {
-            let (node, deadline) = (from, Instant::now() + REPLY_WITHIN);
+            let node = from;
+            let deadline = Instant::now() + REPLY_WITHIN;
             let command = Command::OpenSession { node, id, replaces };
             let opened = cluster.proposer.command(deadline, &command).await;
             opened.map_err(|refusal| match refusal {
@@ -149,7 +152,8 @@ impl<N: Send + Sync> Router<N> {
             }),
             // The read must not delay the other writes, so this write is unordered.
             Handler::ReadThenWrite(_, prepare, _) => begin(async move {
-                let (node, request) = (&*attempt.router.node, &*attempt.request);
+                let node = &*attempt.router.node;
+                let request = &*attempt.request;
                 let prepared = async {
                     admitted?;
                     prepare(node, request).await
@@ -343,7 +347,8 @@ impl<N: Send + Sync> WriteAttempt<N> {
             detach(sleep_until(until).map(|()| self.end(result)));
             return;
         }
-        let (cluster, request) = (&self.router.cluster, &self.request);
+        let cluster = &self.router.cluster;
+        let request = &self.request;
         if let CopyResult::Applied(outcome) | CopyResult::NotProposed(outcome) = &result {
             if self.endpoint.kind == RequestKind::Send {
                 cluster.stats.send_times.add(request.arrived.elapsed());

@@ -214,9 +214,12 @@ mod tests {
 
     #[test]
     fn an_outage_includes_a_reboot_of_the_promoted_slave() {
-        let (world, disk, path) = (World::default(), FaultyFiles::new(1), Path::new("/n/file"));
+        let world = World::default();
+        let disk = FaultyFiles::new(1);
+        let path = Path::new("/n/file");
         disk.create_dir_all(Path::new("/n")).unwrap();
-        let (master, slave) = (world.node(5, 0), world.node(90_000, 3_600_000));
+        let master = world.node(5, 0);
+        let slave = world.node(90_000, 3_600_000);
         assert_eq!((master.outages(), resume(&master)), (None, 0));
         copy(&master, &slave);
         world.pass(5000);
@@ -265,7 +268,9 @@ mod tests {
 
     #[test]
     fn a_damaged_file_or_a_backward_clock_step_adds_no_outage() {
-        let (world, disk, path) = (World::default(), FaultyFiles::new(1), Path::new("/n/file"));
+        let world = World::default();
+        let disk = FaultyFiles::new(1);
+        let path = Path::new("/n/file");
         disk.create_dir_all(Path::new("/n")).unwrap();
         let before = world.node(0, 0);
         resume(&before);

@@ -163,7 +163,8 @@ impl Path {
             .bytes_within(QUEUE_TIME, now)
             .unwrap_or(default)
             .clamp(IN_FLIGHT_MIN, IN_FLIGHT_MAX);
-        let (calls, own) = (self.calls[usize::from(demand.is_send)], demand.own);
+        let calls = self.calls[usize::from(demand.is_send)];
+        let own = demand.own;
         let has_bytes = demand.is_light() || demand.total.bytes_of(demand.is_send) < budget;
         let has_call = calls < SHARED_CALLS_MAX || own.bytes_of(demand.is_send) == 0;
         let waits = if demand.is_send {
@@ -247,7 +248,8 @@ impl<W> WriteLanes<W> {
     /// of all lanes, until every lane is empty or waits. Stops early and returns true when the
     /// writes have taken the slots or the bytes of one round.
     pub fn serve(&mut self, mut decide: impl FnMut(W, Usage, Usage) -> Turn<W>) -> bool {
-        let (before, mut blocked) = (self.total, Vec::new());
+        let before = self.total;
+        let mut blocked = Vec::new();
         while self.total.slots - before.slots < ROUND_WRITES
             && self.total.bytes - before.bytes < ROUND_BYTES
             && let Some(client) = self.turns.pop_front()

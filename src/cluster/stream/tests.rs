@@ -28,7 +28,8 @@ fn push(
         },
         ..Request::new(body, Caller::NODE, Instant::now())
     };
-    let (responder, held_until) = (Box::new(sender), Some(Instant::now() + HOLD));
+    let responder = Box::new(sender);
+    let held_until = Some(Instant::now() + HOLD);
     stream.push(OpenWrite::new(request, responder, held_until, None));
     outcome
 }
@@ -59,13 +60,11 @@ fn open(stream: &Stream) -> PassId {
 
 /// Returns the number of each next copy, and whether it is marked as a retry.
 fn take(stream: &Stream) -> Vec<(u64, bool)> {
-    let (log_now, mut copies) = (
-        Deadline {
-            generation: 0,
-            ms: 0,
-        },
-        Vec::new(),
-    );
+    let log_now = Deadline {
+        generation: 0,
+        ms: 0,
+    };
+    let mut copies = Vec::new();
     assert!(stream.take(Instant::now(), log_now, &mut copies));
     let describe = |copy: &Arc<Request>| (copy.id.unwrap().number, copy.is_retry);
     copies.iter().map(describe).collect()
@@ -73,14 +72,17 @@ fn take(stream: &Stream) -> Vec<(u64, bool)> {
 
 #[tokio::test(start_paused = true)]
 async fn a_write_is_refused_only_if_no_copy_can_take_effect() {
-    let (refusal, unknown) = (Refusal::ReplicasFull, Refusal::Unknown("lost".into()));
-    let (lost, refused) = (|| Lost("lost".into()), || NotProposed(Err(refusal.clone())));
+    let refusal = Refusal::ReplicasFull;
+    let unknown = Refusal::Unknown("lost".into());
+    let lost = || Lost("lost".into());
+    let refused = || NotProposed(Err(refusal.clone()));
     let stall = |is_lasting| Stall {
         is_lasting,
         refusal: refusal.clone(),
     };
     let returned = |is_lasting| Returned(Some(stall(is_lasting)));
-    let (now, never) = (Duration::ZERO, REPLY_WITHIN);
+    let now = Duration::ZERO;
+    let never = REPLY_WITHIN;
     // The results of two copies in flight, the outcome, and its time if no further pass opens.
     let table = [
         ([lost(), Applied(DONE)], DONE, now),
@@ -99,7 +101,8 @@ async fn a_write_is_refused_only_if_no_copy_can_take_effect() {
         ([refused(), lost()], Err(unknown.clone()), never),
     ];
     for (results, expected, after) in table {
-        let (stream, begun) = (Stream::new(7), Instant::now());
+        let stream = Stream::new(7);
+        let begun = Instant::now();
         let mut outcome = send(&stream);
         let passes = [false, true].map(|is_retry| {
             let pass = open(&stream);
@@ -184,7 +187,8 @@ async fn a_write_that_cannot_arrive_in_time_is_refused_unsent() {
     for commits in [true, false] {
         let stream = Stream::new(7);
         let [_first, mut second] = [4 << 20; 2].map(|bytes| send_from(&stream, 1, bytes));
-        let (_light, pass) = (send_from(&stream, 2, 100), open(&stream));
+        let _light = send_from(&stream, 2, 100);
+        let pass = open(&stream);
         assert_eq!([take(&stream), take(&stream)], [[(1, false)], [(2, false)]]);
         advance(REPLY_WITHIN - TRANSIT_TIME).await;
         if commits {
@@ -228,7 +232,8 @@ async fn sends_and_commands_do_not_use_up_the_shares_of_each_other() {
 async fn a_burst_of_commands_is_not_overtaken() {
     let stream = Stream::new(7);
     let _burst = [(); 200].map(|()| command(&stream, 1, 100));
-    let (mut later, pass) = (command(&stream, 2, 100), open(&stream));
+    let mut later = command(&stream, 2, 100);
+    let pass = open(&stream);
     assert_eq!(take(&stream).len(), 201);
     stream.record(pass, 201, Applied(DONE));
     assert_eq!(later.try_recv(), Ok(DONE));
@@ -237,7 +242,8 @@ async fn a_burst_of_commands_is_not_overtaken() {
 #[tokio::test(start_paused = true)]
 async fn a_pause_during_a_small_transfer_refuses_no_large_write() {
     let stream = Stream::new(7);
-    let (_small, pass) = (send_from(&stream, 1, 600_000), open(&stream));
+    let _small = send_from(&stream, 1, 600_000);
+    let pass = open(&stream);
     take(&stream);
     advance(HOLD).await;
     stream.record(pass, 1, Applied(DONE));

@@ -233,7 +233,8 @@ impl DiskSpace {
         if request.leader_commit >= Some(first.id) || sabotage::on(Sabotage::FullBlocksCommit) {
             return false;
         }
-        let (id, mut rejected) = (entry_id(&first.id), self.rejected.lock());
+        let id = entry_id(&first.id);
+        let mut rejected = self.rejected.lock();
         rejected.take_if(|(earlier, _)| *earlier != id);
         let (_, since) = *rejected.get_or_insert((id, Instant::now()));
         let length = |entry: &LogEntry| entry.end() - entry.position;
@@ -311,7 +312,8 @@ impl DiskSpace {
             free_for_metadata: u64::MAX,
             inodes: u64::MAX,
         });
-        let (last, free) = (*self.disk.borrow(), space.free.min(space.free_for_metadata));
+        let last = *self.disk.borrow();
+        let free = space.free.min(space.free_for_metadata);
         self.size.store(space.size(), Ordering::Relaxed);
         self.percent
             .store(space.percent_after(0), Ordering::Relaxed);
@@ -354,7 +356,8 @@ impl DiskSpace {
                 self.update(&env);
                 continue;
             }
-            let (disk_space, env) = (self.clone(), env.clone());
+            let disk_space = self.clone();
+            let env = env.clone();
             // A hanging file system must not block the runtime.
             let update = tokio::task::spawn_blocking(move || disk_space.update(&env));
             let _ = update.await;

@@ -69,7 +69,8 @@ impl Quorum {
         metrics: &RaftMetrics<TypeConfig>,
         voters: &[NodeId],
     ) -> Quorum {
-        let (term, lease) = (metrics.current_term, config.timers.election_max);
+        let term = metrics.current_term;
+        let lease = config.timers.election_max;
         let now = Instant::now();
         // The leader's own grant: it refuses to vote for one lease after openraft's timestamp,
         // whether or not that timestamp is accurate.

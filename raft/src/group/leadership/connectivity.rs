@@ -163,7 +163,8 @@ impl Connectivity {
 
     /// Returns this node's connections, as it reports them to its peers.
     pub(crate) fn contacts(&self) -> Contacts {
-        let (view, lease) = (self.view.borrow().clone(), self.config.timers.election_max);
+        let view = self.view.borrow().clone();
+        let lease = self.config.timers.election_max;
         let is_active = if view.role == Role::Leader {
             let metrics = self.raft.metrics();
             let quorum = Quorum::now(

@@ -188,7 +188,8 @@ impl Transfers {
     /// Transfers leadership. A transfer that has begun runs to its end even if the future is
     /// dropped.
     pub async fn run(self: &Arc<Self>, reason: Reason) -> Result<(), TransferError> {
-        let (transfers, view) = (self.clone(), self.connectivity.view.borrow().clone());
+        let transfers = self.clone();
+        let view = self.connectivity.view.borrow().clone();
         if view.role != Role::Leader {
             return Err(TransferError::NotLeader);
         }
@@ -336,7 +337,8 @@ mod tests {
             (Requested(1), "012F 012F 012F", Ok(1)),
             (Requested(2), "012 012 -", Err(Unavailable)),
         ] {
-            let (all, majority) = (voters(text), text.split(' ').count() / 2 + 1);
+            let all = voters(text);
+            let majority = text.split(' ').count() / 2 + 1;
             assert_eq!(
                 choose(reason, all[0], &all[1..], majority),
                 expected,

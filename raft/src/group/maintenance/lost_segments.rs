@@ -91,12 +91,16 @@ impl Sources {
         order: &[Option<Arc<Link>>],
         reasons: &mut Reasons,
     ) -> io::Result<Option<Replacement>> {
-        let (gap, segment_bytes, reserve) = (gap.clone(), self.segment_bytes, self.reserve);
+        let gap = gap.clone();
+        let segment_bytes = self.segment_bytes;
+        let reserve = self.reserve;
         let begin = move |directory: &Directory| directory.replacement(gap, segment_bytes, reserve);
         let mut new = self.locally(begin).await?;
-        let (mut at, mut failures) = (0, 0);
+        let mut at = 0;
+        let mut failures = 0;
         while failures < order.len() {
-            let (source, from) = (order[at].as_deref(), new.position());
+            let source = order[at].as_deref();
+            let from = new.position();
             let why = match self.copies(source, Wanted::Entries(from)).await {
                 Ok(copies) => {
                     new = self.locally(|_| new.extend(copies).map(|()| new)).await?;
@@ -142,7 +146,8 @@ impl Sources {
                     return Ok(true);
                 }
                 if let Some(snapshot) = self.usable_snapshot(config, survey).await {
-                    let (gap, is_learner) = (gap.clone(), !config.campaigns());
+                    let gap = gap.clone();
+                    let is_learner = !config.campaigns();
                     self.locally(move |own| own.skip_gap(&gap, &snapshot, is_learner))
                         .await?;
                     tracing::warn!("{text}: repaired with another node's snapshot");
@@ -185,7 +190,8 @@ impl Sources {
             let Some(found) = snapshot_of(link, config).await else {
                 continue;
             };
-            let (id, end) = (found.mark.id, found.mark.end);
+            let id = found.mark.id;
+            let end = found.mark.end;
             let is_reached = log.reaches(id).await?;
             let is_aligned = end >= log.end_position() || log.segment_of(end) == Some(end);
             if Some(id) >= log.purged()
@@ -245,7 +251,9 @@ impl Sources {
 /// Fetches a peer's snapshot. Returns `None` if the peer has no intact snapshot, or replaces it
 /// during the transfer. A witness verifies the whole snapshot, but keeps only its mark.
 async fn snapshot_of(link: &Link, config: &RaftConfig) -> Option<Checkpoint> {
-    let (mut bytes, mut offset, mut crc) = (Vec::new(), 0, 0);
+    let mut bytes = Vec::new();
+    let mut offset = 0;
+    let mut crc = 0;
     while offset < SNAPSHOT_BYTES_MAX {
         let wanted = Wanted::Snapshot(offset);
         let chunk = link.copies(wanted, COPIES_TIMEOUT).await.ok()?;

@@ -68,7 +68,8 @@ async fn purge(
     index: u64,
     has_spare_space: &impl Fn() -> bool,
 ) {
-    let (metrics, log) = (raft.metrics(), &catch_up.log);
+    let metrics = raft.metrics();
+    let log = &catch_up.log;
     // The core learns the applied index shortly after the state machine.
     let applied = || metrics.borrow_watched().last_applied.map(|id| id.index());
     until(log, || applied() >= Some(index)).await;

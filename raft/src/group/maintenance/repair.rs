@@ -372,7 +372,8 @@ impl Starting {
         self.serving_copies(&links, async {
             // Survey before each attempt, because an operator may have restored the file.
             while let Some(survey) = self.survey(path).await? {
-                let (begun, mut reasons) = (Instant::now(), Reasons::new());
+                let begun = Instant::now();
+                let mut reasons = Reasons::new();
                 let recovered = fetcher.sources.recover(&self.config, &survey, &mut reasons);
                 let failure = match (recovered.await?, &survey.loss) {
                     (true, _) => {
@@ -418,7 +419,8 @@ impl Starting {
     }
 
     async fn survey(&self, path: &Path) -> io::Result<Option<Survey>> {
-        let (directory, path) = (self.directory.clone(), path.to_path_buf());
+        let directory = self.directory.clone();
+        let path = path.to_path_buf();
         let survey = move || directory.survey(&path);
         self.env.writer.spawn_blocking(survey).await?
     }
@@ -427,7 +429,8 @@ impl Starting {
     /// leader has purged it.
     async fn patch_unopened(&self, path: &Path) -> io::Result<bool> {
         let mode = self.env.writer;
-        let (directory, path) = (self.directory.clone(), path.to_path_buf());
+        let directory = self.directory.clone();
+        let path = path.to_path_buf();
         let locked = mode.spawn_blocking(move || directory.lock_segment(&path));
         let Some(locked) = locked.await?? else {
             return Ok(false);
@@ -436,7 +439,8 @@ impl Starting {
         let Some((_, text)) = damage.await? else {
             return Ok(false);
         };
-        let (first, last) = (locked.extent.header.first, locked.extent.last);
+        let first = locked.extent.header.first;
+        let last = locked.extent.last;
         let Some(links) = self.links().await else {
             return Ok(false);
         };

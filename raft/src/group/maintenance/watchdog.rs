@@ -126,7 +126,8 @@ mod tests {
 
     /// Starts a single-node group. Also returns the slot that receives its fatal error.
     async fn alone() -> (Group, Arc<Mutex<Option<String>>>) {
-        let (listen, dir) = ("n0:1".to_string(), std::path::Path::new("/data"));
+        let listen = "n0:1".to_string();
+        let dir = std::path::Path::new("/data");
         let config = RaftConfig {
             segment_bytes: 1 << 20,
             cache_bytes: 1 << 20,

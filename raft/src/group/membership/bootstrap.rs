@@ -30,7 +30,8 @@ pub(crate) async fn bootstrap_group(
     lost_data: Arc<LostDataGuard>,
     leader_commit: watch::Receiver<Option<LeaderCommitIndex>>,
 ) {
-    let (node, peers) = (config.node, &config.peers);
+    let node = config.node;
+    let peers = &config.peers;
     let nodes: BTreeSet<NodeId> = peers.keys().copied().collect();
     match raft.is_initialized().await {
         Ok(true) if config.expands_to_voters() => return,

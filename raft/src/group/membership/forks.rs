@@ -16,13 +16,15 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Saves the summary after each election, and every second while it changes.
 /// An fsync would compete with a new leader's first entries.
 pub(crate) async fn save_summaries(config: RaftConfig, env: Env, history: History) {
-    let (mut changes, mut saved) = (history.subscribe(), Summary::default());
+    let mut changes = history.subscribe();
+    let mut saved = Summary::default();
     loop {
         let _ = timeout(SAVE_INTERVAL, changes.changed()).await;
         let summary = changes.borrow_and_update().partial();
         if summary != saved {
             saved = summary.clone();
-            let (files, dir) = (env.files.clone(), config.dir.clone());
+            let files = env.files.clone();
+            let dir = config.dir.clone();
             let written = env
                 .writer
                 .spawn_blocking(move || file::write(&*files, &dir, &summary));
@@ -47,7 +49,8 @@ pub(crate) async fn rejoin_if_outvoted(
         matches!(config.flush, FlushMode::Async { .. }) || sabotage::on(Sabotage::ForkCut);
     let mut forks = history.forks.subscribe();
     while accepts_loss && forks.changed().await.is_ok() {
-        let (own, forks) = (history.summary(), forks.borrow_and_update().clone());
+        let own = history.summary();
+        let forks = forks.borrow_and_update().clone();
         let fork = forks
             .values()
             .find(|fork| own.is_outvoted_by(&history.of_peer(fork.node)));

@@ -53,7 +53,8 @@ pub(super) async fn compare(log: &Log, link: &Link) -> io::Result<Comparison> {
     // Binary search for the first entry that differs. By Log Matching, two logs that share an entry
     // are identical up to that entry.
     let purged = log.purged().map(|id| id.index);
-    let (mut low, mut high) = (purged.unwrap_or_default(), last.index);
+    let mut low = purged.unwrap_or_default();
+    let mut high = last.index;
     while low < high {
         let middle = low + (high - low) / 2;
         match theirs(middle).await? {

@@ -184,7 +184,8 @@ mod tests {
 
     #[test]
     fn a_closed_connection_counts_immediately_and_a_new_term_starts_afresh() {
-        let (now, last) = (Instant::now(), Some(EntryId { term: 5, index: 9 }));
+        let now = Instant::now();
+        let last = Some(EntryId { term: 5, index: 9 });
         let mut contact = Contact::default();
         contact.record(5, Some(9), now);
         contact.disconnected();

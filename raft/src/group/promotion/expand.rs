@@ -188,8 +188,10 @@ mod tests {
     #[test]
     fn expansion_requires_that_every_log_is_a_prefix_of_the_masters() {
         use CannotExpand::*;
-        let (term, later) = (first_term_of(1), first_term_of(2));
-        let (slave, empty) = (status((term, 1), id(term, 80)), status((0, 0), None));
+        let term = first_term_of(1);
+        let later = first_term_of(2);
+        let slave = status((term, 1), id(term, 80));
+        let empty = status((0, 0), None);
         let resyncing = slave.map(|status| PeerStatus {
             needs_resync: true,
             ..status

@@ -133,7 +133,8 @@ impl Replica {
     /// because openraft's rejection returns the current term to that master.
     pub fn admit(&self, request: &AppendEntriesRequest) -> Result<(), InboundError> {
         let leader = request.vote.leader_id;
-        let (term, master) = (leader.term, leader.voted_for);
+        let term = leader.term;
+        let master = leader.voted_for;
         if term < self.term() {
             return Ok(());
         }
@@ -170,7 +171,8 @@ impl Replica {
 
     /// Keeps the file `lost-master` up to date until `stopping` is set.
     pub async fn record_lost_master(self: Arc<Self>, stopping: Arc<AtomicBool>) {
-        let (mut has_failed, mut suspension) = (false, Suspension::default());
+        let mut has_failed = false;
+        let mut suspension = Suspension::default();
         while !stopping.load(Ordering::Acquire) {
             let recorded = *self.loss_record.lock();
             let wanted = match suspension
@@ -238,7 +240,8 @@ impl Replica {
         request: VoteRequest,
     ) -> Result<VoteResponse, InboundError> {
         let leader = request.vote.leader_id;
-        let (term, candidate) = (leader.term, leader.voted_for);
+        let term = leader.term;
+        let candidate = leader.voted_for;
         let promised = crate::tasks::detach(async move {
             if term > self.term() && self.leads() {
                 tracing::info!("handing over the master role to a promoted slave");

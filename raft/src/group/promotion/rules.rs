@@ -232,7 +232,8 @@ impl<'a> Situation<'a> {
 
     /// Returns the term of another node's takeover, if that takeover ends this attempt.
     fn superseded_by(&self) -> Option<u64> {
-        let (own, highest) = (self.own(), self.highest_term());
+        let own = self.own();
+        let highest = self.highest_term();
         if let Some(ballot) = self.attempt.ballot {
             return (highest > ballot).then_some(highest);
         }

@@ -232,7 +232,8 @@ impl Supervisor {
         if !before.is_subset(&self.reporting) {
             *since = polled_at;
         }
-        let (elapsed, age) = (polled_at - *since, polled_at - self.started);
+        let elapsed = polled_at - *since;
+        let age = polled_at - self.started;
         attempt.responded.extend(reports.keys());
         let node = self.replica.us.node;
         let step = rules::next_step(Situation {
@@ -246,7 +247,8 @@ impl Supervisor {
         if let Step::Wait(Blocker::ForeignMaster(address)) = &step {
             attempt.foreign_master = Some(address.clone());
         }
-        let (ballot, claim) = (attempt.ballot.unwrap_or_default(), attempt.claim);
+        let ballot = attempt.ballot.unwrap_or_default();
+        let claim = attempt.claim;
         match step {
             Step::Yield(term) => self.give_up(term).await?,
             Step::Wait(_) if age < SKIP_AFTER + SLOW_POLL => return Ok(FAST_POLL),
@@ -477,7 +479,8 @@ impl Supervisor {
         let Replica { us, links, .. } = &*self.replica;
         let group = us.group.get();
         let listed = roster.brokers.iter().filter_map(|broker| {
-            let (address, other) = (&broker.address, broker.process.as_ref()?);
+            let address = &broker.address;
+            let other = broker.process.as_ref()?;
             let link = links
                 .get(other.node)
                 .filter(|link| link.current().is_some());
@@ -559,6 +562,7 @@ fn audit_record(ballot: u64, claim: &MasterClaim, own: &Report, takeover: &Takeo
     } else {
         ""
     };
-    let (address, epoch) = (&own.address, epoch_of(ballot));
+    let address = &own.address;
+    let epoch = epoch_of(ballot);
     format!("the broker at {address} {event}{accepted} in epoch {epoch}; {loss}")
 }

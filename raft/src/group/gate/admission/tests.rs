@@ -30,7 +30,8 @@ fn no_lease(since_ms: u64, lease_ms: u64) -> Result<(), Refusal> {
 
 #[test]
 fn the_gate_opens_only_for_a_ready_leader_with_a_fresh_lease() {
-    let (since, unheard) = (|ms| leader(Some(ms), true), leader(None, false));
+    let since = |ms| leader(Some(ms), true);
+    let unheard = leader(None, false);
     let stopping = with(since(50), |gate| gate.stopping = true);
     let alone = with(unheard, |gate| gate.alone = true);
     let new = |input| with(input, |gate| gate.ready = false);
@@ -60,7 +61,8 @@ fn the_gate_opens_only_for_a_ready_leader_with_a_fresh_lease() {
 
 #[test]
 fn reads_are_rejected_without_a_read_lease_and_during_a_transfer() {
-    let (leading, unheard) = (leader(Some(149), true), leader(None, false));
+    let leading = leader(Some(149), true);
+    let unheard = leader(None, false);
     let gave_away = with(leading, |gate| gate.transfer_started = true);
     let alone = with(unheard, |gate| gate.alone = true);
     let follower = GateInput {
