@@ -223,7 +223,9 @@ impl OpenWrite {
         match result {
             CopyResult::Applied(outcome) => return Some(outcome),
             CopyResult::NotProposed(outcome) if !self.is_in_doubt() => return Some(outcome),
+            // Another copy may be in the log, so this refusal could be false.
             CopyResult::NotProposed(_) => {}
+            // After a lost copy, a definite reason must not replace the unknown result.
             CopyResult::Returned(reason) => stall = reason.filter(|_| !self.is_lost()),
             CopyResult::Lost(why) => self.failure = Some(Box::new(Refusal::Unknown(why))),
         }
@@ -249,13 +251,16 @@ impl OpenWrite {
 
     fn needs(&self) -> Usage {
         let bytes = self.request.wire_bytes.max(REQUEST_BYTES_MIN);
-        let command_bytes = usize::from(!self.is_send()) * bytes;
+        let command_bytes = if self.is_send() { 0 } else { bytes };
         // The outcome of a command can be as large as its request.
         let outcome_bytes = self.request.outcome_bytes.max(command_bytes);
         Usage {
             slots: 1,
-            outcome_bytes: usize::from(outcome_bytes > SMALL_OUTCOME_BYTES)
-                * outcome_bytes.min(OUTCOME_BYTES_MAX / 2),
+            outcome_bytes: if outcome_bytes > SMALL_OUTCOME_BYTES {
+                outcome_bytes.min(OUTCOME_BYTES_MAX / 2)
+            } else {
+                0
+            },
             bytes,
             command_bytes,
             burst_bytes: 0,
@@ -310,8 +315,11 @@ impl State {
                 write: Some(write),
                 holds: demand.needs,
                 numbered: now,
-                bytes_ahead: usize::from(!demand.is_light())
-                    * (total.bytes_of(demand.is_send) + demand.needs.bytes),
+                bytes_ahead: if demand.is_light() {
+                    0
+                } else {
+                    total.bytes_of(demand.is_send) + demand.needs.bytes
+                },
             });
             Turn::Left(demand.needs)
         })
@@ -439,6 +447,7 @@ impl Stream {
     pub fn record(&self, pass: PassId, number: u64, result: CopyResult) {
         let mut guard = self.state.lock();
         let state = &mut *guard;
+        // Numbers belong to a session, so a late result could otherwise end an unrelated write.
         let at = number
             .checked_sub(state.lowest)
             .filter(|_| pass.session == state.pass.session);
@@ -453,6 +462,8 @@ impl Stream {
         }
         state.path.last_send.take_if(|_| write.is_send());
         let needs_copy = matches!(result, CopyResult::Returned(_) | CopyResult::Lost(_));
+        // The copy must be sent again before its successors, which takes a new pass. A result from
+        // an earlier pass would end the pass that is already repeating the copy.
         let ends_pass = needs_copy && pass == state.pass && !write.is_expiring(Instant::now());
         if !ends_pass {
             state.path.measure(slot.bytes_ahead, slot.numbered);

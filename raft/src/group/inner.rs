@@ -49,8 +49,8 @@ pub(super) struct Inner {
     pub transfers: Arc<Transfers>,
     /// Becomes true when this node must restart to give up entries that a majority has lost.
     pub is_outvoted: watch::Sender<bool>,
-    /// Each call of [`Inner::begin_epoch`] holds a reference, which closes the gate.
-    pub beginning_epoch: Arc<()>,
+    /// True during [`Inner::begin_epoch`], which closes the gate.
+    pub beginning_epoch: AtomicBool,
     /// The last node id allocated to a joining learner.
     pub last_id: AtomicU64,
     /// Serializes membership changes.
@@ -68,6 +68,23 @@ pub(super) struct Inner {
     /// Background tasks, aborted on shutdown or when the last handle is dropped. They must not hold
     /// a handle.
     pub tasks: Tasks,
+}
+
+/// Keeps a flag that closes the gate set until it is dropped. Only one may exist at a time.
+struct ClosedGate<'a>(&'a AtomicBool);
+
+impl ClosedGate<'_> {
+    fn new(flag: &AtomicBool) -> ClosedGate<'_> {
+        let was_closed = flag.swap(true, Ordering::SeqCst);
+        assert!(!was_closed, "two epochs begin at the same time");
+        ClosedGate(flag)
+    }
+}
+
+impl Drop for ClosedGate<'_> {
+    fn drop(&mut self) {
+        self.0.store(false, Ordering::SeqCst);
+    }
 }
 
 impl Inner {
@@ -111,7 +128,7 @@ impl Inner {
             "the gate of a witness is open"
         );
         if self.replica.as_deref().is_some_and(Replica::holds_writes)
-            || Arc::strong_count(&self.beginning_epoch) > 1
+            || self.beginning_epoch.load(Ordering::SeqCst)
         {
             return Err(Refusal::NotReady);
         }
@@ -123,7 +140,7 @@ impl Inner {
     pub async fn begin_epoch(&self, record: &str) -> Result<(), ProposeError> {
         let _changing = self.changing_voters.lock().await;
         self.gate(WriteKind::State)?;
-        let _closed = self.beginning_epoch.clone();
+        let _closed = ClosedGate::new(&self.beginning_epoch);
         self.budget.all_done().await;
         // An epoch must begin a segment, and every membership entry does.
         let unchanged = ChangeMembers::AddNodes(Default::default());

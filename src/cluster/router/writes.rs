@@ -227,6 +227,8 @@ impl<N: Send + Sync> WriteAttempt<N> {
         };
         let write = match checked {
             Ok(write) => write,
+            // An earlier copy of a retry may be committed, which would make a refusal false. Only
+            // apply knows, so an empty write with the same number takes the place of this one.
             Err(outcome) if self.request.is_retry || needs_entry => {
                 self.fallback = Some(Box::new(outcome));
                 let waits = matches!(self.endpoint.kind, RequestKind::Send | RequestKind::Recall);
@@ -245,6 +247,7 @@ impl<N: Send + Sync> WriteAttempt<N> {
         let is_queued = proposer.submit(write, Some(copy), lifetime, done);
         match pass {
             Some(pass) if is_queued => pass.last = copy.id.number,
+            // The retry stays open, and its successors in this pass would overtake it.
             Some(pass) => pass.is_broken |= is_retry,
             None => {}
         }
@@ -269,7 +272,11 @@ impl<N: Send + Sync> WriteAttempt<N> {
     /// Counts a large write against its owner's share of the write queue. A small request can cause
     /// such a write, by naming a stored message.
     fn admit_large(&mut self, write: &Write) -> Result<(), Refusal> {
-        let counted = usize::from(self.request.is_counted) * self.request.wire_bytes;
+        let counted = if self.request.is_counted {
+            self.request.wire_bytes
+        } else {
+            0
+        };
         let bytes = write.change.body_bytes().saturating_sub(counted);
         if bytes > SMALL_WRITE_BYTES {
             let queue = &self.router.cluster.limits.write_queue;

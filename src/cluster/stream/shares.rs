@@ -107,7 +107,12 @@ impl Demand {
             needs, own, total, ..
         } = self;
         let free = slots_max.saturating_sub(total.slots);
-        free > usize::from(self.is_send) * slots_max / RESERVED_FRACTION
+        let reserved = if self.is_send {
+            slots_max / RESERVED_FRACTION
+        } else {
+            0
+        };
+        free > reserved
             && own.slots < SLOTS_PER_FREE * free
             && (needs.outcome_bytes == 0
                 || own.outcome_bytes + needs.outcome_bytes + total.outcome_bytes
