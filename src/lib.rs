@@ -21,6 +21,7 @@
 //! The replicated log is the crate `quorumlog-raft`. The CLI is part of the binary.
 
 #![warn(missing_docs, clippy::missing_errors_doc)]
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 pub mod access;
 pub mod api;

@@ -31,6 +31,7 @@
 //! (Stanford University, 2014).
 
 #![warn(missing_docs, clippy::missing_errors_doc)]
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod begin;
 mod checksum;

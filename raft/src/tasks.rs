@@ -95,6 +95,7 @@ impl Spawner {
 }
 
 /// Spawns a short task without an owner. It must end with one request, log entry or timer.
+#[expect(clippy::disallowed_methods, reason = "callers state the end")]
 pub fn detach<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
     tokio::spawn(work)
 }

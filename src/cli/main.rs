@@ -3,6 +3,8 @@
 //! A command returns an exit code or a [`CliError`]. Commands contain no broker logic. Only the
 //! `drill` and `cluster` commands import the test harness (`quorumlog_chaos`).
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
 mod admin;
 mod args;
 mod bench;

@@ -485,6 +485,7 @@ impl Proposer {
 }
 
 /// The driver task: proposes batches in order, within the limit on entries in flight.
+#[expect(clippy::disallowed_methods, reason = "ends with one log entry")]
 async fn drive(shared: Arc<Shared>) {
     loop {
         let (batch, deadline) = {

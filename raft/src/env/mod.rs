@@ -327,6 +327,7 @@ pub enum WriterMode {
 impl WriterMode {
     /// Runs blocking `work` on tokio's blocking pool, or as an ordinary task in
     /// [`WriterMode::Task`].
+    #[expect(clippy::disallowed_methods, reason = "ends with its work")]
     pub fn spawn_blocking<T: Send + 'static>(
         self,
         work: impl FnOnce() -> T + Send + 'static,

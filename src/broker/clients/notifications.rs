@@ -16,6 +16,7 @@ const NOTIFY_AGAIN_AFTER: Duration = Duration::from_secs(1);
 const SHARED_WITHIN: Duration = Duration::from_millis(500);
 
 /// Asks the members of each group to rebalance. Notifications to a large group are coalesced.
+#[expect(clippy::disallowed_methods, reason = "ends with one timer")]
 pub(super) fn notify_members_changed(node: &Clients, groups: &[String]) {
     for group in groups {
         let due = node.registry.plan_notification(group);
@@ -48,6 +49,7 @@ pub(super) fn notify_members_changed(node: &Clients, groups: &[String]) {
 /// The client's first rebalance races with its heartbeats, which open connections to all brokers
 /// and write fronts. If both need the same connection, the rebalance fails and the client consumes
 /// nothing for 10 s.
+#[expect(clippy::disallowed_methods, reason = "ends with one timer")]
 pub(super) fn notify_again(
     node: &Clients,
     joined: &Arc<dyn ClientChannel>,

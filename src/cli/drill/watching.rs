@@ -100,6 +100,7 @@ pub(super) fn run(args: &WatchArgs) -> CliResult {
 
 /// Completes at the first Ctrl-C, which ends the measurement. A second Ctrl-C exits the process.
 /// The handler is installed when the measurement starts; until then, one Ctrl-C exits.
+#[expect(clippy::disallowed_methods, reason = "ends with the command")]
 async fn interrupted() {
     if tokio::signal::ctrl_c().await.is_err() {
         // No handler was installed, so Ctrl-C terminates the process.

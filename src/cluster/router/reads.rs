@@ -112,6 +112,7 @@ impl<N: Send + Sync> Router<N> {
 
     /// Starts an admitted read within the budget of the pacer. The transport has already waited for
     /// the first turn of a local client's read.
+    #[expect(clippy::disallowed_methods, reason = "ends with one request")]
     pub(super) fn start_read(
         self: &Arc<Self>,
         endpoint: &'static Endpoint<N>,

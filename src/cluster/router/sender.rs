@@ -96,6 +96,7 @@ impl<N: Send + Sync> Sender<N> {
     }
 
     /// Asks `leader` to open a pass, and this node's session if that is necessary.
+    #[expect(clippy::disallowed_methods, reason = "ends with one timer")]
     async fn open(&mut self, leader: NodeId, pass: PassId) -> Result<(), Stall> {
         let cluster = &self.router.cluster;
         let replaces = self.replaces;

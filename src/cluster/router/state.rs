@@ -86,6 +86,7 @@ impl<N: Send + Sync> Router<N> {
 
 /// Runs `work` until it first waits, and spawns the rest. Spawning alone would reorder requests,
 /// because Tokio runs the most recently spawned task first.
+#[expect(clippy::disallowed_methods, reason = "ends with one request")]
 pub(super) fn begin(work: impl Future<Output = ()> + Send + 'static) {
     let mut work = Box::pin(work);
     if poll_once(&mut work).is_pending() {

@@ -310,6 +310,7 @@ impl<N: Send + Sync> WriteAttempt<N> {
         }
     }
 
+    #[expect(clippy::disallowed_methods, reason = "ends with one request")]
     fn applied(mut self, outcome: WriteOutcome, acknowledged: AckStatus) {
         let fallback = self.fallback.take();
         let no_effect =
@@ -346,6 +347,7 @@ impl<N: Send + Sync> WriteAttempt<N> {
         self.end(CopyResult::Returned(stall));
     }
 
+    #[expect(clippy::disallowed_methods, reason = "ends with one request")]
     fn end(mut self, result: CopyResult) {
         let rests = |until: &Instant| *until > Instant::now() + Pacer::SLICE;
         if matches!(result, CopyResult::Applied(_) | CopyResult::NotProposed(_))

@@ -86,6 +86,7 @@ struct MemberSummary {
 
 impl OtherGroups {
     /// Returns a recent listing. A refresh runs to its end even if the visitor disconnects.
+    #[expect(clippy::disallowed_methods, reason = "ends with one request")]
     pub async fn get(self: &Arc<Self>, node: Arc<Node>) -> Result<Listing, JoinError> {
         let asked = Instant::now();
         let cache = self.clone();

@@ -18,29 +18,6 @@ const TEST_FOLDERS: [&str; 3] = ["tests", "raft/tests", "chaos/sim/tests"];
 const BROKER: &str =
     "context clients naming pending retention produce pull pop admin status placement";
 
-/// Modules that start tasks without a `Tasks` or a `JoinSet`, by what ends those tasks.
-const DETACHING: &[&str] = &[
-    "tasks",
-    // The end of one request, log entry or file operation.
-    "cluster::proposer",
-    "cluster::router::reads",
-    "cluster::router::state",
-    "cluster::router::writes",
-    "server::web::cluster",
-    "env",
-    "group::leadership::transfer",
-    "group::promotion::replica",
-    // One timer.
-    "broker::clients::notifications",
-    "cluster::router::sender",
-    "server::grpc::call::bodies",
-    "group::inbound",
-    // The closing of the log. In the simulation, this task replaces the writer's thread.
-    "log::writer::run",
-    // The exit of the command.
-    "cli::drill::watching",
-];
-
 /// Serialized fields whose error is a remark for the client, which no code interprets.
 const REMARKS: [&str; 2] = ["api/consume.rs: queues", "api/pop.rs: receipt"];
 
@@ -127,13 +104,6 @@ fn no_feature_can_reach_the_fields_of_another() {
     let features: Vec<_> = BROKER.split(' ').skip(1).collect();
     check(&["src"], |src| {
         rules::feature_fields(&parse(src), &features)
-    });
-}
-
-#[test]
-fn every_long_lived_task_has_an_owner() {
-    check(&["src", "raft/src"], |folder| {
-        rules::unowned_tasks(&parse(folder), DETACHING)
     });
 }
 

@@ -169,19 +169,6 @@ pub fn feature_fields(sources: &Sources, features: &[&str]) -> Violations {
     found
 }
 
-/// Only the modules in `allowed` start a task that has no owner.
-pub fn unowned_tasks(sources: &Sources, allowed: &[&str]) -> Violations {
-    let spawns = ["tokio::spawn", "tokio::task::spawn", "tasks::detach"];
-    let mut found = Violations::new();
-    for import in sources.imports() {
-        let (from, path) = (import.from.join("::"), import.path.join("::"));
-        if spawns.iter().any(|spawn| path.ends_with(spawn)) && !allowed.contains(&&*from) {
-            found.insert(format!("{from} starts a task without an owner"));
-        }
-    }
-    found
-}
-
 /// No line exceeds 100 columns, unless it has a raw string, a URL or a row of a table.
 pub fn long_lines(files: &Files) -> Violations {
     let mut found = Violations::new();

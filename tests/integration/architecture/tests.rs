@@ -167,18 +167,10 @@ fn remoting_is_found_in_a_data_plane_handler() {
 }
 
 #[test]
-fn open_fields_unowned_tasks_string_errors_and_long_lines_are_found() {
+fn open_fields_string_errors_and_long_lines_are_found() {
     let state = "pub struct A { a: u8, pub(super) b: u8, pub(crate) c: u8 }";
     let found = rules::feature_fields(&parse(&[("broker/a/state.rs", state)]), &["a", "b"]);
     assert_found(found, &["a exposes .c", "b has no state.rs"]);
-
-    for code in [
-        "use tokio::task; fn f() { task::spawn(g()); }",
-        "use raft::tasks::detach;",
-    ] {
-        let found = rules::unowned_tasks(&parse(&[("a.rs", code), ("b.rs", code)]), &["b"]);
-        assert_found(found, &["a starts a task without an owner"]);
-    }
 
     let code = "pub(super) fn f() -> Box<Result<(), String>> {} fn g() -> Result<(), String> {}
         pub trait T { fn h() -> Result<u8, &str>; } pub fn i() -> Result<String, E> {}";

@@ -187,6 +187,7 @@ impl Transfers {
 
     /// Transfers leadership. A transfer that has begun runs to its end even if the future is
     /// dropped.
+    #[expect(clippy::disallowed_methods, reason = "ends with one transfer")]
     pub async fn run(self: &Arc<Self>, reason: Reason) -> Result<(), TransferError> {
         let transfers = self.clone();
         let view = self.connectivity.view.borrow().clone();

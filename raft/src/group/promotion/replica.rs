@@ -235,6 +235,7 @@ impl Replica {
 
     /// Promises a candidate's ballot, unless this node has promised a later one. A master first
     /// finishes its writes. Completes even if the caller stops waiting.
+    #[expect(clippy::disallowed_methods, reason = "ends with one request")]
     pub async fn promise(
         self: Arc<Self>,
         request: VoteRequest,

@@ -16,6 +16,7 @@ const IDLE: Duration = Duration::from_millis(100);
 const SYNC_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Starts the writer loop, which runs until a `Close` job or an error.
+#[expect(clippy::disallowed_methods, reason = "ends when the log closes")]
 pub(crate) fn start(shared: &Arc<Shared>, writer: Writer, clock: Arc<dyn Clock>) -> io::Result<()> {
     let shared = shared.clone();
     let timer = FlushTimer::new(shared.options.flush, clock);

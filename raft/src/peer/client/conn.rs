@@ -215,6 +215,7 @@ impl Call {
 }
 
 impl Drop for Call {
+    #[expect(clippy::disallowed_methods, reason = "ends with one request")]
     fn drop(&mut self) {
         let sent = self.pending.take().filter(|_| !self.ticket.withdraw());
         // Without a runtime the process is exiting, which closes the connection.

@@ -104,6 +104,7 @@ impl Call {
         Ok(charge)
     }
 
+    #[expect(clippy::disallowed_methods, reason = "ends with one timer")]
     fn hold(&self, charge: Charge, reservation: Option<Reservation>) -> PlainBodies {
         let (in_use, dropped) = oneshot::channel();
         if let Some(reservation) = reservation {
