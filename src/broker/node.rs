@@ -25,7 +25,8 @@ pub struct Node {
     pub(super) pull: Arc<Pulls>,
     pub(super) pop: Arc<Pops>,
     pub(super) admin: Arc<Admin>,
-    pub(super) status: Arc<Reporting>,
+    /// The source of the status reports.
+    pub status: Arc<Reporting>,
     pub(super) placement: Arc<Placing>,
 }
 
@@ -38,6 +39,7 @@ impl Node {
         let naming = Arc::new(Naming::new(shared()));
         let pending = Arc::new(Pending::new(shared(), clients.clone()));
         let retention = Arc::new(Retention::new(shared(), pending.clone()));
+        let status = Arc::new(Reporting::new(shared()));
         Node {
             produce: Produce::new(shared(), clients.clone(), pending.clone()).into(),
             pull: Pulls::new(shared(), clients.clone(), naming.clone()).into(),
@@ -49,8 +51,8 @@ impl Node {
                 retention.clone(),
             )
             .into(),
-            status: Reporting::new(shared()).into(),
-            placement: Placing::new(shared()).into(),
+            placement: Placing::new(shared(), status.clone()).into(),
+            status,
             context,
             clients,
             naming,

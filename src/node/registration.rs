@@ -46,7 +46,7 @@ pub(super) async fn run(node: Arc<Node>, server: String, name: BrokerName) {
             Ok(()) => sleep(REFRESH_INTERVAL).await,
             Err(error) => {
                 if name == BrokerName::Group {
-                    node.name_conflicts.write().remove(&server);
+                    node.status.set_name_conflict(&server, None);
                 }
                 warn_once(&server, error, &mut logged);
                 sleep(RETRY_INTERVAL).await;
@@ -161,18 +161,10 @@ async fn claim(node: &Node, connection: &Connection, server: &str, next: &mut Op
         .with(CLAIM, json!(NameClaim::of(node)).to_string());
     // A slow response is no reason to close the connection, which would remove the routes.
     let response = connection.call(&request).await.ok();
-    let mut known = node.name_conflicts.write();
-    let Some(conflict) = response
+    let conflict = response
         .as_ref()
-        .and_then(|response| response.ext.text(CONFLICT))
-    else {
-        known.remove(server);
-        return;
-    };
-    if !known.values().any(|logged| logged == conflict) {
-        tracing::error!("{conflict}");
-    }
-    known.insert(server.to_string(), conflict.to_string());
+        .and_then(|response| response.ext.text(CONFLICT));
+    node.status.set_name_conflict(server, conflict);
 }
 
 async fn kind_of(node: &Node, connection: &Connection) -> Result<ServerKind, ClientError> {

@@ -1,6 +1,5 @@
 //! The context of all handlers: configuration, replicated state, cluster access and reads.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,15 +60,6 @@ macro_rules! impl_feature {
 }
 pub(crate) use impl_feature;
 
-/// The findings of leader placement.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct PlacementStatus {
-    /// The names of the group's preferred leaders, best first.
-    pub preferred: Vec<String>,
-    /// The reason why the leadership does not move, if it should move.
-    pub obstacle: Option<String>,
-}
-
 /// The part of a node that all features share.
 pub struct Context {
     /// The configuration from the file, without run-time changes. `Context::live` includes them.
@@ -83,10 +73,6 @@ pub struct Context {
     pub(crate) long_polls: Arc<LongPolls>,
     pub(crate) disk_reads: DiskReads,
     pub(crate) traffic: Arc<Traffic>,
-    /// The latest findings of leader placement, for the status report of a leader.
-    pub(crate) placement_status: RwLock<PlacementStatus>,
-    /// The conflict with another broker group that each name server reports, by its address.
-    pub(crate) name_conflicts: RwLock<BTreeMap<String, String>>,
     /// The time at which disk usage last forced this node to delete messages.
     pub(crate) forced_deletion: RwLock<Option<Instant>>,
     blocking_threads: Semaphore,
@@ -109,8 +95,6 @@ impl Context {
                 cluster.limits.queued_reads.clone(),
             ),
             traffic: Arc::default(),
-            name_conflicts: RwLock::default(),
-            placement_status: RwLock::default(),
             forced_deletion: RwLock::default(),
             boot_ms,
             started: Instant::now(),

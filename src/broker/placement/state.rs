@@ -3,15 +3,17 @@
 use std::sync::Arc;
 
 use crate::broker::context::{Context, impl_feature};
+use crate::broker::status::Reporting;
 
 pub(crate) struct Placing {
     context: Arc<Context>,
+    pub(super) status: Arc<Reporting>,
 }
 
 impl_feature!(Placing);
 
 impl Placing {
-    pub fn new(context: Arc<Context>) -> Self {
-        Placing { context }
+    pub fn new(context: Arc<Context>, status: Arc<Reporting>) -> Self {
+        Placing { context, status }
     }
 }

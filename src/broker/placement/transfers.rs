@@ -104,7 +104,7 @@ async fn observe(node: &Placing, better: &[NodeId], seen: &mut Observations) -> 
     if better.is_empty() {
         return Vec::new();
     }
-    let (group, now_ms) = (report::of_group(node).await, node.log_time_ms());
+    let (group, now_ms) = (report::of_group(&node.status).await, node.log_time_ms());
     let Some(leader) = group.own() else {
         return Vec::new();
     };
@@ -136,17 +136,10 @@ async fn observe(node: &Placing, better: &[NodeId], seen: &mut Observations) -> 
     better.iter().map(candidate).collect()
 }
 
-/// Passes the findings to the status report, and logs a new obstacle.
+/// Passes the findings to the status report.
 fn publish(node: &Placing, preferred: &[NodeId], obstacle: Option<String>) {
-    let mut status = node.placement_status.write();
-    if let Some(why) = obstacle.as_ref().filter(|_| obstacle != status.obstacle) {
-        tracing::info!("the leadership does not move: {why}");
-    }
-    status.preferred = preferred
-        .iter()
-        .map(|id| NodeName(*id).to_string())
-        .collect();
-    status.obstacle = obstacle;
+    let names = preferred.iter().map(|id| NodeName(*id).to_string());
+    node.status.set_placement(names.collect(), obstacle);
 }
 
 /// Starts the back-off, and then the transfer.

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use quorumlog_raft::tasks::Tasks;
 
-pub(crate) use self::state::Reporting;
+pub use self::state::Reporting;
 use crate::cluster::endpoint::Endpoint;
 
 pub(super) const ENDPOINTS: &[&[Endpoint<Reporting>]] =

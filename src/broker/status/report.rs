@@ -44,7 +44,7 @@ pub const FIELD: &str = "report";
 static GROUP_REPORTS: Semaphore = Semaphore::const_new(8);
 
 /// Replies with the JSON report that `of` selects: `node` or `group`.
-pub(crate) async fn answer(node: &Context, of: &str) -> Result<Reply, Refusal> {
+pub(crate) async fn answer(node: &Reporting, of: &str) -> Result<Reply, Refusal> {
     select(of, of_node(node), of_group(node)).await
 }
 
@@ -78,7 +78,7 @@ fn name(node: NodeId) -> String {
 }
 
 /// Builds this node's report.
-pub async fn of_node(node: &Context) -> NodeReport {
+pub async fn of_node(node: &Reporting) -> NodeReport {
     let cluster = &node.cluster;
     let status = cluster.group.status().await;
     let metrics = cluster.stats.metrics.get();
@@ -142,9 +142,9 @@ pub async fn of_node(node: &Context) -> NodeReport {
 }
 
 /// Adds the fields that leader placement and maintenance need.
-fn with_placement(node: &Context, mut report: NodeReport) -> NodeReport {
+fn with_placement(node: &Reporting, mut report: NodeReport) -> NodeReport {
     if report.leads() {
-        let status = node.placement_status.read().clone();
+        let status = node.placement.read().clone();
         (report.preferred_leaders, report.placement) = (status.preferred, status.obstacle);
     }
     let maintenance = maintenance(node);
@@ -182,7 +182,7 @@ fn maintenance(node: &Context) -> BTreeMap<String, u64> {
     begun.into_iter().map(age).collect()
 }
 
-fn conflicts(node: &Context, standing: Option<Standing>) -> Vec<String> {
+fn conflicts(node: &Reporting, standing: Option<Standing>) -> Vec<String> {
     let mut conflicts = standing.map(|now| now.conflicts).unwrap_or_default();
     conflicts.extend(node.name_conflicts.read().values().min().cloned());
     conflicts
@@ -296,7 +296,7 @@ fn refusal(node: &Context) -> Option<String> {
 }
 
 /// Collects the reports of all members. Waits at most 500 ms for the other nodes.
-pub(crate) async fn of_group(node: &Context) -> GroupReport {
+pub(crate) async fn of_group(node: &Reporting) -> GroupReport {
     let request = ClientRequest::NodeReport(NodeReportRequest);
     let cluster = &node.cluster;
     let reports = collect(cluster.ask_peers(request).await, of_node(node).await);

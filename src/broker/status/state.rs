@@ -1,23 +1,66 @@
 //! The state of status reporting.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+
+use parking_lot::RwLock;
 
 use crate::broker::context::{Context, impl_feature};
 
-pub(crate) struct Reporting {
+/// The findings of leader placement.
+#[derive(Clone, Debug, Default)]
+pub(super) struct PlacementStatus {
+    /// The names of the group's preferred leaders, best first.
+    pub(super) preferred: Vec<String>,
+    /// The reason why the leadership does not move, if it should move.
+    pub(super) obstacle: Option<String>,
+}
+
+/// The source of a node's status reports.
+pub struct Reporting {
     context: Arc<Context>,
     /// Locked while a runtime info request reads message ages, so a hung disk blocks at most one
     /// thread.
     pub(super) age_read_lock: Arc<tokio::sync::Mutex<()>>,
+    pub(super) placement: RwLock<PlacementStatus>,
+    /// The conflict with another broker group that each name server reports, by its address.
+    pub(super) name_conflicts: RwLock<BTreeMap<String, String>>,
 }
 
 impl_feature!(Reporting);
 
 impl Reporting {
-    pub fn new(context: Arc<Context>) -> Self {
+    pub(crate) fn new(context: Arc<Context>) -> Self {
         Reporting {
             age_read_lock: Arc::default(),
+            placement: RwLock::default(),
+            name_conflicts: RwLock::default(),
             context,
         }
+    }
+
+    /// Records the findings of leader placement, and logs a new obstacle.
+    pub(crate) fn set_placement(&self, preferred: Vec<String>, obstacle: Option<String>) {
+        let mut status = self.placement.write();
+        if let Some(why) = obstacle.as_ref().filter(|_| obstacle != status.obstacle) {
+            tracing::info!("the leadership does not move: {why}");
+        }
+        *status = PlacementStatus {
+            preferred,
+            obstacle,
+        };
+    }
+
+    /// Records the conflict that the name server `server` reports, and logs a new conflict.
+    pub(crate) fn set_name_conflict(&self, server: &str, conflict: Option<&str>) {
+        let mut known = self.name_conflicts.write();
+        let Some(conflict) = conflict else {
+            known.remove(server);
+            return;
+        };
+        if !known.values().any(|logged| logged == conflict) {
+            tracing::error!("{conflict}");
+        }
+        known.insert(server.to_string(), conflict.to_string());
     }
 }

@@ -103,7 +103,7 @@ impl Samples {
         {
             return last.clone();
         }
-        let group = report::of_group(node).await;
+        let group = report::of_group(&node.status).await;
         // The summary is not compared, because it may contain a number that changes constantly.
         let is_same = self.last.as_ref().is_some_and(|(_, last)| {
             (&last.leader, last.health.state, &last.health.advice)

@@ -246,7 +246,7 @@ impl Site {
         let (query, trend) = (Query::of(request), self.trend.clone());
         match path {
             "/metrics" => {
-                let report = report::of_node(&node).await;
+                let report = report::of_node(&node.status).await;
                 let mut group = None;
                 // A group report waits for unreachable members, so other scrapes do without it.
                 if report.leads() && !node.cluster.group.view().borrow().witnesses.is_empty() {

@@ -84,7 +84,7 @@ impl World {
         let report = |broker: Machine| {
             let control = &self.site.servers[broker].process.as_ref()?.handle.control;
             let _runtime = control.runtime.get()?.enter();
-            let report = report::of_node(&control.running.get()?.node).now_or_never()?;
+            let report = report::of_node(&control.running.get()?.node.status).now_or_never()?;
             Some((broker, report))
         };
         self.site.brokers().filter_map(report).collect()
