@@ -655,8 +655,8 @@ impl Group {
         self.inner.transfers.avoided.send_replace(nodes);
     }
 
-    /// Describes the rule by which this voter delays an election, if no leader contacts it. The text
-    /// follows the node's name, as in "n2 does not vote for n1: ...".
+    /// Describes the rule by which this voter delays an election, if no leader contacts it. The
+    /// text follows the node's name, as in "n2 does not vote for n1: ...".
     pub fn election_obstacle(&self) -> Option<String> {
         let config = &self.inner.config;
         let leads = self.inner.view.borrow().role == Role::Leader;

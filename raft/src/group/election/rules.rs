@@ -168,8 +168,8 @@ impl Facts {
             return Err(Objection::Resyncing);
         }
         let others = resync.deciding_peers(candidate.node)?;
-        // A pre-vote conflicts with no vote. A candidate that reaches only this node learns no later
-        // term, so it could otherwise never pass the term of another voter.
+        // A pre-vote conflicts with no vote. A candidate that reaches only this node learns no
+        // later term, so it could otherwise never pass the term of another voter.
         let term = candidate.term.unwrap_or(u64::MAX);
         lost_data_rules::vote(&others, candidate.node, term, candidate.last)?;
         Ok(())
