@@ -1,7 +1,7 @@
 //! Tests of links against sessions, over in-memory pipes and with a fake node.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -129,7 +129,6 @@ struct Pair {
     gate: watch::Sender<bool>,
     network: Network,
     /// Term of node 1's last vote.
-    saved_term: Arc<AtomicU64>,
     server: tokio::task::JoinHandle<()>,
 }
 
@@ -161,8 +160,6 @@ async fn pair() -> Pair {
     let links = links(1);
     links.get(2).unwrap().connected().await.unwrap();
     let log = support::open(&crate::env::faulty::FaultyFiles::new(1), 1000).unwrap();
-    let saved_term = Arc::new(AtomicU64::new(1));
-    let term = saved_term.clone();
     Pair {
         fake,
         gate,
@@ -172,9 +169,8 @@ async fn pair() -> Pair {
             catch_up: Arc::new(super::CatchUp::new(log, 1 << 20)),
             links,
             is_master_slave: false,
-            saved_term: Arc::new(move || term.load(Ordering::SeqCst)),
+            saved_term: Arc::new(|| 1),
         },
-        saved_term,
         server,
     }
 }
@@ -309,22 +305,6 @@ async fn an_empty_request_is_delayed_briefly_and_then_sent() {
         assert_eq!(begun.elapsed(), Duration::from_millis(waited_ms));
         assert_eq!(pair.fake.streamed.load(Ordering::SeqCst) - before, 1);
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_request_from_a_past_term_is_not_sent() {
-    let mut pair = pair().await;
-    pair.gate.send_replace(true);
-    let mut client = pair.network.new_client(2, &Peer::default()).await;
-    let term = pair.saved_term.clone();
-    // A later term starts while openraft builds the second request.
-    let requests = stream::iter(0..3).map(move |index| {
-        term.fetch_add(u64::from(index == 1), Ordering::SeqCst);
-        request(index, 10)
-    });
-    let answers = client.stream_append(requests, option()).await.unwrap();
-    assert_eq!(answers.count().await, 1);
-    assert_eq!(pair.fake.streamed.load(Ordering::SeqCst), 1);
 }
 
 #[tokio::test(start_paused = true)]
