@@ -17,7 +17,8 @@ use crate::architecture::sources;
 
 /// Path prefixes, and whether their files are scanned. The first match decides, and all other files
 /// are scanned. The commands and the status page must use the names that the nodes use.
-const SCOPE: [(&str, bool); 14] = [
+const SCOPE: [(&str, bool); 15] = [
+    ("src/build.rs", false),
     ("raft/src/env/", false),
     ("raft/src/sabotage.rs", false),
     ("src/cli/", false),

@@ -186,7 +186,7 @@ fn define(item: &Part, items: &[Part]) -> Vec<String> {
             .collect(),
         "impl" if head().contains("Serialize for") => vec![head()],
         "tagged" => tagged(item, items),
-        "requests" => members()
+        "requests" if item.called_macro().is_some() => members()
             .map(|row| format!("enum ClientRequest {row}"))
             .collect(),
         "sections" => {
