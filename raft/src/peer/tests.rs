@@ -441,3 +441,23 @@ async fn a_caller_with_an_unknown_address_receives_no_byte() {
         greet(from, "secret").await.unwrap();
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_closed_stream_that_connects_late_does_not_replace_its_successor() {
+    let mut pair = pair().await;
+    pair.gate.send_replace(true);
+    let mut earlier = pair.network.new_client(2, &Peer::default()).await;
+    let mut later = pair.network.new_client(2, &Peer::default()).await;
+    let closed = earlier.stream_append(stream::empty(), option()).await;
+    let requests = stream::iter([0, 1]).then(|index| async move {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        request(index, 10)
+    });
+    let mut answers = later
+        .stream_append(requests.boxed(), option())
+        .await
+        .unwrap();
+    answers.next().await.unwrap().unwrap().unwrap();
+    assert_eq!(closed.unwrap().count().await, 0);
+    answers.next().await.unwrap().unwrap().unwrap();
+}

@@ -135,6 +135,7 @@ mod tests {
             (Some(20), Some(22), 23, true),
         ] {
             let voter = Activity {
+                stream: 1,
                 answered: answered.map(at),
                 oldest_sent: oldest_sent.map(at),
             };

@@ -80,9 +80,12 @@ where
         Open(AppendStream<S>),
         Done,
     }
-    futures_util::stream::unfold(State::Closed(link, input), |state| async move {
+    // openraft keeps polling a stream that it has closed. If ids followed the order in which the
+    // streams get a connection, such a stream could replace its successor.
+    let id = link.begin_stream();
+    futures_util::stream::unfold(State::Closed(link, input), move |state| async move {
         let mut stream = match state {
-            State::Closed(link, input) => match AppendStream::connect(link, input).await {
+            State::Closed(link, input) => match AppendStream::connect(link, id, input).await {
                 Ok(stream) => stream,
                 Err(error) => return Some((Err(error), State::Done)),
             },
@@ -106,13 +109,17 @@ where
 {
     /// Waits for a connection. No request is taken from `input` before that, so no stale request is
     /// sent.
-    async fn connect(link: Arc<Link>, input: S) -> Result<AppendStream<S>, RPCError<TypeConfig>> {
+    async fn connect(
+        link: Arc<Link>,
+        id: u64,
+        input: S,
+    ) -> Result<AppendStream<S>, RPCError<TypeConfig>> {
         let conn = tokio::time::timeout(CONNECT_WAIT, link.connected())
             .await
             .ok()
             .flatten()
             .ok_or_else(|| unreachable(link.down()))?;
-        let id = conn.progress.stream.fetch_add(1, Ordering::AcqRel) + 1;
+        conn.progress.stream.fetch_max(id, Ordering::AcqRel);
         Ok(AppendStream {
             link,
             conn,
@@ -214,6 +221,10 @@ where
         permit: OwnedPermit<Outgoing>,
         request: &AppendEntriesRequest,
     ) -> Result<(), RPCError<TypeConfig>> {
+        // The writer would skip the frame, and the stream would wait for its timeout.
+        if self.conn.progress.stream.load(Ordering::Acquire) > self.id {
+            return Err(unreachable("a later stream has replaced this stream"));
+        }
         let answer = self.conn.register().map_err(unreachable)?;
         let (head, body) = codec::encode_append(request, self.id);
         let frame =
@@ -233,10 +244,10 @@ where
         });
         if self.window.is_empty() {
             self.progress = sent.at;
-            self.link.activity.lock().oldest_sent = Some(sent.at);
         }
         self.window_bytes += sent.bytes;
         self.window.push_back(sent);
+        self.publish_window();
         Ok(())
     }
 
@@ -254,19 +265,29 @@ where
         let answer = codec::decode_append_answer(&frame.payload).map_err(unreachable)?;
         if let Some(sent) = sent {
             self.link.answered(sent.term, sent.at, sent.end, &answer);
-            let mut activity = self.link.activity.lock();
-            activity.oldest_sent = self.window.front().map(|next| next.at);
+            self.publish_window();
             if sent.last.is_some() {
-                activity.answered = Some(self.progress);
+                self.link.activity.lock().answered = Some(self.progress);
             }
         }
         Ok(answer)
     }
 }
 
+impl<S> AppendStream<S> {
+    /// Publishes the time of the oldest request in flight, unless a later stream has begun.
+    fn publish_window(&self) {
+        let mut activity = self.link.activity.lock();
+        if activity.stream == self.id {
+            activity.oldest_sent = self.window.front().map(|oldest| oldest.at);
+        }
+    }
+}
+
 impl<S> Drop for AppendStream<S> {
     fn drop(&mut self) {
-        self.link.activity.lock().oldest_sent = None;
+        self.window.clear();
+        self.publish_window();
     }
 }
 

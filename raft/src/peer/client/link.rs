@@ -69,9 +69,11 @@ struct Signals {
 /// The activity of the replication to a peer.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Activity {
+    /// The id of the latest stream.
+    pub stream: u64,
     /// The time of the last match or conflict of a request with entries.
     pub answered: Option<Instant>,
-    /// The time at which the oldest request in flight was sent.
+    /// The time at which that stream sent its oldest request in flight.
     pub oldest_sent: Option<Instant>,
 }
 
@@ -267,6 +269,14 @@ impl Link {
         let answer = conn.ask(Kind::Entries, &head).await?;
         let (entries, _) = codec::decode_append(&answer.payload, self.target)?;
         Ok(entries)
+    }
+
+    /// Returns the id of a new replication stream, which replaces all earlier streams.
+    pub(crate) fn begin_stream(&self) -> u64 {
+        let mut activity = self.activity.lock();
+        activity.stream += 1;
+        activity.oldest_sent = None;
+        activity.stream
     }
 
     /// Updates the match index and the lease grant from an AppendEntries response.
