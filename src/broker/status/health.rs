@@ -189,6 +189,10 @@ impl NodeReport {
         self.role == Role::Leader
     }
 
+    fn passes_tail(&self) -> bool {
+        self.witness.is_some_and(|tail| tail.is_passing)
+    }
+
     /// Returns whether this leader's lease is valid. A leader without a lease rejects writes.
     pub fn has_majority(&self) -> bool {
         match self.since_quorum_ms {
@@ -584,6 +588,10 @@ fn missing_links(members: &[Member]) -> Vec<String> {
     pairs
         .filter(|(from, to)| from.name != to.name && (from.votes || to.votes))
         .filter(|(from, to)| match (&from.report, &to.report) {
+            // Responses wait behind a large entry. The witness resigns if the bytes stop moving.
+            (Some(caller), Some(callee)) if caller.passes_tail() => {
+                !callee.callers.contains(&from.name)
+            }
             (Some(caller), _) => !caller.reaches.contains(&to.name),
             (None, Some(callee)) => !callee.callers.contains(&from.name),
             (None, None) => false,
@@ -749,10 +757,10 @@ fn writes(
 
 /// Returns the reason why a running majority has no leader, and the advice.
 fn no_leader(members: &[Member]) -> (String, Option<&'static str>) {
-    let is_passing = |report: &&NodeReport| report.witness.is_some_and(|tail| tail.is_passing);
-    if let Some(witness) = reports(members).find(is_passing) {
+    if let Some(witness) = reports(members).find(|report| report.passes_tail()) {
         let data_nodes = reports(members).filter(|node| node.witness.is_none() && !node.is_remote);
-        let stored = data_nodes.map(|node| node.end_position).max();
+        let receivers = data_nodes.filter(|node| node.leader.as_ref() == Some(&witness.name));
+        let stored = receivers.map(|node| node.end_position).max();
         let stored = stored.unwrap_or(witness.first_position);
         let why = format!(
             "the witness {} is passing its tail to a data node ({} bytes are left)",
@@ -926,9 +934,14 @@ mod tests {
 
     #[test]
     fn a_witness_that_passes_its_tail_is_no_reason_for_a_recovery() {
-        let mut members = group("-fw");
+        let mut members = group("ffw");
+        members[0].report.as_mut().unwrap().end_position = 400;
+        let receiver = members[1].report.as_mut().unwrap();
+        receiver.leader = Some("n2".into());
+        receiver.callers.insert("n2".into());
         let witness = members[2].report.as_mut().unwrap();
         witness.end_position = 501;
+        witness.reaches.clear();
         witness.witness.as_mut().unwrap().is_passing = true;
         let health = assess(&members).to_string();
         assert!(
@@ -936,6 +949,8 @@ mod tests {
             "{health}"
         );
         assert!(!health.contains("recover"), "{health}");
+        assert!(health.contains("n2 cannot connect to n0"), "{health}");
+        assert!(!health.contains("n2 cannot connect to n1"), "{health}");
     }
 
     #[test]
