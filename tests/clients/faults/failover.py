@@ -223,6 +223,9 @@ class Run:
         report = json.loads(admin.call(f"{successor.address}:10911", network.GET_RUNTIME_INFO, report="group"))
         if report["members"][index(wiped)]["report"]["ready"] or report["leader"] != f"n{index(successor)}":
             sys.exit(f"error: the refill has ended early, or the leadership has not moved: {report['health']}")
+        # The wiped node verifies no login until the end of the refill, which takes up to 1 s for each MiB.
+        admin.patiently(lambda: admin.call(f"{wiped.address}:10911", network.GET_RUNTIME_INFO),
+                        BACKLOG_MIB - REFILL_SECONDS)
         self.group.wait_for("healthy")
         print(f"the refill took {time.time() - begun:.0f} s")
         self.wait_for_clients(everything=True)
