@@ -71,7 +71,7 @@ impl Connectivity {
         report: impl Fn(NodeId, PeerStatus),
     ) {
         let mut requests = FuturesUnordered::new();
-        // Each peer has its own request, so that a silent peer does not delay the others.
+        // Each peer has its own request, so that an unresponsive peer delays no other peer.
         let mut asked = BTreeSet::new();
         loop {
             for link in self.links.all().values() {

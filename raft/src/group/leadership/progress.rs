@@ -1,6 +1,6 @@
 //! Measures a node's lag in time: the age of the oldest commit that it has not applied.
 //!
-//! A lag in bytes says nothing about the age of the state, because one small entry can delete a
+//! A lag in bytes does not show the age of the state, because one small entry can delete a
 //! user. The node therefore samples the commit indexes that the leader and its followers report.
 
 use std::collections::VecDeque;

@@ -43,7 +43,7 @@ struct Case {
     missing: Vec<(usize, usize)>,
 }
 
-/// Returns all cases, except those that differ only in the links of a voter that is down.
+/// Returns all cases. The links of a voter that is down are not varied.
 fn cases() -> Vec<Case> {
     let fate = |digit: usize| [Running, Restarted, LostTail, LostData, Down][digit % 5];
     let fates = (0..125).map(|number| [number, number / 5, number / 25].map(fate));
