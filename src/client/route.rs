@@ -11,13 +11,15 @@ use super::exchange::{Request, Response};
 use crate::protocol::codes::request as code;
 
 /// The brokers and queues of a topic (RocketMQ's `TopicRouteData`).
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TopicRoute {
     /// The addresses under each broker name that has the topic.
     pub broker_datas: Vec<BrokerData>,
     /// The topic's queues under each broker name.
     pub queue_datas: Vec<QueueData>,
+    /// The fixed write queues that RocketMQ's name server adds with `orderMessageEnable`.
+    pub order_topic_conf: Option<String>,
 }
 
 /// All brokers that are registered with a name server (RocketMQ's `ClusterInfo`).

@@ -18,6 +18,7 @@ mod consumers;
 mod convert;
 pub mod drain;
 mod error;
+pub mod handover;
 mod pending;
 mod queues;
 mod report;

@@ -4,9 +4,14 @@
 //! Writes stop in two steps. The name servers first remove the write permission from their routes,
 //! which fails no send but ends with their restart. After all clients have refreshed their routes,
 //! the brokers get `brokerPermission=4`, which lasts. Every step can be repeated.
+//!
+//! `--ordered` omits the first step, which would only prolong the pause of the ordered topics.
 
 mod copy;
 mod observe;
+mod ordered;
+mod servers;
+mod survey;
 
 use std::process::ExitCode;
 use std::thread::sleep;
@@ -14,21 +19,22 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
+use self::ordered::{OrderedMove, QUIET_TIME};
+use self::servers::REQUEST_TIMEOUT;
 use crate::admin::broker::{Broker, CONNECT_TIMEOUT};
 use crate::admin::output::{self, counted};
 use crate::args::{Confirm, Format, duration};
-use crate::client::{self, BrokerGroup, ServerArgs};
+use crate::client::{self, BrokerGroup};
 use crate::error::{CliError, CliResult};
 
 use quorumlog::client::{Request, split_addresses};
 use quorumlog::import::drain::{Backlog, may_lose_send_backs};
+use quorumlog::import::handover::Step;
 use quorumlog::protocol::codes::request as code;
 use quorumlog::protocol::permission::{PERM_READ, PERM_READ_WRITE, PERM_WRITE};
 
 /// The longest interval between two observations of the old group.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
-const CONNECT_ATTEMPTS: usize = 5;
 /// The time in which the name servers must route the copied topics.
 const ROUTED_WITHIN: Duration = Duration::from_secs(60);
 
@@ -48,6 +54,14 @@ pub(crate) struct MigrateArgs {
     #[arg(short, long, value_name = "HOST:PORT[;HOST:PORT]")]
     #[arg(default_value_t = client::default_name_servers())]
     namesrv: String,
+    /// Keep the order per key of these topics, by pausing their sends until they have drained
+    #[arg(long, value_name = "TOPIC[,TOPIC]", value_delimiter = ',')]
+    #[arg(requires = "into")]
+    ordered: Vec<String>,
+    /// Do not pause the ordered topics if their consumers are further behind than this
+    #[arg(long, value_name = "DURATION", default_value = "30s")]
+    #[arg(value_parser = duration)]
+    max_lag: Duration,
     /// Do not create this topic in the new group; may be repeated
     #[arg(long, value_name = "TOPIC")]
     exclude_topic: Vec<String>,
@@ -81,6 +95,7 @@ pub(crate) struct MigrateArgs {
 pub(crate) fn run(args: &MigrateArgs) -> CliResult {
     let (from, old) = (&args.from, args.leader(&args.from, false)?);
     let Some(to) = args.into.as_ref().filter(|_| !args.undo) else {
+        args.prepare_undo(&old)?;
         args.at_name_servers(code::ADD_WRITE_PERM_OF_BROKER)?;
         args.set_permission(PERM_READ_WRITE)?;
         let json = json!({"from": from, "accepts_sends": true});
@@ -89,17 +104,23 @@ pub(crate) fn run(args: &MigrateArgs) -> CliResult {
         return Ok(ExitCode::SUCCESS);
     };
     let new = args.leader(to, true)?;
-    let plan = copy::Plan::read(&old, &args.exclude_topic)?;
+    let mut plan = copy::Plan::read(&old, &args.exclude_topic)?;
+    plan.close(&args.ordered)?;
+    let ordered = args.ordered_move();
+    let will_pause = ordered.as_ref().map_or(Ok(false), OrderedMove::check)?;
     args.format.step(&format!(
         "{from} has {} and {}.\n{}\n{SEND_BACK_WARNING}",
         counted(plan.topics.len() as i64, "topic"),
         counted(plan.groups.len() as i64, "consumer group"),
-        order_warning(&plan)
+        order_warning(&plan, &args.ordered)
     ));
     if args.confirm.dry_run {
         let backlog = observe::observe(&old)?.backlog(&args.abandon);
         let json = json!({"from": from, "into": to, "backlog": backlog, "dry_run": true});
         args.format.print(&json, &table(&backlog))?;
+        if let Some(ordered) = ordered.as_ref().filter(|_| will_pause) {
+            ordered.check_lag()?;
+        }
         return args.check_send_backs(&old).map(|()| ExitCode::SUCCESS);
     }
     args.check_send_backs(&old)?;
@@ -111,7 +132,9 @@ pub(crate) fn run(args: &MigrateArgs) -> CliResult {
     args.wait_for_routes(&plan, to)?;
     args.format
         .step(&format!("{to} has the topics and groups, and takes sends."));
-    if accepts_sends {
+    if let Some(ordered) = &ordered {
+        args.move_in_order(ordered)?;
+    } else if accepts_sends {
         args.at_name_servers(code::WIPE_WRITE_PERM_OF_BROKER)?;
         let wait = humantime::format_duration(args.route_wait);
         args.format.step(&format!(
@@ -135,15 +158,25 @@ pub(crate) fn run(args: &MigrateArgs) -> CliResult {
     Ok(ExitCode::SUCCESS)
 }
 
-fn order_warning(plan: &copy::Plan) -> String {
-    let ordered = plan.topics.iter();
+fn order_warning(plan: &copy::Plan, kept: &[String]) -> String {
+    let scope = match kept {
+        [] => String::new(),
+        _ => format!(
+            "sends of {} will pause. In all other topics, ",
+            kept.join(", ")
+        ),
+    };
+    let ordered = plan
+        .topics
+        .iter()
+        .filter(|topic| !kept.contains(&topic.name));
     let ordered =
         ordered.filter(|topic| topic.order || topic.attributes.contains("message.type=FIFO"));
     let ordered = Vec::from_iter(ordered.map(|topic| topic.name.as_str()));
     format!(
-        "WARNING: the order per key is not kept. Keys move to other queues, and consumers read \
-         old and new queues side by side. `quorumlog import` keeps the order. Topics that are \
-         marked as ordered: {}.",
+        "WARNING: {scope}the order per key is not kept. Keys move to other queues, and consumers \
+         read old and new queues side by side. --ordered TOPIC keeps the order. Affected topics \
+         that are marked as ordered: {}.",
         if ordered.is_empty() {
             "none".to_string()
         } else {
@@ -166,35 +199,74 @@ fn table(backlog: &[Backlog]) -> String {
 
 impl MigrateArgs {
     fn group(&self, name: &str) -> Result<BrokerGroup, CliError> {
-        let servers = ServerArgs {
-            broker_name: Some(name.to_string()),
-            ..ServerArgs::all_of(&self.namesrv)
-        };
-        Ok(servers.groups(REQUEST_TIMEOUT)?.remove(0))
+        servers::group(&self.namesrv, name)
     }
 
-    /// Connects to the leader or master of a group. The offsets of other replicas may be stale.
     fn leader(&self, name: &str, is_quorumlog: bool) -> Result<Broker, CliError> {
-        let mut group = self.group(name)?;
-        if !group.has_leader {
-            let text =
-                format!("{name} has no leader or master. Repeat the command when it has one");
-            return Err(CliError::unknown(text));
+        servers::leader(&self.namesrv, name, is_quorumlog)
+    }
+
+    /// Returns the move of the topics in `--ordered`, if there are any.
+    fn ordered_move(&self) -> Option<OrderedMove<'_>> {
+        let into = self.into.as_deref().filter(|_| !self.ordered.is_empty())?;
+        Some(OrderedMove {
+            namesrv: &self.namesrv,
+            from: &self.from,
+            into,
+            topics: &self.ordered,
+            abandoned: &self.abandon,
+            is_undo: self.undo,
+            max_lag: self.max_lag,
+            quiet_time: self.settle.min(QUIET_TIME),
+            timeout: self.timeout,
+            format: self.format,
+        })
+    }
+
+    /// Moves the ordered topics to the new group, which already has their read queues.
+    fn move_in_order(&self, ordered: &OrderedMove<'_>) -> Result<(), CliError> {
+        if ordered.check()? {
+            ordered.run_until(Step::Close)?;
+            // Otherwise the rebalance of the consumers would add to the pause.
+            let wait = humantime::format_duration(self.route_wait);
+            self.format.step(&format!(
+                "Waiting {wait} for the clients to find the new queues."
+            ));
+            sleep(self.route_wait);
+            ordered.check_lag()?;
+            self.check_send_backs(&self.leader(&self.from, false)?)?;
         }
-        group.addresses.truncate(1);
-        // The first response of a busy JVM can exceed the timeout of the connection.
-        let retried = |last: Result<_, _>, _| last.or_else(|_| Broker::connect(&group));
-        let broker = (1..CONNECT_ATTEMPTS).fold(Broker::connect(&group), retried)?;
-        let info = broker.execute(async |node| node.runtime_info().await)?;
-        match (is_quorumlog, info.contains_key("openTransactions")) {
-            (true, false) => Err(CliError::new(format!(
-                "{name} is not a quorumlog group. Check --from and --into"
-            ))),
-            (false, true) => Err(CliError::new(format!(
-                "{name} is a quorumlog group. Check --from, or use `quorumlog broker-group`"
-            ))),
-            _ => Ok(broker),
+        ordered.run_until(Step::Done)
+    }
+
+    /// Closes and drains the ordered topics in the new group. Fails if `--ordered` omits a topic
+    /// that has moved in order, because the old group reopens all its topics at once.
+    fn prepare_undo(&self, old: &Broker) -> Result<(), CliError> {
+        let mut omitted = Vec::new();
+        for (name, topic) in observe::topics(old)?.topic_config_table {
+            if topic.order && !self.ordered.contains(&name) && !self.abandon.contains(&name) {
+                let route = survey::route(&self.namesrv, &name)?;
+                let writers = survey::writers(&route);
+                let is_shared = route.queue_datas.len() > 1;
+                if is_shared && writers.len() <= 1 && !writers.contains(&self.from) {
+                    omitted.push(name);
+                }
+            }
         }
+        if !omitted.is_empty() {
+            return Err(CliError::new(format!(
+                "the undo would reorder the keys of ordered topics. Add --into NAME --ordered {}, \
+                 or give up the order with --abandon TOPIC",
+                omitted.join(",")
+            )));
+        }
+        let Some(ordered) = self.ordered_move() else {
+            return Ok(());
+        };
+        if ordered.check()? {
+            ordered.check_lag()?;
+        }
+        ordered.run_until(Step::Done)
     }
 
     /// Fails if a consumer of `old` may lose its send-backs, unless the operator accepts that.
@@ -223,8 +295,7 @@ impl MigrateArgs {
 
     /// Sets `brokerPermission` on every replica of the old group, because any of them can lead.
     fn set_permission(&self, permission: u32) -> Result<(), CliError> {
-        let setting = format!("brokerPermission={permission}");
-        let request = Request::new(code::UPDATE_BROKER_CONFIG).with_body(setting);
+        let request = servers::permit(permission);
         let replicas = self.group(&self.from)?.addresses;
         replicas
             .iter()
@@ -253,7 +324,7 @@ impl MigrateArgs {
                     return Err(CliError::new(format!(
                         "the name server {server} does not route sends of {} to {to}. Check that \
                          the topic is writable there and that namesrvAddr of {to} lists this \
-                         server, and repeat the command",
+                         server, and repeat the command. An ordered move needs --ordered again",
                         topic.name
                     )));
                 }

@@ -10,8 +10,10 @@ use crate::admin::broker::Broker;
 use quorumlog::client::Request;
 use quorumlog::import::tables::Tables;
 use quorumlog::import::{Catalog, Findings, is_built_in};
+use quorumlog::protocol::body::TopicSettings;
 use quorumlog::protocol::codes::{request as code, response};
 use quorumlog::protocol::names;
+use quorumlog::protocol::permission::PERM_WRITE;
 use quorumlog::store::TopicConfig;
 
 /// The metadata that the new group needs.
@@ -41,6 +43,26 @@ impl Plan {
                 .collect(),
             tables,
         })
+    }
+
+    /// Plans the `ordered` topics without write queues, and with the flag that rules out fronts.
+    pub fn close(&mut self, ordered: &[String]) -> Result<(), CliError> {
+        for name in ordered {
+            let found = self.topics.iter().find(|topic| topic.name == *name);
+            if found.is_none_or(|topic| topic.perm & PERM_WRITE == 0 || topic.write_queues == 0) {
+                return Err(CliError::new(format!(
+                    "{name} is not among the writable topics to copy. Check --ordered and \
+                     --exclude-topic"
+                )));
+            }
+        }
+        for topic in &mut self.topics {
+            if ordered.contains(&topic.name) {
+                topic.write_queues = 0;
+                topic.order = true;
+            }
+        }
+        Ok(())
     }
 
     /// Creates what `new` lacks. Existing topics, groups and offsets are kept.
@@ -100,6 +122,19 @@ fn create_topic(topic: &TopicConfig) -> Request {
         .with("topicSysFlag", topic.sys_flag)
         .with("order", topic.order)
         .with("attributes", &topic.attributes)
+}
+
+/// Returns the request that stores `settings` with `order=true`, and keeps the topic's attributes.
+pub(super) fn update_as_ordered(settings: &TopicSettings) -> Request {
+    create_topic(&TopicConfig {
+        name: settings.topic_name.clone(),
+        read_queues: settings.read_queue_nums,
+        write_queues: settings.write_queue_nums,
+        perm: settings.perm,
+        sys_flag: settings.topic_sys_flag,
+        order: true,
+        attributes: String::new(),
+    })
 }
 
 /// Gives `group` the offset 0 in each queue in which it has none. Otherwise a consumer that finds

@@ -1,6 +1,7 @@
 //! Reads the metadata and the progress of a RocketMQ broker through admin requests.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use serde::de::DeserializeOwned;
 
@@ -11,7 +12,7 @@ use quorumlog::client::{Pull, Request, Response, decode_json};
 use quorumlog::config::raw_properties;
 use quorumlog::import::BrokerConf;
 use quorumlog::import::drain::{Observation, Unrevived, is_checkpoint, queue_counts};
-use quorumlog::import::tables::Tables;
+use quorumlog::import::tables::{Tables, TopicTable};
 use quorumlog::protocol::codes::{request as code, response};
 
 // quorumlog does not serve these requests.
@@ -23,6 +24,10 @@ fn decode<T: DeserializeOwned>(reply: Response) -> Result<T, CliError> {
         .map_err(|error| CliError::new(format!("cannot decode RocketMQ's response: {error}")))
 }
 
+pub(super) fn topics(broker: &Broker) -> Result<TopicTable, CliError> {
+    decode(broker.call(Request::new(code::GET_ALL_TOPIC_CONFIG))?)
+}
+
 pub(super) fn tables(broker: &Broker) -> Result<Tables, CliError> {
     let call = |code| broker.call(Request::new(code));
     // RocketMQ 4 has no request modes.
@@ -30,7 +35,7 @@ pub(super) fn tables(broker: &Broker) -> Result<Tables, CliError> {
     let modes = broker.find(modes, response::REQUEST_CODE_NOT_SUPPORTED)?;
     // Without paging fields, RocketMQ returns whole tables.
     Ok(Tables {
-        topics: decode(call(code::GET_ALL_TOPIC_CONFIG)?)?,
+        topics: topics(broker)?,
         groups: decode(call(code::GET_ALL_SUBSCRIPTIONGROUP_CONFIG)?)?,
         offsets: decode(call(GET_ALL_CONSUMER_OFFSET)?)?,
         delay_offsets: decode(call(GET_ALL_DELAY_OFFSET)?)?,
@@ -51,17 +56,7 @@ pub(super) fn observe(broker: &Broker) -> Result<Observation, CliError> {
     let runtime = broker.execute(async |node| node.runtime_info().await)?;
     let mut queues = BTreeMap::new();
     for (topic, count) in queue_counts(&tables, &conf) {
-        let offset = |code, queue| {
-            let request = Request::new(code)
-                .with("topic", &topic)
-                .with("queueId", queue);
-            broker.execute(async |node| node.call(&request).await?.number("offset"))
-        };
-        let ranges = (0..count).map(|queue| match offset(code::GET_MAX_OFFSET, queue)? {
-            0 => Ok(0..0),
-            end => Ok(offset(code::GET_MIN_OFFSET, queue)?..end),
-        });
-        let ranges = ranges.collect::<Result<_, CliError>>()?;
+        let ranges = ranges(broker, &topic, count)?;
         queues.insert(topic, ranges);
     }
     let mut observation = Observation {
@@ -76,6 +71,25 @@ pub(super) fn observe(broker: &Broker) -> Result<Observation, CliError> {
         *observation.checkpoints.entry(part.topic).or_default() += count;
     }
     Ok(observation)
+}
+
+/// Returns the offsets of the messages in the first `count` queues of a topic.
+pub(super) fn ranges(
+    broker: &Broker,
+    topic: &str,
+    count: i32,
+) -> Result<Vec<Range<i64>>, CliError> {
+    let offset = |code, queue| {
+        let request = Request::new(code)
+            .with("topic", topic)
+            .with("queueId", queue);
+        broker.execute(async |node| node.call(&request).await?.number("offset"))
+    };
+    let ranges = (0..count).map(|queue| match offset(code::GET_MAX_OFFSET, queue)? {
+        0 => Ok(0..0),
+        end => Ok(offset(code::GET_MIN_OFFSET, queue)?..end),
+    });
+    ranges.collect()
 }
 
 /// Counts the POP checkpoints in `part`. A record that cannot be read counts as a checkpoint.

@@ -1,0 +1,108 @@
+use super::HandoverError::{BothOpen, LosesMark, MissingReplica, OtherWriter, Pinned};
+use super::Step::{AwaitConsumers, AwaitRoutes, Close, Done, Mark, Open};
+use super::*;
+
+/// Returns a topic that both groups reject and that has drained, with the named deviations.
+fn state(deviations: &str) -> Handover {
+    let fence = ReplicaFence {
+        is_marked: true,
+        is_read_only: true,
+    };
+    let mut state = Handover {
+        old: vec![fence; 3],
+        old_peers: 3,
+        is_drained: true,
+        ..Handover::default()
+    };
+    for deviation in deviations.split_whitespace() {
+        match deviation {
+            "leader-unmarked" => state.old[0].is_marked = false,
+            "leader-writable" => state.old[0].is_read_only = false,
+            "follower-unmarked" => state.old[1].is_marked = false,
+            "follower-writable" => state.old[1].is_read_only = false,
+            "follower-down" => state.old.truncate(2),
+            "loses-mark" => state.loses_mark = true,
+            "new-open" => state.is_new_open = true,
+            "old-offered" => state.routes.offer_old = true,
+            "new-offered" => state.routes.offer_new = true,
+            "new-unlisted" => state.routes.lack_new = true,
+            "third-group" => state.routes.other_writer = Some("c".into()),
+            "pinned" => state.routes.are_pinned = true,
+            "lag" => state.is_drained = false,
+            other => panic!("unknown deviation {other}"),
+        }
+    }
+    state
+}
+
+#[test]
+fn the_new_group_opens_only_after_the_old_group_is_closed_and_drained() {
+    for (deviations, expected) in [
+        ("leader-unmarked", Ok(Mark)),
+        ("leader-writable follower-unmarked", Ok(Mark)),
+        ("leader-writable new-unlisted", Ok(AwaitRoutes)),
+        ("leader-writable", Ok(Close)),
+        ("follower-writable", Ok(Close)),
+        ("old-offered", Ok(Close)),
+        ("lag", Ok(AwaitConsumers)),
+        ("", Ok(Open)),
+        ("follower-down", Ok(Open)),
+        ("new-open", Ok(AwaitRoutes)),
+        ("new-open new-offered", Ok(Done)),
+        ("new-open new-offered lag", Ok(Done)),
+        ("new-open new-offered follower-writable", Ok(Close)),
+        ("new-open leader-writable", Err(BothOpen)),
+        ("new-open leader-unmarked", Err(BothOpen)),
+        ("leader-writable follower-down", Err(MissingReplica)),
+        ("third-group", Err(OtherWriter("c".into()))),
+        ("pinned", Err(Pinned)),
+        ("loses-mark", Err(LosesMark)),
+    ] {
+        assert_eq!(state(deviations).forward(), expected, "{deviations}");
+    }
+}
+
+#[test]
+fn the_way_back_closes_and_drains_the_new_group() {
+    for (deviations, expected) in [
+        ("new-open", Close),
+        ("new-open leader-writable", Close),
+        ("new-offered", AwaitRoutes),
+        ("lag", AwaitConsumers),
+        ("", Done),
+        ("follower-down third-group pinned new-unlisted", Done),
+    ] {
+        assert_eq!(state(deviations).backward(), expected, "{deviations}");
+    }
+}
+
+#[test]
+fn topics_close_together_and_open_separately() {
+    for (steps, expected) in [
+        ([Close, Mark], Mark),
+        ([Close, AwaitRoutes], AwaitRoutes),
+        ([AwaitConsumers, Open], Open),
+        ([Done, AwaitConsumers], AwaitConsumers),
+        ([Done, Done], Done),
+    ] {
+        assert_eq!(first_step(&steps), expected, "{steps:?}");
+    }
+}
+
+#[test]
+fn every_stored_message_is_lag_until_it_is_consumed() {
+    let queues = BTreeMap::from([(0, 5..9), (1, 0..2), (2, 7..7)]);
+    let mut topic = Consumption::default();
+    assert_eq!(topic.lag(&queues)["no consumer group"], 6);
+    for (offsets, expected) in [
+        (vec![], Some(6)),
+        (vec![(0, 1), (1, 2)], Some(4)),
+        (vec![(0, 99)], Some(2)),
+        (vec![(0, 9), (1, 2)], None),
+    ] {
+        topic
+            .offsets
+            .insert("g".into(), offsets.into_iter().collect());
+        assert_eq!(topic.lag(&queues).into_values().next(), expected);
+    }
+}
