@@ -1,5 +1,7 @@
 //! Both ways from a real RocketMQ to quorumlog, under load from the Java client.
 
+mod ordered;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
