@@ -100,7 +100,7 @@ fn delete(cluster: &Cluster, name: &str, confirm: Confirm) -> Result<(), CliErro
 }
 
 /// Returns the body of a response, or `None` if the broker has found nothing.
-pub(super) fn fetch<T: DeserializeOwned>(
+pub(in crate::admin) fn fetch<T: DeserializeOwned>(
     broker: &Broker,
     request: &Request,
 ) -> Result<Option<T>, CliError> {
