@@ -7,6 +7,7 @@
 //!
 //! `--ordered` omits the first step, which would only prolong the pause of the ordered topics.
 
+mod accounts;
 mod copy;
 mod observe;
 mod ordered;
@@ -87,6 +88,8 @@ pub(crate) struct MigrateArgs {
     #[arg(long, conflicts_with = "dry_run")]
     undo: bool,
     #[command(flatten)]
+    accounts: accounts::AccountArgs,
+    #[command(flatten)]
     confirm: Confirm,
     #[command(flatten)]
     format: Format,
@@ -114,20 +117,26 @@ pub(crate) fn run(args: &MigrateArgs) -> CliResult {
         counted(plan.groups.len() as i64, "consumer group"),
         order_warning(&plan, &args.ordered)
     ));
+    let accounts = accounts::Accounts::read(&args.accounts, &args.group(from)?, &old, &new)?;
+    args.format.step(&accounts.text());
     if args.confirm.dry_run {
         let backlog = observe::observe(&old)?.backlog(&args.abandon);
-        let json = json!({"from": from, "into": to, "backlog": backlog, "dry_run": true});
+        let json = json!({"from": from, "into": to, "backlog": backlog, "dry_run": true,
+            "accounts": accounts.json()});
         args.format.print(&json, &table(&backlog))?;
+        accounts.check()?;
         if let Some(ordered) = ordered.as_ref().filter(|_| will_pause) {
             ordered.check_lag()?;
         }
         return args.check_send_backs(&old).map(|()| ExitCode::SUCCESS);
     }
+    accounts.check()?;
     args.check_send_backs(&old)?;
     let accepts_sends = super::is_writable(&old)?;
     if accepts_sends {
         args.confirm.require_word("migrate")?;
     }
+    accounts.copy_to(&new)?;
     plan.copy_to(&new)?;
     args.wait_for_routes(&plan, to)?;
     args.format
@@ -152,7 +161,7 @@ pub(crate) fn run(args: &MigrateArgs) -> CliResult {
         "{from} has brokerPermission=4. Waiting until it has drained."
     ));
     args.watch()?;
-    let json = json!({"from": from, "into": to, "drained": true});
+    let json = json!({"from": from, "into": to, "drained": true, "accounts": accounts.json()});
     let text = format!("{from} has drained. It is safe to shut it down.");
     args.format.print(&json, &text)?;
     Ok(ExitCode::SUCCESS)
