@@ -11,7 +11,7 @@ use quorumlog::tls::issuer::parse_host;
 pub(crate) struct InitArgs {
     /// The directory to create
     pub dir: PathBuf,
-    /// The addresses of the three machines
+    /// The addresses of the three machines. With --from: a new machine for each file, in order
     #[arg(value_name = "HOST", value_parser = host, required_unless_present = "from")]
     pub hosts: Vec<String>,
     /// The address that clients connect to: an unused IP address in the subnet of the hosts
@@ -24,7 +24,7 @@ pub(crate) struct InitArgs {
     #[arg(long)]
     pub witness: bool,
     /// Keep the settings of this RocketMQ file; repeat the option for each broker of the group
-    #[arg(long, value_name = "OLD_BROKER_CONF", conflicts_with_all = ["hosts", "witness"])]
+    #[arg(long, value_name = "OLD_BROKER_CONF", conflicts_with = "witness")]
     pub from: Vec<PathBuf>,
     /// Set a configuration key on every node; the option may be repeated
     #[arg(long, value_name = "KEY=VALUE")]
@@ -32,6 +32,12 @@ pub(crate) struct InitArgs {
 }
 
 impl InitArgs {
+    /// Returns the `brokerName` in `--set`.
+    pub(super) fn broker_name(&self) -> Option<&str> {
+        let setting = self.set.iter().rfind(|setting| setting.key == "brokerName");
+        setting.map(|setting| setting.value.as_str())
+    }
+
     /// Returns the group address if keepalived moves it between the hosts.
     pub(super) fn floating_address(&self) -> Option<&str> {
         let address = self.group_address.as_deref();

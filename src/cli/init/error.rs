@@ -9,6 +9,8 @@ use quorumlog::config::ConfigErrors;
 pub(super) enum InitError {
     #[error("a new group has three hosts, not {0}. For two copies of the data, add --witness")]
     HostCount(usize),
+    #[error("the numbers of hosts and files differ. Name one new host for each --from, or no host")]
+    HostPerFile,
     #[error("{0} is named twice. Each node and the group address need an address of their own")]
     SharedHost(String),
     #[error("--set {0:?} cannot be written as one line. Remove the special characters")]

@@ -63,7 +63,7 @@ fn create(args: &InitArgs) -> Result<Created, InitError> {
         dir: &dir,
         nodes: &nodes,
         floating_address: args.floating_address(),
-        needs_import: !args.from.is_empty(),
+        needs_import: !args.from.is_empty() && nodes[0].former_name.is_none(),
     };
     let mut hosts: Vec<String> = nodes.iter().map(|node| node.host.clone()).collect();
     hosts.extend(args.group_address.clone());
@@ -113,13 +113,24 @@ fn next_commands(args: &InitArgs, deployment: &Deployment<'_>) -> Vec<String> {
     }
     commands.push(path("deploy"));
     commands.push(format!(". {}", path("admin.env")));
+    let node = deployment.first_data_node();
+    if let Some(former_name) = &node.former_name {
+        // The name servers also list RocketMQ's group, so each command must select a group.
+        let from = quoted(former_name);
+        let into = quoted(&node.config.broker_name);
+        commands.push(format!("quorumlog status --broker-name {into}"));
+        commands.push(format!(
+            "quorumlog migrate --from {from} --into {into} --dry-run"
+        ));
+        return commands;
+    }
     commands.push("quorumlog status".to_string());
     commands.push(if deployment.supports_drill_file() {
         let file = path("drill-group.conf");
         format!("quorumlog drill leader-kill --repeat 1 --on {file} --yes-damage-this-group")
     } else {
         // systemd restarts the killed node.
-        let host = &deployment.first_data_node().host;
+        let host = &node.host;
         let hook = format!("ssh root@{host} systemctl kill -s KILL quorumlog");
         format!("quorumlog drill watch --duration 60s --hook '{hook}'")
     });

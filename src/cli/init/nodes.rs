@@ -1,5 +1,6 @@
 //! Builds the configuration file of each node, and validates it with the parser of the nodes.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
 
@@ -26,6 +27,8 @@ pub(super) struct Node {
     pub http_port: u16,
     /// Whether the node uses the generated certificate and admin.
     pub is_secured: bool,
+    /// The `brokerName` in RocketMQ's file, if `--set` has changed it.
+    pub former_name: Option<String>,
 }
 
 /// Returns the nodes in the order of the arguments. Blocks on file I/O and DNS.
@@ -33,8 +36,7 @@ pub(super) fn build(args: &InitArgs) -> Result<Vec<Node>, InitError> {
     let mut drafts = if args.from.is_empty() {
         new_drafts(args)?
     } else {
-        let drafts = args.from.iter().map(|path| Draft::read(path));
-        drafts.collect::<Result<Vec<_>, _>>()?
+        old_drafts(args)?
     };
     for draft in &mut drafts {
         let reason = "The systemd unit can write only below /var/lib/quorumlog.";
@@ -58,8 +60,7 @@ fn new_drafts(args: &InitArgs) -> Result<Vec<Draft>, InitError> {
     if args.hosts.len() != 3 {
         return Err(InitError::HostCount(args.hosts.len()));
     }
-    let name = args.set.iter().rfind(|setting| setting.key == "brokerName");
-    let name = name.map_or("broker-a", |setting| setting.value.as_str());
+    let name = args.broker_name().unwrap_or("broker-a");
     let mut peers = Vec::new();
     for (at, host) in args.hosts.iter().enumerate() {
         peers.push(format!("n{at}-{}:{PEER_PORT}", bracketed(host)));
@@ -73,6 +74,7 @@ fn new_drafts(args: &InitArgs) -> Result<Vec<Draft>, InitError> {
                 .replace("@PEERS@", &peers.join(";"))
                 .replace("@ID@", &format!("n{at}"))
                 .replace("@NAME@", name),
+            former_name: None,
         });
     }
     if args.witness {
@@ -80,6 +82,46 @@ fn new_drafts(args: &InitArgs) -> Result<Vec<Draft>, InitError> {
         drafts[2].set("witness", "true", reason);
     }
     Ok(drafts)
+}
+
+/// Reads RocketMQ's files, and adapts them to new machines and to a new name.
+fn old_drafts(args: &InitArgs) -> Result<Vec<Draft>, InitError> {
+    let drafts = args.from.iter().map(|path| Draft::read(path));
+    let mut drafts = drafts.collect::<Result<Vec<_>, _>>()?;
+    if !args.hosts.is_empty() && args.hosts.len() != drafts.len() {
+        return Err(InitError::HostPerFile);
+    }
+    let mut hosts_by_id = BTreeMap::new();
+    for (draft, host) in drafts.iter().zip(&args.hosts) {
+        if let Some(id) = draft.get("dLegerSelfId") {
+            hosts_by_id.insert(id, bracketed(host));
+        }
+    }
+    for (draft, host) in drafts.iter_mut().zip(&args.hosts) {
+        draft.relocate(host, &hosts_by_id)?;
+    }
+    // A name that an old file has, or may have by default, still needs the old data.
+    let is_new = |name: &str| {
+        let mut old_names = drafts.iter().map(|draft| draft.get("brokerName"));
+        old_names.all(|old| old.is_some_and(|old| old != name))
+    };
+    let new_name = args.broker_name().filter(|name| is_new(name));
+    if let Some(name) = new_name {
+        for draft in &mut drafts {
+            draft.former_name = draft.get("brokerName");
+            if draft.get("dLegerGroup").is_some() {
+                draft.set("dLegerGroup", name, "The group has a new brokerName.");
+            }
+        }
+    }
+    Ok(drafts)
+}
+
+/// Returns an entry of `dLegerPeers` with the member's new host and its old port.
+fn relocated_peer(peer: &str, hosts_by_id: &BTreeMap<String, String>) -> Option<String> {
+    let (id, address) = peer.split_once('-')?;
+    let (_, port) = address.rsplit_once(':')?;
+    Some(format!("{id}-{}:{port}", hosts_by_id.get(id)?))
 }
 
 /// Returns a host in the form that a port can follow.
@@ -96,6 +138,7 @@ fn bracketed(host: &str) -> String {
 struct Draft {
     origin: String,
     text: String,
+    former_name: Option<String>,
 }
 
 impl Draft {
@@ -104,7 +147,11 @@ impl Draft {
         let bytes = std::fs::read(path).map_err(|error| InitError::Read(origin.clone(), error))?;
         // Comments may have another encoding. The parser rejects a value that is not UTF-8.
         let text = format!("{}\n", String::from_utf8_lossy(&bytes));
-        let draft = Draft { origin, text };
+        let draft = Draft {
+            origin,
+            text,
+            former_name: None,
+        };
         if raw_properties(&draft.text).is_err() {
             // Without this error, a syntax error would appear as a missing key.
             draft.parse()?;
@@ -143,6 +190,34 @@ impl Draft {
         self.get("brokerIP1")
             .and_then(|value| args::host(&value).ok())
             .ok_or_else(|| InitError::NoHost(self.origin.clone()))
+    }
+
+    /// Replaces the addresses of the old machines. Fails if a member has no new machine.
+    fn relocate(
+        &mut self,
+        host: &str,
+        hosts_by_id: &BTreeMap<String, String>,
+    ) -> Result<(), InitError> {
+        let reason = "The group runs on new machines.";
+        if let Some(old_host) = self.get("brokerIP1") {
+            for key in ["bindAddress", "metricsPromExporterHost"] {
+                if self.get(key).as_ref() == Some(&old_host) {
+                    self.set(key, host, reason);
+                }
+            }
+        }
+        self.set("brokerIP1", host, reason);
+        if let Some(old_peers) = self.get("dLegerPeers") {
+            let peers: Option<Vec<String>> = old_peers
+                .split(';')
+                .map(str::trim)
+                .filter(|peer| !peer.is_empty())
+                .map(|peer| relocated_peer(peer, hosts_by_id))
+                .collect();
+            let peers = peers.ok_or(InitError::Incomplete)?;
+            self.set("dLegerPeers", &peers.join(";"), reason);
+        }
+        Ok(())
     }
 
     /// Adds the HTTP port and the group address.
@@ -210,6 +285,7 @@ impl Draft {
             http_port: http_port.ok_or(InitError::NoHttpPort)?,
             is_secured: self.get("securityDir").as_deref() == Some(SECURITY_DIR),
             text: self.text,
+            former_name: self.former_name,
             config,
         })
     }

@@ -217,6 +217,34 @@ fn existing_files_keep_the_settings_that_clients_notice() {
     }
 }
 
+#[test]
+fn existing_files_make_a_group_with_a_new_name_on_new_machines() {
+    let login = r#"{"username":"root","password":"password-of-root"}"#;
+    let workspace = Workspace::new(&format!(
+        "{DLEDGER}\nbindAddress=10.9.0.@\nauthenticationEnabled=true\n\
+         initAuthenticationUser={login}"
+    ));
+    let words = "10.8.0.7 10.8.0.8 10.8.0.9 --from 3 --from 1 --from 2 --set brokerName=new";
+    let created = workspace.init(words).unwrap();
+    let last = created.next_commands.last().unwrap();
+    assert_eq!(last, "quorumlog migrate --from old --into new --dry-run");
+    let new = raw_properties(&workspace.read("hosts/10.8.0.7/broker.conf")).unwrap();
+    for (key, value) in [
+        ("brokerIP1", "10.8.0.7"),
+        ("bindAddress", "10.8.0.7"),
+        ("dLegerGroup", "new"),
+        ("dLegerSelfId", "n3"),
+        (
+            "dLegerPeers",
+            "n1-10.8.0.8:40911;n2-10.8.0.9:40911;n3-10.8.0.7:40911",
+        ),
+        ("namesrvAddr", "10.9.1.1:9876"),
+        ("initAuthenticationUser", login),
+    ] {
+        assert_eq!(new[key], value, "{key}");
+    }
+}
+
 /// Runs the script `$0` with hosts on which every step succeeds. Only the second host has a data
 /// directory, which is the folder `store`.
 const WITH_FAKE_HOSTS: &str = r#"
@@ -234,7 +262,11 @@ const WITH_FAKE_HOSTS: &str = r#"
 
 #[test]
 fn a_group_from_existing_files_does_not_start_without_its_data() {
+    let same_name = format!("10.8.0.1 10.8.0.2 10.8.0.3 {OLD} --set brokerName=old");
+    let new_name = format!("{OLD} --set brokerName=new");
     for (words, option, files, may_start) in [
+        (same_name.as_str(), None, "", false),
+        (new_name.as_str(), None, "", true),
         (OLD, None, "", false),
         (OLD, None, "node.id unrecovered", false),
         (OLD, None, "node.id unfilled", false),
@@ -283,6 +315,8 @@ fn invalid_input_writes_nothing() {
         ("a=\\u1", OLD.into(), "hexadecimal"),
         ("brokerRole=SYNC_MASTER", OLD.into(), "complete group"),
         (DLEDGER, "--from 1 --from 2".into(), "complete group"),
+        (DLEDGER, format!("10.8.0.1 {OLD}"), "one new host for each"),
+        (DLEDGER, "10.8.0.1 --from 1".into(), "complete group"),
         (
             DLEDGER,
             format!("{OLD} --set dLegerSelfId=n1"),
