@@ -36,6 +36,14 @@ def jars(project, folder):
     return f"{folder}/*"
 
 
+def java_arguments(home, temporary, class_path, main):
+    """Returns the last arguments of a JVM that runs one of RocketMQ's servers."""
+    packages = ["java.lang", "java.nio", "sun.nio.ch", "jdk.internal.ref"]
+    return [*(f"--add-opens=java.base/{package}=ALL-UNNAMED" for package in packages),
+            "-XX:-UsePerfData", f"-Duser.home={home}", f"-Drocketmq.home.dir={home}",
+            f"-Djava.io.tmpdir={temporary}", "-cp", class_path, f"org.apache.rocketmq.{main}"]
+
+
 class System(contextlib.ExitStack):
     """The processes and the data of one system. Leaving the context removes them."""
 
@@ -250,12 +258,9 @@ class RocketMq(System):
 
     def spawn_java(self, name, class_path, main, heap, options):
         home = self.dir / name
-        packages = ["java.lang", "java.nio", "sun.nio.ch", "jdk.internal.ref"]
         self.spawn(name, [
-            "java", *(f"--add-opens=java.base/{package}=ALL-UNNAMED" for package in packages),
-            f"-Xms{heap}", f"-Xmx{heap}", "-XX:+UseG1GC", "-XX:+AlwaysPreTouch", "-XX:-UsePerfData",
-            f"-Duser.home={home}", f"-Drocketmq.home.dir={home}", f"-Djava.io.tmpdir={self.dir}",
-            "-cp", class_path, f"org.apache.rocketmq.{main}", *options], ROCKETMQ_HOME=str(home))
+            "java", f"-Xms{heap}", f"-Xmx{heap}", "-XX:+UseG1GC", "-XX:+AlwaysPreTouch",
+            *java_arguments(home, self.dir, class_path, main), *options], ROCKETMQ_HOME=str(home))
 
     def start(self):
         # The integration tests fetch the same jars into the same folder.

@@ -30,6 +30,13 @@ class Disk(contextlib.ExitStack):
 
     def mount(self, home, saved_image=None):
         """Mounts an empty file system, or a copy of a saved image, at `self.path`."""
+        self.attach(home, saved_image)
+        run("mount", "-o", "noatime", self.device, self.path)
+        self.callback(run, "umount", self.path)
+        self.callback(self.throttle, False)
+
+    def attach(self, home, saved_image=None):
+        """Creates the block device `self.device` with its file system, but does not mount it."""
         model = home / "model"
         if not model.exists():
             run("cc", "-O2", "-I/usr/include/fuse3", "-o", model, Path(__file__).with_suffix(".c"),
@@ -59,9 +66,6 @@ class Disk(contextlib.ExitStack):
             setting = Path("/sys/block", Path(self.device).name, "queue", name)
             self.callback(setting.write_text, setting.read_text())
             setting.write_text(str(value))
-        run("mount", "-o", "noatime", self.device, self.path)
-        self.callback(run, "umount", self.path)
-        self.callback(self.throttle, False)
 
     def throttle(self, is_on=True):
         os.write(self.control, b"%d" % is_on)

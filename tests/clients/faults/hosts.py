@@ -43,7 +43,8 @@ def install(binary, out):
 
 def commands_of(page, heading):
     """Returns the shell commands in a section of a page, including its subsections."""
-    text = (ROOT / page).read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
+    _, level, rest = re.split(rf"\n(##+) {re.escape(heading)}\n", (ROOT / page).read_text())
+    text = re.split(rf"\n#{{2,{len(level)}}} ", rest)[0]
     blocks = re.findall(r"^ *```sh\n(.*?)^ *```", text, re.DOTALL | re.MULTILINE)
     if not blocks:
         sys.exit(f"error: {page} has no commands")

@@ -139,17 +139,11 @@ def failures(client, role, since):
     return [event for event in client.failed[role] if event.ended > since]
 
 
-class Run:
-    """A deployed group with running clients. `problems` collects the failed checks."""
+class Group:
+    """The machines of a deployed group. A subclass defines `wait_for_clients`."""
 
-    def __init__(self, machines, client_names):
+    def __init__(self, machines):
         self.machines = machines
-        self.problems = []
-        self.leader()
-        self.holder()
-        admin.patiently(lambda: admin.create_topic(BROKER, "probe"))
-        self.clients = [start_client(name) for name in client_names]
-        self.wait_for_clients()
 
     def name(self, host):
         return f"n{self.machines.index(host)}"
@@ -187,6 +181,24 @@ class Run:
             shell(f"quorumlog leader transfer {self.name(leader)}")
             self.wait_for_clients()
         return {"leader": leader, "idle": self.others(leader, holder)[0]}.get(target, holder)
+
+    def restart_by_runbook(self, host, out):
+        commands = hosts.commands_of("docs/guides/runbooks.md", "Restart a group")
+        script = commands.replace("n1", self.name(host)).replace(NODES[1], host.address)
+        hosts.execute(f". prod/admin.env\n{script}", out)
+
+
+class Run(Group):
+    """A deployed group with running clients. `problems` collects the failed checks."""
+
+    def __init__(self, machines, client_names):
+        super().__init__(machines)
+        self.problems = []
+        self.leader()
+        self.holder()
+        admin.patiently(lambda: admin.create_topic(BROKER, "probe"))
+        self.clients = [start_client(name) for name in client_names]
+        self.wait_for_clients()
 
     def wait_for_clients(self):
         """Waits until every role has made progress."""
@@ -282,13 +294,11 @@ class Run:
 
     def restart(self, has_group_address):
         """Executes the runbook. Only the sends in flight while the address moves may fail."""
-        commands = hosts.commands_of("docs/guides/runbooks.md", "Restart a group")
         holder = self.holder()
         for host in [*self.others(holder), holder]:
             failures_max = FAILURES_PER_MOVE if has_group_address and host is holder else 0
             with self.measuring(f"restart of {self.name(host)}", failures_max):
-                script = commands.replace("n1", self.name(host)).replace(NODES[1], host.address)
-                hosts.execute(f". prod/admin.env\n{script}", OUT)
+                self.restart_by_runbook(host, OUT)
 
     def check_deliveries(self, client):
         """Waits until every acknowledged message has been consumed, and checks the order."""

@@ -10,10 +10,10 @@ import org.apache.rocketmq.client.producer.SendStatus;
 import org.apache.rocketmq.common.message.MessageExt;
 
 /** The send loop and the output of a traffic program. faults/traffic.py describes the output. */
-class Events {
-    static final int KEYS = 8;
+public class Events {
+    public static final int KEYS = 8;
 
-    interface Step {
+    public interface Step {
         /** Sends message number `n`, and returns its destination. */
         String run(int n) throws Exception;
     }
@@ -33,6 +33,11 @@ class Events {
 
     /** Runs `step` in a new thread with increasing numbers. A number is repeated until its step succeeds. */
     static void repeat(String role, long intervalMs, Step step) {
+        loop(role, intervalMs, true, step);
+    }
+
+    /** Like `repeat`, but uses each number only once unless `repeatsFailures` is set. */
+    public static void loop(String role, long intervalMs, boolean repeatsFailures, Step step) {
         new Thread(() -> {
             for (int n = 0; ; ) {
                 long begun = System.currentTimeMillis();
@@ -43,19 +48,22 @@ class Events {
                     n++;
                 } catch (Exception error) {
                     print(role, begun, n, "failed " + (error + " " + error.getCause()).replace('\n', ' '));
+                    if (!repeatsFailures) {
+                        n++;
+                    }
                 }
             }
         }).start();
     }
 
-    static String destination(SendResult result) throws Exception {
+    public static String destination(SendResult result) throws Exception {
         if (result.getSendStatus() != SendStatus.SEND_OK) {
             throw new Exception(result.getSendStatus().name());
         }
         return result.getMessageQueue().getBrokerName() + "/" + result.getMessageQueue().getQueueId();
     }
 
-    static void received(String role, List<MessageExt> messages) {
+    public static void received(String role, List<MessageExt> messages) {
         for (var message : messages) {
             print(role, System.currentTimeMillis(), new String(message.getBody(), UTF_8), "ok " + message.getQueueId());
         }
