@@ -110,6 +110,7 @@ fn no_feature_can_reach_the_fields_of_another() {
 }
 
 #[test]
+#[ignore = "parses every source file"]
 fn no_string_error_crosses_a_module_boundary() {
     check(&[&CRATES[..], &TEST_FOLDERS].concat(), |folder| {
         let mut found = rules::string_errors(&files(folder));

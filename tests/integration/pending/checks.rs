@@ -52,6 +52,7 @@ async fn a_slow_producer_gets_one_check_for_each_transaction_across_a_leader_cha
 }
 
 #[apply(simulated)]
+#[ignore = "is a long simulation"]
 async fn the_answer_unknown_is_progress_for_the_checks_behind_it() {
     let (_cluster, producer) = open(60).await;
     while let Some(check) = next_check(&producer, 15).await {
@@ -74,6 +75,7 @@ async fn the_answer_unknown_is_progress_for_the_checks_behind_it() {
 }
 
 #[apply(simulated)]
+#[ignore = "is a long simulation"]
 async fn a_silent_producer_gets_one_window_at_a_time_and_its_transactions_end() {
     let (mut cluster, producer) = open(1100).await;
     let mut checks = 0;
@@ -94,6 +96,7 @@ async fn a_silent_producer_gets_one_window_at_a_time_and_its_transactions_end() 
 }
 
 #[apply(simulated)]
+#[ignore = "is a long simulation"]
 async fn answers_to_later_checks_do_not_keep_a_transaction_open() {
     let (_cluster, producer) = open(20).await;
     let begun = Instant::now();

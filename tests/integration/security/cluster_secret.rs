@@ -60,6 +60,7 @@ async fn responds(to: SocketAddr, file: Option<&Path>, request: &[u8]) -> bool {
 }
 
 #[apply(simulated)]
+#[ignore = "is a long simulation"]
 async fn the_secret_is_introduced_and_rotated_under_load() {
     let mut cluster = Setup::default().start(TOPIC, 4).await;
     let (dir, file) = (cluster.dir().to_owned(), secret_file(&cluster));

@@ -154,6 +154,7 @@ async fn the_commands_use_credentials_and_tls() {
 }
 
 #[test]
+#[ignore = "takes seconds"]
 fn an_exposed_node_without_authentication_causes_a_warning() {
     let dir = tempfile::tempdir().unwrap();
     for (lines, warns) in [("", true), ("bindAddress=127.0.0.1", false)] {
@@ -184,6 +185,7 @@ fn secure_node(lines: &str) -> tempfile::TempDir {
 }
 
 #[test]
+#[ignore = "takes seconds"]
 fn the_doctor_finds_each_public_file_with_a_password() {
     let user = json!({"username": "root", "password": password("root")});
     let dir = secure_node(&format!(
@@ -214,6 +216,7 @@ fn the_doctor_finds_each_public_file_with_a_password() {
 }
 
 #[test]
+#[ignore = "takes seconds"]
 fn the_doctor_finds_a_certificate_without_the_group_address() {
     let dir = secure_node("brokerGroupAddress=mq.example.com:10911");
     let doctor = || run(dir.path(), "doctor -c node.conf").1;

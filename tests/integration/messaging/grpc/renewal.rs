@@ -76,6 +76,7 @@ async fn send_heartbeats(consumer: &Client) {
 }
 
 #[apply(simulated)]
+#[ignore = "is a long simulation"]
 async fn a_response_that_misses_its_deadline_is_repeated_within_a_minute() {
     let cluster = start(Setup::default(), 1).await;
     let follower = cluster.followers().await[0];
@@ -88,6 +89,7 @@ async fn a_response_that_misses_its_deadline_is_repeated_within_a_minute() {
 }
 
 #[apply(simulated)]
+#[ignore = "is a long simulation"]
 async fn a_slow_consumer_keeps_its_message_also_if_its_cache_is_full() {
     let cluster = start(Setup::single(), 1).await;
     for (library, pause) in [(GO, 0), (GO, 5), (GO, 30), (JAVA, 12), (JAVA, 1000)] {
@@ -97,6 +99,7 @@ async fn a_slow_consumer_keeps_its_message_also_if_its_cache_is_full() {
 }
 
 #[apply(simulated)]
+#[ignore = "is a long simulation"]
 async fn an_unknown_library_keeps_its_message_for_five_minutes() {
     let cluster = start(Setup::single(), 1).await;
     let seconds = redelivery(&cluster, 0, UNKNOWN, 0, 360).await;

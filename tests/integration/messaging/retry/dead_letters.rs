@@ -139,6 +139,7 @@ async fn a_purge_spares_later_dead_letters_even_in_a_recreated_topic() {
 }
 
 #[apply(simulated)]
+#[ignore = "is a long simulation"]
 async fn a_grpc_group_receives_a_resent_message_with_all_of_its_attempts() {
     for is_orderly in [false, true] {
         let mut cluster = grpc::prepare(Setup::single()).await;

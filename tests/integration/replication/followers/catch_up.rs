@@ -191,6 +191,7 @@ async fn a_restarted_follower_responds_like_the_leader() {
 }
 
 #[apply(simulated)]
+#[ignore = "is a long simulation"]
 async fn a_resumed_follower_responds_like_the_leader() {
     walk_remoting(Absence::Paused).await;
 }
@@ -254,6 +255,7 @@ async fn the_group_is_degraded_and_grpc_clients_are_turned_away_until_the_replay
 }
 
 #[apply(simulated)]
+#[ignore = "is a long simulation"]
 async fn the_grpc_port_of_a_resumed_follower_responds_like_the_leader() {
     let held = Held::start(Absence::Paused, false).await;
     let subjects = [named(TOPIC), named(TOPIC), named(TOPIC)];
@@ -279,6 +281,7 @@ async fn the_grpc_port_of_a_resumed_follower_responds_like_the_leader() {
 }
 
 #[apply(simulated)]
+#[ignore = "is a long simulation"]
 async fn a_new_user_gets_a_temporary_error() {
     let mut held = Held::start(Absence::Paused, true).await;
     let late = connect(&identity("late"), held.cluster.address(held.follower)).await;

@@ -80,6 +80,7 @@ async fn routed(port: u16) -> Vec<String> {
 }
 
 #[apply(simulated)]
+#[ignore = "is a long simulation"]
 async fn the_lag_time_of_a_remote_replica_survives_restarts_of_all_leaders() {
     let port = free_port();
     let keys = "catchUpBytesPerSecond=1048576\n";

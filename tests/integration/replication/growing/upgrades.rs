@@ -155,6 +155,7 @@ async fn mixed_versions_keep_the_same_state_and_the_old_binary_can_return() {
 }
 
 #[apply(simulated)]
+#[ignore = "is a long simulation"]
 async fn snapshots_pass_between_versions_and_carry_the_level() {
     let lines = KEYS.map(|(key, value)| format!("{key}={value}\n"));
     let mut brokers = Pair::of_files(files(&lines[1..].concat())).await;

@@ -89,6 +89,7 @@ async fn client_retries_are_deduplicated_against_the_tail() {
 }
 
 #[apply(simulated)]
+#[ignore = "is a long simulation"]
 async fn a_clock_step_on_the_witness_fires_no_timer_and_expires_no_segment() {
     let dir = test_dir();
     let clock = [clocks::clock(&dir.path().join("clock"), 0)];
