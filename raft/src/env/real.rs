@@ -167,8 +167,9 @@ impl LogFile for RealFile {
             match rustix::io::preadv2(&self.file, &mut slices, offset, ReadWriteFlags::NOWAIT) {
                 Ok(read) => break Ok(Some(read)),
                 Err(Errno::INTR) => {}
-                // A file system without `RWF_NOWAIT` support is treated as a cache miss.
-                Err(Errno::AGAIN | Errno::OPNOTSUPP) => break Ok(None),
+                // A file system without `RWF_NOWAIT` support is treated as a cache miss. So is a
+                // system without `preadv2`, such as Linux before 4.6 or an emulator.
+                Err(Errno::AGAIN | Errno::OPNOTSUPP | Errno::NOSYS) => break Ok(None),
                 Err(errno) => break Err(errno.into()),
             }
         };
