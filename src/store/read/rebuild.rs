@@ -68,7 +68,13 @@ impl Shared {
     pub(crate) fn checkpoint_at(&self, end: Position) -> Result<Checkpoint, StoreError> {
         let snapshot = || self.log.snapshot();
         checkpoint::read(&*self.files, &self.checkpoints, end, snapshot).or_else(|error| {
-            tracing::warn!("rebuilding the checkpoint at position {end} from the log: {error}");
+            // A missing file is normal during a catch-up: the checkpointer skips checkpoints while
+            // it is behind, and a trim can be applied before the checkpoint is written.
+            if error.kind() == io::ErrorKind::NotFound {
+                tracing::info!("building the checkpoint at position {end} from the log");
+            } else {
+                tracing::warn!("rebuilding the checkpoint at position {end} from the log: {error}");
+            }
             let writing = self.writing();
             let (state, sealed) = self.replay_to(end)?;
             let (file, keys) = (
