@@ -148,8 +148,17 @@ async fn a_data_node_learns_of_a_recreated_topic_from_the_tail() {
 
 #[apply(simulated)]
 async fn two_groups_with_witnesses_have_separate_routes_and_reports() {
-    let (mut brokers, leader) = start("").await;
-    for file in files("brokerName=broker-b\ndLegerGroup=b") {
+    fail_over_one_of_two_groups("").await;
+}
+
+#[apply(simulated)]
+async fn one_of_two_groups_fails_over_with_a_flushed_mark() {
+    fail_over_one_of_two_groups("flushDurableMark=true").await;
+}
+
+async fn fail_over_one_of_two_groups(lines: &str) {
+    let (mut brokers, leader) = start(lines).await;
+    for file in files(&format!("brokerName=broker-b\ndLegerGroup=b\n{lines}")) {
         brokers.add(&file).await;
     }
     first_message(&brokers.connect(3).await).await;
@@ -180,7 +189,16 @@ async fn two_groups_with_witnesses_have_separate_routes_and_reports() {
 
 #[apply(simulated)]
 async fn a_new_leader_serves_committed_messages_beside_a_full_witness() {
-    let (mut brokers, leader) = start("slaveReadEnable=false").await;
+    fail_over_beside_a_full_witness("slaveReadEnable=false").await;
+}
+
+#[apply(simulated)]
+async fn a_full_witness_recovers_with_a_flushed_mark() {
+    fail_over_beside_a_full_witness("slaveReadEnable=false\nflushDurableMark=true").await;
+}
+
+async fn fail_over_beside_a_full_witness(lines: &str) {
+    let (mut brokers, leader) = start(lines).await;
     let survivor = 1 - leader;
     let node = brokers.connect(leader).await;
     let mut sent = Sent::default();
