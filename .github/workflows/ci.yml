@@ -23,9 +23,15 @@ jobs:
       - run: .ci/run
 
   packages:
-    if: github.event_name == 'push'
+    # Set the repository variable MAINTAINER to "NAME <ADDRESS>".
+    if: github.event_name == 'push' && vars.MAINTAINER != ''
     needs: ci
-    runs-on: ubuntu-24.04
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    env:
+      MAINTAINER: ${{ vars.MAINTAINER }}
     timeout-minutes: 60
     # Podman needs mounts to build the image.
     container:
@@ -41,6 +47,6 @@ jobs:
       - run: lintian --allow-root --fail-on error target/packages/*.deb
       - uses: actions/upload-artifact@v4
         with:
-          name: packages
+          name: packages-${{ runner.arch }}
           path: target/packages
           if-no-files-found: error
