@@ -6,7 +6,8 @@ from statistics import median
 
 # One measurement. `per_s` and `p99_ms` refer to the last step of the row's path.
 Sample = namedtuple(
-    "Sample", "system row round steal_percent per_s p99_ms ack_p99_ms cpu_us problems")
+    "Sample", "system row round steal_percent per_s p99_ms ack_p99_ms cpu_us problems jit_percent",
+    defaults=[0])
 METRICS = {"per_s": "Messages per second", "p99_ms": "p99 latency, ms",
            "cpu_us": "CPU time of the servers per message, µs"}
 # The Okabe-Ito palette for colour-blind readers.
@@ -17,7 +18,7 @@ def sample(record):
     """Converts a line of results.jsonl. A failed run stays in the results, with the worst values.
 
     >>> sample(dict(system="a", row="r", round=1, steal_percent=0, result={"failure": "busy"}))[4:]
-    (0, inf, inf, inf, ['busy'])
+    (0, inf, inf, inf, ['busy'], 0)
     """
     result = record["result"]
     if "failure" in result:
@@ -32,7 +33,8 @@ def sample(record):
         last = result["consumed"] or result["end_to_end"] or ack
     costs = last.get("p99_ms"), ack.get("p99_ms"), result.get("cpu_us_per_message")
     costs = [cost if per_s and cost is not None else math.inf for cost in costs]
-    return Sample(*(record[name] for name in Sample._fields[:4]), per_s, *costs, problems)
+    return Sample(*(record[name] for name in Sample._fields[:4]), per_s, *costs, problems,
+                  record.get("jit_percent", 0))
 
 
 def spread(values):
@@ -108,8 +110,9 @@ class Summary:
         rows = [rates for row in self.rows if (rates := self.values(system, row, "per_s"))]
         drift = ratios([rates[-1] for rates in rows], [rates[0] for rates in rows])
         steal = [each.steal_percent for each in self.samples if each.system == system]
+        jit = [each.jit_percent for each in self.samples if each.system == system]
         return (f"- {system}: throughput of the last round ÷ the first {spread(drift)}, "
-                f"CPU steal {spread(steal)} %")
+                f"CPU steal {spread(steal)} %, JIT compilers {spread(jit)} % of a core")
 
     def markdown(self, is_paired):
         pairs = [(system, self.systems[0]) for system in self.systems[1:]

@@ -13,14 +13,19 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT / "tests/clients"))
+sys.path.append(str(ROOT / "tests/benches/reference"))
 import admin
 import launcher
+from disk import Disk
 
 NODES = range(3)
 BROKER = "bench"
 # The offsets of a process's ports.
 LISTEN, HA, GRPC, PEER, NAMING = 2, 3, 4, 5, 7
 FREE_BYTES_MIN = 5 * 10**9
+# The backlog of a `lag` row. The consumer reads one of the topics.
+BACKLOG_MESSAGES = 100_000
+BACKLOG_TOPICS = 5
 DAY_MS = 86_400_000
 GET_BROKER_CLUSTER_INFO, GET_SYNC_STATE_DATA = 106, 1006
 
@@ -66,7 +71,13 @@ class System(contextlib.ExitStack):
     def deploy(self):
         self.dir = Path(self.enter_context(tempfile.TemporaryDirectory(dir=self.args.dir)))
         self.processes = {}
+        disks = [self.enter_context(Disk()) for _ in NODES if self.args.volume]
+        for disk in disks:
+            disk.mount(self.dir)
+        self.volumes = [disk.path for disk in disks] or [self.dir for _ in NODES]
         self.start()
+        for disk in disks:
+            disk.throttle()
 
     def port(self, offset, node=-1):
         """Returns a port of a node, or by default a port of the name server or the proxy."""
@@ -92,7 +103,7 @@ class System(contextlib.ExitStack):
 
     def broker_keys(self, node):
         return dict(brokerName=BROKER, brokerIP1="127.0.0.1", listenPort=self.port(LISTEN, node),
-                    storePathRootDir=self.dir / f"n{node}/store")
+                    storePathRootDir=self.volumes[node] / f"n{node}/store")
 
     def dledger_keys(self, node):
         return launcher.dledger_keys(BROKER, [self.address(PEER, peer) for peer in NODES], node)
@@ -125,11 +136,42 @@ class System(contextlib.ExitStack):
                                          self.args.queues, "--warm-up", 0, "-d", "0.3s"))
         return [self.address(LISTEN, node) for node in NODES].index(result["brokers"][0])
 
+    def compiler_seconds(self):
+        """Returns the CPU time that the JIT compilers of the JVMs have used."""
+        ticks = 0
+        for process in self.processes.values():
+            for task in Path(f"/proc/{process.pid}/task").iterdir():
+                # A thread can end at any time.
+                with contextlib.suppress(OSError):
+                    name, _, fields = (task / "stat").read_text().rpartition(")")
+                    if "CompilerThre" in name:
+                        ticks += sum(map(int, fields.split()[11:13]))
+        return ticks / os.sysconf("SC_CLK_TCK")
+
+    def write_backlog(self, row):
+        """Fills new topics, and returns the command that reads one of them. Raises OSError."""
+        prefix = f"BenchLag{time.monotonic_ns()}"
+        count = 0
+        while count < BACKLOG_MESSAGES:
+            count += json.loads(self.wait_for(lambda: self.command(
+                "bench", *row.options(self.grpc), *self.target, "--queues", self.args.queues,
+                "--topic", prefix, "--topics", BACKLOG_TOPICS, "--warm-up", 0, "-d", "1s",
+                "--json")))["messages"]
+        # RocketMQ indexes and flushes in the background.
+        time.sleep(3)
+        return ["bench", "consume", *self.target, "--topic", f"{prefix}-0", "--json"]
+
     def bench(self, row, warm_up, seconds):
         """Returns the result of `quorumlog bench`, even if the result has problems."""
         omitted = ["namesrv"] if row.is_grpc else ["namesrv", "proxy"]
         pids = [str(each.pid) for name, each in self.processes.items() if name not in omitted]
         try:
+            if row.kind == "lag":
+                read = [*self.write_backlog(row), "--pids", ",".join(pids)]
+                result = json.loads(self.command(*read))
+                # This response marks the end of a queue.
+                result["codes"].pop(str(admin.PULL_NOT_FOUND), None)
+                return result
             return json.loads(self.command(
                 "bench", *row.options(self.grpc), *self.target, "--queues", self.args.queues,
                 "--warm-up", f"{warm_up:.3f}s", "-d", f"{seconds:.3f}s", "--pids", ",".join(pids),
@@ -149,7 +191,8 @@ class Floor(System):
     def start(self):
         for node in reversed(NODES):
             ports = [self.port(LISTEN, each) for each in ([node] if node else NODES)]
-            self.spawn(f"n{node}", [self.args.out / "floor", f"n{node}.log", *ports])
+            log = self.volumes[node] / f"n{node}.log"
+            self.spawn(f"n{node}", [self.args.out / "floor", log, *ports])
             self.wait_for_port(self.address(LISTEN, node))
 
 
@@ -214,8 +257,10 @@ class RocketMq(System):
     PATIENCE = dict(scanNotActiveBrokerInterval=DAY_MS, haHousekeepingInterval=DAY_MS,
                     haMaxTimeSlaveNotCatchup=DAY_MS, controllerHeartBeatTimeoutMills=DAY_MS,
                     serverChannelMaxIdleTimeSeconds=0, clientChannelMaxIdleTimeSeconds=0)
-    # The warm-up of each kind of row, as a multiple of --warm-up.
-    WARM_UP = {"send": 1, "pull": 0.4, "pop": 0.4, "grpc-send": 0.4, "grpc": 0.8}
+    # The duration of one pass of the warm-up over all rows.
+    PASS_SECONDS = 30
+    # The JVMs are warm if their compilers use less than this share of one core during a pass.
+    COMPILER_SHARE_MAX = 0.05
 
     def __init__(self, *common, flush="ASYNC_FLUSH"):
         super().__init__(*common)
@@ -223,13 +268,33 @@ class RocketMq(System):
 
     def prepare(self):
         self.deploy()
-        for kind, row in {row.kind: row for row in self.rows}.items():
-            small = row._replace(connections=16, in_flight=8, rate=None, size=100, batch=1)
-            result = self.bench(small, 0, self.args.warm_up * self.WARM_UP[kind])
-            if not (result.get("messages_per_s") or result.get("achieved_per_s")):
-                why = result.get("failure") or result["errors"]
-                print(f"warning: the warm-up of {kind} had no throughput: {why}", file=sys.stderr)
+        reads = {row: self.write_backlog(row) for row in self.rows if row.kind == "lag"}
+        deadline = time.monotonic() + self.args.warm_up
+        while (begun := time.monotonic()) < deadline:
+            compiled = self.compiler_seconds()
+            for row in self.rows:
+                self.warm_up(row, reads.get(row))
+            share = (self.compiler_seconds() - compiled) / (time.monotonic() - begun)
+            print(f"         JIT compilers: {share:.0%} of a core", file=sys.stderr)
+            if share < self.COMPILER_SHARE_MAX:
+                break
+        else:
+            print(f"warning: {self.name} is still compiling. Raise --warm-up", file=sys.stderr)
         self.signal(signal.SIGSTOP)
+
+    def warm_up(self, row, read_backlog):
+        """Runs a row for its share of a pass. Another load would leave some code uncompiled."""
+        seconds = self.PASS_SECONDS / len(self.rows)
+        if read_backlog:
+            deadline = time.monotonic() + seconds
+            while time.monotonic() < deadline:
+                self.wait_for(lambda: self.command(*read_backlog))
+            return
+        # RocketMQ deletes nothing during a run, so large messages would fill the disk.
+        result = self.bench(row._replace(size=100), 0, seconds)
+        if not (result.get("messages_per_s") or result.get("achieved_per_s")):
+            why = result.get("failure") or result["errors"]
+            print(f"warning: the warm-up of {row.text} had no throughput: {why}", file=sys.stderr)
 
     @contextlib.contextmanager
     def turn(self):
@@ -260,6 +325,8 @@ class RocketMq(System):
         home = self.dir / name
         self.spawn(name, [
             "java", f"-Xms{heap}", f"-Xmx{heap}", "-XX:+UseG1GC", "-XX:+AlwaysPreTouch",
+            # A compiler thread that ends would take its CPU time out of `compiler_seconds`.
+            "-XX:-UseDynamicNumberOfCompilerThreads",
             *java_arguments(home, self.dir, class_path, main), *options], ROCKETMQ_HOME=str(home))
 
     def start(self):
