@@ -165,8 +165,12 @@ impl<'a> Survey<'a> {
         let counts = queue_counts(&tables, &observe::conf(leader)?);
         let mut all = Vec::new();
         for topic in topics {
+            // RocketMQ omits a disconnected group whose offsets were deleted or lost in a restart.
+            // The new group has stored offsets for that group since the copy of the topic.
+            let mut groups = readers(leader, topic)?;
+            groups.extend(readers(&self.new, topic)?);
             let mut offsets = BTreeMap::new();
-            for group in readers(leader, topic)? {
+            for group in groups {
                 let stored = tables.offsets.offset_table.get(&format!("{topic}@{group}"));
                 offsets.insert(group, stored.cloned().unwrap_or_default());
             }
