@@ -256,15 +256,16 @@ impl MigrateArgs {
             if topic.order && !self.ordered.contains(&name) && !self.abandon.contains(&name) {
                 let route = survey::route(&self.namesrv, &name)?;
                 let writers = survey::writers(&route);
-                let is_shared = route.queue_datas.len() > 1;
-                if is_shared && writers.len() <= 1 && !writers.contains(&self.from) {
+                // An empty set proves nothing: the new group may be down with unconsumed messages.
+                let takes_sends = topic.perm & PERM_WRITE != 0 && topic.write_queue_nums > 0;
+                if takes_sends && writers.len() <= 1 && !writers.contains(&self.from) {
                     omitted.push(name);
                 }
             }
         }
         if !omitted.is_empty() {
             return Err(CliError::new(format!(
-                "the undo would reorder the keys of ordered topics. Add --into NAME --ordered {}, \
+                "the undo could reorder the keys of ordered topics. Add --into NAME --ordered {}, \
                  or give up the order with --abandon TOPIC",
                 omitted.join(",")
             )));
