@@ -306,9 +306,12 @@ impl MigrateArgs {
     /// Sets `brokerPermission` on every replica of the old group, because any of them can lead.
     fn set_permission(&self, permission: u32) -> Result<(), CliError> {
         let request = servers::permit(permission);
-        let replicas = self.group(&self.from)?.addresses;
-        replicas
+        let group = self.group(&self.from)?;
+        // An ordered move also closes the replicas that only some name servers list.
+        group
+            .addresses
             .iter()
+            .chain(&group.listed_elsewhere)
             .try_for_each(|replica| call(replica, &request))
     }
 
