@@ -85,13 +85,24 @@ pub(crate) fn run(command: &MaintenanceCommand) -> CliResult {
 /// Polls until the node is safe to stop or the time is over, and prints the verdict.
 fn wait(nodes: &Nodes, check: &CheckArgs, name: &str, timeout: Duration) -> CliResult {
     let (started, mut shown) = (Instant::now(), None);
+    let mut has_warned = false;
     let rule = if check.ignore_clients {
         copies_without
     } else {
         may_stop
     };
     loop {
-        let group = nodes.report()?;
+        let group = match nodes.report() {
+            // The only known address can be the group address, which is now leaving the node.
+            Err(error) if error.is_temporary() && started.elapsed() < timeout => {
+                if !std::mem::replace(&mut has_warned, true) {
+                    eprintln!("waiting for the group's report: {error}");
+                }
+                std::thread::sleep(POLL_INTERVAL);
+                continue;
+            }
+            report => report?,
+        };
         let node = member(&group, name)?;
         match rule(node, &group.members) {
             Err(StopError::NoLeader) if started.elapsed() < TRANSFER_TIME.min(timeout) => {}
