@@ -119,8 +119,8 @@ struct LocalReads {
     /// The time at which a read last timed out waiting for this node to catch up.
     lagged: Mutex<Option<Instant>>,
     barrier: Barrier,
-    /// Whether long polls must end because this node's state may no longer be current.
-    outdated: watch::Sender<bool>,
+    /// The freshness for which long polls had to end at the last check.
+    outdated: watch::Sender<Option<Freshness>>,
     /// Whether this node is behind or has lost its leader, so that its state shows no new messages.
     lagging: watch::Sender<bool>,
 }
@@ -222,7 +222,7 @@ impl Cluster {
                 registers: !config.name_servers.is_empty(),
                 lagged: Mutex::default(),
                 barrier: Barrier::default(),
-                outdated: watch::Sender::new(false),
+                outdated: watch::Sender::new(None),
                 lagging: watch::Sender::new(false),
             }),
             store,
@@ -596,12 +596,20 @@ impl Cluster {
 
     /// Returns whether this node's state is current.
     pub(crate) fn freshness(&self) -> Freshness {
+        self.freshness_at(self.forwarding.monotonic_read_index())
+    }
+
+    /// Like [`Cluster::freshness`], with an earlier monotonic read index. A wait must keep its
+    /// index: under load, a follower that trails by a few entries never reaches the latest one.
+    fn freshness_at(&self, read_index: u64) -> Freshness {
         match self.group.lease_read() {
             Ok(()) => Freshness::Current,
             Err(_) if self.has_no_master() || self.serves_site() => Freshness::Current,
             Err(LogRefusal::NoLease { .. } | LogRefusal::NotReady) => Freshness::Uncertain,
             Err(_) if self.follower_serves() => {
-                if self.forwarding.has_reached_monotonic_read_index() {
+                // The loss of a master resets the index.
+                let read_index = read_index.min(self.forwarding.monotonic_read_index());
+                if self.group.applied_index() >= read_index {
                     Freshness::Current
                 } else {
                     Freshness::Uncertain
@@ -614,8 +622,9 @@ impl Cluster {
     /// Waits at most `limit` for this node's state to be current, and returns whether it is.
     pub(crate) async fn becomes_current(&self, limit: Duration) -> bool {
         let until = Instant::now() + limit;
+        let read_index = self.forwarding.monotonic_read_index();
         loop {
-            match self.freshness() {
+            match self.freshness_at(read_index) {
                 Freshness::Current => return true,
                 Freshness::Uncertain if Instant::now() < until => sleep(UNCERTAIN_INTERVAL).await,
                 Freshness::Uncertain | Freshness::NotServing => return false,
@@ -626,7 +635,9 @@ impl Cluster {
     /// Resolves when this node must end its long polls because its state may be stale.
     pub(crate) async fn becomes_outdated(&self) {
         let mut outdated = self.reads.outdated.subscribe();
-        let _ = outdated.wait_for(|outdated| *outdated).await;
+        // The signal can be a second old, and this node may have begun to serve since.
+        let holds = |cause: &Option<Freshness>| cause.is_some_and(|old| old == self.freshness());
+        let _ = outdated.wait_for(holds).await;
     }
 
     /// Resolves when parked long polls cannot rely on this node's state to show new messages.
@@ -658,7 +669,8 @@ async fn watch_freshness(cluster: Cluster) {
     let mut view = cluster.group.view();
     let outdated = &cluster.reads.outdated;
     let lagging = &cluster.reads.lagging;
-    let mut uncertain_since: Option<Instant> = None;
+    // The start of the uncertainty, and the monotonic read index at that time.
+    let mut uncertain_since: Option<(Instant, u64)> = None;
     loop {
         let now = Instant::now();
         let had_master = !cluster.has_no_master();
@@ -667,15 +679,21 @@ async fn watch_freshness(cluster: Cluster) {
             cluster.forwarding.reset_monotonic_read_index();
         }
         let freshness = cluster.freshness();
-        if freshness != Freshness::Uncertain {
-            uncertain_since = None;
-        }
+        uncertain_since.take_if(|(_, index)| cluster.freshness_at(*index) != Freshness::Uncertain);
         let over = match freshness {
             Freshness::Current => false,
-            Freshness::Uncertain => now - *uncertain_since.get_or_insert(now) >= FRESHNESS_INTERVAL,
+            Freshness::Uncertain => {
+                let read_index = cluster.forwarding.monotonic_read_index();
+                let (since, _) = uncertain_since.get_or_insert((now, read_index));
+                now - *since >= FRESHNESS_INTERVAL
+            }
             Freshness::NotServing => true,
         };
-        outdated.send_if_modified(|before| std::mem::replace(before, over) != over);
+        // The signal is repeated, because a poll may have ignored it while its cause was absent.
+        outdated.send_if_modified(|cause| {
+            *cause = over.then_some(freshness);
+            over
+        });
         let lags = cluster.verdict().local_reads.is_err() || cluster.leadership().is_lost();
         lagging.send_if_modified(|before| std::mem::replace(before, lags) != lags);
         let pause = match freshness {

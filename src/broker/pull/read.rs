@@ -384,9 +384,7 @@ async fn long_poll(
                     Freshness::NotServing if request.channel.is_some() => {
                         Ok(retry_immediately(node, plan, from))
                     }
-                    // This node has just lost its master, and serves the next pull itself.
-                    _ if node.cluster.has_no_master() => Ok(retry_immediately(node, plan, from)),
-                    _ => Err(outdated()),
+                    _ => unconfirmed(node, request, plan, from),
                 };
             }
         }
@@ -402,7 +400,22 @@ async fn final_read(node: &Pulls, request: &Request, plan: &Plan, from: i64) -> 
     if found.status == PullStatus::Found || is_current {
         Ok(respond(node, plan, found))
     } else {
-        Err(outdated())
+        unconfirmed(node, request, plan, from)
+    }
+}
+
+/// Ends an empty pull at a node whose state may be stale. If another node leads, it can respond.
+fn unconfirmed(node: &Pulls, request: &Request, plan: &Plan, from: i64) -> Outcome {
+    let remark = "this node cannot confirm that it has the latest messages";
+    let refusal = Refusal::NoQuorum(remark.to_string());
+    let leader = node.cluster.leadership().leader();
+    if request.channel.is_none() || leader.is_none_or(|leader| leader == node.id()) {
+        Err(refusal)
+    } else if request.long_poll().is_zero() {
+        Err(refusal.not_here())
+    } else {
+        // A forwarded pull would begin its long poll again, and exceed the client's timeout.
+        Ok(retry_immediately(node, plan, from))
     }
 }
 
@@ -419,8 +432,4 @@ fn retry_immediately(node: &Pulls, plan: &Plan, from: i64) -> ClientResponse {
         max,
     };
     redirect(node, plan, to_response(nothing, from))
-}
-
-fn outdated() -> Refusal {
-    Refusal::NoQuorum("this node cannot confirm that it has the latest messages".to_string())
 }
