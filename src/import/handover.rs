@@ -14,6 +14,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::time::Duration;
 
 /// The settings of one RocketMQ replica that decide whether it accepts the sends of a topic.
 #[derive(Clone, Copy, Debug)]
@@ -120,6 +121,16 @@ impl Handover {
         self.old.first().is_some_and(ReplicaFence::holds)
     }
 
+    /// Returns whether the source rejects the topic's sends under any leader. A follower can lead
+    /// between two observations. The source of an undo is the new group.
+    pub fn is_fenced(&self, is_undo: bool) -> bool {
+        if is_undo {
+            !self.is_new_open
+        } else {
+            self.is_old_closed() && self.old.iter().all(ReplicaFence::holds)
+        }
+    }
+
     /// Returns the next step towards the new group.
     ///
     /// # Errors
@@ -215,6 +226,64 @@ impl Consumption {
         }
         lag.retain(|_, messages| *messages > 0);
         lag
+    }
+}
+
+/// One observation of a topic at the leader of the source.
+#[derive(Debug)]
+pub struct Reading<'a> {
+    /// The address of the leader.
+    pub leader: &'a str,
+    /// The times before the first request and after the last response, on a monotonic clock.
+    pub time: Range<Duration>,
+    /// The result of [`Handover::is_fenced`].
+    pub is_fenced: bool,
+    /// Whether the queues showed all messages of the log. It must be read before `queues`.
+    pub is_dispatched: bool,
+    /// The offsets of the stored messages, by queue id.
+    pub queues: &'a BTreeMap<i32, Range<i64>>,
+}
+
+/// A period in which the source has rejected the sends of a topic under one leader. It decides
+/// when the topic has drained. Discard it after a failed observation.
+#[derive(Debug, Default)]
+pub struct QuietPeriod {
+    leader: String,
+    since: Option<Duration>,
+    final_queues: Option<BTreeMap<i32, Range<i64>>>,
+}
+
+impl QuietPeriod {
+    /// Continues the period with the next observation, or restarts the period.
+    pub fn observe(&mut self, reading: &Reading<'_>, quiet_time: Duration) {
+        if !reading.is_fenced || self.leader != reading.leader {
+            *self = QuietPeriod {
+                leader: reading.leader.to_string(),
+                ..QuietPeriod::default()
+            };
+        }
+        if !reading.is_fenced {
+            return;
+        }
+        // The duration of a slow observation must not count as quiet time.
+        let since = *self.since.get_or_insert(reading.time.end);
+        let is_quiet = reading.time.start > since + quiet_time;
+        // The ends are taken once. Otherwise timers that keep falling due would prolong the pause
+        // without a limit.
+        if self.final_queues.is_none() && is_quiet && reading.is_dispatched {
+            self.final_queues = Some(reading.queues.clone());
+        }
+    }
+
+    /// Returns the queues after the quiet time. They contain all acknowledged sends.
+    pub fn final_queues(&self) -> Option<&BTreeMap<i32, Range<i64>>> {
+        self.final_queues.as_ref()
+    }
+
+    /// Returns whether each consumer group has consumed the final queues, or is abandoned.
+    pub fn is_drained(&self, now: &Consumption, is_abandoned: impl Fn(&str) -> bool) -> bool {
+        self.final_queues()
+            .is_some_and(|queues| now.lag(queues).into_keys().all(is_abandoned))
     }
 }
 

@@ -106,3 +106,50 @@ fn every_stored_message_is_lag_until_it_is_consumed() {
         assert_eq!(topic.lag(&queues).into_values().next(), expected);
     }
 }
+
+#[test]
+fn a_topic_drains_after_an_unbroken_quiet_time() {
+    let consumed = Consumption {
+        queues: BTreeMap::new(),
+        offsets: BTreeMap::from([("g".to_string(), BTreeMap::from([(0, 5)]))]),
+    };
+    // Observations begin 7 s apart, and take 1 s. A slow observation takes 6 s.
+    for (observations, expected) in [
+        ("closed closed", false),
+        ("closed closed closed", true),
+        ("slow closed closed", false),
+        ("closed slow", false),
+        ("follower-writable closed closed", false),
+        ("closed closed closed follower-writable closed", false),
+        ("closed closed closed other-leader", false),
+        ("closed closed undispatched", false),
+        ("closed closed undispatched closed", true),
+        ("closed closed longer", false),
+        ("closed closed closed longer", true),
+    ] {
+        let mut period = QuietPeriod::default();
+        let mut start = Duration::ZERO;
+        for kind in observations.split(' ') {
+            let deviation = if kind == "follower-writable" {
+                kind
+            } else {
+                ""
+            };
+            let seconds = if kind == "slow" { 6 } else { 1 };
+            let end = if kind == "longer" { 6 } else { 5 };
+            let reading = Reading {
+                leader: if kind == "other-leader" { "b" } else { "a" },
+                time: start..start + Duration::from_secs(seconds),
+                is_fenced: state(deviation).is_fenced(false),
+                is_dispatched: kind != "undispatched",
+                queues: &BTreeMap::from([(0, 0..end)]),
+            };
+            period.observe(&reading, Duration::from_secs(10));
+            start += Duration::from_secs(7);
+        }
+        let is_drained = period.is_drained(&consumed, |_| false);
+        assert_eq!(is_drained, expected, "{observations}");
+        let without_group = period.is_drained(&consumed, |group| group == "g");
+        assert_eq!(without_group, period.final_queues().is_some());
+    }
+}

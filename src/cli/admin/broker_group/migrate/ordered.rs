@@ -1,6 +1,7 @@
 //! `quorumlog migrate --ordered`: performs the steps of [`quorumlog::import::handover`].
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -9,7 +10,7 @@ use super::{copy, servers};
 use crate::CliError;
 use crate::admin::broker_group::is_writable;
 use crate::args::Format;
-use quorumlog::import::handover::{Consumption, Handover, Step, first_step};
+use quorumlog::import::handover::{Consumption, Handover, QuietPeriod, Reading, Step, first_step};
 use quorumlog::protocol::permission::{PERM_READ, PERM_READ_WRITE};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -32,14 +33,6 @@ pub(super) struct OrderedMove<'a> {
     pub quiet_time: Duration,
     pub timeout: Option<Duration>,
     pub format: Format,
-}
-
-/// A period in which the source has rejected the sends of a topic under one leader.
-struct Quiet {
-    leader: Vec<String>,
-    since: Instant,
-    /// The queues after the quiet time. They contain all acknowledged sends.
-    last: Option<Consumption>,
 }
 
 /// One observation of all topics.
@@ -85,7 +78,7 @@ impl<'a> OrderedMove<'a> {
             let mut lag = String::new();
             let current = self.consumption(&survey)?;
             for ((topic, now), goal) in self.topics.iter().zip(&current).zip(&goals) {
-                lag.push_str(&self.lag_lines(topic, now, goal));
+                lag.push_str(&self.lag_lines(topic, now, &goal.queues));
             }
             if lag.is_empty() {
                 return Ok(());
@@ -120,7 +113,7 @@ impl<'a> OrderedMove<'a> {
         let mut quiet = BTreeMap::new();
         let mut shown = String::new();
         loop {
-            let outcome = match self.observe(&mut quiet) {
+            let outcome = match self.observe(started, &mut quiet) {
                 Ok(round) => {
                     let steps = self.steps(&round.states)?;
                     if [goal, Step::Done].contains(&first_step(&steps)) {
@@ -153,15 +146,19 @@ impl<'a> OrderedMove<'a> {
     }
 
     /// Reads the settings before the queues, so that the ends of a closed topic are final.
-    fn observe(&self, quiet: &mut BTreeMap<String, Quiet>) -> Result<Round<'a>, CliError> {
-        let asked = Instant::now();
+    fn observe(
+        &self,
+        started: Instant,
+        quiet: &mut BTreeMap<String, QuietPeriod>,
+    ) -> Result<Round<'a>, CliError> {
+        let asked = started.elapsed();
         let survey = self.survey()?;
         let states = self.topics.iter().map(|topic| survey.handover(topic));
         let mut states = states.collect::<Result<Vec<_>, _>>()?;
         if self.is_undo {
             survey.check_followers(self.topics)?;
         }
-        let is_current = self.is_undo || survey.has_dispatched();
+        let is_dispatched = self.is_undo || survey.has_dispatched();
         let consumption = self.consumption(&survey)?;
         let source = if self.is_undo {
             &survey.new
@@ -170,26 +167,18 @@ impl<'a> OrderedMove<'a> {
         };
         let mut lag = String::new();
         for ((topic, state), now) in self.topics.iter().zip(&mut states).zip(&consumption) {
-            let before = quiet.remove(topic);
-            if !self.is_source_closed(state) {
-                continue;
-            }
-            let leader = source.group.addresses.clone();
-            let unchanged = before.filter(|before| before.leader == leader);
-            let mut closed = unchanged.unwrap_or_else(|| Quiet {
-                leader,
-                since: Instant::now(),
-                last: None,
-            });
-            // The ends are taken once. Otherwise timers that keep falling due would prolong the
-            // pause without a limit.
-            if closed.last.is_none() && is_current && asked > closed.since + self.quiet_time {
-                closed.last = Some(now.clone());
-            }
-            let lines = self.lag_lines(topic, now, closed.last.as_ref().unwrap_or(now));
-            state.is_drained = closed.last.is_some() && lines.is_empty();
-            quiet.insert(topic.clone(), closed);
-            lag.push_str(&lines);
+            let reading = Reading {
+                leader: &source.group.addresses[0],
+                time: asked..started.elapsed(),
+                is_fenced: state.is_fenced(self.is_undo),
+                is_dispatched,
+                queues: &now.queues,
+            };
+            let period = quiet.entry(topic.clone()).or_default();
+            period.observe(&reading, self.quiet_time);
+            state.is_drained = period.is_drained(now, |group| self.is_abandoned(topic, group));
+            let goal = period.final_queues().unwrap_or(&now.queues);
+            lag.push_str(&self.lag_lines(topic, now, goal));
         }
         Ok(Round {
             survey,
@@ -276,15 +265,21 @@ impl<'a> OrderedMove<'a> {
         survey.old_consumption(self.topics)
     }
 
+    fn is_abandoned(&self, topic: &str, group: &str) -> bool {
+        let mut names = self.abandoned.iter();
+        names.any(|name| name == topic || name == group)
+    }
+
     /// Returns a line for each group that has not reached the queue ends of `goal`.
-    fn lag_lines(&self, topic: &str, now: &Consumption, goal: &Consumption) -> String {
+    fn lag_lines(
+        &self,
+        topic: &str,
+        now: &Consumption,
+        goal: &BTreeMap<i32, Range<i64>>,
+    ) -> String {
         let mut lines = Vec::new();
-        for (group, messages) in now.lag(&goal.queues) {
-            if !self
-                .abandoned
-                .iter()
-                .any(|name| name == topic || name == group)
-            {
+        for (group, messages) in now.lag(goal) {
+            if !self.is_abandoned(topic, group) {
                 lines.push(format!("\n  {topic}, {group}: lag {messages}"));
             }
         }
