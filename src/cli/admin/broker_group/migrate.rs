@@ -117,6 +117,16 @@ pub(crate) fn run(args: &MigrateArgs) -> CliResult {
         counted(plan.groups.len() as i64, "consumer group"),
         order_warning(&plan, &args.ordered)
     ));
+    if let Some(ordered) = &ordered
+        && !will_pause
+        && !args.confirm.dry_run
+        && args.has_copied_ordered_topics(&new)?
+    {
+        // The checks below passed before the topics were copied. A refusal would now only prolong
+        // the pause. The copy is repeated, because it may have stopped before the offsets.
+        plan.copy_to(&new)?;
+        ordered.run_until(Step::Done)?;
+    }
     let accounts = accounts::Accounts::read(&args.accounts, &args.group(from)?, &old, &new)?;
     args.format.step(&accounts.text());
     if args.confirm.dry_run {
@@ -230,6 +240,11 @@ impl MigrateArgs {
             timeout: self.timeout,
             format: self.format,
         })
+    }
+
+    fn has_copied_ordered_topics(&self, new: &Broker) -> Result<bool, CliError> {
+        let existing = new.topics()?;
+        Ok(self.ordered.iter().all(|topic| existing.contains(topic)))
     }
 
     /// Moves the ordered topics to the new group, which already has their read queues.
