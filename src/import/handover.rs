@@ -131,6 +131,12 @@ impl Handover {
         }
     }
 
+    /// Returns whether the topic has moved, but a replica of the old group would accept its sends.
+    /// An undo closes the new group first, so the replicas that it reopens do not count.
+    pub fn has_lost_fence(&self) -> bool {
+        self.is_new_open && !self.is_fenced(false)
+    }
+
     /// Returns the next step towards the new group.
     ///
     /// # Errors

@@ -153,3 +153,16 @@ fn a_topic_drains_after_an_unbroken_quiet_time() {
         assert_eq!(without_group, period.final_queues().is_some());
     }
 }
+
+#[test]
+fn old_replicas_are_closed_again_only_while_the_new_group_is_open() {
+    for (deviations, expected) in [
+        ("new-open follower-down", false),
+        ("new-open follower-writable", true),
+        ("new-open follower-unmarked", true),
+        ("new-open leader-writable", true),
+        ("leader-writable follower-writable", false),
+    ] {
+        assert_eq!(state(deviations).has_lost_fence(), expected, "{deviations}");
+    }
+}

@@ -367,6 +367,10 @@ impl MigrateArgs {
     fn watch(&self) -> Result<(), CliError> {
         let (started, mut shown, mut quiet) = (Instant::now(), String::new(), None);
         loop {
+            let note = match self.ordered_move() {
+                Some(ordered) => ordered.keep_closed()?,
+                None => String::new(),
+            };
             let asked = Instant::now();
             let observed = self.leader(&self.from, false).and_then(|leader| {
                 let observation = observe::observe(&leader)?;
@@ -376,10 +380,11 @@ impl MigrateArgs {
                 );
                 Ok((observation.backlog(&self.abandon), activity))
             });
-            let text = match &observed {
+            let mut text = match &observed {
                 Ok((backlog, _)) => table(backlog),
                 Err(error) => format!("the backlog is unknown: {error}"),
             };
+            text.push_str(&note);
             if text != shown {
                 self.format.step(&format!("\n{text}"));
                 shown = text;

@@ -107,6 +107,37 @@ impl<'a> OrderedMove<'a> {
         })
     }
 
+    /// Closes the old replicas that have restarted as writable since the move, and returns a note
+    /// for the operator. Fails if such a replica already leads. The next call repeats a failed
+    /// request.
+    pub fn keep_closed(&self) -> Result<String, CliError> {
+        let from = self.from;
+        let mut has_led = false;
+        let outcome = self.survey().and_then(|survey| {
+            let mut note = String::new();
+            for topic in self.topics {
+                let state = survey.handover(topic)?;
+                if state.has_lost_fence() {
+                    has_led |= !state.is_old_closed();
+                    close_old(&survey)?;
+                    mark(&survey, topic)?;
+                    note = format!("\nA replica of {from} was writable, and is closed again.");
+                }
+            }
+            Ok(note)
+        });
+        let note = outcome.unwrap_or_else(|error| {
+            format!("\nCannot check that all replicas of {from} are closed: {error}")
+        });
+        if has_led {
+            return Err(CliError::new(format!(
+                "the leader of {from} was writable after the move, so keys may be out of order. \
+                 Set brokerPermission=4 in its configuration file, and repeat the command.{note}"
+            )));
+        }
+        Ok(note)
+    }
+
     fn take_steps(&self, goal: Step) -> Result<(), CliError> {
         let started = Instant::now();
         let mut succeeded = started;
@@ -225,10 +256,7 @@ impl<'a> OrderedMove<'a> {
                 format!("The pause begins: {into} rejects sends of {names}.")
             }
             Step::Close => {
-                // A closed leader must imply closed followers, even if this process is killed.
-                for replica in survey.old.iter().rev() {
-                    replica.broker.submit(&servers::permit(PERM_READ))?;
-                }
+                close_old(survey)?;
                 format!("The pause begins: {from} rejects sends of {names}.")
             }
             Step::AwaitConsumers => {
@@ -294,6 +322,14 @@ fn mark(survey: &Survey<'_>, topic: &str) -> Result<(), CliError> {
     let settings = settings.ok_or_else(|| survey::missing(&leader.broker, topic))?;
     for replica in &survey.old {
         replica.broker.submit(&copy::update_as_ordered(settings))?;
+    }
+    Ok(())
+}
+
+fn close_old(survey: &Survey<'_>) -> Result<(), CliError> {
+    // A closed leader must imply closed followers, even if this process is killed.
+    for replica in survey.old.iter().rev() {
+        replica.broker.submit(&servers::permit(PERM_READ))?;
     }
     Ok(())
 }
