@@ -17,7 +17,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 /// The settings of one RocketMQ replica that decide whether it accepts the sends of a topic.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct ReplicaFence {
     /// Whether the topic has `order=true`.
     pub is_marked: bool,

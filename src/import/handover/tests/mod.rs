@@ -1,3 +1,5 @@
+mod model;
+
 use super::HandoverError::{BothOpen, LosesMark, MissingReplica, OtherWriter, Pinned};
 use super::Step::{AwaitConsumers, AwaitRoutes, Close, Done, Mark, Open};
 use super::*;
