@@ -8,7 +8,8 @@
 //!
 //! Neither broker enforces a topic's `perm` for remoting sends. RocketMQ rejects a send only if the
 //! broker is read-only and the topic has `order=true` (`AbstractSendMessageProcessor.msgCheck`).
-//! quorumlog rejects a send if the topic has no write queues.
+//! quorumlog rejects a send if the topic has no write queues. Only its leader makes that check, so
+//! a lagging node cannot accept a send.
 //!
 //! A send that has passed that check is assumed to be stored within the quiet time, or never.
 

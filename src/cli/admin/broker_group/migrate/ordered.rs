@@ -186,9 +186,6 @@ impl<'a> OrderedMove<'a> {
         let survey = self.survey()?;
         let states = self.topics.iter().map(|topic| survey.handover(topic));
         let mut states = states.collect::<Result<Vec<_>, _>>()?;
-        if self.is_undo {
-            survey.check_followers(self.topics)?;
-        }
         let is_dispatched = self.is_undo || survey.has_dispatched();
         let consumption = self.consumption(&survey)?;
         let source = if self.is_undo {

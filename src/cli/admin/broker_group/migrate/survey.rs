@@ -81,26 +81,6 @@ impl<'a> Survey<'a> {
             .is_some_and(|bytes| bytes <= 0)
     }
 
-    /// Fails if a registered node of the new group still accepts the sends of a closed topic. Each
-    /// node checks a send against its own copy of the topic.
-    pub fn check_followers(&self, topics: &[String]) -> Result<(), CliError> {
-        let is_open = |topic: &TopicSettings| topic.write_queue_nums > 0;
-        let group = servers::group(self.namesrv, &self.new.group.name)?;
-        for address in &group.addresses {
-            let own = observe::topics(&servers::connect(&group, address)?)?.topic_config_table;
-            for topic in topics {
-                if own.get(topic).is_some_and(is_open)
-                    && !self.new.find_topic(topic)?.as_ref().is_some_and(is_open)
-                {
-                    return Err(CliError::unknown(format!(
-                        "{address} still accepts sends of {topic}. Let it catch up, or stop it"
-                    )));
-                }
-            }
-        }
-        Ok(())
-    }
-
     /// Returns the state of a topic. One observation cannot show that the topic has drained.
     pub fn handover(&self, topic: &str) -> Result<Handover, CliError> {
         let fences = self.old.iter().map(|replica| ReplicaFence {
