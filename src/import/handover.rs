@@ -87,8 +87,9 @@ pub enum Step {
 pub enum HandoverError {
     /// Closing one of several groups would move keys between the others.
     #[error(
-        "{0} also takes its sends, so keys would move between groups. Use `quorumlog import` for \
-         one group at a time"
+        "{0} also takes its sends, so keys would move between groups. --ordered moves only topics \
+         of one group. Stop the topic's producers, wait until its lag is 0, and migrate each \
+         group without naming the topic in --ordered"
     )]
     OtherWriter(String),
     /// Both groups accept sends.
