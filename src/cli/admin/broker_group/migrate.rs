@@ -96,7 +96,8 @@ pub(crate) struct MigrateArgs {
 }
 
 pub(crate) fn run(args: &MigrateArgs) -> CliResult {
-    let (from, old) = (&args.from, args.leader(&args.from, false)?);
+    let from = &args.from;
+    let mut old = args.leader(from, false)?;
     let Some(to) = args.into.as_ref().filter(|_| !args.undo) else {
         args.prepare_undo(&old)?;
         args.at_name_servers(code::ADD_WRITE_PERM_OF_BROKER)?;
@@ -106,7 +107,7 @@ pub(crate) fn run(args: &MigrateArgs) -> CliResult {
             .print(&json, &format!("{from} accepts sends again."))?;
         return Ok(ExitCode::SUCCESS);
     };
-    let new = args.leader(to, true)?;
+    let mut new = args.leader(to, true)?;
     let mut plan = copy::Plan::read(&old, &args.exclude_topic)?;
     plan.close(&args.ordered)?;
     let ordered = args.ordered_move();
@@ -126,6 +127,9 @@ pub(crate) fn run(args: &MigrateArgs) -> CliResult {
         // the pause. The copy is repeated, because it may have stopped before the offsets.
         plan.copy_to(&new)?;
         ordered.run_until(Step::Done)?;
+        // The leaders may have changed, or closed the idle connections.
+        old = args.leader(from, false)?;
+        new = args.leader(to, true)?;
     }
     let accounts = accounts::Accounts::read(&args.accounts, &args.group(from)?, &old, &new)?;
     args.format.step(&accounts.text());
