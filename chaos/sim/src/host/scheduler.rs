@@ -116,6 +116,12 @@ impl Scheduler {
         }
     }
 
+    /// Returns whether a process exists and is paused.
+    pub fn is_paused(&self, id: ProcessId) -> bool {
+        let process = self.processes.get(&id);
+        process.is_some_and(|process| process.is_paused)
+    }
+
     /// Advances the clock of one process by whole milliseconds, in addition to the next step.
     pub fn advance_clock(&mut self, id: ProcessId, by: Duration) {
         if let Some(process) = self.processes.get_mut(&id) {

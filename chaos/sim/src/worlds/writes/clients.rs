@@ -155,7 +155,7 @@ impl Client {
         subject: Subject,
         request: Frame,
     ) -> Answer {
-        let number = self.history().call(id, subject);
+        let number = self.history().call(connection.peer(), id, subject);
         let Reply { answer, response } = self.exchange(connection, request).await;
         self.history().complete(number, answer, response);
         answer

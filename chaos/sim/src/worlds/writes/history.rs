@@ -4,6 +4,7 @@
 //! each observation is a read without a duration.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use quorumlog::store::Store;
@@ -23,6 +24,12 @@ use crate::trace::Trace;
 const ONCE: &str = "I-33 a write takes effect at most once and as its response says";
 const ORDER: &str = "I-34 the writes of a connection take effect in order";
 const NUMBER: &str = "I-35 no write is refused for its number";
+const PAUSE: &str = "I-68 an admin write that has waited for a long pause does not succeed";
+/// The length of a pause after which a node must refuse admin writes, in ms. It includes a margin
+/// for the resolution of the node's measurement.
+const LONG_PAUSE_MS: u64 = 2200;
+/// A node may read a request long after its pause if more requests of the connection precede it.
+const AHEAD_MAX: usize = 4;
 /// The time after the loss of its connection by which the deadline of a request has passed, in ms.
 const DEADLINE_MS: u64 = 3000;
 
@@ -35,12 +42,15 @@ pub(super) enum Subject {
 }
 
 struct Request {
+    node: SocketAddr,
     connection: usize,
     subject: Subject,
     called: Moment,
     returned: Moment,
     answer: Answer,
     response: Option<Frame>,
+    /// Whether the request was sent during a long pause of its node.
+    has_waited: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -73,6 +83,8 @@ pub(super) struct History {
     pub isolation: Verdict,
     /// The time at which a request has last ended without a response.
     pub unanswered_ms: Option<u64>,
+    /// The time at which the current pause of each paused node began.
+    paused_since_ms: BTreeMap<SocketAddr, u64>,
     ticks: u64,
     requests: Vec<Request>,
     observed: [Observed; Object::ALL.len()],
@@ -104,6 +116,7 @@ impl History {
             pull_order: Ok(()),
             isolation: Ok(()),
             unanswered_ms: None,
+            paused_since_ms: BTreeMap::new(),
             ticks: 0,
             requests: Vec::new(),
             observed: Default::default(),
@@ -126,17 +139,19 @@ impl History {
     }
 
     /// Records the start of a request, and returns its number.
-    pub fn call(&mut self, connection: usize, subject: Subject) -> usize {
+    pub fn call(&mut self, node: SocketAddr, connection: usize, subject: Subject) -> usize {
         let (number, called) = (self.next_request(), self.now());
         self.trace
             .note(format_args!("#{number} on {connection}: {subject:?}"));
         self.requests.push(Request {
+            node,
             connection,
             subject,
             called,
             returned: called,
             answer: Answer::Unknown,
             response: None,
+            has_waited: false,
         });
         number
     }
@@ -186,7 +201,44 @@ impl History {
         }
     }
 
-    /// Checks all invariants, given the messages of the queue. The evidence names every violation.
+    /// Records whether a node was paused during the latest step.
+    pub fn observe_pause(&mut self, node: SocketAddr, is_paused: bool) {
+        if !is_paused {
+            self.paused_since_ms.remove(&node);
+            return;
+        }
+        let since_ms = *self.paused_since_ms.entry(node).or_insert(self.now_ms);
+        if self.now_ms - since_ms >= LONG_PAUSE_MS {
+            let newest = self.requests.iter_mut().rev();
+            for request in newest.take_while(|request| request.called.ms >= since_ms) {
+                request.has_waited |= request.node == node;
+            }
+        }
+    }
+
+    /// Checks that no change of a topic or a group has succeeded after it waited for a long pause.
+    /// I-33 shows that the refused changes had no effect.
+    pub fn check_pauses(&mut self) -> Verdict {
+        for (number, request) in self.requests.iter().enumerate() {
+            let is_admin = matches!(
+                request.subject,
+                Subject::Change(Object::Topic | Object::Group, ..)
+            );
+            let ahead = self.requests[..number].iter().filter(|earlier| {
+                earlier.connection == request.connection
+                    && earlier.returned.tick > request.called.tick
+            });
+            if is_admin && request.has_waited && ahead.count() <= AHEAD_MAX {
+                self.counts.add("admin_writes_in_pauses");
+                if request.answer == Answer::Done {
+                    return violated(PAUSE, format!("#{number} at {}", request.node));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks I-33 to I-35, given the messages of the queue. The evidence names every violation.
     pub fn check(&self, records: &[Record]) -> Verdict {
         let mut verdicts = vec![self.check_sends(records)];
         verdicts.extend((0..Object::ALL.len()).map(|at| self.check_object(at)));

@@ -66,6 +66,13 @@ impl Driver for World {
             check_digests(self.voters.running())?;
         }
         let history = &mut *self.history.borrow_mut();
+        let scheduler = &self.voters.simulation.scheduler;
+        for node in &self.voters.nodes {
+            // A node measures its pauses only after it has started.
+            let process = node.running().and(node.process.as_ref());
+            let is_paused = process.is_some_and(|process| scheduler.is_paused(process.id));
+            history.observe_pause(member::address(node.machine), is_paused);
+        }
         if let Some(node) = self.most_advanced() {
             history.observe(&node.store);
         }
@@ -97,13 +104,17 @@ impl World {
     }
 
     fn check(&self) -> Verdict {
-        let history = self.history.borrow();
+        let mut history = self.history.borrow_mut();
         let node = self.most_advanced().expect("a node has just responded");
         let records = |topic| node.read_all(topic, 0).expect("the disks do not fail");
         history.check(&records(TOPIC))?;
         pops::check(&history.pops, node)?;
         transactions::check(&history.transactions, &records(transactions::TOPIC))?;
         history.pull_order.clone()?;
+        // The back pressure on hostile clients could delay the reading of other connections.
+        if !self.plan.has_hostile_clients {
+            history.check_pauses()?;
+        }
         if self.plan.faults.is_empty() {
             hostile::check(&history.counts, node)?;
             history.isolation.clone()?;
