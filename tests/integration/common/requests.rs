@@ -1,6 +1,7 @@
 //! Requests that only the tests send: queue locks, send-back, batches, heartbeats, member lists and
 //! offset queries.
 
+use quorumlog::broker::status::health::GroupReport;
 use quorumlog_chaos::wire::{
     Connection, Consumer, Frame, Message, Pull, Record, SendForm, SendOptions, SendOutcome,
     WireError, batch_body, code,
@@ -64,6 +65,12 @@ pub async fn call_ok(to: &Connection, request: Frame) -> Frame {
 /// Like [`call_ok`], and returns the JSON body of the response.
 pub async fn json_of(to: &Connection, request: Frame) -> Value {
     serde_json::from_slice(&call_ok(to, request).await.body).expect("JSON")
+}
+
+/// Returns a node's report on its group.
+pub async fn group_report_of(node: &Connection) -> GroupReport {
+    let request = Frame::request(code::RUNTIME_INFO).with("report", "group");
+    serde_json::from_value(json_of(node, request).await).expect("a report")
 }
 
 /// Sends a request, and returns the response code.

@@ -1,7 +1,5 @@
 //! Consumers keep working against a remote replica while its link is slow or down.
 
-use quorumlog::broker::status::health::GroupReport;
-
 use super::no_master::{CONSUMED, GROUP, SENT, TOPIC, check_consumers, check_refusals};
 use crate::common::pair::send;
 use crate::common::prelude::*;
@@ -57,11 +55,6 @@ impl Sites {
     }
 }
 
-async fn group_report(node: &Connection) -> GroupReport {
-    let request = Frame::request(code::RUNTIME_INFO).with("report", "group");
-    serde_json::from_slice(&node.call(request).await.unwrap().body).unwrap()
-}
-
 #[apply(simulated)]
 async fn consumers_start_at_a_remote_replica_while_its_link_is_down() {
     let mut sites = Sites::start().await;
@@ -74,7 +67,7 @@ async fn consumers_start_at_a_remote_replica_while_its_link_is_down() {
         let remote = sites.brokers.connect(REMOTE).await;
         check_consumers(&remote).await;
         check_refusals(&remote).await;
-        assert!(group_report(&remote).await.own().unwrap().serves_reads);
+        assert!(group_report_of(&remote).await.own().unwrap().serves_reads);
     }
 }
 
@@ -108,7 +101,7 @@ async fn a_forwarded_read_does_not_move_the_pulls_of_a_lagging_replica_to_its_li
                 .is_ok_and(|pulled| pulled.max == SENT)
         };
         until("the replica serves a pull", is_local).await;
-        assert!(!group_report(&remote).await.own().unwrap().serves_reads);
+        assert!(!group_report_of(&remote).await.own().unwrap().serves_reads);
         remote
     };
     let remote = tokio::select! {
@@ -136,7 +129,7 @@ async fn a_remote_replica_with_a_late_report_is_unreachable_only_after_a_long_si
     sites.brokers.pause(REMOTE);
     for (seconds, expected) in [(0, "has sent no status in time"), (11, "is unreachable")] {
         sleep(Duration::from_secs(seconds)).await;
-        let health = group_report(&sites.leader).await.health;
+        let health = group_report_of(&sites.leader).await.health;
         assert!(health.summary.contains(expected), "{health}");
     }
 }

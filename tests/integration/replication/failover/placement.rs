@@ -1,7 +1,6 @@
 //! Preferred leaders and maintenance. The `links` simulation covers handicapped nodes.
 
 use quorumlog::broker::placement::rules::{StopError, may_stop};
-use quorumlog::broker::status::health::GroupReport;
 use quorumlog::protocol::codes::{request, response};
 use quorumlog_chaos::workload::Producers;
 
@@ -10,13 +9,10 @@ use crate::common::prelude::*;
 
 const TOPIC: &str = "placed";
 
-async fn report(node: &Connection) -> GroupReport {
-    let request = Frame::request(request::GET_BROKER_RUNTIME_INFO).with("report", "group");
-    serde_json::from_value(json_of(node, request).await).unwrap()
-}
-
 async fn verdict(cluster: &Cluster, at: usize) -> Result<usize, StopError> {
-    let members = report(&cluster.connect_leader().await).await.members;
+    let members = group_report_of(&cluster.connect_leader().await)
+        .await
+        .members;
     may_stop(&members[at], &members)
 }
 
@@ -83,7 +79,11 @@ async fn maintenance_moves_the_leadership_and_the_routes_until_it_ends() {
         verdict(&cluster, at).await,
         Err(StopError::Routed(_))
     ));
-    assert!(report(&cluster.connect(at).await).await.is_drained());
+    assert!(
+        group_report_of(&cluster.connect(at).await)
+            .await
+            .is_drained()
+    );
     let elect = Frame::request(request::CONTROLLER_ELECT_MASTER).with("brokerId", at + 1);
     let refused = code_of(&cluster.connect_leader().await, elect).await;
     assert_eq!(refused, response::CONTROLLER_ELECT_MASTER_FAILED);
@@ -189,7 +189,7 @@ async fn a_slave_in_maintenance_is_routed_only_without_its_master() {
         .await;
     };
     until_routed(&[0, 1]).await;
-    let members = report(&master).await.members;
+    let members = group_report_of(&master).await.members;
     let slave = members.iter().find(|member| !member.votes).unwrap();
     let request = Frame::request(request::SET_MAINTENANCE).with("node", &slave.name);
     call_ok(&master, request.with("begins", true)).await;

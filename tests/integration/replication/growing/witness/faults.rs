@@ -2,7 +2,7 @@
 
 use quorumlog_sim::scripted::FREE_BYTES;
 
-use super::{GroupReport, WITNESS, dledger_files, group_report, until_healthy};
+use super::{WITNESS, dledger_files, until_healthy};
 use crate::common::clocks::{self, HOUR_MS, PROBES, probe};
 use crate::common::prelude::*;
 use crate::common::test_dir;
@@ -39,10 +39,6 @@ async fn send_in_order(to: std::net::SocketAddr, count: i64) {
         let result = (reply.code, reply.number("queueOffset"));
         assert_eq!(result, (code::SUCCESS, Some(offset)), "{reply:?}");
     }
-}
-
-async fn report_of(node: &Connection) -> GroupReport {
-    serde_json::from_value(json_of(node, group_report()).await).expect("a report")
 }
 
 #[apply(simulated)]
@@ -114,7 +110,7 @@ async fn a_clock_step_on_the_witness_fires_no_timer_and_expires_no_segment() {
         probe(&node, 0).await.unwrap();
         assert_eq!(min_offset(&node, TOPIC, 0).await, Ok(0));
         assert_eq!(node.max_offset(TOPIC, 0).await, Ok(1));
-        let group = report_of(&node).await;
+        let group = group_report_of(&node).await;
         let skews = group.reports().filter_map(|report| report.clock_skew_ms);
         assert!(skews.max() > Some(23 * HOUR_MS), "{}", group.health);
     };
@@ -180,7 +176,7 @@ async fn fail_over_one_of_two_groups(lines: &str) {
             holds.then_some(()).ok_or(route)
         })
         .await;
-        let group = report_of(&brokers.connect(witness).await).await;
+        let group = group_report_of(&brokers.connect(witness).await).await;
         assert_eq!(group.group, name);
         assert_eq!(group.reports().count(), expected.len() + 1);
     }
@@ -218,7 +214,7 @@ async fn fail_over_beside_a_full_witness(lines: &str) {
         sent.are_served_by(&node).await;
         assert_eq!(node.consumer_offset("g", TOPIC, 0).await, Ok(Some(1)));
         assert_eq!(brokers.master_of(1).await, survivor);
-        let health = report_of(&node).await.health;
+        let health = group_report_of(&node).await.health;
         assert!(health.summary.contains("the witness is full"), "{health}");
         assert!(health.advice.contains("enlarge the disk"), "{health}");
         let refused = send_request(&message("refused"));
@@ -241,7 +237,7 @@ async fn each_leader_warns_when_the_backlog_of_a_stopped_witness_does_not_fit() 
     brokers.kill(2);
     let node = brokers.connect(1 - leader).await;
     let warns = async |text: &str| {
-        let group = report_of(&node).await;
+        let group = group_report_of(&node).await;
         let mut warnings = group.reports().flat_map(|report| &report.warnings);
         warnings.any(|warning| warning.contains(text))
     };
@@ -280,7 +276,7 @@ async fn a_recovered_node_serves_its_messages_beside_a_new_witness_that_is_too_s
     let node = brokers.connect(survivor).await;
     sent.are_served_by(&node).await;
     assert_eq!(node.consumer_offset("g", TOPIC, 0).await, Ok(Some(1)));
-    let health = report_of(&node).await.health;
+    let health = group_report_of(&node).await.health;
     assert!(health.summary.contains("the witness is full"), "{health}");
     let refused = send_request(&message("refused"));
     assert_ne!(code_of(&node, refused).await, code::SUCCESS);
