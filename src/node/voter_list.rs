@@ -1,8 +1,8 @@
 //! Records the voters' peer addresses in the data directory, so that a recovery can check them.
 //!
 //! The operator often replaces the voters in the file before a recovery, and a service manager may
-//! start the node with that file. A start therefore only adds addresses. The node forgets the
-//! earlier ones when it has caught up with a leader.
+//! start the node with that file. A start therefore only adds addresses. The node drops the
+//! earlier addresses when it has caught up with a leader.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -38,7 +38,7 @@ pub(super) fn record(config: &Config, group: &Group, tasks: &Tasks) {
     if !recorded.is_subset(&voters) {
         let writer = group.env().writer;
         let mut view = group.view();
-        tasks.spawn_finite("forget earlier voters", async move {
+        tasks.spawn_finite("drop earlier voters", async move {
             let has_caught_up = view.wait_for(|view| view.replayed).await.is_ok();
             if has_caught_up {
                 let forget = move || write(&*files, &dir, &voters);

@@ -89,7 +89,7 @@ impl Facts {
         match self.left_behind {
             _ if !self.is_remote => false,
             None => true,
-            // On a slow link, the leader seems silent for as long as one batch is in transit.
+            // On a slow link, the leader seems unreachable while one batch is in transit.
             Some(Reason::Bypassed) if self.is_leader_calling => true,
             // This log does not grow, so the leader serves the consumers while it is reachable.
             Some(Reason::Bypassed | Reason::DiskFull) => !self.has_write_stream,
