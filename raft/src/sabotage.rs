@@ -72,6 +72,8 @@ registry! {
     RejectingInSync = "rejecting-in-sync";
     /// A full follower also rejects the entries that block every commit.
     FullBlocksCommit = "full-blocks-commit";
+    /// A replica does not seal its active segment before a trim that ends in it.
+    TrimInActive = "trim-in-active";
     /// A remote replica is in the in-sync set, and its copies count for acknowledgements.
     RemoteCounts = "remote-counts";
     /// Recovery trusts data that a failed fsync left in the page cache.

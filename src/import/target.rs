@@ -16,6 +16,7 @@ use crate::store::format::entry::decode_outcomes;
 use crate::store::space::{BYTES_PER_MESSAGE, Demand};
 use crate::store::{
     Command, CommandOutcome, Deduplication, EntryBuilder, Machine, Store, StoreError, WriteOutcome,
+    trim_position,
 };
 
 /// The payload size at which an entry is complete, in bytes.
@@ -83,6 +84,7 @@ impl Target {
         let runtime = runtime.map_err(|error| ImportError::Failed(error.to_string()))?;
         let raft = RaftConfig {
             segment_bytes: config.segment_bytes,
+            trim_position,
             ..RaftConfig::voter(&group.name, group.node, &group.peers, "", &config.dir)
         };
         let log = runtime.block_on(NewLog::create(raft, replaces, env))?;

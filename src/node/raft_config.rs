@@ -4,7 +4,7 @@ use quorumlog_raft::RaftConfig;
 use quorumlog_raft::group::{FlushMode, Timers};
 
 use crate::config::Config;
-use crate::store::begin_epoch_payload;
+use crate::store::{begin_epoch_payload, trim_position};
 
 /// The largest cache of a witness. Without consumers, it needs only the entries in flight.
 const WITNESS_CACHE_BYTES: usize = 2 << 20;
@@ -17,6 +17,7 @@ pub(super) fn raft_config(config: &Config) -> RaftConfig {
         is_witness: config.is_witness,
         epoch_payload: begin_epoch_payload,
         segment_bytes: config.segment_bytes,
+        trim_position,
         direct_io: config.direct_io,
         cache_bytes: match config.is_witness {
             true => config.cache_bytes.min(WITNESS_CACHE_BYTES),

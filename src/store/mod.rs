@@ -54,6 +54,7 @@ pub use self::format::command::{
 };
 pub use self::format::entry::{Deduplication, EntryBuilder, WriteOutcome, begin_epoch_payload};
 pub use self::format::pending::{PendingMessage, TimerKind};
+pub(crate) use self::format::unit::trim_position;
 pub use self::format::write_id::{Deadline, ForwardedId, Numbered, OPEN_NUMBERS_MAX, WriteId};
 pub use self::index::key_item::KeyKind;
 pub(crate) use self::persist::files::read_file;

@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use ipnet::IpNet;
 
 use super::roster::Roster;
-use crate::log::FlushMode;
+use crate::log::{FlushMode, TrimPosition};
 use crate::types::{Level, NodeId};
 
 /// Raft timing parameters.
@@ -118,6 +118,8 @@ pub struct RaftConfig {
     pub dir: PathBuf,
     /// Capacity of a segment in bytes. An entry never spans two segments.
     pub segment_bytes: u64,
+    /// Finds the deletion in an entry, so that the affected segment is sealed first.
+    pub trim_position: TrimPosition,
     /// Policy that decides when an append is acknowledged.
     pub flush: FlushMode,
     /// Heartbeat, election and lease timing.
@@ -171,6 +173,7 @@ impl RaftConfig {
             peer_whitelist: Vec::new(),
             dir: dir.to_path_buf(),
             segment_bytes: 64 << 20,
+            trim_position: |_| 0,
             flush: FlushMode::Sync,
             timers: Timers::default(),
             disk_reserve: 0,

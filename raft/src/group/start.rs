@@ -612,6 +612,7 @@ async fn open_log(config: &RaftConfig, env: &Env) -> Result<Log, StartError> {
         is_witness: config.is_witness,
         level_max: config.level_max,
         segment_bytes: config.segment_bytes,
+        trim_position: config.trim_position,
         cache_bytes: config.cache_bytes,
         direct_io: config.direct_io,
         reserve: config.disk_reserve / 2,

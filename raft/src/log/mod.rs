@@ -7,6 +7,7 @@
 //! single writer then applies the queued changes to disk in the same order. An entry is reported
 //! durable only after fsync, and a failed write or fsync stops the log permanently.
 
+mod boundary;
 mod check;
 mod error;
 pub(crate) mod format;
@@ -33,6 +34,7 @@ use std::sync::atomic::Ordering;
 
 use tokio::sync::{oneshot, watch};
 
+pub use self::boundary::TrimPosition;
 pub(crate) use self::check::Held;
 pub(crate) use self::error::is_lost;
 pub use self::error::{OpenError, ReadError};

@@ -323,6 +323,7 @@ fn initial_state(
         dir: log_dir.to_path_buf(),
         group,
         segment_bytes: options.segment_bytes,
+        trim_position: options.trim_position,
         cache_bytes: options.cache_bytes as u64,
         segments: segments.all.clone(),
         active,

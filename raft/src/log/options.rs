@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::log::boundary::TrimPosition;
 use crate::types::{Level, NodeId};
 
 /// Maximum capacity of a segment in bytes. Offsets within a segment are 32-bit.
@@ -42,6 +43,7 @@ pub(crate) struct Options {
     pub level_max: Level,
     /// Capacity of a new segment in bytes, at most 2 GiB.
     pub segment_bytes: u64,
+    pub trim_position: TrimPosition,
     /// Bytes of recent entries kept in memory.
     pub cache_bytes: usize,
     /// Bytes that must remain free on the disk after the next segment is preallocated.

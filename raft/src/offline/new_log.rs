@@ -88,6 +88,7 @@ impl NewLog {
             level_max: config.level_max,
             is_witness: false,
             segment_bytes: config.segment_bytes,
+            trim_position: config.trim_position,
             cache_bytes: 0,
             direct_io: false,
             reserve: 0,

@@ -99,6 +99,7 @@ impl StoreBuilder<TypeConfig, LogStore, Positioned, tempfile::TempDir> for Fresh
             is_witness: false,
             level_max: crate::Level::FIRST,
             segment_bytes: self.segment_bytes,
+            trim_position: |_| 0,
             cache_bytes: self.cache_bytes,
             direct_io: true,
             reserve: 0,

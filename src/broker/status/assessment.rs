@@ -32,7 +32,7 @@ const FORKED: Problem = (
 const OTHER_STATE: Problem = (
     "has applied the log with a different result than the leader",
     "have applied the log with a different result than the leader",
-    "Check that {} and the leader have the same version and segment size, and see \
+    "Check that {} and the leader have the same version, and see \
      docs/reference/durability.md#state-digests.",
 );
 const FULL: Problem = (

@@ -3,6 +3,7 @@
 //! The log has already verified the entry's CRC, so an error here means a bug or a newer format.
 //! The caller must stop, because skipping an operation would make replicas diverge.
 
+use quorumlog_raft::Position;
 use serde::de::DeserializeOwned;
 
 use crate::protocol::message::{Record, RecordError};
@@ -16,6 +17,11 @@ use super::entry::{
 use super::pending::PendingMessage;
 use super::pop::Requeue;
 use super::write_id::{Deadline, Numbered, WriteId};
+
+/// The tag of [`Command::Trim`], which follows the version byte of an encoded command.
+const TRIM_TAG: u8 = 22;
+/// The bits of an operation's kind that are flags.
+const FLAGS: u8 = NUMBERED | ORDERED | WITH_COMMANDS;
 
 /// A payload decoding error, with its byte offset in the payload.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -53,6 +59,15 @@ pub(crate) struct Unit<'a> {
     /// Commands that create the topics and groups of the operation.
     pub first: Vec<Command>,
     pub op: EntryOp<'a>,
+}
+
+/// A [`Unit`] whose operation is not decoded yet.
+struct UnitHead<'a> {
+    /// The kind of the operation, with its flags.
+    kind: u8,
+    copy: Option<Numbered>,
+    first: Vec<Command>,
+    inner: Cursor<'a>,
 }
 
 /// One operation, borrowed from the payload.
@@ -96,6 +111,16 @@ pub(crate) struct EntryOps<'a> {
 pub(crate) fn proposed_ms(payload: &[u8]) -> Option<i64> {
     let time_ms = EntryOps::new(payload).ok()?.time_ms;
     (time_ms != 0).then_some(time_ms)
+}
+
+/// Returns the highest position of the trims in a payload, or 0. It runs for every appended entry,
+/// so it decodes no other operation. Apply reports a malformed payload.
+pub(crate) fn trim_position(payload: &[u8]) -> Position {
+    let Ok(mut ops) = EntryOps::new(payload) else {
+        return 0;
+    };
+    let positions = std::iter::from_fn(|| ops.items.next(Cursor::trim_position));
+    positions.flatten().max().unwrap_or(0)
 }
 
 impl<'a> EntryOps<'a> {
@@ -216,8 +241,7 @@ impl<'a> Cursor<'a> {
             .map_err(|error| self.error_at(at, EntryOpErrorKind::Command(error)))
     }
 
-    fn unit(&mut self) -> Result<Unit<'a>, EntryOpError> {
-        let start = self.at;
+    fn head(&mut self) -> Result<UnitHead<'a>, EntryOpError> {
         let kind = self.u8()?;
         let length = self.u32()? as usize;
         let at = self.at;
@@ -233,7 +257,36 @@ impl<'a> Cursor<'a> {
             let length = inner.u32()? as usize;
             first = inner.value(length)?;
         }
-        let op = match kind & !(NUMBERED | ORDERED | WITH_COMMANDS) {
+        Ok(UnitHead {
+            kind,
+            copy,
+            first,
+            inner,
+        })
+    }
+
+    fn trim_position(&mut self) -> Result<Position, EntryOpError> {
+        let UnitHead {
+            kind, mut inner, ..
+        } = self.head()?;
+        if kind & !FLAGS == KIND_COMMAND
+            && inner.bytes.get(inner.at + 1) == Some(&TRIM_TAG)
+            && let Command::Trim { position, .. } = inner.value(inner.rest())?
+        {
+            return Ok(position);
+        }
+        Ok(0)
+    }
+
+    fn unit(&mut self) -> Result<Unit<'a>, EntryOpError> {
+        let start = self.at;
+        let UnitHead {
+            kind,
+            copy,
+            first,
+            mut inner,
+        } = self.head()?;
+        let op = match kind & !FLAGS {
             KIND_SEND => inner.send()?,
             KIND_DELIVERY => {
                 let level = inner.u32()?;

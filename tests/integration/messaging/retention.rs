@@ -92,6 +92,23 @@ async fn a_master_down_for_longer_than_the_retention_follows_its_former_slave() 
 }
 
 #[apply(simulated)]
+async fn followers_with_larger_segments_delete_the_same_messages() {
+    let mut cluster = Setup::default().with_all(&KEYS).start("t", 1).await;
+    for follower in cluster.followers().await {
+        cluster
+            .restart_with(follower, "mappedFileSizeCommitLog=16777216")
+            .await;
+    }
+    let leader = cluster.leader().await;
+    let to = cluster.connect(leader).await;
+    displace(&to).await;
+    let first = min_offset(&to, "bulk", 0).await.unwrap();
+    cluster.kill(&[leader]);
+    let to = cluster.connect_leader().await;
+    assert!(min_offset(&to, "bulk", 0).await.unwrap() >= first);
+}
+
+#[apply(simulated)]
 async fn timers_alone_cannot_fill_the_disk() {
     let setup = Setup::single()
         .with_all(&KEYS)

@@ -31,7 +31,7 @@ use super::install::SNAPSHOT_BYTES_MAX;
 use crate::env::WriterMode;
 use crate::group::config::RaftConfig;
 use crate::log::format::snapshot;
-use crate::log::{Directory, Gap, Log, Loss, Replacement, Survey, Wanted};
+use crate::log::{Directory, Gap, Log, Loss, Replacement, Survey, TrimPosition, Wanted};
 use crate::peer::{Link, Links};
 use crate::storage::entry::entry_id;
 use crate::types::{BoxError, Checkpoint, NodeId};
@@ -48,6 +48,7 @@ pub(super) struct Sources {
     pub mode: WriterMode,
     /// Capacity of a segment whose header is lost.
     pub segment_bytes: u64,
+    pub trim_position: TrimPosition,
     /// Number of disk bytes that a repair must leave free.
     pub reserve: u64,
 }
@@ -93,8 +94,11 @@ impl Sources {
     ) -> io::Result<Option<Replacement>> {
         let gap = gap.clone();
         let segment_bytes = self.segment_bytes;
+        let trim_position = self.trim_position;
         let reserve = self.reserve;
-        let begin = move |directory: &Directory| directory.replacement(gap, segment_bytes, reserve);
+        let begin = move |directory: &Directory| {
+            directory.replacement(gap, segment_bytes, trim_position, reserve)
+        };
         let mut new = self.locally(begin).await?;
         let mut at = 0;
         let mut failures = 0;

@@ -88,6 +88,7 @@ impl Fetcher {
             directory: Directory::new(env.files.clone(), &config.dir, &config.group),
             mode: env.writer,
             segment_bytes: config.segment_bytes,
+            trim_position: config.trim_position,
             // Half of the space that a full node keeps for votes, checkpoints and indexes.
             reserve: config.disk_reserve / 4,
         };

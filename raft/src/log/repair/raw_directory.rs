@@ -11,6 +11,7 @@ use super::gaps::{self, Gap, Survey};
 use super::patch::{Extent, Proven, entry_at};
 use super::replacement::{self, Replacement};
 use crate::env::{DirLock, Files, LogFile};
+use crate::log::boundary::TrimPosition;
 use crate::log::error::OpenError;
 use crate::log::format::codec::{self, Kind, Record, group_tag};
 use crate::log::format::header::{self, HEADER_BYTES, Header};
@@ -148,10 +149,11 @@ impl Directory {
         &self,
         gap: Gap,
         segment_bytes: u64,
+        trim_position: TrimPosition,
         reserve: u64,
     ) -> io::Result<Replacement> {
         let (files, dir) = (self.files.clone(), self.dir.join(LOG));
-        Replacement::new(files, dir, gap, segment_bytes, reserve)
+        Replacement::new(files, dir, gap, segment_bytes, trim_position, reserve)
     }
 
     /// Deletes the files of an unfinished replacement.

@@ -13,7 +13,8 @@ use bytes::Bytes;
 
 use super::gaps::Gap;
 use crate::env::{Files, LogFile};
-use crate::log::format::codec::{self, Expected, Kind, Record};
+use crate::log::boundary::{TrimPosition, starts_segment};
+use crate::log::format::codec::{self, Expected, Record};
 use crate::log::format::header::{HEADER_BYTES, Header};
 use crate::log::format::segment;
 use crate::sabotage::{self, Sabotage};
@@ -30,6 +31,7 @@ pub(crate) struct Replacement {
     gap: Gap,
     /// Capacity of a segment whose header is lost.
     segment_bytes: u64,
+    trim_position: TrimPosition,
     /// The entry that must be copied next.
     next: Expected,
     last: Option<EntryId>,
@@ -54,6 +56,7 @@ impl Replacement {
         dir: PathBuf,
         gap: Gap,
         segment_bytes: u64,
+        trim_position: TrimPosition,
         reserve: u64,
     ) -> io::Result<Replacement> {
         discard(&*files, &dir)?;
@@ -66,6 +69,7 @@ impl Replacement {
             files,
             dir,
             segment_bytes,
+            trim_position,
             next: Expected {
                 position: gap.first,
                 index: gap.prev.map(|prev| prev.index + 1),
@@ -116,7 +120,8 @@ impl Replacement {
     /// `State::append` splits them, so their indexes remain valid.
     fn segment_for(&mut self, copy: &Record) -> io::Result<(Arc<dyn LogFile>, Position)> {
         if let (Some(file), Some(header)) = (&self.file, self.headers.last()) {
-            if copy.kind != Kind::Membership && copy.end() - header.first <= header.capacity {
+            let starts = starts_segment(copy.kind, &copy.payload, header.first, self.trim_position);
+            if !starts && copy.end() - header.first <= header.capacity {
                 return Ok((file.clone(), header.first));
             }
             file.sync_data()?;

@@ -12,6 +12,7 @@ use super::cache::Cache;
 use super::open_files::OpenFiles;
 use super::queue::{Done, Job, Truncation};
 use crate::checksum::Checksummed;
+use crate::log::boundary::{TrimPosition, starts_segment};
 use crate::log::format::codec::{Kind, MAX_PAYLOAD, Record, framed};
 use crate::log::format::header::Header;
 use crate::log::format::purged::Purged;
@@ -35,6 +36,7 @@ pub(crate) struct State {
     pub dir: PathBuf,
     pub group: u32,
     pub segment_bytes: u64,
+    pub trim_position: TrimPosition,
     pub cache_bytes: u64,
     /// All segments, oldest first. The last one is the active segment.
     pub segments: Vec<Arc<Segment>>,
@@ -151,9 +153,9 @@ impl State {
             let full = match (&self.active, self.segments.last()) {
                 (Some(table), Some(segment)) => {
                     let grown = table.used() + framed > segment.header.capacity;
-                    // A membership entry starts a segment, so that the newest membership can be
-                    // found without scanning the log.
-                    let begins = entry.kind == Kind::Membership && !table.is_empty();
+                    let first = segment.header.first;
+                    let begins = !table.is_empty()
+                        && starts_segment(entry.kind, &entry.payload, first, self.trim_position);
                     grown || begins || (table.is_empty() && table.next_index() != entry.id.index)
                 }
                 _ => true,

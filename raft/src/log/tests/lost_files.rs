@@ -52,7 +52,7 @@ fn loss(files: &FaultyFiles) -> Option<Loss> {
 
 /// Fills a gap with the entries of `other`. Returns false if they cannot be proven.
 fn fill(files: &FaultyFiles, gap: Gap, other: &FaultyFiles) -> std::io::Result<bool> {
-    let mut new = directory(files).replacement(gap, TWO, 0)?;
+    let mut new = directory(files).replacement(gap, TWO, |_| 0, 0)?;
     while !new.is_complete() {
         let from = new.position();
         let copies = directory(other).copies(Wanted::Entries(from));

@@ -32,6 +32,7 @@ pub(crate) fn options(segment_bytes: u64) -> Options {
         is_witness: false,
         level_max: crate::Level::FIRST,
         segment_bytes,
+        trim_position: |_| 0,
         cache_bytes: 0,
         direct_io: true,
         reserve: 0,

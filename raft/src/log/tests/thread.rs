@@ -20,6 +20,7 @@ fn options(dir: &Path) -> Options {
         is_witness: false,
         level_max: crate::Level::FIRST,
         segment_bytes: SEGMENT,
+        trim_position: |_| 0,
         cache_bytes: 4096,
         direct_io: true,
         reserve: 0,

@@ -17,8 +17,8 @@ export default {
     + "copy of some messages"]:
     "不要删除 {0} 或其他任何节点的数据：每份历史都可能保存着某些消息的唯一副本",
   "Choose one ({0})": "请选择其中一份（{0}）",
-  "Check that {0} and the leader have the same version and segment size, and see {1}":
-    "请检查 {0} 与 Leader 的版本和段大小是否相同，并参阅 {1}",
+  "Check that {0} and the leader have the same version, and see {1}":
+    "请检查 {0} 与 Leader 的版本是否相同，并参阅 {1}",
   "Free disk space on {0}": "请释放 {0} 的磁盘空间",
   "Delete other files on the file system of {0}": "请删除 {0} 的文件系统上的其他文件",
   "Move the data of {0} to another file system, or set diskReserveBytes=0":

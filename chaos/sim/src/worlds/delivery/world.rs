@@ -62,6 +62,9 @@ fn config(plan: &Plan, node: Machine) -> Config {
         levels.join(" "),
     );
     let mut config = member::config(node, plan.segment_bytes, &keys);
+    if plan.seed % 7 == 6 {
+        config.segment_bytes -= plan.segment_bytes / 5 * node as u64;
+    }
     // These sizes are below the minimums that the parser accepts.
     match plan.retention {
         Retention::Unlimited => {}
