@@ -91,8 +91,9 @@ def create_account(broker):
     """Creates the application's user at one broker. RocketMQ does not replicate users."""
     user = dict(username="shop", password=os.environ["CLIENT_PASSWORD"], userType="Normal")
     admin.call(broker, CREATE_USER, json.dumps(user).encode(), username="shop")
+    # RocketMQ 5.5.0 authorizes the answer to a transaction check against its internal topic.
     entries = [dict(resource=resource, actions=["Pub", "Sub", "Get"], decision="Allow")
-               for resource in ["Topic:shop*", "Group:shop*"]]
+               for resource in ["Topic:shop*", "Group:shop*", "Topic:RMQ_SYS_TRANS_HALF_TOPIC"]]
     acl = dict(subject="User:shop", policies=[dict(policyType="Custom", entries=entries)])
     admin.call(broker, CREATE_ACL, json.dumps(acl).encode(), subject="User:shop")
 
