@@ -306,34 +306,24 @@ async fn every_write_front_accepts_all_queues_one_to_one() {
     }
 }
 
-/// Each forwarded read raises the monotonic read index, so a busy follower is rarely at that index.
+/// A follower checks its freshness once a second, and can begin to serve between two checks.
 #[apply(simulated)]
-async fn a_restarted_follower_ends_empty_pulls_while_it_forwards_other_reads() {
-    let mut cluster = Setup::default().start("busy", 2).await;
-    let restarted = cluster.followers().await[0];
-    cluster.restart_with(restarted, "").await;
-    let leader = &cluster.connect_leader().await;
-    let follower = &cluster.connect(restarted).await;
-    let client = |id: u64| async move {
-        for number in 0_u64.. {
-            let key = format!("{id}-{number}");
-            put(leader, &Message::new("busy", 0, &key, "body")).await;
-            follower.consumer_offset("g", "busy", 0).await.unwrap();
-            sleep(Duration::from_millis(20 + id)).await;
-        }
+async fn a_follower_accepts_long_polls_as_soon_as_it_serves_again() {
+    let mut cluster = Setup::default().start("idle", 1).await;
+    let paused = cluster.followers().await[0];
+    let follower = cluster.connect(paused).await;
+    let pull = Pull {
+        suspend: Some(Duration::from_millis(100)),
+        ..Pull::new("readers", "idle", 0, 0)
     };
-    let pulls = async {
-        for suspend in [None, Some(Duration::from_millis(100))].repeat(20) {
-            let pull = Pull {
-                suspend,
-                ..Pull::new("readers", "busy", 1, 0)
-            };
+    follower.pull(&pull).await.unwrap();
+    for _ in 0..3 {
+        cluster.pause(paused);
+        sleep(Duration::from_secs(6)).await;
+        cluster.resume(paused);
+        sleep(Duration::from_millis(300)).await;
+        for _ in 0..10 {
             assert!(follower.pull(&pull).await.unwrap().records.is_empty());
         }
-    };
-    tokio::select! {
-        biased;
-        () = pulls => {}
-        _ = futures_util::future::join_all((0..2).map(client)) => {}
     }
 }
