@@ -204,6 +204,8 @@ async fn copied_users_have_the_same_rights_and_no_user_is_replaced() {
         let reply = client.request(Frame::request(3005)).await.unwrap();
         assert!(reply.remark_text().starts_with("authentication failed"));
     }
+    // The broker may have closed the idle connection.
+    let new = members(naming, BROKER, 3).await.remove(0);
     let kept = password("another");
     assert_eq!(writable(new.peer(), "taken", &kept).await, "");
     add_entry(&new, "taken Custom Allow far").await;
