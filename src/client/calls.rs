@@ -71,6 +71,15 @@ impl Connection {
     ///
     /// Fails like [`Connection::call`], except for the codes listed in [`PullResult::code`].
     pub async fn pull(&self, pull: &Pull) -> Result<PullResult, ClientError> {
+        self.pull_tags(pull, "*").await
+    }
+
+    /// Like [`Connection::pull`], with a tag expression such as `A || B`.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Connection::pull`].
+    pub async fn pull_tags(&self, pull: &Pull, tags: &str) -> Result<PullResult, ClientError> {
         let request = Request::new(code::PULL_MESSAGE)
             .with("consumerGroup", &pull.group)
             .with("topic", &pull.topic)
@@ -80,7 +89,7 @@ impl Connection {
             .with("sysFlag", PULL_HAS_SUBSCRIPTION)
             .with("commitOffset", 0)
             .with("suspendTimeoutMillis", 0)
-            .with("subscription", "*")
+            .with("subscription", tags)
             .with("subVersion", 0)
             .with("expressionType", "TAG");
         let reply = self.request(&request).await?;

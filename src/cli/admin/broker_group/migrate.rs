@@ -13,6 +13,7 @@ mod observe;
 mod ordered;
 mod servers;
 mod survey;
+mod tags;
 
 use std::process::ExitCode;
 use std::thread::sleep;

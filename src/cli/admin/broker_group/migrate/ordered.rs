@@ -6,7 +6,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use super::survey::{self, Survey};
-use super::{copy, servers};
+use super::{copy, servers, tags};
 use crate::CliError;
 use crate::admin::broker_group::is_writable;
 use crate::args::Format;
@@ -187,14 +187,14 @@ impl<'a> OrderedMove<'a> {
         let states = self.topics.iter().map(|topic| survey.handover(topic));
         let mut states = states.collect::<Result<Vec<_>, _>>()?;
         let is_dispatched = self.is_undo || survey.has_dispatched();
-        let consumption = self.consumption(&survey)?;
+        let mut consumption = self.consumption(&survey)?;
         let source = if self.is_undo {
             &survey.new
         } else {
             &survey.old[0].broker
         };
         let mut lag = String::new();
-        for ((topic, state), now) in self.topics.iter().zip(&mut states).zip(&consumption) {
+        for ((topic, state), now) in self.topics.iter().zip(&mut states).zip(&mut consumption) {
             let reading = Reading {
                 leader: &source.group.addresses[0],
                 time: asked..started.elapsed(),
@@ -204,6 +204,13 @@ impl<'a> OrderedMove<'a> {
             };
             let period = quiet.entry(topic.clone()).or_default();
             period.observe(&reading, self.quiet_time);
+            if let Some(queues) = period.final_queues() {
+                for (group, offsets) in &mut now.offsets {
+                    if !self.is_abandoned(topic, group) {
+                        tags::skip_unsubscribed(source, topic, group, offsets, queues)?;
+                    }
+                }
+            }
             state.is_drained = period.is_drained(now, |group| self.is_abandoned(topic, group));
             let goal = period.final_queues().unwrap_or(&now.queues);
             lag.push_str(&self.lag_lines(topic, now, goal));
