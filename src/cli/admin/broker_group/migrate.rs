@@ -33,6 +33,7 @@ use quorumlog::client::{Request, split_addresses};
 use quorumlog::import::drain::{Backlog, may_lose_send_backs};
 use quorumlog::import::handover::Step;
 use quorumlog::protocol::codes::request as code;
+use quorumlog::protocol::names::is_retry_topic;
 use quorumlog::protocol::permission::{PERM_READ, PERM_READ_WRITE, PERM_WRITE};
 
 /// The longest interval between two observations of the old group.
@@ -193,7 +194,7 @@ fn order_warning(plan: &copy::Plan, kept: &[String]) -> String {
     let ordered = plan
         .topics
         .iter()
-        .filter(|topic| !kept.contains(&topic.name));
+        .filter(|topic| !kept.contains(&topic.name) && !is_retry_topic(&topic.name));
     let ordered =
         ordered.filter(|topic| topic.order || topic.attributes.contains("message.type=FIFO"));
     let ordered = Vec::from_iter(ordered.map(|topic| topic.name.as_str()));
@@ -273,7 +274,10 @@ impl MigrateArgs {
     fn prepare_undo(&self, old: &Broker) -> Result<(), CliError> {
         let mut omitted = Vec::new();
         for (name, topic) in observe::topics(old)?.topic_config_table {
-            if topic.order && !self.ordered.contains(&name) && !self.abandon.contains(&name) {
+            // RocketMQ 5 also marks the retry topic of each group that reads an ordered topic
+            // (`ClientManageProcessor.heartBeat`). Retries have no order to keep.
+            let is_ordered = topic.order && !is_retry_topic(&name);
+            if is_ordered && !self.ordered.contains(&name) && !self.abandon.contains(&name) {
                 let route = survey::route(&self.namesrv, &name)?;
                 let writers = survey::writers(&route);
                 // An empty set proves nothing: the new group may be down with unconsumed messages.
