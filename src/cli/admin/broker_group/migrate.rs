@@ -152,6 +152,8 @@ pub(crate) fn run(args: &MigrateArgs) -> CliResult {
     if accepts_sends {
         args.confirm.require_word("migrate")?;
     }
+    // The broker closes an idle connection while the operator reads the plan.
+    let new = args.leader(to, true)?;
     accounts.copy_to(&new)?;
     plan.copy_to(&new)?;
     args.wait_for_routes(&plan, to)?;
