@@ -55,7 +55,7 @@ pub struct Handover {
     pub old: Vec<ReplicaFence>,
     /// The number of `dLegerPeers` of the old group, or 0 in other modes.
     pub old_peers: usize,
-    /// Whether RocketMQ would reset `order` (4.x, `TopicConfigManager.updateOrderTopicConfig`).
+    /// Whether RocketMQ 4 would ignore or reset `order` (`updateOrderTopicConfig`).
     pub loses_mark: bool,
     /// Whether the topic has write queues in the new group.
     pub is_new_open: bool,
@@ -103,9 +103,9 @@ pub enum HandoverError {
         "ORDER_TOPIC_CONFIG fixes its queues. Set orderMessageEnable=false on all name servers"
     )]
     Pinned,
-    /// The old group would accept sends again within one registration period.
+    /// The old group would keep accepting sends, or accept them after its next registration.
     #[error(
-        "RocketMQ 4 would reset its order flag, because ORDER_TOPIC_CONFIG lacks the topic. Add \
+        "RocketMQ 4 takes the order flag from ORDER_TOPIC_CONFIG, which lacks the topic. Add \
          the topic on all name servers with `mqadmin updateOrderConf`"
     )]
     LosesMark,

@@ -121,6 +121,8 @@ impl<'a> Survey<'a> {
         if version.is_some_and(|version| version.starts_with("V5")) {
             return Ok(false);
         }
+        let settings = self.old[0].topics.get(topic);
+        let is_marked = settings.is_some_and(|found| found.order);
         let request =
             Request::new(code::GET_KVLIST_BY_NAMESPACE).with("namespace", "ORDER_TOPIC_CONFIG");
         for server in split_addresses(self.namesrv) {
@@ -132,6 +134,8 @@ impl<'a> Survey<'a> {
                 Err(error) if error.code() != Some(response::QUERY_NOT_FOUND) => {
                     return Err(CliError::unknown(error));
                 }
+                // RocketMQ 4 ignores `order` in a topic update, so only the table can set it.
+                Err(_) if !is_marked => return Ok(true),
                 _ => {}
             }
         }
