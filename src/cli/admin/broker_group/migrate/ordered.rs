@@ -325,7 +325,10 @@ fn mark(survey: &Survey<'_>, topic: &str) -> Result<(), CliError> {
     let settings = leader.topics.get(topic);
     let settings = settings.ok_or_else(|| survey::missing(&leader.broker, topic))?;
     for replica in &survey.old {
-        replica.broker.submit(&copy::update_as_ordered(settings))?;
+        // In RocketMQ 4, an update clears the flag until the broker has registered again.
+        if replica.topics.get(topic).is_none_or(|found| !found.order) {
+            replica.broker.submit(&copy::update_as_ordered(settings))?;
+        }
     }
     Ok(())
 }
