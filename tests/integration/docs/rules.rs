@@ -6,10 +6,11 @@ use super::{files, is_markdown, read, root};
 
 /// The pages and headings under which a command of `mqadmin` may appear. Translations have the
 /// commands of their originals.
-const MQADMIN_SECTIONS: [(&str, &str); 2] = [
+const MQADMIN_SECTIONS: [(&str, &str); 3] = [
     // The reference for the users of that tool.
     ("administration.md", "mqadmin"),
-    // These commands query RocketMQ itself.
+    // These commands query or configure RocketMQ itself.
+    ("migration.md", "Drain without downtime"),
     ("migration.md", "Access control"),
 ];
 
