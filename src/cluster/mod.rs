@@ -632,12 +632,14 @@ impl Cluster {
         }
     }
 
-    /// Resolves when this node must end its long polls because its state may be stale.
-    pub(crate) async fn becomes_outdated(&self) {
+    /// Resolves when this node must end its long polls because its state may be stale, and returns
+    /// the cause.
+    pub(crate) async fn becomes_outdated(&self) -> Freshness {
         let mut outdated = self.reads.outdated.subscribe();
         // The signal can be a second old, and this node may have begun to serve since.
         let holds = |cause: &Option<Freshness>| cause.is_some_and(|old| old == self.freshness());
-        let _ = outdated.wait_for(holds).await;
+        let cause = outdated.wait_for(holds).await.ok().and_then(|cause| *cause);
+        cause.expect("the cluster owns the sender, and only a cause ends the wait")
     }
 
     /// Resolves when parked long polls cannot rely on this node's state to show new messages.

@@ -494,7 +494,7 @@ impl<'a> Plan<'a> {
             () = sleep_until(self.until) => None,
             () = self.node.cluster.stopping(), if !stopping => None,
             () = deposed => None,
-            () = self.node.cluster.becomes_outdated() => None,
+            _ = self.node.cluster.becomes_outdated() => None,
         }
     }
 

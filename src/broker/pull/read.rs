@@ -378,8 +378,8 @@ async fn long_poll(
             () = node.cluster.stopping(), if !stopping => {
                 return Ok(retry_immediately(node, plan, from));
             }
-            () = node.cluster.becomes_outdated() => {
-                return match node.cluster.freshness() {
+            cause = node.cluster.becomes_outdated() => {
+                return match cause {
                     // The client's next pull is forwarded to the leader.
                     Freshness::NotServing if request.channel.is_some() => {
                         Ok(retry_immediately(node, plan, from))
