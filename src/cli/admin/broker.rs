@@ -19,7 +19,7 @@ use quorumlog::protocol::names;
 
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The request timeout. It exceeds the time for which a node waits for a leader.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The purpose of a command, which decides the meaning of a refused request.
 #[derive(Clone, Copy, PartialEq, Eq)]

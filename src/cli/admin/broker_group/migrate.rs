@@ -22,8 +22,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use self::ordered::{OrderedMove, QUIET_TIME};
-use self::servers::REQUEST_TIMEOUT;
-use crate::admin::broker::{Broker, CONNECT_TIMEOUT};
+use crate::admin::broker::{Broker, CONNECT_TIMEOUT, REQUEST_TIMEOUT};
 use crate::admin::output::{self, counted};
 use crate::args::{Confirm, Format, duration};
 use crate::client::{self, BrokerGroup};
@@ -101,13 +100,7 @@ pub(crate) fn run(args: &MigrateArgs) -> CliResult {
     let from = &args.from;
     let mut old = args.leader(from, false)?;
     let Some(to) = args.into.as_ref().filter(|_| !args.undo) else {
-        args.prepare_undo(&old)?;
-        args.at_name_servers(code::ADD_WRITE_PERM_OF_BROKER)?;
-        args.set_permission(PERM_READ_WRITE)?;
-        let json = json!({"from": from, "accepts_sends": true});
-        args.format
-            .print(&json, &format!("{from} accepts sends again."))?;
-        return Ok(ExitCode::SUCCESS);
+        return undo(args, &old);
     };
     let mut new = args.leader(to, true)?;
     let mut plan = copy::Plan::read(&old, &args.exclude_topic)?;
@@ -159,7 +152,29 @@ pub(crate) fn run(args: &MigrateArgs) -> CliResult {
     args.wait_for_routes(&plan, to)?;
     args.format
         .step(&format!("{to} has the topics and groups, and takes sends."));
-    if let Some(ordered) = &ordered {
+    stop_sends(args, to, accepts_sends)?;
+    args.watch()?;
+    let json = json!({"from": from, "into": to, "drained": true, "accounts": accounts.json()});
+    let text = format!("{from} has drained. It is safe to shut it down.");
+    args.format.print(&json, &text)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn undo(args: &MigrateArgs, old: &Broker) -> CliResult {
+    let from = &args.from;
+    args.prepare_undo(old)?;
+    args.at_name_servers(code::ADD_WRITE_PERM_OF_BROKER)?;
+    args.set_permission(PERM_READ_WRITE)?;
+    let json = json!({"from": from, "accepts_sends": true});
+    args.format
+        .print(&json, &format!("{from} accepts sends again."))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Moves the producers to the group `to`, and makes the old group read-only.
+fn stop_sends(args: &MigrateArgs, to: &str, accepts_sends: bool) -> Result<(), CliError> {
+    let from = &args.from;
+    if let Some(ordered) = &args.ordered_move() {
         args.move_in_order(ordered)?;
     } else if accepts_sends {
         args.at_name_servers(code::WIPE_WRITE_PERM_OF_BROKER)?;
@@ -178,11 +193,7 @@ pub(crate) fn run(args: &MigrateArgs) -> CliResult {
     args.format.step(&format!(
         "{from} has brokerPermission=4. Waiting until it has drained."
     ));
-    args.watch()?;
-    let json = json!({"from": from, "into": to, "drained": true, "accounts": accounts.json()});
-    let text = format!("{from} has drained. It is safe to shut it down.");
-    args.format.print(&json, &text)?;
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 fn order_warning(plan: &copy::Plan, kept: &[String]) -> String {
@@ -272,7 +283,7 @@ impl MigrateArgs {
     }
 
     /// Closes and drains the ordered topics in the new group. Fails if `--ordered` omits a topic
-    /// that has moved in order, because the old group reopens all its topics at once.
+    /// that has moved in order, because the old group reopens all its topics together.
     fn prepare_undo(&self, old: &Broker) -> Result<(), CliError> {
         let mut omitted = Vec::new();
         for (name, topic) in observe::topics(old)?.topic_config_table {

@@ -4,13 +4,12 @@
 //! replicate them, so all registered members are read and compared.
 //!
 //! A copy takes two requests. The first request creates the user, and fails if the name exists with
-//! other settings. The second request adds all entries at once, and only to a user without entries.
+//! other settings. The second request adds all entries, and only to a user without entries.
 //! An interruption therefore leaves a Normal user without rights, which a repetition completes.
 
 mod decide;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -18,15 +17,13 @@ use serde_json::{Value, json};
 use self::decide::{Account, ClusterNames, Listed, Obstacle};
 use super::observe;
 use crate::CliError;
-use crate::admin::broker::Broker;
+use crate::admin::broker::{Broker, REQUEST_TIMEOUT};
 use crate::admin::{acl, output};
 use crate::client::{self, BrokerGroup};
 use quorumlog::access::wire::{self, AclInfo, UserInfo};
 use quorumlog::access::{Credentials, User};
 use quorumlog::client::{ClientError, Request};
 use quorumlog::protocol::codes::{request as code, response};
-
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(clap::Args, Debug)]
 pub(super) struct AccountArgs {

@@ -16,8 +16,8 @@ use quorumlog::protocol::permission::{PERM_READ, PERM_READ_WRITE};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The time in which the sends that preceded the pause are stored. Clients wait 3 s by default.
 pub(super) const QUIET_TIME: Duration = Duration::from_secs(10);
-/// The time for which failed requests are retried. RocketMQ's name server lists a silent broker
-/// for 120 s.
+/// The time for which failed requests are retried. RocketMQ's name server lists an unresponsive
+/// broker for 120 s.
 const RETRY_FOR: Duration = Duration::from_secs(150);
 
 /// A move of topics that keeps their order per key.

@@ -1,14 +1,11 @@
 //! Finds the brokers of a migration through the name servers.
 
-use std::time::Duration;
-
 use crate::CliError;
-use crate::admin::broker::Broker;
+use crate::admin::broker::{Broker, REQUEST_TIMEOUT};
 use crate::client::{BrokerGroup, ServerArgs};
 use quorumlog::client::Request;
 use quorumlog::protocol::codes::request as code;
 
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const CONNECT_ATTEMPTS: usize = 5;
 
 pub(super) fn group(namesrv: &str, name: &str) -> Result<BrokerGroup, CliError> {

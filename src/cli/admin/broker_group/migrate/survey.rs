@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{observe, servers};
 use crate::CliError;
-use crate::admin::broker::Broker;
+use crate::admin::broker::{Broker, REQUEST_TIMEOUT};
 use crate::admin::broker_group::is_writable;
 use crate::client;
 use quorumlog::client::{Request, TopicRoute, split_addresses};
@@ -126,7 +126,7 @@ impl<'a> Survey<'a> {
         let request =
             Request::new(code::GET_KVLIST_BY_NAMESPACE).with("namespace", "ORDER_TOPIC_CONFIG");
         for server in split_addresses(self.namesrv) {
-            let listed = client::call_first(server, servers::REQUEST_TIMEOUT, async |node| {
+            let listed = client::call_first(server, REQUEST_TIMEOUT, async |node| {
                 node.call(&request).await?.json::<serde_json::Value>()
             });
             match listed {
@@ -193,7 +193,7 @@ fn readers(broker: &Broker, topic: &str) -> Result<Vec<String>, CliError> {
 
 /// Returns the route at the first of `namesrv` that responds. An unknown topic has an empty route.
 pub(super) fn route(namesrv: &str, topic: &str) -> Result<TopicRoute, CliError> {
-    let found = client::call_first(namesrv, servers::REQUEST_TIMEOUT, async |node| {
+    let found = client::call_first(namesrv, REQUEST_TIMEOUT, async |node| {
         node.route(topic).await
     });
     match found {

@@ -91,7 +91,7 @@ pub(super) fn agreed(
 fn convert(name: &str, listed: &Listed, clusters: ClusterNames<'_>) -> Result<Account, Obstacle> {
     let fields = listed.info.clone().fields()?;
     let secret = fields.password.as_ref().ok_or(Obstacle::HiddenPassword)?;
-    // A mask would become a password that everybody knows.
+    // A mask would become a predictable password.
     if secret.expose().iter().all(|byte| *byte == b'*') {
         return Err(Obstacle::HiddenPassword);
     }
