@@ -35,6 +35,9 @@ def firewalls_are_reported(machines):
             host.run(f"""nft 'table ip fault {{ chain in {{
                 type filter hook input priority 0; iif eth0 {packets} drop; }}; }}'""")
         expect_failure("prod", reason)
+        # The script now starts this keepalived just before it checks the group address.
+        machines[1].run("systemctl stop keepalived")
+        expect_failure("prod", reason)
         for host in machines:
             host.accept_packets()
     hosts.execute("prod/deploy", OUT)
