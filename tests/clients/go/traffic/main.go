@@ -32,6 +32,8 @@ var (
 
 func main() {
 	rlog.SetLogLevel("warn")
+	// v2.1.2 dereferences the missing response after an asynchronous send or a request has timed out.
+	*compat.PanicHandler = func(cause any) { log.Print("the client panicked: ", cause) }
 	members := 1
 	if roles == "all" {
 		members = 2
@@ -58,8 +60,6 @@ func main() {
 }
 
 func startAsyncTraffic() {
-	// v2.1.2 dereferences the missing response after an asynchronous send has timed out.
-	*compat.PanicHandler = func(cause any) { log.Print("the client panicked: ", cause) }
 	consume("async", received("async-consumer"))
 	p := newProducer("async")
 	go repeat("async-producer", 50, func(n int) (string, error) {
