@@ -169,7 +169,9 @@ class Client(Program):
         counts = Counter(number for _, number in stored)
         subject = f"{self.name} {flow} ({len(sent)} sent, {len(self.failed[flow + '-send'])} failed"
         findings["lost"] = sorted(committed(flow, sent) - set(counts))
-        findings["stored twice"] = [number for number in counts if counts[number] > 1]
+        # Each broker group deduplicates its own log, and a retry can go to another group.
+        copies = Counter((address, number) for (address, _), number in stored)
+        findings["stored twice"] = [number for (_, number), count in copies.items() if count > 1]
         if self.library in MAY_STORE_TWICE:
             subject += f", {len(findings.pop('stored twice'))} stored twice"
         if refused:
