@@ -256,10 +256,21 @@ pub async fn backup(run: &mut Run) -> Result {
     let site = Arc::new(Site::create(Placement::Loopback, 3)?);
     let mut restored = Cluster::prepare(&site, &Setup::new(&run.server, &dir))?;
     let file = &restored[(at + 1) % 3].file;
-    let recover = tool(&server, "recover --yes --from");
-    recover.arg(&backup).arg("-c").arg(file).run()?;
+    let recover = || {
+        let command = tool(&server, "recover --yes --from");
+        command.arg(&backup).arg("-c").arg(file).run()
+    };
+    let is_refused = recover().is_err_and(|error| error.to_string().contains("is running"));
+    run.require(is_refused, || {
+        "the restore did not detect the running original".to_string()
+    });
+    let outage = run.inject(Fault::Kill(vec![0, 1, 2])).await?;
+    recover()?;
     restored.restart_dead().await?;
     restored.create_topic("after-restore", 1).await?;
+    // Without --fence, the original can return for the comparison.
+    run.end(outage).await?;
+    let leader = run.cluster.connect_leader().await?;
     let copy = restored.connect_leader().await?;
     for (queue, end) in (0..).zip(ends) {
         let end = end.map_err(invalid)?;
