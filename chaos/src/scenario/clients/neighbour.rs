@@ -12,8 +12,12 @@ const ANSWER_WITHIN: Duration = secs(10);
 /// The goal is a factor of 2, but latency varies more than that on a shared machine. These limits
 /// catch only clear failures, and the measured factors are reported.
 const FACTORS_MAX: [(usize, f64); 2] = [(50, 4.0), (99, 10.0)];
-/// Number of acknowledged sends per measurement.
-const SENDS: u64 = 60;
+/// Number of acknowledged sends per round. They take a second, so each round includes one burst of
+/// clients that reconnect every second.
+const SENDS: u64 = 100;
+/// Number of rounds in a comparison. The median round counts: the other clients misbehave in every
+/// round, but one stall of the machine delays sends in at most two.
+const ROUNDS: usize = 5;
 const SENT_WITHIN: Duration = secs(90);
 /// Baseline latencies below this value are rounded up to it.
 const FLOOR: Duration = ms(25);
@@ -66,17 +70,20 @@ impl Neighbour {
     /// Records the client's slowdown relative to the baseline, and requires it to be within the
     /// limits.
     pub async fn compare(&self, run: &mut Run, what: &str) -> Result {
-        let busy = self.times(run, what).await?;
+        let mut rounds = Vec::new();
+        for _ in 0..ROUNDS {
+            rounds.push(self.times(run, what).await?);
+        }
         for (percent, factor_max) in FACTORS_MAX {
             let at = |times: &[Duration]| times[(times.len() * percent / 100).min(times.len() - 1)];
-            let (before, meanwhile) = (at(&self.quiet), at(&busy));
+            let mut busy = Vec::from_iter(rounds.iter().map(|times| at(times)));
+            busy.sort();
+            let (before, meanwhile) = (at(&self.quiet), busy[ROUNDS / 2]);
             let factor = meanwhile.as_secs_f64() / before.as_secs_f64().max(1e-6);
             let name = format!("p{percent} of the other client, factor {what}");
             run.measurement(name, (factor * 100.0).round() / 100.0);
             run.require(meanwhile <= before.max(FLOOR).mul_f64(factor_max), || {
-                format!(
-                    "{what}: p{percent} of the other client went from {before:?} to {meanwhile:?}"
-                )
+                format!("{what}: p{percent} of the other client went from {before:?} to {busy:?}")
             });
         }
         Ok(())
