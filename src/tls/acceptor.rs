@@ -297,23 +297,6 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_also_supports_p384_gets_x25519_without_another_round_trip() {
-        let acceptor = Acceptor::new(&SecurityConfig::default()).unwrap();
-        let settings = crate::config::ClientTlsConfig {
-            authorities: None,
-            identity: None,
-        };
-        let connector = crate::tls::connector(&settings).unwrap();
-        let (client, server) = tokio::io::duplex(SEND_BUFFER_BYTES);
-        let connecting = connector.connect("localhost".try_into().unwrap(), client);
-        let (client, _) = tokio::try_join!(connecting, acceptor.accept(Box::new(server))).unwrap();
-        let session = client.get_ref().1;
-        let group = session.negotiated_key_exchange_group().unwrap();
-        assert_eq!(group.name(), rustls::NamedGroup::X25519);
-        assert_eq!(session.handshake_kind(), Some(rustls::HandshakeKind::Full));
-    }
-
-    #[tokio::test(start_paused = true)]
     async fn the_error_for_a_malformed_server_name_has_the_remedy() {
         let hello = [
             &b"\x16\x03\x01\x00\x3f\x01\x00\x00\x3b\x03\x03"[..],

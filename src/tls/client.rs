@@ -7,7 +7,6 @@ use std::sync::Arc;
 use quorumlog_raft::env::PeerStream;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_name;
-use rustls::crypto::ring::kx_group::SECP384R1;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
@@ -24,11 +23,9 @@ use crate::config::ClientTlsConfig;
 ///
 /// Fails if a file cannot be read or is invalid.
 pub fn connector(config: &ClientTlsConfig) -> Result<TlsConnector, TlsError> {
-    let mut provider = provider();
-    // In TLS 1.2, this list also restricts the curve of the server's certificate (RFC 8422, 5.1).
-    provider.kx_groups.push(SECP384R1);
+    let provider = Arc::new(provider());
     let any_server = Arc::new(AnyServer(provider.signature_verification_algorithms));
-    let builder = ClientConfig::builder_with_provider(Arc::new(provider))
+    let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(TlsError::settings)?;
     let builder = match &config.authorities {
