@@ -252,6 +252,9 @@ impl MigrateArgs {
 
     /// Fails if a name in `--abandon` would give up more than the operator may have meant.
     fn check_abandoned(&self, old: &Broker, new: &Broker) -> Result<(), CliError> {
+        if self.abandon.is_empty() {
+            return Ok(());
+        }
         let tables = observe::tables(old)?;
         match self.abandoned().ambiguous(&tables, &new.groups()?) {
             Some(name) => Err(CliError::new(format!(
