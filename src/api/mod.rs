@@ -14,6 +14,8 @@ mod layout;
 mod membership;
 mod pop;
 mod produce;
+mod reason;
+pub mod reasons;
 mod refusal;
 mod request;
 mod response;
@@ -40,6 +42,7 @@ pub use produce::{
     AckStatus, EndTransactionRequest, HalfMessageRef, MessageType, RecallRequest, RecallResponse,
     ReplyRequest, SendBackRequest, SendRequest, SendResponse, TypedSend,
 };
+pub use reason::{Names, Reason};
 pub use refusal::{Cause, Outcome, Refusal};
 pub(crate) use request::REPLY_WITHIN;
 pub use request::{

@@ -5,6 +5,7 @@
 
 use quorumlog_raft::{Group, NodeId, NodeName};
 
+use crate::api::{Reason, reasons};
 use crate::store::{NodeInfo, Store};
 
 /// Names nodes in the terms of the group's replication mode.
@@ -18,8 +19,13 @@ pub(crate) struct NodeNames {
 impl NodeNames {
     /// Returns the name of `node`, such as `n1` or `slave 1 at 10.0.0.2:10911`.
     pub fn of(&self, node: NodeId) -> String {
+        self.coded(node).text
+    }
+
+    /// Like [`NodeNames::of`], with the code that the web page translates.
+    pub fn coded(&self, node: NodeId) -> Reason {
         if !self.master_slave {
-            return NodeName(node).to_string();
+            return reasons::node(NodeName(node).to_string());
         }
         let is_master = self.group.view().borrow().voters.contains(&node);
         broker_name(is_master, self.announced(node).as_ref())
@@ -58,16 +64,16 @@ impl NodeNames {
     }
 }
 
-fn broker_name(is_master: bool, info: Option<&NodeInfo>) -> String {
+fn broker_name(is_master: bool, info: Option<&NodeInfo>) -> Reason {
     let is_slave_role = |(key, value): &(String, String)| key == "brokerRole" && value == "SLAVE";
     match info {
-        None if is_master => "the master".to_string(),
-        None => "a new slave".to_string(),
-        Some(info) if is_master => format!("the master at {}", info.address),
+        None if is_master => reasons::master(),
+        None => reasons::new_slave(),
+        Some(info) if is_master => reasons::master_at(&info.address),
         Some(info) if info.settings.iter().any(is_slave_role) => {
-            format!("slave {} at {}", info.broker_id, info.address)
+            reasons::slave_at(info.broker_id, &info.address)
         }
         // The broker's file has no slave's `brokerId` yet.
-        Some(info) => format!("the former master at {}", info.address),
+        Some(info) => reasons::former_master_at(&info.address),
     }
 }

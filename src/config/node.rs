@@ -19,6 +19,7 @@ use super::pair::{self, BrokerRole};
 use super::properties::{self, variables::Variables};
 use super::read::{ConfigError, ConfigErrors, Source, read_file};
 use super::retention::{self, RetentionConfig};
+use crate::api::{Reason, reasons};
 use crate::protocol::pop::RequestMode;
 
 /// The validated configuration of one node.
@@ -375,18 +376,21 @@ impl Config {
     /// Returns the name of the replication mode for operators. A slave's file does not determine
     /// when the master acknowledges a message, so only a node that `leads` includes that policy.
     pub fn mode(&self, leads: bool) -> String {
+        self.coded_mode(leads).text
+    }
+
+    /// Like [`Config::mode`], with the code that the web page translates.
+    pub(crate) fn coded_mode(&self, leads: bool) -> Reason {
         match (self.role, self.acks.copies) {
-            _ if self.controllers.is_some() => "controller".into(),
-            _ if self.is_remote() => "DLedger".into(),
-            (None, _) if self.group.peers.len() > 1 => "DLedger".into(),
-            (None, _) => "single broker".into(),
-            _ if !leads => "master/slave".into(),
-            _ if !self.acks.is_enabled => "master/slave (asynchronous)".into(),
-            (_, Copies::Exactly(copies)) => format!("master/slave (synchronous, {copies} copies)"),
-            (_, Copies::AtMost(copies)) => {
-                format!("master/slave (adaptive, up to {copies} copies)")
-            }
-            (_, Copies::AllInSync) => "master/slave (all in-sync replicas)".into(),
+            _ if self.controllers.is_some() => reasons::mode_controller(),
+            _ if self.is_remote() => reasons::mode_dledger(),
+            (None, _) if self.group.peers.len() > 1 => reasons::mode_dledger(),
+            (None, _) => reasons::mode_single(),
+            _ if !leads => reasons::mode_master_slave(),
+            _ if !self.acks.is_enabled => reasons::mode_asynchronous(),
+            (_, Copies::Exactly(copies)) => reasons::mode_synchronous(copies),
+            (_, Copies::AtMost(copies)) => reasons::mode_adaptive(copies),
+            (_, Copies::AllInSync) => reasons::mode_all_in_sync(),
         }
     }
 

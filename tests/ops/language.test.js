@@ -8,7 +8,6 @@ import { ROOT, read } from "./group.js";
 const PAGE = "src/server/web/page/";
 const STRING = /"(?:[^"\\]|\\.)*"/gs;
 const CALL = new RegExp(`\\bt\\((${STRING.source})`, "g");
-const CHINESE = /\p{Script=Han}/u;
 // Literals that look like texts, but are commands or a language's own name.
 const NO_TEXTS = /^(English|(dead-letter|topic|group|maintenance) \w+)$|quorumlog /;
 
@@ -19,8 +18,7 @@ function moduleUrl(name) {
 }
 
 const { default: TEXTS } = await import(moduleUrl("zh-CN.js"));
-const { default: REPORTS } = await import(moduleUrl("zh-CN-reports.js"));
-const { clauseInChinese, clausesOf } = await import(moduleUrl("language.js"));
+const { inChinese, recordReasons } = await import(moduleUrl("language.js"));
 
 const code = path => read(path).replace(/^ *\/\/.*/gm, "");
 const captures = (text, pattern) => [...text.matchAll(pattern)].map(match => match[1]);
@@ -52,35 +50,22 @@ test("no text bypasses the translation", () => {
 
 test("a translation keeps the placeholders and the commands", () => {
   const kept = text => (text.match(/\{\d\}|`[^`]*`/g) ?? []).sort();
-  for (const [english, chinese] of Object.entries({ ...TEXTS, ...REPORTS })) {
+  for (const [english, chinese] of Object.entries(TEXTS)) {
     assert.deepEqual(kept(chinese), kept(english), english);
   }
 });
 
-test("each clause of the health report and of the page's errors has a translation", () => {
-  const files = [
-    "broker/status/assessment", "broker/status/remedy",
-    "broker/status/backlog", "broker/status/generations", "broker/status/warnings",
-    "server/web/cluster", "server/web/lookup", "server/web/query",
-  ];
-  const source = files.map(file => code(`src/${file}.rs`).split("#[cfg(test)]")[0]).join("\n");
-  // The predicates of `Problem` and of `accepted_writes` are separate literals.
-  const samples = source.replace(/#\[expect.*|"accepts writes"/g, "").match(STRING)
-    .map(literal => literal.slice(1, -1).replace(/\\\n */g, "").replace("{leads}", "leads"))
-    .map(text => text.replace(/^(?=(is|are|has|have|responds?) )/, "{} "))
-    .map(text => text.replace(/\{\w*\}/g, "n0"));
-  const clauses = samples.flatMap(clausesOf).filter(clause => /[a-z] [a-z]{2}/.test(clause));
-  assert.ok(clauses.length > 50);
-  assert.deepEqual(clauses.filter(clause => !CHINESE.test(clauseInChinese(clause))), []);
-});
-
-test("nested clauses and lists are translated, and an unknown clause is kept", () => {
-  for (const [english, chinese] of [
-    ["n0, n1 and n2 are unreachable", "n0、n1、n2 不可达"],
-    ["the master at a:1 and slave 1 at b:1 are behind", "Master a:1、Slave 1（b:1） 尚未追平"],
-    ["writes are refused because there is no master", "写入被拒绝，因为没有 Master"],
-    ["n0 is behind a firewall", "n0 is behind a firewall"],
-  ]) assert.equal(clauseInChinese(english), chinese);
+test("nested reasons, labels and lists are translated, and an unknown code is kept", () => {
+  const reason = (code, values, text = "English") => ({ code, values, text });
+  const conflict = reason("name_conflict", { detail: "two" }, "two");
+  const label = reason("master_at", { address: "a:1" }, "the master at a:1");
+  recordReasons({ members: [{ report: { reasons: [label, conflict] } }, { report: null }] });
+  for (const [given, chinese] of [
+    [reason("behind", { nodes: [label.text, "n1"] }), "Master a:1、n1 尚未追平"],
+    [reason("writes_refused", { cause: reason("no_master") }), "写入被拒绝，因为没有 Master"],
+    [conflict, "与另一个副本组存在冲突：two"],
+    [reason("constructor"), "English"],
+  ]) assert.equal(inChinese(given), chinese);
 });
 
 test("the page explains each status of a message", () => {

@@ -14,7 +14,7 @@ use quorumlog_raft::NodeId;
 use tokio::time::sleep;
 
 use super::health::{Backlog, NodeReport, Replica};
-use crate::api::{ClientRequest, ClientResponse, NodeReportRequest};
+use crate::api::{ClientRequest, ClientResponse, NodeReportRequest, Reason, reasons};
 use crate::cluster::Cluster;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -74,20 +74,16 @@ pub(super) fn of(log: Range<u64>, lag_bytes: Option<u64>, space: Option<WitnessS
 }
 
 /// Returns a warning if `replica` is a witness whose backlog is not known to fit on its disk.
-pub(super) fn warning(replica: &Replica) -> Option<String> {
+pub(super) fn warning(replica: &Replica) -> Option<Reason> {
     let backlog = replica
         .backlog
         .filter(|_| replica.shortfall_bytes() > Some(0))?;
     let room = match backlog.available_bytes {
-        Some(bytes) => format!("it last had room for {} MiB", bytes / MIB),
-        None => "its free space is unknown".to_string(),
+        Some(bytes) => reasons::witness_room(bytes / MIB),
+        None => reasons::witness_room_unknown(),
     };
-    Some(format!(
-        "the witness {} must copy up to {} MiB, and {room}. Let it catch up while both data nodes \
-         run, or enlarge its disk (docs/guides/witness.md#size-the-disk)",
-        replica.label,
-        backlog.bytes.div_ceil(MIB)
-    ))
+    let mib = backlog.bytes.div_ceil(MIB);
+    Some(reasons::witness_backlog(&replica.label, mib, room))
 }
 
 #[cfg(test)]

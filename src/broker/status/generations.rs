@@ -3,51 +3,34 @@
 use quorumlog_raft::OldMember;
 use quorumlog_raft::group::Fencing;
 
+use crate::api::{Reason, reasons};
+
 /// Returns the findings with which the group `own` is not healthy, because a second group may
 /// acknowledge messages.
-pub(super) fn conflicts(own: &str, fencing: &Fencing) -> Vec<String> {
+pub(super) fn conflicts(own: &str, fencing: &Fencing) -> Vec<Reason> {
     let found = fencing.found.iter();
     let running = found.filter_map(|(address, found)| match found {
-        OldMember::Earlier(group) => Some(format!(
-            "this group is {own}, and a node of the earlier generation {group} runs at {address}. \
-             Stop that node, and keep its data"
-        )),
-        OldMember::Later(group) => Some(format!(
-            "this group is {own}, and a node of the later generation {group} runs at {address}. \
-             Both can acknowledge messages. Stop one group, and keep its data"
-        )),
-        OldMember::Rejects => Some(format!(
-            "the old member at {address} runs, and rejects the fencing calls of {own}. Stop it, or \
-             check clusterSecretFile and its peerWhitelist"
-        )),
+        OldMember::Earlier(group) => Some(reasons::earlier_generation_runs(own, group, address)),
+        OldMember::Later(group) => Some(reasons::later_generation_runs(own, group, address)),
+        OldMember::Rejects => Some(reasons::fencing_rejected(address, own)),
         OldMember::Unreachable | OldMember::Harmless => None,
     });
     let unreadable = fencing.unreadable.iter();
-    let unreadable =
-        unreadable.map(|error| format!("the file fence-list cannot be read: {error}. Repair it"));
     running
-        .chain(unreadable)
-        .map(|text| format!("{text} (see docs/guides/runbooks.md#fence-the-old-group)"))
+        .chain(unreadable.map(reasons::fence_list_unreadable))
         .collect()
 }
 
 /// Returns the findings that last until a dismissal. They do not degrade the group, because a
 /// rolling restart must be possible while the old site is lost.
-pub(super) fn warnings(own: &str, fencing: &Fencing) -> Vec<String> {
+pub(super) fn warnings(own: &str, fencing: &Fencing) -> Vec<Reason> {
     let found = fencing.found.iter();
-    let texts = found.filter_map(|(address, found)| match fencing.met.get(address) {
-        Some(group) => Some(format!(
-            "the earlier generation {group} ran at {address} beside {own}. Send its messages again"
-        )),
-        None if *found == OldMember::Unreachable => Some(format!(
-            "the old member at {address} does not respond. If it runs, it may acknowledge messages \
-             that {own} lacks"
-        )),
+    let warnings = found.filter_map(|(address, found)| match fencing.met.get(address) {
+        Some(group) => Some(reasons::earlier_generation_ran(group, address, own)),
+        None if *found == OldMember::Unreachable => Some(reasons::old_member_silent(address, own)),
         None => None,
     });
-    texts
-        .map(|text| format!("{text} (see docs/guides/runbooks.md#fence-the-old-group)"))
-        .collect()
+    warnings.collect()
 }
 
 #[cfg(test)]

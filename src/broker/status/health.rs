@@ -9,6 +9,7 @@ use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{Role, is_remote};
 use serde::{Deserialize, Serialize};
 
+use crate::api::{Reason, reasons};
 use crate::cluster::stats::downtime::Outages;
 use crate::cluster::stats::results::FailedSends;
 
@@ -180,12 +181,28 @@ pub struct NodeReport {
     pub placement: Option<String>,
     /// On a witness: the part of the log that it keeps.
     pub witness: Option<Tail>,
+    /// The codes of the texts in `mode`, `warnings`, `not_ready`, `refuses` and `conflicts`, and of
+    /// the labels in master/slave mode. Version 1.0.0 sends only the texts.
+    pub reasons: Vec<Reason>,
 }
 
 impl NodeReport {
     /// Returns whether the node considers itself the leader.
     pub fn leads(&self) -> bool {
         self.role == Role::Leader
+    }
+
+    /// Records the code of `reason`, and returns its text for another field of the report.
+    pub(super) fn record(&mut self, reason: Reason) -> String {
+        let text = reason.text.clone();
+        self.reasons.push(reason);
+        text
+    }
+
+    /// Returns a text of this report with its code.
+    pub fn reason(&self, text: &str) -> Reason {
+        let recorded = self.reasons.iter().find(|reason| reason.text == text);
+        recorded.cloned().unwrap_or_else(|| reasons::other(text))
     }
 
     pub(super) fn passes_tail(&self) -> bool {
@@ -294,13 +311,15 @@ impl Replica {
     }
 
     /// Describes the lag of a remote replica, which the loss of the main site would lose.
-    pub(super) fn remote_lag(&self) -> String {
-        let lag = match (self.lag_bytes, self.lag_seconds) {
-            (Some(bytes), Some(seconds)) => format!("{bytes} bytes and {seconds:.1} s"),
-            (Some(bytes), None) => format!("{bytes} bytes and an unknown time"),
-            (None, _) => "an unknown amount".to_string(),
-        };
-        format!("the remote replica {} lags by {lag}", self.name)
+    pub(super) fn remote_lag(&self) -> Reason {
+        let node = &self.name;
+        match (self.lag_bytes, self.lag_seconds) {
+            (Some(bytes), Some(seconds)) => {
+                reasons::remote_lag(node, bytes, format!("{seconds:.1}"))
+            }
+            (Some(bytes), None) => reasons::remote_lag_bytes(node, bytes),
+            (None, _) => reasons::remote_lag_unknown(node),
+        }
     }
 }
 
@@ -422,6 +441,52 @@ pub struct Health {
     pub summary: String,
     /// The recommended actions, or an empty string if no action is needed.
     pub advice: String,
+    /// The clauses of `summary`. Version 1.0.0 sends none.
+    #[serde(default)]
+    pub reasons: Vec<Reason>,
+    /// The parts of `advice`. Version 1.0.0 sends none.
+    #[serde(default)]
+    pub actions: Vec<Reason>,
+}
+
+impl Health {
+    /// Creates a verdict whose summary starts with `reason`.
+    pub fn new(state: State, reason: Reason) -> Health {
+        Health {
+            state,
+            summary: reason.text.clone(),
+            advice: String::new(),
+            reasons: vec![reason],
+            actions: Vec::new(),
+        }
+    }
+
+    /// Adds a finding that leaves the state unchanged.
+    pub fn mention(&mut self, reason: Reason) {
+        self.summary += &format!("; {reason}");
+        self.reasons.push(reason);
+    }
+
+    /// Adds a finding with which the group is not healthy.
+    pub fn degrade(&mut self, reason: Reason) {
+        self.end_healthy();
+        self.mention(reason);
+    }
+
+    pub(super) fn end_healthy(&mut self) {
+        if self.state == State::Healthy {
+            self.state = State::Degraded;
+        }
+    }
+
+    /// Adds a recommended action.
+    pub fn advise(&mut self, action: Reason) {
+        if !self.advice.is_empty() {
+            self.advice.push(' ');
+        }
+        self.advice += &action.text;
+        self.actions.push(action);
+    }
 }
 
 impl fmt::Display for Health {

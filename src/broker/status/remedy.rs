@@ -2,9 +2,10 @@
 //! between its brokers.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
-use super::health::{Health, Member, NodeReport, Promotion, State, active_leader};
+use super::health::{Health, Member, NodeReport, Promotion, active_leader};
+use crate::api::{Reason, reasons};
 
 /// A call of `quorumlog promote` that restores writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,35 +54,29 @@ fn best<'a>(reports: impl Iterator<Item = &'a NodeReport>) -> Option<(&'a str, &
 /// Adds the remedy and the members' conflicts to a verdict. A group with a conflict is not healthy.
 pub(super) fn amend(mut health: Health, members: &[Member]) -> Health {
     let reports = || members.iter().filter_map(|member| member.report.as_ref());
-    let conflicts = BTreeSet::from_iter(reports().flat_map(|report| &report.conflicts));
-    for conflict in conflicts {
-        health.summary = format!("{}; {conflict}", health.summary);
-        if health.state == State::Healthy {
-            health.state = State::Degraded;
-        }
+    let mut conflicts = BTreeMap::new();
+    for report in reports() {
+        let texts = report.conflicts.iter();
+        conflicts.extend(texts.map(|text| (text, report.reason(text))));
+    }
+    for conflict in conflicts.into_values() {
+        health.degrade(conflict);
     }
     if let Some(advice) = advice(reports()).filter(|_| active_leader(members).is_none()) {
-        health.advice = format!("{} {advice}", health.advice)
-            .trim_start()
-            .to_string();
+        health.advise(advice);
     }
     health
 }
 
 /// Returns the advice for a group without a master, or `None` if no report is from a replica.
-fn advice<'a>(reports: impl Iterator<Item = &'a NodeReport>) -> Option<String> {
+fn advice<'a>(reports: impl Iterator<Item = &'a NodeReport>) -> Option<Reason> {
     let (address, best) = best(reports)?;
     let file = &best.config_file;
     Some(match &best.blocker {
-        None if best.is_running => format!("{address} is becoming the master."),
-        None => {
-            format!("If the master does not return, run `quorumlog promote {file}` on {address}.")
-        }
-        Some(blocker) if best.can_be_accepted => format!(
-            "{address} cannot become the master without risk: {blocker}. To accept a loss of \
-             messages, run `quorumlog promote --alone {file}` there."
-        ),
-        Some(blocker) => format!("{address} cannot become the master: {blocker}."),
+        None if best.is_running => reasons::await_promotion(address),
+        None => reasons::promote(file, address),
+        Some(blocker) if best.can_be_accepted => reasons::promote_alone(address, blocker, file),
+        Some(blocker) => reasons::promotion_blocked(address, blocker),
     })
 }
 

@@ -14,7 +14,9 @@ use super::Reporting;
 use super::assessment::assess;
 use super::health::{self, GroupReport, Member, NodeReport, Promotion, Replica};
 use super::{backlog, divergence, remedy, replica_lag, warnings};
-use crate::api::{ClientRequest, ClientResponse, NodeReportRequest, Refusal, RequestKind};
+use crate::api::{
+    ClientRequest, ClientResponse, NodeReportRequest, Reason, Refusal, RequestKind, reasons,
+};
 use crate::broker::context::Context;
 use crate::cluster::Freshness;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement};
@@ -94,9 +96,7 @@ pub async fn of_node(node: &Reporting) -> NodeReport {
     // A remote replica serves pulls during its first catch-up, but its log may still be empty.
     let is_filling = verdict.serves_site && verdict.local_reads.is_err() && !cluster.has_replayed();
     let dead_letters = node.store.dead_letter_counts();
-    let mut findings = warnings::of_node(node, leads);
-    findings.extend(replicas.iter().filter_map(backlog::warning));
-    NodeReport {
+    let mut report = NodeReport {
         label: cluster.names.of(status.node),
         web: metrics.map(|metrics| metrics.address.to_string()),
         started_ms: node.boot_ms,
@@ -111,15 +111,12 @@ pub async fn of_node(node: &Reporting) -> NodeReport {
                 .filter(|leader| connectivity.callers().contains(leader)))
             .map(|leader| cluster.names.of(leader)),
         is_left_behind: verdict.local_reads.is_err(),
-        not_ready: verdict.writes.err().map(|reason| reason.to_string()),
         has_write_stream: cluster.has_pass(),
-        refuses: refusal(node).filter(|_| leads),
         lacks_slaves: cluster.acks.lacks_slaves(),
         replicas,
         dead_letters: dead_letters.iter().map(|(_, count)| count).sum(),
         dead_letter_groups: dead_letters.len() as u64,
         deletes_forcibly: warnings::deletes_forcibly(node),
-        warnings: findings,
         messages_in: node.store.stored_total().count.messages,
         messages_out: node.traffic.served_total().messages,
         refused: cluster.stats.send_results.failures(),
@@ -141,8 +138,27 @@ pub async fn of_node(node: &Reporting) -> NodeReport {
             .map(|now| promotion(node, now)),
         forks: divergence::forks(node),
         digests: node.store.recent_digests(),
-        conflicts: conflicts(node, standing),
         ..with_placement(node, of_process(&node.config, &cluster.group, &status))
+    };
+    report.not_ready = verdict.writes.err().map(|why| report.record(why.coded()));
+    add_findings(node, standing, &mut report);
+    report
+}
+
+/// Adds the refusal, the warnings and the conflicts, each with its code.
+fn add_findings(node: &Reporting, standing: Option<Standing>, report: &mut NodeReport) {
+    if report.leads() {
+        report.refuses = refusal(node).map(|why| report.record(why));
+    }
+    let mut warnings = warnings::of_node(node, report.leads());
+    warnings.extend(report.replicas.iter().filter_map(backlog::warning));
+    report.warnings = warnings.into_iter().map(|why| report.record(why)).collect();
+    let conflicts = conflicts(node, standing).into_iter();
+    report.conflicts = conflicts.map(|why| report.record(why)).collect();
+    if report.master_slave {
+        for member in node.cluster.group.others().into_iter().chain([node.id()]) {
+            report.reasons.push(node.cluster.names.coded(member));
+        }
     }
 }
 
@@ -187,9 +203,11 @@ fn maintenance(node: &Context) -> BTreeMap<String, u64> {
     begun.into_iter().map(age).collect()
 }
 
-fn conflicts(node: &Reporting, standing: Option<Standing>) -> Vec<String> {
-    let mut conflicts = standing.map(|now| now.conflicts).unwrap_or_default();
-    conflicts.extend(node.name_conflicts.read().values().min().cloned());
+fn conflicts(node: &Reporting, standing: Option<Standing>) -> Vec<Reason> {
+    let of_brokers = standing.into_iter().flat_map(|now| now.conflicts);
+    let mut conflicts: Vec<_> = of_brokers.map(reasons::broker_conflict).collect();
+    let of_names = node.name_conflicts.read().values().min().cloned();
+    conflicts.extend(of_names.map(reasons::name_conflict));
     let group = &node.cluster.group;
     conflicts.extend(super::generations::conflicts(
         &group.name(),
@@ -205,6 +223,7 @@ pub(super) fn of_process(config: &Config, group: &Group, status: &Status) -> Nod
         address: config.address(),
         broker_id: if leads { 0 } else { config.broker_id() },
         mode: config.mode(leads),
+        reasons: vec![config.coded_mode(leads)],
         version: env!("CARGO_PKG_VERSION").to_string(),
         format_level: group.level().0,
         format_level_max: group.level_max().0,
@@ -298,16 +317,20 @@ fn promotion(node: &Context, standing: &Standing) -> Promotion {
 }
 
 /// Returns the reason why this node, as the leader, currently rejects sends.
-fn refusal(node: &Context) -> Option<String> {
+fn refusal(node: &Context) -> Option<Reason> {
     match node.cluster.check_accepts_sends() {
         Err(Refusal::NotLeader { .. }) => {
-            let title = node.cluster.names.leader_title();
-            Some(format!("the {title} is changing"))
+            Some(reasons::leader_changing(node.cluster.names.leader_title()))
         }
-        Err(refusal) => Some(refusal.to_string()),
-        Ok(()) if node.live().permission & PERM_READ_WRITE != PERM_READ_WRITE => Some(
-            "brokerPermission does not allow writes (see `quorumlog broker-group resume`)".into(),
-        ),
+        Err(Refusal::NoQuorum(detail)) => Some(reasons::too_few_replicas(detail)),
+        Err(Refusal::WitnessFull) => Some(reasons::blocked_by_witness()),
+        Err(full @ (Refusal::DiskFull { .. } | Refusal::ReplicasFull)) => {
+            Some(reasons::no_space(full.to_string()))
+        }
+        Err(refusal) => Some(reasons::other(refusal.to_string())),
+        Ok(()) if node.live().permission & PERM_READ_WRITE != PERM_READ_WRITE => {
+            Some(reasons::read_only())
+        }
         Ok(()) => None,
     }
 }

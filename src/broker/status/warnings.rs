@@ -6,7 +6,8 @@
 use std::time::Duration;
 
 use super::generations;
-use super::health::{Health, NodeReport, State};
+use super::health::{Health, NodeReport};
+use crate::api::{Reason, reasons};
 use crate::broker::context::Context;
 use crate::limits::{Gauge, Resource};
 
@@ -18,7 +19,7 @@ const RECENT: Duration = Duration::from_secs(300);
 const LOSS_REPORTED_MS: i64 = 3_600_000;
 
 /// Returns the findings of this node that do not affect the group's health.
-pub(super) fn of_node(node: &Context, leads: bool) -> Vec<String> {
+pub(super) fn of_node(node: &Context, leads: bool) -> Vec<Reason> {
     let gauges = node.cluster.limits.gauges();
     let mut warnings: Vec<_> = gauges
         .filter_map(|gauge| of_limit(node, gauge, leads))
@@ -30,19 +31,12 @@ pub(super) fn of_node(node: &Context, leads: bool) -> Vec<String> {
             .age_ms
             .is_some_and(|ms| Duration::from_millis(ms) < RECENT);
         if is_recent && failed.reason == "busy" {
-            warnings.push(format!(
-                "one-way requests, such as offset commits, were dropped ({} since the start): {}",
-                failed.count,
-                failed.why.unwrap_or_default()
-            ));
+            let detail = failed.why.unwrap_or_default();
+            warnings.push(reasons::one_way_dropped(failed.count, detail));
         }
     }
     if leads && node.store.latest_loss_ms() > Some(node.log_time_ms() - LOSS_REPORTED_MS) {
-        warnings.push(
-            "retention has deleted unread messages in the last hour. The web page and the log name \
-             the consumer groups (docs/reference/retention.md#unread-messages)"
-                .to_string(),
-        );
+        warnings.push(reasons::unread_deleted());
     }
     warnings
 }
@@ -58,19 +52,17 @@ pub(crate) fn fill(node: &Context, gauge: &Gauge, leads: bool) -> Option<f64> {
     (applies && gauge.limit < u64::MAX).then(|| node.cluster.limits.fill(gauge.resource))
 }
 
-fn of_limit(node: &Context, gauge: &Gauge, leads: bool) -> Option<String> {
+fn of_limit(node: &Context, gauge: &Gauge, leads: bool) -> Option<Reason> {
     // A single client causes the highest fill. This check avoids a scan of all clients.
     if gauge.used() <= gauge.limit / 2 {
         return None;
     }
     let fill = fill(node, gauge, leads).filter(|fill| *fill > FILL_WARNING)?;
-    Some(format!(
-        "{}={} has {} in use, which is {:.0}% of the usage at which a client is rejected. Use \
-         less, or raise the limit (docs/reference/limits.md)",
+    Some(reasons::limit_near(
         gauge.resource.key(),
         gauge.limit,
         gauge.used(),
-        100.0 * fill
+        (100.0 * fill).round() as u64,
     ))
 }
 
@@ -87,17 +79,9 @@ pub(super) fn deletes_forcibly(node: &Context) -> bool {
 
 /// Adds forced deletion to a verdict.
 pub(super) fn amend(mut health: Health, reports: &[NodeReport]) -> Health {
-    if !reports.iter().any(|report| report.deletes_forcibly) {
-        return health;
+    if reports.iter().any(|report| report.deletes_forcibly) {
+        health.degrade(reasons::forced_deletion());
+        health.advise(reasons::end_forced_deletion());
     }
-    if health.state == State::Healthy {
-        health.state = State::Degraded;
-    }
-    health.summary += "; disk usage forces the deletion of messages that have not expired";
-    if !health.advice.is_empty() {
-        health.advice.push(' ');
-    }
-    health.advice += "Free disk space, or unread messages can be lost \
-                      (docs/guides/runbooks.md#free-disk-space).";
     health
 }

@@ -19,6 +19,7 @@ use super::output;
 use crate::CliResult;
 use crate::client::{self, BrokerGroup, RequestError, ServerArgs, concurrently, connector};
 use crate::error::{CliError, UNKNOWN};
+use quorumlog::api::Reason;
 use quorumlog::broker::status::health::{GroupReport, Health, Member, NodeReport, State};
 use quorumlog::broker::status::report;
 use quorumlog::broker::status::upgrade::{Stage, Upgrade};
@@ -46,12 +47,15 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const LINE_MAX: usize = 100;
 
 /// The state of one broker group.
+#[derive(Default)]
 struct GroupStatus {
     name: String,
     /// The health, or `None` if it is unknown.
     state: Option<State>,
     /// The first lines of the group's output, which start with the state.
     summary: String,
+    /// The findings in `summary`.
+    reasons: Vec<Reason>,
     nodes: Vec<NodeStatus>,
     members: Vec<Member>,
     /// The errors of the nodes whose reports came only through another node.
@@ -76,24 +80,26 @@ impl GroupStatus {
         for generation in others.values_mut() {
             complete(generation, &[]);
         }
-        let (state, summary, members) = match fetch_group_report(group, &nodes) {
-            Ok(GroupReport {
-                health, members, ..
-            }) => {
-                let health = generations::amend(health, &latest, &others);
-                (Some(health.state), verdict(&health), members)
-            }
-            Err((state, summary)) => (state, summary, Vec::new()),
-        };
-        GroupStatus {
+        let mut status = GroupStatus {
             name: group.name.clone(),
-            indirect: complete(&mut nodes, &members),
-            state,
-            summary,
-            nodes,
-            members,
             others,
+            ..GroupStatus::default()
+        };
+        match fetch_group_report(group, &nodes) {
+            Ok(report) => status.assess(report, &latest),
+            Err(failure) => (status.state, status.summary) = failure,
         }
+        status.indirect = complete(&mut nodes, &status.members);
+        GroupStatus { nodes, ..status }
+    }
+
+    /// Takes the report of the generation `latest`, and adds what only this machine sees.
+    fn assess(&mut self, report: GroupReport, latest: &str) {
+        let health = generations::amend(report.health, latest, &self.others);
+        self.state = Some(health.state);
+        self.summary = verdict(&health);
+        self.reasons = health.reasons;
+        self.members = report.members;
     }
 
     fn state_name(&self) -> String {
@@ -117,6 +123,7 @@ impl GroupStatus {
         for object in &mut objects {
             object["broker"] = json!(Some(&self.name).filter(|name| !name.is_empty()));
             object["health"] = json!(self.state_name());
+            object["reasons"] = json!(self.reasons);
         }
         objects
     }

@@ -6,6 +6,7 @@
 use quorumlog_raft::group::Progress;
 use quorumlog_raft::sabotage::{self, Sabotage};
 
+use crate::api::{self, reasons};
 use crate::cluster::endpoint::authorizer::Knowledge;
 
 /// The inputs of a [`Verdict`].
@@ -33,21 +34,29 @@ pub(in crate::cluster) struct Facts {
 
 /// The reason why a node does not serve a kind of request. The message follows the node's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.coded())]
 pub(crate) enum Reason {
-    #[error("has not caught up since its start")]
     Starting,
-    #[error("is behind the other nodes")]
     Behind,
-    #[error("has a log with a different history")]
     Forked,
-    #[error("receives no entries from the leader")]
     Bypassed,
-    #[error("has no disk space for the leader's entries")]
     DiskFull,
-    #[error("does not reach a leader")]
     NoLeader,
-    #[error("is loading its users")]
     NoUsers,
+}
+
+impl Reason {
+    pub fn coded(self) -> api::Reason {
+        match self {
+            Reason::Starting => reasons::node_starting(),
+            Reason::Behind => reasons::node_behind(),
+            Reason::Forked => reasons::node_forked(),
+            Reason::Bypassed => reasons::node_bypassed(),
+            Reason::DiskFull => reasons::node_full(),
+            Reason::NoLeader => reasons::node_without_leader(),
+            Reason::NoUsers => reasons::node_without_users(),
+        }
+    }
 }
 
 /// The kinds of request that a node can serve.

@@ -21,6 +21,7 @@ use tokio::sync::Mutex;
 use tokio::task::JoinError;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::api::{Reason, reasons};
 use crate::broker::Node;
 use crate::broker::status::health::{GroupReport, Member, State};
 use crate::broker::status::report;
@@ -65,8 +66,8 @@ struct Summary {
     /// The group's health, or `None` if it is unknown.
     state: Option<State>,
     /// The reason why the health is unknown.
-    problem: Option<&'static str>,
-    mode: Option<String>,
+    problem: Option<Reason>,
+    mode: Option<Reason>,
     master_slave: bool,
     members: Vec<MemberSummary>,
 }
@@ -179,8 +180,8 @@ async fn summary(connector: &Connector, name: &str, addresses: &[String]) -> Sum
         });
     }
     let mut problem = match addresses {
-        [] => "The name servers have lost all of its nodes. Start them, or check the network.",
-        _ => "No node responds. Check the nodes, the network and the cluster secret.",
+        [] => reasons::group_lost(),
+        _ => reasons::group_silent(),
     };
     let mut found = None;
     while let Some(result) = reports.next().await {
@@ -190,10 +191,10 @@ async fn summary(connector: &Connector, name: &str, addresses: &[String]) -> Sum
             Ok(report) if report.health.state == State::Unavailable => found = Some(report),
             Ok(report) => return Summary::of(&report),
             Err(error) if error.code() == Some(response::NO_PERMISSION) => {
-                problem = "It rejects this node. Give both groups the same clusterSecretFile.";
+                problem = reasons::group_rejects();
             }
             Err(ClientError::Malformed(_)) => {
-                problem = "It sends no status report. It may be a RocketMQ broker.";
+                problem = reasons::group_without_report();
             }
             Err(_) => {}
         }
@@ -217,11 +218,12 @@ impl Summary {
             role: member.report.as_ref().map(|node| node.role),
             web: member.report.as_ref().and_then(|node| node.web.clone()),
         };
+        let informed = report.leader_report().or(report.own());
         Summary {
             group: report.group.clone(),
             state: Some(report.health.state),
             problem: None,
-            mode: Some(report.mode.clone()),
+            mode: informed.map(|node| node.reason(&report.mode)),
             master_slave: report.reports().any(|node| node.master_slave),
             members: report.members.iter().map(member).collect(),
         }

@@ -14,6 +14,7 @@ use super::query::{PAGE_ROWS, Query, QueryError};
 use super::tables::{self, age_ms};
 use super::trend::LagTrend;
 use crate::access::Actions;
+use crate::api::reasons;
 use crate::api::{ClientRequest, ClientResponse};
 use crate::broker::Node;
 use crate::protocol::body::connections::{self, Connection};
@@ -31,7 +32,7 @@ const MEMBERS_MAX: usize = 200;
 pub(super) fn topic(node: &Node, query: &Query, rights: &Rights<'_>) -> Result<Value, QueryError> {
     let name = query.text("topic");
     let config = node.store.topic(name);
-    let config = config.ok_or_else(|| QueryError::NotFound(format!("topic {name}")))?;
+    let config = config.ok_or_else(|| QueryError::NotFound(reasons::topic(name)))?;
     let queue = |queue: &QueueLag| {
         let newest = node.store.store_time_before(name, queue.queue, queue.end);
         json!({
@@ -81,7 +82,7 @@ pub(super) fn group(
 ) -> Result<Value, QueryError> {
     let name = query.text("group");
     let config = node.store.group(name);
-    let config = config.ok_or_else(|| QueryError::NotFound(format!("consumer group {name}")))?;
+    let config = config.ok_or_else(|| QueryError::NotFound(reasons::consumer_group(name)))?;
     let mut queues = node.clients.lag_of(name);
     queues.sort_by_key(|queue| Reverse(queue.lag));
     let queue = |queue: &QueueLag| {

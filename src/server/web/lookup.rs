@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::login::Rights;
 use super::query::{Query, QueryError};
+use crate::api::reasons;
 use crate::broker::Node;
 use crate::protocol::filter::Filter;
 use crate::protocol::message::{
@@ -71,7 +72,7 @@ pub(super) fn matches(
         return Err(QueryError::NotIndexed);
     }
     if !node.store.has_topic(topic) {
-        return Err(QueryError::NotFound(format!("topic {topic}")));
+        return Err(QueryError::NotFound(reasons::topic(topic)));
     }
     let mut search = search_in_topic(node, query)?;
     search.finish(&node.store, is_cancelled)?;
@@ -157,7 +158,7 @@ fn whole_topic(
 ) -> Result<Value, QueryError> {
     let (store, topic, count) = (&node.store, query.text("topic"), LIMITS.messages_max);
     if store.topic(topic).is_none() {
-        return Err(QueryError::NotFound(format!("topic {topic}")));
+        return Err(QueryError::NotFound(reasons::topic(topic)));
     }
     let mut queues = store.lag("", topic);
     queues.retain(|queue| queue.lag > 0);
@@ -201,8 +202,7 @@ fn one_queue(
     let (store, topic) = (&node.store, query.text("topic"));
     let id = query.number("queue")?.unwrap_or(0);
     let queue = store.lag("", topic).into_iter().find(|lag| lag.queue == id);
-    let queue =
-        queue.ok_or_else(|| QueryError::NotFound(format!("queue {id} of topic {topic}")))?;
+    let queue = queue.ok_or_else(|| QueryError::NotFound(reasons::queue(id, topic)))?;
     let from = match (query.number::<i64>("offset")?, query.number("time")?) {
         (Some(offset), _) => offset,
         (None, Some(ms)) => store.offset_by_time(topic, id, ms, false)?,
@@ -336,9 +336,9 @@ fn describe_content(node: &Node, record: &Record<'_>, rights: &Rights<'_>) -> Va
 /// Returns the parts of a message that every visitor with its key or id may see.
 pub(super) fn describe(node: &Node, record: &Record<'_>) -> Value {
     let held = PendingMessage::of(record).map(|waiting| match waiting {
-        _ if !node.store.is_pending(waiting) => "recalled, rolled back or discarded",
-        PendingMessage::Half(_) => "waiting for its transaction to commit",
-        _ => "waiting for its delivery time",
+        _ if !node.store.is_pending(waiting) => reasons::message_cancelled(),
+        PendingMessage::Half(_) => reasons::message_awaits_commit(),
+        _ => reasons::message_awaits_time(),
     });
     let failed_group = names::dlq_owner(record.topic()).filter(|_| record.queue_id() == 0);
     let is_waiting = |group| node.store.is_dead_letter(group, record.queue_offset());

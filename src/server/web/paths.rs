@@ -24,7 +24,7 @@ use super::scrape::Scraper;
 use super::slots::Slot;
 use super::trend::LagTrend;
 use super::{details, lookup, tables, tracking};
-use crate::api::Caller;
+use crate::api::{Caller, Reason, reasons};
 use crate::broker::Node;
 use crate::broker::status::health::{GroupReport, State};
 use crate::broker::status::report;
@@ -35,6 +35,7 @@ use crate::server::witness::{NO_CLIENTS, NO_USERS};
 use crate::tls::{Accepted, Acceptor, Transport};
 
 const TEXT: &str = "text/plain; charset=utf-8";
+const JSON: &str = "application/json";
 const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 const FILES: [(&str, &str, &str); 14] = [
@@ -83,7 +84,7 @@ const STATE_PATHS: [&str; 8] = [
 const DRILL_BYTES_MAX: u64 = 8 << 20;
 
 /// A content type and a body, or an error status and its message.
-type Answer = Result<(&'static str, String), (StatusCode, String)>;
+type Answer = Result<(&'static str, String), (StatusCode, Reason)>;
 
 /// The state behind the HTTP port.
 pub struct Site {
@@ -154,9 +155,13 @@ impl Site {
         visitor: Visitor,
         slot: &Slot,
     ) -> Response<String> {
+        let accepted = request.headers().get(header::ACCEPT);
+        let wants_code =
+            request.uri().path().starts_with("/page/") && accepted.is_some_and(|kind| kind == JSON);
         let (status, kind, body) = match self.guarded(&request, visitor, slot).await {
             Ok((kind, body)) => (StatusCode::OK, kind, body),
-            Err((status, why)) => (status, TEXT, why + "\n"),
+            Err((status, why)) if wants_code => (status, JSON, json!(why).to_string()),
+            Err((status, why)) => (status, TEXT, why.text + "\n"),
         };
         let mut response = Response::builder();
         if status == StatusCode::UNAUTHORIZED {
@@ -175,11 +180,11 @@ impl Site {
             .expect("the headers are constants")
     }
 
-    fn admit(&self, request: &Request<()>) -> Result<(), (StatusCode, String)> {
+    fn admit(&self, request: &Request<()>) -> Result<(), (StatusCode, Reason)> {
         if ![Method::GET, Method::HEAD].contains(request.method()) {
             return Err((
                 StatusCode::METHOD_NOT_ALLOWED,
-                "this port is read-only: use GET or HEAD".into(),
+                reasons::other("this port is read-only: use GET or HEAD"),
             ));
         }
         let is_open =
@@ -189,7 +194,7 @@ impl Site {
         if !is_open && host.is_some_and(|host| !is_own_name(host.as_bytes(), &self.keys)) {
             let why = "this host name is not allowed: use the node's IP address, or add the name \
                        to webHostNames";
-            return Err((StatusCode::FORBIDDEN, why.into()));
+            return Err((StatusCode::FORBIDDEN, reasons::other(why)));
         }
         Ok(())
     }
@@ -202,22 +207,23 @@ impl Site {
         if PROBE_PATHS.contains(&request.uri().path()) && (lacks_tls || needs_login) {
             return match self.route(request, Caller::NODE).await {
                 Ok(_) => Ok((TEXT, "ok\n".into())),
-                Err((status, _)) => Err((status, "not ok".into())),
+                Err((status, _)) => Err((status, reasons::other("not ok"))),
             };
         }
         if lacks_tls {
             let why = "tls.server.mode is enforcing: use https";
-            return Err((StatusCode::FORBIDDEN, why.into()));
+            return Err((StatusCode::FORBIDDEN, reasons::other(why)));
         }
         if !needs_login {
             slot.admit();
             return self.route(request, Caller::NODE).await;
         }
         if self.witness.get().is_some() {
-            return Err((StatusCode::FORBIDDEN, NO_USERS.into()));
+            return Err((StatusCode::FORBIDDEN, reasons::other(NO_USERS)));
         }
         let node = self.node.get().ok_or_else(|| unavailable("starting"))?;
-        let caller = login::check(node, request, visitor).await?;
+        let caller = login::check(node, request, visitor).await;
+        let caller = caller.map_err(|(status, why)| (status, reasons::other(why)))?;
         slot.admit();
         self.route(request, caller).await
     }
@@ -249,9 +255,8 @@ impl Site {
         if STATE_PATHS.contains(&path)
             && let Err(reason) = node.cluster.verdict().local_reads
         {
-            return Err(unavailable(format!(
-                "this node {reason}. Open the page of another node"
-            )));
+            let why = reasons::state_outdated(reason.coded());
+            return Err((StatusCode::SERVICE_UNAVAILABLE, why));
         }
         let (query, trend) = (Query::of(request), self.trend.clone());
         let has_content = self.keys.needs_login || self.keys.shows_messages;
@@ -319,9 +324,10 @@ impl Site {
             }
             _ => Err((
                 StatusCode::NOT_FOUND,
-                "not found: the paths are /, /metrics, /livez, /readyz?for=write|read and \
-                 /status.json"
-                    .into(),
+                reasons::other(
+                    "not found: the paths are /, /metrics, /livez, /readyz?for=write|read and \
+                 /status.json",
+                ),
             )),
         }
     }
@@ -360,19 +366,19 @@ async fn run_exclusive<T: Send + 'static>(
         .map_err(unavailable)?
 }
 
-fn failed(error: QueryError) -> (StatusCode, String) {
-    (error.status(), error.to_string())
+fn failed(error: QueryError) -> (StatusCode, Reason) {
+    (error.status(), error.reason())
 }
 
-fn unavailable(why: impl ToString) -> (StatusCode, String) {
-    (StatusCode::SERVICE_UNAVAILABLE, why.to_string())
+fn unavailable(why: impl ToString) -> (StatusCode, Reason) {
+    (
+        StatusCode::SERVICE_UNAVAILABLE,
+        reasons::other(why.to_string()),
+    )
 }
 
 fn as_json(value: &impl Serialize) -> Answer {
-    Ok((
-        "application/json",
-        serde_json::to_string(value).map_err(unavailable)?,
-    ))
+    Ok((JSON, serde_json::to_string(value).map_err(unavailable)?))
 }
 
 /// Returns whether a `Host` header is an IP address or a configured name. A malicious page could
@@ -407,7 +413,7 @@ fn ready(group: &GroupReport, wanted: &str) -> Answer {
         _ => {
             return Err((
                 StatusCode::BAD_REQUEST,
-                "invalid query: use for=replica, for=write or for=read".into(),
+                reasons::other("invalid query: use for=replica, for=write or for=read"),
             ));
         }
     };

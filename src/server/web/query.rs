@@ -6,6 +6,7 @@ use std::str::FromStr;
 use hyper::{Request, StatusCode};
 use serde_json::{Value, json};
 
+use crate::api::{Reason, reasons};
 use crate::store::StoreError;
 
 /// The number of rows in one page of a table.
@@ -13,24 +14,30 @@ pub(super) const PAGE_ROWS: usize = 50;
 
 /// The reason why a query of the web page has no result.
 #[derive(Debug, thiserror::Error)]
+#[error("{}", self.reason())]
 pub(super) enum QueryError {
-    #[error("the parameter {0} is invalid: use a whole number")]
     NotANumber(&'static str),
-    #[error("this node has no {0}: check the name, or open the page of another broker group")]
-    NotFound(String),
-    #[error("more than {0} queues of this topic hold messages: browse one queue at a time")]
+    NotFound(Reason),
     TooManyQueues(usize),
-    #[error("this node has no message with that id in the topic: it may have expired")]
     NoMessage,
-    #[error("keys and tags are hidden: enable authentication, or set webShowMessages=true")]
     ContentHidden,
-    #[error("this system topic has no index of keys and tags: search all topics for the key")]
     NotIndexed,
-    #[error(transparent)]
     Store(#[from] StoreError),
 }
 
 impl QueryError {
+    pub fn reason(&self) -> Reason {
+        match self {
+            QueryError::NotANumber(name) => reasons::not_a_number(name),
+            QueryError::NotFound(item) => reasons::not_found(item),
+            QueryError::TooManyQueues(limit) => reasons::too_many_queues(limit),
+            QueryError::NoMessage => reasons::no_message(),
+            QueryError::ContentHidden => reasons::content_hidden(),
+            QueryError::NotIndexed => reasons::not_indexed(),
+            QueryError::Store(error) => reasons::other(error.to_string()),
+        }
+    }
+
     pub fn status(&self) -> StatusCode {
         match self {
             QueryError::NotANumber(_) | QueryError::TooManyQueues(_) | QueryError::NotIndexed => {

@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use quorumlog_raft::Role;
 
 use super::*;
-use crate::broker::status::health::Tail;
+use crate::broker::status::health::{Replica, Tail};
 
 /// Builds a group with one letter per node: `L` leader, `R` leader that rejects sends, `O` old
 /// leader, `M` master without enough slaves, `f` follower, `b` behind, `d` full disk, `s`
@@ -129,6 +129,17 @@ fn the_summary_states_the_problem_and_the_action() {
         let sentence = assess(&group(letters)).to_string();
         assert!(sentence.starts_with(begins), "{letters}: {sentence}");
     }
+}
+
+#[test]
+fn a_refusal_keeps_its_code_unless_an_older_leader_sends_only_the_text() {
+    let mut members = group("Rff");
+    let cause = |members: &[Member]| assess(members).reasons[0].values["cause"].clone();
+    assert_eq!(cause(&members)["code"], "other");
+    assert_eq!(cause(&members)["text"], "of a test");
+    let leader = members[0].report.as_mut().unwrap();
+    leader.refuses = Some(leader.record(reasons::read_only()));
+    assert_eq!(cause(&members)["code"], "read_only");
 }
 
 #[test]

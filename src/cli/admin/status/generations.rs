@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use quorumlog_raft::log::{base_name, is_rehearsal, supersedes};
 
 use super::nodes::{NodeStatus, best_informed, reports};
-use quorumlog::broker::status::health::{Health, State};
+use quorumlog::api::reasons;
+use quorumlog::broker::status::health::Health;
 
 /// The nodes of earlier generations and of rehearsals, by the name of their Raft group.
 pub(super) type Others = BTreeMap<String, Vec<NodeStatus>>;
@@ -46,22 +47,12 @@ pub(super) fn split_off(nodes: &mut Vec<NodeStatus>, latest: &str) -> Others {
 /// Adds `others` to the health of the generation `latest`, which is not healthy beside them.
 pub(super) fn amend(mut health: Health, latest: &str, others: &Others) -> Health {
     for name in others.keys() {
-        let advice = if is_rehearsal(name) {
-            format!(
-                "Keep the addresses of {name} away from the clients of the original \
-                 (docs/guides/runbooks.md#rehearse-a-recovery)."
-            )
+        health.degrade(reasons::two_generations(latest, name));
+        health.advise(if is_rehearsal(name) {
+            reasons::isolate_rehearsal(name)
         } else {
-            format!(
-                "Both generations can acknowledge messages. Stop the nodes of {name}, and keep \
-                 their data (docs/guides/runbooks.md#fence-the-old-group)."
-            )
-        };
-        health.summary += &format!("; this group is {latest}, and nodes of {name} also run");
-        health.advice = format!("{advice} {}", health.advice).trim_end().to_string();
-        if health.state == State::Healthy {
-            health.state = State::Degraded;
-        }
+            reasons::stop_generation(name)
+        });
     }
     health
 }
@@ -69,7 +60,7 @@ pub(super) fn amend(mut health: Health, latest: &str, others: &Others) -> Health
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorumlog::broker::status::health::NodeReport;
+    use quorumlog::broker::status::health::{NodeReport, State};
 
     fn node(group: &str, term: u64, appended: Option<u64>) -> NodeStatus {
         NodeStatus {
@@ -97,11 +88,7 @@ mod tests {
             assert_eq!(latest(&nodes).as_deref(), Some(new));
             let others = split_off(&mut nodes, new);
             assert_eq!(nodes.len() + others.len(), 2);
-            let healthy = Health {
-                state: State::Healthy,
-                summary: "n0 leads".to_string(),
-                advice: String::new(),
-            };
+            let healthy = Health::new(State::Healthy, reasons::leads("n0", 1, 1));
             let health = amend(healthy, new, &others);
             assert_eq!(health.state, state, "{other}");
             let both = format!("{new}, and nodes of {other} ");

@@ -4,8 +4,6 @@ import REPORTS from "./zh-CN-reports.js";
 import TEXTS from "./zh-CN.js";
 
 const PLACEHOLDER = /\{(\d)\}/g;
-// A report can quote a client. The limit bounds the backtracking of the patterns.
-const CLAUSE_CHARS_MAX = 400;
 
 function preferredLanguage() {
   try {
@@ -48,33 +46,33 @@ export function translateDocument() {
   }
 }
 
-const PATTERNS = Object.entries(REPORTS).map(([english, chinese]) => {
-  const source = english.replace(/[.()]/g, "\\$&").replace(PLACEHOLDER, "(.+?)");
-  return { pattern: new RegExp(`^${source}$`), chinese };
-});
+// The reasons of the latest group report, by their English text.
+let recorded = new Map();
 
-// Splits a node's text at the ends of sentences and at semicolons. Odd elements are separators.
-export const clausesOf = text => text.split(/(; |\. |\.$)/);
-
-// Returns a clause of a node's text in Chinese. An unknown clause remains in English.
-export function clauseInChinese(clause) {
-  const isKnown = ({ pattern }) => clause.length <= CLAUSE_CHARS_MAX && pattern.test(clause);
-  const known = PATTERNS.find(isKnown);
-  if (!known) return clause;
-  const values = clause.match(known.pattern).slice(1);
-  return known.chinese.replace(PLACEHOLDER, (_, at) => valueInChinese(values[at]));
+// Remembers the codes of the texts in a group report, such as its labels and its warnings.
+export function recordReasons({ members }) {
+  const reasons = members.flatMap(member => member.report?.reasons ?? []);
+  recorded = new Map(reasons.map(reason => [reason.text, reason]));
 }
 
-// Translates a nested clause, or a list of nodes such as "n0, n1 and n2".
-function valueInChinese(value) {
-  const items = value.split(/, | and /);
-  const isList = items.every(item => /^(.*(master|slave \d+) at )?\S+$/.test(item));
-  return isList ? items.map(clauseInChinese).join("、") : clauseInChinese(value);
+// Returns a reason in Chinese. A code of a later release remains in English.
+export function inChinese({ code, values, text }) {
+  if (!Object.hasOwn(REPORTS, code)) return text;
+  const render = value => {
+    if (Array.isArray(value)) return value.map(render).join("、");
+    // A value can be a label. The `detail` of a reason can equal the reason's own text.
+    const reason = value?.code ? value : value !== text && recorded.get(value);
+    return reason ? inChinese(reason) : value;
+  };
+  return REPORTS[code].replace(/\{(\w+)\}/g, (_, name) => render(values[name]));
 }
 
-// Translates a text that a node has written. Nodes of all versions exchange such texts in English.
-export function reported(text) {
-  if (!isChinese || !text) return text;
-  const separator = part => (part === "; " ? "；" : "。");
-  return clausesOf(text).map((part, at) => (at % 2 ? separator : clauseInChinese)(part)).join("");
+// Translates a reason, or a text of the group report. The texts of version 1.0.0 have no codes.
+export function reported(value) {
+  const reason = value?.code ? value : recorded.get(value);
+  if (!reason) return value;
+  return isChinese ? inChinese(reason) : reason.text;
 }
+
+export const summaryText = ({ reasons }) => reasons.map(reported).join(isChinese ? "；" : "; ");
+export const adviceText = ({ actions }) => actions.map(reported).join(isChinese ? "" : " ");

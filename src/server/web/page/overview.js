@@ -1,7 +1,7 @@
 // Renders the broker groups of the cluster, and the state of this node's group.
 
 import * as charts from "./charts.js";
-import { reported, t } from "./language.js";
+import { reported, summaryText, t } from "./language.js";
 import { byId, commandLine, copyable, h, link, note, number, quoted, show, span, time } from "./parts.js";
 import * as pictures from "./pictures.js";
 
@@ -124,7 +124,7 @@ function outages(known) {
 
 function changes({ now_ms, changes, group }) {
   const starts = group.members.filter(member => member.report).map(({ label, report }) => [report.started_ms, "plain", t("{0} started", reported(label))]);
-  const all = [...changes.map(({ at_ms, health }) => [at_ms, health.state, reported(health.summary)]), ...starts].sort(([a], [b]) => b - a);
+  const all = [...changes.map(({ at_ms, health }) => [at_ms, health.state, summaryText(health)]), ...starts].sort(([a], [b]) => b - a);
   const when = ms => (now_ms - ms > 86400e3 ? t("{0} ago", span(now_ms - ms)) : time(ms));
   return folded("ol", all.map(([ms, tone, text]) => h("li", h("small", when(ms)), h(`i.dot.${tone}`), text)));
 }

@@ -1,6 +1,6 @@
 // Selects the view from the URL, and polls the node for its data.
 
-import { isChinese, reported, switchLanguage, t, translateDocument } from "./language.js";
+import { adviceText, isChinese, recordReasons, reported, summaryText, switchLanguage, t, translateDocument } from "./language.js";
 import * as messages from "./messages.js";
 import { STATES, drawCluster, drawDrill, drawOverview, drawWorst, drillStamp, pageOf, pageOfGroup, stateName } from "./overview.js";
 import { byId, commandLine, copyable, h, note, prose, quoted, show, time, urlOf } from "./parts.js";
@@ -46,9 +46,12 @@ function fetcher(request, draw, failed) {
     const [turn, [path, query = {}]] = [++turns, request() || []];
     if (!path) return;
     try {
-      const reply = await fetch(`page/${path}${urlOf(query).replace("./", "")}`, { signal: AbortSignal.timeout(path === "now" ? 4000 : 20000) });
-      if (!reply.ok) throw new Error(reported((await reply.text()).trim()), { cause: "response" });
+      const reply = await fetch(`page/${path}${urlOf(query).replace("./", "")}`, {
+        headers: { accept: "application/json" },
+        signal: AbortSignal.timeout(path === "now" ? 4000 : 20000),
+      });
       const answer = await reply.json();
+      if (!reply.ok) throw new Error(reported(answer), { cause: "response" });
       if (turn === turns) draw(answer);
     } catch (error) {
       if (turn === turns) failed(error);
@@ -67,13 +70,14 @@ const banner = (tone, word, first, ...more) => h(`div.banner.${tone}`, h("strong
 
 // Offers the routine commands of an advice. Commands that accept a loss of messages, such as `recover`
 // and `promote --alone`, stay in the text beside their conditions.
-const commandsIn = ({ health: { advice }, members }) => [
-  [...advice.matchAll(/`quorumlog promote (?!--)([^`]+)`/g)].map(([, file]) => copyable(`quorumlog promote ${quoted(file)}`)),
-  [...advice.matchAll(/`quorumlog maintenance end (\S+)`/g)].map(([, node]) => copyable(commandLine(members, "maintenance end", [node]))),
-];
+const commandsIn = ({ health, members }) => health.actions.map(({ code, values }) => [
+  code === "promote" && copyable(`quorumlog promote ${quoted(values.file)}`),
+  code === "end_maintenance" && copyable(commandLine(members, "maintenance end", [values.node])),
+]);
 
 function drawNow(now) {
   last = now;
+  recordReasons(now.group);
   const { group, health, cluster, mode } = now.group;
   const others = listing.groups ?? [];
   const troubled = others.filter(other => other.state !== "healthy").map(other => `${other.group} ${stateName(other.state)}`);
@@ -81,8 +85,8 @@ function drawNow(now) {
   document.title = [STATES[health.state], group, ...troubled].join(" · ");
   show("title", h("h1", t("Broker {0}", group)), note(t("cluster {0} · mode {1} · {2}, reported by {3}",
     cluster, reported(mode), time(now.now_ms), ownName())));
-  const summary = others.length ? `${group}: ${reported(health.summary)}` : reported(health.summary).replace(/^[wt]/, letter => letter.toUpperCase());
-  show("health", (!view || health.state !== "healthy") && banner(health.state, STATES[health.state], summary, prose(reported(health.advice)), commandsIn(now.group)));
+  const summary = others.length ? `${group}: ${summaryText(health)}` : summaryText(health).replace(/^[wt]/, letter => letter.toUpperCase());
+  show("health", (!view || health.state !== "healthy") && banner(health.state, STATES[health.state], summary, prose(adviceText(health)), commandsIn(now.group)));
   if (view) return drawScope();
   drawCluster(now.group, listing);
   drawOverview(now);
