@@ -318,5 +318,5 @@ test("the page of a master and a slave", async t => {
   const { status, text } = await run(PROGRAM, ["promote", slave.file]);
   assert.equal(status, 0, text);
   await patiently(() => assert.rejects(slave.send("orders", "x"), /code 11/));
-  await shows("promoted", "Degraded.*epoch\\s+[1-9].*Failed writes.*SLAVE_NOT_AVAILABLE.*in the latest outage.*brokerRole: SLAVE -> SYNC_MASTER");
+  await shows("promoted", "Degraded.*epoch\\s+[1-9].*Causes of failed writes.*SLAVE_NOT_AVAILABLE.*in the latest outage.*brokerRole: SLAVE -> SYNC_MASTER");
 });

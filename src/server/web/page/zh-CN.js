@@ -7,6 +7,7 @@ export default {
   "Find": "查找",
   "Views": "视图",
   "Nodes": "节点",
+  "Causes of failed writes": "写入失败的原因",
   "Failed writes": "失败的写入",
   "Time without writes": "不可写时长",
   "Dead letters": "死信",
