@@ -40,6 +40,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use self::acks::Acks;
 use self::clock::Clock;
 use self::consistency::barrier::Barrier;
+pub(crate) use self::consistency::verdict::Freshness;
 use self::consistency::verdict::{Facts, Reason, Verdict};
 use self::endpoint::authorizer::Authorizer;
 use self::forwarding::Forwarding;
@@ -123,19 +124,6 @@ struct LocalReads {
     outdated: watch::Sender<Option<Freshness>>,
     /// Whether this node is behind or has lost its leader, so that its state shows no new messages.
     lagging: watch::Sender<bool>,
-}
-
-/// Whether this node's state is current enough to report that a queue has no new message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Freshness {
-    /// This node is the leader with a valid lease, a follower that serves reads and has reached the
-    /// monotonic read index, a slave without a master, or a remote replica that serves its site.
-    Current,
-    /// This node is a leader that is new or whose lease has lapsed, or a follower that serves reads
-    /// but is behind the monotonic read index.
-    Uncertain,
-    /// This node is not the leader and does not serve follower reads.
-    NotServing,
 }
 
 /// This node's knowledge of the group's leader.
@@ -476,6 +464,7 @@ impl Cluster {
     pub(crate) fn verdict(&self) -> Verdict {
         let connectivity = self.group.connectivity();
         let is_calling = |leader: NodeId| connectivity.callers().contains(&leader);
+        let is_ready = self.group.view().borrow().ready;
         let facts = Facts {
             progress: self.group.progress(),
             left_behind: self.left_behind(),
@@ -488,6 +477,9 @@ impl Cluster {
             is_remote: is_remote(self.node()),
             is_leader_calling: is_remote(self.node())
                 && connectivity.active_leader().is_some_and(is_calling),
+            is_ready,
+            has_no_master: self.has_no_master(),
+            slave_read: self.reads.slave_read,
         };
         facts.verdict()
     }
@@ -503,11 +495,6 @@ impl Cluster {
                 .lacks_space_to_follow()
                 .then_some(Reason::DiskFull)
         }
-    }
-
-    /// Returns whether this node may serve pulls as a follower.
-    pub(crate) fn follower_serves(&self) -> bool {
-        self.reads.slave_read && self.verdict().local_reads.is_ok()
     }
 
     /// Returns whether this node is a slave, or a master that does not lead, and has had no request
@@ -602,21 +589,13 @@ impl Cluster {
     /// Like [`Cluster::freshness`], with an earlier monotonic read index. A wait must keep its
     /// index: under load, a follower that trails by a few entries never reaches the latest one.
     fn freshness_at(&self, read_index: u64) -> Freshness {
-        match self.group.lease_read() {
-            Ok(()) => Freshness::Current,
-            Err(_) if self.has_no_master() || self.serves_site() => Freshness::Current,
-            Err(LogRefusal::NoLease { .. } | LogRefusal::NotReady) => Freshness::Uncertain,
-            Err(_) if self.follower_serves() => {
-                // The loss of a master resets the index.
-                let read_index = read_index.min(self.forwarding.monotonic_read_index());
-                if self.group.applied_index() >= read_index {
-                    Freshness::Current
-                } else {
-                    Freshness::Uncertain
-                }
-            }
-            Err(_) => Freshness::NotServing,
-        }
+        let Err(refusal) = self.group.lease_read() else {
+            return Freshness::Current;
+        };
+        // The loss of a master resets the index.
+        let read_index = read_index.min(self.forwarding.monotonic_read_index());
+        let has_read_index = self.group.applied_index() >= read_index;
+        self.verdict().freshness(&refusal, has_read_index)
     }
 
     /// Waits at most `limit` for this node's state to be current, and returns whether it is.

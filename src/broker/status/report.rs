@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
 use quorumlog_raft::env::random::process_id;
-use quorumlog_raft::group::{Blocker, Progress, Standing};
+use quorumlog_raft::group::{Blocker, Standing};
 use quorumlog_raft::{Group, NodeId, NodeName, ReplicaStatus, Role, Status, epoch_of, is_remote};
 use tokio::sync::Semaphore;
 
@@ -18,7 +18,6 @@ use crate::api::{
     ClientRequest, ClientResponse, NodeReportRequest, Reason, Refusal, RequestKind, reasons,
 };
 use crate::broker::context::Context;
-use crate::cluster::Freshness;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement};
 use crate::cluster::names::NodeNames;
 use crate::config::{Config, standby_broker_id};
@@ -93,16 +92,14 @@ pub async fn of_node(node: &Reporting) -> NodeReport {
     let connectivity = cluster.group.connectivity();
     let data_nodes = cluster.names.data_nodes().into_iter();
     let verdict = cluster.verdict();
-    // A remote replica serves pulls during its first catch-up, but its log may still be empty.
-    let is_filling = verdict.serves_site && verdict.local_reads.is_err() && !cluster.has_replayed();
     let dead_letters = node.store.dead_letter_counts();
     let mut report = NodeReport {
         label: cluster.names.of(status.node),
         web: metrics.map(|metrics| metrics.address.to_string()),
         started_ms: node.boot_ms,
         clock_skew_ms: cluster.clock.skew_ms(),
-        serves_reads: (cluster.freshness() == Freshness::Current && !is_filling)
-            || (leads && cluster.follower_serves()),
+        serves_reads: verdict.serves_reads(cluster.freshness(), leads),
+        ready: verdict.has_caught_up,
         // A leader that has just been killed is still active for one lease, but has no connection.
         active_leader: connectivity
             .bypassing_leader()
@@ -237,7 +234,6 @@ pub(super) fn of_process(config: &Config, group: &Group, status: &Status) -> Nod
         damage: group.reader().damage(),
         needs_resync: group.needs_resync(),
         election_obstacle: group.election_obstacle(),
-        ready: status.ready && (group.progress() == Progress::Current || config.is_remote()),
         ..of_raft(status)
     }
 }

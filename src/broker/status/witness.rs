@@ -16,6 +16,7 @@ use super::health::{GroupReport, NodeReport, Tail};
 use super::report;
 use super::runtime_info::process_table;
 use crate::api::{ClientRequest, NodeReportRequest, Refusal};
+use crate::cluster::consistency::verdict::has_caught_up;
 use crate::cluster::witness::{ask_peers, not_served, serve_peer};
 use crate::config::Config;
 use crate::limits::Limits;
@@ -102,6 +103,7 @@ impl Witness {
             label: NodeName(status.node).to_string(),
             web: self.web.get().map(ToString::to_string),
             started_ms: self.boot_ms,
+            ready: has_caught_up(status.ready, self.group.progress(), false),
             witness: Some(Tail {
                 bytes: tail_bytes(&status),
                 available_bytes,

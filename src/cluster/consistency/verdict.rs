@@ -3,6 +3,7 @@
 //! The probes, the router, the name server and the logins all use this verdict. The node also
 //! announces it to its peers, whose routes follow it.
 
+use quorumlog_raft::Refusal as LogRefusal;
 use quorumlog_raft::group::Progress;
 use quorumlog_raft::sabotage::{self, Sabotage};
 
@@ -30,6 +31,12 @@ pub(in crate::cluster) struct Facts {
     pub is_remote: bool,
     /// For a remote replica: whether a working leader has a connection to it.
     pub is_leader_calling: bool,
+    /// Whether the node has applied all writes that precede the current leader.
+    pub is_ready: bool,
+    /// Whether no election can end the lack of a leader. See `Cluster::has_no_master`.
+    pub has_no_master: bool,
+    /// `slaveReadEnable`.
+    pub slave_read: bool,
 }
 
 /// The reason why a node does not serve a kind of request. The message follows the node's name.
@@ -73,6 +80,53 @@ pub(crate) struct Verdict {
     pub routes: Result<(), Reason>,
     /// Whether the node is a remote replica that serves consumers from its log, however old it is.
     pub serves_site: bool,
+    /// Whether local reads are permitted, and include all that the node served before its start.
+    pub stale_reads: bool,
+    /// Whether the node serves pulls without a lease, once it has reached the monotonic read index.
+    pub follower_pulls: bool,
+    /// The result of [`has_caught_up`].
+    pub has_caught_up: bool,
+    /// Whether the node serves pulls however old its state is.
+    serves_any_age: bool,
+    /// Whether the node is a remote replica in its first catch-up. Its log may still be empty.
+    is_filling: bool,
+}
+
+/// Whether this node's state is current enough to report that a queue has no new message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Freshness {
+    /// This node is the leader with a valid lease, a follower that serves reads and has reached the
+    /// monotonic read index, a slave without a master, or a remote replica that serves its site.
+    Current,
+    /// This node is a leader that is new or whose lease has lapsed, or a follower that serves reads
+    /// but is behind the monotonic read index.
+    Uncertain,
+    /// This node is not the leader and does not serve follower reads.
+    NotServing,
+}
+
+impl Verdict {
+    /// Returns the freshness of a node that cannot read under a lease because of `refusal`.
+    pub fn freshness(&self, refusal: &LogRefusal, has_read_index: bool) -> Freshness {
+        match refusal {
+            _ if self.serves_any_age => Freshness::Current,
+            LogRefusal::NoLease { .. } | LogRefusal::NotReady => Freshness::Uncertain,
+            _ if !self.follower_pulls => Freshness::NotServing,
+            _ if has_read_index => Freshness::Current,
+            _ => Freshness::Uncertain,
+        }
+    }
+
+    /// Returns whether the probe for reads may rely on the node's own state.
+    pub fn serves_reads(&self, freshness: Freshness, leads: bool) -> bool {
+        (freshness == Freshness::Current && !self.is_filling) || (leads && self.follower_pulls)
+    }
+}
+
+/// Returns whether a member passes the probe for replicas. This is the only part of the verdict
+/// that a witness has. The arguments are those of [`Facts`].
+pub(crate) fn has_caught_up(is_ready: bool, progress: Progress, is_remote: bool) -> bool {
+    is_ready && (progress == Progress::Current || is_remote)
 }
 
 /// The quality of a state that a node may use.
@@ -85,12 +139,18 @@ enum Usable {
 
 impl Facts {
     pub fn verdict(&self) -> Verdict {
+        let reads_locally = self.local_reads().is_ok();
         Verdict {
             writes: self.writes(),
             logins: self.logins(),
             local_reads: self.local_reads(),
             routes: self.routes(),
             serves_site: self.serves_site(),
+            stale_reads: reads_locally && self.has_replayed,
+            follower_pulls: reads_locally && self.slave_read,
+            has_caught_up: has_caught_up(self.is_ready, self.progress, self.is_remote),
+            serves_any_age: self.has_no_master || self.serves_site(),
+            is_filling: self.serves_site() && !reads_locally && !self.has_replayed,
         }
     }
 
@@ -190,6 +250,9 @@ mod tests {
             has_users: !has("no-users"),
             is_remote: has("remote"),
             is_leader_calling: has("called"),
+            is_ready: !has("replaying"),
+            has_no_master: has("no-master"),
+            slave_read: has("slave-read"),
         }
     }
 
@@ -213,6 +276,39 @@ mod tests {
                 ..facts(words)
             };
             assert_eq!(facts.verdict().serves_site, expected, "{facts:?}");
+        }
+    }
+
+    #[test]
+    fn pulls_and_probes_follow_from_the_same_facts() {
+        use Freshness::*;
+        // The last two columns are the probes for reads and for replicas.
+        for (words, expected) in [
+            ("", (NotServing, false, true)),
+            ("slave-read", (Current, true, true)),
+            ("slave-read trails", (Uncertain, false, true)),
+            ("slave-read behind", (NotServing, false, false)),
+            ("slave-read bypassed", (NotServing, false, true)),
+            ("slave-read leaderless unknown", (Current, true, false)),
+            ("no-master trails unknown", (Current, true, false)),
+            ("leads", (Uncertain, false, true)),
+            ("leads slave-read", (Uncertain, true, true)),
+            ("remote behind", (Current, true, true)),
+            ("remote behind replaying", (Current, false, false)),
+        ] {
+            let leads = words.contains("leads");
+            let refusal = match leads {
+                true => LogRefusal::NotReady,
+                false => LogRefusal::NotLeader { leader: None },
+            };
+            let verdict = facts(words).verdict();
+            let freshness = verdict.freshness(&refusal, !words.contains("trails"));
+            let reads = verdict.serves_reads(freshness, leads);
+            assert_eq!(
+                (freshness, reads, verdict.has_caught_up),
+                expected,
+                "{words}"
+            );
         }
     }
 

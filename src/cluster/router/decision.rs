@@ -61,12 +61,12 @@ pub(super) struct NodeState {
     pub reads_locally: bool,
     /// Whether this node is a remote replica that serves consumers from its log.
     pub serves_site: bool,
-    /// Whether this node has replayed its log since it started.
-    pub has_replayed: bool,
+    /// `Verdict::stale_reads`.
+    pub stale_reads: bool,
     /// Whether this node is behind the monotonic read index.
     pub is_behind: bool,
-    /// `slaveReadEnable`.
-    pub slave_read: bool,
+    /// `Verdict::follower_pulls`.
+    pub follower_pulls: bool,
     /// Whether this node registers with external name servers.
     pub registers: bool,
 }
@@ -140,7 +140,7 @@ pub(super) fn next_read_step(
         (Placement::FreshOrSlave, _) if state.serves_site => ReadStep::ServeLastKnown,
         // An external name server would have directed the tool to a leader beyond a partition.
         (Placement::FreshOrLastKnown, Leadership::NoQuorum { is_certain })
-            if state.reads_locally && state.has_replayed && (is_certain || state.registers) =>
+            if state.stale_reads && (is_certain || state.registers) =>
         {
             ReadStep::ServeLastKnown
         }
@@ -157,9 +157,9 @@ fn stale_step(placement: Placement, state: &NodeState, attempt: ReadHistory) -> 
         _ if attempt.lacks_item => return None,
         Placement::LocalRead if state.reads_locally => return Some(ReadStep::ServeHere),
         Placement::LocalRead => false,
-        Placement::StaleRead => state.reads_locally && state.has_replayed,
+        Placement::StaleRead => state.stale_reads,
         Placement::SlaveRead if state.serves_site => return Some(ReadStep::ServeHere),
-        Placement::SlaveRead => state.reads_locally && state.slave_read,
+        Placement::SlaveRead => state.follower_pulls,
         _ => return None,
     };
     if matches!(state.leadership, Leadership::NoMaster { .. }) {

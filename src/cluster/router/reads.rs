@@ -194,9 +194,9 @@ impl<N: Send + Sync> Router<N> {
             leadership: cluster.leadership(),
             reads_locally: verdict.local_reads.is_ok(),
             serves_site: verdict.serves_site,
-            has_replayed: cluster.has_replayed(),
+            stale_reads: verdict.stale_reads,
             is_behind: !cluster.forwarding.has_reached_monotonic_read_index(),
-            slave_read: cluster.reads.slave_read,
+            follower_pulls: verdict.follower_pulls,
             registers: cluster.reads.registers,
         }
     }

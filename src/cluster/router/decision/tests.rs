@@ -59,15 +59,16 @@ fn step(placement: Placement, words: &str) -> ReadStep {
             (LogRefusal::NotLeader { leader: Some(2) }, leadership)
         }
     };
+    let reads_locally = !has("outdated") && (!has("replaying") || leadership.is_lost());
     let state = NodeState {
         node: 1,
         gate,
         leadership,
-        reads_locally: !has("outdated") && (!has("replaying") || leadership.is_lost()),
+        reads_locally,
         serves_site: has("remote"),
-        has_replayed: !has("replaying"),
+        stale_reads: reads_locally && !has("replaying"),
         is_behind: has("behind"),
-        slave_read: has("slave-read"),
+        follower_pulls: reads_locally && has("slave-read"),
         registers: has("registers"),
     };
     let attempt = ReadHistory {
