@@ -1,4 +1,5 @@
-# Prometheus alert rules (rule_files). They expect all nodes in a job named quorumlog.
+# Prometheus alert rules (rule_files). They expect all nodes in a job named quorumlog, and each
+# group address in a job named quorumlog-address.
 # See docs/guides/monitoring.md#alerts. tests/ops/alerts.test.yml and tests/ops/alerts.js test them.
 groups:
   - name: quorumlog
@@ -26,6 +27,41 @@ groups:
         annotations:
           summary: "{{ $labels.node_id }} has no leader or master: writes are refused"
           description: "Start the nodes that are down. The web page of any running node shows which nodes are unreachable."
+      - alert: QuorumlogGroupAddressDown
+        expr: up{job="quorumlog-address"} == 0
+        for: 45s
+        labels: {severity: critical}
+        annotations:
+          summary: "The group address {{ $labels.instance }} does not respond: applications cannot connect"
+          description: "Check keepalived or the load balancer. See docs/guides/runbooks.md#restore-the-group-address."
+      - alert: QuorumlogGroupAddressNotProbed
+        expr: count by (cluster, node_id, address) (quorumlog_group_address_info unless on (address) label_replace(up{job="quorumlog-address"}, "address", "$1", "instance", "(.*)")) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Prometheus does not probe the group address {{ $labels.address }}"
+          description: "Add it to the job quorumlog-address. See docs/guides/monitoring.md#group-address."
+      - alert: QuorumlogGroupAddressFailsAtNode
+        expr: min by (cluster, node_id, address) (quorumlog_group_address_responds) == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "A node of {{ $labels.node_id }} does not reach its group through {{ $labels.address }}"
+          description: "`quorumlog status` names the node, and any other server that responds there."
+      - alert: QuorumlogGroupAddressHeldTwice
+        expr: sum by (cluster, node_id, address) (quorumlog_group_address_held) > 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Several machines hold the group address {{ $labels.address }}"
+          description: "Clients keep losing their connections. Check that VRRP passes between the machines."
+      - alert: QuorumlogKeepalivedDown
+        expr: quorumlog_group_address_keepalived_up == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "keepalived has stopped probing {{ $labels.node }} of {{ $labels.node_id }}"
+          description: "The group address cannot move to that machine, or away from it. Start keepalived there."
       - alert: QuorumlogLeaderChangesOften
         expr: max by (cluster, node_id) (increase(quorumlog_leader_changes_total[15m])) > 3
         for: 0s

@@ -39,11 +39,11 @@ security:
   allowInsecureExternal: false
 
 monitoring:
-  # Creates a PodMonitor for the Prometheus Operator.
+  # Creates a PodMonitor, and a Probe of each group address, for the Prometheus Operator.
   podMonitor: false
   # With security.enabled: an existing Secret with the keys username and password.
   loginSecretName: ""
-  # The labels by which Prometheus selects the PodMonitor and the PrometheusRule.
+  # The labels by which Prometheus selects the PodMonitor, the Probes and the PrometheusRule.
   labels: {}
   # Creates a PrometheusRule: --set-file monitoring.rules=conf/alerts.yml
   rules: ""

@@ -250,6 +250,26 @@ reasons! {
         "keys and tags are hidden: enable authentication, or set webShowMessages=true";
     not_indexed() =
         "this system topic has no index of keys and tags: search all topics for the key";
+
+    // The group address.
+    address_served(address, nodes) = "the group address {address} is served by {nodes}";
+    address_not_checked(address) =
+        "the nodes do not check the group address {address} (brokerGroupAddressCheck)";
+    address_dead(address, nodes) = "the group address {address} does not respond to {nodes}";
+    address_misdirected(address, servers) =
+        "the group address {address} leads to {servers}, which is no data node of this group"
+        | "the group address {address} leads to {servers}, which are no data nodes of this group";
+    restore_address() =
+        "Applications may be unable to connect. Check keepalived or the load balancer \
+         (docs/guides/runbooks.md#restore-the-group-address).";
+    several_holders(nodes, address) = "{nodes} hold the group address {address} at the same time";
+    check_vrrp(nodes) =
+        "Check that keepalived runs on {nodes}, and that VRRP passes between them \
+         (docs/guides/runbooks.md#restore-the-group-address).";
+    keepalived_silent(nodes) = "keepalived does not probe {nodes}";
+    start_keepalived(nodes) =
+        "Start keepalived on {nodes}, or the group address cannot move there.";
+    address_unusable_here(address) = "the group address {address} does not work from this machine";
 }
 
 #[cfg(test)]

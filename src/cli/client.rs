@@ -13,7 +13,8 @@ use tokio_rustls::TlsConnector;
 pub(super) use self::discovery::{BrokerGroup, ServerArgs, concurrently, groups_of, only_group};
 use super::CliError;
 use quorumlog::access::{Credentials, Secret};
-use quorumlog::broker::status::health::GroupReport;
+use quorumlog::broker::status::address::{self, Expected};
+use quorumlog::broker::status::health::{GroupReport, Probe};
 use quorumlog::broker::status::report;
 use quorumlog::client::{ClientError, Connection, Connector, Request, split_addresses};
 use quorumlog::config::{ClientConfig, ClientTlsConfig, Config, TlsMode};
@@ -150,15 +151,29 @@ pub(super) fn call_with<T>(
         servers: servers.to_owned(),
         source,
     };
+    let result = block_on(connector.first_response(split_addresses(servers), call));
+    result.flatten().map_err(failed)
+}
+
+fn block_on<T>(requests: impl Future<Output = T>) -> Result<T, ClientError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| failed(ClientError::Closed(error.to_string())))?;
-
-    let result = runtime.block_on(connector.first_response(split_addresses(servers), call));
+        .map_err(|error| ClientError::Closed(error.to_string()))?;
+    let result = runtime.block_on(requests);
     // Do not wait for a DNS lookup that has timed out.
     runtime.shutdown_background();
-    result.map_err(failed)
+    Ok(result)
+}
+
+/// Probes a group address of `group` from this machine. Blocks.
+pub(super) fn probe(connector: &Connector, address: &str, group: &GroupReport) -> Probe {
+    let expected = Expected {
+        broker_name: &group.group,
+        group: group.own().map_or("", |own| &own.group),
+    };
+    let result = block_on(address::probe(connector, address, expected));
+    result.unwrap_or_else(|error| Probe::Failed(error.to_string()))
 }
 
 /// Fetches the health report of a whole group from the node at `address`. Blocks.

@@ -115,6 +115,9 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
         key("brokerGroupAddress", Text("`host:port`"), Unset,
             "The address of keepalived or of a TCP load balancer. Routes then contain only \
              this [group address](clients.md#group-address). Not supported in master/slave mode."),
+        key("brokerGroupAddressCheck", Text("`off`, `connect` or `keepalived`"), Fixed("off"),
+            "Whether this node [checks the group address](../guides/monitoring.md#group-address). \
+             Keep `off` if the load balancer refuses its own back ends."),
         key("writeFronts", Flag, Fixed("true"),
             "Adds [write fronts](clients.md#write-fronts) to routes. No effect in master/slave \
              mode or with a group address. RocketMQ's name server gets them only if the key is \

@@ -205,6 +205,10 @@ impl Config {
                 "brokerGroupAddress",
                 &self.group_address.as_deref().unwrap_or_default(),
             ),
+            (
+                "brokerGroupAddressCheck",
+                &format!("{:?}", self.address_check).to_lowercase(),
+            ),
             ("writeFronts", &self.write_fronts),
             ("writeFrontPort", &self.front_port),
             ("vipChannelEnabled", &self.vip_channel),

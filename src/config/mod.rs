@@ -31,13 +31,13 @@ pub(crate) use group::PREFERRED_LEADER;
 pub use group::{AddressError, MainSite, MembershipConfig, check_address, node_id};
 pub use kinds::{TimerConfig, TransactionConfig};
 pub use limits::LimitsConfig;
-pub use network::Access;
 pub use network::grpc::GrpcConfig;
 pub use network::security::{
     AuthConfig, ClientConfig, SecretConfig, SecurityConfig, password_files,
 };
 pub use network::security_dir;
 pub use network::tls::{ClientTlsConfig, IdentityFiles, ServerTlsConfig, TlsMode};
+pub use network::{Access, AddressCheck};
 pub use node::{Config, NameServerConfig};
 pub use operations::{LoggingConfig, WebConfig, without_secrets};
 pub use pair::{BrokerRole, standby_broker_id};

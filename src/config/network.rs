@@ -117,6 +117,37 @@ pub(super) fn group_address(
     Ok(Some(address.to_string()))
 }
 
+/// The way in which a node checks the group address (`brokerGroupAddressCheck`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AddressCheck {
+    /// The node may be unable to reach a working address, so it does not try.
+    Off,
+    /// The node sends requests to the address.
+    Connect,
+    /// The node also expects a single holder, and the probes of a keepalived on its machine.
+    Keepalived,
+}
+
+pub(super) fn address_check(
+    source: &Source<'_>,
+    warnings: &mut Vec<String>,
+) -> Result<AddressCheck, ConfigError> {
+    const KEY: &str = "brokerGroupAddressCheck";
+    let words = [
+        ("off", AddressCheck::Off),
+        ("connect", AddressCheck::Connect),
+        ("keepalived", AddressCheck::Keepalived),
+    ];
+    let check = source.choice(KEY, &words)?;
+    let is_unused = source.value("brokerGroupAddress").is_none() || source.flag("asyncLearner")?;
+    if check != AddressCheck::Off && is_unused {
+        let text = "has no effect without brokerGroupAddress, or on a remote replica";
+        warnings.push(source.warn(KEY, text));
+        return Ok(AddressCheck::Off);
+    }
+    Ok(check)
+}
+
 /// Reads `bindAddress`. The default is the unspecified address.
 pub(super) fn bind_address(source: &Source<'_>) -> Result<IpAddr, ConfigError> {
     let value = source.text("bindAddress");

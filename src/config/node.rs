@@ -13,7 +13,7 @@ use super::kinds::{self, TimerConfig, TransactionConfig};
 use super::limits::LimitsConfig;
 use super::network::grpc::{self, GrpcConfig};
 use super::network::security::{self, SecurityConfig};
-use super::network::{self, Access, security_dir};
+use super::network::{self, Access, AddressCheck, security_dir, tls::TlsMode};
 use super::operations::{self, LoggingConfig, WebConfig};
 use super::pair::{self, BrokerRole};
 use super::properties::{self, variables::Variables};
@@ -102,6 +102,8 @@ pub struct Config {
     /// The `host:port` of the load balancer that routes contain instead of the nodes' addresses
     /// (`brokerGroupAddress`).
     pub group_address: Option<String>,
+    /// The way in which this node checks the group address (`brokerGroupAddressCheck`).
+    pub address_check: AddressCheck,
     /// The time that a write waits for a leader before it is refused (`writeHoldTimeout`).
     pub write_hold: Duration,
     /// Whether a repeated send with the same unique key and body is dropped
@@ -288,6 +290,7 @@ impl Config {
             write_fronts: source.flag("writeFronts")? && role.is_none(),
             requests_write_fronts: source.boolean("writeFronts")? == Some(true),
             group_address: network::group_address(&source, shape, &mut warnings)?,
+            address_check: network::address_check(&source, &mut warnings)?,
             write_hold: source.millis("writeHoldTimeout")?,
             deduplicate: source.flag("brokerDeduplication")?,
             slave_read: source.flag("slaveReadEnable")? || is_remote,
@@ -316,6 +319,7 @@ impl Config {
         };
         check_raft_timeouts(&source, &config)?;
         check_witness(&source, &config)?;
+        check_probes(&source, &config)?;
         if matches!(
             config.role,
             Some(BrokerRole::Slave { .. } | BrokerRole::Learner)
@@ -485,6 +489,24 @@ impl Replication {
             acks,
         })
     }
+}
+
+/// Rejects a check of the group address that would fail although the address works.
+fn check_probes(source: &Source<'_>, config: &Config) -> Result<(), ConfigError> {
+    let security = &config.security;
+    let (problem, fix) = match config.address_check {
+        AddressCheck::Off => return Ok(()),
+        _ if security.server_tls.mode == TlsMode::Enforcing && security.secret.is_none() => (
+            "needs the cluster secret, because tls.server.mode is enforcing",
+            "Set clusterSecretFile, or remove the key",
+        ),
+        AddressCheck::Keepalived if config.web.is_none() && !config.is_witness => (
+            "needs the HTTP port, which keepalived probes",
+            "Set metricsExporterType=PROM, or use connect",
+        ),
+        _ => return Ok(()),
+    };
+    Err(source.invalid("brokerGroupAddressCheck", problem, fix))
 }
 
 fn trace_topic(source: &Source<'_>) -> Result<Option<String>, ConfigError> {

@@ -9,6 +9,7 @@ use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, BufReader};
 use tokio::time::{Instant, timeout_at};
 
 use super::gateway::Gateway;
+use super::probe;
 use super::proxy::read_header;
 use crate::api::{Principal, next_id};
 use crate::limits::{Admission, LogRateLimit};
@@ -59,7 +60,7 @@ pub(super) async fn open(
 }
 
 async fn negotiate(
-    socket: ClientSocket,
+    mut socket: ClientSocket,
     protocol: Protocol,
     gateway: &Gateway,
     admission: &mut Admission,
@@ -71,6 +72,9 @@ async fn negotiate(
     // Behind a load balancer, the connection counts for the client and not for the balancer.
     if peer.ip() != socket.peer.ip().to_canonical() {
         admission.occupy(peer.ip()).ok()?;
+    }
+    if protocol == Protocol::Remoting && probe::serve(&mut read, &mut socket.write).await.ok()? {
+        return None;
     }
     let why = match Acceptor::transport(&mut read).await.ok()? {
         Transport::Plain if gateway.tls.accepts_plain() => {

@@ -12,6 +12,7 @@ mod handshake;
 pub mod listener;
 
 pub mod name_server;
+mod probe;
 mod proxy;
 pub mod remoting;
 pub(crate) mod web;

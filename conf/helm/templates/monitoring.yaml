@@ -32,6 +32,24 @@ spec:
         username: {name: {{ $login }}, key: username}
         password: {name: {{ $login }}, key: password}
       {{- end }}
+{{- range include "quorumlog.groups" . | fromJsonArray }}
+---
+# The group address is its own prober, so `up` shows whether it responds.
+apiVersion: monitoring.coreos.com/v1
+kind: Probe
+metadata:
+  name: {{ .objectName }}
+  labels: {{- $labels | nindent 4 }}
+spec:
+  jobName: quorumlog-address
+  interval: 15s
+  prober:
+    url: "{{ .host }}:{{ .ports.broker }}"
+    path: /probe
+  targets:
+    staticConfig:
+      static: ["{{ .host }}:{{ .ports.broker }}"]
+{{- end }}
 {{- end }}
 {{- with $monitoring.rules }}
 ---

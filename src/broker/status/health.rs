@@ -13,6 +13,9 @@ use crate::api::{Reason, reasons};
 use crate::cluster::stats::downtime::Outages;
 use crate::cluster::stats::results::FailedSends;
 
+/// The extension field that requests a report. Its value is `node` or `group`.
+pub const FIELD: &str = "report";
+
 /// The lag in seconds above which a remote replica degrades the group.
 const REMOTE_LAG_MAX: f64 = 60.0;
 /// The lag in bytes above which a remote replica is behind if its lag in time is unknown. It is not
@@ -184,6 +187,56 @@ pub struct NodeReport {
     /// The codes of the texts in `mode`, `warnings`, `not_ready`, `refuses` and `conflicts`, and of
     /// the labels in master/slave mode. Version 1.0.0 sends only the texts.
     pub reasons: Vec<Reason>,
+    /// The `brokerName`. Version 1.0.0 does not send it.
+    pub broker_name: Option<String>,
+    /// On a data node of the main site: the group address, if it has one.
+    pub group_address: Option<AddressReport>,
+}
+
+/// The group address, as one node sees it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AddressReport {
+    /// The `brokerGroupAddress`.
+    pub address: String,
+    /// The result of the latest probe, or `None` if the node does not check the address.
+    pub probe: Option<Probe>,
+    /// The time between the first and the last of the consecutive probes with that result, in ms.
+    pub stable_ms: u64,
+    /// Whether keepalived has recently probed the node, or `None` if the node does not expect that.
+    pub has_keepalived: Option<bool>,
+}
+
+/// The result of a request to the group address.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Probe {
+    /// The data node with this name has responded.
+    ServedBy(String),
+    /// A server has responded with this error, and has not identified itself.
+    Refused(String),
+    /// The server at this address has responded, but it is no data node of the group.
+    Misdirected(String),
+    /// No response has arrived, because of this error.
+    Failed(String),
+}
+
+impl Probe {
+    /// Returns whether clients can be assumed to reach the group.
+    pub fn responds(&self) -> bool {
+        matches!(self, Probe::ServedBy(_) | Probe::Refused(_))
+    }
+}
+
+impl fmt::Display for Probe {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Probe::ServedBy(node) => write!(f, "served by {node}"),
+            Probe::Refused(error) => write!(f, "served by an unknown node ({error})"),
+            Probe::Misdirected(server) => write!(f, "{server} is no data node of this group"),
+            Probe::Failed(error) => write!(f, "no response ({error})"),
+        }
+    }
 }
 
 impl NodeReport {
@@ -418,6 +471,9 @@ pub struct GroupReport {
     pub leader: Option<String>,
     /// All members, ordered by node id.
     pub members: Vec<Member>,
+    /// Facts that need no action, and the checks that `health` lacks.
+    #[serde(default)]
+    pub notes: Vec<Reason>,
 }
 
 /// The overall health of the group.

@@ -1,5 +1,6 @@
 //! Health reports and runtime information.
 
+pub mod address;
 mod assessment;
 mod backlog;
 pub(crate) mod divergence;
@@ -29,5 +30,8 @@ pub(super) fn start_tasks(node: Arc<Reporting>, tasks: &Tasks) {
     tasks.spawn_finite("record forks", divergence::run(node.clone()));
     let poll = backlog::poll(node.cluster.clone(), node.witness_spaces.clone());
     tasks.spawn_finite("poll the witnesses", poll);
+    let watcher = node.clone();
+    let watch = async move { watcher.address_watch.run(&watcher).await };
+    tasks.spawn_finite("probe the group address", watch);
     tasks.spawn("sample rates", runtime_keys::run(node));
 }

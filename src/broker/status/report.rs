@@ -12,8 +12,9 @@ use tokio::sync::Semaphore;
 
 use super::Reporting;
 use super::assessment::assess;
+pub use super::health::FIELD;
 use super::health::{self, GroupReport, Member, NodeReport, Promotion, Replica};
-use super::{backlog, divergence, remedy, replica_lag, warnings};
+use super::{address, backlog, divergence, remedy, replica_lag, warnings};
 use crate::api::{
     ClientRequest, ClientResponse, NodeReportRequest, Reason, Refusal, RequestKind, reasons,
 };
@@ -38,9 +39,6 @@ pub(super) const ENDPOINTS: &[Endpoint<Reporting>] = &[Endpoint::read(
         })
     },
 )];
-
-/// The extension field that requests a report. Its value is `node` or `group`.
-pub const FIELD: &str = "report";
 
 /// Limits the number of client requests for which the other nodes are queried concurrently.
 static GROUP_REPORTS: Semaphore = Semaphore::const_new(8);
@@ -133,6 +131,7 @@ pub async fn of_node(node: &Reporting) -> NodeReport {
             .as_ref()
             .filter(|_| !leads)
             .map(|now| promotion(node, now)),
+        group_address: node.address_watch.report(&node.config),
         forks: divergence::forks(node),
         digests: node.store.recent_digests(),
         ..with_placement(node, of_process(&node.config, &cluster.group, &status))
@@ -218,6 +217,7 @@ pub(super) fn of_process(config: &Config, group: &Group, status: &Status) -> Nod
     let (leads, connectivity) = (status.role == Role::Leader, group.connectivity());
     NodeReport {
         address: config.address(),
+        broker_name: Some(config.broker_name.clone()),
         broker_id: if leads { 0 } else { config.broker_id() },
         mode: config.mode(leads),
         reasons: vec![config.coded_mode(leads)],
@@ -404,7 +404,7 @@ pub(super) fn of_members(
     };
     let members: Vec<Member> = ids.into_iter().map(member).collect();
     let leader = health::leader(&members);
-    GroupReport {
+    let mut report = GroupReport {
         health: warnings::amend(remedy::amend(assess(&members), &members), reports),
         cluster: config.cluster.clone(),
         group: config.broker_name.clone(),
@@ -412,5 +412,8 @@ pub(super) fn of_members(
         seen_from: name(group.node()),
         leader: leader.map(|leader| leader.name.clone()),
         members,
-    }
+        notes: Vec::new(),
+    };
+    address::amend(&mut report);
+    report
 }

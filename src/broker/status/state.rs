@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 
+use super::address::AddressWatch;
 use super::backlog::WitnessSpaces;
 use crate::broker::context::{Context, impl_feature};
 
@@ -27,6 +28,7 @@ pub struct Reporting {
     /// The conflict with another broker group that each name server reports, by its address.
     pub(super) name_conflicts: RwLock<BTreeMap<String, String>>,
     pub(super) witness_spaces: WitnessSpaces,
+    pub(crate) address_watch: AddressWatch,
 }
 
 impl_feature!(Reporting);
@@ -38,6 +40,7 @@ impl Reporting {
             placement: RwLock::default(),
             name_conflicts: RwLock::default(),
             witness_spaces: Arc::default(),
+            address_watch: AddressWatch::default(),
             context,
         }
     }

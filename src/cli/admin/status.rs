@@ -7,20 +7,20 @@ mod generations;
 mod nodes;
 mod text;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use self::nodes::{NodeStatus, best_informed, missing_witnesses, reports};
+use self::nodes::{NodeStatus, collector, missing_witnesses, reports};
 use self::text::render;
 use super::output;
 use crate::CliResult;
 use crate::client::{self, BrokerGroup, RequestError, ServerArgs, concurrently, connector};
 use crate::error::{CliError, UNKNOWN};
-use quorumlog::api::Reason;
-use quorumlog::broker::status::health::{GroupReport, Health, Member, NodeReport, State};
+use quorumlog::api::{Reason, reasons};
+use quorumlog::broker::status::health::{GroupReport, Health, Member, NodeReport, Probe, State};
 use quorumlog::broker::status::report;
 use quorumlog::broker::status::upgrade::{Stage, Upgrade};
 use quorumlog::client::{ClientError, Request};
@@ -46,6 +46,9 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// The length up to which the clauses of a summary share a line.
 const LINE_MAX: usize = 100;
 
+/// The codes of the findings that leave the state unchanged, and therefore appear beside it.
+const HEADLINES: &[&str] = &["address_unusable_here"];
+
 /// The state of one broker group.
 #[derive(Default)]
 struct GroupStatus {
@@ -56,6 +59,9 @@ struct GroupStatus {
     summary: String,
     /// The findings in `summary`.
     reasons: Vec<Reason>,
+    notes: Vec<Reason>,
+    /// The result of this machine's request to each group address.
+    probes: BTreeMap<String, Probe>,
     nodes: Vec<NodeStatus>,
     members: Vec<Member>,
     /// The errors of the nodes whose reports came only through another node.
@@ -95,7 +101,21 @@ impl GroupStatus {
 
     /// Takes the report of the generation `latest`, and adds what only this machine sees.
     fn assess(&mut self, report: GroupReport, latest: &str) {
-        let health = generations::amend(report.health, latest, &self.others);
+        for seen in report.reports().flat_map(|node| &node.group_address) {
+            let probe = || client::probe(&connector(TIMEOUT), &seen.address, &report);
+            self.probes
+                .entry(seen.address.clone())
+                .or_insert_with(probe);
+        }
+        let mut health = generations::amend(report.health, latest, &self.others);
+        let is_reported = health.actions.contains(&reasons::restore_address());
+        for (address, probe) in &self.probes {
+            // The state stays, because this machine may be one that the load balancer refuses.
+            if !probe.responds() && !is_reported {
+                health.mention(reasons::address_unusable_here(address));
+            }
+        }
+        self.notes = report.notes;
         self.state = Some(health.state);
         self.summary = verdict(&health);
         self.reasons = health.reasons;
@@ -124,6 +144,8 @@ impl GroupStatus {
             object["broker"] = json!(Some(&self.name).filter(|name| !name.is_empty()));
             object["health"] = json!(self.state_name());
             object["reasons"] = json!(self.reasons);
+            object["notes"] = json!(self.notes);
+            object["group_address_from_here"] = json!(self.probes);
         }
         objects
     }
@@ -141,6 +163,12 @@ impl GroupStatus {
             } else if verbose {
                 text += &format!("format level {}\n", upgrade.level);
             }
+        }
+        for note in &self.notes {
+            text += &format!("{note}\n");
+        }
+        for (address, probe) in &self.probes {
+            text += &format!("group address {address} from this machine: {probe}\n");
         }
         for why in &self.indirect {
             text += &format!("unreachable from this machine: {why}\n");
@@ -175,6 +203,13 @@ pub(crate) fn run(args: &StatusArgs) -> CliResult {
     })
 }
 
+fn headlines(reasons: &[Reason]) -> impl Iterator<Item = &str> {
+    let found = reasons
+        .iter()
+        .filter(|reason| HEADLINES.contains(&reason.code.as_str()));
+    found.map(|reason| reason.text.as_str())
+}
+
 /// Formats the summary in short lines, and then each sentence of the advice on its own line.
 fn verdict(health: &Health) -> String {
     let summary = Health {
@@ -183,13 +218,20 @@ fn verdict(health: &Health) -> String {
     }
     .to_string();
     let mut lines: Vec<String> = Vec::new();
-    for clause in summary.split("; ") {
+    let headlines: Vec<_> = headlines(&health.reasons).collect();
+    for clause in summary
+        .split("; ")
+        .filter(|clause| !headlines.contains(clause))
+    {
         match lines.last_mut() {
             Some(line) if line.len() + 2 + clause.len() <= LINE_MAX => {
                 *line += &format!("; {clause}")
             }
             _ => lines.push(clause.into()),
         }
+    }
+    for headline in headlines {
+        lines[0] += &format!("; {headline}");
     }
     let sentences = health.advice.split_inclusive(". ");
     lines.extend(sentences.map(|sentence| sentence.trim_end().to_string()));
@@ -216,7 +258,12 @@ fn cluster_summary(groups: &[GroupStatus]) -> String {
         .iter()
         .map(|group| format!("; {} is {}", group.name, group.state_name()));
     let (healthy, all) = (groups.len() - ill.len(), groups.len());
-    let problems = String::from_iter(problems);
+    let mut problems = String::from_iter(problems);
+    for group in groups {
+        for headline in headlines(&group.reasons) {
+            problems += &format!("; in {}, {headline}", group.name);
+        }
+    }
     format!("{worst}: {healthy} of {all} broker groups are healthy{problems}\n")
 }
 
@@ -257,8 +304,8 @@ fn fetch_group_report(
     group
         .reachable_at()
         .map_err(|lost| unknown(lost.to_string()))?;
-    match best_informed(nodes) {
-        Some((address, _)) => client::group_report(&connector(TIMEOUT), address)
+    match collector(nodes) {
+        Some(address) => client::group_report(&connector(TIMEOUT), address)
             .map_err(|error| unknown(format!("{error}. Run the command again"))),
         None if group.name.is_empty() => Err((
             Some(State::Unavailable),

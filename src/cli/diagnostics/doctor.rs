@@ -23,11 +23,14 @@ use tokio::time::timeout;
 use super::routes::RouteCost;
 use crate::args::Format;
 use crate::bench;
-use crate::client::{Identity, group_report};
+use crate::client::{Identity, group_report, probe};
 use crate::{runtime, serve};
+use quorumlog::api::reasons;
 use quorumlog::broker::status::health::{GroupReport, State};
 use quorumlog::client::Connector;
-use quorumlog::config::{BrokerRole, Config, Inspection, TlsMode, node_id, password_files};
+use quorumlog::config::{
+    AddressCheck, BrokerRole, Config, Inspection, TlsMode, node_id, password_files,
+};
 use quorumlog::limits::machine_memory_bytes;
 use quorumlog::node::data_dir::holds_rocketmq;
 use quorumlog::node::listeners::client_ports;
@@ -186,6 +189,7 @@ pub(crate) fn examine(file: &Path) -> Examined {
     findings.extend(peers(&config, live));
     let cost = RouteCost::of(&config);
     findings.extend(cost.map(|cost| Level::Ok.finding("routes", cost.summary(), "")));
+    findings.extend(group_address(&config, live));
     findings.extend(live.map(|GroupReport { health, .. }| match health.state {
         State::Healthy => Level::Ok.finding("group", health, ""),
         State::Degraded => Level::Warn.finding("group", health, ""),
@@ -197,6 +201,32 @@ pub(crate) fn examine(file: &Path) -> Examined {
         config: Some(config),
         group,
     }
+}
+
+/// Probes the group address from this machine.
+fn group_address(config: &Config, live: Option<&GroupReport>) -> Option<Finding> {
+    const CHECK: &str = "group address";
+    let address = config
+        .group_address
+        .as_ref()
+        .filter(|_| !config.is_remote())?;
+    let Some((group, net)) = live.zip(Identity::get().net_beside(config).ok()) else {
+        let fact = format!("{address} is not checked while the node is stopped");
+        return Some(Level::Warn.finding(CHECK, fact, "Repeat this command after its start"));
+    };
+    let probe = probe(&Connector::new(net, TIMEOUT), address, group);
+    let (level, advice) = if config.address_check == AddressCheck::Off || config.is_witness {
+        (
+            Level::Warn,
+            "Some load balancers refuse their own back ends, so run `quorumlog status` on the \
+             machine of an application"
+                .to_string(),
+        )
+    } else {
+        (Level::Fail, reasons::restore_address().text)
+    };
+    let fact = format!("{address} from this machine: {probe}");
+    Some(level.when(!probe.responds()).finding(CHECK, fact, &advice))
 }
 
 /// Lists what the configuration lacks for production.

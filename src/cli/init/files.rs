@@ -15,6 +15,7 @@ const DASHBOARD: &str = include_str!("../../../conf/grafana.json");
 const DEPLOY: &str = include_str!("templates/deploy");
 const INSTALL: &str = include_str!("templates/install");
 const PROMETHEUS: &str = include_str!("templates/prometheus.yml");
+const PROMETHEUS_ADDRESS: &str = include_str!("templates/prometheus-address.yml");
 const PROMETHEUS_LOGIN: &str = include_str!("templates/prometheus-login.yml");
 
 /// A group that has passed all checks.
@@ -208,6 +209,9 @@ impl Deployment<'_> {
         let mut text = PROMETHEUS.replace("@TARGETS@", &json!(targets).to_string());
         if self.is_secured() {
             text += PROMETHEUS_LOGIN;
+        }
+        if let Some(address) = &self.first_data_node().config.group_address {
+            text += &PROMETHEUS_ADDRESS.replace("@TARGETS@", &json!([address]).to_string());
         }
         text
     }

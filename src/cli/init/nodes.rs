@@ -49,6 +49,10 @@ pub(super) fn build(args: &InitArgs) -> Result<Vec<Node>, InitError> {
     let hosts = hosts.collect::<Result<Vec<_>, _>>()?;
     for draft in &mut drafts {
         draft.add_addresses(args.group_address.as_deref());
+        if args.floating_address().is_some() {
+            let reason = "The nodes report a dead group address, and a stopped keepalived.";
+            draft.set_default("brokerGroupAddressCheck", "keepalived", reason);
+        }
         if draft.get("securityDir").is_none() {
             draft.add_peer_security(&hosts);
         }

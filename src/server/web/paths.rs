@@ -202,6 +202,12 @@ impl Site {
     /// Answers a request if its visitor may see the answer.
     async fn guarded(&self, request: &Request<()>, visitor: Visitor, slot: &Slot) -> Answer {
         self.admit(request)?;
+        if visitor.address.ip().to_canonical().is_loopback()
+            && request.uri().query() == Some("from=keepalived")
+            && let Some(node) = self.node.get()
+        {
+            node.status.address_watch.record_keepalived();
+        }
         let lacks_tls = visitor.transport == Transport::Plain && !self.tls.accepts_plain();
         let needs_login = self.keys.needs_login && !visitor.is_node;
         if PROBE_PATHS.contains(&request.uri().path()) && (lacks_tls || needs_login) {

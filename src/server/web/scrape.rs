@@ -12,7 +12,7 @@ use super::bounded::Bounded;
 use super::series::{Labels, Series};
 use super::tables::{self, Lag};
 use crate::broker::Node;
-use crate::broker::status::health::{GroupReport, NodeReport};
+use crate::broker::status::health::{GroupReport, NodeReport, Probe};
 use crate::broker::status::warnings;
 use crate::cluster::stats::metrics::{Event, Metrics, OTHER};
 use crate::config::{Config, WebConfig};
@@ -95,6 +95,7 @@ impl Scraper {
         every_role(&mut out, report);
         raft(&mut out, node, report);
         sends(&mut out, report);
+        group_address(&mut out, report);
         write_path(&mut out, node);
         storage(&mut out, node, report);
         limits(&mut out, node, report);
@@ -290,6 +291,29 @@ fn tail(out: &mut Series, report: &NodeReport) {
     put("quorumlog_witness_available_bytes", tail.available_bytes);
     if let Some(seconds) = tail.seconds_left {
         put("quorumlog_witness_time_left_seconds", seconds);
+    }
+}
+
+fn group_address(out: &mut Series, report: &NodeReport) {
+    let Some(seen) = &report.group_address else {
+        return;
+    };
+    let address = ("address", seen.address.as_str());
+    out.put("quorumlog_group_address_info", &[address], 1.0);
+    let Some(probe) = &seen.probe else { return };
+    if let Probe::ServedBy(node) = probe {
+        out.put(
+            "quorumlog_group_address_served_by",
+            &[address, ("replica", node)],
+            1.0,
+        );
+    }
+    let mut put = |name, value: bool| out.put(name, &[address], f64::from(value));
+    put("quorumlog_group_address_responds", probe.responds());
+    if let Some(is_probed) = seen.has_keepalived {
+        let is_held = *probe == Probe::ServedBy(report.name.clone());
+        put("quorumlog_group_address_held", is_held);
+        put("quorumlog_group_address_keepalived_up", is_probed);
     }
 }
 

@@ -118,7 +118,7 @@ export class Kubernetes extends Network {
       const spec = { capacity: { storage: "100Gi" }, accessModes: ["ReadWriteOnce"], hostPath: { path: `${this.dir}/volume-${at}` } };
       await this.api("/api/v1/persistentvolumes", "POST", { metadata: { name: `volume-${at}` }, spec });
     }
-    for (const kind of ["PodMonitor", "PrometheusRule"]) {
+    for (const kind of ["PodMonitor", "Probe", "PrometheusRule"]) {
       const [group, plural] = ["monitoring.coreos.com", `${kind.toLowerCase()}s`];
       const schema = { openAPIV3Schema: { type: "object", "x-kubernetes-preserve-unknown-fields": true } };
       const spec = { group, scope: "Namespaced", names: { kind, plural }, versions: [{ name: "v1", served: true, storage: true, schema }] };

@@ -48,6 +48,7 @@ impl NodeStatus {
             "in_maintenance": node.maintenance.contains_key(&node.name),
             "dead_letters": node.dead_letters, "witness": node.witness,
         });
+        object["group_address"] = json!(node.group_address);
         object["version"] = json!(node.version);
         object["format_level"] = json!(node.format_level);
         object["format_level_max"] = json!(node.format_level_max);
@@ -70,6 +71,20 @@ pub(super) fn best_informed(nodes: &[NodeStatus]) -> Option<(&str, &NodeReport)>
         .iter()
         .filter_map(|node| Some((node.address.as_str(), node.report.as_ref().ok()?)));
     answering.max_by_key(|(_, report)| (report.leads(), report.witness.is_none(), report.term))
+}
+
+/// Returns the address of the node to ask for the group's report. A leader of version 1.0.0 would
+/// drop the findings that it does not know, so a newer node that follows it is preferred.
+pub(super) fn collector(nodes: &[NodeStatus]) -> Option<&str> {
+    let (address, best) = best_informed(nodes)?;
+    let knows_more = |report: &NodeReport| {
+        let follows = report.has_write_stream && report.reaches.contains(&best.name);
+        follows && !report.is_remote && best.reasons.is_empty() && !report.reasons.is_empty()
+    };
+    let newer = nodes
+        .iter()
+        .find(|node| node.report.as_ref().is_ok_and(knows_more));
+    Some(newer.map_or(address, |node| &node.address))
 }
 
 /// Returns the witnesses without a report. They announce no address, so only `members` has them.

@@ -1,4 +1,4 @@
-# Paths are relative to this file. The alert rules expect the job name quorumlog.
+# Paths are relative to this file. The alert rules expect these job names.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

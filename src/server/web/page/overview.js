@@ -2,7 +2,7 @@
 
 import * as charts from "./charts.js";
 import { reported, summaryText, t } from "./language.js";
-import { byId, commandLine, copyable, h, link, note, number, quoted, show, span, time } from "./parts.js";
+import { byId, capitalized, commandLine, copyable, h, link, note, number, quoted, show, span, time } from "./parts.js";
 import * as pictures from "./pictures.js";
 
 export const STATES = { healthy: t("✓ Healthy"), degraded: t("▲ Degraded"), unavailable: t("✕ Unavailable"), unknown: t("? Unknown") };
@@ -92,7 +92,8 @@ export function drawOverview(now) {
   show("changes", changes(now));
   const { report } = members.find(member => member.name === (leader ?? seen_from));
   const warnings = members.flatMap(member => (member.report?.warnings ?? []).map(text => h("p.warn.toned", `${reported(member.label)}: ${reported(text)}`)));
-  show("nodes", pictures.nodes(now.group), report.placement && note(report.placement), warnings);
+  const notes = now.group.notes.map(reason => note(capitalized(reported(reason))));
+  show("nodes", pictures.nodes(now.group), report.placement && note(report.placement), notes, warnings);
   show("dead", deadLetters(report, members));
   show("outages", outages(report.outages));
   show("audit", report.setting_changes.length ? folded("ol.records", report.setting_changes.toReversed().map(line => h("li", line))) : note(t("No durability setting has changed.")));

@@ -3,7 +3,7 @@
 import { adviceText, isChinese, recordReasons, reported, summaryText, switchLanguage, t, translateDocument } from "./language.js";
 import * as messages from "./messages.js";
 import { STATES, drawCluster, drawDrill, drawOverview, drawWorst, drillStamp, pageOf, pageOfGroup, stateName } from "./overview.js";
-import { byId, commandLine, copyable, h, note, prose, quoted, show, time, urlOf } from "./parts.js";
+import { byId, capitalized, commandLine, copyable, h, note, prose, quoted, show, time, urlOf } from "./parts.js";
 import { ownLabel } from "./pictures.js";
 import * as tables from "./tables.js";
 import { tracking } from "./tracking.js";
@@ -85,7 +85,7 @@ function drawNow(now) {
   document.title = [STATES[health.state], group, ...troubled].join(" · ");
   show("title", h("h1", t("Broker {0}", group)), note(t("cluster {0} · mode {1} · {2}, reported by {3}",
     cluster, reported(mode), time(now.now_ms), ownName())));
-  const summary = others.length ? `${group}: ${summaryText(health)}` : summaryText(health).replace(/^[wt]/, letter => letter.toUpperCase());
+  const summary = others.length ? `${group}: ${summaryText(health)}` : capitalized(summaryText(health));
   show("health", (!view || health.state !== "healthy") && banner(health.state, STATES[health.state], summary, prose(adviceText(health)), commandsIn(now.group)));
   if (view) return drawScope();
   drawCluster(now.group, listing);

@@ -55,6 +55,9 @@ export function span(ms) {
   return ms < 1000 ? t("< 1 s") : `${Math.floor(ms / size)} ${unit}`;
 }
 
+// Turns a clause into the start of a sentence. The name of a node or a key stays as it is.
+export const capitalized = text => text.replace(/^[wt]/, letter => letter.toUpperCase());
+
 // Renders text between backticks as code.
 export const prose = text => text.split("`").map((part, at) => (at % 2 ? h("code", part) : part));
 export const note = text => h("p.note", prose(text));

@@ -130,4 +130,15 @@ export default {
   no_message: "本节点的该 Topic 中没有此 ID 的消息：它可能已过期",
   content_hidden: "Key 和 Tag 已隐藏：请启用认证，或设置 webShowMessages=true",
   not_indexed: "此系统 Topic 没有 Key 和 Tag 的索引：请在所有 Topic 中搜索该 Key",
+
+  address_served: "组地址 {address} 由 {nodes} 提供服务",
+  address_not_checked: "节点不检查组地址 {address}（brokerGroupAddressCheck）",
+  address_dead: "组地址 {address} 对 {nodes} 没有响应",
+  address_misdirected: "组地址 {address} 指向 {servers}，而不是本副本组的数据节点",
+  restore_address: "应用可能无法连接。请检查 keepalived 或负载均衡器（docs/guides/runbooks.md#restore-the-group-address）。",
+  several_holders: "{nodes} 同时持有组地址 {address}",
+  check_vrrp: "请检查 {nodes} 上的 keepalived 是否在运行，以及它们之间的 VRRP 是否畅通（docs/guides/runbooks.md#restore-the-group-address）。",
+  keepalived_silent: "keepalived 没有探测 {nodes}",
+  start_keepalived: "请在 {nodes} 上启动 keepalived，否则组地址无法转移过去。",
+  address_unusable_here: "从本机无法使用组地址 {address}",
 };
