@@ -62,6 +62,14 @@ groups:
         annotations:
           summary: "keepalived has stopped probing {{ $labels.node }} of {{ $labels.node_id }}"
           description: "The group address cannot move to that machine, or away from it. Start keepalived there."
+      # The range bridges a missed report, and the restart of a node.
+      - alert: QuorumlogSettingsDiffer
+        expr: max by (cluster, node_id, key) (max_over_time(quorumlog_setting_differs[1m])) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The nodes of {{ $labels.node_id }} differ in {{ $labels.key }}"
+          description: "`quorumlog status` shows the values. Complete the rolling change, or correct the files."
       - alert: QuorumlogLeaderChangesOften
         expr: max by (cluster, node_id) (increase(quorumlog_leader_changes_total[15m])) > 3
         for: 0s

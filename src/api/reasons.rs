@@ -270,6 +270,17 @@ reasons! {
     start_keepalived(nodes) =
         "Start keepalived on {nodes}, or the group address cannot move there.";
     address_unusable_here(address) = "the group address {address} does not work from this machine";
+
+    // Settings.
+    settings_differ(keys) = "the nodes differ in {keys}";
+    many_settings_differ(count, keys) = "the nodes differ in {count} settings, such as {keys}";
+    setting_value(nodes, key, value) = "On {nodes}, {key} is `{value}`.";
+    setting_unset(nodes, key) = "On {nodes}, {key} is not set.";
+    align_settings() =
+        "Complete the rolling change, or correct the files and restart those nodes \
+         (docs/guides/monitoring.md#differing-settings).";
+    settings_agree() = "the settings of all nodes agree";
+    settings_unknown(nodes) = "the settings of {nodes} are unknown";
 }
 
 #[cfg(test)]

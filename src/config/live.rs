@@ -114,7 +114,7 @@ pub fn as_properties(values: &Values) -> String {
     values.iter().map(line).collect()
 }
 
-fn joined(list: impl IntoIterator<Item = impl Display>, between: &str) -> String {
+pub(super) fn joined(list: impl IntoIterator<Item = impl Display>, between: &str) -> String {
     Vec::from_iter(list.into_iter().map(|one| one.to_string())).join(between)
 }
 

@@ -5,6 +5,7 @@
 //! ranges come from the table in `keys`, which also generates `docs/reference/configuration.md`.
 
 mod acks;
+mod agreement;
 mod controller;
 mod durability_settings;
 mod group;

@@ -191,6 +191,8 @@ pub struct NodeReport {
     pub broker_name: Option<String>,
     /// On a data node of the main site: the group address, if it has one.
     pub group_address: Option<AddressReport>,
+    /// The effective values of the keys that must agree with other members. Version 1.0.0 sends none.
+    pub settings: BTreeMap<String, String>,
 }
 
 /// The group address, as one node sees it.

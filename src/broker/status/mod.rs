@@ -11,6 +11,7 @@ mod replica_lag;
 pub mod report;
 mod runtime_info;
 mod runtime_keys;
+pub mod settings;
 mod state;
 pub mod upgrade;
 pub(crate) mod warnings;

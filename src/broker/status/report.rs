@@ -14,7 +14,7 @@ use super::Reporting;
 use super::assessment::assess;
 pub use super::health::FIELD;
 use super::health::{self, GroupReport, Member, NodeReport, Promotion, Replica};
-use super::{address, backlog, divergence, remedy, replica_lag, warnings};
+use super::{address, backlog, divergence, remedy, replica_lag, settings, warnings};
 use crate::api::{
     ClientRequest, ClientResponse, NodeReportRequest, Reason, Refusal, RequestKind, reasons,
 };
@@ -132,6 +132,7 @@ pub async fn of_node(node: &Reporting) -> NodeReport {
             .filter(|_| !leads)
             .map(|now| promotion(node, now)),
         group_address: node.address_watch.report(&node.config),
+        settings: node.live().compared_values(),
         forks: divergence::forks(node),
         digests: node.store.recent_digests(),
         ..with_placement(node, of_process(&node.config, &cluster.group, &status))
@@ -415,5 +416,6 @@ pub(super) fn of_members(
         notes: Vec::new(),
     };
     address::amend(&mut report);
+    settings::amend(&mut report);
     report
 }

@@ -103,6 +103,7 @@ impl Witness {
             label: NodeName(status.node).to_string(),
             web: self.web.get().map(ToString::to_string),
             started_ms: self.boot_ms,
+            settings: self.config.compared_values(),
             ready: has_caught_up(status.ready, self.group.progress(), false),
             witness: Some(Tail {
                 bytes: tail_bytes(&status),

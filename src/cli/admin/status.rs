@@ -22,6 +22,7 @@ use crate::error::{CliError, UNKNOWN};
 use quorumlog::api::{Reason, reasons};
 use quorumlog::broker::status::health::{GroupReport, Health, Member, NodeReport, Probe, State};
 use quorumlog::broker::status::report;
+use quorumlog::broker::status::settings::Comparison;
 use quorumlog::broker::status::upgrade::{Stage, Upgrade};
 use quorumlog::client::{ClientError, Request};
 use quorumlog::protocol::codes::request as code;
@@ -47,7 +48,11 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const LINE_MAX: usize = 100;
 
 /// The codes of the findings that leave the state unchanged, and therefore appear beside it.
-const HEADLINES: &[&str] = &["address_unusable_here"];
+const HEADLINES: &[&str] = &[
+    "address_unusable_here",
+    "settings_differ",
+    "many_settings_differ",
+];
 
 /// The state of one broker group.
 #[derive(Default)]
@@ -140,7 +145,9 @@ impl GroupStatus {
         if objects.is_empty() {
             objects.push(json!({"address": null, "unreachable": self.summary}));
         }
+        let differences = Comparison::of(&self.members).differences;
         for object in &mut objects {
+            object["differing_settings"] = json!(differences);
             object["broker"] = json!(Some(&self.name).filter(|name| !name.is_empty()));
             object["health"] = json!(self.state_name());
             object["reasons"] = json!(self.reasons);

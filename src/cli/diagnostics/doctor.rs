@@ -27,6 +27,7 @@ use crate::client::{Identity, group_report, probe};
 use crate::{runtime, serve};
 use quorumlog::api::reasons;
 use quorumlog::broker::status::health::{GroupReport, State};
+use quorumlog::broker::status::settings::Comparison;
 use quorumlog::client::Connector;
 use quorumlog::config::{
     AddressCheck, BrokerRole, Config, Inspection, TlsMode, node_id, password_files,
@@ -190,6 +191,7 @@ pub(crate) fn examine(file: &Path) -> Examined {
     let cost = RouteCost::of(&config);
     findings.extend(cost.map(|cost| Level::Ok.finding("routes", cost.summary(), "")));
     findings.extend(group_address(&config, live));
+    findings.extend(live.filter(|group| group.members.len() > 1).map(settings));
     findings.extend(live.map(|GroupReport { health, .. }| match health.state {
         State::Healthy => Level::Ok.finding("group", health, ""),
         State::Degraded => Level::Warn.finding("group", health, ""),
@@ -201,6 +203,18 @@ pub(crate) fn examine(file: &Path) -> Examined {
         config: Some(config),
         group,
     }
+}
+
+/// Compares the settings of the running members. The finding for the group has the values.
+fn settings(group: &GroupReport) -> Finding {
+    let comparison = Comparison::of(&group.members);
+    let (level, advice) = if comparison.differences.is_empty() {
+        let level = Level::Warn.when(!comparison.unknown.0.is_empty());
+        (level, "Start or upgrade those nodes".to_string())
+    } else {
+        (Level::Fail, reasons::align_settings().text)
+    };
+    level.finding("settings", comparison.summary(), &advice)
 }
 
 /// Probes the group address from this machine.

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use std::path::Path;
 
 use super::{GROUP, SINGLE};
-use crate::config::keys::{self, DefaultValue, Key, Kind};
+use crate::config::keys::{self, Agreement, DefaultValue, Key, Kind};
 use crate::config::{AckPolicy, Config};
 
 const INTRODUCTION: &str = "\
@@ -23,6 +23,9 @@ A configuration file is a Java properties file in UTF-8, like RocketMQ's `broker
 - Keys with \"yes\" in the *Run time* column can be
   [changed in a running group](../guides/administration.md#change-settings-at-run-time).
   All other keys need a [restart](../guides/runbooks.md#restart-a-group).
+- The column *Same on* names the members that must have the same value. They
+  [compare their settings](../guides/monitoring.md#differing-settings). A *data node* is any member
+  except a witness. *Local* excludes remote replicas. Masters and slaves do not count as voters.
 
 `quorumlog namesrv` reads `listenPort` (default 9876), `bindAddress`, `adminWhitelist`,
 `peerWhitelist`, `proxyProtocolFrom`, `securityDir`, `clusterSecretFile`, `clusterSecretMode`,
@@ -68,9 +71,18 @@ fn row(key: &Key) -> String {
         Kind::Number { unit, min, max } => format!("{unit}, {min} to {max}"),
         Kind::Text(format) | Kind::Secret(format) => format.to_owned(),
     };
+    let members = match key.agreement {
+        Agreement::Local => "-",
+        Agreement::Handshake => "all, or they do not connect",
+        Agreement::Members => "all",
+        Agreement::Voters => "voters",
+        Agreement::DataVoters => "data voters",
+        Agreement::DataNodes => "data nodes",
+        Agreement::Site => "local data nodes",
+    };
     let live = if key.is_live { "yes" } else { "no" };
     format!(
-        "| `{}` | {default} | {values} | {live} | {} |\n",
+        "| `{}` | {default} | {values} | {live} | {members} | {} |\n",
         key.name, key.meaning
     )
 }
@@ -87,8 +99,8 @@ fn page() -> String {
     let mut page = INTRODUCTION.to_owned();
     for (title, keys) in keys::SECTIONS {
         writeln!(page, "\n## {title}\n").unwrap();
-        page += "| Key | Default | Unit or format | Run time | Meaning |\n";
-        page += "| --- | --- | --- | --- | --- |\n";
+        page += "| Key | Default | Unit or format | Run time | Same on | Meaning |\n";
+        page += "| --- | --- | --- | --- | --- | --- |\n";
         page.extend(keys.iter().map(row));
     }
     page += "\n## Unsupported RocketMQ keys\n\nA node fails to start if one of these keys is \

@@ -50,7 +50,10 @@ struct Sample {
 }
 
 #[derive(Default)]
-pub(super) struct History(Mutex<Samples>);
+pub(super) struct History {
+    samples: Mutex<Samples>,
+    latest: parking_lot::Mutex<Option<Arc<GroupReport>>>,
+}
 
 #[derive(Default)]
 struct Samples {
@@ -74,8 +77,9 @@ impl History {
     pub async fn run(self: Arc<Self>, node: Arc<Node>) {
         loop {
             sleep(SAMPLE_EVERY).await;
-            let mut samples = self.0.lock().await;
+            let mut samples = self.samples.lock().await;
             let (at, group) = samples.refresh(&node).await;
+            *self.latest.lock() = Some(group.clone());
             let reports = Vec::from_iter(group.reports());
             samples.sample(&reports, group.leader.as_ref(), at, node.system_time_ms());
         }
@@ -83,12 +87,17 @@ impl History {
 
     /// Returns a recent group report.
     pub async fn group(&self, node: &Node) -> Arc<GroupReport> {
-        self.0.lock().await.refresh(node).await.1
+        self.samples.lock().await.refresh(node).await.1
+    }
+
+    /// Returns the report of the last sample, without waiting for the other nodes.
+    pub fn latest(&self) -> Option<Arc<GroupReport>> {
+        self.latest.lock().clone()
     }
 
     /// Returns a recent group report together with the samples and health changes, as JSON.
     pub async fn with_group(&self, node: &Node) -> Value {
-        let mut samples = self.0.lock().await;
+        let mut samples = self.samples.lock().await;
         let (_, group) = samples.refresh(node).await;
         let (now_ms, recent, changes) = (node.system_time_ms(), &samples.recent, &samples.changes);
         json!({"now_ms": now_ms, "group": *group, "samples": recent, "changes": changes})

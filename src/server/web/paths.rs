@@ -269,8 +269,8 @@ impl Site {
         match path {
             "/metrics" => {
                 let report = report::of_node(&node.status).await;
-                let mut group = None;
-                // A group report waits for unreachable members, so other scrapes do without it.
+                let mut group = self.history.latest();
+                // A group report waits for unreachable members, so other scrapes use an older one.
                 if report.leads() && !node.cluster.group.view().borrow().witnesses.is_empty() {
                     group = Some(self.history.group(&node).await);
                 }

@@ -13,6 +13,7 @@ use super::series::{Labels, Series};
 use super::tables::{self, Lag};
 use crate::broker::Node;
 use crate::broker::status::health::{GroupReport, NodeReport, Probe};
+use crate::broker::status::settings::Comparison;
 use crate::broker::status::warnings;
 use crate::cluster::stats::metrics::{Event, Metrics, OTHER};
 use crate::config::{Config, WebConfig};
@@ -84,7 +85,7 @@ impl Scraper {
     }
 
     /// Returns all metrics in the Prometheus text format. May block on disk reads. `group`
-    /// supplies the reports of the witnesses.
+    /// supplies the reports of the witnesses, and the settings of the other members.
     pub fn text(
         &mut self,
         node: &Node,
@@ -96,6 +97,11 @@ impl Scraper {
         raft(&mut out, node, report);
         sends(&mut out, report);
         group_address(&mut out, report);
+        if let Some(group) = group {
+            for key in Comparison::of(&group.members).differences.keys() {
+                out.put("quorumlog_setting_differs", &[("key", key)], 1.0);
+            }
+        }
         write_path(&mut out, node);
         storage(&mut out, node, report);
         limits(&mut out, node, report);

@@ -86,7 +86,9 @@ function drawNow(now) {
   show("title", h("h1", t("Broker {0}", group)), note(t("cluster {0} · mode {1} · {2}, reported by {3}",
     cluster, reported(mode), time(now.now_ms), ownName())));
   const summary = others.length ? `${group}: ${summaryText(health)}` : capitalized(summaryText(health));
-  show("health", (!view || health.state !== "healthy") && banner(health.state, STATES[health.state], summary, prose(adviceText(health)), commandsIn(now.group)));
+  // Differing settings need an action, although the group is healthy.
+  const tone = health.state === "healthy" && health.actions.length ? "warn" : health.state;
+  show("health", (!view || tone !== "healthy") && banner(tone, STATES[health.state], summary, prose(adviceText(health)), commandsIn(now.group)));
   if (view) return drawScope();
   drawCluster(now.group, listing);
   drawOverview(now);

@@ -141,4 +141,12 @@ export default {
   keepalived_silent: "keepalived 没有探测 {nodes}",
   start_keepalived: "请在 {nodes} 上启动 keepalived，否则组地址无法转移过去。",
   address_unusable_here: "从本机无法使用组地址 {address}",
+
+  settings_differ: "各节点的 {keys} 不一致",
+  many_settings_differ: "各节点有 {count} 项配置不一致，例如 {keys}",
+  setting_value: "在 {nodes} 上，{key} 为 `{value}`。",
+  setting_unset: "在 {nodes} 上，{key} 未设置。",
+  align_settings: "请完成滚动变更，或修正配置文件并重启这些节点（docs/guides/monitoring.md#differing-settings）。",
+  settings_agree: "所有节点的配置一致",
+  settings_unknown: "{nodes} 的配置未知",
 };
