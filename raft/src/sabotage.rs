@@ -183,6 +183,12 @@ registry! {
     RehearsalFences = "rehearsal-fences";
     /// A fencing call that finds a later generation stops its caller.
     FencingStopsCaller = "fencing-stops-caller";
+    /// A leader deletes by its own retention limits, although another voter keeps more.
+    OwnRetentionLimits = "own-retention-limits";
+    /// A leader deletes before the other voters have reported their retention limits.
+    LimitsNotAwaited = "limits-not-awaited";
+    /// A leader waits for the retention limits of an absent voter.
+    AbsentVoterAwaited = "absent-voter-awaited";
     /// A recovery does not call the voters that the data directory records.
     MainSiteUnchecked = "main-site-unchecked";
     /// A fencing recovery skips no terms, so name servers can prefer the old site.

@@ -430,8 +430,18 @@ impl Cluster {
         peer: NodeId,
         body: ClientRequest,
     ) -> Option<ClientResponse> {
+        self.ask_peer_within(peer, body, PEER_QUERY_TIMEOUT).await
+    }
+
+    /// Like [`Cluster::ask_peer`], with another timeout.
+    pub(crate) async fn ask_peer_within(
+        &self,
+        peer: NodeId,
+        body: ClientRequest,
+        limit: Duration,
+    ) -> Option<ClientResponse> {
         let request = Request::new(body, Caller::NODE, Instant::now());
-        let give_up = request.arrived + PEER_QUERY_TIMEOUT;
+        let give_up = request.arrived + limit;
         let call = self.forwarding.ask(peer, &request, give_up);
         call.await.ok()??.0.ok()
     }

@@ -15,7 +15,7 @@ use quorumlog_sim::sweep::report::SeedResult;
 use quorumlog_sim::sweep::{self, Settings, Sweep, World};
 use quorumlog_sim::trace::Trace;
 use quorumlog_sim::worlds::{
-    catch_up, delivery, forks, groups, links, master_slave, sites, witness, writes,
+    catch_up, delivery, forks, groups, links, master_slave, retention, sites, witness, writes,
 };
 use tracing_subscriber::fmt::format::Writer;
 
@@ -99,6 +99,7 @@ fn run_seed(args: Seed) -> std::io::Result<ExitCode> {
         World::Raft => args.run(Plan::new, quorumlog_sim::worlds::raft::run, &trace),
         World::Delivery => args.run(delivery::plan::Plan::new, delivery::run, &trace),
         World::Writes => args.run(writes::plan::Plan::new, writes::run, &trace),
+        World::Retention => args.run(retention::Plan::new, retention::run, &trace),
         World::Sites => args.run(sites::Plan::new, sites::run, &trace),
         World::Forks => args.run(forks::Plan::new, forks::run, &trace),
         World::Groups => args.run(groups::Plan::new, groups::run, &trace),

@@ -10,7 +10,7 @@ use std::sync::{Mutex, PoisonError};
 
 use self::report::{FLOORS, SeedResult, Totals};
 use crate::worlds::{
-    catch_up, delivery, forks, groups, links, master_slave, sites, witness, writes,
+    catch_up, delivery, forks, groups, links, master_slave, retention, sites, witness, writes,
 };
 
 /// The kind of group that a run simulates.
@@ -38,6 +38,8 @@ pub enum World {
     Upgrades,
     /// A rehearsal, a site failover, and the return of the old site
     Sites,
+    /// Voters whose files have different retention limits
+    Retention,
 }
 
 /// Settings that determine a run together with its seed.
@@ -48,7 +50,7 @@ pub struct Settings {
     pub world: World,
     /// Minimum length of a run in simulated seconds [default: 20 for raft, 40 for master-slave, 30
     /// for delivery, 8 for writes, 6 for forks, 30 for links, 20 for groups, 20 for witness, 10
-    /// for upgrades, 20 for catch-up, 6 for sites]
+    /// for upgrades, 20 for catch-up, 6 for sites, 30 for retention]
     #[arg(long)]
     seconds: Option<u64>,
 }
@@ -62,7 +64,7 @@ impl Settings {
             World::Delivery => 30,
             World::Writes => 8,
             World::Forks | World::Sites => 6,
-            World::Links => 30,
+            World::Links | World::Retention => 30,
             World::CatchUp | World::Groups | World::Witness => 20,
             World::Upgrades => 10,
         })
@@ -92,6 +94,7 @@ impl Settings {
             World::Delivery => totals.missing(delivery::FLOORS, &[]),
             World::Writes => totals.missing(writes::FLOORS, &[]),
             World::Forks => totals.missing(forks::FLOORS, &[]),
+            World::Retention => totals.missing(retention::FLOORS, &[]),
             World::Sites => totals.missing(sites::FLOORS, &[]),
             World::Groups => totals.missing(groups::FLOORS, &[]),
             World::CatchUp => totals.missing(catch_up::FLOORS, &[]),

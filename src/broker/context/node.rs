@@ -122,6 +122,12 @@ impl Context {
         config
     }
 
+    /// Like [`Context::live`], together with the run-time changes that the result includes.
+    pub(crate) fn live_with_overrides(&self) -> (Values, Arc<Config>) {
+        self.live();
+        self.live.read().clone()
+    }
+
     /// Returns the advertised broker address, which is the store host in messages and message ids.
     pub(crate) fn address(&self) -> SocketAddrV4 {
         SocketAddrV4::new(self.config.broker_ip, self.config.listen_port)

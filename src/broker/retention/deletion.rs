@@ -11,6 +11,7 @@ use quorumlog_raft::{Position, Refusal as LogRefusal, WriteKind};
 use tokio::time::{Instant, sleep};
 
 use super::Retention;
+use super::limits::CommonLimits;
 use crate::api::Refusal;
 use crate::broker::context::Proposing;
 use crate::broker::context::errors::unreadable;
@@ -146,20 +147,20 @@ async fn round(node: &Proposing<Retention>, planner: &mut Planner) -> Result<Pro
     } else {
         0
     };
-    let keys = &node.live().retention;
+    let CommonLimits { keys, unreported } = &node.voter_limits.common(node);
     let (ends, end) = node.store.segment_ends();
     let forced = forced(keys, disk_percent, &ends, end);
     let now = Local.timestamp_millis_opt(node.system_time_ms()).earliest();
     let is_requested = node.expiry_requested.swap(false, Ordering::Relaxed);
     let wanted =
         if is_requested || deletes_expired(keys, disk_percent, now.map_or(0, |now| now.hour())) {
-            forced.max(expired(node).await?)
+            forced.max(expired(node, keys).await?)
         } else {
             forced
         };
     let before = node.store.trimmed();
     let progress = delete_up_to(node, planner, forced, wanted).await;
-    if is_requested && progress == Ok(Progress::Partial) {
+    if is_requested && (progress == Ok(Progress::Partial) || unreported.is_some()) {
         node.expiry_requested.store(true, Ordering::Relaxed);
     }
     let position = node.store.trimmed();
@@ -178,7 +179,10 @@ async fn round(node: &Proposing<Retention>, planner: &mut Planner) -> Result<Pro
     } else if position > before {
         tracing::info!(position, "retention deleted old messages");
     }
-    progress
+    match unreported {
+        Some(why) if !ends.is_empty() => progress.and(Err(Refusal::Busy(why.to_string()))),
+        _ => progress,
+    }
 }
 
 /// Deletes segments up to position `wanted`, as far as one round of copies permits. The segments up
@@ -228,8 +232,8 @@ async fn delete_up_to(
 }
 
 /// Returns the end of the newest expired segment, or 0 if there is none.
-async fn expired(node: &Retention) -> Result<Position, Refusal> {
-    let age_ms = i64::from(node.live().retention.hours) * 3_600_000;
+async fn expired(node: &Retention, keys: &RetentionConfig) -> Result<Position, Refusal> {
+    let age_ms = i64::from(keys.hours) * 3_600_000;
     let now_ms = node.log_time_ms();
     let end = node.blocking(move |store| store.older_than(age_ms, now_ms));
     end.await?.map_err(unreadable)
@@ -314,7 +318,12 @@ impl Room {
 /// Prepares the deletion of the expired segments that need no copies. The following rounds copy
 /// pending and popped messages, and delete the other expired segments.
 pub(crate) async fn delete_expired(node: &Retention) -> Result<Prepared, Refusal> {
-    let (command, _) = trim_command(node, expired(node).await?, Room::NONE).await?;
+    let CommonLimits { keys, unreported } = node.voter_limits.common(node);
+    // A success would claim that no segment has expired.
+    if let Some(why) = unreported.filter(|_| keys.hours != node.live().retention.hours) {
+        return Err(Refusal::Busy(why.to_string()));
+    }
+    let (command, _) = trim_command(node, expired(node, &keys).await?, Room::NONE).await?;
     node.expiry_requested.store(true, Ordering::Relaxed);
     Ok(command.unwrap_or(NO_TRIM).into())
 }

@@ -1,6 +1,7 @@
 //! Retention of the log, and the recount of the limited parts of the state.
 
 pub(super) mod deletion;
+pub(super) mod limits;
 mod recount;
 mod state;
 
@@ -12,5 +13,8 @@ use super::context::{Proposing, key_search};
 pub(super) fn start_tasks(node: Proposing<Retention>, tasks: &Tasks) {
     tasks.spawn("recount quotas", recount::run(node.clone()));
     tasks.spawn("build the key index", key_search::build_runs(node.clone()));
+    let poller = node.clone();
+    let poll = async move { poller.voter_limits.poll(&poller).await };
+    tasks.spawn("request retention limits", poll);
     tasks.spawn("delete old messages", deletion::run(node));
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use super::limits::VoterLimits;
 use crate::broker::context::{Context, impl_feature};
 use crate::broker::pending::Pending;
 
@@ -11,6 +12,7 @@ pub(crate) struct Retention {
     pub(super) pending: Arc<Pending>,
     /// Whether an admin has requested the deletion of expired segments, and it is incomplete.
     pub(super) expiry_requested: AtomicBool,
+    pub(super) voter_limits: VoterLimits,
 }
 
 impl_feature!(Retention);
@@ -19,6 +21,7 @@ impl Retention {
     pub fn new(context: Arc<Context>, pending: Arc<Pending>) -> Self {
         Retention {
             expiry_requested: AtomicBool::new(false),
+            voter_limits: VoterLimits::new(),
             context,
             pending,
         }

@@ -10,6 +10,7 @@ use quorumlog_raft::{Role, is_remote};
 use serde::{Deserialize, Serialize};
 
 use crate::api::{Reason, reasons};
+pub use crate::broker::retention::limits::RetentionLimits;
 use crate::cluster::stats::downtime::Outages;
 use crate::cluster::stats::results::FailedSends;
 
@@ -193,6 +194,8 @@ pub struct NodeReport {
     pub group_address: Option<AddressReport>,
     /// The effective values of the keys that must agree with other members. Version 1.0.0 sends none.
     pub settings: BTreeMap<String, String>,
+    /// On a data node: the retention limits in its file. Version 1.0.0 sends none.
+    pub retention: Option<RetentionLimits>,
 }
 
 /// The group address, as one node sees it.

@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 use super::Reporting;
 use super::assessment::assess;
 pub use super::health::FIELD;
-use super::health::{self, GroupReport, Member, NodeReport, Promotion, Replica};
+use super::health::{self, GroupReport, Member, NodeReport, Promotion, Replica, RetentionLimits};
 use super::{address, backlog, divergence, remedy, replica_lag, settings, warnings};
 use crate::api::{
     ClientRequest, ClientResponse, NodeReportRequest, Reason, Refusal, RequestKind, reasons,
@@ -133,6 +133,7 @@ pub async fn of_node(node: &Reporting) -> NodeReport {
             .map(|now| promotion(node, now)),
         group_address: node.address_watch.report(&node.config),
         settings: node.live().compared_values(),
+        retention: Some(RetentionLimits::of(&node.config.retention)),
         forks: divergence::forks(node),
         digests: node.store.recent_digests(),
         ..with_placement(node, of_process(&node.config, &cluster.group, &status))

@@ -9,6 +9,7 @@
 //! - [`catch_up`]: a follower that stays behind while topics and users change.
 //! - [`groups`]: two groups, their name servers, and the consumers behind a group address.
 //! - [`witness`]: two data nodes, a witness and a remote replica, also during a rolling upgrade.
+//! - [`retention`]: voters whose files have different retention limits.
 //! - [`sites`]: a rehearsal, a site failover, and the return of the old site.
 
 pub mod catch_up;
@@ -18,6 +19,7 @@ pub mod groups;
 pub mod links;
 pub mod master_slave;
 pub mod raft;
+pub mod retention;
 pub mod sites;
 pub mod witness;
 pub mod writes;

@@ -209,6 +209,12 @@ impl Connectivity {
         self.peers_where(|link| link.responds() && !self.has_stalled(link))
     }
 
+    /// Returns the start of this node's connection to `peer`, if it has one. The peer cannot have
+    /// restarted while the value stays the same.
+    pub fn connected_at(&self, peer: NodeId) -> Option<Instant> {
+        self.links.get(peer)?.connected_at()
+    }
+
     /// Returns the peers that have a connection to this node.
     pub fn callers(&self) -> BTreeSet<NodeId> {
         self.peers_where(Link::is_calling)

@@ -198,6 +198,12 @@ impl Link {
             && (!may_run || sabotage::on(Sabotage::RejectedIsStopped))
     }
 
+    /// Returns the start of the current connection, if there is one.
+    pub(crate) fn connected_at(&self) -> Option<Instant> {
+        let is_connected = self.conn.borrow().is_some();
+        is_connected.then(|| *self.changed.borrow())
+    }
+
     /// Returns the time since the last connect or disconnect.
     pub(crate) fn unchanged_for(&self) -> Duration {
         self.changed.borrow().elapsed()
