@@ -6,10 +6,11 @@ import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import fs from "node:fs";
 import net from "node:net";
+import { pipeline } from "node:stream";
 import test from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { LOOKS, open } from "./browser.js";
-import { Group, PROGRAM, SINGLE, encode, masterSlave, nameServer, patiently, read, run, stopAll } from "./group.js";
+import { Group, PROGRAM, SINGLE, encode, freePort, masterSlave, nameServer, patiently, read, run, stopAll } from "./group.js";
 import { prometheus } from "./prometheus.js";
 
 const MIB = 1 << 20;
@@ -192,6 +193,33 @@ async function consumersFail() {
   await fires("DeadLetters", 'consumer_group="first"');
 }
 
+// A TCP relay stands in for the load balancer. tests/clients/faults/address.py uses keepalived.
+async function addressDies(t) {
+  const port = await freePort();
+  const brokerGroupAddress = `127.0.0.1:${port}`;
+  const group = await Group.prepare("alerts-address", () => ({ ...SMALL, brokerGroupAddress, brokerGroupAddressCheck: "connect" }));
+  fs.appendFileSync(group.nodes[2].file, "\nfileReservedTime=1\n");
+  const { fires, resolves } = await watch({ ...group, addresses: [brokerGroupAddress] });
+  const [node] = group.nodes;
+  group.nodes.forEach(node => node.start());
+  const alerts = ["GroupAddressDown", "GroupAddressFailsAtNode"];
+  for (const name of alerts) await fires(name);
+  for (const [locale, text] of [
+    ["en-GB", "Degraded.*does not respond to n0, n1 and n2; the nodes differ in fileReservedTime"],
+    ["zh-CN", "对 n0、n1、n2 没有响应；各节点的 fileReservedTime 不一致"],
+  ]) await t.test(`the page in ${locale}`, async t => {
+    const { says, pictures } = await open(t, node.url, group.dir, { locale });
+    await says("#health", text);
+    await pictures(locale, LOOKS.slice(2));
+  });
+
+  const relay = net.createServer(client => pipeline(client, net.connect(node.port, "127.0.0.1"), client, () => {})).listen(port);
+  t.after(() => relay.close());
+  for (const name of alerts) await resolves(name);
+  await fires("SettingsDiffer", 'key="fileReservedTime"');
+  await prints(node, "status", /^healthy.*differ in fileReservedTime[^]*is served by n0/);
+}
+
 test("alerts fire and resolve", { concurrency: 3 }, async t => {
   t.after(stopAll);
   await Promise.all([
@@ -199,6 +227,7 @@ test("alerts fire and resolve", { concurrency: 3 }, async t => {
     t.test("consumers produce a first dead letter, and reach a limit", consumersFail),
     t.test("a full disk deletes the messages of a stopped consumer", diskFills),
     t.test("a witness fills while a data node is down", witnessFills),
+    t.test("the group address dies, and a file differs", addressDies),
     t.test("a master loses its slave", slaveDies),
     t.test("a certificate is renewed on its last day", certificateExpires),
   ]);

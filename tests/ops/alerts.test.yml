@@ -169,3 +169,19 @@ tests:
         eval_time: 70m
         exp_samples:
           - {labels: '{consumer_group="new"}', value: 1}
+
+  - name: a group address without a probe and a lasting difference are reported, but a rolling change is not
+    interval: 1m
+    input_series:
+      - *up
+      - {series: 'up{job="quorumlog-address",instance="a:1"}', values: 1x20}
+      - {series: 'quorumlog_group_address_info{node_id="a",address="a:1"}', values: 1x20}
+      - {series: 'quorumlog_group_address_info{node_id="b",address="b:1"}', values: 1x20}
+      - {series: 'quorumlog_setting_differs{node_id="a",key="k"}', values: 1x12 stale}
+      - {series: 'quorumlog_setting_differs{node_id="b",key="k"}', values: 1x20}
+    promql_expr_test:
+      - expr: count by (alertname, node_id) (max_over_time(ALERTS{alertstate="firing"}[20m]))
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="QuorumlogGroupAddressNotProbed",node_id="b"}', value: 1}
+          - {labels: '{alertname="QuorumlogSettingsDiffer",node_id="b"}', value: 1}

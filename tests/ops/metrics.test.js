@@ -16,9 +16,9 @@ const QUERIES = [
   ...BOARD.panels.flatMap(panel => panel.targets).map(({ expr }) => expr.replaceAll("$group", "RaftNode00").replace(/\$__\w+/g, "1m")),
   ...ALERTS.map(query => query.match(/^(.*) (==|<|>=?) [\d.]+$/)[1]),
 ];
-const needsOtherRole = text => /quorumlog_(witness|remote)_/.test(text);
-// These metrics need a certificate or a loss. alerts.js checks them.
-const needsFault = text => /quorumlog_(tls|deleted_unread)_/.test(text);
+const needsOtherRole = text => /quorumlog_(witness|remote|group_address)_|quorumlog-address/.test(text);
+// These metrics need a certificate, a loss or differing files. alerts.js checks them.
+const needsFault = text => /quorumlog_(tls|deleted_unread|setting)_/.test(text);
 
 // Returns the type, labels and buckets of each metric in a scrape. A metric with several label sets
 // appears as a list.

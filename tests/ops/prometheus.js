@@ -11,7 +11,7 @@ const accelerated = (rules, speed) => rules
   .replace(/(?<=\[|offset |for: )(\d+)([smhd])\b/g, (_, count, unit) => `${Math.round((count * UNIT_MS[unit]) / speed)}ms`)
   .replace(/(?<=_(?:start_time|age)_seconds\S* < )\d+/g, seconds => seconds / speed);
 
-export async function prometheus({ dir, nodes }, { speed = 1, interval = "2s" } = {}) {
+export async function prometheus({ dir, nodes, addresses = [] }, { speed = 1, interval = "2s" } = {}) {
   const address = `127.0.0.1:${await freePort()}`;
   // Replaces the targets, as service discovery does.
   const discover = found => {
@@ -23,7 +23,10 @@ export async function prometheus({ dir, nodes }, { speed = 1, interval = "2s" } 
   fs.writeFileSync(`${dir}/prometheus.yml`, JSON.stringify({
     global: { scrape_interval: interval, evaluation_interval: "1s" },
     rule_files: [`${dir}/alerts.yml`],
-    scrape_configs: [{ job_name: "quorumlog", file_sd_configs: [{ files: [`${dir}/targets.json`] }] }],
+    scrape_configs: [
+      { job_name: "quorumlog", file_sd_configs: [{ files: [`${dir}/targets.json`] }] },
+      { job_name: "quorumlog-address", metrics_path: "/probe", static_configs: [{ targets: addresses }] },
+    ],
   }));
   start("prometheus", [`--config.file=${dir}/prometheus.yml`, `--storage.tsdb.path=${dir}/tsdb`, `--web.listen-address=${address}`], `${dir}/prometheus.log`);
   // Waits until a query gives a number.

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod admin;
+mod agreement;
 mod applications;
 mod bench;
 mod broker_groups;
