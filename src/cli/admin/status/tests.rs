@@ -130,6 +130,9 @@ fn a_witness_is_shown_with_its_tail_and_also_while_it_is_down() {
         ..member("n2", "h:3", 3, true)
     };
     let group = GroupStatus {
+        reasons: Vec::new(),
+        notes: Vec::new(),
+        probes: BTreeMap::new(),
         name: String::new(),
         state: Some(State::Degraded),
         summary: String::new(),
