@@ -148,7 +148,7 @@ fn every_script_and_test_mode_has_a_row() {
     let required = "chaos/mutation-tests tests/ops/run alerts.js tests/ops/container.js \
                     tests/ops/keepalived.js conf/packaging/package tests/ops/packages \
                     tests/ops/helm/run chaos/interruption-test TEST_DETERMINISM=1 \
-                    TEST_CLOCK=real .ci/dependencies";
+                    TEST_CLOCK=real .ci/dependencies tests/ops/vrrp.js";
     for word in required.split(' ') {
         assert!(words.contains(&word), "no row runs {word}");
     }

@@ -23,7 +23,7 @@ class Balancer {
   static async start(network, own, other) {
     const [name, ip] = [`balancer-${own}`, `${SUBNET}.${own}`];
     const file = `${network.dir}/${name}.conf`;
-    const text = example("conf/haproxy-keepalived.conf");
+    const text = example("conf/haproxy-keepalived.conf").replace(/(?<=^\$OWN_ADDRESS=).*/m, ip);
     fs.writeFileSync(file, text.replace(/(?<=^\$OTHER_MACHINE=).*/m, `${SUBNET}.${other}`));
     const command = ["keepalived", "--dont-fork", "--log-console", "--no-syslog", "--vrrp", "--use-file", file];
     const balancer = Object.assign(new Balancer(), { network }, network.container(name, ip, { PATH: process.env.PATH }, {}, command));

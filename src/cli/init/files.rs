@@ -9,6 +9,7 @@ use super::nodes::Node;
 use crate::secure::{CA_CERTIFICATE, CLIENT, Content, Entries, NODE, tls_settings};
 
 const KEEPALIVED: &str = include_str!("../../../conf/keepalived.conf");
+const KEEPALIVED_RESTART: &str = include_str!("../../../conf/keepalived-restart.conf");
 const DRILLS: &str = include_str!("../../../conf/drill-group.conf");
 const ALERTS: &str = include_str!("../../../conf/alerts.yml");
 const DASHBOARD: &str = include_str!("../../../conf/grafana.json");
@@ -96,6 +97,10 @@ impl Deployment<'_> {
                 "keepalived.conf",
                 Content::Public(self.keepalived(node, address)),
             ));
+            files.push((
+                "keepalived-restart.conf",
+                Content::Public(KEEPALIVED_RESTART.into()),
+            ));
         }
         files
     }
@@ -103,6 +108,7 @@ impl Deployment<'_> {
     /// Leaves `$INTERFACE` to the install script, because only the host knows the name.
     fn keepalived(&self, node: &Node, address: &str) -> String {
         let mut text = with_value(KEEPALIVED, "$GROUP_ADDRESS=", address);
+        text = with_value(&text, "$OWN_ADDRESS=", &node.host);
         text = with_value(&text, "$HTTP_PORT=", &node.http_port.to_string());
         let peers = self.nodes.iter().filter(|peer| peer.host != node.host);
         for (at, peer) in peers.enumerate() {

@@ -140,6 +140,7 @@ fn no_value_of_an_example_remains() {
     let keepalived = "hosts/10.9.0.2/keepalived.conf";
     for (name, expected) in [
         (keepalived, "\n$GROUP_ADDRESS=10.9.0.77\n"),
+        (keepalived, "\n$OWN_ADDRESS=10.9.0.2\n"),
         (keepalived, "\n$PEER_1=10.9.0.1\n$PEER_2=10.9.0.3\n"),
         (keepalived, "\n$INTERFACE="),
         (keepalived, "virtual_router_id 77\n"),

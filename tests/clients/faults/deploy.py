@@ -45,6 +45,14 @@ def firewalls_are_reported(machines):
         sys.exit("error: a repeated deploy has restarted a node")
 
 
+def only_data_nodes_restart_keepalived(machines):
+    drop_in = "/etc/systemd/system/keepalived.service.d/quorumlog.conf"
+    *data_nodes, witness = machines
+    for host in data_nodes:
+        host.run(f"cmp {drop_in} '{hosts.ROOT}/conf/keepalived-restart.conf'")
+    witness.run(f"test ! -e {drop_in}")
+
+
 def services_with_earlier_files_are_reported(host):
     for file in ["/etc/quorumlog/broker.conf", "/etc/keepalived/keepalived.conf"]:
         host.run(f"mv {file} {file}.old")
@@ -100,8 +108,12 @@ def main():
     network.enter(OUT)
     hosts.install(sys.argv[1], OUT)
     machines = [hosts.Host(address, OUT) for address in NODES]
+    # This node's address is the second of its interface.
+    machines[1].run(f"""ip address flush dev eth0 && ip address add 10.0.1.2/24 dev eth0 &&
+                        ip address add {NODES[1]}/24 dev eth0""")
     init("prod", NODES)
     firewalls_are_reported(machines)
+    only_data_nodes_restart_keepalived(machines)
     services_with_earlier_files_are_reported(machines[0])
     the_address_of_another_group_is_rejected()
     a_lost_machine_is_replaced(machines[0], machines[1])
