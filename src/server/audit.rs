@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use bytes::Bytes;
 
 use crate::api::{Cause, Outcome};
-use crate::cluster::endpoint::authorizer::Authorizer;
+use crate::cluster::endpoint::authorizer::{Authorizer, Knowledge};
 use crate::limits::LogRateLimit;
 use crate::protocol::codes::request as code;
 use crate::protocol::frame::Frame;
@@ -62,8 +62,8 @@ impl Rejections {
 /// Records a failed login. The name is quoted only if it is a user's, because a client may have
 /// swapped its name and its password.
 pub(super) fn failed_login(authorizer: &Authorizer, client: SocketAddr, request: &str, name: &str) {
-    // A node that has no users yet rejects valid logins too.
-    if !authorizer.is_loaded() {
+    // A node that has not loaded the user yet rejects valid logins too.
+    if authorizer.knowledge_of(name) == Knowledge::Loading {
         return;
     }
     let detail = match authorizer.users().get(name) {

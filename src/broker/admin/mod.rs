@@ -14,6 +14,7 @@ mod settings;
 mod state;
 mod topics;
 mod transactions;
+mod unapplied_users;
 mod users;
 
 use quorumlog_raft::tasks::Tasks;

@@ -7,6 +7,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::Admin;
+use super::unapplied_users::UnappliedUsers;
 use crate::access::wire::{self, AclInfo, UserInfo};
 use crate::access::{Change, Credentials, PolicyError, User, Users, password};
 use crate::api::{Cause, REPLY_WITHIN, Refusal, RequestKind};
@@ -15,6 +16,7 @@ use crate::cluster::endpoint::authorizer::Knowledge;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin_read, done, needs};
 use crate::cluster::request::Request;
 use crate::cluster::{VERDICT_INTERVAL, wait_for_change};
+use crate::limits::LogRateLimit;
 use crate::protocol::body::{from_json, json};
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
@@ -177,14 +179,22 @@ pub(crate) async fn initialize(node: Proposing<Admin>) {
         return;
     }
     let (mut view, mut replayed_at) = (cluster.group.view(), None);
+    let mut unapplied = UnappliedUsers::default();
+    let warnings = LogRateLimit::new();
     loop {
         let mut knowledge = cluster.verdict().logins;
         if view.borrow_and_update().replayed {
+            authorizer.unapplied.write().clear();
             let users = authorizer.users();
             missing.retain(|user| !users.initialized().contains(&user.username));
             let waited = replayed_at.get_or_insert_with(Instant::now).elapsed();
             if !missing.is_empty() && waited <= INITIAL_USERS_WAIT {
                 knowledge = Knowledge::Loading;
+            }
+        } else if knowledge != Knowledge::Loading {
+            match unapplied.names(&node, &warnings).await {
+                Some(names) => *authorizer.unapplied.write() = names,
+                None => knowledge = Knowledge::Loading,
             }
         }
         authorizer.knowledge.send_replace(knowledge);

@@ -5,9 +5,13 @@
 //! so that they receive the same responses as without access control. It cannot know that a login
 //! is wrong, so it reports a failure as temporary. The same applies to a node that falls behind, or
 //! loses its leader, after the replay.
+//!
+//! Before the replay ends, a node also refuses each user that its unapplied entries change.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use crate::access::{Denied, Grant, Secret, User, Users};
@@ -36,6 +40,9 @@ pub(crate) struct Authorizer {
     cluster: String,
     users: watch::Receiver<Arc<Users>>,
     pub knowledge: watch::Sender<Knowledge>,
+    /// The users that stored entries change, while the node has not applied those entries since its
+    /// start. The names must be set before `knowledge` leaves [`Knowledge::Loading`].
+    pub unapplied: RwLock<BTreeSet<String>>,
 }
 
 impl Authorizer {
@@ -49,6 +56,7 @@ impl Authorizer {
             cluster: cluster.to_string(),
             users,
             knowledge: watch::Sender::new(Knowledge::Loading),
+            unapplied: RwLock::default(),
         }
     }
 
@@ -84,9 +92,18 @@ impl Authorizer {
         }
     }
 
+    /// Returns how much this node knows about the user `name`.
+    pub fn knowledge_of(&self, name: &str) -> Knowledge {
+        let knowledge = *self.knowledge.borrow();
+        match knowledge {
+            Knowledge::LastKnown if self.unapplied.read().contains(name) => Knowledge::Loading,
+            _ => knowledge,
+        }
+    }
+
     /// Returns the claim of a request that must log in as `name`.
     pub fn claim<'a>(&self, name: &'a str) -> ClaimedIdentity<'a> {
-        match *self.knowledge.borrow() {
+        match self.knowledge_of(name) {
             Knowledge::Loading => ClaimedIdentity::Unverifiable,
             Knowledge::LastKnown | Knowledge::Current => ClaimedIdentity::User(name),
         }
@@ -100,7 +117,7 @@ impl Authorizer {
     ) -> Result<Login, Refusal> {
         // The knowledge is read first. Otherwise the users from before a replay could count as
         // current, which would deny a valid login.
-        let knowledge = *self.knowledge.borrow();
+        let knowledge = self.knowledge_of(name);
         let users = self.users();
         let user = users.get(name);
         // The proof is checked for an unknown user too, so that the time reveals nothing.

@@ -81,6 +81,60 @@ async fn users_survive_a_restart_and_work_without_a_majority() {
 }
 
 #[apply(simulated)]
+async fn a_node_that_restarts_alone_refuses_only_the_users_that_its_last_entries_change() {
+    let mut cluster = secured(Setup::default().with("slaveReadEnable", "true")).await;
+    cluster.create_topic("own", 1).await;
+    let pull = Pull::new("own", "own", 0, 0).request();
+    let root = cluster.connect_leader().await;
+    add_user(&root, "bob", Some("own")).await;
+    root.call(named("own").request(310)).await.unwrap();
+    root.call(pull.clone()).await.unwrap();
+    for (user, revocation) in [
+        ("deleted", Frame::request(3003)),
+        ("restricted", Frame::request(3008)),
+        (
+            "changed",
+            Frame::request(3002).with_body(r#"{"password":"another-password"}"#),
+        ),
+    ] {
+        let root = cluster.connect_leader().await;
+        add_user(&root, user, Some("own")).await;
+        // Later writes store the commit index of the user's creation.
+        for _ in 0..3 {
+            sleep(Duration::from_secs(2)).await;
+            root.call(named("own").request(310)).await.unwrap();
+        }
+        let follower = cluster.followers().await[0];
+        let address = cluster.address(follower);
+        let pull_as = async |user| {
+            let client = connect(&identity(user), address).await;
+            client.request(pull.clone()).await.unwrap()
+        };
+        let revocation = revocation
+            .with("username", user)
+            .with("subject", format!("User:{user}"));
+        root.call(revocation).await.unwrap();
+        assert_eq!(pull_as(user).await.code, NO_PERMISSION);
+
+        cluster.kill(&[0, 1, 2]);
+        cluster.spawn(follower);
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(pull_as("bob").await.code, code::SUCCESS);
+        let refused = pull_as(user).await;
+        assert!(
+            refused.remark_text().contains("cannot verify"),
+            "{user}: {refused:?}"
+        );
+
+        cluster.restart_dead().await;
+        until("the refusal is final", async || {
+            pull_as(user).await.code == NO_PERMISSION
+        })
+        .await;
+    }
+}
+
+#[apply(simulated)]
 async fn a_borrowed_producer_name_receives_no_checks_and_no_replies() {
     let keys = [
         ("transactionTimeOut", "100"),
