@@ -19,6 +19,8 @@ const PULL_HAS_SUBSCRIPTION: i32 = 1 << 2;
 /// first sample is due 1 s after its start.
 const NO_SAMPLE: &str = "java.util.NoSuchElementException";
 const FIRST_SAMPLE_WAIT: Duration = Duration::from_secs(5);
+/// The number of messages that a query requests. Brokers return no more by default.
+const QUERY_MESSAGES_MAX: usize = 64;
 
 /// A message as a broker returns it: one validated commit log record.
 #[derive(Clone, Debug)]
@@ -62,6 +64,24 @@ pub struct PullResult {
     pub next_offset: i64,
     /// The messages in queue order; empty unless the code is `SUCCESS`.
     pub messages: Vec<StoredMessage>,
+}
+
+/// The response to a query by key.
+#[derive(Clone, Debug, Default)]
+pub struct QueryResult {
+    /// The newest matching messages.
+    pub messages: Vec<StoredMessage>,
+    /// Whether further messages may match.
+    pub is_partial: bool,
+}
+
+impl From<StoredMessage> for QueryResult {
+    fn from(message: StoredMessage) -> QueryResult {
+        QueryResult {
+            messages: vec![message],
+            is_partial: false,
+        }
+    }
 }
 
 impl Connection {
@@ -127,21 +147,25 @@ impl Connection {
     /// # Errors
     ///
     /// Fails like [`Connection::call`]. A key without messages is not an error.
-    pub async fn query_messages(
-        &self,
-        topic: &str,
-        key: &str,
-    ) -> Result<Vec<StoredMessage>, ClientError> {
+    pub async fn query_messages(&self, topic: &str, key: &str) -> Result<QueryResult, ClientError> {
         let request = Request::new(code::QUERY_MESSAGE)
             .with("topic", topic)
             .with("key", key)
-            .with("maxNum", 64)
+            .with("maxNum", QUERY_MESSAGES_MAX)
             .with("beginTimestamp", 0)
             .with("endTimestamp", i64::MAX);
-        match self.request(&request).await? {
-            reply if reply.code == response::QUERY_NOT_FOUND => Ok(Vec::new()),
-            reply => StoredMessage::decode_all(reply.success()?.body),
+        let reply = self.request(&request).await?;
+        if reply.code == response::QUERY_NOT_FOUND {
+            return Ok(QueryResult::default());
         }
+        let reply = reply.success()?;
+        let messages = StoredMessage::decode_all(reply.body)?;
+        let is_partial =
+            reply.ext.text("incomplete").is_some() || messages.len() >= QUERY_MESSAGES_MAX;
+        Ok(QueryResult {
+            messages,
+            is_partial,
+        })
     }
 
     /// Returns the message that starts at a byte position of the commit log, if there is one.

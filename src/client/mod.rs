@@ -14,7 +14,7 @@ mod exchange;
 mod route;
 mod send;
 
-pub use calls::{Pull, PullResult, StoredMessage};
+pub use calls::{Pull, PullResult, QueryResult, StoredMessage};
 pub use connection::{Connection, Connector, resolves_to, split_addresses};
 pub use error::ClientError;
 pub use exchange::{Request, Response};

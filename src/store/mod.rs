@@ -36,6 +36,7 @@ use std::net::SocketAddrV4;
 use std::path::Path;
 use std::sync::Arc;
 
+#[cfg(test)]
 use bytes::Bytes;
 use quorumlog_raft::env::{Env, WriterMode};
 use quorumlog_raft::{Level, LogReader};
@@ -347,6 +348,7 @@ impl Store {
     ///
     /// Returns [`StoreError::TooManyKeys`] if the search limit is reached without a match. Also
     /// fails if the log or an index cannot be read, or if `is_cancelled` returns `true`.
+    #[cfg(test)]
     pub fn messages_by_key(
         &self,
         query: &KeyQuery,

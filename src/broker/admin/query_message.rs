@@ -17,7 +17,7 @@ use crate::broker::context::key_search;
 use crate::cluster::endpoint::{Endpoint, admin, needs};
 use crate::cluster::request::Request;
 use crate::protocol::codes::response;
-use crate::protocol::frame::Reply;
+use crate::protocol::frame::{FRAME_BYTES_MAX, Reply};
 use crate::protocol::message::Record;
 use crate::protocol::names::is_pending_topic;
 use crate::protocol::request::QueryMessage;
@@ -34,7 +34,9 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
 const MESSAGES_MAX: usize = 64;
 /// Maximum number of results of a query by unique id (RocketMQ's `defaultQueryMaxNum`).
 const SAME_ID_MAX: usize = 32;
-const BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Maximum total size of the results. RocketMQ's clients cannot detect a partial result, so the
+/// results may nearly fill the largest frame that those clients accept.
+const BYTES_MAX: usize = FRAME_BYTES_MAX - 1024 * 1024;
 
 pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
     admin!(QUERY_MESSAGE => read async query, Client(read_topic), LocalRead)
@@ -44,6 +46,15 @@ pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
         .refusing(&|_, _, refusal| Some(undecided(refusal)))
         .within(VIEW_TIMEOUT),
 ];
+
+/// The result of a query by key.
+#[derive(Default)]
+struct Matches {
+    /// The newest matches, in log order.
+    found: Vec<Bytes>,
+    /// Whether further messages may match.
+    is_partial: bool,
+}
 
 /// Returns the messages with a given key. A write front returns no messages, because the Java
 /// client queries every broker name of a route and concatenates the results.
@@ -72,8 +83,8 @@ async fn query(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
         },
     };
     let nothing = request.caller.listener == Listener::WriteFront || messages_max == 0;
-    let found = if nothing {
-        Vec::new()
+    let Matches { found, is_partial } = if nothing {
+        Matches::default()
     } else {
         let (context, caller) = (node.context.clone(), request.caller);
         let search = KeySearch::selecting(query, store_host(node), move |record| {
@@ -88,6 +99,9 @@ async fn query(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     let reply = if found.is_empty() {
         Reply::new(response::QUERY_NOT_FOUND)
             .with_remark("can not find message, maybe time range not correct")
+    } else if is_partial && found.len() < usize::try_from(asked.max_num).unwrap_or(0) {
+        // A client that receives as many messages as it has requested expects further ones.
+        Reply::new(response::SUCCESS).with("incomplete", true)
     } else {
         Reply::new(response::SUCCESS)
     };
@@ -151,7 +165,7 @@ async fn look_up(
     request: &Request,
     one: bool,
     search: KeySearch,
-) -> Result<Vec<Bytes>, Refusal> {
+) -> Result<Matches, Refusal> {
     let search = key_search::complete(node, Some(request), search).await?;
     let mut search = search.map_err(unreadable)?;
     // An incomplete search is resumed too, because the newest entries may have a match.
@@ -162,13 +176,18 @@ async fn look_up(
         let is_newest = one || node.cluster.group.lease_read().is_ok();
         let until = Instant::now() + CATCH_UP_TIMEOUT;
         if is_newest || node.cluster.read_barrier(until).await.is_err() {
-            return Ok(found);
+            let is_partial = !is_newest || !search.is_exhaustive();
+            return Ok(Matches { found, is_partial });
         }
     }
     search.resume();
     let search = key_search::complete(node, Some(request), search).await?;
-    let found = search.map_err(unreadable)?.messages();
-    found.map_err(|error| (response::SYSTEM_ERROR, error.to_string()).into())
+    let search = search.map_err(unreadable)?;
+    let found = search.messages();
+    Ok(Matches {
+        found: found.map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?,
+        is_partial: !search.is_exhaustive(),
+    })
 }
 
 /// Rewrites a pending delayed, timer or half message to carry its destination topic, because the

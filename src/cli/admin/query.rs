@@ -11,7 +11,7 @@ use super::output;
 use crate::args::Format;
 use crate::client::{self, BrokerGroup, RequestError, ServerArgs, concurrently};
 use crate::error::{CliResult, UNKNOWN};
-use quorumlog::client::{ClientError, Connection, StoredMessage, resolves_to};
+use quorumlog::client::{ClientError, Connection, QueryResult, StoredMessage, resolves_to};
 use quorumlog::protocol::message::{Record, parse_offset_message_id, property};
 use quorumlog::protocol::names::is_pending_topic;
 
@@ -20,7 +20,8 @@ use quorumlog::protocol::names::is_pending_topic;
     after_help = "Exit status: 0 stored, 1 not stored, 3 unknown (not found, and a broker group \
                   did not respond; retry later).\nIf the producer has already received an \
                   [UNKNOWN] response, \"not stored\" is final. If the producer received no \
-                  response, the send may still be in progress."
+                  response, the send may still be in progress.\nA line that starts with \
+                  \"incomplete\" means that further messages may match."
 )]
 pub(crate) struct QueryArgs {
     /// A message key, a unique id (UNIQ_KEY), or the offset message id that the broker returned
@@ -35,6 +36,8 @@ pub(crate) struct QueryArgs {
 }
 
 const NOT_STORED: u8 = 1;
+const INCOMPLETE: &str = "incomplete: further messages may match, because the query has reached a \
+                          limit or the node may be behind. Query a unique id, or use --topic";
 
 /// The request timeout. It exceeds the 15 s for which a node waits for a quorum.
 const TIMEOUT: Duration = Duration::from_secs(17);
@@ -57,8 +60,12 @@ pub(crate) fn run(args: &QueryArgs) -> CliResult {
         (true, true) => ("not stored", NOT_STORED),
         (true, false) => ("unknown", UNKNOWN),
     };
-    let json = json!({"result": result, "messages": search.locations, "unknown": search.unknown});
+    let json = json!({
+        "result": result, "messages": search.locations, "unknown": search.unknown,
+        "complete": !search.is_partial && search.unknown.is_empty(),
+    });
     let mut lines = search.found;
+    lines.extend(search.is_partial.then(|| INCOMPLETE.to_string()));
     lines.extend(search.unknown.iter().map(|why| format!("unknown: {why}")));
     lines.extend((status == NOT_STORED).then(|| result.to_string()));
     args.format.print(&json, &lines.join("\n"))?;
@@ -72,6 +79,8 @@ struct Search {
     found: Vec<String>,
     /// One object for each matching message.
     locations: Vec<Value>,
+    /// Whether a group may have more matches than it has returned.
+    is_partial: bool,
     /// The reasons why a message may exist although it was not found.
     unknown: Vec<String>,
     /// Whether a server did not respond at all. A node that responds with an error has already
@@ -82,7 +91,7 @@ struct Search {
 /// The response of one group.
 enum Answer {
     /// The matching messages, which may be none.
-    Messages(Vec<StoredMessage>),
+    Messages(QueryResult),
     /// No message matches, and the key is a message id that this other host has issued.
     ForeignId(SocketAddr),
     /// The group cannot be searched, for this reason.
@@ -106,10 +115,11 @@ fn search(args: &QueryArgs) -> Search {
     let mut issuers = Vec::new();
     for (group, answer) in groups.iter().zip(concurrently(&groups, ask)) {
         match answer {
-            Ok(Answer::Messages(messages)) => {
+            Ok(Answer::Messages(found)) => {
+                search.is_partial |= found.is_partial;
                 let name = (groups.len() > 1).then(|| format!(", broker group {}", group.name));
                 let name = name.unwrap_or_default();
-                for record in messages.iter().map(StoredMessage::record) {
+                for record in found.messages.iter().map(StoredMessage::record) {
                     search.found.push(describe(&record) + &name);
                     search.locations.push(location(group, &record));
                 }
@@ -172,7 +182,7 @@ async fn look_up(node: &Connection, args: &QueryArgs) -> Result<Answer, ClientEr
     let topic = args.topic.as_deref().unwrap_or_default();
     let found = node.query_messages(topic, &args.key).await?;
     Ok(match id {
-        Some((host, _)) if found.is_empty() && !is_ours => Answer::ForeignId(host.into()),
+        Some((host, _)) if found.messages.is_empty() && !is_ours => Answer::ForeignId(host.into()),
         _ => Answer::Messages(found),
     })
 }
@@ -184,14 +194,18 @@ async fn look_up(node: &Connection, args: &QueryArgs) -> Result<Answer, ClientEr
 async fn current_location(
     node: &Connection,
     message: StoredMessage,
-) -> Result<Vec<StoredMessage>, ClientError> {
+) -> Result<QueryResult, ClientError> {
     let record = message.record();
     if !is_pending_topic(record.topic()) {
-        return Ok(vec![message]);
+        return Ok(message.into());
     }
     let id = record.properties().hot().unique_key.unwrap_or_default();
     let now = node.query_messages(record.real_topic(), id).await?;
-    Ok(if now.is_empty() { vec![message] } else { now })
+    Ok(if now.messages.is_empty() {
+        message.into()
+    } else {
+        now
+    })
 }
 
 fn location(group: &BrokerGroup, message: &Record<'_>) -> Value {

@@ -38,11 +38,12 @@ pub(super) fn messages(
     is_cancelled: &dyn Fn() -> bool,
 ) -> Result<Value, QueryError> {
     let (found, is_complete) = match by_id(node, asked)? {
-        Some(message) => {
-            let copies = all_copies(node, message, is_cancelled)?;
-            let is_complete = copies.len() < LIMITS.messages_max;
-            (copies, is_complete)
-        }
+        Some(message) => match search_copies(node, &message, is_cancelled)? {
+            Some(search) if !search.messages()?.is_empty() => {
+                (search.found(), search.is_exhaustive())
+            }
+            _ => (vec![message], true),
+        },
         None => {
             let mut search = KeySearch::new(in_all_topics(KeyKind::Key, asked), node.address());
             search.finish(&node.store, is_cancelled)?;
@@ -280,26 +281,21 @@ fn in_all_topics(kind: KeyKind, key: &str) -> KeyQuery {
     }
 }
 
-/// Returns all copies of a delayed, timer or transactional message. Its offset message id refers
-/// only to the copy in the system topic, also after delivery.
-fn all_copies(
+/// Searches for the current copies of a delayed, timer or half message, whose id keeps pointing
+/// into a system topic. Returns `None` for any other message. Blocks on disk reads.
+fn search_copies(
     node: &Node,
-    message: Bytes,
+    message: &Bytes,
     is_cancelled: &dyn Fn() -> bool,
-) -> Result<Vec<Bytes>, StoreError> {
-    let record = Record::stored(&message);
-    let now = match (
-        PendingMessage::of(&record),
-        record.properties().hot().unique_key,
-    ) {
-        (Some(_), Some(key)) => {
-            let query = in_all_topics(KeyKind::UniqueKey, key);
-            node.store
-                .messages_by_key(&query, node.address(), is_cancelled)?
-        }
-        _ => Vec::new(),
+) -> Result<Option<KeySearch>, StoreError> {
+    let record = Record::stored(message);
+    let key = record.properties().hot().unique_key;
+    let Some(key) = key.filter(|_| PendingMessage::of(&record).is_some()) else {
+        return Ok(None);
     };
-    Ok(if now.is_empty() { vec![message] } else { now })
+    let mut search = KeySearch::new(in_all_topics(KeyKind::UniqueKey, key), node.address());
+    search.finish(&node.store, is_cancelled)?;
+    Ok(Some(search))
 }
 
 /// Returns the place, the time and the size of a message.

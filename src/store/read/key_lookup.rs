@@ -159,7 +159,8 @@ impl KeySearch {
         self.found.iter().rev().cloned().collect()
     }
 
-    /// Returns the filled-in records that a finished search has found, in log order.
+    /// Returns the filled-in records that a finished search has found, in log order. A caller that
+    /// needs every match must also check [`KeySearch::is_exhaustive`].
     ///
     /// # Errors
     ///

@@ -2,6 +2,7 @@
 //! the outcome of an `[UNKNOWN]` send.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
@@ -78,6 +79,64 @@ async fn a_delayed_message_is_found_in_its_topic_and_shown_as_pending() {
     until("the first message is delivered", is_delivered).await;
     let found = leader.query_messages(TOPIC, "L1").await.expect("an answer");
     assert_eq!((found.len(), found[0].offset), (1, 0));
+}
+
+async fn send_with_key(to: &Connection, key: &str, numbers: Range<usize>, body_bytes: usize) {
+    for number in numbers {
+        let message = Message::new(TOPIC, 0, &format!("{key}{number}"), vec![0; body_bytes]);
+        send(to, &message.with_property("KEYS", key)).await;
+    }
+}
+
+async fn is_incomplete(node: &Connection, key: &str) -> bool {
+    let query = Frame::request(code::QUERY_MESSAGE)
+        .with("topic", TOPIC)
+        .with("key", key)
+        .with("maxNum", 100)
+        .with("beginTimestamp", 0)
+        .with("endTimestamp", i64::MAX);
+    call_ok(node, query).await.ext.contains_key("incomplete")
+}
+
+#[apply(simulated)]
+async fn a_query_returns_all_matches_or_is_marked_as_incomplete() {
+    let mut cluster = Setup::default().start(TOPIC, 1).await;
+    let leader = cluster.connect_leader().await;
+    let followers = cluster.followers().await;
+    let follower = cluster.connect(followers[0]).await;
+    for (key, numbers, body_bytes, returned) in [
+        ("large", 0..3, 3 << 20, 3),
+        ("large", 3..6, 3 << 20, 4),
+        ("many", 0..65, 1, 64),
+        ("single", 0..1, 1, 1),
+    ] {
+        let stored = numbers.end;
+        send_with_key(&leader, key, numbers, body_bytes).await;
+        for node in [&leader, &follower] {
+            let found = node.query_messages(TOPIC, key).await.unwrap();
+            assert_eq!(found.len(), returned, "{key}");
+            assert_eq!(is_incomplete(node, key).await, returned < stored, "{key}");
+        }
+    }
+    let others = [cluster.leader().await, followers[1]];
+    cluster.kill(&others);
+    assert!(is_incomplete(&follower, "single").await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_query_command_reports_an_incomplete_result() {
+    let cluster = Setup::single().start(TOPIC, 1).await;
+    let node = cluster.connect(0).await;
+    for (key, count, body_bytes, expected) in [
+        ("few", 3, 1, false),
+        ("many", 65, 1, true),
+        ("large", 5, 3 << 20, true),
+    ] {
+        send_with_key(&node, key, 0..count, body_bytes).await;
+        let output = cli(&format!("query --broker {} {key}", node.peer())).finish();
+        assert!(output.succeeded(), "{output}");
+        assert_eq!(output.contains("\nincomplete: "), expected, "{key}");
+    }
 }
 
 /// Sends while the majority is being killed, and returns the keys that ended as `[UNKNOWN]`.

@@ -134,7 +134,8 @@ fn is_stored(broker: &Broker, record: &JsonRecord, is_half: bool) -> Result<bool
         return Ok(false);
     };
     let found = broker.execute(async |node| node.query_messages(&record.topic, id).await)?;
-    Ok(found.iter().map(|message| message.record()).any(|stored| {
+    let mut records = found.messages.iter().map(|message| message.record());
+    Ok(records.any(|stored| {
         // A query shows a pending message in its destination topic, with the largest offset.
         let is_undecided = stored.queue_offset() == i64::MAX
             && stored.properties().value(property::TRAN_MSG).is_some();
