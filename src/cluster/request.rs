@@ -12,6 +12,8 @@ use crate::store::{ForwardedId, WriteId};
 
 /// The part of a request's time that is reserved for the leader's response to travel back.
 pub(crate) const RESPONSE_MARGIN: Duration = Duration::from_millis(100);
+/// The amount by which a peer's estimate of log time may trail that of the leader.
+const CLOCK_MARGIN: Duration = Duration::from_millis(100);
 /// The largest write that is proposed whatever its owner has queued, in bytes. The connections'
 /// flow control bounds the number of such writes.
 pub(super) const SMALL_WRITE_BYTES: usize = 16 * 1024;
@@ -33,6 +35,8 @@ pub(crate) struct Request {
     pub forwarded_by: Option<NodeId>,
     /// The time at which this node received the request, or last resumed its long poll.
     pub arrived: Instant,
+    /// The time that a long poll has spent before `arrived`, here or at the forwarding peer.
+    pub waited: Duration,
     /// The time by which the response is due, not counting a long poll.
     pub deadline: Instant,
     /// The longest permitted long poll. A forwarding peer may lower it.
@@ -58,6 +62,7 @@ impl Request {
             outcome_bytes: 0,
             forwarded_by: None,
             arrived,
+            waited: Duration::ZERO,
             deadline: arrived + REPLY_WITHIN,
             long_poll_max: ClientRequest::LONG_POLL_MAX,
             id: None,
@@ -113,12 +118,30 @@ impl Request {
         self.body.long_poll().min(self.long_poll_max)
     }
 
+    /// Returns the time since the request arrived, including the earlier waits of a long poll.
+    pub fn age(&self) -> Duration {
+        self.waited + self.arrived.elapsed()
+    }
+
+    /// Returns the time that a forwarded long poll has already spent, if `left` remains until the
+    /// deadline of its [`ForwardedId`]. That deadline is the same for every repetition.
+    ///
+    /// The result is too high for a poll whose wait a limit has cut.
+    pub fn waited_at_peer(&self, time_limit: Duration, left: Duration) -> Duration {
+        if self.body.long_poll().is_zero() {
+            return Duration::ZERO;
+        }
+        let lifetime = self.body.long_poll() + time_limit;
+        lifetime.saturating_sub(left + RESPONSE_MARGIN + CLOCK_MARGIN)
+    }
+
     /// Restarts the time limit of a long poll that has waited. The end of the poll is unchanged,
     /// and the deadline is never later than one time limit after that end.
     pub fn resume(&mut self, now: Instant) {
         let waited = now.duration_since(self.arrived).min(self.long_poll());
         self.long_poll_max = self.long_poll() - waited;
         self.arrived += waited;
+        self.waited += waited;
         self.deadline += waited;
     }
 
@@ -157,6 +180,7 @@ mod tests {
             request.resume(at(now));
             assert_eq!(request.arrived + request.long_poll(), at(15));
             assert_eq!(request.deadline, at(limit_starts) + REPLY_WITHIN);
+            assert_eq!(request.arrived - request.waited, begun);
         }
     }
 

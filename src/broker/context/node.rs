@@ -379,9 +379,21 @@ impl Context {
         allowed && names::check_group(group).is_ok()
     }
 
-    /// Creates a consumer group if it is missing and may be created automatically.
+    /// Returns whether a consumer group is missing because of a deletion within the last `period`.
+    pub(crate) fn is_group_deleted_within(&self, group: &str, period: Duration) -> bool {
+        let since_ms = self.log_time_ms() - period.as_millis() as i64;
+        self.store.is_group_deleted_after(group, since_ms)
+    }
+
+    /// Creates a consumer group if it is missing and may be created automatically, unless the group
+    /// was deleted after the client sent `request`.
     pub(crate) async fn ensure_group(&self, group: &str, request: &Request) -> Result<(), Refusal> {
         if self.store.group(group).is_some() || !self.may_create_group(group) {
+            return Ok(());
+        }
+        // Nodes repeat a long poll after a wakeup, a lost connection or a leader change. Each
+        // repetition would otherwise undo the deletion.
+        if self.is_group_deleted_within(group, request.age()) {
             return Ok(());
         }
         let created = self.create_groups(&[group.to_string()], request).await;

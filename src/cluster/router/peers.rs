@@ -117,6 +117,9 @@ impl<N: Send + Sync> Router<N> {
             Ok(endpoint) if is_timely || matches!(endpoint.handler, Handler::Read(..)) => {
                 request.deadline = request.arrived + budget.min(endpoint.time_limit);
                 request.long_poll_max = budget.saturating_sub(endpoint.time_limit);
+                if let Some(left) = left {
+                    request.waited = request.waited_at_peer(endpoint.time_limit, left);
+                }
                 self.start_read(endpoint, request, ReplyTo::Peer(peer), user_changes);
             }
             Ok(_) => drop(peer.send(None)),

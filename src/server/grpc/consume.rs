@@ -47,6 +47,8 @@ const POOL_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The number of times that a poll may be repeated to receive the same messages again.
 const REPETITIONS_MAX: usize = 1;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The time for which a follower waits to catch up before it repeats a pop.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
 const ACK_ENTRIES_MAX: usize = 1024;
 
 /// Pops messages from all queues, whichever queue the request names. Some clients name only queue
@@ -219,6 +221,9 @@ async fn join(call: &Call, group: &str, is_push: bool, filter: &Subscription) {
 
 /// Pops until there are messages. A leader change ends a pop early, so the pop is repeated.
 async fn poll(call: &Call, pop: &PopRequest, until: Instant) -> Result<PopResponse, Status> {
+    let begun = Instant::now();
+    let node = call.node();
+    let group = &pop.source.group;
     loop {
         let mut pop = pop.clone();
         pop.source.long_poll = until.saturating_duration_since(Instant::now());
@@ -232,6 +237,15 @@ async fn poll(call: &Call, pop: &PopRequest, until: Instant) -> Result<PopRespon
             Err(refusal) => return Err(refusal.into()),
         }
         sleep_until(until.min(Instant::now() + RETRY_PAUSE)).await;
+        // A deletion of the group also ends a pop early, and the next pop would create the group
+        // again. A follower may receive the leader's response before it applies the deletion.
+        let left = until.saturating_duration_since(Instant::now());
+        node.cluster
+            .reaches_read_index(left.min(CATCH_UP_TIMEOUT))
+            .await;
+        if node.is_group_deleted_within(group, begun.elapsed()) {
+            return Err(nothing());
+        }
     }
 }
 

@@ -35,6 +35,13 @@ impl Store {
         self.shared.read().metadata.groups.contains_key(name)
     }
 
+    /// Returns whether a consumer group is missing because of a deletion after log time `since_ms`.
+    /// Deletions are known for at least a minute, unless the node restarts.
+    pub fn is_group_deleted_after(&self, name: &str, since_ms: i64) -> bool {
+        let state = self.shared.read();
+        !state.metadata.groups.contains_key(name) && state.deleted_groups.has_after(name, since_ms)
+    }
+
     /// Returns the number of topics that do not belong to an existing consumer group.
     pub fn plain_topic_count(&self) -> u64 {
         let state = self.shared.read();

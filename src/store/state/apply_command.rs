@@ -424,7 +424,9 @@ impl State {
     fn delete_group(&mut self, name: &str, with_offsets: bool) -> CommandOutcome {
         self.losses.by_group.remove(name);
         let metadata = &mut self.metadata;
-        metadata.groups.remove(name);
+        if metadata.groups.remove(name).is_some() {
+            self.deleted_groups.record(name, metadata.clock.log_time_ms);
+        }
         metadata.halves.orphan_group(name);
         metadata.locks.remove(name);
         metadata.resets.remove(name);

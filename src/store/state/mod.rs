@@ -9,6 +9,7 @@ pub(crate) mod apply_pop;
 pub(super) mod changes;
 pub mod counts;
 pub(super) mod dedup;
+mod deleted_groups;
 pub(super) mod epoch;
 pub(super) mod keys;
 pub(super) mod pending;
@@ -30,6 +31,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use self::changes::Changes;
 use self::counts::{Kind, Stored};
 use self::dedup::Window;
+use self::deleted_groups::DeletedGroups;
 use self::keys::Keys;
 use self::pending::transactions::OpenTransactions;
 use self::pending::transactions::endings::{Ending, Endings};
@@ -273,6 +275,7 @@ pub(crate) struct State {
     pub counts: bool,
     pub timers_ended: u64,
     pub losses: Losses,
+    pub deleted_groups: DeletedGroups,
     pub stored: Stored,
 }
 

@@ -3,8 +3,9 @@
 //! 1. The follower forwards the poll without a wait. Any response but an empty one ends the poll.
 //! 2. The follower waits until it has applied the state that the empty response reflects.
 //! 3. The poll is *parked* until the follower's state has something for it, or until it expires.
-//!    Step 1 follows in both cases, unless the consumer group was deleted. The leader would create
-//!    it again, so the poll ends with the earlier empty response.
+//!    Step 1 follows in both cases, unless the consumer group was deleted. The poll then ends
+//!    with the earlier empty response. If the follower has not applied the deletion yet, the leader
+//!    refuses the poll.
 //!
 //! The leader produces every response, including the last empty one. The follower's state only
 //! decides when to ask, so a stale state can delay a message but cannot change a response. A

@@ -222,12 +222,96 @@ async fn a_parked_poll_does_not_recreate_its_deleted_group() {
         pop().with("pollTime", 3_000),
     ] {
         let mut polls = group.park(poll.with("consumerGroup", "retired"), 1).await;
-        let delete = Frame::request(207).with("groupName", "retired");
-        call_ok(&group.leader, delete).await;
+        delete_group(&group.leader, "retired").await;
         next_response(&mut polls, POLL).await;
-        let listed = group.leader.request(Frame::request(201)).await.unwrap();
-        assert_eq!(listed.code, code::SUCCESS);
-        assert!(!String::from_utf8_lossy(&listed.body).contains("retired"));
+        assert!(!has_group(&group.leader, "retired").await);
+    }
+}
+
+async fn delete_group(leader: &Connection, name: &str) {
+    call_ok(leader, Frame::request(207).with("groupName", name)).await;
+}
+
+async fn has_group(leader: &Connection, prefix: &str) -> bool {
+    let listed = call_ok(leader, Frame::request(201)).await;
+    String::from_utf8_lossy(&listed.body).contains(prefix)
+}
+
+#[apply(simulated)]
+async fn a_paused_follower_does_not_recreate_deleted_groups() {
+    let mut group = Crowded::start().await;
+    let follower = Arc::new(
+        group
+            .cluster
+            .connect(group.follower)
+            .await
+            .with_timeout(LONG),
+    );
+    let names: Vec<_> = (0..20).map(|number| format!("retired{number}")).collect();
+    let kinds = [
+        pull(TOPIC, 0).with("suspendTimeoutMillis", 3_000),
+        pop().with("pollTime", 3_000),
+    ];
+    let mut polls = JoinSet::new();
+    for (name, poll) in names.iter().zip(kinds.iter().cycle()) {
+        let to = follower.clone();
+        let poll = poll.clone().with("consumerGroup", name);
+        polls.spawn(async move { to.request(poll).await.expect("a response") });
+    }
+    assert_waiting(&mut polls).await;
+    group.cluster.pause(group.follower);
+    for name in &names {
+        delete_group(&group.leader, name).await;
+    }
+    sleep(Duration::from_secs(2)).await;
+    group.cluster.resume(group.follower);
+    polls.join_all().await;
+    assert!(!has_group(&group.leader, "retired").await);
+
+    // A poll that directly follows a deletion creates the group.
+    for poll in kinds {
+        delete_group(&group.leader, "returning").await;
+        follower
+            .request(poll.with("consumerGroup", "returning"))
+            .await
+            .unwrap();
+        assert!(has_group(&group.leader, "returning").await);
+    }
+}
+
+#[apply(simulated)]
+async fn a_failover_does_not_recreate_the_deleted_group_of_a_poll() {
+    let setup = Setup::default().with("slaveReadEnable", "false");
+    let mut cluster = setup.start(TOPIC, 1).await;
+    let mut polls = Vec::new();
+    for at in cluster.followers().await {
+        for poll in [pull(TOPIC, 0), pop()] {
+            polls.push(start_polls(&cluster, at, poll.with("consumerGroup", "retired"), 1).await);
+        }
+    }
+    delete_group(&cluster.connect_leader().await, "retired").await;
+    let dead = cluster.leader().await;
+    cluster.kill(&[dead]);
+    sleep(POLL).await;
+    assert!(!has_group(&cluster.connect_leader().await, "retired").await);
+}
+
+#[apply(simulated)]
+async fn a_woken_grpc_poll_does_not_recreate_its_deleted_group() {
+    let group = Crowded::start().await;
+    for (at, topic) in [
+        (group.cluster.leader().await, "near"),
+        (group.follower, "far"),
+    ] {
+        group.cluster.create_topic(topic, 1).await;
+        let client = grpc::Client::connect(grpc::address(&group.cluster, at), "c").await;
+        let poll = grpc::poll("retired", topic);
+        let mut received = Box::pin(client.receive(&poll));
+        assert!(timeout(SETTLED, &mut received).await.is_err());
+        delete_group(&group.leader, "retired").await;
+        send(&group.leader, &Message::new(topic, 0, topic, "body")).await;
+        sleep(SETTLED).await;
+        assert!(!has_group(&group.leader, "retired").await, "{topic}");
     }
 }
 
