@@ -219,9 +219,21 @@ impl Log {
         Some(segment.header.capacity.saturating_sub(table.used()))
     }
 
-    /// Returns whether the disk has been too full since the start to preallocate whole segments.
+    /// Returns whether the disk is too full to preallocate whole segments.
     pub fn has_sparse_segments(&self) -> bool {
         self.shared.has_sparse_segments.load(Ordering::Acquire)
+    }
+
+    /// Asks the writer to free the space of the next segment, and to use sparse segments until the
+    /// disk has room again. Returns whether the log has preallocated whole segments so far.
+    pub fn release_preallocation(&self) -> bool {
+        // Only a writer thread preallocates, so nothing else would clear the flag.
+        if self.shared.writer != WriterMode::Thread {
+            return false;
+        }
+        let was_sparse = self.shared.has_sparse_segments.swap(true, Ordering::AcqRel);
+        self.retry_preallocation();
+        !was_sparse
     }
 
     /// Asks the writer to retry the preallocation of the next segment.

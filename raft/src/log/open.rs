@@ -38,6 +38,10 @@ use crate::env::{DirLock, Env, Files, WriterMode};
 use crate::sabotage::{self, Sabotage};
 use crate::types::Level;
 
+/// The bytes that a start leaves free even without a reserve. A purge writes the snapshot and the
+/// watermark before it frees anything. A larger snapshot uses [`Log::release_preallocation`].
+const PURGE_BYTES: u64 = 1 << 20;
+
 impl Log {
     /// Opens or initializes the data directory, recovers the log and starts the writer.
     ///
@@ -60,6 +64,12 @@ impl Log {
         let is_founder = resync_marker::exists(files, &options.dir.join(FOUNDER))?;
         // Only a writer thread preallocates.
         let is_sparse = env.writer == WriterMode::Thread && !has_room_for_segment(files, &options);
+        if is_sparse
+            && let Some((active, ..)) = &start.active
+            && purge_needs_active_segment(files, &options)
+        {
+            segment::make_sparse(files, active, start.end).map_err(io)?;
+        }
         let shared = Arc::new(Shared {
             has_sparse_segments: is_sparse.into(),
             identity: Mutex::new(owner(&options, level)),
@@ -150,7 +160,14 @@ fn has_room_for_segment(files: &dyn Files, options: &Options) -> bool {
         let _ = file.and_then(|file| file.set_len(0));
     }
     let free = files.free_bytes(&dir).unwrap_or(u64::MAX);
-    free.saturating_sub(options.reserve) >= HEADER_BYTES + options.segment_bytes
+    free.saturating_sub(options.reserve.max(PURGE_BYTES)) >= HEADER_BYTES + options.segment_bytes
+}
+
+/// Returns whether only the unused part of the active segment can provide the space for a purge.
+fn purge_needs_active_segment(files: &dyn Files, options: &Options) -> bool {
+    let free = files.free_bytes(&options.dir.join(LOG));
+    // A larger reserve may forbid the deletion, and another program could then take the space.
+    options.reserve < PURGE_BYTES && free.is_ok_and(|free| free < PURGE_BYTES)
 }
 
 /// Recovers the files of a locked directory, and returns the states of the log and of its writer.

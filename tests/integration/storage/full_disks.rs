@@ -1,5 +1,7 @@
 //! Brokers on a small file system that is full. Mounting the file system needs root.
 
+mod last_byte;
+
 use super::lost_files::send_large;
 use super::recovery::restore;
 use super::salvage::{salvage, set_aside, small_segments};
@@ -58,19 +60,24 @@ fn probe() -> Message {
     Message::new(TOPIC, 0, "probe", "body")
 }
 
+/// Returns a broker whose messages expire at once, and whose hour of deletion is far away.
+fn deleting_on_request() -> Setup {
+    let other_hour = chrono::Local::now() + chrono::TimeDelta::hours(12);
+    Setup::single()
+        .with("fileReservedTime", "0")
+        .with("cleanResourceInterval", "100")
+        .with("diskMaxUsedSpaceRatio", "100")
+        .with("deleteWhen", &other_hour.format("%H").to_string())
+}
+
 /// Starts a broker on a small disk. Its messages expire at once, but are deleted only on request,
 /// or if `forces_deletion` is set and a tenth of the disk is used.
 async fn start_on_small_disk(forces_deletion: bool) -> (Cluster, SmallDisk, Connection) {
-    let other_hour = chrono::Local::now() + chrono::TimeDelta::hours(12);
-    let setup = Setup::single()
+    let setup = deleting_on_request()
         .with("mappedFileSizeCommitLog", "1048576")
         .with("diskReserveBytes", "16777216")
-        .with("fileReservedTime", "0")
-        .with("cleanResourceInterval", "100")
         .with("diskSpaceCleanForciblyRatio", "10")
-        .with("cleanFileForciblyEnable", &forces_deletion.to_string())
-        .with("diskMaxUsedSpaceRatio", "100")
-        .with("deleteWhen", &other_hour.format("%H").to_string());
+        .with("cleanFileForciblyEnable", &forces_deletion.to_string());
     let mut cluster = Cluster::prepare(setup).await;
     let disk = SmallDisk::mount(cluster[0].store.clone());
     cluster.restart_dead().await;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::{sleep, timeout};
 
+use crate::env::is_full;
 use crate::log::Log;
 use crate::peer::CatchUp;
 use crate::storage::RaftNode;
@@ -53,7 +54,15 @@ pub(crate) async fn run(
                     %error,
                     "cannot delete old segments: saving the snapshot failed; check the disk"
                 );
-                sleep(RETRY_AFTER).await;
+                // Without the snapshot, a full disk would stay full. The retry comes early, because
+                // another program can take the released space.
+                let is_released = is_full(&error) && log.release_preallocation();
+                let pause = if is_released {
+                    POLL_INTERVAL
+                } else {
+                    RETRY_AFTER
+                };
+                sleep(pause).await;
                 wanted.mark_changed();
             }
         }

@@ -17,6 +17,8 @@ use crate::types::{EntryId, Position};
 
 /// File name of the preallocated next segment.
 pub(crate) const PREPARED: &str = "next.tmp";
+/// The bytes that are allocated for new entries in a sparse segment.
+const SPARSE_ALLOCATED_BYTES: u64 = 64 << 10;
 
 /// One segment of the log, shared by the writer and all readers.
 pub(crate) struct Segment {
@@ -104,6 +106,27 @@ pub(crate) fn prepare(
     }
     file.sync_data()?;
     Ok(file)
+}
+
+/// Like [`prepare`], but allocates only the start of the file.
+pub(crate) fn prepare_sparse(
+    files: &dyn Files,
+    dir: &Path,
+    capacity: u64,
+    reserve: u64,
+) -> io::Result<Arc<dyn LogFile>> {
+    let file = prepare(files, dir, SPARSE_ALLOCATED_BYTES.min(capacity), reserve)?;
+    file.set_len(HEADER_BYTES + capacity)?;
+    Ok(file)
+}
+
+/// Frees most of the preallocated space after `end` in the active segment, which must have no
+/// writer yet. No fsync is needed, because the file is valid with either length.
+pub(crate) fn make_sparse(files: &dyn Files, segment: &Segment, end: Position) -> io::Result<()> {
+    let file = files.open(&segment.path, false)?;
+    let len = file.len()?;
+    file.set_len(len.min(segment.offset(end) + SPARSE_ALLOCATED_BYTES))?;
+    file.set_len(len)
 }
 
 /// Writes a new segment's header to the preallocated file and fsyncs it.

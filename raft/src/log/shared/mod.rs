@@ -45,7 +45,7 @@ pub(crate) struct Shared {
     pub needs_resync: AtomicBool,
     /// True if the disk was too full to preallocate the next segment.
     pub next_segment_missing: AtomicBool,
-    /// Whether the log has started without room for a segment, and has had too little room since.
+    /// Whether a start or a purge has lacked room, and the log has had too little room since.
     pub has_sparse_segments: AtomicBool,
     pub damaged_segments: DamagedSegments,
     /// Every background deletion of purged segments holds a clone until it ends.

@@ -7,14 +7,11 @@ use std::sync::atomic::Ordering;
 use super::active::Active;
 use super::{Writer, wait};
 use crate::env::{LogFile, WriterMode, is_full};
-use crate::log::format::header::{HEADER_BYTES, Mark};
+use crate::log::format::header::Mark;
 use crate::log::format::segment::{self, Segment};
 use crate::log::shared::Shared;
 use crate::log::shared::queue::Sealed;
 use crate::timeline::Work;
-
-/// The allocated part of a sparse segment, in bytes.
-const SPARSE_ALLOCATED_BYTES: u64 = 1 << 20;
 
 impl Writer {
     /// Seals the active segment and makes `segment` active.
@@ -103,12 +100,15 @@ impl Writer {
     /// Creates a segment file that is needed immediately. Entries that were already accepted may
     /// use the disk reserve.
     fn make(&self, capacity: u64) -> io::Result<Arc<dyn LogFile>> {
-        segment::prepare(
-            self.shared.files.as_ref(),
-            &self.shared.log_dir,
-            capacity,
-            0,
-        )
+        let files = self.shared.files.as_ref();
+        let is_sparse = self.shared.has_sparse_segments.load(Ordering::Acquire);
+        match segment::prepare(files, &self.shared.log_dir, capacity, 0) {
+            // A purge may have used the space of the preallocated file.
+            Err(error) if is_sparse && is_full(&error) => {
+                segment::prepare_sparse(files, &self.shared.log_dir, capacity, 0)
+            }
+            made => made,
+        }
     }
 
     /// Starts preallocating the next segment file in the background. If the disk is too full, sets
@@ -151,9 +151,7 @@ fn preallocate(shared: &Shared) -> io::Result<Arc<dyn LogFile>> {
             Ok(file)
         }
         Err(error) if is_full(&error) => {
-            let file = prepare(SPARSE_ALLOCATED_BYTES.min(capacity), reserve)?;
-            file.set_len(HEADER_BYTES + capacity)?;
-            Ok(file)
+            segment::prepare_sparse(&*shared.files, &shared.log_dir, capacity, reserve)
         }
         Err(error) => Err(error),
     }
