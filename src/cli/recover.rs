@@ -1,6 +1,7 @@
 //! `quorumlog backup` and `quorumlog recover`. [`quorumlog::node::recover`] implements both.
 
 mod directories;
+mod freshness;
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -115,6 +116,7 @@ fn failed(error: RecoverError) -> CliError {
 pub(super) fn backup(args: &BackupArgs) -> CliResult {
     serve::keep_new_files_private();
     check_backup_space(args)?;
+    let is_running = freshness::is_running(&args.from);
     let summary = recover::backup(
         &Env::real(),
         &args.from,
@@ -125,11 +127,20 @@ pub(super) fn backup(args: &BackupArgs) -> CliResult {
     let json = json!({
         "backup": args.to.to_string_lossy(), "group": summary.log.identity.group,
         "bytes": summary.log.bytes, "last_entry": summary.log.last.index,
-        "newest_message_ms": summary.newest_message_ms,
+        "newest_message_ms": summary.newest_message_ms, "node_running": is_running,
     });
+    let age = freshness::age(summary.newest_message_ms, Env::real().clock.wall_ms());
+    if is_running == Some(false) {
+        eprintln!(
+            "warning: the node of {} is stopped, so the backup lacks everything that its group has \
+             stored without it. {age}. If the group is running, back up a node that is in sync",
+            args.from.display()
+        );
+    }
     let text = format!(
-        "{to} is a verified backup of {}: {} bytes up to {}.\nTo restore it, run `quorumlog \
-         recover -c FILE --from {to}` as the user of the node, who must be able to read it.",
+        "{to} is a verified backup of {}: {} bytes up to {}.\n{age}.\nTo restore it, run \
+         `quorumlog recover -c FILE --from {to}` as the user of the node, who must be able to read \
+         it.",
         summary.log.identity,
         summary.log.bytes,
         summary.end(),

@@ -97,6 +97,27 @@ async fn a_consumer_misses_nothing_after_each_restore_of_a_backup() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the lock of a real process"]
+async fn the_backup_of_a_stopped_node_warns_and_states_its_age() {
+    let mut cluster = Setup::single().start(TOPIC, 1).await;
+    store(&cluster.connect(0).await, &keys("kept", 1)).await;
+    cluster.kill(&[0]);
+    for is_running in [false, true] {
+        let backup = cluster.dir().join(format!("backup-{is_running}"));
+        let output = cli("backup --json")
+            .args([cluster.store(0), backup])
+            .finish();
+        assert!(output.succeeded(), "{output}");
+        for words in ["is stopped", "The newest message is"] {
+            assert_eq!(output.stderr.contains(words), !is_running, "{output}");
+        }
+        let json: Value = serde_json::from_str(&output.stdout).unwrap();
+        assert_eq!(json["node_running"], is_running);
+        cluster.restart_dead().await;
+    }
+}
+
 /// Starts a single broker, stores a message, takes a backup, and kills the broker.
 async fn backed_up_broker() -> (Cluster, PathBuf) {
     let mut cluster = Setup::single().start(TOPIC, 1).await;
