@@ -1,5 +1,7 @@
 //! Log output: standard error or size-rotated files, as text or as JSON.
 
+pub(super) mod journal;
+
 use std::fmt;
 use std::fs::{File, OpenOptions};
 use std::io::{self, IsTerminal, Write};
@@ -72,11 +74,11 @@ pub(super) fn start(keys: &LoggingConfig, master_slave: bool) -> Result<(), CliE
 /// Opens a log file, or standard error if there is no `path`.
 fn writer(path: Option<&Path>, keys: &LoggingConfig) -> Result<BoxMakeWriter, CliError> {
     match path.map(|path| (path.display(), Rotating::open(path, keys))) {
-        None => Ok(BoxMakeWriter::new(io::stderr)),
+        None => Ok(BoxMakeWriter::new(journal::Stderr)),
         Some((_, Ok(file))) => Ok(BoxMakeWriter::new(Mutex::new(file))),
         // A node with a full disk must still start, because it can serve reads and vote.
         Some((_, Err(error))) if quorumlog_raft::env::is_full(&error) => {
-            Ok(BoxMakeWriter::new(io::stderr))
+            Ok(BoxMakeWriter::new(journal::Stderr))
         }
         Some((path, Err(error))) => Err(CliError::new(format!(
             "cannot write {path}: {error}. Grant this user write access, or change logFile or \

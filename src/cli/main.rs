@@ -45,7 +45,7 @@ fn main() -> ExitCode {
     match Cli::of_process().run() {
         Ok(code) => code,
         Err(error) => {
-            eprintln!("quorumlog: {error}");
+            logging::journal::print_error(&error.to_string());
             error.exit_code()
         }
     }

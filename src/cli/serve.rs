@@ -318,9 +318,8 @@ fn abort_on_panic() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         print(panic);
-        print_line(
-            std::io::stderr(),
-            "quorumlog: aborting because of the panic above; the log on disk is intact",
+        logging::journal::print_error(
+            "aborting because of the panic above; the log on disk is intact",
         );
         std::process::abort();
     }));

@@ -1,6 +1,7 @@
 //! Log output: its first line, its levels, and a full disk.
 
 use std::fs::OpenOptions;
+use std::os::unix::fs::MetadataExt;
 use std::process::Stdio;
 
 use tokio::net::TcpStream;
@@ -66,5 +67,33 @@ fn the_first_line_names_the_profile_and_debug_lines_can_be_switched_on() {
         let log = command.env("RUST_LOG", levels).finish().stderr;
         assert!(log.lines().next().unwrap().contains(&profile), "{log}");
         assert_eq!(log.contains(" DEBUG "), has_debug, "{log}");
+    }
+}
+
+#[test]
+fn lines_have_priorities_only_in_the_journal() {
+    let dir = tempfile::tempdir().unwrap();
+    // The unknown key causes a warning, and the start then fails.
+    let keys = "brokerIP1=127.0.0.1\nstorePathRootDir=/dev/null/store\nunknownKey=1\n";
+    let keys = format!("{keys}listenPort={}\n", free_port());
+    std::fs::write(dir.path().join("broker.conf"), keys).unwrap();
+    let path = dir.path().join("stderr");
+    for is_journal in [true, false] {
+        let stderr = std::fs::File::create(&path).unwrap();
+        let journal = if is_journal { &path } else { dir.path() };
+        let journal = journal.metadata().unwrap();
+        cli("serve -c broker.conf")
+            .current_dir(&dir)
+            .env(
+                "JOURNAL_STREAM",
+                format!("{}:{}", journal.dev(), journal.ino()),
+            )
+            .stderr(stderr)
+            .finish();
+        let log = std::fs::read_to_string(&path).unwrap();
+        for (words, prefix) in [(" INFO ", "<6>"), (" WARN ", "<4>"), ("quorumlog: ", "<3>")] {
+            let line = log.lines().rfind(|line| line.contains(words)).expect(&log);
+            assert_eq!(line.starts_with(prefix), is_journal, "{log}");
+        }
     }
 }
