@@ -2,15 +2,16 @@
 //!
 //! The request is idempotent. The command repeats it until the membership change is complete.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
 
 use crate::args::{Confirm, Format, positive_duration};
-use crate::client::{ServerArgs, call_first};
+use crate::client::{RequestError, ServerArgs, call_first};
 use crate::{CliError, CliResult};
-use quorumlog::client::Request;
+use quorumlog::client::{ClientError, Request};
 use quorumlog::protocol::codes::{request, response};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -40,6 +41,36 @@ pub(crate) struct VoterArgs {
     servers: ServerArgs,
 }
 
+/// The output of a change that has not finished.
+#[derive(Default)]
+struct Progress {
+    printed: BTreeSet<String>,
+    /// The number of failed requests since a node last reported a step.
+    failures: usize,
+}
+
+impl Progress {
+    /// Returns the new line to print after a request to one of `nodes` nodes, if any.
+    fn line(&mut self, error: &RequestError, nodes: usize) -> Option<String> {
+        let line = match &error.source {
+            // The leader responds with this code after each step, whichever node forwards it.
+            ClientError::Code {
+                code: response::SYSTEM_BUSY,
+                remark,
+            } => {
+                self.failures = 0;
+                remark.trim_start_matches("[REFUSED]").trim().to_string()
+            }
+            // A dead node is normal while it is being replaced.
+            _ => {
+                self.failures += 1;
+                (self.failures >= nodes).then(|| error.to_string())?
+            }
+        };
+        self.printed.insert(line.clone()).then_some(line)
+    }
+}
+
 pub(crate) fn run(args: &VoterArgs) -> CliResult {
     let mut nodes = args.servers.nodes_of_one_group(REQUEST_TIMEOUT)?;
     let (name, votes) = (&args.node, args.change == Change::Add);
@@ -52,7 +83,8 @@ pub(crate) fn run(args: &VoterArgs) -> CliResult {
     if !confirm.ask(args.format.json, &json, &action)? {
         return Ok(ExitCode::SUCCESS);
     }
-    let (started, mut printed) = (Instant::now(), Vec::new());
+    let started = Instant::now();
+    let mut progress = Progress::default();
     let request = Request::new(request::SET_VOTER)
         .with("node", name)
         .with("votes", votes);
@@ -76,13 +108,41 @@ pub(crate) fn run(args: &VoterArgs) -> CliResult {
             Some(response::NO_PERMISSION) if nodes.len() > 1 => drop(nodes.remove(0)),
             Some(_) => return Err(CliError::new(error.to_string())),
         }
-        if !printed.contains(&error.to_string()) {
-            eprintln!("{error}");
-            printed.push(error.to_string());
+        if let Some(line) = progress.line(&error, nodes.len()) {
+            eprintln!("{line}");
         }
         std::thread::sleep(RETRY_INTERVAL);
     }
     Err(CliError::new(
         "the membership change did not finish in time. Run the same command again to resume it",
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_step_is_printed_once_and_a_failure_only_if_all_nodes_fail() {
+        let step = || ClientError::Code {
+            code: response::SYSTEM_BUSY,
+            remark: "waiting".into(),
+        };
+        let failure = || ClientError::Timeout(REQUEST_TIMEOUT);
+        let mut progress = Progress::default();
+        for (node, source, expected) in [
+            ("a", step(), Some("waiting")),
+            ("b", failure(), None),
+            ("a", step(), None),
+            ("b", step(), None),
+            ("a", failure(), None),
+            ("b", failure(), Some("b: no response within 3s")),
+        ] {
+            let error = RequestError {
+                servers: node.into(),
+                source,
+            };
+            assert_eq!(progress.line(&error, 2).as_deref(), expected);
+        }
+    }
 }

@@ -103,7 +103,9 @@ async fn replace_a_voter() {
     let four = format!("{}={}", runbook.code("dLegerPeers"), site.peers(0..4));
     restart_all_with(&mut site, [0, 1, 2], &four).await;
     site.restart(new, &format!("{four}\ndLegerSelfId=n3")).await;
-    site.run(0, runbook.code("quorumlog voter add")).await;
+    let added = site.run(0, runbook.code("quorumlog voter add")).await;
+    assert!(!added.contains("responded with code"), "{added}");
+    assert_eq!(added.matches("in progress").count(), 1, "{added}");
     site.load().await;
     let remove = format!("{} --yes --json", runbook.code("quorumlog voter remove"));
     let removed = site.run(0, &remove).await;
