@@ -467,6 +467,8 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
             "The rate at which one client may store messages."),
         key("maxTopics", DataNodes, number("topics", 10, INT), Fixed("200000"),
             "The number of topics up to which admin requests create topics."),
+        key("maxQueues", DataNodes, number("queues", 2000, INT), Fixed("800000"),
+            "The [queues of all topics](limits.md#queues). A higher value can stop retention."),
         key("maxGroups", DataNodes, number("groups", 10, INT), Fixed("50000"),
             "The number of consumer groups up to which admin requests create groups."),
         key("maxAutoCreateTopics", DataNodes, number("topics", 10, INT), Fixed("20000"),

@@ -116,6 +116,7 @@ mod tests {
             (Resource::AutoCreatedGroups, 10_000),
             // A POP group has a retry topic for each of its three topics.
             (Resource::ConsumedTopics, 10_000 * 3 * 2),
+            (Resource::Queues, 10_000 * 16 + 10_000 * (3 + 2)),
             (Resource::ConsumerOffsets, 10_000 * 3 * (16 + 1)),
         ] {
             assert!(values[&resource] * 64 / 100 >= needed, "{resource:?}");

@@ -39,6 +39,7 @@ resources! {
     Registrations: "maxRegistrationBytes", "bytes of group memberships and subscriptions";
     SendRate: "maxSendBytesPerSecond", "message bytes per second";
     Topics: "maxTopics", "topics";
+    Queues: "maxQueues", "queues";
     Groups: "maxGroups", "consumer groups";
     AutoCreatedTopics: "maxAutoCreateTopics", "topics for automatic creation";
     AutoCreatedGroups: "maxAutoCreateGroups", "consumer groups for automatic creation";
@@ -52,8 +53,9 @@ resources! {
 
 impl Resource {
     /// The resources that are part of the replicated state.
-    pub const STORED: [Resource; 10] = [
+    pub const STORED: [Resource; 11] = [
         Resource::Topics,
+        Resource::Queues,
         Resource::Groups,
         Resource::AutoCreatedTopics,
         Resource::AutoCreatedGroups,

@@ -109,6 +109,26 @@ impl StoredQuota {
         })
     }
 
+    /// Like [`StoredQuota::charge`], for a write whose client is unknown. No share applies, because
+    /// a new leader knows no owner of the whole usage.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the usage would exceed the limit.
+    pub fn charge_unowned(self: &Arc<Self>, name: &str, amount: u64) -> Result<Charge, Exceeded> {
+        let _no_recount = self.state.lock();
+        let gauge = &self.quota.gauge;
+        if gauge.used() + amount > gauge.limit {
+            return Err(gauge.reject(Owner::Node, 0));
+        }
+        Ok(Charge {
+            permit: Some(self.quota.record(Owner::Node, amount)),
+            of: self.clone(),
+            name: name.into(),
+            owner: Owner::Node,
+        })
+    }
+
     /// Checks that [`StoredQuota::charge`] would admit a write.
     ///
     /// # Errors

@@ -4,9 +4,11 @@
 use quorumlog_raft::{NodeId, WriteKind};
 
 use super::Admin;
-use crate::api::{Cause, ClientResponse, ProposeRequest, Refusal, RequestKind};
+use crate::api::{Cause, ClientResponse, Owner, ProposeRequest, Refusal, RequestKind};
+use crate::broker::context::queue_limit;
 use crate::cluster::endpoint::{Audience, Endpoint, Prepared};
 use crate::cluster::request::Request;
+use crate::cluster::write::Write;
 use crate::protocol::names::is_retry_topic;
 use crate::store::Command;
 use crate::store::format::codec;
@@ -15,20 +17,29 @@ pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[Endpoint::write(
     RequestKind::Propose,
     WriteKind::State,
     Audience::Node,
-    &|_, request| prepare(request),
+    &prepare,
     &|node, _, _| Ok(ClientResponse::Applied(node.store.applied_index())),
 )];
 
-fn prepare(request: &Request) -> Result<Prepared, Refusal> {
+fn prepare(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
     let ProposeRequest(encoded) = request.payload();
     let command = codec::decode(encoded);
     let command = command.map_err(|error| Cause::Malformed.refusal(error.to_string()))?;
-    match request.forwarded_by {
-        Some(from) if !is_follower_command(&command, from) => {
-            Err(Cause::Denied.refusal("only the leader may propose this command"))
-        }
-        _ => Ok(command.into()),
+    if let Some(from) = request.forwarded_by
+        && !is_follower_command(&command, from)
+    {
+        return Err(Cause::Denied.refusal("only the leader may propose this command"));
     }
+    // All other topics of a node are system topics, which must exist even above the limit.
+    if matches!(&command, Command::EnsureTopic(topic) if is_retry_topic(&topic.name)) {
+        let queues =
+            queue_limit::charge(&node.cluster, Owner::Node, std::slice::from_ref(&command))?;
+        return Ok(Prepared::Write(Write {
+            guards: vec![Box::new(queues)],
+            ..command.into()
+        }));
+    }
+    Ok(command.into())
 }
 
 /// Returns whether the node `from` creates `command` while it is not the leader. All other commands

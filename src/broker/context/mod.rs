@@ -6,6 +6,7 @@ pub(super) mod errors;
 pub(super) mod key_search;
 pub(crate) mod long_poll;
 mod node;
+pub(super) mod queue_limit;
 pub(super) mod schedule;
 pub(super) mod system_properties;
 pub(super) mod topic_settings;

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::disk_reads::{DiskReads, ReadClass};
 use super::errors::unreadable;
 use super::long_poll::LongPolls;
+use super::queue_limit;
 use super::traffic::Traffic;
 use crate::access::Actions;
 use crate::api::{Caller, Cause, REPLY_WITHIN, Refusal};
@@ -345,13 +346,19 @@ impl Context {
         Ok(charges)
     }
 
-    /// Returns the write of an admin request that may create topics or groups.
+    /// Returns the write of an admin request that may create topics, queues or groups.
     pub(crate) fn creation(
         &self,
         request: &Request,
         command: Command,
     ) -> Result<Prepared, Refusal> {
-        let charges = self.charge_creations(request, std::slice::from_ref(&command))?;
+        let commands = std::slice::from_ref(&command);
+        let mut charges = self.charge_creations(request, commands)?;
+        charges.extend(queue_limit::charge(
+            &self.cluster,
+            request.caller.owner(),
+            commands,
+        )?);
         Ok(Prepared::Write(Write {
             guards: vec![Box::new(charges)],
             ..command.into()

@@ -13,6 +13,7 @@ use super::send_rules::{self as rules, Destination, Hold, QueueChoice};
 use crate::api::{
     AckStatus, Cause, ClientResponse, Outcome, REPLY_WITHIN, Refusal, SendRequest, SendResponse,
 };
+use crate::broker::context::queue_limit;
 use crate::broker::context::system_properties::{check_reserve, check_supported};
 use crate::broker::context::topic_settings::template;
 use crate::broker::naming::system_topics::delay_topic;
@@ -73,6 +74,11 @@ pub(crate) fn admit(
         if !ensure.is_empty() {
             guards.push(Box::new(node.charge_creations(request, &ensure)?));
         }
+    }
+    // A retry is checked too, because its earlier copy may not have reached a leader.
+    if !ensure.is_empty() {
+        let queues = queue_limit::charge(&node.cluster, request.caller.owner(), &ensure)?;
+        guards.push(Box::new(queues));
     }
     Ok(Write {
         first: ensure,

@@ -25,6 +25,7 @@ fn usage(store: &Store, resource: Resource, name: Option<&str>, now_ms: i64) -> 
         (Resource::Groups | Resource::AutoCreatedGroups, None) => {
             store.topic_and_group_count().1 as u64
         }
+        (Resource::Queues, topic) => store.queue_count(topic),
         (Resource::ConsumerOffsets, group) => store.offset_count(group),
         (Resource::ConsumedTopics, group) => store.consumed_topic_count(group),
         (Resource::QueueLocks, group) => store.held_lock_weight(group, now_ms),

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use super::handle::Store;
 use crate::limits::Resource;
 use crate::protocol::names::{group_of, pop_retry_origin};
-use crate::store::format::command::QueueId;
+use crate::store::format::command::{QueueId, TopicConfig};
+use crate::store::state::Topic;
 use crate::store::state::apply_command::expired;
 
 /// A lock weighs one more for each multiple of this many bytes in its client id.
@@ -17,6 +18,21 @@ fn sum<T>(table: &BTreeMap<String, T>, group: Option<&str>, weight: impl Fn(&T) 
         Some(group) => table.get(group).map_or(0, weight),
         None => table.values().map(weight).sum(),
     }
+}
+
+/// Returns the number of queues that can hold messages once the `existing` topic has `config`. A
+/// removed queue counts until retention has deleted its messages.
+fn queues_with(config: &TopicConfig, existing: Option<&Topic>) -> u64 {
+    let configured = config.read_queues.max(config.write_queues);
+    let removed = existing
+        .into_iter()
+        .flat_map(|topic| topic.queues.range(configured as i32..));
+    let retained = removed.filter(|(_, queue)| queue.min < queue.next());
+    u64::from(configured) + retained.count() as u64
+}
+
+fn queues_of(topic: &Topic) -> u64 {
+    queues_with(&topic.config, Some(topic))
 }
 
 impl Store {
@@ -51,6 +67,22 @@ impl Store {
             pop_retry_origin(name).is_none() && !group_of(name).is_some_and(has_group)
         });
         plain.count() as u64
+    }
+
+    /// Returns the number of queues that can hold messages, in one topic or in all topics.
+    pub fn queue_count(&self, topic: Option<&str>) -> u64 {
+        let topics = &self.shared.read().topics;
+        match topic {
+            Some(name) => topics.by_name(name).map_or(0, queues_of),
+            None => topics.iter().map(queues_of).sum(),
+        }
+    }
+
+    /// Returns the amount by which storing `config` would raise [`Store::queue_count`].
+    pub fn queue_growth(&self, config: &TopicConfig) -> u64 {
+        let state = self.shared.read();
+        let existing = state.topics.by_name(&config.name);
+        queues_with(config, existing).saturating_sub(existing.map_or(0, queues_of))
     }
 
     /// Returns the number of consumer offsets of one group, or of all groups.

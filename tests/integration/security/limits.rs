@@ -162,6 +162,9 @@ fn attacks() -> Vec<Attack> {
         }),
         attack("maxSendBytesPerSecond", Some(4 << 20), 2, Pipelines(2), large_send),
         attack("maxTopics", Some(300), 2, Pipelines(8), |at| numbered(at).request(17)),
+        attack("maxQueues", Some(5000), 2, Pipelines(8), |at| {
+            numbered(at).request(17).with("readQueueNums", 64)
+        }),
         attack("maxGroups", Some(300), 2, Pipelines(8), |at| numbered(at).request(200)),
         attack("maxAutoCreateTopics", Some(300), 2, Pipelines(8), |at| numbered(at).request(310)),
         attack("maxAutoCreateGroups", Some(300), 2, Pipelines(8), |at| {
