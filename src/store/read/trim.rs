@@ -1,6 +1,7 @@
 //! Builds and applies `Trim` commands, which delete the oldest messages. A trim stops before the
 //! oldest pending message. The broker's retention task decides when to trim.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorumlog_raft::Position;
@@ -288,7 +289,10 @@ impl Store {
         let mut mins = Vec::new();
         for topic in state.topics.iter() {
             for (&id, queue) in &topic.queues {
-                mins.push(((topic.incarnation, id), queue.next()));
+                // `maxQueues` does not bound the removed queues that are empty.
+                if queue.min < queue.next() {
+                    mins.push(((topic.incarnation, id), queue.next()));
+                }
             }
         }
         mins.sort_unstable();
@@ -317,10 +321,20 @@ impl Store {
         let Some(last) = sealed.iter().rfind(|sealed| sealed.end <= wanted) else {
             return Ok(None);
         };
-        let rows = self.shared.with_index(last, IndexFile::rows)?;
-        Ok(rows.map(|rows| Command::Trim {
+        let Some(rows) = self.shared.with_index(last, IndexFile::rows)? else {
+            return Ok(None);
+        };
+        // Without this filter, deleting topics would not shrink a command that exceeds one write.
+        let existing = self.topic_incarnations();
+        let rows = rows.iter().filter(|row| existing.contains(&row.queue.0));
+        Ok(Some(Command::Trim {
             position: last.end,
-            mins: rows.iter().map(|row| (row.queue, row.end())).collect(),
+            mins: rows.map(|row| (row.queue, row.end())).collect(),
         }))
+    }
+
+    fn topic_incarnations(&self) -> BTreeSet<u64> {
+        let state = self.shared.read();
+        state.topics.iter().map(|topic| topic.incarnation).collect()
     }
 }

@@ -154,6 +154,39 @@ fn retention_recovers_when_a_purge_outlives_its_trim_entry() {
     assert_eq!(trim(&mut node, ends[2]), ends[2]);
 }
 
+fn listed_queues(command: Option<Command>) -> usize {
+    match command {
+        Some(Command::Trim { mins, .. }) => mins.len(),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_trim_omits_deleted_topics() {
+    let mut node = node();
+    stored(node.send(&Message::new("quiet", 0, "only")));
+    let position = fill(&mut node, 60)[40];
+    assert_eq!(listed_queues(node.store.trim_up_to(position).unwrap()), 2);
+    node.command(Command::DeleteTopic {
+        name: "quiet".into(),
+    });
+    assert_eq!(listed_queues(node.store.trim_up_to(position).unwrap()), 1);
+}
+
+#[test]
+fn a_removed_queue_is_neither_counted_nor_trimmed_once_it_is_empty() {
+    let mut node = node();
+    stored(node.send(&Message::new("quiet", 0, "only")));
+    node.command(Command::PutTopic(TopicConfig::plain("quiet", 0, 6)));
+    assert_eq!(node.store.queue_count(Some("quiet")), 1);
+    for _ in 0..2 {
+        fill(&mut node, 60);
+        trim(&mut node, u64::MAX);
+    }
+    assert_eq!(node.store.queue_count(Some("quiet")), 0);
+    assert_eq!(listed_queues(node.store.trim_purged().unwrap()), 1);
+}
+
 #[test]
 fn lag_and_age_count_only_retained_messages() {
     let mut node = node();
