@@ -166,6 +166,10 @@ reasons! {
         "this group is {own}, and a node of the later generation {group} runs at {address}. \
          Both can acknowledge messages. Stop one group, and keep its data (see \
          docs/guides/runbooks.md#fence-the-old-group)";
+    other_log_runs(own, group, address) =
+        "this group is {own}, and a node of {group} with another log runs at {address}. Both \
+         can acknowledge messages. Stop one group, and keep its data (see \
+         docs/guides/runbooks.md#fence-the-old-group)";
     fencing_rejected(address, own) =
         "the old member at {address} runs, and rejects the fencing calls of {own}. Stop it, or \
          check clusterSecretFile and its peerWhitelist (see \

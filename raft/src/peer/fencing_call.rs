@@ -17,7 +17,8 @@ use tokio::time::timeout;
 use super::roll_call::{self, NoAnswer};
 use super::wire::handshake::{self, FENCING_CALLER, HANDSHAKE_TIMEOUT, Hello, Identity};
 use crate::env::Net;
-use crate::log::supersedes;
+use crate::history::Summary;
+use crate::log::{base_name, is_rehearsal, supersedes};
 use crate::sabotage::{self, Sabotage};
 
 /// The process that a fencing call has found at an old member's address.
@@ -31,18 +32,54 @@ pub enum OldMember {
     Earlier(String),
     /// A node of this later generation runs. Both groups continue.
     Later(String),
-    /// The node is empty, or belongs to the caller's group, to a rehearsal or to another log.
+    /// A node of this group runs with the caller's configured name and another log, as after a
+    /// start with empty disks. Both groups continue: the other log may be the wanted one.
+    OtherLog(String),
+    /// The node is empty, or belongs to the caller's group, to a rehearsal or to another name.
     Harmless,
 }
 
+/// The origin of the called node's log, compared with the origin of the caller's log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Origin {
+    Same,
+    Other,
+    /// One of the logs has never had a leader.
+    Unknown,
+}
+
+impl Origin {
+    fn compare(ours: &Summary, theirs: &Summary) -> Origin {
+        if ours.has_same_origin(theirs) {
+            Origin::Same
+        } else if ours.terms.origin.is_some() && theirs.terms.origin.is_some() {
+            Origin::Other
+        } else {
+            Origin::Unknown
+        }
+    }
+}
+
+/// Returns the part of a group name that comes from the configuration. A master names a new log
+/// after its `brokerName` and the time in Unix milliseconds.
+fn configured_name(group: &str) -> &str {
+    const TIME_DIGITS: usize = 13;
+    let base = base_name(group);
+    match base.rsplit_once('.') {
+        Some((name, time)) if time.len() == TIME_DIGITS && time.parse::<u64>().is_ok() => name,
+        _ => base,
+    }
+}
+
 /// Classifies a node of the group `theirs` for a caller of the group `ours`.
-fn classify(ours: &str, theirs: &str, has_same_origin: bool) -> OldMember {
-    if has_same_origin && supersedes(ours, theirs) {
-        OldMember::Earlier(theirs.to_string())
-    } else if has_same_origin && supersedes(theirs, ours) {
-        OldMember::Later(theirs.to_string())
-    } else {
-        OldMember::Harmless
+fn classify(ours: &str, theirs: &str, origin: Origin) -> OldMember {
+    let has_same_name = configured_name(ours) == configured_name(theirs);
+    match origin {
+        _ if is_rehearsal(ours) || is_rehearsal(theirs) => OldMember::Harmless,
+        Origin::Same if supersedes(ours, theirs) => OldMember::Earlier(theirs.to_string()),
+        Origin::Same if supersedes(theirs, ours) => OldMember::Later(theirs.to_string()),
+        Origin::Other if has_same_name => OldMember::OtherLog(theirs.to_string()),
+        _ => OldMember::Harmless,
     }
 }
 
@@ -58,8 +95,8 @@ pub(crate) async fn fencing_call(net: &dyn Net, us: &Identity, address: &str) ->
         from: FENCING_CALLER,
         ..us.hello(answer.node)
     };
-    let has_same_origin = hello.history.has_same_origin(&history);
-    let found = classify(&hello.group, &answer.group, has_same_origin);
+    let origin = Origin::compare(&hello.history, &history);
+    let found = classify(&hello.group, &answer.group, origin);
     match &found {
         OldMember::Earlier(_) if !sabotage::on(Sabotage::OldSiteContinues) => {
             let greeting = async {
@@ -88,16 +125,34 @@ mod tests {
     fn only_an_earlier_generation_of_the_same_log_is_fenced() {
         let new = "g.recovered-5";
         let rehearsal = "g.recovered-rehearsal-7";
-        for (ours, theirs, has_same_origin, found) in [
-            (new, "g", true, OldMember::Earlier("g".into())),
-            ("g.recovered-3", new, true, OldMember::Later(new.into())),
-            (new, "g", false, OldMember::Harmless),
-            (new, "h", true, OldMember::Harmless),
-            (new, new, true, OldMember::Harmless),
-            (new, rehearsal, true, OldMember::Harmless),
-            (rehearsal, "g", true, OldMember::Harmless),
+        let master = "b.1798160000000";
+        for (ours, theirs, origin, found) in [
+            (new, "g", Origin::Same, OldMember::Earlier("g".into())),
+            (
+                "g.recovered-3",
+                new,
+                Origin::Same,
+                OldMember::Later(new.into()),
+            ),
+            (new, "g", Origin::Unknown, OldMember::Harmless),
+            (new, "g", Origin::Other, OldMember::OtherLog("g".into())),
+            (new, "h", Origin::Other, OldMember::Harmless),
+            (new, "g.2", Origin::Other, OldMember::Harmless),
+            (new, rehearsal, Origin::Other, OldMember::Harmless),
+            (rehearsal, "g", Origin::Other, OldMember::Harmless),
+            (
+                "b.1798159504511.recovered-5",
+                master,
+                Origin::Other,
+                OldMember::OtherLog(master.into()),
+            ),
+            (new, master, Origin::Other, OldMember::Harmless),
+            (new, "h", Origin::Same, OldMember::Harmless),
+            (new, new, Origin::Same, OldMember::Harmless),
+            (new, rehearsal, Origin::Same, OldMember::Harmless),
+            (rehearsal, "g", Origin::Same, OldMember::Harmless),
         ] {
-            let classified = classify(ours, theirs, has_same_origin);
+            let classified = classify(ours, theirs, origin);
             assert_eq!(classified, found, "{ours} calls {theirs}");
         }
     }

@@ -12,6 +12,7 @@ pub(super) fn conflicts(own: &str, fencing: &Fencing) -> Vec<Reason> {
     let running = found.filter_map(|(address, found)| match found {
         OldMember::Earlier(group) => Some(reasons::earlier_generation_runs(own, group, address)),
         OldMember::Later(group) => Some(reasons::later_generation_runs(own, group, address)),
+        OldMember::OtherLog(group) => Some(reasons::other_log_runs(own, group, address)),
         OldMember::Rejects => Some(reasons::fencing_rejected(address, own)),
         OldMember::Unreachable | OldMember::Harmless => None,
     });
@@ -42,6 +43,7 @@ mod tests {
         for (found, was_met, counts) in [
             (OldMember::Earlier("old".into()), true, (1, 1)),
             (OldMember::Later("later".into()), false, (1, 0)),
+            (OldMember::OtherLog("g".into()), false, (1, 0)),
             (OldMember::Rejects, false, (1, 0)),
             (OldMember::Unreachable, false, (0, 1)),
             (OldMember::Harmless, true, (0, 1)),

@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use quorumlog::broker::status::health::State;
 use quorumlog::protocol::codes::request::EXCHANGE_BROKER_HA_INFO;
 
 use super::document::Runbook;
@@ -112,6 +113,40 @@ async fn the_old_group_stays_stopped_unless_it_was_dismissed() {
     cluster.spawn(1);
     assert_eq!(cluster.wait_end(1).await.code(), Some(1));
     assert!(cluster[1].log().contains("names both generations"));
+}
+
+#[apply(simulated)]
+async fn a_group_that_the_old_machines_form_with_empty_disks_is_reported() {
+    let mut cluster = Setup::default().start(TOPIC, 1).await;
+    fail_over(&mut cluster).await;
+    cluster.kill(&[1, 2]);
+    cluster.spawn(0);
+    for at in [1, 2] {
+        std::fs::remove_dir_all(&cluster[at].store).unwrap();
+        cluster.spawn(at);
+    }
+    store(&cluster, 0).await;
+    let new_site = cluster.connect(0).await;
+    let health = async || {
+        sleep(FENCED_WITHIN).await;
+        group_report_of(&new_site).await.health
+    };
+    // The empty nodes wait for n0, so they have no log yet.
+    assert_eq!(health().await.state, State::Healthy);
+
+    cluster.kill(&[1, 2]);
+    cluster.configure(1, &format!("dLegerPeers=n1-{}", cluster[1].peer));
+    cluster.spawn(1);
+    let beside = health().await;
+    assert_eq!(beside.state, State::Degraded, "{beside}");
+    let finding = format!("with another log runs at {}", cluster[1].peer);
+    assert!(beside.summary.contains(&finding), "{beside}");
+    assert_eq!(cluster[0].log().matches(&finding).count(), 1);
+    create_topic(&cluster.connect(1).await, TOPIC).await;
+    assert_both_groups_continue(&cluster).await;
+
+    cluster.kill(&[1]);
+    assert_eq!(health().await.state, State::Healthy);
 }
 
 #[apply(simulated)]

@@ -65,6 +65,15 @@ pub(crate) async fn run(
             {
                 tracing::warn!("fencing the node of the earlier generation {group} at {address}");
             }
+            if let OldMember::OtherLog(group) = found
+                && results.borrow().found.get(address) != Some(found)
+            {
+                tracing::error!(
+                    "a node of {group} with another log runs at {address}, and both groups can \
+                     acknowledge messages. Stop one group, and keep its data \
+                     (docs/guides/runbooks.md#fence-the-old-group)"
+                );
+            }
         }
         results.send_replace(now.clone());
         sleep(ROUND_PAUSE).await;

@@ -75,6 +75,7 @@ export default {
   name_conflict: "与另一个副本组存在冲突：{detail}",
   earlier_generation_runs: "本副本组是 {own}，而较早一代 {group} 的节点正在 {address} 上运行。请停止该节点，并保留其数据（参阅 docs/guides/runbooks.md#fence-the-old-group）",
   later_generation_runs: "本副本组是 {own}，而较新一代 {group} 的节点正在 {address} 上运行。两者都可能确认消息。请停止其中一个副本组，并保留其数据（参阅 docs/guides/runbooks.md#fence-the-old-group）",
+  other_log_runs: "本副本组是 {own}，而持有另一份日志的 {group} 的节点正在 {address} 上运行。两者都可能确认消息。请停止其中一个副本组，并保留其数据（参阅 docs/guides/runbooks.md#fence-the-old-group）",
   fencing_rejected: "位于 {address} 的旧成员正在运行，并拒绝了 {own} 的隔离请求。请停止它，或检查 clusterSecretFile 和它的 peerWhitelist（参阅 docs/guides/runbooks.md#fence-the-old-group）",
   fence_list_unreadable: "无法读取文件 fence-list：{detail}。请修复该文件（参阅 docs/guides/runbooks.md#fence-the-old-group）",
   earlier_generation_ran: "较早一代 {group} 曾在 {address} 上与 {own} 同时运行。请重新发送它的消息（参阅 docs/guides/runbooks.md#fence-the-old-group）",
