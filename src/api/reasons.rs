@@ -54,9 +54,10 @@ reasons! {
     majority_lost(reachable, voters, needed) =
         "the majority is lost ({reachable} of {voters} nodes, {needed} are needed)";
     await_majority() =
-        "Writes resume automatically when a majority is reachable again. Only if the data of a \
-         majority is permanently lost, run `quorumlog recover` on a surviving node: it loses \
-         the messages that this node lacks.";
+        "Writes resume automatically when a majority is reachable again. If a node logs an \
+         input/output error, stop it, unmount its file system and mount it again. Only if the \
+         data of a majority is permanently lost, run `quorumlog recover` on a surviving node: it \
+         loses the messages that this node lacks.";
     no_full_log() = "no running data node has the log before the tail of the witness";
     await_data_node() = "The group waits for the other data node. Do not delete its data.";
     passing_tail(node, bytes) =

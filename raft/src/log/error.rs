@@ -8,6 +8,12 @@ use rustix::io::Errno;
 use crate::sabotage::{self, Sabotage};
 use crate::types::{Level, Position};
 
+/// The remedy that precedes all others, because it loses nothing. After a failed write, ext4 can
+/// fail every read of the affected block until the next mount.
+pub(crate) const MOUNT_AGAIN: &str = "After an input/output error, first stop the node, unmount \
+                                      its file system and mount it again \
+                                      (docs/guides/runbooks.md#restore-a-lost-segment)";
+
 /// Returns whether a failure to open or read a file is a fault of that file, rather than a shortage
 /// of descriptors or memory.
 pub(crate) fn is_lost(error: &io::Error) -> bool {

@@ -36,7 +36,7 @@ use tokio::sync::{oneshot, watch};
 
 pub use self::boundary::TrimPosition;
 pub(crate) use self::check::Held;
-pub(crate) use self::error::is_lost;
+pub(crate) use self::error::{MOUNT_AGAIN, is_lost};
 pub use self::error::{OpenError, ReadError};
 pub use self::format::address_list::AddressList;
 pub use self::format::generation::{base_name, is_rehearsal, supersedes};

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::log::OpenError;
+use crate::log::{MOUNT_AGAIN, OpenError};
 use crate::types::EntryId;
 
 /// Reason why a backup or a recovery failed. Each message states the cause and the remedy.
@@ -56,8 +56,8 @@ pub enum OfflineError {
     Outrun(PathBuf),
     /// The log failed verification.
     #[error(
-        "the log of {dir} is damaged: {what}. Use another node or another backup. If none is \
-         intact, run `quorumlog recover --accept-loss` \
+        "the log of {dir} is damaged: {what}. {MOUNT_AGAIN}. Otherwise use another node or \
+         another backup. If none is intact, run `quorumlog recover --accept-loss` \
          (docs/guides/runbooks.md#salvage-a-damaged-log)"
     )]
     Damaged {
@@ -70,7 +70,7 @@ pub enum OfflineError {
     #[error(
         "the log is damaged: {what}. {dir} is a copy that includes the damage, and only \
          `quorumlog recover --accept-loss` can use it. Keep your earlier backups, and back up \
-         another node"
+         another node. {MOUNT_AGAIN}"
     )]
     DamagedCopy {
         /// The copy.

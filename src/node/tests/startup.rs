@@ -38,6 +38,22 @@ async fn a_port_conflict_fails_the_start_and_shutdown_closes_the_port() {
 }
 
 #[tokio::test(start_paused = true, crate = "seeded_tokio")]
+async fn an_unreadable_segment_fails_the_start_with_the_advice_to_mount_again() {
+    let files = FaultyFiles::new(1);
+    let running = start(&files, &MemoryNet::default(), "").await.unwrap();
+    tokio::time::sleep(TIMEOUT).await;
+    running.shutdown().await;
+    let log = std::path::Path::new(DIR).join("log");
+    let names = files.list(&log).unwrap();
+    let newest = names.iter().rfind(|name| name.ends_with(".seg")).unwrap();
+    files.make_unreadable(&log.join(newest));
+
+    let started = start(&files, &MemoryNet::default(), "").await;
+    let error = started.err().unwrap().to_string();
+    assert!(error.contains("mount it again"), "{error}");
+}
+
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_new_slave_without_a_name_server_does_not_start() {
     let (files, net) = (FaultyFiles::new(1), MemoryNet::default());
     let started = start(&files, &net, "brokerRole=SLAVE\nbrokerId=1").await;

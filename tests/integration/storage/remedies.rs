@@ -71,6 +71,29 @@ async fn a_single_broker_loses_only_its_damaged_message() {
 }
 
 #[apply(simulated)]
+async fn a_majority_with_unreadable_segments_gets_the_harmless_remedy_first() {
+    let mut cluster = filled(small_segments(3)).await;
+    cluster.kill(&[1, 2]);
+    sleep(Duration::from_secs(5)).await;
+    for at in [1, 2] {
+        let newest = segments(&cluster.store(at)).pop().unwrap();
+        fs::remove_file(&newest).unwrap();
+        fs::create_dir(&newest).unwrap();
+        cluster.spawn(at);
+    }
+    let is_advised = async || cluster[1].log().contains(SALVAGE);
+    until("the node names the remedies", is_advised).await;
+    let health = group_report_of(&cluster.connect(0).await).await.health;
+    for (text, harmful) in [
+        (cluster[1].log(), RESYNC),
+        (health.advice, "`quorumlog recover`"),
+    ] {
+        let (before, _) = text.split_once(harmful).expect(&text);
+        assert!(before.contains("mount it again"), "{text}");
+    }
+}
+
+#[apply(simulated)]
 #[ignore]
 async fn a_single_broker_without_its_vote_is_recovered() {
     let mut cluster = filled(small_segments(1)).await;

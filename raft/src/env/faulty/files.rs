@@ -234,7 +234,7 @@ impl LogFile for FaultyFile {
         disk.alive(self.epoch)?;
         disk.read_calls += 1;
         if disk.inodes[self.inode].unreadable {
-            return Err(io::Error::other("injected read error"));
+            return Err(rustix::io::Errno::IO.into());
         }
         let inode = &disk.inodes[self.inode];
         let bytes = match self.access {

@@ -4,8 +4,10 @@
 //! lists the remedies by rising loss, each with its condition. No remedy deletes or replaces a
 //! file.
 
+use rustix::io::Errno;
+
 use crate::group::config::{RaftConfig, StartError, StartRole};
-use crate::log::OpenError;
+use crate::log::{MOUNT_AGAIN, OpenError};
 
 /// The kind of data that a node has lost.
 #[derive(Clone, Copy, Debug)]
@@ -36,7 +38,7 @@ pub(crate) fn remedy(config: &RaftConfig, cause: Cause) -> String {
         Cause::Log => SALVAGE,
         Cause::Vote => RECOVER,
     };
-    match config.role {
+    let by_role = match config.role {
         StartRole::Master(_) => format!("{PROMOTE}. {last_resort}"),
         _ if config.is_witness => match cause {
             Cause::Log => format!("{RESYNC}. {SALVAGE_TAIL}"),
@@ -44,10 +46,12 @@ pub(crate) fn remedy(config: &RaftConfig, cause: Cause) -> String {
         },
         _ if config.is_sole_voter() => last_resort.to_string(),
         _ => format!("{RESYNC}. {last_resort}"),
-    }
+    };
+    format!("{MOUNT_AGAIN}. {by_role}")
 }
 
-/// Adds the remedy to an error that reports damage. Returns any other error unchanged.
+/// Adds the remedy to an error that reports damage or a failed device. Returns any other error
+/// unchanged.
 pub(crate) fn with_remedy(config: &RaftConfig, error: StartError) -> StartError {
     let cause = match &error {
         StartError::Log(OpenError::Vote { .. }) => Cause::Vote,
@@ -58,6 +62,12 @@ pub(crate) fn with_remedy(config: &RaftConfig, error: StartError) -> StartError 
             | OpenError::IdentityLost(_)
             | OpenError::SnapshotLost(_),
         ) => Cause::Log,
+        // The failed operation may be a write, so the error proves no damage.
+        StartError::Log(OpenError::Io { source, .. })
+            if Errno::from_io_error(source) == Some(Errno::IO) =>
+        {
+            return StartError::State(format!("{error}. {MOUNT_AGAIN}"));
+        }
         _ => return error,
     };
     StartError::State(format!("{error}. {}", remedy(config, cause)))
