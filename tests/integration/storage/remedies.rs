@@ -94,6 +94,30 @@ async fn a_majority_with_unreadable_segments_gets_the_harmless_remedy_first() {
 }
 
 #[apply(simulated)]
+async fn followers_keep_their_logs_while_the_leader_has_no_majority() {
+    let mut cluster = filled(small_segments(3)).await;
+    let followers = cluster.followers().await;
+    cluster.kill(&followers);
+    sleep(Duration::from_secs(2)).await;
+    let mut moved = Vec::new();
+    for &at in &followers {
+        let newest = segments(&cluster.store(at)).pop().unwrap();
+        let aside = cluster.dir().join(format!("newest-{at}"));
+        fs::rename(&newest, &aside).unwrap();
+        moved.push((aside, newest));
+        cluster.spawn(at);
+    }
+    sleep(Duration::from_secs(20)).await;
+    cluster.kill(&followers);
+
+    // One readable log restores the majority, and the other follower then resyncs.
+    let (aside, newest) = &moved[0];
+    fs::rename(aside, newest).unwrap();
+    cluster.restart_dead().await;
+    assert_kept(&cluster.connect_leader().await, MESSAGES).await;
+}
+
+#[apply(simulated)]
 #[ignore]
 async fn a_single_broker_without_its_vote_is_recovered() {
     let mut cluster = filled(small_segments(1)).await;

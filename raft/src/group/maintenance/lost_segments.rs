@@ -16,7 +16,8 @@
 //! Step 1 restores the same entries. Step 2 replaces only committed entries, which the snapshot
 //! includes. Step 3 is safe for the same reason as an empty data directory. It waits until a peer
 //! is the leader, and therefore has every committed entry. Until then, the node leaves its files as
-//! they are, so that an operator can restore them.
+//! they are, so that an operator can restore them. A voter also waits while too few peers are
+//! intact for a resync.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -30,6 +31,7 @@ use tokio::time::timeout;
 use super::install::SNAPSHOT_BYTES_MAX;
 use crate::env::WriterMode;
 use crate::group::config::RaftConfig;
+use crate::group::membership::lost_data_rules::{Others, can_resync};
 use crate::log::format::snapshot;
 use crate::log::{Directory, Gap, Log, Loss, Replacement, Survey, TrimPosition, Wanted};
 use crate::peer::{Link, Links};
@@ -166,9 +168,24 @@ impl Sources {
         let Some(from) = from else {
             return Ok(false);
         };
+        if config.campaigns() && !self.can_resync().await {
+            return Ok(false);
+        }
         self.locally(move |own| own.give_up(from)).await?;
         tracing::warn!("{text}: the end of the log is repaired by a resync from the leader");
         Ok(true)
+    }
+
+    /// Returns whether some peer is a leader from which this voter [`can_resync`].
+    async fn can_resync(&self) -> bool {
+        let links = self.links.all();
+        let asked = links
+            .values()
+            .map(|link| async move { (link.target, link.peer_status(COPIES_TIMEOUT).await) });
+        let others: Others = join_all(asked).await.into_iter().collect();
+        others.iter().any(|(node, status)| {
+            status.is_some_and(|status| status.leads.is_some()) && can_resync(&others, *node)
+        })
     }
 
     /// Returns a peer's snapshot at which the log can start.

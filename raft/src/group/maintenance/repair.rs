@@ -402,7 +402,8 @@ impl Starting {
                     }
                     (false, Loss::Gap(_)) => no_copy(&survey.text, &reasons),
                     (false, Loss::Tail(_)) => format!(
-                        "{}, and no other node is the leader. Start any node that is down",
+                        "{}, and no other node is the leader, or the leader has no majority. \
+                         Start any node that is down",
                         survey.text
                     ),
                 };

@@ -66,6 +66,21 @@ pub(crate) fn deciding_peers(others: &Others, sender: NodeId) -> Others {
     }
 }
 
+/// Returns whether a voter could resync from `leader` after it has given up the end of its log.
+///
+/// A leader keeps its role when it loses its majority. If that majority gave up its logs, none of
+/// its nodes could [`follow`] any leader again, although their files may become readable.
+pub(crate) fn can_resync(others: &Others, leader: NodeId) -> bool {
+    let status = others.get(&leader).copied().flatten();
+    let suffices_alone = status
+        .is_some_and(|status| status.is_founder || status.contacts.active_leader == Some(leader));
+    let intact = others
+        .values()
+        .flatten()
+        .filter(|status| !status.needs_resync);
+    suffices_alone || intact.count() >= needed(others.len() + 1)
+}
+
 /// Returns the peers that also need a resync, if too few intact nodes are left for any election.
 /// Returns no peers while no node has data, as before bootstrap.
 pub(crate) fn also_without_data(others: &Others) -> Vec<NodeId> {

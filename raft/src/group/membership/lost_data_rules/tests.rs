@@ -251,3 +251,28 @@ fn only_the_founder_of_a_recovered_group_is_trusted_alone() {
         assert_eq!(follow(&others, sender, 5).is_ok(), accepted, "{others:?}");
     }
 }
+
+#[test]
+fn a_voter_gives_up_its_log_only_if_it_can_resync() {
+    let plain = intact(None, id(4, 20)).unwrap();
+    let founder = PeerStatus {
+        is_founder: true,
+        ..plain
+    };
+    let mut with_lease = plain;
+    with_lease.contacts.active_leader = Some(1);
+    // The first peer is the leader.
+    for (statuses, expected) in [
+        (vec![Some(plain)], true),
+        (vec![Some(plain), Some(plain)], true),
+        (vec![Some(plain), None], false),
+        (vec![Some(plain), needs_resync(None)], false),
+        (vec![Some(founder), None], true),
+        (vec![Some(with_lease), None], true),
+        (vec![Some(plain), Some(plain), None, None], false),
+        (vec![Some(plain), Some(plain), Some(plain), None], true),
+    ] {
+        let others: Others = (1..).zip(statuses).collect();
+        assert_eq!(can_resync(&others, 1), expected, "{others:?}");
+    }
+}
