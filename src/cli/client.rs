@@ -26,6 +26,7 @@ const NAMESRV: &str = "127.0.0.1:9876;127.0.0.1:9877;127.0.0.1:9878";
 
 pub(super) const CREDENTIALS_HINT: &str =
     "Pass credentials with --client-config, or with QUORUMLOG_ACCESS_KEY and QUORUMLOG_SECRET_KEY";
+pub(super) const TLS_HINT: &str = "Check the TLS settings of --client-config and of the nodes";
 
 static IDENTITY: OnceLock<Identity> = OnceLock::new();
 

@@ -4,6 +4,7 @@
 //! request, so a timeout or cancellation never leaves a partial frame in the stream: the next
 //! request first finishes the pending write, and then skips the late response.
 
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,15 +55,21 @@ impl Connector {
     ///
     /// Returns [`ClientError::Connect`] if name resolution or the connect fails or times out.
     pub async fn connect(&self, address: &str) -> Result<Connection, ClientError> {
-        let failed = |reason| ClientError::Connect {
+        let failed = |kind, reason| ClientError::Connect {
             address: address.to_string(),
             reason,
+            kind,
         };
         let _ = self.net.resolve(address).await;
         let stream = timeout(self.timeout, self.net.connect(address))
             .await
-            .map_err(|_| failed(format!("timed out after {:?}", self.timeout)))?
-            .map_err(|error| failed(error.to_string()))?;
+            .map_err(|_| {
+                failed(
+                    ErrorKind::TimedOut,
+                    format!("timed out after {:?}", self.timeout),
+                )
+            })?
+            .map_err(|error| failed(error.kind(), error.to_string()))?;
         Ok(Connection {
             address: address.to_string(),
             timeout: self.timeout,
@@ -96,6 +103,7 @@ impl Connector {
         let mut last = ClientError::Connect {
             address: "any server".to_string(),
             reason: "the address list is empty".to_string(),
+            kind: ErrorKind::InvalidInput,
         };
         for server in servers {
             match async { call(&self.connect(server).await?).await }.await {

@@ -1,18 +1,24 @@
 //! The error type of the remoting client.
 
 use std::fmt::Display;
+use std::io::ErrorKind;
 use std::time::Duration;
+
+use quorumlog_raft::env::HANDSHAKE_FAILED;
 
 /// The reason why a request did not succeed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClientError {
-    /// Name resolution or the TCP connect failed or timed out. The request was not sent.
+    /// Name resolution, the TCP connect or the TLS handshake failed or timed out. The request was
+    /// not sent.
     #[error("cannot connect to {address}: {reason}")]
     Connect {
         /// The server's `host:port`.
         address: String,
         /// The operating system's error, or the timeout.
         reason: String,
+        /// The kind of that error.
+        kind: ErrorKind,
     },
     /// The connection ended before the response arrived. The server may have executed the request.
     #[error("connection closed: {0}")]
@@ -46,6 +52,22 @@ impl ClientError {
     /// had no effect, and never will.
     pub fn is_refusal(&self) -> bool {
         matches!(self, ClientError::Code { remark, .. } if remark.starts_with("[REFUSED]"))
+    }
+
+    /// Returns whether the machine responded that no process listens on the port.
+    pub fn is_closed_port(&self) -> bool {
+        matches!(self, ClientError::Connect { kind, .. } if *kind == ErrorKind::ConnectionRefused)
+    }
+
+    /// Returns whether the TCP connect succeeded, and the TLS handshake then failed.
+    pub fn is_failed_handshake(&self) -> bool {
+        // A server without TLS closes the connection.
+        let kinds = [
+            HANDSHAKE_FAILED,
+            ErrorKind::UnexpectedEof,
+            ErrorKind::ConnectionReset,
+        ];
+        matches!(self, ClientError::Connect { kind, .. } if kinds.contains(kind))
     }
 
     pub(super) fn malformed(cause: impl Display) -> ClientError {

@@ -242,7 +242,7 @@ fn forget(which: &Which, config: Option<&Path>) -> Result<(), CliError> {
                 )));
             }
             // A stopped name server, such as that of the lost group, starts with no lost groups.
-            Err(error) if error.to_string().contains("Connection refused") => {}
+            Err(error) if error.source.is_closed_port() => {}
             Err(error) => errors.push(CliError::unknown(format!(
                 "{error}. Repeat the command if this name server is still in use"
             ))),

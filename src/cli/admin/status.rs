@@ -18,7 +18,7 @@ use self::text::render;
 use super::output;
 use crate::CliResult;
 use crate::client::{self, BrokerGroup, RequestError, ServerArgs, concurrently, connector};
-use crate::error::{CliError, UNKNOWN};
+use crate::error::UNKNOWN;
 use quorumlog::api::{Reason, reasons};
 use quorumlog::broker::status::health::{GroupReport, Health, Member, NodeReport, Probe, State};
 use quorumlog::broker::status::report;
@@ -297,7 +297,7 @@ fn complete(nodes: &mut Vec<NodeStatus>, members: &[Member]) -> Vec<String> {
             }),
         }
     }
-    replaced.iter().map(CliError::to_string).collect()
+    replaced.iter().map(RequestError::to_string).collect()
 }
 
 /// Fetches the group's report from the best-informed node. The error has the state and the summary
@@ -311,6 +311,11 @@ fn fetch_group_report(
     group
         .reachable_at()
         .map_err(|lost| unknown(lost.to_string()))?;
+    if collector(nodes).is_none()
+        && let Some(rejection) = nodes.iter().find_map(NodeStatus::rejection)
+    {
+        return Err(unknown(rejection));
+    }
     match collector(nodes) {
         Some(address) => client::group_report(&connector(TIMEOUT), address)
             .map_err(|error| unknown(format!("{error}. Run the command again"))),
@@ -334,7 +339,7 @@ fn missing(nodes: &[NodeStatus]) -> Vec<String> {
 fn fetch_reports(addresses: &[String]) -> Vec<NodeStatus> {
     concurrently(addresses, |address| NodeStatus {
         address: address.clone(),
-        report: fetch_report(address, TIMEOUT).map_err(CliError::of),
+        report: fetch_report(address, TIMEOUT),
     })
 }
 

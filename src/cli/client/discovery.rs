@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use super::{CREDENTIALS_HINT, Identity, NAMESRV, RequestError, call_first, default_name_servers};
+use super::{
+    CREDENTIALS_HINT, Identity, NAMESRV, RequestError, TLS_HINT, call_first, default_name_servers,
+};
 use crate::CliError;
 use quorumlog::client::{ClientError, ClusterInfo, split_addresses};
 use quorumlog::protocol::codes::response;
@@ -186,6 +188,12 @@ impl ServerArgs {
         if let Some(error) = errors.iter().find(is_denial) {
             return CliError::new(format!("{error}. {CREDENTIALS_HINT}"));
         }
+        let handshake = errors
+            .iter()
+            .find(|error| error.source.is_failed_handshake());
+        if let Some(error) = handshake.filter(|_| !any_responded) {
+            return CliError::new(format!("{}. {TLS_HINT}", error.source));
+        }
         // A name server that runs explains more than a name server that is down.
         let has_connected =
             |error: &&RequestError| !matches!(error.source, ClientError::Connect { .. });
@@ -310,6 +318,7 @@ mod tests {
             failed(ClientError::Connect {
                 address: "h:1".into(),
                 reason: "refused".into(),
+                kind: std::io::ErrorKind::ConnectionRefused,
             })
         };
         let demonstration = "`quorumlog cluster`";

@@ -19,6 +19,44 @@ const PLAIN_ACL: &str = "accounts:\n- accessKey: legacy\n  secretKey: 12345678\n
 
 #[tokio::test]
 #[ignore = "runs the executable"]
+async fn status_does_not_take_wrong_client_settings_for_stopped_nodes() {
+    let mut cluster = prepare(Setup::single()).await;
+    secure(&mut cluster);
+    let tls = tls::enforce(&mut cluster, ECDSA).client(None).tls;
+    Identity::set_for_thread(Identity {
+        tls,
+        ..identity("root")
+    });
+    cluster.restart_dead().await;
+    let dir = tempfile::tempdir().unwrap();
+    tls::Authority::new(dir.path(), ECDSA);
+    let own_authority = TLS.replace("ca.pem", &cluster.dir().join("ca.pem").to_string_lossy());
+    let status = |servers: &str, keys: &str| {
+        std::fs::write(dir.path().join("client"), keys).unwrap();
+        let words = format!("status {servers} --client-config client");
+        cli(&words).current_dir(&dir).finish()
+    };
+    let broker = format!("--broker {}", cluster.address(0));
+    let naming = format!("--namesrv {}", cluster.name_server(0));
+    for (servers, keys, code, advice) in [
+        (&broker, "", 3, "needs TLS"),
+        (&broker, TLS, 3, "Check the TLS settings"),
+        (&broker, own_authority.as_str(), 3, "Pass credentials"),
+        (&naming, TLS, 1, "Check the TLS settings"),
+    ] {
+        let output = status(servers, keys);
+        assert!(!output.contains("Start the nodes"), "{output}");
+        assert!(output.contains(advice), "{output}");
+        assert_eq!(output.code, Some(code), "{output}");
+    }
+    cluster.kill(&[0]);
+    let output = status(&broker, TLS);
+    assert!(output.contains("Start the nodes"), "{output}");
+    assert_eq!(output.code, Some(1));
+}
+
+#[tokio::test]
+#[ignore = "runs the executable"]
 async fn the_commands_use_credentials_and_tls() {
     let mut cluster = prepare(Setup::default().with_slow_elections()).await;
     secure(&mut cluster);

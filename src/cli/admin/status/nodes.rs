@@ -4,17 +4,39 @@ use quorumlog_raft::Role;
 use serde_json::{Value, json};
 
 use quorumlog::broker::status::health::{Member, NodeReport, Replica};
+use quorumlog::client::ClientError;
 use quorumlog::config::standby_broker_id;
+use quorumlog::protocol::codes::response;
 
-use crate::error::CliError;
+use crate::client::{CREDENTIALS_HINT, RequestError, TLS_HINT};
 
 /// The report of one node, or the reason why the node did not return one.
 pub(super) struct NodeStatus {
     pub address: String,
-    pub report: Result<NodeReport, CliError>,
+    pub report: Result<NodeReport, RequestError>,
 }
 
 impl NodeStatus {
+    /// Returns the cause and the remedy if a process runs at the address, but has returned no
+    /// report. Its group may be healthy.
+    pub(super) fn rejection(&self) -> Option<String> {
+        let error = self.report.as_ref().err()?;
+        let advice = match &error.source {
+            source if source.is_failed_handshake() => TLS_HINT,
+            ClientError::Connect { .. } | ClientError::Timeout(_) => return None,
+            ClientError::Code {
+                code: response::NO_PERMISSION,
+                ..
+            } => CREDENTIALS_HINT,
+            ClientError::Code { .. } => "Check that this is the listenPort of a node",
+            ClientError::Closed(_) | ClientError::Malformed(_) => {
+                "If the node needs TLS, pass --client-config. Otherwise check the address and the \
+                 node's log"
+            }
+        };
+        Some(format!("{error}. {advice}"))
+    }
+
     /// Returns the node's object for `--json`. Scripts depend on these field names.
     pub(super) fn json(&self) -> Value {
         let node = match &self.report {

@@ -23,9 +23,10 @@ fn node(address: &str, body: &str) -> NodeStatus {
 fn unreachable(address: &str) -> NodeStatus {
     NodeStatus {
         address: address.into(),
-        report: Err(CliError::new(format!(
-            "{address} cannot be reached: connection refused"
-        ))),
+        report: Err(RequestError {
+            servers: address.into(),
+            source: ClientError::Timeout(TIMEOUT),
+        }),
     }
 }
 
@@ -90,7 +91,7 @@ group G, mode DLedger: n1 is the leader in term 7, lease valid (last quorum resp
 time without writes: 7.4 s in total, 0.4 s in the latest outage
 send results since the nodes started: 1 REFUSED, 9 SEND_OK
 audit: n1: flushDiskType SYNC_FLUSH -> ASYNC_FLUSH
-unreachable: h:3 cannot be reached: connection refused
+unreachable: h:3: no response within 2s
 "
     );
 }
@@ -113,7 +114,7 @@ no master: writes fail until the master returns or a slave is promoted \
          (docs/guides/runbooks.md#promote-a-slave)
 time without writes: 7.0 s in total, 6.0 s in the current outage
 send results since the nodes started: none
-unreachable: h:2 cannot be reached: connection refused
+unreachable: h:2: no response within 2s
 "
     );
 }
