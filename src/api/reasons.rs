@@ -260,6 +260,9 @@ reasons! {
     address_served(address, nodes) = "the group address {address} is served by {nodes}";
     address_not_checked(address) =
         "the nodes do not check the group address {address} (brokerGroupAddressCheck)";
+    address_unverified(address, nodes) =
+        "the server at the group address {address} refuses the probes of {nodes}, so its \
+         identity is unknown";
     address_dead(address, nodes) = "the group address {address} does not respond to {nodes}";
     address_misdirected(address, servers) =
         "the group address {address} leads to {servers}, which is no data node of this group"

@@ -172,6 +172,7 @@ pub(super) fn probe(connector: &Connector, address: &str, group: &GroupReport) -
     let expected = Expected {
         broker_name: &group.group,
         group: group.own().map_or("", |own| &own.group),
+        log_id: group.own().and_then(|own| own.log_id),
     };
     let result = block_on(address::probe(connector, address, expected));
     result.unwrap_or_else(|error| Probe::Failed(error.to_string()))

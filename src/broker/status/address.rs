@@ -18,6 +18,7 @@ use crate::broker::context::Context;
 use crate::client::{ClientError, Connector, Request};
 use crate::config::{AddressCheck, Config};
 use crate::protocol::codes::request::GET_BROKER_RUNTIME_INFO;
+use crate::protocol::codes::response::REQUEST_CODE_NOT_SUPPORTED;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The time limit of the connect, and that of the request.
@@ -28,22 +29,27 @@ const HOLDS_AFTER_MS: u64 = 6_000;
 /// The time without a probe after which keepalived counts as stopped. It probes every second.
 const KEEPALIVED_SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// The names that identify the nodes of one generation of a broker group.
+/// The identity of one generation of a broker group.
 #[derive(Clone, Copy, Debug)]
 pub struct Expected<'a> {
     /// The `brokerName`.
     pub broker_name: &'a str,
     /// The name of the Raft group.
     pub group: &'a str,
+    /// The id of the log, if it is known.
+    pub log_id: Option<u64>,
 }
 
 impl Expected<'_> {
     fn classify(self, responder: NodeReport) -> Probe {
+        // Machines that start with empty disks form a group with the same names.
+        let logs = self.log_id.zip(responder.log_id);
         let is_member = responder.group == self.group
+            && logs.is_none_or(|(ours, theirs)| ours == theirs)
             && responder
                 .broker_name
                 .is_none_or(|name| name == self.broker_name);
-        if is_member && responder.witness.is_none() {
+        if is_member && responder.witness.is_none() && !responder.is_remote {
             Probe::ServedBy(responder.name)
         } else if responder.name.is_empty() {
             // RocketMQ returns its runtime info, which has none of the fields.
@@ -60,6 +66,11 @@ pub async fn probe(connector: &Connector, address: &str, expected: Expected<'_>)
     let response = connector.call(address, &request).await;
     match response.and_then(|response| response.json()) {
         Ok(responder) => expected.classify(responder),
+        // Every broker supports the request, so this is another server, such as a name server.
+        Err(ClientError::Code {
+            code: REQUEST_CODE_NOT_SUPPORTED,
+            ..
+        }) => Probe::Misdirected(address.into()),
         Err(error @ ClientError::Code { .. }) => Probe::Refused(error.to_string()),
         Err(error) => Probe::Failed(error.to_string()),
     }
@@ -93,6 +104,7 @@ impl AddressWatch {
             let expected = Expected {
                 broker_name: &node.config.broker_name,
                 group: &group.name(),
+                log_id: group.log_id(),
             };
             self.record(probe(&connector, address, expected).await);
             sleep(PROBE_INTERVAL).await;
@@ -146,6 +158,7 @@ impl AddressWatch {
 struct Findings {
     is_checked: bool,
     without_response: Names,
+    refused: Names,
     without_keepalived: Names,
     responders: BTreeSet<String>,
     holders: BTreeSet<String>,
@@ -171,7 +184,8 @@ impl Findings {
                 self.strangers.insert(server.clone());
             }
             Some(Probe::Failed(_)) => self.without_response.0.push(node.into()),
-            Some(Probe::Refused(_)) | None => {}
+            Some(Probe::Refused(_)) => self.refused.0.push(node.into()),
+            None => {}
         }
     }
 
@@ -204,6 +218,9 @@ impl Findings {
             group
                 .notes
                 .push(reasons::address_served(address, names(&self.responders)));
+        } else if !self.refused.0.is_empty() {
+            // Without a cluster secret, the group's own access control refuses the probe too.
+            health.mention(reasons::address_unverified(address, &self.refused));
         }
     }
 }
@@ -251,6 +268,7 @@ mod tests {
             ("n0 n0 n0", "", "address_served"),
             ("n0 n1/new n1/new", "", "address_served"),
             ("n0/balanced n1/balanced refused", "", "address_served"),
+            ("refused refused", "address_unverified", ""),
             ("off off off", "", "address_not_checked"),
             ("failed off off", "address_dead", ""),
             ("n0 failed failed", "address_dead", "address_served"),
@@ -279,7 +297,8 @@ mod tests {
                 codes.join(" ")
             });
             assert_eq!(codes, [problems, notes], "{views}");
-            assert_eq!(group.health.state == State::Degraded, !problems.is_empty());
+            let is_healthy = matches!(problems, "" | "address_unverified");
+            assert_eq!(group.health.state == State::Healthy, is_healthy);
         }
     }
 }

@@ -190,9 +190,11 @@ pub struct NodeReport {
     pub reasons: Vec<Reason>,
     /// The `brokerName`. Version 1.0.0 does not send it.
     pub broker_name: Option<String>,
+    /// The random id that all replicas of the log share. Version 1.0.0 does not send it.
+    pub log_id: Option<u64>,
     /// On a data node of the main site: the group address, if it has one.
     pub group_address: Option<AddressReport>,
-    /// The effective values of the keys that must agree with other members. Version 1.0.0 sends none.
+    /// The effective values of the keys on which members must agree. Version 1.0.0 sends none.
     pub settings: BTreeMap<String, String>,
     /// On a data node: the retention limits in its file. Version 1.0.0 sends none.
     pub retention: Option<RetentionLimits>,

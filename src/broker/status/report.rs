@@ -220,6 +220,7 @@ pub(super) fn of_process(config: &Config, group: &Group, status: &Status) -> Nod
     NodeReport {
         address: config.address(),
         broker_name: Some(config.broker_name.clone()),
+        log_id: group.log_id(),
         broker_id: if leads { 0 } else { config.broker_id() },
         mode: config.mode(leads),
         reasons: vec![config.coded_mode(leads)],

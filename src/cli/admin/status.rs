@@ -50,6 +50,7 @@ const LINE_MAX: usize = 100;
 /// The codes of the findings that leave the state unchanged, and therefore appear beside it.
 const HEADLINES: &[&str] = &[
     "address_unusable_here",
+    "address_unverified",
     "settings_differ",
     "many_settings_differ",
 ];

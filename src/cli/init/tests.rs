@@ -249,7 +249,7 @@ fn existing_files_make_a_group_with_a_new_name_on_new_machines() {
 /// Runs the script `$0` with hosts on which every step succeeds. Only the second host has a data
 /// directory, which is the folder `store`.
 const WITH_FAKE_HOSTS: &str = r#"
-    quorumlog() { echo healthy; }
+    quorumlog() { echo '"health": "healthy"'; }
     ssh() {
         cat >/dev/null
         case "$*" in

@@ -188,10 +188,15 @@ async fn a_dead_group_address_degrades_the_group_but_fails_no_probe() {
     .await;
     assert!(report.is_ready_for_writes() && report.reader().is_some());
 
-    let other = Cluster::start_with(Setup::single().with("brokerName", "other")).await;
-    cluster.configure_all(&format!("brokerGroupAddress={}", other.address(0)));
-    cluster.restart_all().await;
-    reports(&cluster, State::Degraded, "no data node of this group").await;
+    let namesake = Cluster::start().await;
+    for wrong in [
+        namesake.address(0).to_string(),
+        cluster.name_server(0).to_string(),
+    ] {
+        cluster.configure_all(&format!("brokerGroupAddress={wrong}"));
+        cluster.restart_all().await;
+        reports(&cluster, State::Degraded, "no data node of this group").await;
+    }
 
     cluster.configure_all(&format!("brokerGroupAddress={}", cluster.address(1)));
     cluster.restart_all().await;

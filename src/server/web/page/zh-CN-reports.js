@@ -134,6 +134,7 @@ export default {
 
   address_served: "组地址 {address} 由 {nodes} 提供服务",
   address_not_checked: "节点不检查组地址 {address}（brokerGroupAddressCheck）",
+  address_unverified: "组地址 {address} 上的服务器拒绝了 {nodes} 的探测，因此无法确认其身份",
   address_dead: "组地址 {address} 对 {nodes} 没有响应",
   address_misdirected: "组地址 {address} 指向 {servers}，而不是本副本组的数据节点",
   restore_address: "应用可能无法连接。请检查 keepalived 或负载均衡器（docs/guides/runbooks.md#restore-the-group-address）。",
