@@ -34,6 +34,7 @@ use parking_lot::Mutex;
 use quorumlog_raft::group::LAG_MAX;
 use quorumlog_raft::tasks::{Spawner, Tasks};
 use quorumlog_raft::{Group, NodeId, Refusal as LogRefusal, Role, View, WriteKind, is_remote};
+use serde::de::DeserializeOwned;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -52,7 +53,8 @@ use self::stats::downtime::Downtime;
 use self::stats::stages::WriteStages;
 use self::stream::{OpenWrite, Stream};
 use crate::api::{
-    Caller, ClientRequest, ClientResponse, LogPoint, Owner, ProposeRequest, Refusal, Responder,
+    Caller, ClientRequest, ClientResponse, LogPoint, NodeReportRequest, Owner, ProposeRequest,
+    Refusal, Responder,
 };
 use crate::config::Config;
 use crate::limits::Limits;
@@ -68,10 +70,10 @@ pub(crate) const VERDICT_INTERVAL: Duration = Duration::from_millis(250);
 /// Requests stop waiting for a leader once a majority has been unreachable for this long.
 const LOST_AFTER: Duration = Duration::from_secs(1);
 /// The timeout of a query to all peers.
-const PEER_QUERY_TIMEOUT: Duration = Duration::from_millis(500);
+pub(crate) const PEER_QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 /// The time that a local read waits for this node to reach the monotonic read index, and the time
 /// for which reads skip that wait after it has timed out.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
+pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
 const CATCH_UP_BACKOFF: Duration = Duration::from_secs(2);
 
 /// A handle to this node's Raft group and peers, for handlers and background tasks.
@@ -433,8 +435,20 @@ impl Cluster {
         self.ask_peer_within(peer, body, PEER_QUERY_TIMEOUT).await
     }
 
-    /// Like [`Cluster::ask_peer`], with another timeout.
-    pub(crate) async fn ask_peer_within(
+    /// Returns the fields `T` of a peer's status report, if the peer responds within `limit`.
+    pub(crate) async fn report_of<T: DeserializeOwned>(
+        &self,
+        peer: NodeId,
+        limit: Duration,
+    ) -> Option<T> {
+        let request = ClientRequest::NodeReport(NodeReportRequest);
+        match self.ask_peer_within(peer, request, limit).await? {
+            ClientResponse::NodeReport(json) => serde_json::from_str(&json).ok(),
+            _ => None,
+        }
+    }
+
+    async fn ask_peer_within(
         &self,
         peer: NodeId,
         body: ClientRequest,

@@ -19,6 +19,7 @@ use crate::broker::pending::copy_forward::{self, Candidates, Planner};
 use crate::broker::pending::{capacity, delivery};
 use crate::cluster::endpoint::Prepared;
 use crate::config::RetentionConfig;
+use crate::protocol::codes::response;
 use crate::store::{Command, Store, StoreError};
 
 const NO_SPACE: &str =
@@ -319,9 +320,20 @@ impl Room {
 /// pending and popped messages, and delete the other expired segments.
 pub(crate) async fn delete_expired(node: &Retention) -> Result<Prepared, Refusal> {
     let CommonLimits { keys, unreported } = node.voter_limits.common(node);
-    // A success would claim that no segment has expired.
-    if let Some(why) = unreported.filter(|_| keys.hours != node.live().retention.hours) {
-        return Err(Refusal::Busy(why.to_string()));
+    // A success would claim that the segments beyond this node's limit are deleted.
+    let own_hours = node.live().retention.hours;
+    if keys.hours != own_hours {
+        let differs = || {
+            format!(
+                "fileReservedTime is {own_hours} on the leader, but {} on another voter. Correct \
+                 the files, or choose one value with `quorumlog config set`",
+                keys.hours
+            )
+        };
+        return Err(match unreported {
+            Some(why) => Refusal::Busy(why.to_string()),
+            None => (response::SYSTEM_ERROR, differs()).into(),
+        });
     }
     let (command, _) = trim_command(node, expired(node, &keys).await?, Room::NONE).await?;
     node.expiry_requested.store(true, Ordering::Relaxed);

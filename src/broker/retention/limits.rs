@@ -18,7 +18,6 @@ use quorumlog_raft::{NodeId, NodeName};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use crate::api::{ClientRequest, ClientResponse, NodeReportRequest};
 use crate::broker::context::Context;
 use crate::config::RetentionConfig;
 use crate::config::live::Values;
@@ -108,7 +107,10 @@ fn classify(report: Option<Report>, connected_at: Option<Instant>, uptime: Durat
 
 /// The reason why a leader cannot know the common limits yet.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
-#[error("{} has not reported its retention settings yet. If this lasts, repair or stop that node", NodeName(*.0))]
+#[error(
+    "{} has not reported its retention settings yet. If this lasts, repair or stop that node",
+    NodeName(*.0)
+)]
 pub(super) struct Unreported(NodeId);
 
 /// The settings by which a leader deletes.
@@ -154,7 +156,24 @@ impl VoterLimits {
             self.reports
                 .lock()
                 .retain(|voter, _| voters.contains(voter));
-            join_all(voters.iter().map(|voter| self.refresh(node, *voter))).await;
+            let changed = async {
+                while other_data_voters(node) == voters {
+                    sleep(POLL_INTERVAL).await;
+                }
+            };
+            // With common rounds, a voter could come and go while another voter's request waits.
+            let watchers = join_all(voters.iter().map(|voter| self.watch(node, *voter)));
+            tokio::select! {
+                biased;
+                () = changed => {}
+                _ = watchers, if !voters.is_empty() => {}
+            }
+        }
+    }
+
+    async fn watch(&self, node: &Context, voter: NodeId) {
+        loop {
+            self.refresh(node, voter).await;
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -169,11 +188,8 @@ impl VoterLimits {
         let Some(connected_at) = current.filter(|_| current != known) else {
             return;
         };
-        let request = ClientRequest::NodeReport(NodeReportRequest);
-        let response = node.cluster.ask_peer_within(voter, request, REPORT_TIMEOUT);
-        if let Some(ClientResponse::NodeReport(json)) = response.await
-            && let Ok(ReportedLimits { retention: limits }) = serde_json::from_str(&json)
-        {
+        let response = node.cluster.report_of(voter, REPORT_TIMEOUT);
+        if let Some(ReportedLimits { retention: limits }) = response.await {
             self.reports.lock().insert(
                 voter,
                 Report {

@@ -14,8 +14,8 @@ use quorumlog_raft::NodeId;
 use tokio::time::sleep;
 
 use super::health::{Backlog, NodeReport, Replica};
-use crate::api::{ClientRequest, ClientResponse, NodeReportRequest, Reason, reasons};
-use crate::cluster::Cluster;
+use crate::api::{Reason, reasons};
+use crate::cluster::{Cluster, PEER_QUERY_TIMEOUT};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const MIB: u64 = 1 << 20;
@@ -50,11 +50,7 @@ pub(super) async fn poll(cluster: Cluster, spaces: WitnessSpaces) {
 }
 
 async fn ask(cluster: &Cluster, witness: NodeId) -> Option<WitnessSpace> {
-    let request = ClientRequest::NodeReport(NodeReportRequest);
-    let ClientResponse::NodeReport(json) = cluster.ask_peer(witness, request).await? else {
-        return None;
-    };
-    let report: NodeReport = serde_json::from_str(&json).ok()?;
+    let report: NodeReport = cluster.report_of(witness, PEER_QUERY_TIMEOUT).await?;
     Some(WitnessSpace {
         end_position: report.end_position,
         available_bytes: report.witness?.available_bytes,

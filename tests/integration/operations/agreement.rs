@@ -158,7 +158,11 @@ async fn a_shorter_retention_deletes_only_when_every_file_has_it() {
     sleep(Duration::from_secs(15)).await;
     let broker = cluster.connect_leader().await;
     let delete_expired = quorumlog::protocol::codes::request::DELETE_EXPIRED_COMMITLOG;
-    broker.call(Frame::request(delete_expired)).await.unwrap();
+    let refused = broker
+        .request(Frame::request(delete_expired))
+        .await
+        .unwrap();
+    assert!(refused.remark_text().contains("but 72 on another voter"));
     assert_eq!(min_offset(&broker, "t", 0).await.unwrap(), 0);
 
     cluster.configure(cautious, &shorter);
