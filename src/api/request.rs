@@ -181,6 +181,18 @@ impl ClientRequest {
         requested.min(Self::LONG_POLL_MAX)
     }
 
+    /// Replaces the requested duration of a long poll. Has no effect on other requests.
+    pub fn set_long_poll(&mut self, duration: Duration) {
+        match self {
+            ClientRequest::Pull(pull) => pull.long_poll = duration,
+            ClientRequest::Pop(PopRequest { source, .. })
+            | ClientRequest::Notification(NotificationRequest(source)) => {
+                source.long_poll = duration
+            }
+            _ => {}
+        }
+    }
+
     /// Returns the message body, which serialization skips.
     pub fn body_mut(&mut self) -> Option<&mut Bytes> {
         match self {

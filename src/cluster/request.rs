@@ -125,14 +125,19 @@ impl Request {
 
     /// Returns the time that a forwarded long poll has already spent, if `left` remains until the
     /// deadline of its [`ForwardedId`]. That deadline is the same for every repetition.
-    ///
-    /// The result is too high for a poll whose wait a limit has cut.
     pub fn waited_at_peer(&self, time_limit: Duration, left: Duration) -> Duration {
         if self.body.long_poll().is_zero() {
             return Duration::ZERO;
         }
         let lifetime = self.body.long_poll() + time_limit;
         lifetime.saturating_sub(left + RESPONSE_MARGIN + CLOCK_MARGIN)
+    }
+
+    /// Removes the remaining wait of a long poll.
+    pub fn end_long_poll(&mut self) {
+        self.long_poll_max = Duration::ZERO;
+        // The leader would otherwise count the whole requested duration as spent.
+        self.body.set_long_poll(self.waited);
     }
 
     /// Restarts the time limit of a long poll that has waited. The end of the poll is unchanged,

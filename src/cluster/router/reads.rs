@@ -170,7 +170,7 @@ impl<N: Send + Sync> Router<N> {
         let polls = &self.cluster.limits.long_polls;
         let permit = polls.acquire(request.caller.owner(), bytes as u64);
         if permit.is_err() {
-            request.long_poll_max = Duration::ZERO;
+            request.end_long_poll();
         }
         Some(permit)
     }

@@ -25,6 +25,7 @@ use crate::api::{
     ClientResponse, DeadLetterRequest, PopRequest, PopResponse, PopSource, QueueAck, Refusal,
     next_id,
 };
+use crate::cluster::CATCH_UP_TIMEOUT;
 use crate::protocol::body::{EXPRESSION_TAG, Subscription};
 use crate::protocol::filter::lists_tag;
 use crate::protocol::grpc::{self, Code, Content, Resource, Status, Timestamp};
@@ -47,8 +48,6 @@ const POOL_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The number of times that a poll may be repeated to receive the same messages again.
 const REPETITIONS_MAX: usize = 1;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// The time for which a follower waits to catch up before it repeats a pop.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
 const ACK_ENTRIES_MAX: usize = 1024;
 
 /// Pops messages from all queues, whichever queue the request names. Some clients name only queue

@@ -86,7 +86,7 @@ impl<N: Send + Sync> Pending<N> {
             Ok(permit) => Some(permit),
             Err(exceeded) => {
                 self.request.resume(Instant::now());
-                self.request.long_poll_max = Duration::ZERO;
+                self.request.end_long_poll();
                 self.poll_permit = Some(Err(exceeded));
                 None
             }

@@ -350,6 +350,11 @@ async fn a_parked_poll_counts_twice() {
         .await
         .expect("a refusal");
     assert!(first.unwrap().remark_text().contains("maxLongPollBytes"));
+
+    // A poll that loses its wait is not older than a preceding deletion.
+    delete_group(&group.leader, GROUP).await;
+    let refused = follower.request(pull(TOPIC, 0)).await.unwrap();
+    assert!(refused.remark_text().contains("maxLongPollBytes"));
 }
 
 #[apply(simulated)]
