@@ -57,7 +57,7 @@ fn shrink(file: &File, dir: &Path) -> io::Result<()> {
     if metadata.nlink() > 0 || metadata.len() <= STEP_BYTES {
         return Ok(());
     }
-    lock_exclusively(file)?;
+    lock_exclusively(file, READERS_WAIT)?;
     File::open(dir)?.sync_all()?;
     for step in (0..metadata.len().div_ceil(STEP_BYTES)).rev() {
         let begun = Instant::now();
@@ -67,12 +67,13 @@ fn shrink(file: &File, dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn lock_exclusively(file: &File) -> io::Result<()> {
+/// Takes an exclusive `flock`. Fails with `WouldBlock` if another lock outlasts `wait`.
+pub(super) fn lock_exclusively(file: &File, wait: Duration) -> io::Result<()> {
     let begun = Instant::now();
     loop {
         match file.try_lock() {
-            Err(TryLockError::WouldBlock) if begun.elapsed() < READERS_WAIT => {
-                sleep(READERS_WAIT / 50);
+            Err(TryLockError::WouldBlock) if begun.elapsed() < wait => {
+                sleep(wait / 50);
             }
             locked => return Ok(locked?),
         }

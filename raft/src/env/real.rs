@@ -1,6 +1,6 @@
 //! The production environment: Linux file system calls, TCP and the system clocks.
 
-use std::fs::{File, OpenOptions, TryLockError};
+use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
@@ -394,11 +394,9 @@ impl Files for RealFiles {
             .create(true)
             .truncate(false)
             .open(path)?;
-        match file.try_lock() {
-            Ok(()) => Ok(Box::new(RealLock { _file: file })),
-            Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
-            Err(TryLockError::Error(error)) => Err(error),
-        }
+        // A backup takes the lock for a moment, to find out whether the node runs.
+        gradual::lock_exclusively(&file, Duration::from_millis(200))?;
+        Ok(Box::new(RealLock { _file: file }))
     }
 
     fn used_bytes(&self, path: &Path) -> io::Result<u64> {
