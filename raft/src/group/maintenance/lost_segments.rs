@@ -35,6 +35,7 @@ use crate::group::membership::lost_data_rules::{Others, can_resync};
 use crate::log::format::snapshot;
 use crate::log::{Directory, Gap, Log, Loss, Replacement, Survey, TrimPosition, Wanted};
 use crate::peer::{Link, Links};
+use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::entry_id;
 use crate::types::{BoxError, Checkpoint, NodeId};
 
@@ -168,7 +169,7 @@ impl Sources {
         let Some(from) = from else {
             return Ok(false);
         };
-        if config.campaigns() && !self.can_resync().await {
+        if config.campaigns() && !self.can_resync().await && !sabotage::on(Sabotage::TailGivenUp) {
             return Ok(false);
         }
         self.locally(move |own| own.give_up(from)).await?;
