@@ -116,7 +116,7 @@ impl GroupStatus {
         let mut health = generations::amend(report.health, latest, &self.others);
         let is_reported = health.actions.contains(&reasons::restore_address());
         for (address, probe) in &self.probes {
-            // The state stays, because this machine may be one that the load balancer refuses.
+            // The state stays, because the load balancer may refuse only this machine.
             if !probe.responds() && !is_reported {
                 health.mention(reasons::address_unusable_here(address));
             }

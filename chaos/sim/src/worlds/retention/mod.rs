@@ -1,8 +1,8 @@
 //! Simulation of voters whose files have different retention limits.
 //!
-//! A producer writes throughout. Nodes restart with new files, the leadership moves, and an operator
-//! overrides the files. Each deletion is checked against the limits of every voter (I-69). After each
-//! episode, the log must shrink to the limits that the voters have in common (I-70).
+//! A producer writes throughout. Nodes restart with new files, the leadership moves, and an
+//! operator overrides the files. Each deletion is checked against the limits of every voter (I-69).
+//! After each episode, the log must shrink to the limits that the voters have in common (I-70).
 
 mod plan;
 mod world;
