@@ -3,10 +3,13 @@
 keepalived and Prometheus run with the files that `init` writes, and with their real durations.
 """
 
+import argparse
 import json
+import re
 import subprocess
 import sys
 import time
+from pathlib import Path
 from urllib.parse import urlencode
 from urllib.request import ProxyHandler, build_opener
 
@@ -23,6 +26,8 @@ FILE = "/etc/quorumlog/broker.conf"
 ALERT_SECONDS_MAX = 120
 # An alert for a fault that began this long ago would have fired.
 QUIET_SECONDS = 90
+RUNBOOK = hosts.runbook("Restore the group address")
+STATUS, RESTART_KEEPALIVED = re.findall(r"Run `(.*?)`", RUNBOOK)
 
 
 def query(expression):
@@ -47,9 +52,9 @@ def resolves(name):
     wait_until(lambda: firing(name) and f"{name} still fires")
 
 
-def status_has(first_line, *parts):
+def status_has(first_line, *parts, at=NODES[0]):
     def differs():
-        text = shell(f"quorumlog status --broker {NODES[0]}:10911 || true")
+        text = shell(f"{STATUS.replace(NODES[0], at)} || true")
         if first_line not in text.partition("\n")[0] or any(part not in text for part in parts):
             return f"the status lacks {first_line} or {parts}:\n{text}"
         return print(text)
@@ -77,7 +82,7 @@ def a_dead_address_is_reported(group, since):
     status_has("degraded", f"{BROKER} does not respond to n0, n1 and n2", "machine: no response")
     doctor_rates(group.machines[0], "group address", "fail")
     fires("GroupAddressDown", since)
-    on_all(group, "systemctl start keepalived")
+    on_all(group, RESTART_KEEPALIVED)
     resolves("GroupAddressDown")
     status_has("healthy", f"{BROKER} is served by {group.name(group.holder())}")
     doctor_rates(group.machines[0], "group address", "ok")
@@ -96,7 +101,7 @@ def two_holders_and_a_stopped_standby_are_reported(group):
     fires("GroupAddressHeldTwice", since_blocked)
     for host in group.machines:
         host.accept_packets()
-    stopped.run("systemctl start keepalived")
+    stopped.run(RESTART_KEEPALIVED)
     status_has("healthy")
     resolves("KeepalivedDown")
     resolves("GroupAddressHeldTwice")
@@ -113,6 +118,23 @@ def a_rolling_change_completes(group):
             pending = 'ALERTS{alertname="QuorumlogSettingsDiffer"}'
             wait_until(lambda: not query(pending) and "the alert for the difference is not pending")
     status_has("healthy", "the settings of all nodes agree")
+
+
+def a_rolling_change_completes_beside(older, group):
+    """Returns n2 to version 1.0.0, which reports no settings, and changes a key on all nodes."""
+    old = group.machines[2]
+    shell(f"install '{older}' '{OUT}/store/older'")
+    old.run(f"sed -i /^brokerGroupAddressCheck/d {FILE}")
+    old.run(f"mount --bind {OUT}/store/older /usr/local/bin/quorumlog")
+    group.restart_by_runbook(old, OUT)
+    for host in group.machines:
+        host.run(f"sed -i -e '$a fileReservedTime=100' -e /^fileReservedTime/d {FILE}")
+        group.restart_by_runbook(host, OUT)
+        if host is group.machines[0]:
+            shell("quorumlog leader transfer n2")
+            status_has("differ in fileReservedTime", "healthy: n2 leads", "of n2 are unknown")
+            status_has("differ in fileReservedTime", "is served by", at=old.address)
+    status_has("healthy", "the settings of n2 are unknown")
 
 
 def nodes_need_not_reach_a_balancer(group):
@@ -133,12 +155,20 @@ def no_alert_has_fired(since):
 
 
 def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("binary")
+    parser.add_argument("--older", type=Path, help="only change a key beside this binary of 1.0.0")
+    args = parser.parse_args()
     network.enter(OUT)
-    hosts.install(sys.argv[1], OUT)
+    hosts.install(args.binary, OUT)
     group = Group([hosts.Host(address, OUT) for address in NODES])
     hosts.execute(f"quorumlog init prod {' '.join(NODES)} --group-address {GROUP_ADDRESS}", OUT)
     hosts.execute("prod/deploy", OUT)
     log_in(OUT / "prod/client.conf")
+
+    if args.older:
+        a_rolling_change_completes_beside(args.older.resolve(), group)
+        return
 
     # Neither the nodes nor Prometheus have ever seen this address work.
     on_all(group, "systemctl stop keepalived")

@@ -41,10 +41,19 @@ def install(binary, out):
                       HOSTS=str(out))
 
 
-def commands_of(page, heading):
-    """Returns the shell commands in a section of a page, including its subsections."""
+def section(page, heading):
+    """Returns the text of a section of a page, including its subsections."""
     _, level, rest = re.split(rf"\n(##+) {re.escape(heading)}\n", (ROOT / page).read_text())
-    text = re.split(rf"\n#{{2,{len(level)}}} ", rest)[0]
+    return re.split(rf"\n#{{2,{len(level)}}} ", rest)[0]
+
+
+def runbook(heading):
+    return section("docs/guides/runbooks.md", heading)
+
+
+def commands_of(page, heading):
+    """Returns the shell commands in a section of a page."""
+    text = section(page, heading)
     blocks = re.findall(r"^ *```sh\n(.*?)^ *```", text, re.DOTALL | re.MULTILINE)
     if not blocks:
         sys.exit(f"error: {page} has no commands")

@@ -19,16 +19,22 @@ mod site;
 use std::collections::BTreeSet;
 use std::path::Path;
 
+/// Returns the string that follows each `call` in `source`.
+fn arguments<'a>(source: &'a str, call: &'a str) -> impl Iterator<Item = String> + 'a {
+    let calls = source.split(call).skip(1);
+    calls.filter_map(|rest| Some(rest.split_once('"')?.0.to_owned()))
+}
+
 #[test]
 fn every_runbook_has_a_test() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/integration/runbooks");
-    let mut tested = BTreeSet::new();
+    let with_keepalived = include_str!("../../clients/faults/address.py");
+    let mut tested: BTreeSet<_> = arguments(with_keepalived, "runbook(\"").collect();
     for file in std::fs::read_dir(folder).expect("the folder of the tests") {
         let path = file.expect("a file").path();
         if !path.ends_with("mod.rs") {
             let source = std::fs::read_to_string(path).expect("a source file");
-            let calls = source.split("Runbook::of(\"").skip(1);
-            tested.extend(calls.filter_map(|rest| Some(rest.split_once('"')?.0.to_owned())));
+            tested.extend(arguments(&source, "Runbook::of(\""));
         }
     }
     let documented = BTreeSet::from_iter(document::titles());

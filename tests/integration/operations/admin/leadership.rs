@@ -55,7 +55,7 @@ async fn the_status_is_short() {
     let mut cluster = Cluster::start().await;
     let status = format!("status --namesrv {}", cluster.name_server(0));
     let healthy = until_prints(&status, "healthy").await;
-    assert_eq!(healthy.stdout.lines().count(), 8, "{healthy}");
+    assert_eq!(healthy.stdout.lines().count(), 9, "{healthy}");
     cluster.kill(&[1, 2]);
     let lost = until_prints(&status, "the majority is lost").await;
     assert!(lost.stdout.lines().next().unwrap().len() <= 100, "{lost}");
