@@ -394,8 +394,8 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
              [user](../guides/security.md#users-and-policies)."),
         key("authorizationEnabled", DataNodes, Flag, Fixed("false"),
             "Restricts each user to what its policies allow. Needs `authenticationEnabled`."),
-
-                   key("initAuthenticationUser", Local, Secret("`{\"username\":\"..\",\"password\":\"..\"}`"), Unset,
+        key("initAuthenticationUser", Local,
+            Secret("`{\"username\":\"..\",\"password\":\"..\"}`"), Unset,
             "A Super user that is created once for each name. It is never updated or restored."),
         key("innerClientAuthenticationCredentials", Local,
             Secret("`{\"accessKey\":\"..\",\"secretKey\":\"..\"}`"), Unset,

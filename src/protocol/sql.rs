@@ -6,7 +6,7 @@ mod grammar;
 use smallvec::{SmallVec, smallvec};
 
 use self::condition::Condition;
-use self::grammar::Names;
+use self::grammar::PropertyIndexes;
 use super::message::Properties;
 
 /// Maximum number of comparisons in an expression. Each examined message may evaluate all of them.
@@ -16,7 +16,7 @@ const COMPARISONS_MAX: usize = 1_024;
 #[derive(Debug, PartialEq)]
 pub struct Sql {
     condition: Condition,
-    names: Names,
+    names: PropertyIndexes,
 }
 
 /// An SQL92 expression is invalid.
@@ -46,7 +46,7 @@ impl Sql {
     ///
     /// Fails on a syntax error, or if the expression has too many comparisons.
     pub fn parse(text: &str) -> Result<Sql, SqlError> {
-        let mut names = Names::new();
+        let mut names = PropertyIndexes::new();
         let parsed = grammar::sql::expression(text, &mut names);
         let condition = parsed.map_err(|error| SqlError::Syntax {
             line: error.location.line,

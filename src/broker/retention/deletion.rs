@@ -12,14 +12,13 @@ use tokio::time::{Instant, sleep};
 
 use super::Retention;
 use super::limits::CommonLimits;
-use crate::api::Refusal;
+use crate::api::{Cause, Refusal};
 use crate::broker::context::Proposing;
 use crate::broker::context::errors::unreadable;
 use crate::broker::pending::copy_forward::{self, Candidates, Planner};
 use crate::broker::pending::{capacity, delivery};
 use crate::cluster::endpoint::Prepared;
 use crate::config::RetentionConfig;
-use crate::protocol::codes::response;
 use crate::store::{Command, Store, StoreError};
 
 const NO_SPACE: &str =
@@ -332,7 +331,7 @@ pub(crate) async fn delete_expired(node: &Retention) -> Result<Prepared, Refusal
         };
         return Err(match unreported {
             Some(why) => Refusal::Busy(why.to_string()),
-            None => (response::SYSTEM_ERROR, differs()).into(),
+            None => Cause::Failed.refusal(differs()),
         });
     }
     let (command, _) = trim_command(node, expired(node, &keys).await?, Room::NONE).await?;

@@ -78,7 +78,7 @@ pub async fn probe(connector: &Connector, address: &str, expected: Expected<'_>)
 
 /// The observations of one node.
 #[derive(Default)]
-pub(crate) struct AddressWatch {
+pub(super) struct AddressWatch {
     latest: Mutex<Option<Streak>>,
     keepalived_probed: Mutex<Option<Instant>>,
 }
@@ -125,8 +125,7 @@ impl AddressWatch {
         *latest = Some(Streak { probe, first, last });
     }
 
-    /// Records a health probe from the keepalived of this machine.
-    pub fn record_keepalived(&self) {
+    pub(super) fn record_keepalived(&self) {
         *self.keepalived_probed.lock() = Some(Instant::now());
     }
 

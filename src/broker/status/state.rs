@@ -28,7 +28,7 @@ pub struct Reporting {
     /// The conflict with another broker group that each name server reports, by its address.
     pub(super) name_conflicts: RwLock<BTreeMap<String, String>>,
     pub(super) witness_spaces: WitnessSpaces,
-    pub(crate) address_watch: AddressWatch,
+    pub(super) address_watch: AddressWatch,
 }
 
 impl_feature!(Reporting);
@@ -43,6 +43,11 @@ impl Reporting {
             address_watch: AddressWatch::default(),
             context,
         }
+    }
+
+    /// Records a health probe from the keepalived of this machine.
+    pub(crate) fn record_keepalived(&self) {
+        self.address_watch.record_keepalived();
     }
 
     /// Records the findings of leader placement, and logs a new obstacle.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::condition::{Condition, EQUAL, Operand, Place, Value, compare};
 
 /// The properties that an expression uses, each with its index.
-pub type Names = BTreeMap<String, usize>;
+pub type PropertyIndexes = BTreeMap<String, usize>;
 
 /// Maximum nesting of parentheses and `NOT`. Parsing and evaluation are recursive.
 const DEPTH_MAX: usize = 64;
@@ -28,7 +28,7 @@ const KEYWORDS: [&str; 12] = [
 ];
 
 peg::parser! {
-    pub grammar sql(names: &mut Names) for str {
+    pub grammar sql(names: &mut PropertyIndexes) for str {
         pub rule expression() -> Condition = _ whole:any(0) { whole }
 
         rule any(depth: usize) -> Condition
@@ -112,7 +112,7 @@ fn joined(mut parts: Vec<Condition>, join: fn(Vec<Condition>) -> Condition) -> C
     }
 }
 
-fn property(name: &str, names: &mut Names) -> Result<Operand, &'static str> {
+fn property(name: &str, names: &mut PropertyIndexes) -> Result<Operand, &'static str> {
     if KEYWORDS.iter().any(|key| name.eq_ignore_ascii_case(key)) {
         return Err("a property");
     }

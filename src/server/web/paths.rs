@@ -206,7 +206,7 @@ impl Site {
             && request.uri().query() == Some("from=keepalived")
             && let Some(node) = self.node.get()
         {
-            node.status.address_watch.record_keepalived();
+            node.status.record_keepalived();
         }
         let lacks_tls = visitor.transport == Transport::Plain && !self.tls.accepts_plain();
         let needs_login = self.keys.needs_login && !visitor.is_node;
