@@ -25,6 +25,8 @@ type Writer = Box<dyn AsyncWrite + Send + Unpin>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Protocol {
     Remoting,
+    /// Remoting at the broker port of a data node, to which a group address may lead.
+    RemotingOrProbe,
     Grpc,
 }
 
@@ -73,7 +75,9 @@ async fn negotiate(
     if peer.ip() != socket.peer.ip().to_canonical() {
         admission.occupy(peer.ip()).ok()?;
     }
-    if protocol == Protocol::Remoting && probe::serve(&mut read, &mut socket.write).await.ok()? {
+    if protocol == Protocol::RemotingOrProbe
+        && probe::serve(&mut read, &mut socket.write).await.ok()?
+    {
         return None;
     }
     let why = match Acceptor::transport(&mut read).await.ok()? {
@@ -85,7 +89,9 @@ async fn negotiate(
             let stream = Box::new(tokio::io::join(read, socket.write));
             // The future is boxed to keep the task of a plain connection small.
             let handshake = match protocol {
-                Protocol::Remoting => gateway.tls.accept(stream).boxed(),
+                Protocol::Remoting | Protocol::RemotingOrProbe => {
+                    gateway.tls.accept(stream).boxed()
+                }
                 Protocol::Grpc => gateway.tls.accept_http2(stream).boxed(),
             };
             match limits.handshakes.paced(handshake).await {

@@ -48,6 +48,10 @@ impl Handler for Routed {
         claim(self.router.authorizer(), client.principal, frame)
     }
 
+    fn is_broker(&self) -> bool {
+        self.listener != Listener::NameServer
+    }
+
     fn is_admin(&self, kind: RequestKind) -> bool {
         self.router.endpoints().is_admin(self.listener, kind)
     }

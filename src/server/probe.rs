@@ -1,4 +1,4 @@
-//! `GET /probe` on a remoting port, with which Prometheus probes the group address.
+//! `GET /probe` on the broker port, with which Prometheus probes the group address.
 //!
 //! A load balancer forwards only the client ports, and Prometheus speaks only HTTP. The response is
 //! an empty scrape, so it needs neither TLS nor a login. A remoting frame begins with the byte 0 or

@@ -18,7 +18,7 @@ use crate::broker::context::Context;
 use crate::client::{ClientError, Connector, Request};
 use crate::config::{AddressCheck, Config};
 use crate::protocol::codes::request::GET_BROKER_RUNTIME_INFO;
-use crate::protocol::codes::response::REQUEST_CODE_NOT_SUPPORTED;
+use crate::protocol::codes::response::{NO_PERMISSION, REQUEST_CODE_NOT_SUPPORTED};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The time limit of the connect, and that of the request.
@@ -71,7 +71,10 @@ pub async fn probe(connector: &Connector, address: &str, expected: Expected<'_>)
             code: REQUEST_CODE_NOT_SUPPORTED,
             ..
         }) => Probe::Misdirected(address.into()),
-        Err(error @ ClientError::Code { .. }) => Probe::Refused(error.to_string()),
+        // No member denies a node, because authentication needs the cluster secret.
+        Err(error @ ClientError::Code { code, .. }) if code != NO_PERMISSION => {
+            Probe::Refused(error.to_string())
+        }
         Err(error) => Probe::Failed(error.to_string()),
     }
 }
@@ -218,7 +221,7 @@ impl Findings {
                 .notes
                 .push(reasons::address_served(address, names(&self.responders)));
         } else if !self.refused.0.is_empty() {
-            // Without a cluster secret, the group's own access control refuses the probe too.
+            // A member that is busy or starting refuses the probe too.
             health.mention(reasons::address_unverified(address, &self.refused));
         }
     }

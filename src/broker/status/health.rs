@@ -224,7 +224,7 @@ pub enum Probe {
     Refused(String),
     /// The server at this address has responded, but it is no data node of the group.
     Misdirected(String),
-    /// No response has arrived, because of this error.
+    /// The request has failed with this error, or the server has denied access.
     Failed(String),
 }
 

@@ -217,17 +217,14 @@ fn settings(group: &GroupReport) -> Finding {
     level.finding("settings", comparison.summary(), &advice)
 }
 
-/// Probes the group address from this machine.
+/// Probes the group address from this machine, if the node runs.
 fn group_address(config: &Config, live: Option<&GroupReport>) -> Option<Finding> {
     const CHECK: &str = "group address";
     let address = config
         .group_address
         .as_ref()
         .filter(|_| !config.is_remote())?;
-    let Some((group, net)) = live.zip(Identity::get().net_beside(config).ok()) else {
-        let fact = format!("{address} is not checked while the node is stopped");
-        return Some(Level::Warn.finding(CHECK, fact, "Repeat this command after its start"));
-    };
+    let (group, net) = live.zip(Identity::get().net_beside(config).ok())?;
     let probe = probe(&Connector::new(net, TIMEOUT), address, group);
     let (level, advice) = if config.address_check == AddressCheck::Off || config.is_witness {
         (

@@ -31,7 +31,12 @@ pub(in crate::server) async fn run_connection(
     gateway: &Gateway,
     mut admission: Admission,
 ) {
-    let opening = open(socket, Protocol::Remoting, gateway, &mut admission);
+    let protocol = if handler.is_broker() {
+        Protocol::RemotingOrProbe
+    } else {
+        Protocol::Remoting
+    };
+    let opening = open(socket, protocol, gateway, &mut admission);
     let opened = tokio::select! {
         biased;
         opened = opening => opened,

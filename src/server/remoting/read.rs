@@ -71,6 +71,11 @@ pub(in crate::server) trait Handler: Send + Sync + 'static {
         ClaimedIdentity::Exempt
     }
 
+    /// Returns whether the port serves producers and consumers.
+    fn is_broker(&self) -> bool {
+        false
+    }
+
     /// Returns whether requests of this kind delete, reconfigure or reset.
     fn is_admin(&self, _: RequestKind) -> bool {
         false
