@@ -62,12 +62,18 @@ impl ClientError {
     /// Returns whether the TCP connect succeeded, and the TLS handshake then failed.
     pub fn is_failed_handshake(&self) -> bool {
         // A server without TLS closes the connection.
-        let kinds = [
-            HANDSHAKE_FAILED,
-            ErrorKind::UnexpectedEof,
-            ErrorKind::ConnectionReset,
-        ];
-        matches!(self, ClientError::Connect { kind, .. } if kinds.contains(kind))
+        matches!(self, ClientError::Connect { kind, .. }
+            if *kind == HANDSHAKE_FAILED || self.is_closed_by_server())
+    }
+
+    /// Returns whether the server accepted the connection, and closed it without a response.
+    pub fn is_closed_by_server(&self) -> bool {
+        match self {
+            ClientError::Connect { kind, .. } => {
+                matches!(kind, ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset)
+            }
+            other => matches!(other, ClientError::Closed(_)),
+        }
     }
 
     pub(super) fn malformed(cause: impl Display) -> ClientError {

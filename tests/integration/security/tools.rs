@@ -50,9 +50,15 @@ async fn status_does_not_take_wrong_client_settings_for_stopped_nodes() {
         assert_eq!(output.code, Some(code), "{output}");
     }
     cluster.kill(&[0]);
-    let output = status(&broker, TLS);
-    assert!(output.contains("Start the nodes"), "{output}");
-    assert_eq!(output.code, Some(1));
+    // A load balancer without back ends closes each connection.
+    let balancer = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let balanced = format!("--broker {}", balancer.local_addr().unwrap());
+    std::thread::spawn(move || balancer.incoming().for_each(drop));
+    for (servers, keys) in [(&broker, TLS), (&balanced, TLS), (&balanced, "")] {
+        let output = status(servers, keys);
+        assert!(output.contains("Start the nodes"), "{output}");
+        assert_eq!(output.code, Some(1));
+    }
 }
 
 #[tokio::test]

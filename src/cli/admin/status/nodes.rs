@@ -1,5 +1,8 @@
 //! The responses of the nodes of one broker group.
 
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::{TcpStream, ToSocketAddrs};
+
 use quorumlog_raft::Role;
 use serde_json::{Value, json};
 
@@ -8,6 +11,7 @@ use quorumlog::client::ClientError;
 use quorumlog::config::standby_broker_id;
 use quorumlog::protocol::codes::response;
 
+use super::TIMEOUT;
 use crate::client::{CREDENTIALS_HINT, RequestError, TLS_HINT};
 
 /// The report of one node, or the reason why the node did not return one.
@@ -16,12 +20,25 @@ pub(super) struct NodeStatus {
     pub report: Result<NodeReport, RequestError>,
 }
 
+/// Succeeds if a node responds at `address`. The request needs neither TLS nor a login.
+fn probe(address: &str) -> io::Result<()> {
+    let mut connections = address
+        .to_socket_addrs()?
+        .flat_map(|resolved| TcpStream::connect_timeout(&resolved, TIMEOUT));
+    let mut stream = connections.next().ok_or(ErrorKind::NotConnected)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.write_all(b"GET /probe HTTP/1.0\r\n\r\n")?;
+    stream.read_exact(&mut [0])
+}
+
 impl NodeStatus {
     /// Returns the cause and the remedy if a process runs at the address, but has returned no
-    /// report. Its group may be healthy.
+    /// report. Its group may be healthy. Blocks.
     pub(super) fn rejection(&self) -> Option<String> {
         let error = self.report.as_ref().err()?;
         let advice = match &error.source {
+            // A load balancer without back ends closes connections too.
+            source if source.is_closed_by_server() && probe(&self.address).is_err() => return None,
             source if source.is_failed_handshake() => TLS_HINT,
             ClientError::Connect { .. } | ClientError::Timeout(_) => return None,
             ClientError::Code {
@@ -93,20 +110,6 @@ pub(super) fn best_informed(nodes: &[NodeStatus]) -> Option<(&str, &NodeReport)>
         .iter()
         .filter_map(|node| Some((node.address.as_str(), node.report.as_ref().ok()?)));
     answering.max_by_key(|(_, report)| (report.leads(), report.witness.is_none(), report.term))
-}
-
-/// Returns the address of the node to ask for the group's report. A leader of version 1.0.0 would
-/// drop the findings that it does not know, so a newer node that follows it is preferred.
-pub(super) fn collector(nodes: &[NodeStatus]) -> Option<&str> {
-    let (address, best) = best_informed(nodes)?;
-    let knows_more = |report: &NodeReport| {
-        let follows = report.has_write_stream && report.reaches.contains(&best.name);
-        follows && !report.is_remote && best.reasons.is_empty() && !report.reasons.is_empty()
-    };
-    let newer = nodes
-        .iter()
-        .find(|node| node.report.as_ref().is_ok_and(knows_more));
-    Some(newer.map_or(address, |node| &node.address))
 }
 
 /// Returns the witnesses without a report. They announce no address, so only `members` has them.
