@@ -43,6 +43,7 @@ impl Config {
             Agreement::Members => true,
             Agreement::Voters => votes,
             Agreement::DataVoters => votes && !self.is_witness,
+            Agreement::Candidates => self.is_among(Agreement::DataVoters) || self.is_master_slave(),
             Agreement::DataNodes => !self.is_witness,
             Agreement::Site => !self.is_witness && !self.is_remote(),
         }
@@ -147,10 +148,21 @@ mod tests {
         for (one, other) in [
             (VOTER, include_str!("../../conf/broker-n1.conf")),
             (slave, include_str!("../../conf/master.conf")),
-            (slave, include_str!("../../conf/master-adaptive.conf")),
         ] {
             assert_eq!(differing_keys(one, other), "");
         }
+    }
+
+    #[test]
+    fn a_slave_needs_the_acknowledgement_keys_of_its_master() {
+        let master = include_str!("../../conf/master-quorum.conf");
+        let slave = include_str!("../../conf/slave.conf");
+        assert_eq!(
+            differing_keys(master, slave),
+            "inSyncReplicas totalReplicas"
+        );
+        let completed = format!("{slave}totalReplicas=3\ninSyncReplicas=2");
+        assert_eq!(differing_keys(master, &completed), "");
     }
 
     #[test]

@@ -5,7 +5,7 @@
 //! a file can contain is either in that table, in [`IGNORED`], or unknown. Logs and support bundles
 //! show only the values of supported keys that are not secrets.
 
-use Agreement::{DataNodes, DataVoters, Handshake, Local, Members, Site, Voters};
+use Agreement::{Candidates, DataNodes, DataVoters, Handshake, Local, Members, Site, Voters};
 use DefaultValue::{Derived, Fixed, Unset};
 use Kind::{Flag, Secret, Text};
 
@@ -38,6 +38,8 @@ pub(super) enum Agreement {
     Voters,
     /// Those voters without witnesses.
     DataVoters,
+    /// The data voters, or a master and its slaves. A promoted slave uses its own file.
+    Candidates,
     /// All members except witnesses. Each serves clients, and can lead after a failover.
     DataNodes,
     /// The data nodes without remote replicas, which are in another network.
@@ -236,21 +238,21 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
              it confirms a message. Set it on all nodes."),
         key("flushIntervalCommitLog", Voters, number("ms", 1, 60_000), Fixed("500"),
             "The interval between fsyncs with `ASYNC_FLUSH`."),
-        key("totalReplicas", DataVoters, REPLICAS, Unset,
+        key("totalReplicas", Candidates, REPLICAS, Unset,
             "The number of replicas, as an upper bound for `inSyncReplicas` and \
              `minInSyncReplicas`. If it is set, `SYNC_MASTER` waits for a slave only if \
              `inSyncReplicas` requires one."),
-        key("inSyncReplicas", DataVoters, REPLICAS, Fixed("1"),
+        key("inSyncReplicas", Candidates, REPLICAS, Fixed("1"),
             "The replicas, including the leader, that must store a message. A majority of the \
              voters is always required. `SYNC_MASTER` waits for one slave if neither this key nor \
              `totalReplicas` is set. `ASYNC_MASTER` ignores this key and the next three. See \
              [modes](modes.md)."),
-        key("enableAutoInSyncReplicas", DataVoters, Flag, Fixed("false"),
+        key("enableAutoInSyncReplicas", Candidates, Flag, Fixed("false"),
             "Lowers `inSyncReplicas` to the number of in-sync replicas. No effect in controller \
              mode."),
-        key("allAckInSyncStateSet", DataVoters, Flag, Fixed("false"),
+        key("allAckInSyncStateSet", Candidates, Flag, Fixed("false"),
             "Requires all in-sync replicas to store a message. `inSyncReplicas` is then ignored."),
-        key("minInSyncReplicas", DataVoters, REPLICAS, Fixed("1"),
+        key("minInSyncReplicas", Candidates, REPLICAS, Fixed("1"),
             "Writes are refused if fewer replicas are in sync. Applies in controller mode, and \
              with either of the previous two keys."),
         key("haMaxGapNotInSync", DataVoters, number("bytes", 1, LONG), Fixed("268435456"),
@@ -389,7 +391,7 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
         key("clusterSecretForNamesrv", Site, Flag, Fixed("true"),
             "Whether the links to `namesrvAddr` use the secret. RocketMQ's name server needs \
              `false`."),
-        key("authenticationEnabled", DataNodes, Flag, Fixed("false"),
+        key("authenticationEnabled", Members, Flag, Fixed("false"),
             "Requires every request to be signed by a \
              [user](../guides/security.md#users-and-policies)."),
         key("authorizationEnabled", DataNodes, Flag, Fixed("false"),
@@ -407,7 +409,7 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
     ("TLS", &[
         key("tls.config.file", Local, PATH, Unset,
             "A file with the other keys of this section, such as RocketMQ's `tls.properties`."),
-        key("tls.server.mode", DataNodes, Text("`disabled`, `permissive` or `enforcing`"),
+        key("tls.server.mode", Members, Text("`disabled`, `permissive` or `enforcing`"),
             Fixed("permissive"),
             "Whether clients must not, may or must use \
              [TLS](../guides/security.md#tls-for-clients)."),

@@ -77,6 +77,7 @@ fn row(key: &Key) -> String {
         Agreement::Members => "all",
         Agreement::Voters => "voters",
         Agreement::DataVoters => "data voters",
+        Agreement::Candidates => "data voters, or master and slaves",
         Agreement::DataNodes => "data nodes",
         Agreement::Site => "local data nodes",
     };

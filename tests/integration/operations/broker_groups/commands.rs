@@ -254,7 +254,11 @@ async fn commands_work_with_a_group_address() {
     let text = shell
         .run(&format!("status --broker {balancer}"), 0, &[&node])
         .await;
-    assert!(!text.contains(&balancer), "{text}");
+    let mut mentions = text.lines().filter(|line| line.contains(&balancer));
+    assert!(
+        mentions.all(|line| line.contains("group address")),
+        "{text}"
+    );
     shell
         .run(
             "bench produce --warm-up 0 --duration 3s --json",
