@@ -189,6 +189,8 @@ registry! {
     LimitsNotAwaited = "limits-not-awaited";
     /// A leader waits for the retention limits of an absent voter.
     AbsentVoterAwaited = "absent-voter-awaited";
+    /// A leader ignores the retention limits that an absent voter has announced.
+    AnnouncedLimitsIgnored = "announced-limits-ignored";
     /// A voter gives up the end of its log although its leader has no majority.
     TailGivenUp = "tail-given-up";
     /// A recovery does not call the voters that the data directory records.

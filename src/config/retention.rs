@@ -30,6 +30,21 @@ pub struct RetentionConfig {
     pub catch_up_rate: u64,
 }
 
+impl RetentionConfig {
+    /// Returns the limits that a node records in the log, with `-` for a key that is not set.
+    pub fn announced(&self) -> [(String, String); 3] {
+        let bytes = self.bytes.map_or("-".into(), |bytes| bytes.to_string());
+        [
+            ("fileReservedTime".into(), self.hours.to_string()),
+            ("fileReservedBytes".into(), bytes),
+            (
+                "cleanFileForciblyEnable".into(),
+                self.force_enabled.to_string(),
+            ),
+        ]
+    }
+}
+
 pub(super) fn read(source: &Source<'_>) -> Result<RetentionConfig, ConfigError> {
     Ok(RetentionConfig {
         hours: source.number("fileReservedTime")?,

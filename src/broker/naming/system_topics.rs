@@ -163,6 +163,7 @@ pub(crate) fn node_info(config: &Config) -> NodeInfo {
     };
     let mut settings = config.durability_settings.clone();
     settings.push((PREFERRED_LEADER.into(), preferred.into()));
+    settings.extend(config.retention.announced());
     // During a rolling change of `writeFronts`, other nodes still route this node's front. They
     // must not send producers to a closed port.
     let front_port = if config.write_fronts {

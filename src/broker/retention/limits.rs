@@ -5,8 +5,8 @@
 //! whatever any of them would keep.
 //!
 //! A node reads its file only at its start, so a report is valid while its connection lasts. An
-//! absent voter counts with its last report. Without one, it is ignored: it may never return, and
-//! the disks would fill.
+//! absent voter counts with its last report, and with the limits that it has announced in the log.
+//! It is not awaited: it may never return, and the disks would fill.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -54,6 +54,16 @@ impl RetentionLimits {
             bytes: keys.bytes,
             force_enabled: keys.force_enabled,
         }
+    }
+
+    /// Parses [`RetentionConfig::announced`]. Version 1.0.0 announces no limits.
+    fn from_announced(settings: &[(String, String)]) -> Option<RetentionLimits> {
+        let value = |name: &str| Some(&settings.iter().find(|(key, _)| key == name)?.1);
+        Some(RetentionLimits {
+            hours: value("fileReservedTime")?.parse().ok()?,
+            bytes: value("fileReservedBytes")?.parse().ok(),
+            force_enabled: value("cleanFileForciblyEnable")?.parse().ok()?,
+        })
     }
 
     /// Changes `keys` to keep all that these limits keep. A key in `overrides` was set at run time
@@ -206,9 +216,19 @@ impl VoterLimits {
         let (overrides, live) = node.live_with_overrides();
         let mut keys = live.retention.clone();
         let mut unreported = None;
+        let announcements = node.store.nodes();
         for voter in other_data_voters(node) {
             let report = self.reports.lock().get(&voter).copied();
             let connected_at = node.cluster.group.connectivity().connected_at(voter);
+            // A connected voter counts only with its report, because a full disk can keep its new
+            // limits out of the log.
+            if connected_at.is_none()
+                && let Some(info) = announcements.iter().find(|info| info.node == voter)
+                && let Some(limits) = RetentionLimits::from_announced(&info.settings)
+                && !sabotage::on(Sabotage::AnnouncedLimitsIgnored)
+            {
+                limits.restrain(&mut keys, &overrides);
+            }
             match classify(report, connected_at, self.started.elapsed()) {
                 Voter::Known(_) if sabotage::on(Sabotage::OwnRetentionLimits) => {}
                 Voter::Known(limits) => limits.restrain(&mut keys, &overrides),
@@ -250,6 +270,8 @@ mod tests {
             let overrides = is_overridden.then(|| (key.to_string(), own.to_string()));
             let [mut own, other, expected] =
                 [own, other, expected].map(|value| keys(&format!("{key}={value}")));
+            let announced = RetentionLimits::from_announced(&other.announced());
+            assert_eq!(announced, Some(RetentionLimits::of(&other)));
             RetentionLimits::of(&other).restrain(&mut own, &overrides.into_iter().collect());
             assert_eq!(own, expected, "{key}");
         }

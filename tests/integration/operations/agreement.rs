@@ -153,8 +153,10 @@ async fn a_shorter_retention_deletes_only_when_every_file_has_it() {
     for follower in cluster.followers().await {
         cluster.restart_with(follower, &shorter).await;
     }
-    sleep(Duration::from_secs(1)).await;
-    cluster.kill(&[cautious]);
+    cluster.kill(&[0, 1, 2]);
+    for survivor in (0..3).filter(|node| *node != cautious) {
+        cluster.spawn(survivor);
+    }
     sleep(Duration::from_secs(15)).await;
     let broker = cluster.connect_leader().await;
     let delete_expired = quorumlog::protocol::codes::request::DELETE_EXPIRED_COMMITLOG;

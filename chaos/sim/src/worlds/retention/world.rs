@@ -27,6 +27,8 @@ const SEND_INTERVAL: Duration = Duration::from_millis(100);
 const PATIENCE_MS: u64 = 20_000;
 /// The time in which the nodes connect to each other, and complete an earlier deletion.
 const SETTLE_MS: u64 = 1_500;
+/// The time after which no started node waits for an absent voter any more.
+const ABSENCE_MS: u64 = 11_000;
 
 const SERVES: &str = "I-20 the group serves requests without faults";
 const KEEPS: &str = "I-69 retention keeps what any voter keeps";
@@ -38,8 +40,6 @@ struct World {
     files: [Limits; NODES],
     /// A node whose new file the others cannot know yet, with its previous file.
     previous: Option<(Machine, Limits)>,
-    /// A node that the running processes have never reached.
-    absent: Option<Machine>,
     /// Whether `fileReservedTime=0` may be in effect for the whole group.
     is_overridden: bool,
     /// The highest position up to which any node has deleted the log.
@@ -76,7 +76,6 @@ pub fn run(plan: Plan, trace: Arc<Trace>) -> Outcome {
         counts: Counters::default(),
         files: plan.files,
         previous: None,
-        absent: None,
         is_overridden: false,
         trimmed: 0,
         end: 0,
@@ -132,8 +131,8 @@ impl World {
             Action::Isolate => self.voters.isolate(node, u64::MAX),
             Action::RestartAll => self.restart_without(node),
             Action::Absence => {
-                self.absent = Some(node);
                 self.restart_without(node);
+                self.step_to(self.now_ms() + ABSENCE_MS)?;
                 self.check_progress()?;
             }
             Action::Override => {
@@ -184,13 +183,8 @@ impl World {
         })?;
         self.step_to(self.now_ms() + SETTLE_MS)?;
         self.previous = None;
-        self.absent = None;
         self.is_overridden = false;
         Ok(())
-    }
-
-    fn present(&self) -> impl Iterator<Item = Machine> {
-        (0..NODES).filter(|node| self.absent != Some(*node))
     }
 
     /// Returns the position up to which `limits` let the log be deleted.
@@ -211,7 +205,7 @@ impl World {
             return Ok(());
         }
         self.counts.add("deletions");
-        for node in self.present() {
+        for node in 0..NODES {
             let file = self.files[node];
             let previous = self.previous.filter(|(changed, _)| *changed == node);
             let earlier = previous.map_or(0, |(_, limits)| self.deletable(limits));
@@ -230,7 +224,7 @@ impl World {
 
     /// Waits for the deletion of all that is due by the age or the size limit of every voter.
     fn check_progress(&mut self) -> Verdict {
-        let files = || self.present().map(|node| self.files[node]);
+        let files = || self.files.iter();
         let due = self.deletable(Limits {
             hours: files().map(|file| file.hours).max().unwrap_or(0),
             bytes: files().map(|file| file.bytes.unwrap_or(u64::MAX)).max(),
