@@ -129,14 +129,21 @@ test("Prometheus scrapes a group under load", async t => {
   });
 });
 
-test("the metrics and the page show a witness and a remote replica", async t => {
+test("the metrics and the page show a witness, a remote replica and the group address", async t => {
   t.after(stopAll);
   const namesrvAddr = (await nameServer("witness-namesrv")).address;
   const group = await Group.prepare("witness", store => ({ namesrvAddr, witness: store.endsWith("n2"), mappedFileSizeCommitLog: 1 << 20 }));
   const [, dLegerPeers] = fs.readFileSync(group.nodes[0].file, "utf8").match(/^dLegerPeers=(.*)/m);
   const otherSite = await Group.prepare("remote", () => ({ namesrvAddr, dLegerPeers, dLegerSelfId: null, asyncLearner: true }));
-  const { gives } = await prometheus(group);
-  const [leader, follower] = await group.start();
+  const address = `127.0.0.1:${group.nodes[0].port}`;
+  const watch = `\nbrokerGroupAddress=${address}\nbrokerGroupAddressCheck=keepalived\npreferredLeaderId=n0\n`;
+  for (const node of group.nodes.slice(0, 2)) fs.appendFileSync(node.file, watch);
+  const keepalived = setInterval(() => group.nodes.forEach(node => fetch(`http://127.0.0.1:${node.web}/livez?from=keepalived`).catch(() => {})), 1e3);
+  t.after(() => clearInterval(keepalived));
+  // The job has a wrong target, so that the alert for a missing probe has data too.
+  const { gives } = await prometheus({ ...group, addresses: [`127.0.0.1:${group.nodes[1].port}`] });
+  await group.start();
+  const [leader, follower] = group.nodes;
   otherSite.nodes[0].start();
   t.after(await shop(leader));
   await gives("quorumlog_remote_replica");
