@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use self::nodes::{NodeStatus, best_informed, missing_witnesses, reports};
+use self::nodes::{NodeStatus, TIMEOUT, best_informed, missing_witnesses, reports};
 use self::text::render;
 use super::output;
 use crate::CliResult;
@@ -43,7 +43,6 @@ pub(crate) struct StatusArgs {
     verbose: bool,
 }
 
-const TIMEOUT: Duration = Duration::from_secs(2);
 /// The length up to which the clauses of a summary share a line.
 const LINE_MAX: usize = 100;
 

@@ -2,6 +2,7 @@
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
+use std::time::Duration;
 
 use quorumlog_raft::Role;
 use serde_json::{Value, json};
@@ -11,8 +12,9 @@ use quorumlog::client::ClientError;
 use quorumlog::config::standby_broker_id;
 use quorumlog::protocol::codes::response;
 
-use super::TIMEOUT;
 use crate::client::{CREDENTIALS_HINT, RequestError, TLS_HINT};
+
+pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The report of one node, or the reason why the node did not return one.
 pub(super) struct NodeStatus {
