@@ -118,8 +118,10 @@ async fn the_old_group_stays_stopped_unless_it_was_dismissed() {
 #[apply(simulated)]
 async fn a_group_that_the_old_machines_form_with_empty_disks_is_reported() {
     let mut cluster = Setup::default().start(TOPIC, 1).await;
-    fail_over(&mut cluster).await;
+    lose_first(&mut cluster).await;
     cluster.kill(&[1, 2]);
+    cluster.configure(0, NEW_PEERS);
+    run(&cluster, "quorumlog recover -c FILE --yes --fence").unwrap();
     cluster.spawn(0);
     for at in [1, 2] {
         std::fs::remove_dir_all(&cluster[at].store).unwrap();

@@ -97,7 +97,11 @@ async fn a_majority_with_unreadable_segments_gets_the_harmless_remedy_first() {
 async fn followers_keep_their_logs_while_the_leader_has_no_majority() {
     let mut cluster = filled(small_segments(3)).await;
     let followers = cluster.followers().await;
-    cluster.kill(&followers);
+    // The first follower must be behind. A log that ends like the leader's completes any resync.
+    cluster.kill(&followers[..1]);
+    let leader = cluster.connect_leader().await;
+    put(&leader, &Message::new(TOPIC, 0, "last", "last")).await;
+    cluster.kill(&followers[1..]);
     sleep(Duration::from_secs(2)).await;
     let mut moved = Vec::new();
     for &at in &followers {
@@ -114,7 +118,7 @@ async fn followers_keep_their_logs_while_the_leader_has_no_majority() {
     let (aside, newest) = &moved[0];
     fs::rename(aside, newest).unwrap();
     cluster.restart_dead().await;
-    assert_kept(&cluster.connect_leader().await, MESSAGES).await;
+    assert_kept(&cluster.connect_leader().await, MESSAGES + 1).await;
 }
 
 #[apply(simulated)]
