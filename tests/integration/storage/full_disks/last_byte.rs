@@ -62,8 +62,16 @@ async fn assert_freed(case: Case) {
     }
     done(disks[0].fill(case.free));
     cluster.restart_dead().await;
-    let to = cluster.connect(0).await;
+    let mut to = cluster.connect(0).await;
+    // A full XFS can fail a write even into preallocated space, and a failed write stops the node.
+    let mut may_stop = matches!(case.kind, Kind::Xfs) && case.broker == Broker::Running;
     until_ok("the oldest segment is deleted", async || {
+        if may_stop && cluster[0].log().contains("the log failed: No space left") {
+            may_stop = false;
+            cluster.wait_end(0).await;
+            cluster.restart_dead().await;
+            to = cluster.connect(0).await;
+        }
         let response = to.call(Frame::request(329)).await;
         (!oldest.exists()).then_some(()).ok_or(response)
     })
