@@ -152,7 +152,8 @@ test("the metrics and the page show a witness, a remote replica and the group ad
   await gives('count(quorumlog_witness_tail_bytes{replica="n2"}) == 2');
 
   await follower.kill();
-  await leader.bench("--connections", 8, "-i", 8, "-d", "3s");
+  // The witness reports a deadline only for a tail of more than two segments.
+  for (let sent = 0; sent < 8; sent++) await patiently(() => leader.send("bulk", "x".repeat(1 << 19)));
   for (const query of QUERIES.filter(needsOtherRole)) await gives(query);
   const { says, pictures } = await open(t, leader.url, group.dir);
   await says("#n2", "witness.*tail.*can grow");
