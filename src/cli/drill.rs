@@ -138,6 +138,12 @@ impl RunArgs {
 /// Runs a drill command. Exit status 1 is reserved for a violated guarantee, so an error that
 /// aborts the drill exits with status 2.
 pub(super) fn run(command: DrillCommand) -> CliResult {
+    if quorumlog::config::PROFILE == "dev" {
+        eprintln!(
+            "quorumlog: this development build is not optimized for speed, so a drill may report \
+             a slow machine. To measure times, use `cargo build --release`"
+        );
+    }
     perform(command).or_else(|error| {
         // `eprintln!` would panic if the reader of the output was interrupted as well.
         let _ = writeln!(std::io::stderr(), "quorumlog: {error}");

@@ -50,7 +50,7 @@ pub(super) fn profiles(targets: &[Target]) -> String {
         .collect();
     let mut text = names.join(", ");
     if profiles.iter().any(|(_, profile)| profile == "dev") {
-        text += ". A dev build is slow: measure with `cargo build --profile dist`";
+        text += ". A dev build is not optimized: measure with `cargo build --profile dist`";
     }
     text
 }

@@ -75,6 +75,8 @@ fn the_leader_kill_drill_reports_downtime_and_no_loss() {
     let html = std::fs::read_to_string(out.path().join("report.html")).expect("a page");
     assert!(html.contains("leader-kill") && html.contains("Client pause"));
     assert!(output.contains("Without a group address"), "{output}");
+    let is_development = quorumlog::config::PROFILE == "dev";
+    assert_eq!(output.stderr.contains("not optimized"), is_development);
 }
 
 #[test]
