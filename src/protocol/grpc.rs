@@ -6,6 +6,8 @@
 
 mod definition;
 mod service;
+#[cfg(any(test, feature = "testing"))]
+pub mod test_client;
 
 pub use self::definition::*;
 pub use self::service::*;

@@ -1,14 +1,11 @@
 //! Single calls to the gRPC port of a test server, for topic `t`.
 
-use bytes::Bytes;
-use http_body_util::{BodyExt, Full};
-use hyper::client::conn::http2::handshake;
-use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
 
 use super::at_most_once::UNKNOWN;
 use super::{LOCAL_CALLER, Server};
-use crate::protocol::grpc::{self, Code, PATH_PREFIX, Resource, Status};
+use crate::protocol::grpc::test_client::{Connection, headers};
+use crate::protocol::grpc::{self, Code, Resource, Status};
 
 impl Server {
     /// Sends a message, and describes the status and the queue offset.
@@ -40,19 +37,12 @@ impl Server {
 
     async fn grpc<R: Message + Default>(&self, method: &str, request: impl Message) -> R {
         let address = format!("127.0.0.1:{}", self.node.config.grpc.port);
-        let stream = TokioIo::new(self.net.dial(LOCAL_CALLER, &address).unwrap());
-        let (mut sender, connection) = handshake(TokioExecutor::new(), stream).await.unwrap();
-        tokio::spawn(connection);
-        let length = (request.encoded_len() as u32).to_be_bytes();
-        let body = [&[0], &length[..], &request.encode_to_vec()].concat();
+        let socket = self.net.dial(LOCAL_CALLER, &address).unwrap();
+        let connection = Connection::over(socket).await.unwrap();
         // The sends of a Rust client have no idempotency key, which would hide a second copy.
-        let request = hyper::Request::post(format!("http://broker{PATH_PREFIX}{method}"))
-            .header("x-mq-client-id", "producer")
-            .header("x-mq-language", "RUST")
-            .body(Full::new(Bytes::from(body)));
-        let response = sender.send_request(request.unwrap()).await.unwrap();
-        let body = response.into_body().collect().await.unwrap().to_bytes();
-        R::decode(&body[5..]).unwrap()
+        let headers = headers("producer", "RUST", "5.0.0");
+        let responses = connection.call(method, &headers, &request).await;
+        responses.unwrap().remove(0)
     }
 }
 

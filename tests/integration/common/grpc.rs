@@ -1,19 +1,16 @@
-//! A gRPC client that makes single calls, without settings, heartbeats or retries.
+//! Requests of the gRPC protocol, without settings, heartbeats or retries.
 
 use std::net::SocketAddr;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use hmac::{Hmac, Mac};
-use http_body_util::{BodyExt, StreamBody};
-use hyper::body::{Frame, Incoming};
-use hyper::client::conn::http2::{SendRequest, handshake};
-use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
 use quorumlog::protocol::grpc::TransactionResolution as Resolution;
-use quorumlog::protocol::grpc::{self, Code, Content, PATH_PREFIX, Resource, Status};
+pub use quorumlog::protocol::grpc::test_client::framed;
+use quorumlog::protocol::grpc::test_client::{Connection, Headers, Responses, headers};
+use quorumlog::protocol::grpc::{self, Code, Content, Resource, Status};
 use quorumlog_chaos::simulator;
-use tonic::body::Body;
 
 use super::wait::until_ok;
 use super::{Cluster, Setup};
@@ -74,17 +71,10 @@ pub fn system(message: &grpc::Message) -> &grpc::SystemProperties {
     message.system_properties.as_ref().unwrap()
 }
 
-/// Prefixes an encoded message as gRPC does.
-pub fn framed(message: &[u8]) -> Bytes {
-    [&[0], &(message.len() as u32).to_be_bytes()[..], message]
-        .concat()
-        .into()
-}
-
 #[derive(Clone)]
 pub struct Client {
-    sender: SendRequest<Body>,
-    pub headers: Vec<(&'static str, String)>,
+    connection: Connection,
+    pub headers: Headers,
 }
 
 impl Client {
@@ -100,16 +90,10 @@ impl Client {
     }
 
     pub async fn over(stream: impl simulator::Stream + 'static, id: &str) -> Option<Client> {
-        let (sender, connection) = handshake(TokioExecutor::new(), TokioIo::new(stream))
-            .await
-            .ok()?;
-        tokio::spawn(connection);
-        let headers = vec![
-            ("x-mq-client-id", id.to_string()),
-            ("x-mq-language", "JAVA".into()),
-            ("x-mq-client-version", "5.2.2".into()),
-        ];
-        Some(Client { sender, headers })
+        Some(Client {
+            connection: Connection::over(stream).await?,
+            headers: headers(id, "JAVA", "5.2.2"),
+        })
     }
 
     pub fn with(mut self, name: &'static str, value: &str) -> Client {
@@ -141,21 +125,7 @@ impl Client {
         method: &str,
         body: impl Stream<Item = Bytes> + Send + 'static,
     ) -> Option<Responses> {
-        let mut request = hyper::Request::post(format!("http://broker{PATH_PREFIX}{method}"));
-        for (name, value) in &self.headers {
-            request = request.header(*name, value);
-        }
-        let body = StreamBody::new(body.map(|data| Ok::<_, tonic::Status>(Frame::data(data))));
-        let response = self
-            .sender
-            .clone()
-            .send_request(request.body(Body::new(body)).unwrap());
-        let (head, body) = response.await.ok()?.into_parts();
-        Some(Responses {
-            end: tonic::Status::from_header_map(&head.headers),
-            body,
-            buffer: BytesMut::new(),
-        })
+        self.connection.open(method, &self.headers, body).await
     }
 
     pub async fn start(&self, method: &str, request: &impl Message) -> Responses {
@@ -270,27 +240,5 @@ impl Client {
         self.open("Telemetry", body)
             .await
             .expect("the connection is open")
-    }
-}
-
-/// The response stream of a call.
-pub struct Responses {
-    body: Incoming,
-    buffer: BytesMut,
-    /// The gRPC status, once the stream has ended.
-    pub end: Option<tonic::Status>,
-}
-
-impl Responses {
-    pub async fn next<R: Message + Default>(&mut self) -> Option<R> {
-        let length = |buffer: &[u8]| Some(buffer.get(1..5)?.get_u32() as usize);
-        while length(&self.buffer).is_none_or(|size| self.buffer.len() < 5 + size) {
-            match self.body.frame().await?.ok()?.into_data() {
-                Ok(data) => self.buffer.extend_from_slice(&data),
-                Err(frame) => self.end = tonic::Status::from_header_map(frame.trailers_ref()?),
-            }
-        }
-        let item = self.buffer.split_to(5 + length(&self.buffer)?);
-        Some(R::decode(&item[5..]).unwrap())
     }
 }

@@ -3,12 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
-use http_body_util::{BodyExt, Full};
-use hyper::Request;
-use hyper::client::conn::http2::{SendRequest, handshake};
-use hyper_util::rt::{TokioExecutor, TokioIo};
-use quorumlog::protocol::grpc::{self, Code, Content, PATH_PREFIX, Resource, Status};
+use quorumlog::protocol::grpc::test_client::{Connection, headers};
+use quorumlog::protocol::grpc::{self, Code, Content, Resource, Status};
 use quorumlog_chaos::wire::Topic;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
@@ -56,7 +52,7 @@ struct Channel {
     id: String,
     library: [&'static str; 2],
     node: usize,
-    connection: Option<SendRequest<Full<Bytes>>>,
+    connection: Option<Connection>,
 }
 
 impl Channel {
@@ -82,42 +78,25 @@ impl Channel {
         request: &impl prost::Message,
         limit: Duration,
     ) -> Vec<R> {
-        let message = request.encode_to_vec();
-        // The flag for compression and the length precede each message.
-        let body = [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
-        let request = Request::post(format!("http://broker{PATH_PREFIX}{method}"))
-            .header("content-type", "application/grpc")
-            .header("x-mq-client-id", &self.id)
-            .header("x-mq-language", self.library[0])
-            .header("x-mq-client-version", self.library[1])
-            .header("grpc-timeout", format!("{}m", limit.as_millis()))
-            .body(Full::new(body.into()))
-            .expect("the headers are valid");
-        let Ok(Some(mut body)) = timeout(limit, self.exchange(request)).await else {
+        let [language, version] = self.library;
+        let mut headers = headers(&self.id, language, version);
+        headers.push(("grpc-timeout", format!("{}m", limit.as_millis())));
+        let call = async { self.connect().await?.call(method, &headers, request).await };
+        let Ok(Some(messages)) = timeout(limit, call).await else {
             self.move_on();
             return Vec::new();
         };
-        let mut messages = Vec::new();
-        while body.try_get_u8().is_ok() {
-            let length = body.get_u32() as usize;
-            messages.push(R::decode(body.split_to(length)).expect("a response is valid"));
-        }
         messages
     }
 
-    /// Returns the body of the response, or `None` if the connection fails.
-    async fn exchange(&mut self, request: Request<Full<Bytes>>) -> Option<Bytes> {
-        if self.connection.as_ref().is_none_or(SendRequest::is_closed) {
+    /// Returns the connection to the current node, and opens it if necessary.
+    async fn connect(&mut self) -> Option<&Connection> {
+        if self.connection.as_ref().is_none_or(Connection::is_closed) {
             let address = SocketAddr::new(address(self.node).ip(), GRPC_PORT);
             let dialled = timeout(CONNECT_TIMEOUT, self.client.interface.dial(address)).await;
-            let socket = TokioIo::new(dialled.ok()?.ok()?);
-            let (connection, driver) = handshake(TokioExecutor::new(), socket).await.ok()?;
-            // The task closes the socket when `connection` is dropped.
-            spawn_local(driver);
-            self.connection = Some(connection);
+            self.connection = Connection::over(dialled.ok()?.ok()?).await;
         }
-        let response = self.connection.as_mut()?.send_request(request).await.ok()?;
-        Some(response.into_body().collect().await.ok()?.to_bytes())
+        self.connection.as_ref()
     }
 }
 
