@@ -1,0 +1,89 @@
+"""The servers and the tools of a real RocketMQ 5.5.0. They need the build `rocketmq`."""
+
+import json
+
+from . import builds
+from .groups import Groups, authentication
+from .network import DEFAULT_PORTS, Loopback
+from .processes import run
+
+MAIN_CLASSES = dict(
+    broker="broker.BrokerStartup", namesrv="namesrv.NamesrvStartup", proxy="proxy.ProxyStartup"
+)
+# Several JVMs may start at the same time.
+START_SECONDS = 300
+# These keys make a broker's files small, and let it accept sends on a busy machine.
+SMALL = dict(
+    mappedFileSizeCommitLog=8 << 20,
+    mappedFileSizeTimerLog=1 << 20,
+    maxHashSlotNum=1000,
+    maxIndexNum=100_000,
+    waitTimeMillsInSendQueue=15_000,
+    osPageCacheBusyTimeOutMills=15_000,
+)
+
+
+def acl():
+    """Returns the keys of a broker with ACL 2.0, and logs all clients in as the first user."""
+    keys = authentication()
+    for kind in ["authentication", "authorization"]:
+        provider = f"org.apache.rocketmq.auth.{kind}.provider.Local{kind.title()}MetadataProvider"
+        keys[f"{kind}MetadataProvider"] = provider
+    return keys
+
+
+class RocketMq(Groups):
+    """Starts RocketMQ's servers. The option `{heap}` in `jvm` stands for the size of the heap.
+
+    A group reports no health or leader. `admin.members` finds its master.
+    """
+
+    def __init__(self, out, jvm=(*builds.QUICK_JVM, "-Xmx{heap}")):
+        super().__init__(None, out, nice=None)
+        self.jvm = jvm
+
+    def command(self, role, file):
+        home = file.with_suffix("")
+        home.mkdir(exist_ok=True)
+        jvm = [option.format(heap="256m" if role == "namesrv" else "1g") for option in self.jvm]
+        java = builds.java("rocketmq", home, f"-Djava.io.tmpdir={self.out}/store", jvm=jvm)
+        main = f"org.apache.rocketmq.{MAIN_CLASSES[role]}"
+        return [
+            "env",
+            f"ROCKETMQ_HOME={home}",
+            *java,
+            main,
+            "-pc" if role == "proxy" else "-c",
+            file,
+        ]
+
+    def machine_keys(self, machine):
+        keys = dict(listenPort=machine.ports.broker)
+        if machine.ports != DEFAULT_PORTS:
+            keys.update(brokerIP2=machine.ip, haListenPort=machine.ports.ha)
+        return keys
+
+    def start(self, *arguments, **keys):
+        """Starts a group with the arguments of `prepare`, and waits until it has booted."""
+        group = self.prepare(*arguments, **keys).start()
+        for node in group.nodes:
+            node.wait_for_output("boot success", START_SECONDS)
+        return group
+
+    def proxy(self, name_servers, cluster="DefaultCluster", machine=None, **keys):
+        """Starts a proxy, and returns a `Server` with the `address` of its gRPC port."""
+        machine = machine or Loopback()
+        file = self.out / "proxy.json"
+        keys.update(
+            proxyMode="CLUSTER",
+            rocketMQClusterName=cluster,
+            namesrvAddr=name_servers,
+            grpcServerPort=machine.ports.grpc,
+            remotingListenPort=machine.ports.broker,
+        )
+        file.write_text(json.dumps(keys))
+        return self.listener("proxy", file, machine, machine.ports.grpc)
+
+    def mqadmin(self, words):
+        main = "org.apache.rocketmq.tools.command.MQAdminStartup"
+        return run(*builds.java("rocketmq", self.out), main, *words.split())
