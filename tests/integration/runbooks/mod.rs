@@ -28,7 +28,7 @@ fn arguments<'a>(source: &'a str, call: &'a str) -> impl Iterator<Item = String>
 #[test]
 fn every_runbook_has_a_test() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/integration/runbooks");
-    let with_keepalived = include_str!("../../clients/faults/address.py");
+    let with_keepalived = include_str!("../../ops/test_address.py");
     let mut tested: BTreeSet<_> = arguments(with_keepalived, "runbook(\"").collect();
     for file in std::fs::read_dir(folder).expect("the folder of the tests") {
         let path = file.expect("a file").path();
