@@ -34,10 +34,11 @@
         <version>3.5.2</version>
         <configuration>
           <!-- The Netty of 4.7.1 needs access to java.nio. -->
-          <argLine>-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xmx1g "-Duser.home=${target}/last-run/${suite}"
+          <argLine>-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xmx1g "-Duser.home=${env.CLIENT_HOME}/${suite}"
             --add-opens=java.base/java.nio=ALL-UNNAMED
             -Drocketmq.client.rebalance.waitInterval=2000 -Drocketmq.client.rebalance.lockInterval=2000</argLine>
           <redirectTestOutputToFile>true</redirectTestOutputToFile>
+          <reportsDirectory>${env.CLIENT_HOME}/reports</reportsDirectory>
           <trimStackTrace>true</trimStackTrace>
           <properties>
             <configurationParameters>

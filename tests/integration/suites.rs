@@ -245,23 +245,6 @@ fn every_module_in_a_shell_command_has_tests_that_are_not_ignored() {
 }
 
 #[test]
-fn every_client_suite_has_one_row_with_its_default_options() {
-    let script = include_str!("../clients/run");
-    // This test reads the tables from the script, because it must not need Python.
-    assert!(script.contains("\nNAMES = [*SUITES, \"secure\", *FAULTS]\n"));
-    let mut suites = vec!["secure"];
-    for table in ["SUITES", "ALONE", "FAULTS"] {
-        let lines = section(script, &format!("\n{table} = {{"), "\n}").lines();
-        let entries = lines.filter(|line| line.starts_with("    \""));
-        suites.extend(entries.map(|line| section(line, "\"", "\"")));
-    }
-    let plain =
-        rows_of("clients").filter(|row| !row.words.iter().any(|word| word.starts_with('-')));
-    let listed: Vec<&str> = plain.flat_map(|row| row.words).collect();
-    assert_listed_once(&suites, &listed);
-}
-
-#[test]
 fn every_simulated_world_has_one_sweep_and_failed_seeds_are_in_the_gate() {
     let worlds = worlds();
     let listed: Vec<&str> = rows_of("sweep").map(|row| row.words[0]).collect();

@@ -1,13 +1,14 @@
-"""A client with credentials, through a leader kill. `run_secure` in tests/clients/run describes the steps."""
+"""A client with credentials. `test_secure` in test_libraries.py describes the steps."""
 
 import os
 import sys
 from pathlib import Path
 
-import admin
 from rocketmq.client import Message, Producer, PushConsumer
 from rocketmq.exceptions import RocketMQException
 from test_client import started
+
+from harness.waiting import patiently
 
 NAME, DIR = sys.argv[1], Path(os.environ["CLIENT_HOME"])
 consumed = set()
@@ -28,13 +29,14 @@ def send(text):
 
 
 def exchange(phase):
-    """Sends until a message of this phase is consumed. A new consumer starts at the end of each queue."""
+    """Sends until a message of this phase is consumed. A new consumer skips older messages."""
+
     def attempt():
         send(phase)
         if phase not in consumed:
             raise OSError(f"consumed only {consumed}")
 
-    admin.patiently(attempt, seconds=120)
+    patiently(attempt, seconds=120)
 
 
 producer = with_credentials(Producer(NAME))
@@ -43,6 +45,6 @@ consumer.subscribe(NAME, lambda message: consumed.add(str(message)))
 with_credentials(consumer)
 exchange("before")
 (DIR / f"{NAME}.ready").touch()
-admin.patiently((DIR / "killed").stat, seconds=150)
+patiently((DIR / "killed").stat, seconds=150)
 exchange("after")
 os._exit(0)

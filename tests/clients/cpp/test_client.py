@@ -1,4 +1,4 @@
-"""Tests the C++ client, through the Python wheel that bundles it, on the cluster at NAMESRV_ADDR."""
+"""Tests the C++ client, through its Python wheel, on the cluster at NAMESRV_ADDR."""
 
 import ctypes
 import os
@@ -7,10 +7,18 @@ import unittest
 import uuid
 from collections import namedtuple
 
-import admin
 from rocketmq.client import Message, Producer, PullConsumer, PushConsumer, RecvMessage, SendStatus
 from rocketmq.exceptions import ffi_check
-from rocketmq.ffi import SEND_EXCEPTION_CALLBACK, SEND_SUCCESS_CALLBACK, MessageModel, _CConsumeStatus, _CSendResult, dll
+from rocketmq.ffi import (
+    SEND_EXCEPTION_CALLBACK,
+    SEND_SUCCESS_CALLBACK,
+    MessageModel,
+    _CConsumeStatus,
+    _CSendResult,
+    dll,
+)
+
+from harness import admin
 
 # Number of round-robin sends that reaches every queue and every write front.
 ROUND = 16
@@ -20,7 +28,10 @@ clients = []
 
 
 def wait_for_locks(client):
-    """Works around a bug: the wheel treats its lock timeout as an absolute time, so a request fails if the lock is held."""
+    """Works around a bug of the wheel.
+
+    The wheel treats its lock timeout as an absolute time, so a request fails if the lock is held.
+    """
     set_limit = dll._ZN8rocketmq8MQClient29setTcpTransportTryLockTimeoutEm
     set_limit(ctypes.c_void_p(client._handle), ctypes.c_uint64(int(time.time() + 3600) * 1000))
 
@@ -56,10 +67,12 @@ class ClientTest(unittest.TestCase):
 
     def send_round(self, prefix, **settings):
         for text in round_of(prefix):
-            self.assertEqual(SendStatus.OK, self.producer.send_sync(self.message(text, **settings)).status)
+            self.assertEqual(
+                SendStatus.OK, self.producer.send_sync(self.message(text, **settings)).status
+            )
 
     def listen(self, expression="*", succeeds=lambda delivery: True, **settings):
-        """Starts a push consumer, and returns a list that collects the successfully consumed messages."""
+        """Starts a push consumer, and returns a list that collects the consumed messages."""
         done = []
 
         def on_message(_consumer, handle):
@@ -103,9 +116,14 @@ class ClientTest(unittest.TestCase):
     def test_async(self):
         outcomes = []
         messages = [self.message(text) for text in round_of("m")]
-        # The library passes the result by value; the binding's own send_async() takes it for a pointer.
-        by_value = ctypes.CFUNCTYPE(None, _CSendResult)(lambda result: outcomes.append(result.sendStatus))
-        callbacks = ctypes.cast(by_value, SEND_SUCCESS_CALLBACK), SEND_EXCEPTION_CALLBACK(outcomes.append)
+        # The library passes the result by value, but the binding's send_async() expects a pointer.
+        by_value = ctypes.CFUNCTYPE(None, _CSendResult)(
+            lambda result: outcomes.append(result.sendStatus)
+        )
+        callbacks = (
+            ctypes.cast(by_value, SEND_SUCCESS_CALLBACK),
+            SEND_EXCEPTION_CALLBACK(outcomes.append),
+        )
         for message in messages:
             ffi_check(dll.SendMessageAsync(self.producer._handle, message, *callbacks))
         self.eventually([SendStatus.OK] * ROUND, lambda: list(outcomes))
@@ -118,7 +136,10 @@ class ClientTest(unittest.TestCase):
 
     def test_batch(self):
         for texts in zip(round_of("first"), round_of("second")):
-            self.assertEqual(SendStatus.OK, self.producer.send_batch([self.message(text) for text in texts]).status)
+            self.assertEqual(
+                SendStatus.OK,
+                self.producer.send_batch([self.message(text) for text in texts]).status,
+            )
         self.await_stored(round_of("first") + round_of("second"))
 
     def queues(self):
@@ -135,7 +156,10 @@ class ClientTest(unittest.TestCase):
         for key in range(2 * ROUND):
             self.producer.send_orderly(self.message(str(key)), key)
         stored = {}
-        self.eventually({str(key): key % 4 for key in range(2 * ROUND)}, lambda: stored.update(self.queues()) or stored)
+        self.eventually(
+            {str(key): key % 4 for key in range(2 * ROUND)},
+            lambda: stored.update(self.queues()) or stored,
+        )
 
     def test_compressed(self):
         text = "much of the same " * 1000
@@ -150,7 +174,7 @@ class ClientTest(unittest.TestCase):
     def test_broadcast(self):
         members = [self.listen(message_model=MessageModel.BROADCASTING) for _ in range(2)]
 
-        # A member starts at the end of each queue when it is assigned, so keep sending until both receive.
+        # A member starts at the end of each assigned queue, so keep sending until both receive.
         def send_and_look():
             self.send_round("m")
             return [{delivery.text for delivery in list(done)} for done in members]
@@ -164,7 +188,10 @@ class ClientTest(unittest.TestCase):
                 self.producer.send_orderly(self.message(text), key)
         done = self.listen(orderly=True)
         for key in keys:
-            self.eventually(round_of(key), lambda: [each.text for each in done if each.text.startswith(f"{key}-")])
+            self.eventually(
+                round_of(key),
+                lambda: [each.text for each in done if each.text.startswith(f"{key}-")],
+            )
 
     def test_delay_level(self):
         done = self.listen()
@@ -173,7 +200,9 @@ class ClientTest(unittest.TestCase):
         sent = time.monotonic()
         self.send_round("later", delay_level=1)
         self.await_done(done, round_of("now") + round_of("later"))
-        self.assertGreater(min(each.at for each in done if each.text.startswith("later")) - sent, 0.95)
+        self.assertGreater(
+            min(each.at for each in done if each.text.startswith("later")) - sent, 0.95
+        )
 
     def test_retries(self):
         self.send_round("m")

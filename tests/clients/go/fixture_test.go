@@ -46,7 +46,7 @@ type fixture struct {
 func setUp(t *testing.T, options ...producer.Option) *fixture {
 	t.Parallel()
 	f := &fixture{T: t, topic: t.Name() + "-" + uuid.NewString()}
-	if output, err := exec.Command("python3", "../admin.py", f.topic).CombinedOutput(); err != nil {
+	if output, err := exec.Command("python3", "-m", "harness.admin", f.topic).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, output)
 	}
 	f.producer = f.newProducer(options...)

@@ -1,4 +1,4 @@
-// Traffic of the gRPC client for Go. faults/grpc_traffic.py describes the arguments and the output.
+// Traffic of the gRPC client for Go. clients/grpc_traffic.py describes the arguments and the output.
 package main
 
 import (

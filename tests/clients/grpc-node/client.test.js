@@ -42,7 +42,7 @@ class Fixture {
 
   static async start(messageType = 'NORMAL', group = {}) {
     const fixture = new Fixture();
-    await execFile('python3', ['../admin.py', fixture.name, messageType, JSON.stringify(group)]);
+    await execFile('python3', ['-m', 'harness.admin', fixture.name, messageType, JSON.stringify(group)]);
     const known = { checked: COMMIT, abandoned: ROLLBACK };
     const check = async message => known[`${message.body}`.split('-')[0]] ?? UNKNOWN;
     const options = { ...OPTIONS, topic: fixture.name, checker: { check } };
@@ -135,7 +135,8 @@ describe('rocketmq-client-nodejs', { concurrency: true }, () => {
   // This client cannot decompress zlib, so the broker must.
   it('reads a compressed body of a remoting producer', async () => {
     const fixture = await Fixture.start();
-    const script = `import admin, zlib
+    const script = `import zlib
+from harness import admin
 admin.send(admin.master()[1], "${fixture.name}", zlib.compress(b"text" * 2000), admin.ZLIB)`;
     await execFile('python3', ['-c', script]);
     const consumer = await fixture.consumer();

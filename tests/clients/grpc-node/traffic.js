@@ -1,4 +1,4 @@
-// Traffic of the gRPC client for Node. faults/grpc_traffic.py describes the arguments and the
+// Traffic of the gRPC client for Node. clients/grpc_traffic.py describes the arguments and the
 // output.
 'use strict';
 

@@ -39,8 +39,9 @@ def simple_consumer(config, group, topic, expression=FilterExpression()):
 
 def push_consumer(config, name, succeeds, expression=FilterExpression()):
     """Starts a consumer of the topic `name` in the group `name`."""
-    return started(rocketmq.PushConsumer(config, name, Listener(succeeds), {name: expression},
-                                         tls_enable=TLS))
+    return started(
+        rocketmq.PushConsumer(config, name, Listener(succeeds), {name: expression}, tls_enable=TLS)
+    )
 
 
 def message(topic, text, properties=None, **fields):

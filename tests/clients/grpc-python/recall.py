@@ -6,8 +6,9 @@ Usage: recall.py TOPIC LEADER...
 import sys
 import time
 
-import admin
 import clients
+from harness import admin
+from harness.waiting import patiently
 
 TOPIC, *LEADERS = sys.argv[1:]
 # Number of round-robin sends that reaches every group.
@@ -29,5 +30,5 @@ try:
             assert producer.recall_message(TOPIC, receipt.recall_handle) == receipt.message_id
 finally:
     producer.shutdown()
-admin.patiently(check)
+patiently(check)
 print(f"{ROUND} messages of {len(LEADERS)} groups were recalled, and {ROUND} were delivered")

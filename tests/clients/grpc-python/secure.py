@@ -1,6 +1,6 @@
 """A client with credentials, through a leader kill.
 
-`run_secure` in tests/clients/run describes the steps.
+`test_secure` in test_libraries.py describes the steps.
 """
 
 import io
@@ -10,9 +10,10 @@ import sys
 import traceback
 from pathlib import Path
 
-import admin
-import clients
 from rocketmq.v5.exception import InternalErrorException
+
+import clients
+from harness.waiting import patiently
 
 NAME, DIR = sys.argv[1], Path(os.environ["CLIENT_HOME"])
 CONFIG = clients.configuration("app", os.environ["CLIENT_PASSWORD"], request_timeout=30)
@@ -21,13 +22,14 @@ consumed = set()
 
 def send(producer, text):
     """Sends a message. The elections of this suite can outlast the client's own retries."""
+
     def attempt():
         try:
             producer.send(clients.message(NAME, text))
         except InternalErrorException as error:
             raise OSError(error) from error
 
-    admin.patiently(attempt)
+    patiently(attempt)
 
 
 def exchange(producer, phase):
@@ -39,7 +41,7 @@ def exchange(producer, phase):
         if not texts <= consumed:
             raise OSError(f"consumed only {consumed}")
 
-    admin.patiently(check, seconds=120)
+    patiently(check, seconds=120)
 
 
 def assert_rejected(config, topic):
@@ -61,7 +63,7 @@ def main():
     assert_rejected(clients.configuration(request_timeout=30), NAME)
     assert_rejected(CONFIG, "private")
     (DIR / f"{NAME}.ready").touch()
-    admin.patiently((DIR / "killed").stat, seconds=150)
+    patiently((DIR / "killed").stat, seconds=150)
     exchange(producer, "after")
 
 

@@ -10,15 +10,17 @@ import uuid
 from collections import namedtuple
 from concurrent.futures import ThreadPoolExecutor
 
-import admin
-import clients
 from rocketmq import FilterExpression, TransactionChecker, TransactionResolution
 from rocketmq.grpc_protocol import FilterType
 from test_definitions import DefinitionsTest
 
+import clients
+from harness import admin
+from harness.waiting import patiently
+
 # Number of round-robin sends that reaches every queue and every node.
 ROUND = 16
-# The invisible time of messages that are redelivered. On a busy machine, a round of acknowledgements
+# The invisible time of redelivered messages. On a busy machine, a round of acknowledgements
 # can take longer than the minimum of 10 s.
 INVISIBLE_SECONDS = 40
 PATIENCE = 90
@@ -37,8 +39,10 @@ def texts(messages):
 
 class Checker(TransactionChecker):
     def check(self, message):
-        known = {b"checked": TransactionResolution.COMMIT,
-                 b"abandoned": TransactionResolution.ROLLBACK}
+        known = {
+            b"checked": TransactionResolution.COMMIT,
+            b"abandoned": TransactionResolution.ROLLBACK,
+        }
         unknown = TransactionResolution.TRANSACTION_RESOLUTION_UNSPECIFIED
         return known.get(message.body.split(b"-")[0], unknown)
 
@@ -92,12 +96,13 @@ class ClientTest(unittest.TestCase):
 
     def dead_letters(self):
         """Waits for a dead letter, and returns the bodies in the dead-letter topic."""
+
         def read():
             if stored := admin.read_topic(admin.master()[1], f"%DLQ%{self.name}", queues=1):
                 return texts(stored)
             raise OSError("there is no dead letter")
 
-        return admin.patiently(read, PATIENCE)
+        return patiently(read, PATIENCE)
 
     def test_only_unacknowledged_messages_are_redelivered(self):
         self.start()
@@ -204,11 +209,20 @@ class ClientTest(unittest.TestCase):
 
     def test_from_remoting(self):
         self.start()
-        admin.send(admin.master()[1], self.name, b"text", UNIQ_KEY="ID1", TAGS="blue", KEYS="k1 k2",
-                   city="杭州")
+        admin.send(
+            admin.master()[1],
+            self.name,
+            b"text",
+            UNIQ_KEY="ID1",
+            TAGS="blue",
+            KEYS="k1 k2",
+            city="杭州",
+        )
         [message] = self.receive(self.consumer(), count=1)
-        self.assertEqual((b"text", "ID1", "blue", {"k1", "k2"}),
-                         (message.body, message.message_id, message.tag, message.keys))
+        self.assertEqual(
+            (b"text", "ID1", "blue", {"k1", "k2"}),
+            (message.body, message.message_id, message.tag, message.keys),
+        )
         self.assertEqual("杭州", message.properties["city"])
 
 

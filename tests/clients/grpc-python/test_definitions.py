@@ -8,7 +8,6 @@ import unittest
 from collections import namedtuple
 from pathlib import Path
 
-import clients  # Sets HOME before the client is imported.
 from google.protobuf import duration_pb2, timestamp_pb2
 from google.protobuf.descriptor_pb2 import FieldDescriptorProto
 from rocketmq.grpc_protocol import definition_pb2, service_pb2
@@ -68,8 +67,11 @@ def own_fields(body, oneofs):
         # Any other option, such as `packed`, becomes part of the label and causes a difference.
         label = "repeated" if kind == "btree_map" else " ".join(options)
         innermost = re.findall(r"\w+", rust_type or payload)[-1]
-        types = {"message": f"message {innermost}", "enumeration": f"enum {argument}",
-                 "btree_map": f"map {argument}"}
+        types = {
+            "message": f"message {innermost}",
+            "enumeration": f"enum {argument}",
+            "btree_map": f"map {argument}",
+        }
         yield name or snake_case(variant), Field(number, types.get(kind, kind), label)
 
 
@@ -82,6 +84,7 @@ def own_values(body):
 
 def official_values(enum):
     """Returns the values by their names without case, underscores and the prefix of the enum."""
+
     def name(value):
         is_default = value.name.endswith("_UNSPECIFIED")
         return "unspecified" if is_default else value.name.replace("_", "").lower()
@@ -140,8 +143,9 @@ class DefinitionsTest(unittest.TestCase):
             self.assertTrue(set(differences(self.source.replace(right, wrong))) - known, wrong)
 
     def test_methods(self):
-        table = re.search(r"unary! \{\n(.*?)\n +_ => Err", read("server/grpc/methods.rs"),
-                          re.DOTALL)[1]
+        table = re.search(
+            r"unary! \{\n(.*?)\n +_ => Err", read("server/grpc/methods.rs"), re.DOTALL
+        )[1]
         # RocketMQ's proxy does not serve these methods either.
         omitted = {"PullMessage", "UpdateOffset", "GetOffset", "QueryOffset"}
         served = re.findall(r'"(\w+)"(?:, \w+)? =>', table)
@@ -151,7 +155,10 @@ class DefinitionsTest(unittest.TestCase):
             source = read(f"server/grpc/{module or 'methods'}.rs")
             response = re.search(rf"fn {handler}\([^{{]*-> Result<(?:grpc::)?(\w+)", source)[1]
             unary.append((name, response))
-        expected = [(it.name, it.output_type.name) for it in SERVICE.methods
-                    if it.name not in omitted and not it.server_streaming]
+        expected = [
+            (it.name, it.output_type.name)
+            for it in SERVICE.methods
+            if it.name not in omitted and not it.server_streaming
+        ]
         self.assertEqual(sorted(expected), sorted(unary))
         self.assertIn(f'"/{SERVICE.full_name}/"', read("protocol/grpc.rs"))

@@ -1,4 +1,4 @@
-"""Traffic of the gRPC client for Python. faults/grpc_traffic.py describes arguments and output."""
+"""Traffic of the gRPC client for Python. clients/grpc_traffic.py describes arguments and output."""
 
 import itertools
 import math
@@ -8,8 +8,9 @@ import threading
 import time
 import traceback
 
-import clients
 from rocketmq import TransactionChecker, TransactionResolution
+
+import clients
 
 CONFIG = clients.configuration(os.getenv("GRPC_USER", ""), os.getenv("GRPC_PASSWORD", ""))
 KEYS, DELAY_SECONDS = 8, 3

@@ -29,7 +29,7 @@ function client(Kind, options) {
 
 async function newTopic() {
   const topic = `node-${randomUUID()}`;
-  await execFile('python3', ['../admin.py', topic]);
+  await execFile('python3', ['-m', 'harness.admin', topic]);
   return topic;
 }
 

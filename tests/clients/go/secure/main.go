@@ -1,4 +1,4 @@
-// A client with credentials, through a leader kill. run_secure in tests/clients/run describes the steps.
+// A client with credentials, through a leader kill. test_secure in test_libraries.py describes the steps.
 package main
 
 import (

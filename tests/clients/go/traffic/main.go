@@ -1,4 +1,4 @@
-// Steady traffic from clients with default settings. faults/traffic.py describes the arguments and the output.
+// Steady traffic from clients with default settings. clients/traffic.py describes the arguments and the output.
 package main
 
 import (

@@ -1,4 +1,4 @@
-//! Traffic of the gRPC client for Rust. faults/grpc_traffic.py describes the arguments and the
+//! Traffic of the gRPC client for Rust. clients/grpc_traffic.py describes the arguments and the
 //! output.
 
 use std::env;

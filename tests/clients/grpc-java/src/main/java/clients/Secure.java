@@ -11,7 +11,7 @@ import org.apache.rocketmq.client.apis.producer.Producer;
 import org.apache.rocketmq.client.java.exception.InternalErrorException;
 
 /**
- * A client with credentials and TLS, through a leader kill. `run_secure` in tests/clients/run
+ * A client with credentials and TLS, through a leader kill. `test_secure` in test_libraries.py
  * describes the steps.
  */
 public class Secure {

@@ -8,7 +8,7 @@ import org.apache.rocketmq.client.apis.StaticSessionCredentialsProvider;
 import org.apache.rocketmq.client.apis.producer.Producer;
 import org.apache.rocketmq.client.apis.producer.TransactionResolution;
 
-/** Traffic of the gRPC client for Java. faults/grpc_traffic.py describes arguments and output. */
+/** Traffic of the gRPC client for Java. clients/grpc_traffic.py describes arguments and output. */
 public record Traffic(Producer producer, String flow, String topic, int senders, long pauseMillis) {
     static final int KEYS = 8;
     static final int DELAY_MILLIS = 3000;

@@ -75,7 +75,7 @@ abstract class Fixture {
      * start with "checked", and rolls back those that start with "abandoned".
      */
     Producer producer(String messageType, String groupSettings) throws Exception {
-        var admin = new ProcessBuilder("python3", "../admin.py", name, messageType, groupSettings)
+        var admin = new ProcessBuilder("python3", "-m", "harness.admin", name, messageType, groupSettings)
                 .redirectErrorStream(true)
                 .start();
         assertEquals(0, admin.waitFor(), new String(admin.getInputStream().readAllBytes(), UTF_8));

@@ -9,7 +9,7 @@ import org.apache.rocketmq.client.producer.SendResult;
 import org.apache.rocketmq.client.producer.SendStatus;
 import org.apache.rocketmq.common.message.MessageExt;
 
-/** The send loop and the output of a traffic program. faults/traffic.py describes the output. */
+/** The send loop and the output of a traffic program. clients/traffic.py describes the output. */
 public class Events {
     public static final int KEYS = 8;
 

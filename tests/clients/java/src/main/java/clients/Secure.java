@@ -16,7 +16,7 @@ import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
 import org.apache.rocketmq.common.message.Message;
 
-/** A client with credentials, through a leader kill. `run_secure` in tests/clients/run describes the steps. */
+/** A client with credentials, through a leader kill. `test_secure` in test_libraries.py describes the steps. */
 public class Secure {
     static final Path DIR = Path.of(System.getenv("CLIENT_HOME"));
     static final Set<String> CONSUMED = ConcurrentHashMap.newKeySet();

@@ -26,7 +26,7 @@ import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.common.message.MessageExt;
 import org.apache.rocketmq.remoting.RPCHook;
 
-/** Steady traffic from clients with default settings. faults/traffic.py describes the arguments and the output. */
+/** Steady traffic from clients with default settings. clients/traffic.py describes the arguments and the output. */
 public class Traffic {
     static final String USER = System.getenv("QUORUMLOG_ACCESS_KEY");
     static final RPCHook HOOK = USER == null ? null

@@ -73,8 +73,9 @@ class ConsumeTest extends Fixture {
         var consumer = configured(new DefaultLitePullConsumer(group));
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.setAutoCommit(false);
-        consumer.subscribe(topic, "*");
+        // This order avoids a bug of 4.7.1, which README.md describes.
         consumer.start();
+        consumer.subscribe(topic, "*");
         atEnd(consumer::shutdown);
         var given = new TreeSet<String>();
         eventually(() -> {

@@ -21,7 +21,7 @@ import org.springframework.messaging.Message;
 import org.springframework.messaging.support.MessageBuilder;
 import org.springframework.stereotype.Component;
 
-/** Steady traffic through the Spring starter and Spring Cloud Stream. See faults/traffic.py. */
+/** Steady traffic through the Spring starter and Spring Cloud Stream. See clients/traffic.py. */
 @SpringBootApplication
 public class Application {
     public static void main(String[] args) {

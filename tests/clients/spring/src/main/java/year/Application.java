@@ -27,7 +27,7 @@ import org.springframework.messaging.Message;
 import org.springframework.messaging.support.MessageBuilder;
 import org.springframework.stereotype.Component;
 
-/** The application of faults/year.py. faults/year_ledger.py describes its events. */
+/** The application of test_year.py. year_events.py describes its events. */
 @SpringBootApplication
 public class Application {
     static final long TIMER_SECONDS = 20;
