@@ -14,7 +14,7 @@ async fn restart_one_at_a_time(mode: Mode) {
         let address = site[at].address.to_string();
         let command = |part: &str| runbook.code(part).replace("n1", &address);
         if mode != PAIR {
-            // `real_clients::restart` covers the wait for the clients, which takes minutes.
+            // `tests/clients/test_java.py` covers the wait for the clients, which takes minutes.
             let begin = format!("{} --ignore-clients", command("maintenance begin"));
             site.run(at, &begin).await;
         }
