@@ -4,7 +4,6 @@
 mod accounts;
 mod certificates;
 mod clock_steps;
-mod cpp;
 mod drill;
 mod migration;
 mod mqadmin;
