@@ -8,6 +8,5 @@ mod drill;
 mod migration;
 mod mqadmin;
 mod name_server;
-mod no_master;
 mod rocketmq;
 mod script;
