@@ -6,7 +6,6 @@ mod certificates;
 mod clock_steps;
 mod drill;
 mod migration;
-mod mqadmin;
 mod name_server;
 mod rocketmq;
 mod script;
