@@ -6,6 +6,5 @@ mod certificates;
 mod clock_steps;
 mod drill;
 mod migration;
-mod name_server;
 mod rocketmq;
 mod script;
