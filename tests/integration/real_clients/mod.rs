@@ -3,7 +3,6 @@
 
 mod accounts;
 mod certificates;
-mod clock_steps;
 mod drill;
 mod migration;
 mod rocketmq;
