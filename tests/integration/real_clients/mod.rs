@@ -3,7 +3,6 @@
 
 mod accounts;
 mod certificates;
-mod drill;
 mod migration;
 mod rocketmq;
 mod script;
