@@ -2,7 +2,6 @@
 //! Python wheel) and the Java client are installed below the target directory.
 
 mod accounts;
-mod certificates;
 mod migration;
 mod rocketmq;
 mod script;
