@@ -6,10 +6,15 @@ from statistics import median
 
 # One measurement. `per_s` and `p99_ms` refer to the last step of the row's path.
 Sample = namedtuple(
-    "Sample", "system row round steal_percent per_s p99_ms ack_p99_ms cpu_us problems jit_percent",
-    defaults=[0])
-METRICS = {"per_s": "Messages per second", "p99_ms": "p99 latency, ms",
-           "cpu_us": "CPU time of the servers per message, µs"}
+    "Sample",
+    "system row round steal_percent per_s p99_ms ack_p99_ms cpu_us problems jit_percent",
+    defaults=[0],
+)
+METRICS = {
+    "per_s": "Messages per second",
+    "p99_ms": "p99 latency, ms",
+    "cpu_us": "CPU time of the servers per message, µs",
+}
 # The Okabe-Ito palette for colour-blind readers.
 COLORS = ["#000000", "#0072b2", "#56b4e9", "#d55e00", "#e69f00", "#cc79a7"]
 
@@ -33,8 +38,13 @@ def sample(record):
         last = result["consumed"] or result["end_to_end"] or ack
     costs = last.get("p99_ms"), ack.get("p99_ms"), result.get("cpu_us_per_message")
     costs = [cost if per_s and cost is not None else math.inf for cost in costs]
-    return Sample(*(record[name] for name in Sample._fields[:4]), per_s, *costs, problems,
-                  record.get("jit_percent", 0))
+    return Sample(
+        *(record[name] for name in Sample._fields[:4]),
+        per_s,
+        *costs,
+        problems,
+        record.get("jit_percent", 0),
+    )
 
 
 def spread(values):
@@ -43,6 +53,7 @@ def spread(values):
     >>> spread([1200, 900, 5000]), spread([0.5, math.inf, 12.34]), spread([])
     ('1,200 (900–5,000)', '12.3 (0.50–inf)', '')
     """
+
     def number(value):
         return f"{value:,.{(value < 100) + (value < 10)}f}"
 
@@ -81,11 +92,15 @@ class Summary:
 
     def table(self, metric, pairs):
         """Returns a column for each system, and a column with the ratio of each pair of systems."""
+
         def cells(row):
             values = {system: self.values(system, row, metric) for system in self.systems}
             marks = [" †" * any(self.values(system, row, "problems")) for system in self.systems]
-            return [row, *(spread(each) + mark for each, mark in zip(values.values(), marks)),
-                    *(spread(ratios(values[one], values[base])) for one, base in pairs)]
+            return [
+                row,
+                *(spread(each) + mark for each, mark in zip(values.values(), marks)),
+                *(spread(ratios(values[one], values[base])) for one, base in pairs),
+            ]
 
         heading = ["Workload", *self.systems, *(f"{one} ÷ {base}" for one, base in pairs)]
         lines = [heading, ["---"] * len(heading), *map(cells, self.rows)]
@@ -101,9 +116,11 @@ class Summary:
                 costs = {system: sign * median(each) for system, each in values.items() if each}
                 rivals = [system for system in costs if system.startswith("RocketMQ")]
                 best = min(rivals, key=costs.get, default=None)
-                if best and costs.get("quorumlog", -math.inf) > costs[best] * 1.02 ** sign:
-                    lines.append(f"- {row}. {title}: {spread(values['quorumlog'])} against "
-                                 f"{spread(values[best])} for {best}")
+                if best and costs.get("quorumlog", -math.inf) > costs[best] * 1.02**sign:
+                    lines.append(
+                        f"- {row}. {title}: {spread(values['quorumlog'])} against "
+                        f"{spread(values[best])} for {best}"
+                    )
         return lines
 
     def conditions(self, system):
@@ -111,22 +128,31 @@ class Summary:
         drift = ratios([rates[-1] for rates in rows], [rates[0] for rates in rows])
         steal = [each.steal_percent for each in self.samples if each.system == system]
         jit = [each.jit_percent for each in self.samples if each.system == system]
-        return (f"- {system}: throughput of the last round ÷ the first {spread(drift)}, "
-                f"CPU steal {spread(steal)} %, JIT compilers {spread(jit)} % of a core")
+        return (
+            f"- {system}: throughput of the last round ÷ the first {spread(drift)}, "
+            f"CPU steal {spread(steal)} %, JIT compilers {spread(jit)} % of a core"
+        )
 
     def markdown(self, is_paired):
-        pairs = [(system, self.systems[0]) for system in self.systems[1:]
-                 if is_paired or (system, self.systems[0]) == ("quorumlog", "Floor")]
+        pairs = [
+            (system, self.systems[0])
+            for system in self.systems[1:]
+            if is_paired or (system, self.systems[0]) == ("quorumlog", "Floor")
+        ]
         metrics = METRICS | ({"ack_p99_ms": "p99 latency of the sends, ms"} if is_paired else {})
         sections = {title: self.table(metric, pairs) for metric, title in metrics.items()}
         if "quorumlog" in self.systems and any("RocketMQ" in name for name in self.systems):
             sections["Rows in which RocketMQ is ahead"] = self.losses()
         sections["Problems (†)"] = [
             f"- {each.system}, {each.row}, round {each.round}: {'; '.join(each.problems)}"
-            for each in self.samples if each.problems]
+            for each in self.samples
+            if each.problems
+        ]
         sections["Conditions"] = list(map(self.conditions, self.systems))
-        return "\n".join("\n".join([f"### {title}\n", *(lines or ["None."]), ""])
-                         for title, lines in sections.items())
+        return "\n".join(
+            "\n".join([f"### {title}\n", *(lines or ["None."]), ""])
+            for title, lines in sections.items()
+        )
 
     def plot(self, file):
         """Draws the median and the range of the throughput and of the latency."""
@@ -146,19 +172,29 @@ class Summary:
         panels[0].set_yticks(range(len(self.rows)), self.rows)
         panels[0].set_ylim(len(self.rows) - 0.5, -0.5)
         figure.suptitle("\n\n")  # Reserves the space of the legend.
-        figure.legend(*panels[0].get_legend_handles_labels(), loc="upper center", ncol=3,
-                      frameon=False)
-        figure.supxlabel("Median and range of the rounds. Zero and infinity are not drawn.",
-                         size="small")
+        figure.legend(
+            *panels[0].get_legend_handles_labels(), loc="upper center", ncol=3, frameon=False
+        )
+        figure.supxlabel(
+            "Median and range of the rounds. Zero and infinity are not drawn.", size="small"
+        )
         figure.savefig(file, metadata={"Date": None})
 
     def draw(self, panel, metric):
         for number, (system, color, marker) in enumerate(zip(self.systems, COLORS, "xoDs^v")):
             shift = 0.8 * ((number + 0.5) / len(self.systems) - 0.5)
-            rows = {at + shift: [pick(each) or math.inf for pick in (min, median, max)]
-                    for at, row in enumerate(self.rows)
-                    if (each := self.values(system, row, metric))}
+            rows = {
+                at + shift: [pick(each) or math.inf for pick in (min, median, max)]
+                for at, row in enumerate(self.rows)
+                if (each := self.values(system, row, metric))
+            }
             for height, values in rows.items():
                 panel.plot(values, [height] * 3, color=color, linewidth=1)
-            panel.plot([values[1] for values in rows.values()], list(rows), marker, color=color,
-                       markersize=5, label=system)
+            panel.plot(
+                [values[1] for values in rows.values()],
+                list(rows),
+                marker,
+                color=color,
+                markersize=5,
+                label=system,
+            )

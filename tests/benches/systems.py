@@ -11,42 +11,21 @@ import tempfile
 import time
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
-sys.path.insert(0, str(ROOT / "tests/clients"))
-sys.path.append(str(ROOT / "tests/benches/reference"))
-import admin
-import launcher
-from disk import Disk
+sys.path.append(str(Path(__file__).resolve().parents[1]))
+from harness import ROOT, admin, builds, groups, rocketmq
+from harness.disk import Disk
+from harness.network import Loopback
+from harness.processes import Server
+from harness.waiting import patiently
 
 NODES = range(3)
 BROKER = "bench"
-# The offsets of a process's ports.
-LISTEN, HA, GRPC, PEER, NAMING = 2, 3, 4, 5, 7
 FREE_BYTES_MIN = 5 * 10**9
 # The backlog of a `lag` row. The consumer reads one of the topics.
 BACKLOG_MESSAGES = 100_000
 BACKLOG_TOPICS = 5
 DAY_MS = 86_400_000
-GET_BROKER_CLUSTER_INFO, GET_SYNC_STATE_DATA = 106, 1006
-
-
-def jars(project, folder):
-    """Fetches the dependencies of a Maven project once, and returns their class path."""
-    pom, folder = ROOT / project / "pom.xml", ROOT / "target/tmp" / folder
-    fetched = folder / "pom.xml"
-    if not fetched.exists() or fetched.read_bytes() != pom.read_bytes():
-        subprocess.check_call(["mvn", "--quiet", "--batch-mode", "--file", pom,
-                               "dependency:copy-dependencies", f"-DoutputDirectory={folder}"])
-        shutil.copy(pom, fetched)
-    return f"{folder}/*"
-
-
-def java_arguments(home, temporary, class_path, main):
-    """Returns the last arguments of a JVM that runs one of RocketMQ's servers."""
-    packages = ["java.lang", "java.nio", "sun.nio.ch", "jdk.internal.ref"]
-    return [*(f"--add-opens=java.base/{package}=ALL-UNNAMED" for package in packages),
-            "-XX:-UsePerfData", f"-Duser.home={home}", f"-Drocketmq.home.dir={home}",
-            f"-Djava.io.tmpdir={temporary}", "-cp", class_path, f"org.apache.rocketmq.{main}"]
+GET_SYNC_STATE_DATA = 1006
 
 
 class System(contextlib.ExitStack):
@@ -56,7 +35,10 @@ class System(contextlib.ExitStack):
         super().__init__()
         self.args, self.number, self.name, self.rows = args, number, name, rows
         self.processes, self.dir, self.client_options = {}, None, []
-        self.target, self.grpc = ["--namesrv", self.address(NAMING)], self.address(GRPC)
+        # The last ports belong to the name server and the proxy.
+        self.machines = [Loopback() for _ in range(len(NODES) + 1)]
+        self.out = args.out / f"system{number}"
+        self.target, self.grpc = ["--namesrv", self.address("names")], self.address("grpc")
 
     @contextlib.contextmanager
     def turn(self):
@@ -71,6 +53,8 @@ class System(contextlib.ExitStack):
     def deploy(self):
         self.dir = Path(self.enter_context(tempfile.TemporaryDirectory(dir=self.args.dir)))
         self.processes = {}
+        (self.out / "store").mkdir(parents=True, exist_ok=True)
+        self.callback(shutil.rmtree, self.out / "store")
         disks = [self.enter_context(Disk()) for _ in NODES if self.args.volume]
         for disk in disks:
             disk.mount(self.dir)
@@ -79,45 +63,30 @@ class System(contextlib.ExitStack):
         for disk in disks:
             disk.throttle()
 
-    def port(self, offset, node=-1):
-        """Returns a port of a node, or by default a port of the name server or the proxy."""
-        return self.args.base_port + 40 * self.number + 10 * (node + 1) + offset
+    def address(self, port, node=-1):
+        """Returns an address of a node, or by default of the name server or the proxy."""
+        return f"127.0.0.1:{getattr(self.machines[node].ports, port)}"
 
-    def address(self, offset, node=-1):
-        return f"127.0.0.1:{self.port(offset, node)}"
+    def adopt(self, name, server):
+        self.processes[name] = server
+        self.callback(server.kill)
 
-    def log(self, name):
-        return self.args.out / f"system{self.number}-{name}.log"
-
-    def spawn(self, name, command, **environment):
-        process = launcher.spawn(command, self.log(name), environment, cwd=self.dir)
-        self.processes[name] = process
-        self.callback(process.wait)
-        self.callback(process.kill)
-
-    def configure(self, name, keys):
-        """Writes a configuration file, and returns the options that name it."""
-        file = self.dir / f"{name}.conf"
-        launcher.write_config(file, keys)
-        return ["-c", file]
-
-    def broker_keys(self, node):
-        return dict(brokerName=BROKER, brokerIP1="127.0.0.1", listenPort=self.port(LISTEN, node),
-                    storePathRootDir=self.volumes[node] / f"n{node}/store")
-
-    def dledger_keys(self, node):
-        return launcher.dledger_keys(BROKER, [self.address(PEER, peer) for peer in NODES], node)
+    def prepare_nodes(self, starter, **keys):
+        nodes = starter.prepare(self.machines[:-1], BROKER, **keys).nodes
+        for node, volume in zip(nodes, self.volumes):
+            node.configure(storePathRootDir=volume / node.name / "store")
+        return nodes
 
     def check(self):
         """Exits if a process has ended, or if the disk is nearly full."""
         for name, process in self.processes.items():
-            if process.poll() is not None:
-                sys.exit(f"error: {name} of {self.name} has ended. See {self.log(name)}")
+            if not process.is_running():
+                sys.exit(f"error: {name} of {self.name} has ended. See {process.log}")
         if shutil.disk_usage(self.dir).free < FREE_BYTES_MIN:
             sys.exit("error: the disk is nearly full. Lower --seconds or --rounds")
 
     def wait_for(self, probe):
-        return admin.patiently(lambda: self.check() or probe(), seconds=120)
+        return patiently(lambda: self.check() or probe())
 
     def wait_for_port(self, address):
         self.wait_for(lambda: admin.connect(address).close())
@@ -132,9 +101,21 @@ class System(contextlib.ExitStack):
 
     def leader(self):
         """Creates the topic, and returns the node that acknowledges sends. Raises OSError."""
-        result = json.loads(self.command("bench", "produce", *self.target, "--json", "--queues",
-                                         self.args.queues, "--warm-up", 0, "-d", "0.3s"))
-        return [self.address(LISTEN, node) for node in NODES].index(result["brokers"][0])
+        result = json.loads(
+            self.command(
+                "bench",
+                "produce",
+                *self.target,
+                "--json",
+                "--queues",
+                self.args.queues,
+                "--warm-up",
+                0,
+                "-d",
+                "0.3s",
+            )
+        )
+        return [self.address("broker", node) for node in NODES].index(result["brokers"][0])
 
     def compiler_seconds(self):
         """Returns the CPU time that the JIT compilers of the JVMs have used."""
@@ -153,10 +134,26 @@ class System(contextlib.ExitStack):
         prefix = f"BenchLag{time.monotonic_ns()}"
         count = 0
         while count < BACKLOG_MESSAGES:
-            count += json.loads(self.wait_for(lambda: self.command(
-                "bench", *row.options(self.grpc), *self.target, "--queues", self.args.queues,
-                "--topic", prefix, "--topics", BACKLOG_TOPICS, "--warm-up", 0, "-d", "1s",
-                "--json")))["messages"]
+            count += json.loads(
+                self.wait_for(
+                    lambda: self.command(
+                        "bench",
+                        *row.options(self.grpc),
+                        *self.target,
+                        "--queues",
+                        self.args.queues,
+                        "--topic",
+                        prefix,
+                        "--topics",
+                        BACKLOG_TOPICS,
+                        "--warm-up",
+                        0,
+                        "-d",
+                        "1s",
+                        "--json",
+                    )
+                )
+            )["messages"]
         # RocketMQ indexes and flushes in the background.
         time.sleep(3)
         return ["bench", "consume", *self.target, "--topic", f"{prefix}-0", "--json"]
@@ -172,10 +169,23 @@ class System(contextlib.ExitStack):
                 # This response marks the end of a queue.
                 result["codes"].pop(str(admin.PULL_NOT_FOUND), None)
                 return result
-            return json.loads(self.command(
-                "bench", *row.options(self.grpc), *self.target, "--queues", self.args.queues,
-                "--warm-up", f"{warm_up:.3f}s", "-d", f"{seconds:.3f}s", "--pids", ",".join(pids),
-                "--json", must_succeed=False))
+            return json.loads(
+                self.command(
+                    "bench",
+                    *row.options(self.grpc),
+                    *self.target,
+                    "--queues",
+                    self.args.queues,
+                    "--warm-up",
+                    f"{warm_up:.3f}s",
+                    "-d",
+                    f"{seconds:.3f}s",
+                    "--pids",
+                    ",".join(pids),
+                    "--json",
+                    must_succeed=False,
+                )
+            )
         except OSError as error:
             return {"failure": str(error)}
         finally:
@@ -184,16 +194,18 @@ class System(contextlib.ExitStack):
 
 class Floor(System):
     def prepare(self):
-        subprocess.check_call(["cc", "-O2", "-pthread", "-o", self.args.out / "floor",
-                               ROOT / "tests/benches/floor.c"])
-        self.target = ["--broker", self.address(LISTEN, 0)]
+        subprocess.check_call(
+            ["cc", "-O2", "-pthread", "-o", self.args.out / "floor", ROOT / "tests/benches/floor.c"]
+        )
+        self.target = ["--broker", self.address("broker", 0)]
 
     def start(self):
         for node in reversed(NODES):
-            ports = [self.port(LISTEN, each) for each in ([node] if node else NODES)]
+            ports = [self.machines[each].ports.broker for each in ([node] if node else NODES)]
             log = self.volumes[node] / f"n{node}.log"
-            self.spawn(f"n{node}", [self.args.out / "floor", log, *ports])
-            self.wait_for_port(self.address(LISTEN, node))
+            server = Server([self.args.out / "floor", log, *ports], self.out / f"n{node}.log")
+            self.adopt(f"n{node}", server.start())
+            self.wait_for_port(self.address("broker", node))
 
 
 class Quorumlog(System):
@@ -211,30 +223,28 @@ class Quorumlog(System):
                 self.binary = Path(word).resolve(strict=True)
 
     def start(self):
-        self.target, self.client_options = ["--namesrv", self.address(NAMING, 0)], []
+        self.target, self.client_options = ["--namesrv", self.address("names", 0)], []
         secrets = self.dir / "secrets"
         if "secure" in self.words:
             self.command("secure", "init", secrets, "127.0.0.1")
             self.keys["securityDir"] = secrets / "node"
             self.client_options = ["--client-config", secrets / "client.conf"]
         data_nodes = NODES[:-1] if "witness" in self.words else NODES
-        for node in NODES:
-            keys = self.broker_keys(node) | self.dledger_keys(node) | dict(
-                flushDiskType="SYNC_FLUSH", grpcServerPort=self.port(GRPC, node),
-                namesrvListenPort=self.port(NAMING, node), fileReservedBytes=2 * 10**9)
-            if node not in data_nodes:
-                keys["witness"] = "true"
-            file = self.dir / f"n{node}.conf"
-            command = launcher.prepare_node(self.binary, file, keys | self.keys)
-            self.spawn(f"n{node}", command, **self.environment)
+        keys = dict(flushDiskType="SYNC_FLUSH", fileReservedBytes=2 * 10**9) | self.keys
+        nodes = self.prepare_nodes(groups.Groups(self.binary, self.out, nice=None), **keys)
+        if "witness" in self.words:
+            nodes[-1].configure(witness=True)
+        for node in nodes:
+            node.environment = self.environment
+            self.adopt(node.name, node.start())
         self.wait_for(self.require_healthy)
         node = self.wait_for(self.leader)
         if "secure" in self.words:
             self.become_ordinary_user(secrets / "client.conf")
         if "follower" in self.words:
             node = (node + 1) % len(data_nodes)
-            self.target = ["--broker", self.address(LISTEN, node)]
-        self.grpc = self.address(GRPC, node)
+            self.target = ["--broker", self.address("broker", node)]
+        self.grpc = self.address("grpc", node)
 
     def require_healthy(self):
         status = self.command("status", *self.target)
@@ -254,9 +264,14 @@ class RocketMq(System):
     """A RocketMQ group. It is paused between its turns, so that the JVMs stay warm."""
 
     # These keys keep a pause from counting as a failure.
-    PATIENCE = dict(scanNotActiveBrokerInterval=DAY_MS, haHousekeepingInterval=DAY_MS,
-                    haMaxTimeSlaveNotCatchup=DAY_MS, controllerHeartBeatTimeoutMills=DAY_MS,
-                    serverChannelMaxIdleTimeSeconds=0, clientChannelMaxIdleTimeSeconds=0)
+    PATIENCE = dict(
+        scanNotActiveBrokerInterval=DAY_MS,
+        haHousekeepingInterval=DAY_MS,
+        haMaxTimeSlaveNotCatchup=DAY_MS,
+        controllerHeartBeatTimeoutMills=DAY_MS,
+        serverChannelMaxIdleTimeSeconds=0,
+        clientChannelMaxIdleTimeSeconds=0,
+    )
     # The duration of one pass of the warm-up over all rows.
     PASS_SECONDS = 30
     # The JVMs are warm if their compilers use less than this share of one core during a pass.
@@ -306,14 +321,13 @@ class RocketMq(System):
 
     def signal(self, number):
         for process in self.processes.values():
-            process.send_signal(number)
+            process.signal(number)
 
     def wait_until_idle(self):
         """Waits up to 15 s for the work that became due in the pause, such as POP's timers."""
+
         def cpu_seconds():
-            stats = (Path(f"/proc/{each.pid}/stat").read_text() for each in self.processes.values())
-            ticks = sum(int(field) for stat in stats for field in stat.split()[13:15])
-            return ticks / os.sysconf("SC_CLK_TCK")
+            return sum(process.cpu_seconds() for process in self.processes.values())
 
         for _ in range(10):
             before = cpu_seconds()
@@ -321,58 +335,42 @@ class RocketMq(System):
             if cpu_seconds() - before < 0.75:
                 return
 
-    def spawn_java(self, name, class_path, main, heap, options):
-        home = self.dir / name
-        self.spawn(name, [
-            "java", f"-Xms{heap}", f"-Xmx{heap}", "-XX:+UseG1GC", "-XX:+AlwaysPreTouch",
-            # A compiler thread that ends would take its CPU time out of `compiler_seconds`.
-            "-XX:-UseDynamicNumberOfCompilerThreads",
-            *java_arguments(home, self.dir, class_path, main), *options], ROCKETMQ_HOME=str(home))
-
     def start(self):
-        # The integration tests fetch the same jars into the same folder.
-        class_path = jars("tests/integration/real_clients/programs", "java")
-        common = self.PATIENCE | dict(bindAddress="127.0.0.1")
-        keys = common | self.name_server_keys() | dict(listenPort=self.port(NAMING))
-        self.spawn_java("namesrv", class_path, "namesrv.NamesrvStartup", "256m",
-                        self.configure("namesrv", keys))
-        self.wait_for_port(self.address(NAMING))
-        for node in NODES:
-            # The default segments of 1 GiB are allocated ahead, and would take too much space.
-            keys = common | self.broker_keys(node) | self.mode_keys(node) | dict(
-                namesrvAddr=self.address(NAMING), brokerIP2="127.0.0.1", flushDiskType=self.flush,
-                haListenPort=self.port(HA, node), mappedFileSizeCommitLog=128 << 20)
-            self.spawn_java(f"n{node}", class_path, "broker.BrokerStartup", "1g",
-                            self.configure(f"n{node}", keys))
+        builds.prepare("rocketmq")
+        jvm = ["-Xms{heap}", "-Xmx{heap}", "-XX:+UseG1GC", "-XX:+AlwaysPreTouch"]
+        # A compiler thread that ends would take its CPU time out of `compiler_seconds`.
+        starter = rocketmq.RocketMq(self.out, [*jvm, "-XX:-UseDynamicNumberOfCompilerThreads"])
+        keys = self.PATIENCE | dict(bindAddress="127.0.0.1")
+        self.adopt(
+            "namesrv", starter.name_server(self.machines[-1], **keys, **self.name_server_keys())
+        )
+        # The default segments of 1 GiB are allocated ahead, and would take too much space.
+        keys.update(
+            namesrvAddr=self.address("names"),
+            flushDiskType=self.flush,
+            mappedFileSizeCommitLog=128 << 20,
+        )
+        for node in self.prepare_nodes(starter, **keys, **self.mode_keys()):
+            self.adopt(node.name, node.start())
         self.wait_for(self.require_ready)
         if any(row.is_grpc for row in self.rows):
-            self.start_proxy()
-
-    def start_proxy(self):
-        file = self.dir / "proxy.json"
-        file.write_text(json.dumps(dict(
-            proxyMode="CLUSTER", rocketMQClusterName="DefaultCluster",
-            namesrvAddr=self.address(NAMING), grpcServerPort=self.port(GRPC),
-            remotingListenPort=self.port(LISTEN))))
-        self.spawn_java("proxy", jars("tests/clients/proxy", "proxy"), "proxy.ProxyStartup", "1g",
-                        ["-pc", file])
-        self.wait_for_port(self.grpc)
+            self.adopt("proxy", starter.proxy(self.address("names"), machine=self.machines[-1]))
 
     def name_server_keys(self):
         return {}
 
     def require_ready(self):
         """Raises OSError unless the whole group is working."""
-        cluster = admin.call(self.address(NAMING), GET_BROKER_CLUSTER_INFO).decode()
-        if not all(self.address(LISTEN, node) in cluster for node in NODES):
+        cluster = admin.call(self.address("names"), admin.GET_CLUSTER).decode()
+        if not all(self.address("broker", node) in cluster for node in NODES):
             raise OSError(f"not all brokers are registered: {cluster}")
         self.leader()
 
 
 class DLedger(RocketMq):
-    def mode_keys(self, node):
+    def mode_keys(self):
         # A pause causes an election, and only the JVM of the first leader is warm.
-        return self.dledger_keys(node) | dict(preferredLeaderId="n0")
+        return dict(preferredLeaderId="n0")
 
     def require_ready(self):
         super().require_ready()
@@ -382,17 +380,30 @@ class DLedger(RocketMq):
 
 class Controller(RocketMq):
     def name_server_keys(self):
-        return dict(enableControllerInNamesrv="true", controllerDLegerGroup="controller",
-                    controllerDLegerPeers=f"n0-{self.address(PEER)}", controllerDLegerSelfId="n0",
-                    controllerStorePath=self.dir / "controller", mappedFileSize=16 << 20)
+        return dict(
+            enableControllerInNamesrv="true",
+            controllerDLegerGroup="controller",
+            controllerDLegerPeers=f"n0-{self.address('peer')}",
+            controllerDLegerSelfId="n0",
+            controllerStorePath=self.dir / "controller",
+            mappedFileSize=16 << 20,
+        )
 
-    def mode_keys(self, node):
-        return dict(enableControllerMode="true", controllerAddr=self.address(PEER), brokerId=-1,
-                    brokerRole="SLAVE", allAckInSyncStateSet="false", totalReplicas=3,
-                    inSyncReplicas=2, minInSyncReplicas=2)
+    def mode_keys(self):
+        return dict(
+            mode=groups.no_mode,
+            enableControllerMode="true",
+            controllerAddr=self.address("peer"),
+            brokerId=-1,
+            brokerRole="SLAVE",
+            allAckInSyncStateSet="false",
+            totalReplicas=3,
+            inSyncReplicas=2,
+            minInSyncReplicas=2,
+        )
 
     def require_ready(self):
-        reply = admin.call(self.address(PEER), GET_SYNC_STATE_DATA, json.dumps([BROKER]).encode())
+        reply = admin.call(self.address("peer"), GET_SYNC_STATE_DATA, json.dumps([BROKER]).encode())
         group = json.loads(reply)["replicasInfoTable"].get(BROKER, {})
         if len(group.get("inSyncReplicas", [])) < len(NODES):
             raise OSError(f"not all replicas are in sync: {group}")

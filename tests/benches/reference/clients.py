@@ -9,10 +9,10 @@ import ssl
 import threading
 import time
 
-import admin
 import load
-import wire
-from harness import wait_until
+from rows import wait_until
+
+from harness import admin, wire
 
 HEARTBEAT, POP = 34, 200050
 POLLING_TIMEOUT, MESSAGE_NOT_FOUND = 210, 40401
@@ -38,8 +38,11 @@ class Puller(threading.Thread):
 
     def poll(self, number):
         """Starts a poll of a topic, and returns the id of the call."""
-        self.socket.sendall(load.pull(self.topics[number], 0, 0, self.group,
-                                      wait_ms=1000 * POLL_SECONDS, opaque=number))
+        self.socket.sendall(
+            load.pull(
+                self.topics[number], 0, 0, self.group, wait_ms=1000 * POLL_SECONDS, opaque=number
+            )
+        )
         return number
 
     def receive(self):
@@ -69,23 +72,41 @@ class Puller(threading.Thread):
 
 class Popper(Puller):
     def poll(self, number):
-        self.socket.sendall(admin.request(
-            POP, opaque=number, consumerGroup=self.group, topic=self.topics[number], queueId=-1,
-            maxMsgNums=32, invisibleTime=600_000, pollTime=1000 * POLL_SECONDS, initMode=0))
+        self.socket.sendall(
+            admin.request(
+                POP,
+                opaque=number,
+                consumerGroup=self.group,
+                topic=self.topics[number],
+                queueId=-1,
+                maxMsgNums=32,
+                invisibleTime=600_000,
+                pollTime=1000 * POLL_SECONDS,
+                initMode=0,
+            )
+        )
         return number
 
 
 class Receiver(Puller):
     def connect(self, node):
-        self.grpc = wire.Grpc(self.group, [node.host], random)
+        self.grpc = wire.Grpc(self.group, [node.ip], random)
         self.grpc.connect()
         return self.grpc.socket
 
     def poll(self, number):
         queue = {1: {2: self.topics[number]}, 4: {1: "bench"}}
-        return self.grpc.start("ReceiveMessage", {
-            1: {2: self.group}, 2: queue, 3: {1: 1, 2: "*"}, 4: 32, 5: {1: 600},
-            7: {1: POLL_SECONDS}})
+        return self.grpc.start(
+            "ReceiveMessage",
+            {
+                1: {2: self.group},
+                2: queue,
+                3: {1: 1, 2: "*"},
+                4: 32,
+                5: {1: 600},
+                7: {1: POLL_SECONDS},
+            },
+        )
 
     def receive(self):
         stream, data = self.grpc.response()
@@ -95,7 +116,7 @@ class Receiver(Puller):
 def wait_for_last_write(leader):
     """The first pop of each topic writes its initial offset, which is not a cost of waiting."""
     before = None
-    while before != (end := leader.info()["commitLogMaxOffset"]):
+    while before != (end := leader.info(brief=True)["commitLogMaxOffset"]):
         before = end
         time.sleep(1)
 
@@ -113,7 +134,9 @@ def median_delivery_ms(row, nodes, consumer_type, count):
     consumers = []
     with contextlib.ExitStack() as stack:
         for first in range(0, count, POLLS_PER_CONNECTION):
-            consumer = consumer_type(follower, topics[first:first + POLLS_PER_CONNECTION], arrivals)
+            consumer = consumer_type(
+                follower, topics[first : first + POLLS_PER_CONNECTION], arrivals
+            )
             consumer.start()
             stack.callback(consumer.close)
             consumers.append(consumer)
@@ -128,8 +151,10 @@ def median_delivery_ms(row, nodes, consumer_type, count):
         errors = [consumer.error for consumer in consumers if consumer.error]
     delays = [1000 * (arrivals.get(topic, math.inf) - sent[topic]) for topic in sent]
     median = load.percentile(delays, 50)
-    print(f"  {count} polls of {consumer_type.__name__}s: median delivery {median:.1f} ms, "
-          f"p90 {load.percentile(delays, 90):.1f} ms")
+    print(
+        f"  {count} polls of {consumer_type.__name__}s: median delivery {median:.1f} ms, "
+        f"p90 {load.percentile(delays, 90):.1f} ms"
+    )
     row.require(not errors, f"a poll failed: {errors[0]}" if errors else "no poll failed")
     row.at_least("acknowledged and delivered messages", len(arrivals), SAMPLES)
     return median
@@ -160,17 +185,27 @@ def polls_grpc(row):
 def older_leader(row):
     """A follower with many polls forwards sends to a leader that runs --older."""
     nodes = row.group(row.args.older)
-    term = nodes[0].info()["raftTerm"]
+    term = nodes[0].info(brief=True)["raftTerm"]
     for consumer_type in Puller, Popper:
         median_delivery_ms(row, nodes, consumer_type, row.size.polls)
-    row.require(nodes[0].info()["raftTerm"] == term, "the older node has stayed the leader")
+    row.require(
+        nodes[0].info(brief=True)["raftTerm"] == term, "the older node has stayed the leader"
+    )
 
 
 def heartbeat(client, groups):
-    consumers = [dict(groupName=group, consumeType="CONSUME_PASSIVELY", messageModel="CLUSTERING",
-                      subscriptionDataSet=[dict(topic=topic, subString="*", subVersion=1)
-                                           for topic in ("topic", f"%RETRY%{group}")])
-                 for group in groups]
+    consumers = [
+        dict(
+            groupName=group,
+            consumeType="CONSUME_PASSIVELY",
+            messageModel="CLUSTERING",
+            subscriptionDataSet=[
+                dict(topic=topic, subString="*", subVersion=1)
+                for topic in ("topic", f"%RETRY%{group}")
+            ],
+        )
+        for group in groups
+    ]
     body = json.dumps(dict(clientID=f"client-{client}", consumerDataSet=consumers))
     return admin.request(HEARTBEAT, body.encode())
 
@@ -221,9 +256,12 @@ def offsets(row):
     with row.measure(node, "commits"):
         try:
             for first in range(0, len(names), 100):
-                commits = (load.commit(names[group], names[group - topic], queue, 0)
-                           for group in range(first, first + 100)
-                           for topic in range(3) for queue in range(8))
+                commits = (
+                    load.commit(names[group], names[group - topic], queue, 0)
+                    for group in range(first, first + 100)
+                    for topic in range(3)
+                    for queue in range(8)
+                )
                 load.pipeline(node, commits, window=500)
                 stored += 100
         except OSError as error:

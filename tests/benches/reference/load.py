@@ -8,7 +8,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-import admin
+from harness import admin
 
 QUERY, UPDATE_OFFSET, MAX_OFFSET = 12, 15, 30
 QUERY_NOT_FOUND = 22
@@ -19,33 +19,55 @@ SOURCES = itertools.cycle(f"127.0.1.{number}" for number in range(1, 251))
 
 def connect(node):
     """Opens a connection from the next source address, because each address has a fair share."""
-    connection = socket.create_connection((node.host, 10911), 30, (next(SOURCES), 0))
+    connection = socket.create_connection((node.ip, 10911), 30, (next(SOURCES), 0))
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return connection
 
 
 def send(topic, queue=0, body=BODY, **properties):
     text = "".join(f"{name}\x01{value}\x02" for name, value in properties.items())
-    return admin.request(admin.SEND, body, producerGroup="bench", topic=topic, queueId=queue,
-                         sysFlag=0, flag=0, defaultTopic="TBW102", defaultTopicQueueNums=4,
-                         bornTimestamp=0, properties=text)
+    return admin.request(
+        admin.SEND,
+        body,
+        producerGroup="bench",
+        topic=topic,
+        queueId=queue,
+        sysFlag=0,
+        flag=0,
+        defaultTopic="TBW102",
+        defaultTopicQueueNums=4,
+        bornTimestamp=0,
+        properties=text,
+    )
 
 
 def pull(topic, queue, offset, group="TOOLS_CONSUMER", wait_ms=0, count=32, opaque=1):
-    return admin.request(admin.PULL, opaque=opaque, consumerGroup=group, topic=topic, queueId=queue,
-                         queueOffset=offset, maxMsgNums=count, sysFlag=6 if wait_ms else 4,
-                         commitOffset=0, suspendTimeoutMillis=wait_ms, subscription="*",
-                         subVersion=0)
+    return admin.request(
+        admin.PULL,
+        opaque=opaque,
+        consumerGroup=group,
+        topic=topic,
+        queueId=queue,
+        queueOffset=offset,
+        maxMsgNums=count,
+        sysFlag=6 if wait_ms else 4,
+        commitOffset=0,
+        suspendTimeoutMillis=wait_ms,
+        subscription="*",
+        subVersion=0,
+    )
 
 
 def query(topic, key, **fields):
-    return admin.request(QUERY, topic=topic, key=key, maxNum=32, beginTimestamp=0,
-                         endTimestamp=2**63 - 1, **fields)
+    return admin.request(
+        QUERY, topic=topic, key=key, maxNum=32, beginTimestamp=0, endTimestamp=2**63 - 1, **fields
+    )
 
 
 def commit(group, topic, queue, offset):
-    return admin.request(UPDATE_OFFSET, consumerGroup=group, topic=topic, queueId=queue,
-                         commitOffset=offset)
+    return admin.request(
+        UPDATE_OFFSET, consumerGroup=group, topic=topic, queueId=queue, commitOffset=offset
+    )
 
 
 def response(connection, accept=()):
@@ -78,13 +100,25 @@ def pipeline(node, requests, window=64):
 
 
 def create_topics(node, topics, queues=1):
-    pipeline(node, (admin.request(admin.CREATE_TOPIC, topic=topic, readQueueNums=queues,
-                                  writeQueueNums=queues, perm=6) for topic in topics))
+    pipeline(
+        node,
+        (
+            admin.request(
+                admin.CREATE_TOPIC, topic=topic, readQueueNums=queues, writeQueueNums=queues, perm=6
+            )
+            for topic in topics
+        ),
+    )
 
 
 def create_groups(node, groups):
-    pipeline(node, (admin.request(admin.CREATE_GROUP, b'{"groupName":"%b"}' % group.encode())
-                    for group in groups))
+    pipeline(
+        node,
+        (
+            admin.request(admin.CREATE_GROUP, b'{"groupName":"%b"}' % group.encode())
+            for group in groups
+        ),
+    )
 
 
 def queue_offset(node, topic, queue=0, code=MAX_OFFSET):

@@ -5,9 +5,12 @@ import shutil
 import time
 import urllib.request
 
-import admin
 import load
-from harness import SMALL_SEGMENTS, Node, wait_until
+from rows import SMALL_SEGMENTS, wait_for_role, wait_until
+
+from harness import admin
+from harness.groups import no_mode
+from harness.waiting import patiently
 
 MIN_OFFSET, SEND_BACK = 31, 36
 QUEUES = 16
@@ -21,8 +24,13 @@ def append(node, offsets):
     def requests():
         for offset in offsets:
             for queue in range(QUEUES):
-                yield load.send("keyed", queue, b"body", KEYS=f"key-{offset}-{queue}",
-                                UNIQ_KEY=f"{offset:024X}{queue:08X}")
+                yield load.send(
+                    "keyed",
+                    queue,
+                    b"body",
+                    KEYS=f"key-{offset}-{queue}",
+                    UNIQ_KEY=f"{offset:024X}{queue:08X}",
+                )
             yield filler
 
     load.create_topics(node, ["keyed", "filler"], QUEUES)
@@ -68,10 +76,10 @@ def cold_start(row):
     """A node starts on the long log, with nothing cached."""
     disk = prepared_disk(row)
     disk.throttle()
-    node = Node(row, 0, row.args.server, disk, SMALL_SEGMENTS)
+    node = row.prepare([disk], no_mode, **SMALL_SEGMENTS)[0].start()
     with row.measure(node, "start") as used:
-        node.wait_for_role()
-        admin.patiently(lambda: load.call(node, load.send("filler")))
+        wait_for_role(node)
+        patiently(lambda: load.call(node, load.send("filler")))
     row.at_most("seconds until a send succeeds", used.seconds, max(2, row.size.segments / 1500))
 
 
@@ -100,8 +108,15 @@ def abandoned_queries(row):
             time.sleep(0.1)
             begun = time.monotonic()
             _, body = load.call(node, load.pull("keyed", 0, offset, count=8))
-            load.call(node, admin.request(SEND_BACK, group="lagging", delayLevel=0,
-                                          offset=next(admin.decode(body)).position))
+            load.call(
+                node,
+                admin.request(
+                    SEND_BACK,
+                    group="lagging",
+                    delayLevel=0,
+                    offset=next(admin.decode(body)).position,
+                ),
+            )
             used.latency = time.monotonic() - begun
             time.sleep(max(0, 2 - used.latency))
         return used
@@ -114,8 +129,11 @@ def abandoned_queries(row):
         time.sleep(0.02)
     after = consume("after the queries", row.size.segments // 3)
     row.at_most("additional disk reads", after.reads - before.reads, 500)
-    row.at_most(f"latency of the consumer / {1000 * before.latency:.0f} ms before",
-                after.latency / before.latency, 5)
+    row.at_most(
+        f"latency of the consumer / {1000 * before.latency:.0f} ms before",
+        after.latency / before.latency,
+        5,
+    )
 
 
 def cancellations(row):
@@ -136,8 +154,10 @@ def cancellations(row):
     row.at_most("delay of the other timer in seconds", delay, 1)
     row.at_most("read calls per cancellation", used.read_calls / len(ids), 100)
     delivered = admin.read_topic(node.address, "cancelled", 1)
-    row.require([message.properties["UNIQ_KEY"] for message in delivered] == ["kept"],
-                "exactly the timer without a cancellation is delivered")
+    row.require(
+        [message.properties["UNIQ_KEY"] for message in delivered] == ["kept"],
+        "exactly the timer without a cancellation is delivered",
+    )
 
 
 def scrape(row):
@@ -145,15 +165,21 @@ def scrape(row):
     node = cold_node(row)
     groups = [f"group-{number}" for number in range(200)]
     load.create_groups(node, groups)
-    load.pipeline(node, (load.commit(group, "keyed", queue, number * row.size.segments // 200)
-                         for number, group in enumerate(groups) for queue in range(QUEUES)))
+    load.pipeline(
+        node,
+        (
+            load.commit(group, "keyed", queue, number * row.size.segments // 200)
+            for number, group in enumerate(groups)
+            for queue in range(QUEUES)
+        ),
+    )
     client = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     # The first scrape makes a binary search over the segments, and the second reuses its result.
     search_reads = 5 * row.size.segments.bit_length()
     for title, reads_max in ("first scrape", search_reads), ("second scrape", 20):
         time.sleep(2)
         with row.measure(node, title) as used:
-            text = client.open(f"http://{node.host}:5557/metrics", timeout=60).read()
+            text = client.open(f"http://{node.ip}:5557/metrics", timeout=60).read()
         row.at_most("read calls per group", used.read_calls / len(groups), reads_max)
     ages = text.count(b"\nrocketmq_consumer_lag_latency_milliseconds{")
     row.at_least("groups with an age of their lag", ages, len(groups))

@@ -4,9 +4,11 @@ import contextlib
 import shutil
 import time
 
-import disk
 import load
-from harness import SMALL_SEGMENTS, wait_until
+from rows import SMALL_SEGMENTS, wait_until
+
+from harness import disk
+from harness.processes import run
 
 
 def lag(row):
@@ -14,8 +16,11 @@ def lag(row):
     node = row.single()
     topics = [f"topic-{number}" for number in range(50)]
     load.create_topics(node, topics, 4)
-    load.pipeline(node, (load.send(topics[number % 50], number // 50 % 4)
-                         for number in range(row.size.messages)), window=200)
+    load.pipeline(
+        node,
+        (load.send(topics[number % 50], number // 50 % 4) for number in range(row.size.messages)),
+        window=200,
+    )
     node.disk.throttle()
     time.sleep(3)
     for chosen in topics[:1], topics[5::5]:
@@ -27,6 +32,7 @@ def lag(row):
 
 def scatter(row, node, queues, **properties):
     """Writes a cold log with one message of the topic `cold` in every 60 KiB."""
+
     def requests():
         for number in range(row.size.cold_messages):
             yield load.send("cold", number % queues, **properties)
@@ -93,7 +99,7 @@ def refill(row):
         node.disk.throttle()
 
     def copied():
-        return int(empty.info().get("raftEndPosition", 0))
+        return int(empty.info(brief=True).get("raftEndPosition", 0))
 
     with load.probe(leader) as latencies:
         empty.start()
@@ -123,7 +129,7 @@ def scrub(row):
     with row.measure(node, "scrub"):
         is_repaired = wait_until(lambda: "repaired" in node.log.read_text(), 30)
     row.require(is_repaired, "the segment is repaired")
-    cached = disk.run("fincore", "--bytes", "--noheadings", "--output", "RES", *healthy).split()
+    cached = run("fincore", "--bytes", "--noheadings", "--output", "RES", *healthy).split()
     total = sum(segment.stat().st_size for segment in healthy)
     row.at_least("cached share of the healthy segments", sum(map(int, cached)) / total, 0.95)
 

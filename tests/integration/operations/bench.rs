@@ -149,7 +149,7 @@ fn compare_measures_every_path_with_and_without_security_and_the_floor() {
     python("-m doctest summary.py", &[]);
     python(
         "compare send:2x2 pull:2x2:100x3 pop:2x2:65536 grpc:2x2:100x3 grpc-send:100 --rounds 1 \
-         --seconds 2 --system floor --system quorumlog --system secure --base-port 11100",
+         --seconds 2 --system floor --system quorumlog --system secure",
         &[
             "--binary",
             env!("CARGO_BIN_EXE_quorumlog"),
