@@ -1,5 +1,5 @@
 //! Log time and group wall time across restarts, promotions and restores with changed system
-//! clocks. `real_clients::clock_steps` covers steps while the group runs.
+//! clocks. `tests/clients/test_clock_steps.py` covers steps while the group runs.
 
 use crate::common::clocks::{self, HOUR_MS, PROBES, probe, real_ms};
 use crate::common::prelude::*;

@@ -19,7 +19,6 @@ mod messaging;
 mod offline;
 mod operations;
 mod pending;
-mod real_clients;
 mod replication;
 mod runbooks;
 mod security;

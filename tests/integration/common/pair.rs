@@ -236,14 +236,6 @@ impl Pair {
         cli("promote").arg(self.file(slave)).args(options).finish()
     }
 
-    /// Resumes a paused master, and waits until it follows the new master.
-    pub async fn resume_as_slave(&self, at: usize) {
-        let before = self.log(at).len();
-        self.resume(at);
-        let follows = async || self.log(at)[before..].contains("role=slave");
-        until("the old master follows", follows).await;
-    }
-
     /// Returns the directories that hold the entries truncated from a broker's log.
     pub fn cut(&self, at: usize) -> Vec<PathBuf> {
         let cut = self.store(at).join("cut");

@@ -11,8 +11,6 @@ pub struct Sites {
     pub brokers: Pair,
     /// A connection to the first leader.
     pub leader: Connection,
-    /// The address of the replica's built-in name server.
-    pub name_server: String,
 }
 
 impl Sites {
@@ -36,11 +34,7 @@ impl Sites {
         brokers.add(&file).await;
         brokers.until_filled(REMOTE).await;
         let leader = brokers.connect(brokers.master_with_in_sync(3).await).await;
-        Sites {
-            brokers,
-            leader,
-            name_server: format!("127.0.0.1:{port}"),
-        }
+        Sites { brokers, leader }
     }
 
     /// Silences the main site, and waits until the connections have timed out. As with a failed
@@ -48,10 +42,6 @@ impl Sites {
     pub async fn cut_link(&self) {
         (0..REMOTE).for_each(|at| self.brokers.pause(at));
         sleep(Duration::from_secs(6)).await;
-    }
-
-    pub fn restore_link(&self) {
-        (0..REMOTE).for_each(|at| self.brokers.resume(at));
     }
 }
 
