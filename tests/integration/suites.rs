@@ -152,10 +152,6 @@ fn every_script_and_test_mode_has_a_row() {
     for word in required.split(' ') {
         assert!(words.contains(&word), "no row runs {word}");
     }
-    let script = read("chaos/soak");
-    let soaks = section(&script, "choices=[\"", "\"]").split("\", \"");
-    let listed: Vec<&str> = rows_of("soak").map(|row| row.words[0]).collect();
-    assert_listed_once(&soaks.collect::<Vec<_>>(), &listed);
 }
 
 #[test]
@@ -190,7 +186,7 @@ fn every_fault_of_the_catalogue_is_covered_by_a_row() {
     let ids = table.lines().map(|line| section(line, "| ", " |"));
     let scenarios = listed_scenarios().into_iter().filter_map(scenario::find);
     let mut covered: BTreeSet<&str> = scenarios.flat_map(|scenario| scenario.rows).collect();
-    for (id, kind, argument) in [("C3", "sweep", "raft"), ("O7", "soak", "hour")] {
+    for (id, kind, argument) in [("C3", "sweep", "raft"), ("O7", "soak", "soak/test_load.py::test_nothing_grows")] {
         if rows_of(kind).any(|row| row.words[0] == argument) {
             covered.insert(id);
         }

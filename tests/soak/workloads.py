@@ -9,13 +9,15 @@ import time
 from collections import Counter
 from time import monotonic
 
-import admin
-from ledger import Inbox, Sent, body_of, number_of
-from wire import Grpc, Refused, Remoting, decode, records
+from harness import admin
+from harness.admin import END_TRANSACTION, HEARTBEAT, QUERY_OFFSET, SEND_BACK, UPDATE_OFFSET
+from harness.ledger import ACKNOWLEDGED, RECALLED, REFUSED, ROLLED_BACK, UNKNOWN
+from harness.network import NODES
+from harness.wire import Grpc, Refused, Remoting, decode, records
+from soak.inbox import Attempt, Inbox, body_of, number_of
 
-HOSTS = ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
 TOPICS = ["plain", "batch", "ordered", "delayed", "timer", "transaction", "retry"]
-QUERY_OFFSET, UPDATE_OFFSET, HEARTBEAT, SEND_BACK, END_TRANSACTION, CHECK = 14, 15, 34, 36, 37, 39
+CHECK = 39
 SEND, SEND_BATCH, RECALL, POP, ACK = 310, 320, 370, 200050, 200051
 POLLING_TIMEOUT, MESSAGE_NOT_FOUND = 210, 40401
 GRPC_TYPES = {"ordered": 2, "timer": 3, "transaction": 4}
@@ -26,10 +28,8 @@ POISON = 4
 
 
 def pull(client, group, topic, offset, wait_ms=0):
-    _, body = client.call(
-        admin.PULL, accept=[admin.PULL_NOT_FOUND], consumerGroup=group, topic=topic, queueId=0,
-        queueOffset=offset, maxMsgNums=32, sysFlag=6 if wait_ms else 4, commitOffset=0,
-        suspendTimeoutMillis=wait_ms, subscription="*", subVersion=0)
+    fields = admin.pull_fields(group, topic, offset, wait_ms=wait_ms)
+    _, body = client.call(admin.PULL, accept=[admin.PULL_NOT_FOUND], **fields)
     return list(records(body))
 
 
@@ -54,10 +54,13 @@ class Load:
         self.topics.append(topic)
 
     def add_group(self, leader, group, topic, consumer):
-        admin.create_group(leader, group, consumeMessageOrderly=topic == "ordered",
-                           retryMaxTimes=1 if topic == "retry" else 16)
-        admin.call(leader, UPDATE_OFFSET, consumerGroup=group, topic=topic, queueId=0,
-                   commitOffset=0)
+        admin.create_group(
+            leader,
+            group,
+            consumeMessageOrderly=topic == "ordered",
+            retryMaxTimes=1 if topic == "retry" else 16,
+        )
+        admin.commit_offset(leader, group, topic, 0)
         ordered = ["ordered", "plain", "batch", "retry"] if consumer is Puller else ["ordered"]
         self.inboxes[group] = Inbox(self.sent[topic], is_ordered=topic in ordered)
         consumer(self, group, topic)
@@ -73,8 +76,11 @@ class Load:
     def progress(self):
         """Returns the counters that must grow while the group is healthy."""
         counts = {name: len(inbox.seen) for name, inbox in self.inboxes.items()}
-        return counts | {f"{worker.name} {name}": count
-                         for worker in self.workers for name, count in worker.successes.items()}
+        return counts | {
+            f"{worker.name} {name}": count
+            for worker in self.workers
+            for name, count in worker.successes.items()
+        }
 
     def stop(self):
         self.is_stopped = True
@@ -91,7 +97,7 @@ class Worker(threading.Thread):
         super().__init__(name=name, daemon=True)
         self.load, self.topic, self.sent = load, topic, load.sent[topic]
         self.rng, routes = (random.Random(f"{load.seed} {name} {use}") for use in range(2))
-        self.remoting, self.grpc = Remoting(name, HOSTS, routes), Grpc(name, HOSTS, routes)
+        self.remoting, self.grpc = Remoting(name, NODES, routes), Grpc(name, NODES, routes)
         self.inbox, self.errors = load.inboxes.get(name), Counter()
         self.successes, self.has_finished = dict.fromkeys(self.COUNTERS, 0), False
         load.workers.append(self)
@@ -110,14 +116,19 @@ class Worker(threading.Thread):
 
     def decide(self, number):
         """Returns whether a transaction commits. From now on, its message may be delivered."""
-        if commits := self.sent[number].outcome != "rolled back":
+        if commits := self.sent[number].outcome != ROLLED_BACK:
             self.sent[number].due = min(self.sent[number].due, monotonic())
         return commits
 
     def end_transaction(self, number, offset, position, is_check):
-        self.remoting.call(END_TRANSACTION, producerGroup=self.topic, tranStateTableOffset=offset,
-                           commitLogOffset=position, fromTransactionCheck=str(is_check).lower(),
-                           commitOrRollback=8 if self.decide(number) else 12)
+        self.remoting.call(
+            END_TRANSACTION,
+            producerGroup=self.topic,
+            tranStateTableOffset=offset,
+            commitLogOffset=position,
+            fromTransactionCheck=str(is_check).lower(),
+            commitOrRollback=8 if self.decide(number) else 12,
+        )
 
 
 class Producer(Worker):
@@ -134,24 +145,27 @@ class Producer(Worker):
             return
         protocol, delay = self.rng.choice(list(self.successes)), self.delay()
         cancels, waits_for_check = self.rng.random() < 0.25, self.rng.random() < 0.25
-        outcome = "rolled back" if cancels and self.topic == "transaction" else "unknown"
+        outcome = ROLLED_BACK if cancels and self.topic == "transaction" else UNKNOWN
         count = self.rng.randint(2, 4) if self.topic == "batch" else 1
         numbers = range(len(self.sent), len(self.sent) + count)
-        self.sent += [Sent(protocol, outcome, monotonic() + delay) for _ in numbers]
+        self.sent += [
+            Attempt(number, outcome, due=monotonic() + delay, protocol=protocol)
+            for number in numbers
+        ]
         try:
             follow_up = (self.send_grpc if protocol == "gRPC" else self.send)(numbers, delay)
         except Refused:
-            self.record(numbers, "refused")
+            self.record(numbers, REFUSED)
             raise
         self.successes[protocol] += 1
-        if outcome == "unknown":
-            self.record(numbers, "acknowledged")
+        if outcome == UNKNOWN:
+            self.record(numbers, ACKNOWLEDGED)
         if self.topic == "transaction" and not waits_for_check:
             follow_up()
         if self.topic == "timer" and cancels:
-            self.record(numbers, "unknown")
+            self.record(numbers, UNKNOWN)
             follow_up()
-            self.record(numbers, "recalled")
+            self.record(numbers, RECALLED)
 
     def record(self, numbers, outcome):
         for number in numbers:
@@ -166,10 +180,14 @@ class Producer(Worker):
     def properties(self, number, delay):
         pairs = {"UNIQ_KEY": f"{self.topic}{number}"}
         match self.topic:
-            case "ordered": pairs["__SHARDINGKEY"] = "key"
-            case "delayed": pairs["DELAY"] = DELAYS.index(delay) + 1
-            case "timer": pairs["TIMER_DELAY_MS"] = 1000 * delay
-            case "transaction": pairs.update(TRAN_MSG="true", PGROUP=self.topic)
+            case "ordered":
+                pairs["__SHARDINGKEY"] = "key"
+            case "delayed":
+                pairs["DELAY"] = DELAYS.index(delay) + 1
+            case "timer":
+                pairs["TIMER_DELAY_MS"] = 1000 * delay
+            case "transaction":
+                pairs.update(TRAN_MSG="true", PGROUP=self.topic)
         return "".join(f"{name}\x01{value}\x02" for name, value in pairs.items())
 
     def batch_entry(self, number):
@@ -182,9 +200,19 @@ class Producer(Worker):
         first, is_batch = numbers[0], len(numbers) > 1
         body = b"".join(map(self.batch_entry, numbers)) if is_batch else body_of(self.topic, first)
         reply, _ = self.remoting.call(
-            SEND_BATCH if is_batch else SEND, body, a=self.topic, b=self.topic, c="TBW102", d=1,
-            e=0, f=0, g=int(1000 * time.time()), h=0, i=self.properties(first, delay),
-            m=str(is_batch).lower())
+            SEND_BATCH if is_batch else SEND,
+            body,
+            a=self.topic,
+            b=self.topic,
+            c="TBW102",
+            d=1,
+            e=0,
+            f=0,
+            g=int(1000 * time.time()),
+            h=0,
+            i=self.properties(first, delay),
+            m=str(is_batch).lower(),
+        )
         if self.topic == "timer":
             handle = reply.get("recallHandle", "")
             return lambda: self.remoting.call(RECALL, topic=self.topic, recallHandle=handle)
@@ -199,13 +227,16 @@ class Producer(Worker):
         if self.topic == "timer":
             seconds, nanos = divmod(time.time_ns(), 10**9)
             system[11] = {1: seconds + delay, 2: nanos}
-        messages = [{1: topic, 3: system | {3: f"{self.topic}{number}"},
-                     4: body_of(self.topic, number)} for number in numbers]
+        messages = [
+            {1: topic, 3: system | {3: f"{self.topic}{number}"}, 4: body_of(self.topic, number)}
+            for number in numbers
+        ]
         entry = decode(self.grpc.call("SendMessage", {1: messages})[0][2])
         if self.topic == "timer":
             return lambda: self.grpc.call("RecallMessage", {1: topic, 2: entry[5]})
         return lambda: self.grpc.call(
-            "EndTransaction", {1: topic, 3: entry[3], 4: 1 if self.decide(numbers[0]) else 2})
+            "EndTransaction", {1: topic, 3: entry[3], 4: 1 if self.decide(numbers[0]) else 2}
+        )
 
 
 class Resolver(Worker):
@@ -214,7 +245,7 @@ class Resolver(Worker):
     COUNTERS = ["answers"]
 
     def step(self):
-        listener = Remoting(self.name, HOSTS, self.rng)
+        listener = Remoting(self.name, NODES, self.rng)
         heartbeat = {"clientID": self.name, "producerDataSet": [{"groupName": self.topic}]}
         listener.connect()
         with listener.socket:
@@ -246,8 +277,13 @@ class Puller(Worker):
             number = number_of(self.topic, record.body)
             if group == "retry-pull" and self.fails_on(number):
                 self.load.inboxes[f"%RETRY%{group}"].due.setdefault(number, now + DELAYS[0])
-                self.remoting.call(SEND_BACK, group=group, offset=record.position, delayLevel=1,
-                                   maxReconsumeTimes=1)
+                self.remoting.call(
+                    SEND_BACK,
+                    group=group,
+                    offset=record.position,
+                    delayLevel=1,
+                    maxReconsumeTimes=1,
+                )
             # A repeated send-back may store a second copy.
             self.inbox.add(number, now, 0 if self.name.endswith("%retry-pull") else math.inf)
             self.offset += 1
@@ -259,7 +295,8 @@ class Puller(Worker):
             stored = int(self.remoting.call(QUERY_OFFSET, **queue)[0]["offset"])
             # A commit with an unknown outcome may take effect behind a later commit.
             assert stored == self.committed or stored in self.unknown, (
-                f"the consumer offset is {stored}, but {self.committed} was committed")
+                f"the consumer offset is {stored}, but {self.committed} was committed"
+            )
         try:
             self.remoting.call(UPDATE_OFFSET, commitOffset=self.offset, **queue)
         except OSError:
@@ -292,23 +329,43 @@ class Popper(Worker):
     def pop(self):
         """Returns the body and the receipt of each popped message."""
         reply, body = self.remoting.call(
-            POP, accept=[POLLING_TIMEOUT, admin.PULL_NOT_FOUND], consumerGroup=self.name,
-            topic=self.topic, queueId=-1, maxMsgNums=32, invisibleTime=1000 * INVISIBLE,
-            pollTime=1000, initMode=0, order=str(self.inbox.is_ordered).lower())
+            POP,
+            accept=[POLLING_TIMEOUT, admin.PULL_NOT_FOUND],
+            consumerGroup=self.name,
+            topic=self.topic,
+            queueId=-1,
+            maxMsgNums=32,
+            invisibleTime=1000 * INVISIBLE,
+            pollTime=1000,
+            initMode=0,
+            order=str(self.inbox.is_ordered).lower(),
+        )
         return [(record.body, (record, reply["popTime"])) for record in records(body)]
 
     def acknowledge(self, receipt):
         (offset, _, _, topic), pop_ms = receipt
-        self.remoting.call(ACK, consumerGroup=self.name, topic=topic, queueId=0, offset=offset,
-                           extraInfo=f"{offset} {pop_ms} 0 0 0 soak 0 {offset}")
+        self.remoting.call(
+            ACK,
+            consumerGroup=self.name,
+            topic=topic,
+            queueId=0,
+            offset=offset,
+            extraInfo=f"{offset} {pop_ms} 0 0 0 soak 0 {offset}",
+        )
 
 
 class Receiver(Popper):
     """A simple consumer of the gRPC protocol."""
 
     def pop(self):
-        request = {1: {2: self.name}, 2: {1: {2: self.topic}, 4: {1: "soak"}}, 3: {1: 1, 2: "*"},
-                   4: 32, 5: {1: INVISIBLE}, 7: {1: 5}}
+        request = {
+            1: {2: self.name},
+            2: {1: {2: self.topic}, 4: {1: "soak"}},
+            3: {1: 1, 2: "*"},
+            4: 32,
+            5: {1: INVISIBLE},
+            7: {1: 5},
+        }
         parts = self.grpc.call("ReceiveMessage", request, accept=[MESSAGE_NOT_FOUND])
         messages = [decode(part[2]) for part in parts if part[2]]
         return [(message[4], decode(message[3])) for message in messages]

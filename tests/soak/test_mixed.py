@@ -1,40 +1,59 @@
-"""The mixed soak: faults, resource limits and the verdict. `chaos/soak mixed` starts this program.
-
-Arguments: SERVER FOLDER MINUTES SEED [KEY=VALUE...]
-"""
+"""All message types over both protocols, with random faults. TEST_SEED chooses the seed."""
 
 import contextlib
 import json
 import os
 import random
 import shutil
-import signal
 import statistics
 import subprocess
-import sys
 import time
 from collections import Counter, defaultdict, namedtuple
 from pathlib import Path
 
-import network
-from ledger import FORBIDDEN, test_rules
-from wire import Remoting
-from workloads import DELAYS, HOSTS, Load, Producer, pull
+from harness.ledger import FORBIDDEN, UNKNOWN
+from harness.network import CLIENTS, NODES
+from harness.processes import Ended, quorumlog
+from harness.waiting import PATIENCE
+from harness.wire import Remoting
+from soak.table import head
+from soak.workloads import DELAYS, Load, Producer, pull
 
-RESTARTS = ["kill leader", "kill follower", "kill majority", "kill all", "stop leader",
-            "wipe follower"]
-OTHER_FAULTS = ["pause leader", "pause follower", "isolate leader", "isolate follower",
-                "isolate all", "cut-link leader", "cut-clients leader", "transfer leader"]
+RESTARTS = [
+    "kill leader",
+    "kill follower",
+    "kill majority",
+    "kill all",
+    "stop leader",
+    "wipe follower",
+]
+OTHER_FAULTS = [
+    "pause leader",
+    "pause follower",
+    "isolate leader",
+    "isolate follower",
+    "isolate all",
+    "cut-link leader",
+    "cut-clients leader",
+    "transfer leader",
+]
 RETENTION_MIB, MIN_OFFSET = 32, 31
 # A shorter run may not reach every fault, retention, or a steady use of memory.
 FULL_MINUTES = 30
 Usage = namedtuple("Usage", "memory_mib disk_mib descriptors")
 LIMITS = Usage(memory_mib=200, disk_mib=2 * RETENTION_MIB, descriptors=300)
 SETTINGS = dict(
-    mappedFileSizeCommitLog=1 << 20, fileReservedBytes=RETENTION_MIB << 20, slaveReadEnable="true",
-    cleanFileForciblyEnable="false", diskSpaceWarningLevelRatio=100, recallMessageEnable="true",
-    messageDelayLevel=" ".join(f"{delay}s" for delay in DELAYS), transactionTimeOut=2000,
-    transactionCheckInterval=2000, transactionCheckMax=1000)
+    mappedFileSizeCommitLog=1 << 20,
+    fileReservedBytes=RETENTION_MIB << 20,
+    slaveReadEnable="true",
+    cleanFileForciblyEnable="false",
+    diskSpaceWarningLevelRatio=100,
+    recallMessageEnable="true",
+    messageDelayLevel=" ".join(f"{delay}s" for delay in DELAYS),
+    transactionTimeOut=2000,
+    transactionCheckInterval=2000,
+    transactionCheckMax=1000,
+)
 
 
 class Stuck(Exception):
@@ -42,28 +61,28 @@ class Stuck(Exception):
 
 
 class Soak:
-    def __init__(self, server, out, minutes, seed, settings):
-        self.server, self.out, self.minutes, self.seed = server, out, minutes, seed
-        self.rng, self.faults, self.has_missed = random.Random(seed), Counter(), False
-        self.usages, self.steady_usages, self.digests = [], [], defaultdict(dict)
-        network.Machine.is_preferred = False
-        self.group = network.Group(server, out, "soak", HOSTS, **SETTINGS | settings)
-        self.nodes, self.leader = self.group.nodes, self.group.roles()[0]
-        self.load = Load(seed, f"{self.leader.address}:10911", time.monotonic() + 60 * minutes)
-
-    def require(self, holds, what):
-        print(("held: " if holds else "MISSED: ") + what)
-        self.has_missed |= not holds
-
-    def store(self, node):
-        return self.out / f"store/soak/n{self.nodes.index(node)}"
+    def __init__(self, group, minutes, seed, require):
+        self.group = group
+        self.minutes = minutes
+        self.require = require
+        self.rng = random.Random(seed)
+        self.faults = Counter()
+        self.usages = []
+        self.steady_usages = []
+        self.digests = defaultdict(dict)
+        self.nodes = group.nodes
+        self.leader = group.leader()
+        self.load = Load(seed, self.leader.address, time.monotonic() + 60 * minutes)
 
     def wait(self, goal, lacking):
         """Waits until `lacking` returns nothing. It counts attempts, to survive its own stalls."""
-        for _ in range(2 * network.PATIENCE):
+        for _ in range(2 * PATIENCE):
             ended = [node.address for node in self.nodes if node not in self.group.running()]
-            ended += [worker.name for worker in self.load.workers
-                      if not worker.is_alive() and not worker.has_finished]
+            ended += [
+                worker.name
+                for worker in self.load.workers
+                if not worker.is_alive() and not worker.has_finished
+            ]
             if ended:
                 raise Stuck(f"no node or client fails: {ended}")
             try:
@@ -72,7 +91,7 @@ class Soak:
             except OSError as error:
                 problem = error
             time.sleep(0.5)
-        raise Stuck(f"{goal} within {network.PATIENCE} s: {problem}")
+        raise Stuck(f"{goal} within {PATIENCE} s: {problem}")
 
     def health_problem(self):
         """Also records the leader and the nodes' state digests."""
@@ -87,27 +106,35 @@ class Soak:
     def recover(self):
         self.wait("the group is healthy", self.health_problem)
         before = self.load.progress()
-        self.wait("every workload makes progress", lambda: [
-            name for name, count in self.load.progress().items() if count == before[name]])
+        self.wait(
+            "every workload makes progress",
+            lambda: [name for name, count in self.load.progress().items() if count == before[name]],
+        )
         self.wait("the group stays healthy", self.health_problem)
 
     def inject(self, fault, seconds):
         action, target = fault.split()
         follower = self.rng.choice([node for node in self.nodes if node is not self.leader])
-        targets = dict(leader=[self.leader], follower=[follower], all=self.nodes,
-                       majority=[self.leader, follower])[target]
-        cuts = {"isolate": HOSTS, "cut-link": [follower.address], "cut-clients": [network.CLIENTS]}
+        targets = dict(
+            leader=[self.leader],
+            follower=[follower],
+            all=self.nodes,
+            majority=[self.leader, follower],
+        )[target]
+        cuts = {"isolate": NODES, "cut-link": [follower.ip], "cut-clients": [CLIENTS]}
         with contextlib.ExitStack() as undo:
             for node in targets:
                 if action in cuts:
-                    node.drop_packets([host for host in cuts[action] if host != node.address])
-                    undo.callback(node.accept_packets)
+                    undo.enter_context(node.machine.cut_off(cuts[action]))
                 elif action == "pause":
-                    node.process.send_signal(signal.SIGSTOP)
-                    undo.callback(node.process.send_signal, signal.SIGCONT)
+                    undo.enter_context(node.paused())
                 elif action == "transfer":
-                    self.wait("a transfer succeeds", lambda: self.command_error(
-                        "leader", "transfer", "--namesrv", f"{node.address}:9876"))
+                    self.wait(
+                        "a transfer succeeds",
+                        lambda: self.command_error(
+                            "leader", "transfer", "--namesrv", node.address_of("names")
+                        ),
+                    )
                 else:
                     self.end(node, action)
                     undo.callback(node.start)
@@ -116,29 +143,29 @@ class Soak:
 
     def end(self, node, action):
         if action == "stop":
-            node.process.terminate()
-            if status := node.process.wait(network.PATIENCE):
+            if status := node.stop():
                 raise Stuck(f"SIGTERM ends a node with status 0: {status}")
         node.kill()
         if action == "wipe":
-            shutil.rmtree(self.store(node))
+            shutil.rmtree(node.store)
 
     def command_error(self, *words):
-        result = subprocess.run([self.server, *words], capture_output=True, text=True)
-        return result.returncode and f"status {result.returncode}: {result.stdout}{result.stderr}"
+        output = quorumlog(*words, status=None)
+        return output.status and f"status {output.status}: {output}"
 
     def usage(self, node):
-        process, blocks = Path(f"/proc/{node.process.pid}"), 0
-        for folder, _, names in os.walk(self.store(node)):
+        blocks = 0
+        for folder, _, names in os.walk(node.store):
             for name in names:
                 with contextlib.suppress(FileNotFoundError):
                     blocks += Path(folder, name).stat().st_blocks
-        return Usage(node.mib(), blocks >> 11, len(os.listdir(process / "fd")))
+        return Usage(node.mib(), blocks >> 11, node.descriptors())
 
     def inject_faults(self):
         """Draws the faults from shuffled decks. Restarts hide leaks, so the last third has none."""
-        print("| second | fault | for s | progress after s | sent | MiB | disk MiB | descriptors |")
-        print("| --- " * 8 + "|")
+        head(
+            "second", "fault", "for s", "progress after s", "sent", "MiB", "disk MiB", "descriptors"
+        )
         deck, duration = [], 60 * self.minutes
         self.recover()
         while (left := self.load.until - time.monotonic()) > 0:
@@ -164,9 +191,14 @@ class Soak:
                 worker.is_sending = False
         # Sends in flight end, and wrongly kept timers or deliveries become due.
         time.sleep(20)
-        self.wait("all acknowledged messages are delivered", lambda: {
-            name: numbers[:5] for name, inbox in self.load.inboxes.items()
-            if (numbers := inbox.missing())})
+        self.wait(
+            "all acknowledged messages are delivered",
+            lambda: {
+                name: numbers[:5]
+                for name, inbox in self.load.inboxes.items()
+                if (numbers := inbox.lost())
+            },
+        )
         self.require(True, "all acknowledged messages are delivered")
 
     def read(self, host, topic):
@@ -179,48 +211,70 @@ class Soak:
         return tuple(found)
 
     def compare_replicas(self):
-        self.wait("all replicas serve the same messages", lambda: [
-            topic for topic in self.load.topics
-            if len({self.read(host, topic) for host in HOSTS}) > 1])
+        self.wait(
+            "all replicas serve the same messages",
+            lambda: [
+                topic
+                for topic in self.load.topics
+                if len({self.read(host, topic) for host in NODES}) > 1
+            ],
+        )
         self.require(True, "all replicas serve the same messages")
         self.wait("the group is healthy", self.health_problem)
         for node in self.nodes:
             node.kill()
         for node in self.nodes:
-            error = self.command_error("log", "verify", self.store(node))
+            error = self.command_error("log", "verify", node.store)
             self.require(not error, f"the log of {node.address} is intact {error or ''}")
 
     def check_history(self):
-        wrong = defaultdict(list)
-        for name, inbox in self.load.inboxes.items():
-            for rule, number in inbox.violations():
-                wrong[f"{name}: {rule}"].append(number)
+        wrong = {
+            f"{name}: {rule}": numbers
+            for name, inbox in self.load.inboxes.items()
+            for rule, numbers in inbox.violations().items()
+            if numbers
+        }
         count = sum(len(inbox.deliveries) for inbox in self.load.inboxes.values())
         self.require(not wrong, f"{count} deliveries follow the rules")
         for what, numbers in wrong.items():
             print(f"  {what}: {len(numbers)} messages, first {numbers[:5]}")
         differing = [index for index, values in self.digests.items() if len(values) > 1]
-        shared = sum(len(nodes) == len(HOSTS)
-                     for values in self.digests.values() for nodes in values.values())
-        self.require(shared and not differing,
-                     f"{shared} state digests are equal on all nodes; differing: {differing}")
-        self.require(all(b"panicked at" not in node.log.read_bytes() for node in self.nodes),
-                     "no node has panicked")
+        shared = sum(
+            len(nodes) == len(NODES)
+            for values in self.digests.values()
+            for nodes in values.values()
+        )
+        self.require(
+            shared and not differing,
+            f"{shared} state digests are equal on all nodes; differing: {differing}",
+        )
+        self.require(
+            all(b"panicked at" not in node.log.read_bytes() for node in self.nodes),
+            "no node has panicked",
+        )
         for name, limit, values in zip(Usage._fields, LIMITS, zip(*self.usages)):
             self.require(max(values) <= limit, f"{name}: at most {max(values)}, limit {limit}")
 
     def check_long_run(self):
-        outcomes = Counter(f"{sent.protocol} {sent.outcome}"
-                           for topic in self.load.sent.values() for sent in topic)
+        outcomes = Counter(
+            f"{sent.protocol} {sent.outcome}" for topic in self.load.sent.values() for sent in topic
+        )
         print("sends:", dict(sorted(outcomes.items())))
         if self.minutes < FULL_MINUTES:
             print(f"NOT CHECKED below {FULL_MINUTES} minutes: coverage, retention and growth")
             return
-        wanted = [f"{protocol} {outcome}" for protocol in ["remoting", "gRPC"]
-                  for outcome in ["unknown", *FORBIDDEN]] + RESTARTS + OTHER_FAULTS
+        wanted = (
+            [
+                f"{protocol} {outcome}"
+                for protocol in ["remoting", "gRPC"]
+                for outcome in [UNKNOWN, *FORBIDDEN]
+            ]
+            + RESTARTS
+            + OTHER_FAULTS
+        )
         absent = [name for name in wanted if name not in outcomes + self.faults]
         self.require(not absent, f"every fault and send outcome has occurred; absent: {absent}")
-        starts = [int(min(self.store(node).glob("log/*.seg")).stem) >> 20 for node in self.nodes]
+        starts = [int(min(node.store.glob("log/*.seg")).stem) >> 20 for node in self.nodes]
         self.require(all(starts), f"retention has deleted {starts} MiB")
         third = max(len(self.steady_usages) // 3, 1)
         self.require(third > 1, f"{len(self.steady_usages)} samples of usage without restarts")
@@ -228,14 +282,13 @@ class Soak:
             first, last = statistics.median(values[:third]), statistics.median(values[-third:])
             self.require(last <= 1.2 * first + 10, f"{name} without restarts: {first}, then {last}")
 
-    def keep_evidence(self):
-        for node in self.nodes:
-            node.kill()
-        (self.out / "store").rename(self.out / "data")
+    def write_history(self, file):
         history = dict(
-            sent=self.load.sent, errors={each.name: each.errors for each in self.load.workers},
-            deliveries={name: inbox.deliveries for name, inbox in self.load.inboxes.items()})
-        (self.out / "history.json").write_text(json.dumps(history, default=repr))
+            sent=self.load.sent,
+            errors={each.name: each.errors for each in self.load.workers},
+            deliveries={name: inbox.deliveries for name, inbox in self.load.inboxes.items()},
+        )
+        file.write_text(json.dumps(history, default=repr))
 
     def run(self):
         try:
@@ -244,21 +297,18 @@ class Soak:
             self.load.stop()
             self.compare_replicas()
             self.check_long_run()
-        except (Stuck, subprocess.SubprocessError) as error:
+        except (Stuck, Ended, subprocess.SubprocessError) as error:
             print()
             self.require(False, str(error))
             self.load.stop()
         self.check_history()
-        if self.has_missed:
-            self.keep_evidence()
-            sys.exit(f"error: the soak with seed {self.seed} failed: see {self.out}")
 
 
-if __name__ == "__main__":
-    server, out, minutes, seed, *settings = sys.argv[1:]
-    network.enter(Path(out))
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
-    test_rules()
-    print(f"seed {seed}, {minutes} minutes, logs in {out}\n")
-    settings = dict(line.split("=", 1) for line in settings)
-    Soak(server, Path(out), int(minutes), int(seed), settings).run()
+def test_mixed(network, groups, options, out, require):
+    seed = int(os.environ.get("TEST_SEED", 1))
+    print(f"seed {seed}")
+    soak = Soak(
+        groups.start(network.machines(), "soak", **SETTINGS), options.minutes or 60, seed, require
+    )
+    soak.run()
+    soak.write_history(out / "store/history.json")
