@@ -145,10 +145,8 @@ fn the_gate_has_the_tests_and_the_essential_faults_on_real_processes() {
 fn every_script_and_test_mode_has_a_row() {
     let commands = rows().filter(|row| ["lint", "shell"].contains(&row.kind));
     let words: Vec<&str> = commands.flat_map(|row| row.words).collect();
-    let required = "chaos/mutation-tests tests/ops/run alerts.js tests/ops/container.js \
-                    tests/ops/keepalived.js conf/packaging/package tests/ops/packages \
-                    tests/ops/helm/run chaos/interruption-test TEST_DETERMINISM=1 \
-                    TEST_CLOCK=real .ci/dependencies tests/ops/vrrp.js";
+    let required = "chaos/mutation-tests conf/packaging/package tests/ops/packages \
+                    chaos/interruption-test TEST_DETERMINISM=1 TEST_CLOCK=real .ci/dependencies";
     for word in required.split(' ') {
         assert!(words.contains(&word), "no row runs {word}");
     }

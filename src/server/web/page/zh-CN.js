@@ -1,4 +1,4 @@
-// The texts of the page in Simplified Chinese. tests/ops/language.test.js finds missing entries.
+// The texts of the page in Simplified Chinese. tests/browser/language.js finds missing entries.
 
 export default {
   // index.html

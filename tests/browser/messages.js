@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import test from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { LOOKS, open } from "./browser.js";
-import { Group, PROGRAM, SINGLE, patiently, run, stopAll } from "./group.js";
+import { Group, PROGRAM, patiently, run, stopAll } from "./group.js";
 
 const [COMMIT, SEND_BACK, POP, ACK] = [15, 36, 200050, 200051];
 const range = length => Array.from({ length }, (_, at) => at);
@@ -18,8 +18,8 @@ async function repeat(count, request) {
 
 test("messages", async t => {
   t.after(stopAll);
-  const keys = { ...SINGLE, webShowMessages: true, enablePropertyFilter: true };
-  const { dir, nodes: [node] } = await Group.prepare("messages", () => keys);
+  const keys = { webShowMessages: true, enablePropertyFilter: true };
+  const { dir, nodes: [node] } = Group.prepare("messages", keys, "single");
   node.start();
   const properties = { UNIQ_KEY: "A1", KEYS: "order-1", TAGS: "Aa", total: 5 };
   const { msgId } = await patiently(() => node.send("orders", "1", properties));

@@ -5,13 +5,13 @@ import assert from "node:assert/strict";
 import test from "node:test";
 import { deflateSync } from "node:zlib";
 import { LOOKS, open } from "./browser.js";
-import { Group, PROGRAM, masterSlave, nameServer, patiently, run, shop, stopAll } from "./group.js";
+import { Group, PROGRAM, nameServer, patiently, run, shop, stopAll } from "./group.js";
 
 const MARKUP = "<img/src=x/onerror=alert(1)></pre><script>alert(2)</script>";
 
 test("the page", async t => {
   t.after(stopAll);
-  const group = await Group.prepare("page", () => ({ webShowMessages: true }));
+  const group = Group.prepare("page", { webShowMessages: true });
   const [leader, own, other] = await group.start();
   const { page, errors, says, pictures, click } = await open(t, own.url, group.dir, { permissions: ["clipboard-read"] });
   // Checks the current view, and that its URL alone leads to the same view.
@@ -220,7 +220,7 @@ test("the page", async t => {
 
   await t.test("the leader is killed", async () => {
     await click("Overview");
-    await leader.kill();
+    leader.kill();
     await says("#health", `${leader.name} is unreachable`);
     await pictures("election", LOOKS.slice(3));
     await says("#health", `Degraded.*leads, 2 of 3 in sync.*Start ${leader.name}`);
@@ -235,7 +235,7 @@ test("the page", async t => {
   });
 
   await t.test("the majority is lost", async () => {
-    await other.kill();
+    other.kill();
     await says("#health", "Unavailable.*Writes are refused because the majority is lost");
     await says("#refusals", "^Refused: too few replicas");
     await says("#rates", "Failed writes\\s+[1-9]");
@@ -256,7 +256,7 @@ test("the page", async t => {
   });
 
   await t.test("the page's own node stops and restarts", async () => {
-    await own.kill();
+    own.kill();
     await says("#health", `Unreachable.*${own.name}, which serves this page`);
     await page.screenshot({ path: `${group.dir}/no-answer.png` });
     own.start();
@@ -267,11 +267,11 @@ test("the page", async t => {
 
 test("the page of an idle group", async t => {
   t.after(stopAll);
-  const group = await Group.prepare("idle");
+  const group = Group.prepare("idle");
   const [leader, follower] = await group.start();
   const { page, says, pictures } = await open(t, leader.url, group.dir);
   await says("#lag .legend", `${follower.name} 0 B`);
-  await follower.kill();
+  follower.kill();
   await says(`#${follower.name}`, "unreachable");
 
   await t.test("a dead follower is never shown without lag", async () => {
@@ -296,8 +296,8 @@ test("the page of an idle group", async t => {
 
 test("the page of a master and a slave", async t => {
   t.after(stopAll);
-  const { address } = await nameServer("pair-namesrv");
-  const { dir, nodes: [master, slave] } = await Group.prepare("pair", store => ({ ...masterSlave(store), brokerName: "broker-a", namesrvAddr: address }));
+  const { address } = nameServer();
+  const { dir, nodes: [master, slave] } = Group.prepare("pair", { brokerName: "broker-a", namesrvAddr: address }, "master-slave");
   [master, slave].forEach(node => node.start());
   const { page, errors, pictures } = await open(t, slave.url, dir, { viewport: { width: 1280, height: 800 } });
   const shows = async (name, pattern) => {
@@ -313,7 +313,7 @@ test("the page of a master and a slave", async t => {
   };
 
   await shows("healthy", `mode master/slave \\(synchronous.*Healthy.*The master at 127.0.0.1:${master.port}.*brokerId 0\\s+master.*epoch\\s+0.*brokerId 1\\s+slave`);
-  await master.kill();
+  master.kill();
   await shows("no-master", "Unavailable.*there is no master.*in the current outage");
   const { status, text } = await run(PROGRAM, ["promote", slave.file]);
   assert.equal(status, 0, text);

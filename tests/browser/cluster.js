@@ -4,13 +4,13 @@ import assert from "node:assert/strict";
 import fs from "node:fs";
 import test from "node:test";
 import { LOOKS, open } from "./browser.js";
-import { Group, OUT, SINGLE, masterSlave, nameServer, patiently, shop, stopAll } from "./group.js";
+import { Group, OUT, nameServer, patiently, shop, stopAll } from "./group.js";
 
 test("the page of two broker groups", async t => {
   t.after(stopAll);
-  const names = await nameServer("cluster-namesrv");
-  const a = await Group.prepare("cluster-a", () => ({ brokerName: "broker-a", namesrvAddr: names.address }));
-  const b = await Group.prepare("cluster-b", store => ({ ...masterSlave(store), brokerName: "broker-b", namesrvAddr: names.address }));
+  const names = nameServer();
+  const a = Group.prepare("cluster-a", { brokerName: "broker-a", namesrvAddr: names.address });
+  const b = Group.prepare("cluster-b", { brokerName: "broker-b", namesrvAddr: names.address }, "master-slave");
   const [master, slave] = b.nodes;
   [master, slave].forEach(node => node.start());
   const [leader, own] = await a.start();
@@ -50,7 +50,7 @@ test("the page of two broker groups", async t => {
   });
 
   await t.test("a failover", async () => {
-    await leader.kill();
+    leader.kill();
     await says(card("broker-a"), `Degraded.*${leader.name} unreachable`);
     await says("#lag .legend", leader.name);
     await says("#latency", "median \\d");
@@ -58,19 +58,19 @@ test("the page of two broker groups", async t => {
   });
 
   await t.test("a group that does not answer is unknown", async () => {
-    [master, slave].forEach(node => node.process.kill("SIGSTOP"));
+    [master, slave].forEach(node => node.signal("SIGSTOP"));
     await says(card("broker-b"), "Unknown");
     await patiently(async () => assert.match(await page.title(), /broker-b unknown/));
-    [master, slave].forEach(node => node.process.kill("SIGCONT"));
-    await master.kill();
+    [master, slave].forEach(node => node.signal("SIGCONT"));
+    master.kill();
     await says(card("broker-b"), "Unavailable.*brokerId 0 unreachable");
   });
 
   await t.test("a lost group is unknown, also without a name server", async () => {
-    await slave.kill();
+    slave.kill();
     await says(card("broker-b"), "Unknown.*lost all of its nodes");
     await pictures("lost-group", LOOKS.slice(2));
-    names.process.kill("SIGKILL");
+    names.kill();
     await says("#cluster", "broker-b\\s+\\? Unknown.*may be incomplete: 1 of 1 name server");
   });
 });
@@ -79,13 +79,13 @@ test("a user sees only what its policies allow, and only a summary of another gr
   t.after(stopAll);
   const secret = `${OUT}/cluster.secret`;
   fs.writeFileSync(secret, "the-secret-of-this-test-0123456789abcdef\n", { mode: 0o600 });
-  const names = await nameServer("users-namesrv", `clusterSecretFile=${secret}\n`);
+  const names = nameServer({ clusterSecretFile: secret });
   const broker = async (brokerName, more) => {
     const user = { username: "root", password: `password-of-${brokerName}` };
-    const { dir, nodes: [node] } = await Group.prepare(brokerName, () => ({
-      ...SINGLE, brokerName, namesrvAddr: names.address, clusterSecretFile: secret,
+    const { dir, nodes: [node] } = Group.prepare(brokerName, {
+      brokerName, namesrvAddr: names.address, clusterSecretFile: secret,
       authenticationEnabled: true, authorizationEnabled: true, initAuthenticationUser: JSON.stringify(user), ...more,
-    }));
+    }, "single");
     node.start();
     return Object.assign(node, { user, dir });
   };
