@@ -1,6 +1,6 @@
 # Prometheus alert rules (rule_files). They expect all nodes in a job named quorumlog, and each
 # group address in a job named quorumlog-address.
-# See docs/guides/monitoring.md#alerts. tests/ops/alerts.test.yml and tests/ops/alerts.js test them.
+# See docs/guides/monitoring.md#alerts. tests/ops/test_alerts.py tests them.
 groups:
   - name: quorumlog
     rules:
