@@ -1,4 +1,4 @@
-# The release of install.test.js.
+# The release of test_install.py.
 image: {repository: quorumlog}
 groups:
   - name: broker-a
@@ -6,7 +6,7 @@ groups:
   - name: broker-b
     witness: true
     external:
-      host: 172.29.109.1
+      host: 10.0.0.100
       type: NodePort
       ports: {broker: 30011, grpc: 30081, namesrv: 30076}
 security: {enabled: true}
