@@ -20,7 +20,16 @@ jobs:
       options: --privileged --init --volume /dev:/dev
     steps:
       - uses: actions/checkout@v4
+        with:
+          # A row reads the files of the previous release.
+          fetch-depth: 0
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run
+      - if: always()
+        uses: actions/upload-artifact@v4
+        with:
+          name: times
+          path: target/ci/times.tsv
 
   packages:
     # Set the repository variable MAINTAINER to "NAME <ADDRESS>".

@@ -1,4 +1,5 @@
 //! Checks that `.ci/suites.tsv` runs every suite of the project exactly once.
+//! `tests/test_rows.py` does so for the suites outside Rust.
 
 mod functions;
 mod limits;
@@ -43,7 +44,7 @@ fn rows() -> impl Iterator<Item = Row> {
         let words = arguments.split_whitespace().collect();
         Row {
             name,
-            when,
+            when: when.trim_end_matches(" alone"),
             kind,
             words,
         }
@@ -131,7 +132,8 @@ fn rows_have_unique_names_and_kinds_that_the_runner_knows() {
 #[test]
 fn the_gate_has_the_tests_and_the_essential_faults_on_real_processes() {
     let required = "format lints tests leader-isolated power-cut-all fsyncgate clients-java-5 \
-                    pipelined-faults clients-leader-kill no-test-features";
+                    pipelined-faults clients-leader-kill no-test-features drill runbook \
+                    harness scripts";
     let gate: Vec<&str> = (rows().filter(|row| row.when == "gate"))
         .map(|row| row.name)
         .collect();
@@ -184,7 +186,10 @@ fn every_fault_of_the_catalogue_is_covered_by_a_row() {
     let ids = table.lines().map(|line| section(line, "| ", " |"));
     let scenarios = listed_scenarios().into_iter().filter_map(scenario::find);
     let mut covered: BTreeSet<&str> = scenarios.flat_map(|scenario| scenario.rows).collect();
-    for (id, kind, argument) in [("C3", "sweep", "raft"), ("O7", "soak", "soak/test_load.py::test_nothing_grows")] {
+    for (id, kind, argument) in [
+        ("C3", "sweep", "raft"),
+        ("O7", "soak", "soak/test_load.py::test_nothing_grows"),
+    ] {
         if rows_of(kind).any(|row| row.words[0] == argument) {
             covered.insert(id);
         }
@@ -206,19 +211,13 @@ fn every_ignored_test_has_one_row_and_every_filter_matches() {
 
     let (mut listed, mut unused) = (Vec::new(), Vec::new());
     for row in rows_of("ignored") {
-        let (mut filters, mut skips) = (Vec::new(), Vec::new());
-        let mut words = row.words.into_iter();
-        while let Some(word) = words.next() {
-            match word {
-                "--skip" => skips.extend(words.next()),
-                "--nocapture" | "--test-threads=1" => {}
-                filter => filters.push(filter),
-            }
-        }
+        let mut filters = row.words;
+        filters.retain(|word| !["--nocapture", "--test-threads=1"].contains(word));
         assert!(!filters.is_empty(), "{} has no filter", row.name);
-        let matches = |name: &str, parts: &[&str]| parts.iter().any(|part| name.contains(part));
         let selected: Vec<&str> = (ignored.iter().map(String::as_str))
-            .filter(|name| matches(name, &filters) && !matches(name, &skips))
+            .filter(|name| filters.iter().any(|filter| name.contains(filter)))
+            // The runner skips the tests of earlier rows.
+            .filter(|name| !listed.contains(name))
             .collect();
         filters.retain(|filter| !selected.iter().any(|name| name.contains(filter)));
         unused.extend(filters);
