@@ -139,7 +139,8 @@ impl RunArgs {
 /// aborts the drill exits with status 2.
 pub(super) fn run(command: DrillCommand) -> CliResult {
     if quorumlog::config::PROFILE == "dev" {
-        eprintln!(
+        let _ = writeln!(
+            std::io::stderr(),
             "quorumlog: this development build is not optimized for speed, so a drill may report \
              a slow machine. To measure times, use `cargo build --release`"
         );

@@ -213,7 +213,7 @@ class Run:
             assert not report["members"][index(wiped)]["report"]["ready"], "the refill ended early"
             assert report["leader"] == successor.name
             # The wiped node verifies no login until the end of the refill.
-            patiently(wiped.report, 3 * BACKLOG_MIB)
+            patiently(wiped.report, BACKLOG_MIB - REFILL_SECONDS)
             self.group.wait_for("healthy")
         print(f"the refill took {time.time() - begun:.0f} s")
         self.wait_for_clients(everything=True)

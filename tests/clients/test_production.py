@@ -62,7 +62,7 @@ def roles(client):
     return [flow.sender for flow in flows(client)] + [flow.receiver for flow in flows(client)]
 
 
-def longest_pause(client, role, since):
+def pause_since(client, role, since):
     return max(
         later - max(before, since)
         for times in client.streams(role)
@@ -125,7 +125,7 @@ class Run(Site):
             for role in roles(client):
                 failed = after(client.failed[role], since)
                 suffix = f" ({len(failed)} failed)" if failed else ""
-                cells.append(f"{role} {longest_pause(client, role, since):.1f} s{suffix}")
+                cells.append(f"{role} {pause_since(client, role, since):.1f} s{suffix}")
                 if failures_max is not None and len(failed) > failures_max:
                     self.problems.append(f"{title}: {client.name} {role}{suffix}: {failed[0]}")
             print(f"  {client.name:10}{', '.join(cells)}")

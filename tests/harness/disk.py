@@ -20,6 +20,15 @@ QUEUE_SETTINGS = dict(max_sectors_kb=256, read_ahead_kb=128, nomerges=0)
 FIBMAP = 1
 
 
+def evict(path):
+    """Drops the contents of the files below a folder from the page cache. Inodes stay cached."""
+    run("sync", "--file-system", path)
+    for folder, _, names in os.walk(path):
+        for name in names:
+            with contextlib.suppress(FileNotFoundError), open(f"{folder}/{name}", "rb") as file:
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
 class Disk(contextlib.ExitStack):
     """A volume that has no delays until `throttle`. End its users before leaving the context."""
 
@@ -85,14 +94,6 @@ class Disk(contextlib.ExitStack):
     def stats(self):
         names = ["reads", "read_bytes", "writes", "written_bytes", "busy_seconds"]
         return dict(zip(names, struct.unpack("5d", os.pread(self.control, 40, 0))))
-
-    def evict(self):
-        """Drops the contents of this volume's files from the page cache. Inodes stay cached."""
-        run("sync", "--file-system", self.path)
-        for folder, _, names in os.walk(self.path):
-            for name in names:
-                with contextlib.suppress(FileNotFoundError), open(f"{folder}/{name}", "rb") as file:
-                    os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
     def save(self, file):
         """Copies the image. The volume must not be in use."""

@@ -6,7 +6,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-PATIENCE = 120
+PATIENCE = 90
 
 
 def patiently(attempt, seconds=PATIENCE):

@@ -5,12 +5,11 @@ A real node writes the log in /dev/shm. Most bodies are zeros, which become hole
 """
 
 import itertools
-import os
 import tempfile
 import time
-from pathlib import Path
 
 from harness import admin
+from harness.disk import evict
 from harness.processes import run
 from soak.table import head, row
 
@@ -49,13 +48,6 @@ def write_log(node, gib):
     for _ in range(520):
         send(node, 100)
     time.sleep(1)
-
-
-def evict(folder):
-    os.sync()
-    for path in filter(Path.is_file, folder.rglob("*")):
-        with path.open("rb") as file:
-            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 def test_cold_start(groups, options, out, require):

@@ -10,7 +10,7 @@ import threading
 import time
 
 import load
-from rows import wait_until
+from rows import holds_within
 
 from harness import admin, wire
 
@@ -147,7 +147,7 @@ def median_delivery_ms(row, nodes, consumer_type, count):
                 sent[topic] = time.monotonic()
                 load.call(follower, load.send(topic))
                 time.sleep(0.02)
-            wait_until(lambda: len(arrivals) == SAMPLES, 5)
+            holds_within(lambda: len(arrivals) == SAMPLES, 5)
         errors = [consumer.error for consumer in consumers if consumer.error]
     delays = [1000 * (arrivals.get(topic, math.inf) - sent[topic]) for topic in sent]
     median = load.percentile(delays, 50)

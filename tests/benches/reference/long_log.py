@@ -6,9 +6,10 @@ import time
 import urllib.request
 
 import load
-from rows import SMALL_SEGMENTS, wait_for_role, wait_until
+from rows import SMALL_SEGMENTS, holds_within, wait_for_role
 
 from harness import admin
+from harness.disk import evict
 from harness.groups import no_mode
 from harness.waiting import patiently
 
@@ -67,7 +68,7 @@ def cold_node(row):
     node = row.single(prepared_disk(row), **SMALL_SEGMENTS)
     with row.measure(node, "background work after the start"):
         settle(node)
-    node.disk.evict()
+    evict(node.disk.path)
     node.disk.throttle()
     return node
 
@@ -147,9 +148,9 @@ def cancellations(row):
     load.call(node, load.send("other", **timer))
     with row.measure(node, "cancellations") as used:
         load.pipeline(node, (load.send("cancelled", TIMER_DEL_UNIQKEY=key, **timer) for key in ids))
-        wait_until(lambda: load.queue_offset(node, "other"), 15)
+        holds_within(lambda: load.queue_offset(node, "other"), 15)
         delay = time.time() - due
-        wait_until(lambda: load.queue_offset(node, "cancelled"), 15)
+        holds_within(lambda: load.queue_offset(node, "cancelled"), 15)
         time.sleep(1)
     row.at_most("delay of the other timer in seconds", delay, 1)
     row.at_most("read calls per cancellation", used.read_calls / len(ids), 100)

@@ -12,7 +12,7 @@ from harness.network import DEFAULT_PORTS, Loopback
 SMALL_SEGMENTS = dict(mappedFileSizeCommitLog=1 << 20)
 
 
-def wait_until(condition, seconds):
+def holds_within(condition, seconds):
     """Returns whether the condition became true in time."""
     deadline = time.monotonic() + seconds
     while not condition():
@@ -24,7 +24,7 @@ def wait_until(condition, seconds):
 
 def wait_for_role(node, role="leader"):
     wanted = dict(raftRole=role, raftReady="true")
-    if not wait_until(lambda: wanted.items() <= node.info(brief=True).items(), 300):
+    if not holds_within(lambda: wanted.items() <= node.info(brief=True).items(), 300):
         raise OSError(f"a node has not become a {role}. See {node.log}")
 
 

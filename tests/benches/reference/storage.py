@@ -5,9 +5,10 @@ import shutil
 import time
 
 import load
-from rows import SMALL_SEGMENTS, wait_until
+from rows import SMALL_SEGMENTS, holds_within
 
 from harness import disk
+from harness.disk import evict
 from harness.processes import run
 
 
@@ -40,7 +41,7 @@ def scatter(row, node, queues, **properties):
 
     load.create_topics(node, ["cold", "filler", "probe"], queues)
     load.pipeline(node, requests())
-    node.disk.evict()
+    evict(node.disk.path)
     node.disk.throttle()
 
 
@@ -49,7 +50,7 @@ def cold_bounds(row, node, start_time):
     """Measures sends until `start_time`, and then a block that reads the scattered messages."""
     with load.probe(node) as before:
         time.sleep(max(0, start_time - time.time() - 0.5))
-    node.disk.evict()
+    evict(node.disk.path)
     if len(before) < 100 or time.time() > start_time:
         raise OSError("the preparation took too long. Repeat the row on an idle machine")
     time.sleep(max(0, start_time - time.time()))
@@ -78,7 +79,7 @@ def cold_timers(row):
     due = time.time() + 6 + count / 500
     scatter(row, node, 1, TIMER_DELIVER_MS=int(1000 * due))
     with cold_bounds(row, node, due):
-        wait_until(lambda: load.queue_offset(node, "cold") >= count, 60)
+        holds_within(lambda: load.queue_offset(node, "cold") >= count, 60)
     row.at_least("delivered timers", load.queue_offset(node, "cold"), count)
 
 
@@ -95,7 +96,7 @@ def refill(row):
     shutil.rmtree(empty.store)
     fill(leader, row.size.refill_mib)
     for node in nodes:
-        node.disk.evict()
+        evict(node.disk.path)
         node.disk.throttle()
 
     def copied():
@@ -103,10 +104,10 @@ def refill(row):
 
     with load.probe(leader) as latencies:
         empty.start()
-        wait_until(copied, 60)
+        holds_within(copied, 60)
         first = copied()
         with row.measure(leader, "leader"), row.measure(empty, "follower") as used:
-            is_done = wait_until(lambda: copied() >= row.size.refill_mib << 20, 120)
+            is_done = holds_within(lambda: copied() >= row.size.refill_mib << 20, 120)
         rate = (copied() - first) / used.seconds
     print(f"  {rate / 2**20:.0f} MiB/s, p99 of sends {load.percentile(latencies, 99):.1f} ms")
     row.require(is_done, "the follower has the backlog")
@@ -117,7 +118,7 @@ def scrub(row):
     """The device of a follower is damaged beneath a cached segment."""
     leader, node, _ = row.group(**SMALL_SEGMENTS)
     fill(leader, 32)
-    wait_until(lambda: len(node.segments()) >= 32, 30)
+    holds_within(lambda: len(node.segments()) >= 32, 30)
     # The restart begins a first pass, which reads the healthy segments before the damaged one.
     node.kill()
     *healthy, damaged = node.segments()[:16]
@@ -127,7 +128,7 @@ def scrub(row):
     node.disk.throttle()
     node.start()
     with row.measure(node, "scrub"):
-        is_repaired = wait_until(lambda: "repaired" in node.log.read_text(), 30)
+        is_repaired = holds_within(lambda: "repaired" in node.log.read_text(), 30)
     row.require(is_repaired, "the segment is repaired")
     cached = run("fincore", "--bytes", "--noheadings", "--output", "RES", *healthy).split()
     total = sum(segment.stat().st_size for segment in healthy)
