@@ -7,7 +7,7 @@ import signal
 from . import admin
 from .network import DEFAULT_PORTS, GROUP_ADDRESS, GROUP_IP, Loopback, Machine
 from .processes import Server, run
-from .waiting import patiently
+from .waiting import PATIENCE, patiently
 
 # The keys of a group behind conf/haproxy.cfg.
 BEHIND_HAPROXY = dict(
@@ -229,6 +229,8 @@ class Groups:
     `overrides` are lines KEY=VALUE that replace keys of every broker. `nice` is that of `Server`.
     """
 
+    start_seconds = PATIENCE
+
     def __init__(self, binary, out, overrides=(), nice=-10):
         self.binary = binary
         self.out = out
@@ -289,7 +291,10 @@ class Groups:
         command = [*machine.inside, *self.command(role, file)]
         server = Server(command, file.with_suffix(".log"), nice=self.nice).start()
         server.address = f"{machine.ip}:{port}"
-        patiently(lambda: server.require_running() or admin.connect(server.address).close())
+        patiently(
+            lambda: server.require_running() or admin.connect(server.address).close(),
+            self.start_seconds,
+        )
         return server
 
     def secret(self):

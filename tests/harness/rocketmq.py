@@ -38,6 +38,8 @@ class RocketMq(Groups):
     A group reports no health or leader. `admin.members` finds its master.
     """
 
+    start_seconds = START_SECONDS
+
     def __init__(self, out, jvm=(*builds.QUICK_JVM, "-Xmx{heap}")):
         super().__init__(None, out, nice=None)
         self.jvm = jvm
