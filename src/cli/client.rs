@@ -10,12 +10,13 @@ use std::time::Duration;
 use quorumlog_raft::env::{Env, Net};
 use tokio_rustls::TlsConnector;
 
-pub(super) use self::discovery::{BrokerGroup, ServerArgs, concurrently, groups_of, only_group};
+pub(super) use self::discovery::{ServerArgs, concurrently, only_group};
 use super::CliError;
 use quorumlog::access::{Credentials, Secret};
 use quorumlog::broker::status::address::{self, Expected};
 use quorumlog::broker::status::health::{GroupReport, Probe};
 use quorumlog::broker::status::report;
+pub(super) use quorumlog::client::{BrokerGroup, groups_of};
 use quorumlog::client::{ClientError, Connection, Connector, Request, split_addresses};
 use quorumlog::config::{ClientConfig, ClientTlsConfig, Config, TlsMode};
 use quorumlog::protocol::codes::request as code;
@@ -156,7 +157,8 @@ pub(super) fn call_with<T>(
     result.flatten().map_err(failed)
 }
 
-fn block_on<T>(requests: impl Future<Output = T>) -> Result<T, ClientError> {
+/// Runs asynchronous requests to their end. Blocks.
+pub(super) fn block_on<T>(requests: impl Future<Output = T>) -> Result<T, ClientError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

@@ -11,6 +11,7 @@ mod calls;
 mod connection;
 mod error;
 mod exchange;
+mod groups;
 mod route;
 mod send;
 
@@ -18,6 +19,7 @@ pub use calls::{Pull, PullResult, QueryResult, StoredMessage};
 pub use connection::{Connection, Connector, resolves_to, split_addresses};
 pub use error::ClientError;
 pub use exchange::{Request, Response};
+pub use groups::{BrokerGroup, LostGroup, groups_of, merge_groups};
 pub use route::{BrokerData, ClusterInfo, QueueData, TopicRoute, decode_json};
 pub use send::{NewMessage, SendError, SendReceipt};
 

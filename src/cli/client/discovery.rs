@@ -1,7 +1,6 @@
 //! Finds the broker groups of a cluster, and runs a request on all of them concurrently.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
@@ -9,9 +8,8 @@ use super::{
     CREDENTIALS_HINT, Identity, NAMESRV, RequestError, TLS_HINT, call_first, default_name_servers,
 };
 use crate::CliError;
-use quorumlog::client::{ClientError, ClusterInfo, split_addresses};
+use quorumlog::client::{BrokerGroup, ClientError, groups_of, merge_groups, split_addresses};
 use quorumlog::protocol::codes::response;
-use quorumlog::protocol::names::FRONT;
 
 /// The time to wait for the other name servers after the first name server has listed a group.
 const GRACE: Duration = Duration::from_millis(300);
@@ -33,47 +31,6 @@ pub(crate) struct ServerArgs {
     /// Select the broker groups with this brokerClusterName
     #[arg(long, value_name = "NAME")]
     pub cluster: Option<String>,
-}
-
-/// A broker group as the name servers list it, or as `--broker` names it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct BrokerGroup {
-    /// The `brokerName`. It is empty with `--broker`.
-    pub name: String,
-    /// The `brokerClusterName`. It is empty with `--broker`.
-    pub cluster: String,
-    /// The client addresses in the order of `brokerId`. A lost group has no address.
-    pub addresses: Vec<String>,
-    /// Whether a name server lists a leader or master.
-    pub has_leader: bool,
-    /// The further addresses that other name servers list under this name.
-    pub listed_elsewhere: BTreeSet<String>,
-}
-
-/// The broker group with this name has no address.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "the name servers have lost all nodes of this broker group. Start the nodes, or run \
-     `quorumlog broker-group forget {0}` if the group was removed"
-)]
-pub(crate) struct LostGroup(String);
-
-impl BrokerGroup {
-    /// Returns the addresses, or the reason why a lost group has none.
-    pub fn reachable_at(&self) -> Result<&[String], LostGroup> {
-        if self.addresses.is_empty() {
-            return Err(LostGroup(self.name.clone()));
-        }
-        Ok(&self.addresses)
-    }
-
-    /// Prefixes `text` with the group's name, if the name is known.
-    pub fn label(&self, text: impl std::fmt::Display) -> String {
-        match self.name.as_str() {
-            "" => text.to_string(),
-            name => format!("{name}: {text}"),
-        }
-    }
 }
 
 impl ServerArgs {
@@ -180,7 +137,7 @@ impl ServerArgs {
         if deadline.is_none() {
             return Err(self.no_group_found(&errors, !lists.is_empty()));
         }
-        Ok(merge(lists.into_values().flatten()))
+        Ok(merge_groups(lists.into_values().flatten()))
     }
 
     fn no_group_found(&self, errors: &[RequestError], any_responded: bool) -> CliError {
@@ -237,52 +194,6 @@ pub(crate) fn only_group<'a>(
     Ok(group)
 }
 
-/// Returns the registered and the lost groups of one name server. Write fronts are skipped.
-pub(crate) fn groups_of(info: ClusterInfo) -> Vec<BrokerGroup> {
-    let registered = info
-        .broker_addr_table
-        .into_values()
-        .map(|data| BrokerGroup {
-            name: data.broker_name,
-            cluster: data.cluster,
-            has_leader: data.broker_addrs.contains_key(&0),
-            addresses: data.broker_addrs.into_values().collect(),
-            listed_elsewhere: BTreeSet::new(),
-        });
-    let lost = info.lost_brokers.into_iter();
-    let lost = lost.map(|(cluster, name)| BrokerGroup {
-        name,
-        cluster,
-        ..BrokerGroup::default()
-    });
-    let all = registered.chain(lost);
-    all.filter(|group| !group.name.contains(FRONT)).collect()
-}
-
-/// Keeps one entry per name: the first with a leader, or else the first with an address.
-fn merge(listed: impl Iterator<Item = BrokerGroup>) -> Vec<BrokerGroup> {
-    let rank = |group: &BrokerGroup| (group.has_leader, !group.addresses.is_empty());
-    let mut groups = BTreeMap::<String, BrokerGroup>::new();
-    let mut addresses = BTreeMap::<String, BTreeSet<String>>::new();
-    for group in listed {
-        let known = addresses.entry(group.name.clone()).or_default();
-        known.extend(group.addresses.iter().cloned());
-        match groups.entry(group.name.clone()) {
-            Entry::Vacant(entry) => drop(entry.insert(group)),
-            Entry::Occupied(mut entry) if rank(&group) > rank(entry.get()) => {
-                entry.insert(group);
-            }
-            Entry::Occupied(_) => {}
-        }
-    }
-    for group in groups.values_mut() {
-        let mut further = addresses.remove(&group.name).unwrap_or_default();
-        further.retain(|address| !group.addresses.contains(address));
-        group.listed_elsewhere = further;
-    }
-    groups.into_values().collect()
-}
-
 /// Runs the blocking function `work` on each item in its own thread, so that an unresponsive server
 /// does not delay the others. Returns the results in the order of the items.
 pub(crate) fn concurrently<I: Send, T: Send>(
@@ -334,26 +245,5 @@ mod tests {
             assert!(text.contains(advice), "{text}");
             assert_eq!(text.contains(demonstration), advice == demonstration);
         }
-    }
-
-    #[test]
-    fn a_group_is_lost_only_if_no_name_server_has_its_address() {
-        let group = |name: &str, address: &str, has_leader| BrokerGroup {
-            name: name.into(),
-            addresses: split_addresses(address).map(String::from).collect(),
-            has_leader,
-            ..BrokerGroup::default()
-        };
-        let listed = [
-            group("c", "", false),
-            group("b", "", false),
-            group("a", "h:1", false),
-            group("a", "h:2", true),
-            group("b", "h:3", false),
-            group("a", "h:4", true),
-        ];
-        let mut expected = [3, 4, 0].map(|at| listed[at].clone());
-        expected[0].listed_elsewhere = BTreeSet::from(["h:1", "h:4"].map(String::from));
-        assert_eq!(merge(listed.into_iter()), expected);
     }
 }
