@@ -137,7 +137,7 @@ struct Broker {
 impl Broker {
     /// Returns the addresses for a topic's route. Silent members are omitted unless all members are
     /// silent, because consumers turn to a slave only when the route has no master.
-    fn routed_addresses(&self) -> BTreeMap<u64, String> {
+    fn routed_addresses(&self, is_ordered: bool) -> BTreeMap<u64, String> {
         let all_silent = self.members.values().all(|member| member.is_silent);
         let is_present = |member: &Member| all_silent || !member.is_silent;
         let master = self
@@ -145,12 +145,23 @@ impl Broker {
             .get(&MASTER)
             .filter(|member| is_present(member));
         let former_leaders = self.members.values().filter(|member| member.lost_majority);
+        let membership = self.membership.as_ref();
+        // Producers omit a group without broker 0, which moves the keys of all groups. A follower
+        // forwards after the election. Without a majority, a refusal still keeps the order.
+        let stand_in = self.members.values().find(|member| {
+            membership.is_some_and(|known| known.addresses.contains(&member.address))
+                && is_present(member)
+                && (member.is_listed || is_ordered)
+        });
         let leader = master.or(former_leaders.max_by_key(|member| member.term));
         let leader = leader.map(|member| Leader {
             address: &member.address,
             is_serving: member.condition() == Condition::Serving,
         });
-        let membership = self.membership.as_ref();
+        let leader = leader.or(stand_in.map(|member| Leader {
+            address: &member.address,
+            is_serving: false,
+        }));
         let followers = self
             .members
             .iter()
@@ -446,7 +457,7 @@ impl Registry {
             .into_iter()
             .filter_map(|(name, topic)| {
                 let serving = self.serving(name)?;
-                let mut broker = entry(name, serving, serving.routed_addresses());
+                let mut broker = entry(name, serving, serving.routed_addresses(topic.is_ordered));
                 let offered = self.queues(name, topic);
                 broker.read_queue_nums = offered.read.cast_signed();
                 broker.write_queue_nums = offered.write.cast_signed();
