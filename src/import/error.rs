@@ -172,6 +172,9 @@ pub struct Findings {
     pub warnings: Vec<String>,
     /// The names of the losses that the operator accepts.
     accepted: Vec<String>,
+    /// Whether a dry run reads the files of a running broker. It reads them at different times, so
+    /// the log can have records of a topic or a queue that was missing a moment earlier.
+    pub(super) is_store_changing: bool,
 }
 
 impl Findings {
@@ -188,6 +191,10 @@ impl Findings {
         let name = name.to_string();
         match self.accepted.contains(&name) {
             true => self.warn(format!("accepted loss {name}: {what}")),
+            false if self.is_store_changing => self.warn(format!(
+                "cannot check {name} while the broker writes, and the import will check it again. \
+                 It appeared that {what}"
+            )),
             false => self.obstacles.push(ImportError::Loss { name, what }),
         }
     }

@@ -52,10 +52,13 @@ impl Source {
         for replica in &replicas {
             metadata::check_group(&replica.root, conf)?;
             match replica.lock() {
-                Err(ImportError::Running(root)) if is_dry_run => findings.warn(format!(
-                    "a broker is running with the store {}. Stop it before the import",
-                    root.display()
-                )),
+                Err(ImportError::Running(root)) if is_dry_run => {
+                    findings.is_store_changing = true;
+                    findings.warn(format!(
+                        "a broker is running with the store {}. Stop it before the import",
+                        root.display()
+                    ));
+                }
                 lock => locks.extend(lock?.filter(|_| !is_dry_run)),
             }
         }

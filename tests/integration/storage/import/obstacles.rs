@@ -92,9 +92,12 @@ fn a_running_broker_allows_only_a_dry_run() {
     fcntl_lock(&lock, FlockOperation::NonBlockingLockExclusive).unwrap();
     assert_line(&site.import("")["obstacles"], &["a broker is running"]);
     assert!(!site.path("new").exists());
+    // The broker creates these queues after the command has listed them.
+    std::fs::remove_dir_all(site.path("n0/consumequeue/Popped")).unwrap();
     let report = site.import("--dry-run");
     assert_eq!(report["obstacles"], json!([]));
     assert_line(&report["warnings"], &["a broker is running"]);
+    assert_line(&report["warnings"], &["cannot check Popped"]);
 }
 
 #[test]
