@@ -10,8 +10,11 @@ use super::secret::Secret;
 use super::users::{User, UserFields};
 
 const SUBJECT_PREFIX: &str = "User:";
+/// The field of `AUTH_LIST_USER` that asks for passwords. It needs a Super user and the cluster
+/// secret.
+pub const WITH_PASSWORDS: &str = "withPasswords";
 
-/// A user. Responses never contain the password.
+/// A user. Responses contain the password only for [`WITH_PASSWORDS`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct UserInfo {

@@ -10,7 +10,7 @@ use super::Admin;
 use super::unapplied_users::UnappliedUsers;
 use crate::access::wire::{self, AclInfo, UserInfo};
 use crate::access::{Change, Credentials, PolicyError, User, Users, password};
-use crate::api::{Cause, REPLY_WITHIN, Refusal, RequestKind};
+use crate::api::{Cause, Principal, REPLY_WITHIN, Refusal, RequestKind};
 use crate::broker::context::Proposing;
 use crate::cluster::endpoint::authorizer::Knowledge;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin_read, done, needs};
@@ -155,7 +155,22 @@ fn show(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
             let matching = users
                 .iter()
                 .filter(|user| user.name.contains(field("filter")));
-            list(matching.map(UserInfo::of))
+            // The secret also admits a replica, which receives the passwords with the log.
+            let has_passwords = field(wire::WITH_PASSWORDS) == "true"
+                && request.caller.principal == Principal::Node
+                && node
+                    .cluster
+                    .authorizer
+                    .user(request.caller.login, |user| user.is_super)
+                    == Some(true);
+            if has_passwords {
+                tracing::info!(target: "audit", address = %request.caller.address,
+                    "audit: listed the passwords for a Super user with the cluster secret");
+            }
+            list(matching.map(|user| UserInfo {
+                password: has_passwords.then(|| user.password.clone()),
+                ..UserInfo::of(user)
+            }))
         }
         code::AUTH_GET_ACL => {
             let user = users.get(wire::user_of(field("subject")).map_err(invalid)?);

@@ -19,6 +19,7 @@ use crate::cluster::router::Router;
 use crate::cluster::stats::Stats;
 use crate::cluster::stats::metrics::Call;
 use crate::limits::{ClaimedIdentity, LogRateLimit};
+use crate::protocol::codes::request as code;
 use crate::protocol::frame::{Frame, Reply};
 use crate::protocol::unsupported;
 use crate::server::audit::{self, AdminRequest};
@@ -103,8 +104,11 @@ impl Origin {
 
 fn is_exempt(authorizer: &Authorizer, principal: Principal, frame: &Frame) -> bool {
     let config = &authorizer.config;
+    // No node manages accounts. A tool that proves the cluster secret still needs a user for that.
+    let manages_accounts =
+        (code::AUTH_CREATE_USER..=code::AUTH_LIST_ACL).contains(&frame.header.code);
     !config.authenticates
-        || principal == Principal::Node
+        || (principal == Principal::Node && !manages_accounts)
         || config.anonymous_codes.contains(&frame.header.code)
 }
 
