@@ -4,6 +4,7 @@
 //!
 //! ```text
 //! node        assembles and runs a node: startup, role, registration, shutdown
+//! migration   moves topics between running broker groups, through the remoting client
 //! import      reads RocketMQ's store files and metadata, and writes a new data directory
 //! server      transports and listeners: remoting and the web page
 //! broker      request handlers and background tasks
@@ -31,6 +32,7 @@ pub mod cluster;
 pub mod config;
 pub mod import;
 pub mod limits;
+pub mod migration;
 pub mod node;
 pub mod protocol;
 pub mod server;

@@ -9,15 +9,19 @@ use serde::Deserialize;
 
 use super::policy::{Actions, Entry, Kind, Pattern, Policies, PolicyType};
 use super::secret::Secret;
+use super::wire::UserInfo;
 use crate::protocol::names;
 
 /// The rights of an admin with listed permissions on all topics and groups. They read no message.
 const ADMIN_ACTIONS: Actions = Actions::CREATE.or(Actions::DELETE).or(Actions::LIST);
 
+/// The aliases are the names in the response to RocketMQ 4's request 54.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 struct File {
+    #[serde(alias = "globalWhiteAddrs")]
     global_white_remote_addresses: Option<Vec<String>>,
+    #[serde(alias = "plainAccessConfigs")]
     accounts: Option<Vec<PlainAccount>>,
     #[serde(default, rename = "dataVersion")]
     _data_version: serde::de::IgnoredAny,
@@ -49,6 +53,17 @@ pub struct Account {
     pub policies: Policies,
 }
 
+impl Account {
+    /// Returns the body that creates the user.
+    pub fn info(&self) -> UserInfo {
+        UserInfo {
+            password: Some(self.password.clone()),
+            user_type: self.is_super.then(|| "Super".into()),
+            ..UserInfo::default()
+        }
+    }
+}
+
 /// A converted file.
 #[derive(Debug)]
 pub struct Converted {
@@ -56,6 +71,8 @@ pub struct Converted {
     pub accounts: Vec<Account>,
     /// The rights that were not converted.
     pub warnings: Vec<String>,
+    /// Whether some addresses needed no password.
+    pub has_whitelists: bool,
 }
 
 /// The reason why a file cannot be converted. It never quotes a password.
@@ -95,6 +112,7 @@ pub fn convert(yaml: &str) -> Result<Converted, PlainError> {
             list.join(", ")
         ));
     }
+    let mut has_whitelists = !warnings.is_empty();
     for plain in file.accounts.unwrap_or_default() {
         let name = plain.access_key.clone();
         if accounts.iter().any(|account| account.name == name) {
@@ -105,6 +123,7 @@ pub fn convert(yaml: &str) -> Result<Converted, PlainError> {
             .as_ref()
             .filter(|text| !text.is_empty())
         {
+            has_whitelists = true;
             warnings.push(format!(
                 "whiteRemoteAddress of {name} is not converted: the clients at {addresses} need \
                  the account's password and permissions"
@@ -119,7 +138,11 @@ pub fn convert(yaml: &str) -> Result<Converted, PlainError> {
         }
         accounts.push(account);
     }
-    Ok(Converted { accounts, warnings })
+    Ok(Converted {
+        accounts,
+        warnings,
+        has_whitelists,
+    })
 }
 
 fn entry(actions: Actions, allows: bool) -> Entry {

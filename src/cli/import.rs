@@ -15,6 +15,7 @@ use crate::recover::{check_user, load, other_nodes};
 use crate::serve;
 use quorumlog::client::split_addresses;
 use quorumlog::import::{BrokerConf, Findings, Import, RecordCounts, Report};
+use quorumlog::migration::PLACEHOLDER_ID;
 
 const NAME_SERVER_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -97,7 +98,7 @@ fn check_unregistered(conf: &BrokerConf) -> Result<(), CliError> {
     });
     for listing in listings {
         match listing.map(|mut info| info.broker_addr_table.remove(name)) {
-            Ok(Some(group)) if !group.broker_addrs.is_empty() => {
+            Ok(Some(group)) if group.broker_addrs.keys().any(|id| *id != PLACEHOLDER_ID) => {
                 return Err(CliError::new(format!(
                     "the name servers still list {name} at {}, so the import could miss messages. \
                      Stop all brokers of that group. To rehearse with a copy of the store, remove \

@@ -245,7 +245,9 @@ impl Cli {
             Command::Recover(args) => recover::recover(&args),
             Command::Fence(args) => fence::run(&args),
             Command::Import(args) => import::run(&args),
-            Command::Migrate(args) => admin::broker_group::migrate::run(&args),
+            Command::Migrate(args) => {
+                admin::broker_group::migrate::run(&args).map(|()| ExitCode::SUCCESS)
+            }
             Command::Leader(command) => admin::leader::run(&command),
             Command::Maintenance(command) => admin::maintenance::run(&command),
             Command::Voter(args) => admin::voter::run(&args),

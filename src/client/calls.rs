@@ -91,15 +91,20 @@ impl Connection {
     ///
     /// Fails like [`Connection::call`], except for the codes listed in [`PullResult::code`].
     pub async fn pull(&self, pull: &Pull) -> Result<PullResult, ClientError> {
-        self.pull_tags(pull, "*").await
+        self.pull_filtered(pull, "TAG", "*").await
     }
 
-    /// Like [`Connection::pull`], with a tag expression such as `A || B`.
+    /// Like [`Connection::pull`], with an `expression` of the `kind` `TAG` or `SQL92`.
     ///
     /// # Errors
     ///
     /// Fails like [`Connection::pull`].
-    pub async fn pull_tags(&self, pull: &Pull, tags: &str) -> Result<PullResult, ClientError> {
+    pub async fn pull_filtered(
+        &self,
+        pull: &Pull,
+        kind: &str,
+        expression: &str,
+    ) -> Result<PullResult, ClientError> {
         let request = Request::new(code::PULL_MESSAGE)
             .with("consumerGroup", &pull.group)
             .with("topic", &pull.topic)
@@ -109,9 +114,9 @@ impl Connection {
             .with("sysFlag", PULL_HAS_SUBSCRIPTION)
             .with("commitOffset", 0)
             .with("suspendTimeoutMillis", 0)
-            .with("subscription", tags)
+            .with("subscription", expression)
             .with("subVersion", 0)
-            .with("expressionType", "TAG");
+            .with("expressionType", kind);
         let reply = self.request(&request).await?;
         let reply = match reply.code {
             response::PULL_NOT_FOUND

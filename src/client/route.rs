@@ -9,6 +9,7 @@ use super::connection::Connection;
 use super::error::ClientError;
 use super::exchange::{Request, Response};
 use crate::protocol::codes::request as code;
+use crate::protocol::names::FRONT;
 
 /// The brokers and queues of a topic (RocketMQ's `TopicRouteData`).
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -58,6 +59,13 @@ pub struct QueueData {
     pub write_queue_nums: i32,
     /// RocketMQ's permission bits: 4 allows reads, 2 allows writes.
     pub perm: u32,
+}
+
+impl QueueData {
+    /// Returns the `brokerName` of the group, also for the entry of a write front.
+    pub fn group(&self) -> &str {
+        self.broker_name.split(FRONT).next().unwrap_or_default()
+    }
 }
 
 impl Connection {

@@ -94,7 +94,7 @@ impl Catalog {
 }
 
 /// Returns whether RocketMQ uses a topic only for its own bookkeeping.
-pub(super) fn is_internal(topic: &str) -> bool {
+pub(crate) fn is_internal(topic: &str) -> bool {
     names::is_pending_topic(topic)
         || names::has_system_prefix(topic)
         || topic == names::TRANSACTION_OP_TOPIC

@@ -1,4 +1,4 @@
-//! Migration from Apache RocketMQ 4.9 and 5.x: the import of a store, and the rules of a drain.
+//! The import of a store of Apache RocketMQ 4.9 or 5.x.
 //!
 //! An import has these steps:
 //!
@@ -16,9 +16,7 @@
 mod catalog;
 mod consumers;
 mod convert;
-pub mod drain;
 mod error;
-pub mod handover;
 mod pending;
 mod queues;
 mod report;
@@ -31,10 +29,13 @@ use std::path::PathBuf;
 
 use quorumlog_raft::env::Env;
 
+pub(crate) use self::catalog::is_internal;
 pub use self::catalog::{Catalog, is_built_in};
 pub use self::error::{Findings, ImportError};
+pub(crate) use self::pending::pops::is_checkpoint;
 pub use self::report::{Progress, QueueReport, RecordCounts, Report};
 pub use self::source::conf::BrokerConf;
+pub(crate) use self::source::features::BY_KEY;
 
 use self::convert::Conversion;
 use self::queues::Queues;

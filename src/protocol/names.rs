@@ -43,6 +43,8 @@ pub const TRANSACTION_HALF_TOPIC: &str = "RMQ_SYS_TRANS_HALF_TOPIC";
 pub const TRANSACTION_OP_TOPIC: &str = "RMQ_SYS_TRANS_OP_HALF_TOPIC";
 /// The topic that receives half messages whose transactions were never resolved.
 pub const TRANSACTION_GIVEN_UP_TOPIC: &str = "TRANS_CHECK_MAX_TIME_TOPIC";
+/// RocketMQ's consumer group for tools. No offsets are committed for it.
+pub const TOOLS_GROUP: &str = "TOOLS_CONSUMER";
 
 /// Topics to which clients may not send.
 const NOT_SENDABLE: [&str; 8] = [
@@ -72,7 +74,7 @@ const SYSTEM_PREFIX: &str = "rmq_sys_";
 
 /// Groups that exist without having been created.
 const SYSTEM_GROUPS: [&str; 8] = [
-    "TOOLS_CONSUMER",
+    TOOLS_GROUP,
     "FILTERSRV_CONSUMER",
     "SELF_TEST_C_GROUP",
     "CID_ONS-HTTP-PROXY",

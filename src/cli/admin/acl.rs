@@ -12,7 +12,7 @@ use super::output;
 use crate::CliError;
 use crate::args::Confirm;
 use quorumlog::access::plain::{self, Account};
-use quorumlog::access::wire::{self, AclInfo, EntryInfo, PolicyInfo, UserInfo};
+use quorumlog::access::wire::{self, AclInfo, EntryInfo, PolicyInfo};
 use quorumlog::access::{Pattern, password};
 use quorumlog::client::Request;
 use quorumlog::protocol::body;
@@ -138,7 +138,7 @@ fn print_entries(cluster: &Cluster, name: Option<&str>) -> Result<(), CliError> 
 }
 
 /// Adds all entries of `acl` in one atomic change.
-pub(super) fn add(broker: &Broker, acl: &AclInfo) -> Result<(), CliError> {
+fn add(broker: &Broker, acl: &AclInfo) -> Result<(), CliError> {
     let request = Request::new(code::AUTH_UPDATE_ACL).with("subject", &acl.subject);
     broker.submit(&request.with_body(body::json(acl)))
 }
@@ -240,20 +240,10 @@ fn import(file: &Path, confirm: Confirm, common: &Common) -> Result<(), CliError
     )
 }
 
-/// Creates a user of existing applications, even with a weak password. Succeeds if an identical
-/// user exists, and never changes a user.
-pub(super) fn take_over_user(broker: &Broker, name: &str, info: &UserInfo) -> Result<(), CliError> {
-    let request = user::request(code::AUTH_CREATE_USER, name, info);
-    broker.submit(&request.with(password::ALLOW_WEAK, true))
-}
-
 fn create(broker: &Broker, account: &Account, acl: &AclInfo) -> Result<(), CliError> {
-    let info = UserInfo {
-        password: Some(account.password.clone()),
-        user_type: account.is_super.then(|| "Super".into()),
-        ..UserInfo::default()
-    };
-    take_over_user(broker, &account.name, &info)?;
+    // The request succeeds if an identical user exists, and never changes a user.
+    let request = user::request(code::AUTH_CREATE_USER, &account.name, &account.info());
+    broker.submit(&request.with(password::ALLOW_WEAK, true))?;
     // The entries of an earlier import may allow more than the file does now.
     broker.submit(&Request::new(code::AUTH_DELETE_ACL).with("subject", &acl.subject))?;
     if acl.policies.is_empty() {

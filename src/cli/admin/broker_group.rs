@@ -1,36 +1,48 @@
-//! `quorumlog broker-group`: drains a broker group, shows its backlog, and removes a lost group
-//! from the name servers.
+//! `quorumlog broker-group`: adds and drains a broker group, shows its backlog, and removes a lost
+//! group from the name servers.
 
 pub(crate) mod cleanup;
 pub(crate) mod migrate;
+mod procedure;
 pub(crate) mod settings;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use quorumlog_raft::log::identity_of;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::broker::{Broker, CONNECT_TIMEOUT, lag, messages};
-use super::cluster::{Cluster, Common};
-use super::group;
-use super::output::{self, time};
+use self::procedure::{
+    AbandonArgs, EvidenceArgs, KeyArgs, Servers, SpreadArgs, WatchArgs, perform,
+};
+use super::broker::CONNECT_TIMEOUT;
 use crate::CliError;
-use crate::client::{self, Identity, ServerArgs, concurrently, groups_of};
+use crate::args::Confirm;
+use crate::client::{self, Identity, concurrently, groups_of};
 use quorumlog::client::{ClientError, Connection, Connector, Request, split_addresses};
 use quorumlog::config::{Config, Inspection};
+use quorumlog::migration::{self, Addition};
 use quorumlog::protocol::codes::{request as code, response};
-use quorumlog::protocol::names::{TRANSACTION_GIVEN_UP_TOPIC, is_system_topic};
-use quorumlog::protocol::permission::{PERM_READ, PERM_READ_WRITE, PERM_WRITE};
+use quorumlog::protocol::permission::{PERM_READ, PERM_READ_WRITE};
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum BrokerGroupCommand {
+    /// Extend the topics to a running group, with their users, consumer groups and start offsets
+    Add(Box<AddArgs>),
     /// Remove the group's writable queues from all routes (brokerPermission=4)
-    Drain(Which),
+    Drain(PermitArgs),
     /// Restore the writable queues of a drained group (brokerPermission=6)
-    Resume(Which),
+    Resume(PermitArgs),
     /// Show what consumers have not received yet; exit with 0 only if the group can be removed
-    Backlog(Which),
+    Backlog {
+        #[command(flatten)]
+        which: Which,
+        #[command(flatten)]
+        evidence: EvidenceArgs,
+        #[command(flatten)]
+        watch: WatchArgs,
+    },
+    /// Keep the group's read queues in the routes while it is stopped, as for an import
+    Hold(Which),
     /// Remove a lost group from the name servers, so that commands stop reporting it as unknown
     Forget {
         #[command(flatten)]
@@ -45,168 +57,110 @@ pub(crate) enum BrokerGroupCommand {
 pub(crate) struct Which {
     /// The brokerName of the group
     name: String,
-    /// Name server addresses; NAMESRV_ADDR sets the default
-    #[arg(short, long, value_name = "HOST:PORT[;HOST:PORT]")]
-    #[arg(default_value_t = client::default_name_servers())]
-    namesrv: String,
-    /// Print JSON instead of text
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    servers: Servers,
 }
 
-impl Which {
-    /// Selects the named group or, without `broker_name`, the whole cluster.
-    fn select(&self, broker_name: Option<&String>) -> Common {
-        let servers = ServerArgs {
-            broker_name: broker_name.cloned(),
-            ..ServerArgs::all_of(&self.namesrv)
-        };
-        let json = self.json;
-        Common { json, servers }
-    }
+#[derive(clap::Args, Debug)]
+pub(crate) struct AddArgs {
+    #[command(flatten)]
+    which: Which,
+    /// Copy from these groups [default: all other groups of the cluster]
+    #[arg(long, value_name = "NAME[,NAME]", value_delimiter = ',')]
+    from: Vec<String>,
+    /// Extend only these topics [default: all topics]
+    #[arg(short, long, value_name = "TOPIC[,TOPIC]", value_delimiter = ',')]
+    topic: Vec<String>,
+    /// Read the users' passwords with the cluster secret of this node configuration
+    #[arg(short, long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    #[command(flatten)]
+    spread: SpreadArgs,
+    #[command(flatten)]
+    confirm: Confirm,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct PermitArgs {
+    #[command(flatten)]
+    which: Which,
+    #[command(flatten)]
+    keys: KeyArgs,
+    #[command(flatten)]
+    abandon: AbandonArgs,
 }
 
 pub(crate) fn run(command: BrokerGroupCommand) -> Result<(), CliError> {
     match command {
-        BrokerGroupCommand::Drain(which) => permit(&which, PERM_READ, "stop sending to it"),
-        BrokerGroupCommand::Resume(which) => permit(&which, PERM_READ_WRITE, "send to it again"),
-        BrokerGroupCommand::Backlog(which) => {
-            // The selection rejects a misspelt name. The consumer groups come from all groups.
-            which
-                .select(Some(&which.name))
-                .servers
-                .groups(CONNECT_TIMEOUT)?;
-            which
-                .select(None)
-                .run(|cluster| show_backlog(cluster, &which.name))
+        BrokerGroupCommand::Add(args) => add(&args),
+        BrokerGroupCommand::Drain(args) => permit(&args, PERM_READ, "stop sending to it"),
+        BrokerGroupCommand::Resume(args) => permit(&args, PERM_READ_WRITE, "send to it again"),
+        BrokerGroupCommand::Backlog {
+            which: Which { name, servers },
+            evidence,
+            watch,
+        } => {
+            let mut context = servers.context(&[&evidence, &watch]);
+            context.timing.timeout.get_or_insert_default();
+            let verdict = perform(migration::watch(&context, &name))?;
+            procedure::conclude(&name, &verdict, json!({"broker": name}), servers.format)
+        }
+        BrokerGroupCommand::Hold(Which { name, servers }) => {
+            perform(migration::hold(&servers.context(&[]), &name))?;
+            servers
+                .format
+                .print(&json!({"broker": name}), &format!("{name} has returned."))
         }
         BrokerGroupCommand::Forget { which, config } => forget(&which, config.as_deref()),
     }
 }
 
-fn permit(which: &Which, permission: u32, effect: &str) -> Result<(), CliError> {
-    let (name, setting) = (&which.name, format!("brokerPermission={permission}"));
-    let request = Request::new(code::UPDATE_BROKER_CONFIG).with_body(setting.clone());
-    which.select(Some(name)).change(|cluster| {
-        cluster.apply(|broker| broker.submit(&request))?;
-        cluster.print(
-            &json!({"broker": name, "permission": permission}),
-            &format!("{name} has {setting}: producers {effect} at their next route refresh"),
-        )
-    })
-}
-
-/// The contents of a broker group that would be lost with it.
-struct Backlog {
-    /// One object for each topic and consumer group with a lag, and for each kind of pending
-    /// message.
-    rows: Vec<Value>,
-    /// The store time of the newest message in ms since the Unix epoch, or 0.
-    last_message_ms: i64,
-    is_writable: bool,
-}
-
-fn show_backlog(cluster: &Cluster, name: &str) -> Result<(), CliError> {
-    let subscriptions = group::subscriptions(cluster, None)?;
-    let of_named = |broker: &Broker| {
-        let is_named = broker.group.name == name;
-        is_named
-            .then(|| backlog(broker, &subscriptions))
-            .transpose()
+fn add(args: &AddArgs) -> Result<(), CliError> {
+    let Which { name, servers } = &args.which;
+    let context = servers.context(&[&args.spread]);
+    let mut addition = Addition {
+        target: name.clone(),
+        sources: args.from.clone(),
+        topics: args.topic.clone(),
+        accounts: args.spread.accounts(),
     };
-    let gone = format!("{name} has left the name servers. Check it with `quorumlog status`");
-    let (_, backlog) = cluster.find(of_named, gone)?.remove(0);
-    let last = time(backlog.last_message_ms);
-    let text = format!(
-        "{}last message: {}",
-        cluster.table(
-            &["what", "topic", "group", "messages"],
-            &backlog.rows,
-            "no backlog"
-        ),
-        last.as_deref().unwrap_or("none")
-    );
+    if let Some(file) = &args.config {
+        addition.accounts.trusted = Some(
+            name_servers_of(file)?
+                .0
+                .with_credentials(Identity::get().credentials.clone()),
+        );
+    }
+    let preview = perform(addition.preview(&context))?;
+    servers.format.step(&procedure::describe(&preview));
+    preview.accounts.check().map_err(CliError::of)?;
     let json = json!({
-        "broker": name, "writable": backlog.is_writable, "last_message": last,
-        "backlog": backlog.rows,
+        "broker": name, "topics": preview.topics, "groups": preview.groups,
+        "accounts": preview.accounts.json(),
     });
-    cluster.print(&json, &text)?;
-    if backlog.is_writable {
-        Err(CliError::new(format!(
-            "producers can still send to {name}. Run `quorumlog broker-group drain {name}`"
-        )))
-    } else if backlog.rows.is_empty() {
-        Ok(())
-    } else {
-        Err(CliError::new(format!(
-            "{name} still has a backlog. Keep the group running, and repeat this command later"
-        )))
+    if !args.confirm.ask(
+        servers.format.json,
+        &json,
+        &format!("extend the topics to {name}"),
+    )? {
+        return Ok(());
     }
+    perform(addition.run(&context, &preview))?;
+    servers.format.print(&json, &format!("{name} takes sends."))
 }
 
-fn backlog(broker: &Broker, subscriptions: &group::Subscriptions) -> Result<Backlog, CliError> {
-    if !broker.group.has_leader {
-        return Err(CliError::unknown(
-            "the group has no leader or master, so its offsets may be stale. Check it with \
-             `quorumlog status`",
-        ));
+fn permit(args: &PermitArgs, permission: u32, effect: &str) -> Result<(), CliError> {
+    let Which { name, servers } = &args.which;
+    let context = servers.context(&[&args.keys, &args.abandon]);
+    match permission {
+        PERM_READ => perform(migration::drain(&context, name))?,
+        _ => perform(migration::resume(&context, name))?,
     }
-    let (mut rows, mut consumed, mut last_message_ms) = (Vec::new(), BTreeSet::new(), 0);
-    for (group, topics) in subscriptions {
-        let queues = broker.progress_with(group, topics)?;
-        for queues in queues.chunk_by(|(a, _), (b, _)| a.topic == b.topic) {
-            let (topic, count) = (&queues[0].0.topic, lag(queues));
-            consumed.insert(topic.clone());
-            rows.push(json!({"what": "lag", "topic": topic, "group": group, "messages": count}));
-        }
-    }
-    let holds_user_messages =
-        |name: &String| !is_system_topic(name) || name == TRANSACTION_GIVEN_UP_TOPIC;
-    for topic in broker.topics()?.into_iter().filter(holds_user_messages) {
-        let queues = broker.queues(&topic)?;
-        let times = queues.iter().map(|(_, ends)| ends.last_update_timestamp);
-        last_message_ms = times.fold(last_message_ms, i64::max);
-        if !consumed.contains(&topic) {
-            let count: i64 = queues.iter().map(messages).sum();
-            rows.push(json!({"what": "no consumer group", "topic": topic, "messages": count}));
-        }
-    }
-    let info = broker.execute(async |node| node.runtime_info().await)?;
-    let pending = pending(&info).ok_or_else(|| {
-        CliError::new("the broker does not report its pending messages. Check that it is quorumlog")
-    })?;
-    rows.extend(pending.map(|(what, count)| json!({"what": what, "messages": count})));
-    rows.retain(|row| row["messages"] != 0);
-    Ok(Backlog {
-        rows,
-        last_message_ms,
-        is_writable: is_writable(broker)?,
-    })
-}
-
-/// Counts the messages that are not in their queues yet, from a broker's runtime info.
-fn pending(info: &BTreeMap<String, String>) -> Option<[(&'static str, i64); 3]> {
-    let number = |text: &str| text.parse::<i64>().ok();
-    let mut delayed = 0;
-    for (key, value) in info {
-        if key.starts_with("scheduleMessageOffset_") {
-            let (delivered, end) = value.split_once(',')?;
-            delayed += number(end)? - number(delivered)?;
-        }
-    }
-    Some([
-        ("delayed messages and retries", delayed),
-        ("timer messages", number(info.get("timerCongestNum")?)?),
-        ("open transactions", number(info.get("openTransactions")?)?),
-    ])
-}
-
-fn is_writable(broker: &Broker) -> Result<bool, CliError> {
-    let settings = broker.call(Request::new(code::GET_BROKER_CONFIG))?.body;
-    let permission = String::from_utf8_lossy(&settings)
-        .lines()
-        .find_map(|line| line.strip_prefix("brokerPermission=")?.parse::<u32>().ok());
-    Ok(permission.is_none_or(|bits| bits & PERM_WRITE != 0))
+    let setting = format!("brokerPermission={permission}");
+    servers.format.print(
+        &json!({"broker": name, "permission": permission}),
+        &format!("{name} has {setting}: producers {effect} at their next route refresh"),
+    )
 }
 
 /// The state of a broker group at one name server, before the group is removed there.
@@ -221,7 +175,10 @@ fn forget(which: &Which, config: Option<&Path>) -> Result<(), CliError> {
     let name = &which.name;
     let (connector, servers) = match config {
         Some(file) => name_servers_of(file)?,
-        None => (client::connector(CONNECT_TIMEOUT), which.namesrv.clone()),
+        None => (
+            client::connector(CONNECT_TIMEOUT),
+            which.servers.namesrv.clone(),
+        ),
     };
     let results = concurrently(split_addresses(&servers), |server| {
         let request = async |server: &Connection| forget_at(server, name).await;
@@ -250,11 +207,10 @@ fn forget(which: &Which, config: Option<&Path>) -> Result<(), CliError> {
     }
     if !removed.is_empty() {
         let text = format!("removed {name} from the name servers {}", removed.join(";"));
-        output::print(
-            which.json,
-            &json!({"broker": name, "name_servers": removed}),
-            &text,
-        )?;
+        which
+            .servers
+            .format
+            .print(&json!({"broker": name, "name_servers": removed}), &text)?;
     } else if errors.is_empty() {
         errors.push(CliError::new(if any_responded {
             format!("no name server lists {name} as lost. See `quorumlog status`")

@@ -17,11 +17,10 @@ use quorumlog::client::{Pull, StoredMessage};
 use quorumlog::protocol::codes::response;
 use quorumlog::protocol::message::{Record, record_json};
 use quorumlog::protocol::names;
+use quorumlog::protocol::names::TOOLS_GROUP;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const SESSION_LENGTH: Duration = Duration::from_secs(10);
-/// RocketMQ's consumer group for tools, used without `--group`. No offsets are committed for it.
-pub(super) const NO_GROUP: &str = "TOOLS_CONSUMER";
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct ReadArgs {
@@ -91,7 +90,7 @@ impl Reading {
 }
 
 pub(crate) fn run(args: &ReadArgs) -> Result<(), CliError> {
-    let (topic, group) = (&args.topic, args.group.as_deref().unwrap_or(NO_GROUP));
+    let (topic, group) = (&args.topic, args.group.as_deref().unwrap_or(TOOLS_GROUP));
     names::check_group(group).map_err(CliError::of)?;
     let with_remedy = |text: &str| {
         if !text.contains("has no permission") {
@@ -208,7 +207,7 @@ fn advance(
 
 /// Returns the cursors in one broker group, or `None` if the group does not have the topic.
 fn begin(broker: &Broker, args: &ReadArgs, reading: &Reading) -> Result<Option<Cursors>, CliError> {
-    let (topic, group) = (&args.topic, args.group.as_deref().unwrap_or(NO_GROUP));
+    let (topic, group) = (&args.topic, args.group.as_deref().unwrap_or(TOOLS_GROUP));
     let Some(settings) = broker.find_topic(topic)? else {
         return Ok(None);
     };

@@ -132,8 +132,8 @@ fn create(
         let queues = counted(existing.write_queue_nums.into(), "queue");
         let lacking = found.iter().find(|(_, topic)| topic.is_none());
         let extend = lacking.map_or(String::new(), |(broker, _)| {
-            let name = &broker.group.name;
-            format!(", or add --broker-name {name} to extend it to that broker group")
+            let group = &broker.group.name;
+            format!(", or extend it with `quorumlog broker-group add {group} --topic {name}`")
         });
         return Err(CliError::new(format!(
             "topic {name} already exists with {queues}. Use `quorumlog topic update` to change \

@@ -54,7 +54,7 @@ const NOT_DESTRUCTIVE: &str = "serve, namesrv, cluster, status, doctor, bundle, 
     group set-mode, dead-letter list, dead-letter show, \
     transaction list, transaction resume, user list, user create, user update, acl list, \
     acl allow, acl deny, broker-group drain, broker-group resume, \
-    broker-group backlog, broker-group forget";
+    broker-group backlog, broker-group hold, broker-group forget";
 
 /// Returns each visible command that can be run, by its path.
 fn commands() -> BTreeMap<String, Command> {

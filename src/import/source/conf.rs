@@ -48,7 +48,7 @@ impl BrokerConf {
             .is_some_and(|value| value.eq_ignore_ascii_case("true"))
     }
 
-    pub(in crate::import) fn number(&self, key: &str) -> Option<i64> {
+    pub(crate) fn number(&self, key: &str) -> Option<i64> {
         self.value(key)?.parse().ok()
     }
 

@@ -33,7 +33,8 @@ pub struct Progress {
     pub consumer_offset: i64,
     /// Store time of the last consumed message in Unix milliseconds, or 0 if there is none.
     pub last_timestamp: i64,
-    /// First offset that has not been delivered to a consumer.
+    /// First offset that has not been delivered to a consumer. RocketMQ 4 omits it.
+    #[serde(default)]
     pub pull_offset: i64,
     /// Offset of the first unacknowledged message, present if messages are in flight. RocketMQ has
     /// no such field.

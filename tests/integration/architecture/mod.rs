@@ -26,7 +26,8 @@ const REMARKS: [&str; 2] = ["api/consume.rs: queues", "api/pop.rs: receipt"];
 const LAYERS: [(&[&str], &str); 3] = [
     (
         &[],
-        "protocol access api limits config tls client store cluster broker server import node",
+        "protocol access api limits config tls client store cluster broker server import \
+         migration node",
     ),
     (&["store"], "index format state persist read salvage"),
     (&["broker"], BROKER),

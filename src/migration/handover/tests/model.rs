@@ -1,21 +1,23 @@
 //! A seeded simulation of the ordered move of one topic.
 //!
 //! The decisions are the real ones. The servers, the clients and the requests of the command are
-//! modelled, so keep [`World::command`] in step with `migrate/ordered.rs`. Each request takes one
+//! modelled, so keep [`World::command`] in step with `ordered.rs`. Each request takes one
 //! tick, in which all other parties act. A kill also stands for a failed request or a lost
 //! response, after which the command discards its state too.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::import::handover::{
-    Consumption, Handover, Pause, QuietPeriod, Reading, ReplicaFence, Step,
-};
+use crate::migration::evidence::{Consumption, Reader};
+use crate::migration::handover::{Handover, Pause, QuietPeriod, Reading, ReplicaFence, Step};
+use crate::migration::pin::{Listing, QueueList};
 
-const SEEDS: u64 = 150;
+const SEEDS: u64 = 200;
 /// The indexes of the broker groups.
 const OLD: usize = 0;
 const NEW: usize = 1;
+const THIRD: usize = 2;
+const GROUPS: [&str; 3] = ["a", "a2", "b"];
 const REPLICAS: [&str; 3] = ["n0", "n1", "n2"];
 const CONSUMERS: [&str; 2] = ["a", "b"];
 const KEYS: usize = 2;
@@ -36,6 +38,12 @@ enum Bug {
     MarksOnce,
     NoSecondFence,
     IgnoresEarlyOpening,
+    /// Treats the topic as if no third group had it.
+    NoPin,
+    /// Reads and stores the list only at the first name server.
+    PinsOneServer,
+    /// Leaves the source in the list.
+    NoSecondPin,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -75,9 +83,9 @@ struct Replica {
     dispatched: usize,
 }
 
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 struct NameServer {
-    offers: [bool; 2],
+    listing: Listing,
     lists_new: bool,
     old_leader: usize,
 }
@@ -104,7 +112,9 @@ struct World {
     replicas: [Replica; REPLICAS.len()],
     leader: usize,
     is_new_open: bool,
-    queues: [Queue; 2],
+    /// Whether a third group has the topic.
+    is_shared: bool,
+    queues: [Queue; GROUPS.len()],
     name_servers: [NameServer; 2],
     producers: [Producer; KEYS],
     /// The number of distinct messages that each consumer group has received, by key.
@@ -118,6 +128,47 @@ fn time(ticks: usize) -> Duration {
 
 /// The servers and the clients.
 impl World {
+    fn new(seed: u64, bug: Option<Bug>) -> World {
+        let mut world = World {
+            bug,
+            random: seed,
+            is_shared: seed % 2 == 1,
+            ..World::default()
+        };
+        for server in 0..2 {
+            world.name_servers[server].listing.is_enabled = Some(false);
+            world.register(server);
+        }
+        for key in 0..KEYS {
+            world.refresh_route(key);
+        }
+        world
+    }
+
+    fn register(&mut self, server: usize) {
+        let offers = [
+            !self.replicas[self.leader].fence.is_read_only,
+            self.is_new_open,
+            self.is_shared,
+        ];
+        let writers = GROUPS.into_iter().zip(offers).filter(|(_, offers)| *offers);
+        let server = &mut self.name_servers[server];
+        server.listing.live = QueueList(writers.map(|(name, _)| (name.to_string(), 1)).collect());
+        server.old_leader = self.leader;
+    }
+
+    fn refresh_route(&mut self, key: usize) {
+        let server = self.below(2);
+        let listing = &self.name_servers[server].listing;
+        let QueueList(list) = listing.pinned().unwrap_or(&listing.live);
+        if let Some(place) = key.checked_rem(list.len()) {
+            self.producers[key].target = GROUPS
+                .iter()
+                .position(|name| *name == list[place].0)
+                .unwrap();
+        }
+    }
+
     /// Returns a random number below `bound`, from Knuth's MMIX generator.
     fn below(&mut self, bound: usize) -> usize {
         let product = self.random.wrapping_mul(6_364_136_223_846_793_005);
@@ -138,12 +189,8 @@ impl World {
         }
         if self.one_in(6) {
             let server = self.below(2);
-            let is_writable = !self.replicas[self.leader].fence.is_read_only;
-            self.name_servers[server] = NameServer {
-                offers: [is_writable, self.is_new_open],
-                lists_new: true,
-                old_leader: self.leader,
-            };
+            self.register(server);
+            self.name_servers[server].lists_new = true;
         }
         for key in 0..KEYS {
             self.produce(key);
@@ -154,7 +201,7 @@ impl World {
                 replica.dispatched = replica.stored;
             }
         }
-        let group = self.below(2);
+        let group = self.below(2 + usize::from(self.is_shared));
         let consumer = self.below(CONSUMERS.len());
         self.consume(group, consumer);
     }
@@ -174,18 +221,16 @@ impl World {
     }
 
     fn produce(&mut self, key: usize) {
-        let mut producer = self.producers[key];
         if self.one_in(20) {
-            let server = self.below(2);
-            producer.target = match self.name_servers[server].offers {
-                [false, false] => producer.target,
-                [true, false] => OLD,
-                [false, true] => NEW,
-                [true, true] => self.below(2),
-            };
+            self.refresh_route(key);
         }
+        let mut producer = self.producers[key];
         let fence = self.replicas[self.leader].fence;
-        let accepts = [!(fence.is_marked && fence.is_read_only), self.is_new_open];
+        let accepts = [
+            !(fence.is_marked && fence.is_read_only),
+            self.is_new_open,
+            true,
+        ];
         match producer.in_flight {
             Some((group, due)) if due <= self.now => {
                 let number = producer.acknowledged;
@@ -207,7 +252,7 @@ impl World {
     fn end(&self, group: usize, replica: usize) -> usize {
         match group {
             OLD => self.replicas[replica].dispatched,
-            _ => self.queues[NEW].log.len(),
+            _ => self.queues[group].log.len(),
         }
     }
 
@@ -256,6 +301,9 @@ impl World {
 
     fn survey(&mut self, replicas: [usize; 3]) -> Result<Handover, Stopped> {
         let mut state = Handover {
+            old_name: GROUPS[OLD].into(),
+            new_name: GROUPS[NEW].into(),
+            queues: 1,
             old_peers: REPLICAS.len(),
             ..Handover::default()
         };
@@ -269,10 +317,22 @@ impl World {
         state.is_new_open = self.is_new_open;
         for at in [0_usize, 1] {
             self.request()?;
-            let server = self.name_servers[at];
-            state.routes.offer_old |= server.offers[OLD];
-            state.routes.offer_new |= server.offers[NEW];
-            state.routes.lack_new |= !server.lists_new;
+            let NameServer {
+                mut listing,
+                lists_new,
+                ..
+            } = self.name_servers[at].clone();
+            if self.has(Bug::NoPin) {
+                listing.live = listing.live.without(&[GROUPS[THIRD]]);
+            }
+            if self.has(Bug::PinsOneServer) {
+                listing = Listing {
+                    live: listing.live,
+                    ..self.name_servers[0].listing.clone()
+                };
+            }
+            state.listings.push(listing);
+            state.is_new_unlisted |= !lists_new;
         }
         Ok(state)
     }
@@ -282,11 +342,21 @@ impl World {
         self.request()?;
         for (name, offset) in CONSUMERS.into_iter().zip(self.queues[group].offsets) {
             let offsets = BTreeMap::from([(0, offset as i64)]);
-            found.offsets.insert(name.to_string(), offsets);
+            found.offsets.insert(Reader::group(name), offsets);
         }
         self.request()?;
         found.queues.insert(0, 0..self.end(group, replica) as i64);
         Ok(found)
+    }
+
+    fn pin(&mut self, entry: &QueueList) -> Result<(), Stopped> {
+        for server in 0..2 - usize::from(self.has(Bug::PinsOneServer)) {
+            self.request()?;
+            self.name_servers[server].listing.entry = Some(entry.clone());
+            self.request()?;
+            self.name_servers[server].listing.is_enabled = Some(true);
+        }
+        Ok(())
     }
 
     /// Closes the old group with the leader last, or opens it with the leader first.
@@ -332,7 +402,7 @@ impl World {
             state.is_drained = period.is_drained(&now, is_abandoned);
             let step = if is_undo {
                 state.is_drained |= self.has(Bug::UndoDoesNotDrain);
-                state.backward()
+                state.backward().map_err(|_| Stopped)?
             } else {
                 if !self.has(Bug::IgnoresEarlyOpening) {
                     pause.observe(&state).map_err(|_| Stopped)?;
@@ -340,6 +410,8 @@ impl World {
                 state.forward().map_err(|_| Stopped)?
             };
             match step {
+                Step::Pin if self.has(Bug::NoSecondPin) && state.is_fenced(is_undo) => {}
+                Step::Pin => self.pin(&state.pin(is_undo).unwrap().entry)?,
                 Step::Mark if self.has(Bug::MarksOnce) && leader.fence.is_marked => {}
                 Step::Mark => {
                     for replica in replicas {
@@ -373,12 +445,8 @@ impl World {
 
 /// Runs some commands in either direction under faults, and then one command to its end.
 fn simulate(seed: u64, bug: Option<Bug>) -> Result<(), Violation> {
-    let mut world = World {
-        bug,
-        random: seed,
-        has_elections: true,
-        ..World::default()
-    };
+    let mut world = World::new(seed, bug);
+    world.has_elections = true;
     for _ in 0..world.below(6) {
         let pause = world.below(40);
         world.wait(pause);
@@ -431,6 +499,9 @@ fn each_deliberate_bug_violates_an_invariant() {
         (Bug::UndoDoesNotDrain, Violation::Lost),
         (Bug::NoMark, Violation::Reordered),
         (Bug::MarksOnce, Violation::Unfinished),
+        (Bug::NoPin, Violation::Reordered),
+        (Bug::PinsOneServer, Violation::Reordered),
+        (Bug::NoSecondPin, Violation::Unfinished),
         (Bug::NoSecondFence, Violation::Reordered),
     ] {
         let is_found = (0..SEEDS).any(|seed| simulate(seed, Some(bug)) == Err(violation));
@@ -441,11 +512,7 @@ fn each_deliberate_bug_violates_an_invariant() {
 #[test]
 fn a_move_that_another_tool_has_reordered_does_not_succeed() {
     let hides_reordering = |seed, bug| {
-        let mut world = World {
-            bug,
-            random: seed,
-            ..World::default()
-        };
+        let mut world = World::new(seed, bug);
         world.update_at = Some(world.below(3 * QUIET));
         let outcome = world.command(OLD, REQUESTS_MAX);
         world.wait(2 * QUIET);

@@ -1,8 +1,11 @@
 mod model;
 
-use super::HandoverError::{BothOpen, LosesMark, MissingReplica, OtherWriter, Pinned};
+use std::collections::BTreeMap;
+
+use super::HandoverError::{BothOpen, MissingReplica};
 use super::Step::{AwaitConsumers, AwaitRoutes, Close, Done, Mark, Open};
 use super::*;
+use crate::migration::evidence::Reader;
 
 /// Returns a topic that both groups reject and that has drained, with the named deviations.
 fn state(deviations: &str) -> Handover {
@@ -11,6 +14,13 @@ fn state(deviations: &str) -> Handover {
         is_read_only: true,
     };
     let mut state = Handover {
+        old_name: "old".into(),
+        new_name: "new".into(),
+        queues: 1,
+        listings: vec![Listing {
+            is_enabled: Some(false),
+            ..Listing::default()
+        }],
         old: vec![fence; 3],
         old_peers: 3,
         is_drained: true,
@@ -23,13 +33,12 @@ fn state(deviations: &str) -> Handover {
             "follower-unmarked" => state.old[1].is_marked = false,
             "follower-writable" => state.old[1].is_read_only = false,
             "follower-down" => state.old.truncate(2),
-            "loses-mark" => state.loses_mark = true,
+            "version-4" => state.is_version_4 = true,
             "new-open" => state.is_new_open = true,
-            "old-offered" => state.routes.offer_old = true,
-            "new-offered" => state.routes.offer_new = true,
-            "new-unlisted" => state.routes.lack_new = true,
-            "third-group" => state.routes.other_writer = Some("c".into()),
-            "pinned" => state.routes.are_pinned = true,
+            "old-offered" => state.listings[0].live.0.push(("old".into(), 1)),
+            "new-offered" => state.listings[0].live.0.push(("new".into(), 1)),
+            "new-unlisted" => state.is_new_unlisted = true,
+            "third-group" => state.listings[0].live.0.push(("third".into(), 1)),
             "lag" => state.is_drained = false,
             other => panic!("unknown deviation {other}"),
         }
@@ -56,9 +65,8 @@ fn the_new_group_opens_only_after_the_old_group_is_closed_and_drained() {
         ("new-open leader-writable", Err(BothOpen)),
         ("new-open leader-unmarked", Err(BothOpen)),
         ("leader-writable follower-down", Err(MissingReplica)),
-        ("third-group", Err(OtherWriter("c".into()))),
-        ("pinned", Err(Pinned)),
-        ("loses-mark", Err(LosesMark)),
+        ("leader-writable old-offered third-group", Ok(Step::Pin)),
+        ("leader-unmarked version-4", Ok(Step::Pin)),
     ] {
         assert_eq!(state(deviations).forward(), expected, "{deviations}");
     }
@@ -72,9 +80,10 @@ fn the_way_back_closes_and_drains_the_new_group() {
         ("new-offered", AwaitRoutes),
         ("lag", AwaitConsumers),
         ("", Done),
-        ("follower-down third-group pinned new-unlisted", Done),
+        ("follower-down version-4 new-unlisted", Done),
+        ("new-open new-offered third-group", Step::Pin),
     ] {
-        assert_eq!(state(deviations).backward(), expected, "{deviations}");
+        assert_eq!(state(deviations).backward(), Ok(expected), "{deviations}");
     }
 }
 
@@ -108,28 +117,10 @@ fn topics_close_together_and_open_separately() {
 }
 
 #[test]
-fn every_stored_message_is_lag_until_it_is_consumed() {
-    let queues = BTreeMap::from([(0, 5..9), (1, 0..2), (2, 7..7)]);
-    let mut topic = Consumption::default();
-    assert_eq!(topic.lag(&queues)["no consumer group"], 6);
-    for (offsets, expected) in [
-        (vec![], Some(6)),
-        (vec![(0, 1), (1, 2)], Some(4)),
-        (vec![(0, 99)], Some(2)),
-        (vec![(0, 9), (1, 2)], None),
-    ] {
-        topic
-            .offsets
-            .insert("g".into(), offsets.into_iter().collect());
-        assert_eq!(topic.lag(&queues).into_values().next(), expected);
-    }
-}
-
-#[test]
 fn a_topic_drains_after_an_unbroken_quiet_time() {
     let consumed = Consumption {
-        queues: BTreeMap::new(),
-        offsets: BTreeMap::from([("g".to_string(), BTreeMap::from([(0, 5)]))]),
+        offsets: BTreeMap::from([(Reader::group("g"), BTreeMap::from([(0, 5)]))]),
+        ..Consumption::default()
     };
     // Observations begin 7 s apart, and take 1 s. A slow observation takes 6 s.
     for (observations, expected) in [

@@ -12,14 +12,18 @@
 //! a lagging node cannot accept a send.
 //!
 //! A send that has passed that check is assumed to be stored within the quiet time, or never.
+//!
+//! If further groups have the topic, [`pin`] keeps their keys in place.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
+use super::evidence::{Consumption, Queues};
+use super::pin::{self, Listing, Pin, PinError, Place};
+
 /// The settings of one RocketMQ replica that decide whether it accepts the sends of a topic.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct ReplicaFence {
+pub(super) struct ReplicaFence {
     /// Whether the topic has `order=true`.
     pub is_marked: bool,
     /// Whether `brokerPermission` lacks the write bit.
@@ -33,41 +37,36 @@ impl ReplicaFence {
     }
 }
 
-/// The routes of a topic at all name servers.
-#[derive(Debug, Default)]
-pub struct Routes {
-    /// Whether any route offers write queues of the old group.
-    pub offer_old: bool,
-    /// Whether any route offers write queues of the new group.
-    pub offer_new: bool,
-    /// Whether any route lacks the new group altogether.
-    pub lack_new: bool,
-    /// A third group with write queues.
-    pub other_writer: Option<String>,
-    /// Whether any route has an `orderTopicConf`, which overrides its write queues.
-    pub are_pinned: bool,
-}
-
 /// The observed state of one topic.
 #[derive(Debug, Default)]
-pub struct Handover {
+pub(super) struct Handover {
+    pub old_name: String,
+    pub new_name: String,
+    /// The number of write queues in the old group.
+    pub queues: i32,
     /// The registered replicas of the old group, with the leader first.
     pub old: Vec<ReplicaFence>,
     /// The number of `dLegerPeers` of the old group, or 0 in other modes.
     pub old_peers: usize,
-    /// Whether RocketMQ 4 would ignore or reset `order` (`updateOrderTopicConfig`).
-    pub loses_mark: bool,
+    /// Whether the old group takes `order` only from `ORDER_TOPIC_CONFIG`.
+    pub is_version_4: bool,
+    /// Whether the new group has the topic.
+    pub is_copied: bool,
     /// Whether the topic has write queues in the new group.
     pub is_new_open: bool,
-    /// The routes.
-    pub routes: Routes,
+    /// Whether any route lacks the new group altogether.
+    pub is_new_unlisted: bool,
+    /// The write queues at each name server.
+    pub listings: Vec<Listing>,
     /// Whether the source has rejected sends for the quiet time, and all its sends are consumed.
     pub is_drained: bool,
 }
 
 /// The next action for a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub(super) enum Step {
+    /// Store the list of write queues at the name servers.
+    Pin,
     /// Set `order=true` on the replicas of the old group.
     Mark,
     /// Wait for a registration of the new group.
@@ -86,16 +85,12 @@ pub enum Step {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HandoverError {
     /// Closing one of several groups would move keys between the others.
-    #[error(
-        "{0} also takes its sends, so keys would move between groups. --ordered moves only topics \
-         of one group. Stop the topic's producers, wait until its lag is 0, and migrate each \
-         group without naming the topic in --ordered"
-    )]
-    OtherWriter(String),
+    #[error(transparent)]
+    Pin(#[from] PinError),
     /// Both groups accept sends.
     #[error(
         "both groups accept its sends, so keys may already be out of order. Run this command with \
-         --undo, and then without it"
+         --undo, and then without it. Each old group needs a new group of its own"
     )]
     BothOpen,
     /// The new group accepts sends although the old group has not drained.
@@ -104,17 +99,6 @@ pub enum HandoverError {
          out of order. Stop the updates of the topic, and repeat the command"
     )]
     OpenedEarly,
-    /// Producers would never leave the old queues.
-    #[error(
-        "ORDER_TOPIC_CONFIG fixes its queues. Set orderMessageEnable=false on all name servers"
-    )]
-    Pinned,
-    /// The old group would keep accepting sends, or accept them after its next registration.
-    #[error(
-        "RocketMQ 4 takes the order flag from ORDER_TOPIC_CONFIG, which lacks the topic. Add \
-         the topic on all name servers with `mqadmin updateOrderConf`"
-    )]
-    LosesMark,
     /// A replica cannot be made read-only.
     #[error(
         "a member of dLegerPeers is not registered, and would accept sends as a later leader. \
@@ -145,21 +129,35 @@ impl Handover {
         self.is_new_open && !self.is_fenced(false)
     }
 
+    fn is_offered(&self, broker: &str) -> bool {
+        self.listings
+            .iter()
+            .any(|listing| listing.live.contains(broker))
+    }
+
+    /// Returns the list of write queues that the name servers must have.
+    pub fn pin(&self, is_undo: bool) -> Result<Pin, HandoverError> {
+        let old = (self.old_name.as_str(), !self.is_old_closed());
+        let new = (self.new_name.as_str(), self.is_new_open);
+        let [(source, is_source_open), (destination, is_destination_open)] =
+            if is_undo { [new, old] } else { [old, new] };
+        let place = Place {
+            source,
+            destination,
+            queues: self.queues,
+            is_source_open,
+            is_destination_open,
+            needs_entry: self.is_version_4 && !is_undo,
+        };
+        Ok(pin::decide(&self.listings, place)?)
+    }
+
     /// Returns the next step towards the new group.
     ///
     /// # Errors
     ///
     /// Fails if the order cannot be kept.
     pub fn forward(&self) -> Result<Step, HandoverError> {
-        if let Some(name) = &self.routes.other_writer {
-            return Err(HandoverError::OtherWriter(name.clone()));
-        }
-        if self.routes.are_pinned {
-            return Err(HandoverError::Pinned);
-        }
-        if self.loses_mark {
-            return Err(HandoverError::LosesMark);
-        }
         if !self.is_old_closed() && self.is_new_open {
             return Err(HandoverError::BothOpen);
         }
@@ -167,14 +165,16 @@ impl Handover {
         if !self.is_old_closed() && self.old.len() < self.old_peers.max(1) {
             return Err(HandoverError::MissingReplica);
         }
-        Ok(if self.old.iter().any(|replica| !replica.is_marked) {
+        Ok(if self.pin(false)?.is_due {
+            Step::Pin
+        } else if self.old.iter().any(|replica| !replica.is_marked) {
             Step::Mark
-        } else if self.routes.lack_new {
+        } else if self.is_new_unlisted {
             Step::AwaitRoutes
-        } else if self.routes.offer_old || !self.old.iter().all(ReplicaFence::holds) {
+        } else if self.is_offered(&self.old_name) || !self.old.iter().all(ReplicaFence::holds) {
             // A repetition makes RocketMQ register again, which corrects a stale route.
             Step::Close
-        } else if self.is_new_open && self.routes.offer_new {
+        } else if self.is_new_open && self.is_offered(&self.new_name) {
             Step::Done
         } else if self.is_new_open {
             Step::AwaitRoutes
@@ -186,23 +186,25 @@ impl Handover {
     }
 
     /// Returns the next step back towards the old group.
-    pub fn backward(&self) -> Step {
-        if self.is_new_open {
+    pub fn backward(&self) -> Result<Step, HandoverError> {
+        Ok(if self.pin(true)?.is_due {
+            Step::Pin
+        } else if self.is_new_open {
             Step::Close
-        } else if self.routes.offer_new {
+        } else if self.is_offered(&self.new_name) {
             Step::AwaitRoutes
         } else if self.is_drained {
             Step::Done
         } else {
             Step::AwaitConsumers
-        }
+        })
     }
 }
 
 /// The pause of a topic, as one command has observed it on the way to the new group. One
 /// observation cannot show who opened the topic. Keep this state after a failed observation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Pause {
+pub(super) enum Pause {
     /// The topic has not been seen closed in the new group. An earlier command may have opened it.
     #[default]
     Unknown,
@@ -233,49 +235,17 @@ impl Pause {
 ///
 /// One setting closes all topics at RocketMQ, so every topic must be prepared first. A drained
 /// topic opens without waiting for the consumers of other topics.
-pub fn first_step(steps: &[Step]) -> Step {
-    use Step::{AwaitConsumers, AwaitRoutes, Close, Done, Mark, Open};
-    let mut by_priority = [Open, Mark, AwaitRoutes, Close, AwaitConsumers].into_iter();
+pub(super) fn first_step(steps: &[Step]) -> Step {
+    use Step::{AwaitConsumers, AwaitRoutes, Close, Done, Mark, Open, Pin};
+    let mut by_priority = [Open, Pin, Mark, AwaitRoutes, Close, AwaitConsumers].into_iter();
     by_priority
         .find(|step| steps.contains(step))
         .unwrap_or(Done)
 }
 
-/// The queues of a topic in one broker group, and the progress of its consumer groups.
-#[derive(Clone, Debug, Default)]
-pub struct Consumption {
-    /// The offsets of the stored messages, by queue id.
-    pub queues: BTreeMap<i32, Range<i64>>,
-    /// The next offset to consume, by consumer group and queue id.
-    pub offsets: BTreeMap<String, BTreeMap<i32, i64>>,
-}
-
-impl Consumption {
-    /// Counts the messages in `queues` that each group has not consumed, and omits the zeros.
-    /// The messages of a topic without a group count as lag, because a group may start later.
-    pub fn lag(&self, queues: &BTreeMap<i32, Range<i64>>) -> BTreeMap<&str, i64> {
-        let remaining = |offsets: &BTreeMap<i32, i64>| {
-            let counts = queues.iter().map(|(id, queue)| {
-                let next = offsets.get(id).copied().unwrap_or(0).max(queue.start);
-                queue.end.saturating_sub(next).max(0)
-            });
-            counts.fold(0, i64::saturating_add)
-        };
-        let mut lag = BTreeMap::new();
-        for (group, offsets) in &self.offsets {
-            lag.insert(group.as_str(), remaining(offsets));
-        }
-        if lag.is_empty() {
-            lag.insert("no consumer group", remaining(&BTreeMap::new()));
-        }
-        lag.retain(|_, messages| *messages > 0);
-        lag
-    }
-}
-
 /// One observation of a topic at the leader of the source.
 #[derive(Debug)]
-pub struct Reading<'a> {
+pub(super) struct Reading<'a> {
     /// The address of the leader.
     pub leader: &'a str,
     /// The times before the first request and after the last response, on a monotonic clock.
@@ -285,16 +255,16 @@ pub struct Reading<'a> {
     /// Whether the queues showed all messages of the log. It must be read before `queues`.
     pub is_dispatched: bool,
     /// The offsets of the stored messages, by queue id.
-    pub queues: &'a BTreeMap<i32, Range<i64>>,
+    pub queues: &'a Queues,
 }
 
 /// A period in which the source has rejected the sends of a topic under one leader. It decides
 /// when the topic has drained. Discard it after a failed observation.
 #[derive(Debug, Default)]
-pub struct QuietPeriod {
+pub(super) struct QuietPeriod {
     leader: String,
     since: Option<Duration>,
-    final_queues: Option<BTreeMap<i32, Range<i64>>>,
+    final_queues: Option<Queues>,
 }
 
 impl QuietPeriod {
@@ -320,14 +290,17 @@ impl QuietPeriod {
     }
 
     /// Returns the queues after the quiet time. They contain all acknowledged sends.
-    pub fn final_queues(&self) -> Option<&BTreeMap<i32, Range<i64>>> {
+    pub fn final_queues(&self) -> Option<&Queues> {
         self.final_queues.as_ref()
     }
 
     /// Returns whether each consumer group has consumed the final queues, or is abandoned.
     pub fn is_drained(&self, now: &Consumption, is_abandoned: impl Fn(&str) -> bool) -> bool {
-        self.final_queues()
-            .is_some_and(|queues| now.lag(queues).into_keys().all(is_abandoned))
+        self.final_queues().is_some_and(|queues| {
+            now.lag(queues)
+                .keys()
+                .all(|reader| is_abandoned(&reader.group))
+        })
     }
 }
 

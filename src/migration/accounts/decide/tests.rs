@@ -1,7 +1,7 @@
 //! Tables of the decisions about accounts.
 
-use quorumlog::access::Secret;
-use quorumlog::access::wire::EntryInfo;
+use crate::access::Secret;
+use crate::access::wire::EntryInfo;
 
 use super::*;
 
@@ -47,7 +47,11 @@ fn listed(text: &str) -> Listed {
             }
         }
     }
-    Listed { info, acl }
+    Listed {
+        info,
+        acl,
+        is_native: false,
+    }
 }
 
 #[test]
@@ -123,6 +127,11 @@ fn both_groups_must_enforce_copied_accounts_alike() {
         let keys = [AUTHENTICATION, AUTHORIZATION].into_iter().take(count);
         BrokerConf(keys.map(|key| (key.into(), "true".into())).collect())
     };
+    let plain = BrokerConf([(ACL_1.into(), "true".into())].into());
+    assert_eq!(
+        [0, 1, 2].map(|new| mismatch(&plain, &conf(new))),
+        [Some(AUTHENTICATION), Some(AUTHORIZATION), None]
+    );
     // Each case: the numbers of enabled keys, the mismatch, and whether there is a warning.
     for (old, new, key, warns) in [
         (0, 0, None, false),

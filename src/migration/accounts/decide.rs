@@ -2,19 +2,22 @@
 
 use std::collections::BTreeSet;
 
-use quorumlog::access::wire::{AclInfo, PolicyInfo, UserInfo, policy_type};
-use quorumlog::access::{
+use crate::access::wire::{AclInfo, PolicyInfo, UserInfo, policy_type};
+use crate::access::{
     Change, ChangeError, Kind, Pattern, Policies, PolicyError, User, Users, password,
 };
-use quorumlog::import::BrokerConf;
+use crate::import::BrokerConf;
 
 pub(super) const AUTHENTICATION: &str = "authenticationEnabled";
 pub(super) const AUTHORIZATION: &str = "authorizationEnabled";
+pub(super) const ACL_1: &str = "aclEnable";
 
 /// A user as one broker lists it.
 pub(super) struct Listed {
     pub info: UserInfo,
     pub acl: AclInfo,
+    /// Whether `acl` has quorumlog's meaning, and not that of RocketMQ's ACL 2.0.
+    pub is_native: bool,
 }
 
 /// A user as the new group must have it.
@@ -34,9 +37,12 @@ pub(super) struct ClusterNames<'a> {
 /// The reason why no part of a user is copied. It never quotes a password.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Obstacle {
-    #[error("the user is missing or different at some members of the old group")]
+    #[error("the user is missing or different at some members of the sources")]
     MembersDiffer,
-    #[error("RocketMQ does not reveal the password")]
+    #[error(
+        "the broker does not reveal the password. quorumlog does so from version 1.1.0 on, with \
+         --config FILE"
+    )]
     HiddenPassword,
     #[error("the user has two policies of one type, and RocketMQ ignores the second")]
     RepeatedPolicy,
@@ -50,21 +56,24 @@ pub(super) enum Obstacle {
     Rejected(#[from] ChangeError),
 }
 
+/// Returns whether a broker makes the check that `key` enables. ACL 1.0 makes both checks.
+pub(super) fn enforces(conf: &BrokerConf, key: &str) -> bool {
+    conf.is_on(key) || conf.is_on(ACL_1)
+}
+
 /// Returns the key because of which the new group would enforce the copied accounts differently.
 pub(super) fn mismatch(old: &BrokerConf, new: &BrokerConf) -> Option<&'static str> {
     let mut keys = [AUTHENTICATION, AUTHORIZATION].into_iter();
-    keys.find(|key| old.is_on(AUTHENTICATION) && old.is_on(key) != new.is_on(key))
+    keys.find(|key| enforces(old, AUTHENTICATION) && enforces(old, key) != enforces(new, key))
 }
 
 /// Returns a warning about access control that RocketMQ's lists do not show.
 pub(super) fn warning(old: &BrokerConf, new: &BrokerConf) -> Option<&'static str> {
-    if old.is_on(AUTHENTICATION) {
+    if enforces(old, AUTHENTICATION) {
         old.is_on("migrateAuthFromV1Enabled").then_some(
             "a name in plain_acl.yml that ends with * matches nothing in RocketMQ, but is listed \
              and copied as a prefix. Remove such entries first.",
         )
-    } else if old.is_on("aclEnable") {
-        Some("ACL 1.0 accounts are not copied. Run `quorumlog acl import` first.")
     } else if new.is_on(AUTHENTICATION) {
         Some("only the new group authenticates. Give every client a user there first.")
     } else {
@@ -105,7 +114,7 @@ fn convert(name: &str, listed: &Listed, clusters: ClusterNames<'_>) -> Result<Ac
     }
     let mut policies = Policies::default();
     if fields.is_super != Some(true) {
-        policies = convert_policies(&listed.acl, clusters, &mut notes)?;
+        policies = convert_policies(listed, clusters, &mut notes)?;
     } else if !listed.acl.policies.is_empty() {
         notes.push("omits the entries, which do not bind a Super user".to_string());
     }
@@ -121,13 +130,13 @@ fn convert(name: &str, listed: &Listed, clusters: ClusterNames<'_>) -> Result<Ac
 }
 
 fn convert_policies(
-    acl: &AclInfo,
+    listed: &Listed,
     clusters: ClusterNames<'_>,
     notes: &mut Vec<String>,
 ) -> Result<Policies, Obstacle> {
     let mut all = Policies::default();
     let mut types = BTreeSet::new();
-    for policy in &acl.policies {
+    for policy in &listed.acl.policies {
         if !types.insert(policy_type(policy.policy_type.as_deref())?) {
             return Err(Obstacle::RepeatedPolicy);
         }
@@ -148,7 +157,7 @@ fn convert_policies(
                 return Err(blocked("matches the brokerClusterName of only one group"));
             }
             // RocketMQ compares a single address as text, and a network without its IP version.
-            if entry.source_ips.iter().flatten().any(|ip| ip.contains(':')) {
+            if !listed.is_native && entry.source_ips.iter().flatten().any(|ip| ip.contains(':')) {
                 return Err(blocked("has an IPv6 source, which can match other clients"));
             }
             let single = AclInfo {
