@@ -3,6 +3,7 @@
 //!
 //! The exit status is 0 only if every group is healthy or degraded.
 
+mod across;
 mod generations;
 mod nodes;
 mod text;
@@ -13,6 +14,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use self::across::Across;
 use self::nodes::{NodeStatus, TIMEOUT, best_informed, missing_witnesses, reports};
 use self::text::render;
 use super::output;
@@ -189,17 +191,28 @@ impl GroupStatus {
 
 pub(crate) fn run(args: &StatusArgs) -> CliResult {
     let groups = concurrently(&args.servers.groups(TIMEOUT)?, GroupStatus::fetch);
+    let informed = groups
+        .iter()
+        .filter_map(|group| Some((&*group.name, best_informed(&group.nodes)?.0)));
+    let across = Across::fetch(&informed.collect());
     let text = match &groups[..] {
         [only] => only.text(args.verbose),
         several => {
             let section = |group: &GroupStatus| {
                 format!("\n== {} ==\n{}", group.name, group.text(args.verbose))
             };
-            cluster_summary(several) + &String::from_iter(several.iter().map(section))
+            cluster_summary(several, &across, args.verbose)
+                + &String::from_iter(several.iter().map(section))
         }
     };
-    let json = Value::from_iter(groups.iter().flat_map(GroupStatus::json));
-    output::print(args.json, &json, &text)?;
+    let mut json = Vec::new();
+    for group in &groups {
+        for mut node in group.json() {
+            node["differing_between_groups"] = json!(group.state.map(|_| across.json(&group.name)));
+            json.push(node);
+        }
+    }
+    output::print(args.json, &json.into(), &text)?;
     let is_available = |group: &GroupStatus| group.state != Some(State::Unavailable);
     Ok(if groups.iter().any(|group| group.state.is_none()) {
         ExitCode::from(UNKNOWN)
@@ -246,7 +259,7 @@ fn verdict(health: &Health) -> String {
 }
 
 /// Returns the first line for several groups. It starts with the worst state of any group.
-fn cluster_summary(groups: &[GroupStatus]) -> String {
+fn cluster_summary(groups: &[GroupStatus], across: &Across, verbose: bool) -> String {
     let mut ill = Vec::from_iter(
         groups
             .iter()
@@ -258,9 +271,12 @@ fn cluster_summary(groups: &[GroupStatus]) -> String {
             group.state != Some(State::Unavailable),
         )
     });
-    let worst = ill
-        .first()
-        .map_or("healthy".into(), |group| group.state_name());
+    let best = if across.differences.is_empty() {
+        "healthy"
+    } else {
+        "degraded"
+    };
+    let worst = ill.first().map_or(best.into(), |group| group.state_name());
     let problems = ill
         .iter()
         .map(|group| format!("; {} is {}", group.name, group.state_name()));
@@ -271,6 +287,7 @@ fn cluster_summary(groups: &[GroupStatus]) -> String {
             problems += &format!("; in {}, {headline}", group.name);
         }
     }
+    problems += &across.text(verbose);
     format!("{worst}: {healthy} of {all} broker groups are healthy{problems}\n")
 }
 
