@@ -4,6 +4,7 @@ mod commands;
 mod daily;
 mod dead_letters;
 mod how_to;
+mod moves;
 mod upgrades;
 
 use std::process::Stdio;

@@ -81,13 +81,27 @@ async fn a_cluster_is_set_up_and_a_group_is_added_drained_and_removed() {
         .until("status", 0, &["healthy: 3 of 3 broker groups"])
         .await;
     shell
-        .run("topic create orders", 1, &["--broker-name broker-c"])
+        .run("topic create orders", 1, &["broker-group add broker-c"])
         .await;
+    let file = brokers[0].file.display().to_string();
+    let with_file = |part| command(part).replace("/etc/quorumlog/broker.conf", &file);
     shell
-        .run(command("orders --broker-name"), 0, &["on broker-c"])
+        .run("broker-group add broker-c", 1, &["--config FILE"])
         .await;
+    let add = format!("{} --yes --route-wait 0s", with_file("add broker-c"));
+    shell.run(&add, 0, &["broker-c takes sends"]).await;
+    let update = "topic update orders --broker-name broker-c --yes --message-type";
+    shell.run(&format!("{update} fifo"), 0, &[]).await;
     shell
-        .run("user delete shop -y", 0, &["on broker-a, broker-b\n"])
+        .run("status", 0, &["degraded: 3 of 3", "FIFO in broker-c"])
+        .await;
+    shell.run(&format!("{update} mixed"), 0, &[]).await;
+    shell
+        .run(
+            "user delete shop -y",
+            0,
+            &["on broker-a, broker-b, broker-c\n"],
+        )
         .await;
     for words in [
         "send orders one two",
@@ -114,9 +128,9 @@ async fn a_cluster_is_set_up_and_a_group_is_added_drained_and_removed() {
     shell
         .run("broker-group forget broker-c", 1, &["--config FILE"])
         .await;
-    let file = brokers[0].file.display().to_string();
-    let forget = command("forget").replace("/etc/quorumlog/broker.conf", &file);
-    shell.run(&forget, 0, &["removed broker-c"]).await;
+    shell
+        .run(&with_file("forget"), 0, &["removed broker-c"])
+        .await;
     shell
         .run("status", 0, &["healthy: 2 of 2 broker groups"])
         .await;
@@ -124,9 +138,17 @@ async fn a_cluster_is_set_up_and_a_group_is_added_drained_and_removed() {
 
 /// Drains `broker-c` until it has no backlog.
 async fn drain(shell: &Shell) {
-    let backlog = command("backlog");
+    let backlog = &format!("{} --settle 1s", command("backlog"));
+    let drain = &format!("{} --abandon untracked", command("drain"));
     shell.run(backlog, 1, &["producers can still send"]).await;
-    shell.run(command("drain"), 0, &[]).await;
+    shell
+        .run(
+            command("drain"),
+            1,
+            &["no other group takes the sends of untracked"],
+        )
+        .await;
+    shell.run(drain, 0, &[]).await;
     shell
         .run(
             "status",
@@ -144,9 +166,9 @@ async fn drain(shell: &Shell) {
         .await;
     shell.run("broker-group resume broker-c", 0, &[]).await;
     shell.until("send untracked x", 0, &["on broker-c"]).await;
-    shell.run(command("drain"), 0, &[]).await;
+    shell.run(drain, 0, &[]).await;
     shell
-        .run(backlog, 1, &["billing  2", "no consumer group  untracked"])
+        .run(backlog, 1, &["billing  2", "no consumer group"])
         .await;
     let bodies = shell.json("read orders --group billing", 0, "/body").await;
     assert_eq!(bodies, json!(["one", "two"]));
@@ -158,5 +180,14 @@ async fn drain(shell: &Shell) {
             &[],
         )
         .await;
-    shell.run(backlog, 0, &["no backlog"]).await;
+    shell
+        .run(backlog, 1, &["not connected", "--assume-moved"])
+        .await;
+    shell
+        .run(
+            &format!("{backlog} --assume-moved billing"),
+            0,
+            &["no backlog"],
+        )
+        .await;
 }

@@ -1,0 +1,276 @@
+//! The procedures of `quorumlog::migration` between quorumlog groups, on virtual time.
+
+mod fixture;
+
+use quorumlog::client::Request;
+use quorumlog::migration::{self, MoveError};
+
+use self::fixture::{Client, NEW, OLD, Site, TOPIC};
+use crate::common::prelude::*;
+use crate::security::fixture::{add_user, connect, identity};
+
+const FIFO: &str = "+message.type=FIFO";
+const SAFE: [&str; 0] = [];
+
+#[track_caller]
+fn assert_fails(result: Result<(), MoveError>, part: &str) {
+    let text = result.expect_err(part).to_string();
+    assert!(text.contains(part), "{text}");
+}
+
+async fn populate(site: &Site) {
+    site.create_topic("+message.type=NORMAL").await;
+    site.create_group(
+        "stopped",
+        json!({"retryMaxTimes": 3, "consumeMessageOrderly": true}),
+    )
+    .await;
+    let mode = json!({"topic": TOPIC, "consumerGroup": "stopped", "mode": "POP"});
+    call_ok(&site.old, Frame::request(401).with_body(mode.to_string())).await;
+    add_user(&site.old, "ann", Some(TOPIC)).await;
+}
+
+/// Asserts that the new group has everything that [`populate`] has created.
+async fn assert_copied(site: &Site) {
+    let group = Frame::request(352).with("group", "stopped");
+    for request in [
+        Frame::request(351).with("topic", TOPIC),
+        group,
+        Frame::request(402),
+        Frame::request(3010),
+    ] {
+        assert_eq!(
+            json_of(&site.new, request.clone()).await,
+            json_of(&site.old, request).await
+        );
+    }
+    let query = Frame::request(14)
+        .with("consumerGroup", "stopped")
+        .with("topic", TOPIC)
+        .with("queueId", 0)
+        .with("setZeroIfNotFound", false);
+    assert_eq!(call_ok(&site.new, query).await.ext["offset"], "0");
+    let ann = connect(&identity("ann"), site.new.peer()).await;
+    call_ok(&ann, send_request(&Message::new(TOPIC, 0, "ann", "body"))).await;
+}
+
+#[apply(simulated)]
+#[ignore = "adds a group about 200 times"]
+async fn an_addition_is_interrupted_after_each_request_and_a_repetition_completes_it() {
+    let site = Site::start(1).await;
+    populate(&site).await;
+    for requests in 1.. {
+        let client = Client::default();
+        let attempt = async {
+            let first = site.interrupt(requests, site.add(&site.context())).await;
+            if site.writers().await.len() == 2 {
+                assert_copied(&site).await;
+            }
+            site.add(&site.context()).await.unwrap();
+            assert_copied(&site).await;
+            client.until_it_reads_the_new_group().await;
+            first.map(Result::unwrap).is_some()
+        };
+        let has_ended = client.during(&site, attempt).await;
+        assert_eq!(client.skipped.get(), 0, "after {requests} requests");
+        if has_ended {
+            println!("the addition has {requests} requests");
+            return assert!(requests > 50);
+        }
+        for deletion in [
+            Frame::request(215).with("topic", TOPIC),
+            Frame::request(207)
+                .with("groupName", "stopped")
+                .with("cleanOffset", true),
+            Frame::request(3003).with("username", "ann"),
+        ] {
+            call_ok(&site.new, deletion).await;
+        }
+        until("the topic has left", async || site.writers().await == [OLD]).await;
+    }
+}
+
+/// The false assumption is the deliberate bug for the other tests of broadcasting.
+#[apply(simulated)]
+async fn a_broadcasting_consumer_skips_messages_if_the_queues_open_early() {
+    let site = Site::start(1).await;
+    site.create_topic("").await;
+    let mut context = site.context();
+    context.decisions.assumed_moved.push("model".into());
+    let client = Client::default();
+    let test = async {
+        site.add(&context).await.unwrap();
+        client.until_it_reads_the_new_group().await;
+    };
+    client.during(&site, test).await;
+    assert!(client.skipped.get() > 0);
+}
+
+#[apply(simulated)]
+async fn a_group_is_safe_to_stop_only_with_evidence_for_broadcasting_and_stopped_consumers() {
+    let site = Site::start(1).await;
+    populate(&site).await;
+    let mut context = site.context();
+    let client = Client::default();
+    let stall = async {
+        site.add(&context).await.unwrap();
+        assert_copied(&site).await;
+        site.drain(&context).await.unwrap();
+        assert_eq!(site.backlog(&context).await, ["not connected: stopped"]);
+        context.decisions.assumed_moved.push("stopped".into());
+        assert_eq!(site.backlog(&context).await, SAFE);
+        client.is_stalled.set(true);
+        sleep(Duration::from_millis(500)).await;
+        assert_eq!(site.backlog(&context).await, ["no progress: model"]);
+    };
+    client.during(&site, stall).await;
+    assert_eq!(client.skipped.get(), 0);
+    // A producer has an old route, and the broadcasting consumer has left.
+    site.send(OLD).await;
+    assert_eq!(
+        site.backlog(&context).await[..2],
+        ["lag: model", "lag: stopped"]
+    );
+}
+
+#[apply(simulated)]
+async fn an_assigning_consumer_is_named_until_it_reads_the_new_queues() {
+    let site = Site::start(1).await;
+    site.create_topic("").await;
+    let client = Client {
+        assigns: true,
+        ..Client::default()
+    };
+    let test = async {
+        let mut context = site.context();
+        assert_fails(site.add(&context).await, "--assume-moved model");
+        assert_eq!(site.writers().await, [OLD]);
+        context.decisions.assumed_moved.push("model".into());
+        site.add(&context).await.unwrap();
+        site.drain(&context).await.unwrap();
+        assert_eq!(site.backlog(&site.context()).await, ["lacks queues: model"]);
+        client.offsets.borrow_mut().insert(NEW, 0);
+        assert_eq!(site.backlog(&site.context()).await, SAFE);
+    };
+    client.during(&site, test).await;
+}
+
+#[apply(simulated)]
+async fn the_queues_of_an_ordered_topic_change_only_while_it_stands_still() {
+    let site = Site::start(1).await;
+    site.create_topic(FIFO).await;
+    site.create_group("g", json!({})).await;
+    assert_fails(site.add(&site.context()).await, "--producers-stopped t");
+    let mut context = site.context();
+    context.decisions.stopped_topics.push(TOPIC.into());
+    context.timing.route_wait = Duration::from_secs(1);
+    site.send(OLD).await;
+    assert_fails(site.add(&context).await, "was not started: g");
+    // The message arrives during the first check, before the opening, and after it.
+    for (consumed, delay_ms, error, writers) in [
+        (1, 700, "still gets", 1),
+        (2, 2000, "still gets", 1),
+        (3, 3200, "may be out of order", 2),
+    ] {
+        site.old
+            .commit_offset("g", TOPIC, 0, consumed)
+            .await
+            .unwrap();
+        let producer = async {
+            sleep(Duration::from_millis(delay_ms)).await;
+            site.send(OLD).await;
+        };
+        assert_fails(tokio::join!(site.add(&context), producer).0, error);
+        assert_eq!(site.writers().await.len(), writers);
+    }
+    assert_fails(site.drain(&site.context()).await, "--producers-stopped t");
+    assert_fails(site.drain(&context).await, "was not started: g");
+    site.old.commit_offset("g", TOPIC, 0, 4).await.unwrap();
+    site.drain(&context).await.unwrap();
+    assert_fails(
+        migration::resume(&site.context(), OLD).await,
+        "--producers-stopped t",
+    );
+}
+
+#[apply(simulated)]
+async fn a_topic_that_no_other_group_has_keeps_its_group_running() {
+    let site = Site::start(1).await;
+    site.create_topic("").await;
+    let mut context = site.context();
+    assert_fails(
+        site.drain(&context).await,
+        "no other group takes the sends of t",
+    );
+    context.decisions.abandoned.push(TOPIC.into());
+    site.drain(&context).await.unwrap();
+    assert_eq!(
+        site.backlog(&site.context()).await,
+        ["no other group takes its sends: "]
+    );
+    assert_eq!(site.backlog(&context).await, SAFE);
+}
+
+#[apply(simulated)]
+async fn contradicting_settings_stop_an_addition() {
+    let site = Site::start(1).await;
+    populate(&site).await;
+    site.new.create_topic(&Topic::new(TOPIC, 1)).await.unwrap();
+    assert_fails(
+        site.add(&site.context()).await,
+        "message.type of topic t is the default in",
+    );
+}
+
+#[apply(simulated)]
+async fn only_a_super_user_with_the_cluster_secret_reads_passwords() {
+    let site = Site::start(1).await;
+    populate(&site).await;
+    let users = json_of(&site.old, Frame::request(3005).with("withPasswords", true)).await;
+    assert!(!users.to_string().contains("planted"), "{users}");
+    let acl = json!({"subject": "User:ann", "policies": [{"entries": [
+        {"resource": "Cluster:DefaultCluster", "actions": ["Get"], "decision": "Allow"},
+    ]}]});
+    call_ok(
+        &site.old,
+        Frame::request(3007)
+            .with("subject", "User:ann")
+            .with_body(acl.to_string()),
+    )
+    .await;
+    let request = Request::new(3005).with("withPasswords", true);
+    for (user, expected) in [
+        ("root", Some(true)),
+        ("ann", Some(false)),
+        ("stranger", None),
+    ] {
+        let node = site
+            .trusted(user)
+            .connect(&site.old.peer().to_string())
+            .await
+            .unwrap();
+        let reply = node.call(&request).await.ok();
+        let reveals = reply.map(|reply| String::from_utf8_lossy(&reply.body).contains("planted"));
+        assert_eq!(reveals, expected, "{user}");
+    }
+}
+
+#[apply(simulated)]
+async fn the_write_queues_stay_the_same_when_a_group_loses_its_leader_and_its_majority() {
+    let site = Site::start(3).await;
+    site.create_topic(FIFO).await;
+    let mut context = site.context();
+    context.decisions.stopped_topics.push(TOPIC.into());
+    site.add(&context).await.unwrap();
+    for ticks in [100, 300] {
+        let route = site.naming.route(TOPIC).await.unwrap();
+        let leader = site.groups.borrow()[1]
+            .iter()
+            .position(|node| node.address.to_string() == route.broker_datas[1].broker_addrs[&0]);
+        site.groups.borrow_mut()[1].kill(leader.unwrap());
+        for _ in 0..ticks {
+            sleep(Duration::from_millis(20)).await;
+            assert_eq!(site.writers().await, [OLD, NEW]);
+        }
+    }
+}
