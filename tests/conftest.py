@@ -16,7 +16,7 @@ from harness import TARGET, TESTS, builds, linux
 from harness.groups import Groups
 from harness.ledger import Ledger
 from harness.network import Network, reservations
-from harness.rocketmq import RocketMq
+from harness.rocketmq import BUILDS, CURRENT, RocketMq
 
 FOLDER = pytest.StashKey[Path]()
 HAS_FAILED = pytest.StashKey[bool]()
@@ -155,9 +155,14 @@ def browser_packages():
 
 
 @pytest.fixture
-def rocketmq(rocketmq_jars, out):
-    """Starts RocketMQ's broker groups, name servers, proxies and tools."""
-    return RocketMq(out)
+def rocketmq(request, rocketmq_jars, out):
+    """Starts RocketMQ's broker groups, name servers, proxies and tools.
+
+    An indirect parameter selects the version of the servers.
+    """
+    version = getattr(request, "param", CURRENT)
+    builds.prepare(BUILDS[version])
+    return RocketMq(out, version=version)
 
 
 @pytest.fixture

@@ -68,7 +68,7 @@ class Migration:
     def start_clients(self, topics, program, *arguments):
         for topic in topics:
             admin.create_topic(self.master(self.old), topic)
-            patiently(lambda: admin.route(self.names, topic))
+            patiently(lambda: admin.master_of(self.names, topic, self.old.name))
         self.clients = reports.java(self.out, program, self.names, *arguments)
         self.wait_for_progress()
 

@@ -1,10 +1,13 @@
-"""`quorumlog migrate` copies the accounts of a real RocketMQ group with ACL 2.0."""
+"""`quorumlog migrate` copies the accounts of a real RocketMQ group with ACL 2.0 or 1.0."""
 
 import json
+import os
+
+import pytest
 
 from clients.reports import KEYS
 from harness import admin
-from harness.groups import ROOT_USER, master_slave, slow_elections
+from harness.groups import ROOT_USER, master_slave, no_mode, slow_elections
 from harness.processes import quorumlog
 from harness.rocketmq import SMALL, START_SECONDS, acl
 
@@ -33,6 +36,11 @@ ENTRIES = [
 
 def login(name, password=None):
     return admin.User(name, password or f"planted-password-of-{name}")
+
+
+# ACL 1.0 needs names of seven characters.
+ADMIN = login("operator")
+SHOPPER = login("shopper")
 
 
 def add_user(broker, user):
@@ -144,3 +152,54 @@ def test_copied_users_have_the_same_rights_and_no_user_is_replaced(groups, rocke
     assert writable(new, kept) == []
     add_entry(new, "taken Custom Allow far")
     assert writable(new, kept) == ["far"]
+
+
+def start_plain_broker(rocketmq, names):
+    """Starts a broker of RocketMQ 4 with ACL 1.0, and returns its address."""
+    old = rocketmq.prepare(1, "old", no_mode, namesrvAddr=names, aclEnable=True, **SMALL)
+    accounts = [
+        dict(accessKey=ADMIN.username, secretKey=ADMIN.password, admin=True),
+        dict(
+            accessKey=SHOPPER.username,
+            secretKey=SHOPPER.password,
+            defaultTopicPerm="PUB",
+            topicPerms=["payroll=DENY", "near=SUB"],
+        ),
+    ]
+    plain = dict(globalWhiteRemoteAddresses=["192.0.2.*"], accounts=accounts)
+    (rocketmq.out / "old-n0/conf/plain_acl.yml").write_text(json.dumps(plain))
+    old.start()
+    return admin.members(names, "old", 1, START_SECONDS)[0]
+
+
+@pytest.mark.parametrize("rocketmq", ["4.9.1", "4.9.7"], indirect=True)
+def test_version_4_moves_with_its_accounts_and_returns(groups, rocketmq):
+    names = os.environ["NAMESRV_ADDR"] = rocketmq.name_server().address
+    old = start_plain_broker(rocketmq, names)
+    keys = groups.secure(tls=False) | dict(initAuthenticationUser=json.dumps(ADMIN._asdict()))
+    os.environ.update(QUORUMLOG_ACCESS_KEY=ADMIN.username, QUORUMLOG_SECRET_KEY=ADMIN.password)
+    for topic in TOPICS:
+        admin.create_topic(old, topic, 1)
+    admin.create_group(old, "billing")
+    admin.commit_offset(old, "billing", "payroll", 0)
+    groups.start(1, "open", namesrvAddr=names, **KEYS)
+    admin.members(names, "open", 1)
+    assert "authenticationEnabled" in quorumlog("migrate --from old --into open -y", status=1)
+
+    groups.start(1, namesrvAddr=names, clusterSecretForNamesrv=False, **KEYS | keys)
+    new = admin.members(names, "broker-a", 1)[0]
+    assert "--drop-whitelists" in migrate(names, "--yes", 1)
+    assert planned(migrate(names, "--yes --drop-whitelists --ordered far", 0), "copy") == "shopper"
+    assert "forbidden" in admin.error_of(admin.send, old, "far")
+    assert writable(new, SHOPPER) == ["orders", "far"]
+    assert writable(new, login("stranger")) == []
+
+    migrate(names, "--undo --ordered far", 0)
+    admin.send(old, "far", user=SHOPPER)
+    migrate(names, "--yes --drop-whitelists", 0)
+    migrate(names, "--undo", 0)
+    quorumlog("broker-group drain broker-a --accept-reorder far")
+    assert "billing" in quorumlog("group list")
+    backlog = "broker-group backlog broker-a --settle 1s --timeout 5s --abandon orders,far"
+    assert "billing" in quorumlog(backlog, status=1)
+    quorumlog(f"{backlog} --assume-moved billing")

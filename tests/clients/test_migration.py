@@ -7,9 +7,11 @@ from harness import admin
 from harness.groups import no_mode
 from harness.ledger import Delivery
 from harness.processes import quorumlog
+from harness.waiting import wait_for
 
 TOPICS = ["steps", "later"]
 DRAIN = "--from old --into broker-a"
+RECALL = 370
 REVIVE = "rmq_sys_REVIVE_LOG_DefaultCluster"
 
 
@@ -83,11 +85,12 @@ def test_a_drain_loses_only_what_the_operator_has_named(move):
         return admin.join(master, "go", {"gophers": "t"}, header=dict(language="GO", version=317))
 
     accept = "--accept-send-back-loss gophers"
-    abandon = f"{accept} --abandon rmq_sys_wheel_timer"
+    abandon = f"{accept} --abandon rmq_sys_wheel_timer --assume-moved gophers,t"
     with go_consumer():
         expect("--timeout 0s", 1, accept)
         expect(f"{accept} --dry-run", 0, "accepts sends")
-        expect(f"{accept} --timeout 0s", 1, "rmq_sys_wheel_timer")
+        expect(f"{accept} --consumer-wait 0s", 1, "--assume-moved gophers")
+        expect(f"{accept} --assume-moved gophers --timeout 0s", 1, "rmq_sys_wheel_timer")
         expect(f"{abandon} --timeout 5s", 1, "due POP checkpoints")
         admin.create_group(master, "CID_RMQ_SYS_REVIVE_GROUP")
         admin.commit_offset(master, "CID_RMQ_SYS_REVIVE_GROUP", REVIVE, 0)
@@ -103,3 +106,20 @@ def test_a_drain_loses_only_what_the_operator_has_named(move):
         expect(f"{abandon} t", 1, "both a topic and a consumer group")
         expect(f"{abandon} Group:t", 1, "gophers")
         expect(f"{abandon} gophers", 0, "safe to shut it")
+
+
+def test_a_repeated_recall_hides_no_timer(move):
+    master = move.start_both(1, mode=no_mode, recallMessageEnable=True)
+    admin.create_topic(master, "t", 1)
+    first, second = [admin.send(master, "t", TIMER_DELAY_SEC=3600, UNIQ_KEY=key) for key in "AB"]
+
+    def recall(sent, remaining):
+        admin.call(master, RECALL, producerGroup="p", topic="t", recallHandle=sent["recallHandle"])
+        wait_for(lambda: move.old.nodes[0].info()["timerCongestNum"], str(remaining))
+
+    recall(first, 1)
+    recall(first, 0)
+    move.expect(f"{DRAIN} --yes --timeout 10s --json", 1, '"messages":1,"name":"rmq_sys_wheel')
+    move.expect("--from old --undo", 0, "accepts sends again")
+    recall(second, -1)
+    move.expect(f"{DRAIN} --yes --timeout 10s", 0, "safe to shut it")

@@ -70,6 +70,8 @@ PROJECTS = {
     "spring": maven_project("spring", "spring", "-Dmaven.test.skip", "-DincludeScope=runtime"),
     "grpc-java": maven_project("grpc-java", "grpc-java", "-DincludeScope=runtime"),
     "rocketmq": maven_project("rocketmq", "rocketmq", "-DincludeScope=runtime"),
+    "rocketmq-4.9.1": maven_project("rocketmq-4", "rocketmq-4.9.1", "-Drocketmq.version=4.9.1"),
+    "rocketmq-4.9.7": maven_project("rocketmq-4", "rocketmq-4.9.7", "-Drocketmq.version=4.9.7"),
     "cpp": python_project("cpp"),
     "grpc-python": python_project("grpc-python"),
     "node": npm_project("node"),

@@ -1,4 +1,4 @@
-"""The servers and the tools of a real RocketMQ 5.5.0. They need the build `rocketmq`."""
+"""The servers and the tools of a real RocketMQ. They need the build in `BUILDS`."""
 
 import json
 
@@ -7,6 +7,15 @@ from .groups import Groups, authentication
 from .network import DEFAULT_PORTS, Loopback
 from .processes import run
 
+CURRENT = "5.5.0"
+BUILDS = {CURRENT: "rocketmq", "4.9.1": "rocketmq-4.9.1", "4.9.7": "rocketmq-4.9.7"}
+# RocketMQ 4 does not start without a configuration of its log.
+LOGBACK = """<configuration>
+  <appender name="out" class="ch.qos.logback.core.ConsoleAppender">
+    <encoder><pattern>%d %p %m%n</pattern></encoder>
+  </appender>
+  <root level="WARN"><appender-ref ref="out"/></root>
+</configuration>"""
 MAIN_CLASSES = dict(
     broker="broker.BrokerStartup", namesrv="namesrv.NamesrvStartup", proxy="proxy.ProxyStartup"
 )
@@ -40,15 +49,19 @@ class RocketMq(Groups):
 
     start_seconds = START_SECONDS
 
-    def __init__(self, out, jvm=(*builds.QUICK_JVM, "-Xmx{heap}")):
+    def __init__(self, out, jvm=(*builds.QUICK_JVM, "-Xmx{heap}"), version=CURRENT):
         super().__init__(None, out, nice=None)
         self.jvm = jvm
+        self.version = version
 
     def command(self, role, file):
         home = file.with_suffix("")
-        home.mkdir(exist_ok=True)
+        (home / "conf").mkdir(parents=True, exist_ok=True)
+        (home / f"conf/logback_{role}.xml").write_text(LOGBACK)
         jvm = [option.format(heap="256m" if role == "namesrv" else "1g") for option in self.jvm]
-        java = builds.java("rocketmq", home, f"-Djava.io.tmpdir={self.out}/store", jvm=jvm)
+        java = builds.java(
+            BUILDS[self.version], home, f"-Djava.io.tmpdir={self.out}/store", jvm=jvm
+        )
         main = f"org.apache.rocketmq.{MAIN_CLASSES[role]}"
         return [
             "env",
