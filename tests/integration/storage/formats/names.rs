@@ -17,7 +17,7 @@ use crate::architecture::sources;
 
 /// Path prefixes, and whether their files are scanned. The first match decides, and all other files
 /// are scanned. The commands and the status page must use the names that the nodes use.
-const SCOPE: [(&str, bool); 16] = [
+const SCOPE: [(&str, bool); 17] = [
     ("src/build.rs", false),
     ("raft/src/env/", false),
     ("raft/src/sabotage.rs", false),
@@ -30,6 +30,7 @@ const SCOPE: [(&str, bool); 16] = [
     ("src/config/", false),
     ("src/import/", false),
     ("src/limits/", false),
+    ("src/migration/", false),
     ("src/protocol/grpc/test_client.rs", false),
     ("src/protocol/sql", false),
     ("src/server/web/", false),

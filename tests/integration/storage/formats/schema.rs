@@ -13,7 +13,7 @@ use quorumlog_raft::env::recorded;
 use crate::architecture::sources;
 
 /// Folders of `src` whose types no node stores or receives from another node.
-const UNFROZEN: [&str; 3] = ["cli/", "import/", "server/web/"];
+const UNFROZEN: [&str; 4] = ["cli/", "import/", "migration/", "server/web/"];
 /// Separates the fields of one definition.
 const INDENT: &str = "\n    ";
 
