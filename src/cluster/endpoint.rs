@@ -52,10 +52,8 @@ impl Audience {
         if let Audience::Client(rule) | Audience::Observer(rule) | Audience::Admin(rule) = self {
             authorizer.check(caller, |grant| rule(request, grant))?;
         }
-        let is_trusted_user = || {
-            matches!(caller.login, Login::Restricted(_))
-                || authorizer.user(caller.login, |user| user.is_super) == Some(true)
-        };
+        let is_trusted_user =
+            || matches!(caller.login, Login::Restricted(_)) || authorizer.is_super(caller.login);
         let message = match (self, caller.principal) {
             (Audience::Client(_) | Audience::Observer(_), _)
             | (Audience::Admin(_), Principal::Admin)

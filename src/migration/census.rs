@@ -104,6 +104,12 @@ impl Census {
     ) -> Result<Census, MoveError> {
         let mut consumers = context.consumers.lock().await;
         consumers.refresh(brokers, &groups, ask).await?;
+        for (group, client) in consumers.departures() {
+            context.step(format!(
+                "The broadcasting client {client:?} of {group} has left, and its last offsets \
+                 still count. If it will not return with that id, repeat the command."
+            ));
+        }
         let mut tables = BTreeMap::new();
         for broker in brokers {
             let offsets = broker.offsets(&groups).await?;

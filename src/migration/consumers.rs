@@ -69,6 +69,8 @@ pub(super) struct Consumers {
     /// The clients whose running info has no queues. A gRPC client dumps its threads for each
     /// request, so it is asked only once.
     queueless: BTreeSet<String>,
+    /// The groups and client ids that [`Consumers::departures`] has returned.
+    departed: BTreeSet<(String, String)>,
 }
 
 impl Consumers {
@@ -94,6 +96,15 @@ impl Consumers {
             }
         }
         Ok(())
+    }
+
+    /// Returns the group and the id of each broadcasting client that has left, once.
+    pub fn departures(&mut self) -> Vec<(String, String)> {
+        let groups = self.groups.iter();
+        groups
+            .flat_map(|(group, members)| members.departed().map(|id| (group.clone(), id.clone())))
+            .filter(|client| self.departed.insert(client.clone()))
+            .collect()
     }
 
     async fn add(

@@ -108,13 +108,23 @@ impl Members {
             return;
         }
         if self.clients.is_empty() {
-            *self = earlier;
-            return;
+            self.is_broadcasting = true;
+            self.polls = earlier.polls;
+            self.subscriptions = earlier.subscriptions;
         }
         for (id, before) in earlier.clients {
             let client = self.clients.entry(id).or_default();
             client.queues = client.queues.take().or(before.queues);
         }
+    }
+
+    /// Returns the ids of the remembered clients that no broker lists.
+    pub fn departed(&self) -> impl Iterator<Item = &String> {
+        let unlisted = self
+            .clients
+            .iter()
+            .filter(|(_, client)| client.brokers.is_empty());
+        unlisted.map(|(id, _)| id)
     }
 
     /// Returns the topics that any client subscribes to, or reports, with repetitions.

@@ -60,7 +60,7 @@ impl Addition {
     /// # Errors
     ///
     /// Fails if a request fails, a connected consumer does not find the new queues, or an ordered
-    /// topic does not stand still.
+    /// topic has lag or gets messages.
     pub async fn run(&self, context: &Context, preview: &Preview) -> Result<(), MoveError> {
         preview.accounts.check()?;
         let standstill = Standstill::begin(context).await?;
@@ -130,8 +130,7 @@ async fn set_writable(
     is_writable: bool,
 ) -> Result<(), MoveError> {
     context.check_abandoned(&[name.to_string()]).await?;
-    let mut stopped = keys::names(topics.iter().map(|topic| &topic.settings));
-    stopped.retain(|topic| context.decisions.stopped_topics.contains(topic));
+    let names = keys::names(topics.iter().map(|topic| &topic.settings));
     let changing: Vec<_> = topics
         .into_iter()
         .filter(|topic| topic.writers.contains(name) != is_writable && !topic.writers.is_empty())
@@ -149,6 +148,14 @@ async fn set_writable(
             },
         )
         .await?;
-    context.wait_for_routes(&stopped, name, is_writable).await?;
+    match context.wait_for_routes(&names, name, is_writable).await {
+        // Only the order depends on every name server. A dead machine must not fail a drain.
+        Err(error) if context.decisions.stopped_topics.is_empty() => {
+            context.step(format!(
+                "WARNING: the new routes are not confirmed: {error}"
+            ));
+        }
+        result => result?,
+    }
     standstill.end().await
 }

@@ -1,8 +1,8 @@
 //! Keeps the read queues of a stopped broker group in the routes.
 //!
-//! A name server drops a group's queues with its last broker. A broadcasting consumer then forgets
-//! its offsets, and later starts at the ends of those queues. A registered slave prevents that,
-//! and producers avoid a group without a master. The slave need not exist.
+//! A name server drops a group's queues when its last broker stops. A broadcasting consumer then
+//! discards its offsets, and later starts at the ends of those queues. A registered slave prevents
+//! that, and producers avoid a group without a master. The slave need not exist.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::protocol::codes::request as code;
 
 /// The `brokerId` of the placeholder. Clients and name servers prefer every lower id.
 pub const PLACEHOLDER_ID: i64 = 999_999;
-/// The port of the placeholder's loopback address. A client's connection fails at once.
+/// The port of the placeholder's loopback address. A client's connection is refused.
 const CLOSED_PORT: u16 = 1;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between registrations. They expire after 120 s.

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::accounts::AccountOptions;
 use super::broker::Broker;
-use super::consumers::Connections;
+use super::consumers::{Ask, Connections};
 use super::context::{Context, hosts};
 use super::error::MoveError;
 use super::groups::routed_topics;
@@ -90,7 +90,6 @@ impl Migration<'_> {
                     // The old group may have been closed before the interrupted command began.
                     let mut spread = self.spread();
                     spread.only = Some(self.ordered.iter().cloned().collect());
-                    spread.copy().await.map_err(MoveError::in_pause)?;
                     spread
                         .wait_for_consumers(&paused, Duration::ZERO)
                         .await
@@ -181,8 +180,6 @@ impl Migration<'_> {
             .await?;
         let mut spread = self.spread();
         Box::pin(spread.run(awaited, &standstill)).await?;
-        // Clients may have created topics during each of the waits.
-        Box::pin(spread.run(&[], &standstill)).await?;
         context.step(format!("{into} takes sends."));
         if let Some(ordered) = &ordered {
             if !awaited.is_empty() {
@@ -203,6 +200,7 @@ impl Migration<'_> {
         // Consumers may have connected in the meantime.
         self.check_send_backs().await?;
         context.permit(from, PERM_READ).await?;
+        // Clients may have created topics and groups until now.
         Box::pin(spread.run(&[], &standstill)).await?;
         standstill.end().await?;
         context.step(format!(
@@ -236,26 +234,42 @@ impl Migration<'_> {
         }
         let standstill = Standstill::begin(context).await?;
         match &ordered {
-            // The consumers were checked before the pause began, in either direction.
-            Some(ordered) if !ordered.paused_topics().await?.is_empty() => {}
-            _ => Box::pin(self.spread_back(&reopened)).await?,
-        }
-        standstill.check().await?;
-        if let Some(ordered) = &ordered {
-            if !ordered.has_begun().await? {
-                ordered.check_lag().await?;
+            Some(ordered) => Box::pin(self.undo_in_order(ordered, &reopened, &standstill)).await?,
+            None => {
+                Box::pin(self.spread_back(&reopened, &reopened)).await?;
+                self.reopen(&reopened, &standstill).await?;
             }
-            ordered.run_until(Step::Done).await?;
-            self.reopen(&reopened).await.map_err(MoveError::in_pause)?;
-        } else {
-            self.reopen(&reopened).await?;
         }
         standstill.end().await
     }
 
+    async fn undo_in_order(
+        &self,
+        ordered: &OrderedMove<'_>,
+        topics: &[String],
+        standstill: &Standstill<'_>,
+    ) -> Result<(), MoveError> {
+        if ordered.paused_topics().await?.is_empty() {
+            Box::pin(self.spread_back(topics, topics)).await?;
+            standstill.check().await?;
+        }
+        if !ordered.has_begun().await? {
+            ordered.check_lag().await?;
+        }
+        ordered.run_until(Step::Done).await?;
+        // A pause can last for hours, in which groups start. A wait would only prolong it: the
+        // consumers had the old queues when it began, in either direction.
+        Box::pin(self.spread_back(topics, &[]))
+            .await
+            .map_err(MoveError::in_pause)?;
+        self.reopen(topics, standstill)
+            .await
+            .map_err(MoveError::in_pause)
+    }
+
     /// Gives the old group the consumer groups that have started since the move, and waits for the
-    /// consumers. The undo must also work while another group is down.
-    async fn spread_back(&self, topics: &[String]) -> Result<(), MoveError> {
+    /// consumers of `awaited`. The undo must also work while another group is down.
+    async fn spread_back(&self, topics: &[String], awaited: &[String]) -> Result<(), MoveError> {
         let context = self.context;
         let mut sources = Vec::new();
         for name in hosts(context.routes(topics).await?.values()) {
@@ -269,12 +283,22 @@ impl Migration<'_> {
         }
         let mut spread = Spread::new(context, &sources, &self.from);
         spread.only = Some(topics.iter().cloned().collect());
-        spread.copy().await?;
-        spread.wait_for_consumers(topics, Duration::ZERO).await
+        if awaited.is_empty() {
+            return spread.copy(Ask::Broadcasters).await.map(drop);
+        }
+        spread
+            .wait_for_consumers(awaited, Duration::ZERO)
+            .await
+            .map(drop)
     }
 
-    async fn reopen(&self, topics: &[String]) -> Result<(), MoveError> {
+    async fn reopen(
+        &self,
+        topics: &[String],
+        standstill: &Standstill<'_>,
+    ) -> Result<(), MoveError> {
         let Migration { context, from, .. } = self;
+        standstill.check().await?;
         // The brokers then register all topics again, which restores the routes at RocketMQ's name
         // servers. Version 4.9.1 lacks the request that quorumlog's name server needs.
         context.permit(from, PERM_READ_WRITE).await?;

@@ -100,10 +100,12 @@ impl Plan {
     }
 
     /// Creates what `target` lacks, with no write queues in the [sendable](Plan::sendable) topics.
-    /// Returns the target's settings of all planned topics.
+    /// Returns the target's settings of all planned topics. Calls `on_new_queues` before a topic
+    /// gets read queues.
     pub async fn copy_to(
         &self,
         target: &Broker,
+        mut on_new_queues: impl FnMut(&str),
     ) -> Result<BTreeMap<String, TopicSettings>, MoveError> {
         let existing = target.groups().await?.subscription_group_table;
         let has_defaults = |settings| differences::of_group(settings).is_empty();
@@ -129,12 +131,16 @@ impl Plan {
                     if found.write_queue_nums == 0
                         && found.read_queue_nums < topic.read_queue_nums =>
                 {
+                    on_new_queues(name);
                     found.read_queue_nums = topic.read_queue_nums;
                     target.put_topic(&found, "").await?;
                     found
                 }
                 Some(found) => found,
-                None => create_closed(target, topic).await?,
+                None => {
+                    on_new_queues(name);
+                    create_closed(target, topic).await?
+                }
             };
             copies.insert(name.clone(), copy);
         }

@@ -26,6 +26,9 @@ use super::plan::{Plan, start_at_zero};
 use crate::protocol::body::TopicSettings;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// A topic that appears during the wait for the consumers needs another wait. Clients may create
+/// topics without end.
+const WAITS_MAX: usize = 3;
 
 /// The changes that a procedure would make, for the operator's confirmation.
 pub struct Preview {
@@ -47,8 +50,18 @@ pub(super) struct Spread<'a> {
     pub only: Option<BTreeSet<String>>,
     /// The topics that an ordered move opens later.
     pub handed_over: &'a [String],
-    /// The topics and consumer groups whose offsets this command has stored.
-    started: BTreeSet<(String, String)>,
+    /// The consumer groups whose offsets this command has stored, by topic.
+    started: BTreeMap<String, BTreeSet<String>>,
+    /// The topics that have got read queues since the last wait for the consumers began.
+    unawaited: BTreeSet<String>,
+}
+
+/// The state after steps 2 and 3.
+pub(super) struct Copied {
+    plan: Plan,
+    /// The result of [`Spread::closed`].
+    closed: Vec<TopicSettings>,
+    census: Census,
 }
 
 impl<'a> Spread<'a> {
@@ -58,7 +71,8 @@ impl<'a> Spread<'a> {
             brokers: [sources, &[target.to_string()]].concat(),
             only: None,
             handed_over: &[],
-            started: BTreeSet::new(),
+            started: BTreeMap::new(),
+            unawaited: BTreeSet::new(),
         }
     }
 
@@ -131,8 +145,8 @@ impl<'a> Spread<'a> {
             match present.get(&wanted.topic_name) {
                 None => closed.push(wanted.clone()),
                 Some(found) if found.write_queue_nums == 0 => closed.push(TopicSettings {
-                    // No consumer reads a further queue.
-                    write_queue_nums: wanted.write_queue_nums.min(found.read_queue_nums),
+                    // No consumer reads a further queue. A write-only topic still needs one.
+                    write_queue_nums: wanted.write_queue_nums.min(found.read_queue_nums.max(1)),
                     ..found.clone()
                 }),
                 Some(_) => {}
@@ -148,90 +162,131 @@ impl<'a> Spread<'a> {
         standstill: &Standstill<'_>,
     ) -> Result<(), MoveError> {
         let context = self.context;
-        let (plan, copies) = Box::pin(self.copy()).await?;
-        let closed = self.closed(&plan, &copies);
-        keys::check(context, &closed).await?;
-        let mut awaited = keys::names(&closed);
-        awaited.extend_from_slice(also);
-        if !awaited.is_empty() {
+        let mut copied = Box::pin(self.copy(Ask::Broadcasters)).await?;
+        let mut awaited = [&keys::names(&copied.closed), also].concat();
+        for _ in 0..WAITS_MAX {
+            if awaited.is_empty() {
+                break;
+            }
+            keys::check(context, &copied.closed).await?;
             context
                 .wait_for_routes(&awaited, self.target(), false)
                 .await?;
-            Box::pin(self.wait_for_consumers(&awaited, context.timing.route_wait)).await?;
-            // Further consumer groups may have started in the meantime.
-            Box::pin(self.copy()).await?;
-            standstill.check().await?;
+            self.unawaited.clear();
+            copied = Box::pin(self.wait_for_consumers(&awaited, context.timing.route_wait)).await?;
+            // The sources may have changed a setting after the copy.
+            copied
+                .plan
+                .check(&context.leader(self.target()).await?)
+                .await?;
+            let found = &awaited.into_iter().collect::<BTreeSet<_>>() - &self.unawaited;
+            let ready: Vec<_>;
+            (ready, copied.closed) = copied
+                .closed
+                .into_iter()
+                .partition(|topic| found.contains(&topic.topic_name));
+            Box::pin(self.open(&ready, standstill)).await?;
+            awaited = keys::names(&copied.closed);
         }
-        let target = context.leader(self.target()).await?;
-        for topic in &closed {
-            target.put_topic(topic, "").await?;
+        if !awaited.is_empty() {
+            context.step(format!(
+                "WARNING: these new topics have no write queues in {} until you repeat the \
+                 command: {}",
+                self.target(),
+                awaited.join(", ")
+            ));
         }
-        let mut open = keys::names(plan.sendable());
-        open.retain(|topic| !self.handed_over.contains(topic));
+        let mut open = keys::names(copied.plan.sendable());
+        open.retain(|topic| !self.handed_over.contains(topic) && !awaited.contains(topic));
         context.wait_for_routes(&open, self.target(), true).await
     }
 
-    /// Takes steps 2 and 3. Returns the plan, and the target's settings of its topics.
-    pub async fn copy(&mut self) -> Result<(Plan, BTreeMap<String, TopicSettings>), MoveError> {
+    /// Takes step 5.
+    async fn open(
+        &self,
+        topics: &[TopicSettings],
+        standstill: &Standstill<'_>,
+    ) -> Result<(), MoveError> {
+        keys::check(self.context, topics).await?;
+        standstill.check().await?;
+        let target = self.context.leader(self.target()).await?;
+        for topic in topics {
+            target.put_topic(topic, "").await?;
+        }
+        Ok(())
+    }
+
+    /// Takes steps 2 and 3.
+    pub async fn copy(&mut self, ask: Ask) -> Result<Copied, MoveError> {
         let plan = self.plan().await?;
         let brokers = self.context.leaders(&self.brokers).await?;
         let target = &brokers[brokers.len() - 1];
-        let copies = plan.copy_to(target).await?;
-        let census = Census::of_all(self.context, &brokers, Ask::Broadcasters).await?;
+        let on_new_queues = |topic: &str| {
+            self.started.remove(topic);
+            self.unawaited.insert(topic.to_string());
+        };
+        let copies = plan.copy_to(target, on_new_queues).await?;
+        let census = Census::of_all(self.context, &brokers, ask).await?;
         for (name, topic) in &copies {
+            let started = self.started.entry(name.clone()).or_default();
             for reader in census
                 .readers(name)
                 .filter(|reader| reader.client.is_none())
             {
                 let group = &reader.group;
-                if plan.groups.contains_key(group)
-                    && self.started.insert((name.clone(), group.clone()))
-                {
+                if plan.groups.contains_key(group) && !started.contains(group) {
                     start_at_zero(target, &census, topic, group).await?;
+                    started.insert(group.clone());
                 }
             }
         }
-        Ok((plan, copies))
+        Ok(Copied {
+            closed: self.closed(&plan, &copies),
+            plan,
+            census,
+        })
     }
 
     /// Takes step 4. It lasts `at_least`, for the consumers that no broker lists: those behind a
     /// proxy, and those that have not sent a heartbeat since a restart.
+    ///
+    /// Each observation repeats steps 2 and 3, so the last one covers the changes during the wait.
     pub async fn wait_for_consumers(
-        &self,
+        &mut self,
         topics: &[String],
         at_least: Duration,
-    ) -> Result<(), MoveError> {
+    ) -> Result<Copied, MoveError> {
         let context = self.context;
-        let target = self.target();
+        let broker = self.target().to_string();
         context.step(format!(
-            "{target} has the topics and groups. Waiting for the clients to find its queues."
+            "Waiting for the clients to find the queues of {broker}."
         ));
         let started = Instant::now();
         sleep(at_least).await;
         loop {
-            let is_last = started.elapsed() >= context.timing.consumer_wait;
-            match self.missing_consumers(topics).await {
-                Ok(rows) if rows.is_empty() => return Ok(()),
-                Ok(rows) => {
+            let asked = Instant::now();
+            let is_last = asked >= started + context.timing.consumer_wait;
+            match Box::pin(self.copy(Ask::Everyone)).await {
+                Ok(copied) => {
+                    let rows = self.missing_consumers(&copied.census, topics);
+                    if rows.is_empty() {
+                        return Ok(copied);
+                    }
                     let groups = groups_of(&rows).join(",");
                     context.report(Event::Waiting(rows));
                     if is_last {
-                        return Err(MoveError::MissingConsumers {
-                            broker: target.to_string(),
-                            groups,
-                        });
+                        return Err(MoveError::MissingConsumers { broker, groups });
                     }
                 }
                 Err(error) if is_last => return Err(error),
                 Err(error) => context.step(format!("Retrying after an error: {error}")),
             }
-            sleep(POLL_INTERVAL).await;
+            // The observations of a large installation must leave time for its clients.
+            sleep(POLL_INTERVAL.max(asked.elapsed())).await;
         }
     }
 
-    async fn missing_consumers(&self, topics: &[String]) -> Result<Vec<Backlog>, MoveError> {
-        let brokers = self.context.leaders(&self.brokers).await?;
-        let census = Census::of_all(self.context, &brokers, Ask::Everyone).await?;
+    fn missing_consumers(&self, census: &Census, topics: &[String]) -> Vec<Backlog> {
         let mut rows = census.opaque_groups(self.target());
         for topic in topics {
             for reader in census.readers(topic) {
@@ -252,6 +307,6 @@ impl<'a> Spread<'a> {
                 invisible.join(", ")
             ));
         }
-        Ok(rows)
+        rows
     }
 }

@@ -17,7 +17,7 @@ from harness.rocketmq import SMALL
 
 MOVE = "--from old --into broker-a --ordered steps --yes --timeout 3m"
 UNDO = f"{MOVE} --undo"
-PUT_ENTRY, DELETE_ENTRY = 100, 102
+GET_OFFSETS, PUT_ENTRY, DELETE_ENTRY = 43, 100, 102
 PRODUCERS = range(3)
 PAUSE_MAX_MS = 90_000
 
@@ -65,7 +65,7 @@ def move(groups, rocketmq):
 
 def test_a_move_and_its_undo_keep_the_order_when_killed_at_each_step(move):
     move.expect(f"{MOVE} --ordered typo", 1, "typo")
-    move.kill_at(MOVE, "has the topics", "takes sends", "has order=true", "consumers keep up")
+    move.kill_at(MOVE, "find the queues", "takes sends", "has order=true", "consumers keep up")
     move.expect(f"{MOVE} --max-lag 1s", 1, "was not started")
     move.wait_for_producers("old")
     move.kill_at(MOVE, "pause begins", "last messages", "pause ends", "until it has drained")
@@ -81,11 +81,14 @@ def test_a_move_and_its_undo_keep_the_order_when_killed_at_each_step(move):
     # The way back also starts in the middle of the pause.
     move.lag_behind("old")
     move.kill_at(MOVE, "pause begins")
-    move.expect(UNDO, 0, "accepts sends again")
+    admin.create_group(move.master(move.new), "late")
+    admin.commit_offset(move.master(move.new), "late", "steps", 0)
+    move.expect(f"{UNDO} --abandon late", 0, "accepts sends again")
+    assert "steps@late" in admin.query(move.master(move.old), GET_OFFSETS)["offsetTable"]
     move.wait_for_producers("old")
 
     before = len(move.clients.read())
-    move.expect(MOVE, 0, "safe to shut it down")
+    move.expect(f"{MOVE} --abandon late", 0, "safe to shut it down")
     move.old.kill()
     move.wait_for_producers("broker-a")
     move.check_order()
@@ -133,7 +136,7 @@ def test_a_topic_in_two_groups_moves_one_group_at_a_time(groups, rocketmq):
     second_move = f"--from second --into second-q {common}"
     check_refusals(move, move.master(move.old), first_move)
 
-    move.kill_at(first_move, "has the topics", "has old:4;second:4", "pause begins")
+    move.kill_at(first_move, "find the queues", "has old:4;second:4", "pause begins")
     move.kill_at(first_move, "has old-q:4;second:4")
     move.wait_for_producers("second")
     backlog = quorumlog(f"broker-group backlog old --settle 1s -n {move.names}", status=1)

@@ -73,8 +73,7 @@ fn change(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
     Users::check_name(&name).map_err(invalid)?;
     let (cluster, login) = (&node.cluster, request.caller.login);
     // Without a user, the request was admitted because it comes from an admin's address.
-    let by_super =
-        login.id().is_none() || cluster.authorizer.user(login, |user| user.is_super) == Some(true);
+    let by_super = login.id().is_none() || cluster.authorizer.is_super(login);
     let command = Command::ChangeUser {
         name,
         change,
@@ -158,11 +157,7 @@ fn show(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
             // The secret also admits a replica, which receives the passwords with the log.
             let has_passwords = field(wire::WITH_PASSWORDS) == "true"
                 && request.caller.principal == Principal::Node
-                && node
-                    .cluster
-                    .authorizer
-                    .user(request.caller.login, |user| user.is_super)
-                    == Some(true);
+                && node.cluster.authorizer.is_super(request.caller.login);
             if has_passwords {
                 tracing::info!(target: "audit", address = %request.caller.address,
                     "audit: listed the passwords for a Super user with the cluster secret");

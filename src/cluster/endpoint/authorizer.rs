@@ -142,6 +142,11 @@ impl Authorizer {
         self.users().of_login(id).map(look)
     }
 
+    /// Returns whether a login is that of a Super user, and has not ended.
+    pub fn is_super(&self, login: Login) -> bool {
+        self.user(login, |user| user.is_super) == Some(true)
+    }
+
     /// Checks that the caller's login has not ended, and that it satisfies `rule` if its policies
     /// apply.
     pub fn check(

@@ -5,7 +5,7 @@ mod fixture;
 use quorumlog::client::Request;
 use quorumlog::migration::{self, MoveError};
 
-use self::fixture::{Client, NEW, OLD, Site, TOPIC};
+use self::fixture::{Client, NEW, OLD, Site, TOPIC, put_topic};
 use crate::common::prelude::*;
 use crate::security::fixture::{add_user, connect, identity};
 
@@ -209,6 +209,52 @@ async fn a_topic_that_no_other_group_has_keeps_its_group_running() {
         ["no other group takes its sends: "]
     );
     assert_eq!(site.backlog(&context).await, SAFE);
+}
+
+/// Adds the new group, and runs `change` during the wait for the consumers.
+async fn add_beside(site: &Site, change: impl Future<Output = ()>) -> Result<(), MoveError> {
+    let mut context = site.context();
+    context.timing.route_wait = Duration::from_secs(3);
+    let later = async {
+        sleep(Duration::from_secs(2)).await;
+        change.await;
+    };
+    tokio::join!(site.add(&context), later).0
+}
+
+#[apply(simulated)]
+async fn an_addition_follows_the_changes_during_its_wait() {
+    let site = Site::start(1).await;
+    populate(&site).await;
+    let deletion = |name| Frame::request(215).with("topic", name);
+    call_ok(&site.old, put_topic("deleted")).await;
+    call_ok(&site.old, put_topic("grown")).await;
+    call_ok(&site.old, put_topic("write-only").with("readQueueNums", 0)).await;
+    let change = async {
+        call_ok(&site.old, deletion("deleted")).await;
+        call_ok(&site.new, deletion("deleted")).await;
+        call_ok(&site.new, deletion(TOPIC)).await;
+        call_ok(&site.old, put_topic("created")).await;
+        call_ok(&site.old, put_topic("grown").with("readQueueNums", 2)).await;
+    };
+    add_beside(&site, change).await.unwrap();
+    assert_copied(&site).await;
+    let old = json_of(&site.old, Frame::request(21)).await;
+    let new = json_of(&site.new, Frame::request(21)).await;
+    for name in ["deleted", "created", "grown", "write-only"] {
+        assert_eq!(new["topicConfigTable"][name], old["topicConfigTable"][name]);
+    }
+}
+
+#[apply(simulated)]
+async fn a_topic_that_becomes_ordered_during_the_wait_stays_closed() {
+    let site = Site::start(1).await;
+    site.create_topic("").await;
+    let change = async {
+        call_ok(&site.old, put_topic(TOPIC).with("order", true)).await;
+    };
+    assert_fails(add_beside(&site, change).await, "order of topic t");
+    assert_eq!(site.writers().await, [OLD]);
 }
 
 #[apply(simulated)]

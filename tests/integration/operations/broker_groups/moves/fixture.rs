@@ -84,6 +84,18 @@ fn as_user(name: &str, net: Arc<dyn Net>) -> Connector {
     }))
 }
 
+/// Returns the request that gives a topic one queue.
+pub fn put_topic(name: &str) -> Frame {
+    Frame::request(17)
+        .with("topic", name)
+        .with("defaultTopic", "TBW102")
+        .with("readQueueNums", 1)
+        .with("writeQueueNums", 1)
+        .with("perm", 6)
+        .with("topicFilterType", "SINGLE_TAG")
+        .with("order", false)
+}
+
 /// The groups [`OLD`] and [`NEW`] with authentication, under a standalone name server.
 pub struct Site {
     pub old: Connection,
@@ -129,16 +141,7 @@ impl Site {
 
     /// Creates [`TOPIC`] with one queue in the old group.
     pub async fn create_topic(&self, attributes: &str) {
-        let request = Frame::request(17)
-            .with("topic", TOPIC)
-            .with("defaultTopic", "TBW102")
-            .with("readQueueNums", 1)
-            .with("writeQueueNums", 1)
-            .with("perm", 6)
-            .with("topicFilterType", "SINGLE_TAG")
-            .with("order", false)
-            .with("attributes", attributes);
-        call_ok(&self.old, request).await;
+        call_ok(&self.old, put_topic(TOPIC).with("attributes", attributes)).await;
         until_ok("the topic has a route", async || {
             self.naming.route(TOPIC).await
         })
@@ -194,13 +197,9 @@ impl Site {
         .await
     }
 
-    /// Drains the old group, and waits for the name server.
     pub async fn drain(&self, context: &Context) -> Result<(), MoveError> {
         Box::pin(migration::drain(context, OLD)).await?;
-        until("the route has changed", async || {
-            !self.writers().await.contains(&OLD.into())
-        })
-        .await;
+        assert!(!self.writers().await.contains(&OLD.into()));
         Ok(())
     }
 
