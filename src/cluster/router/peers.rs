@@ -113,6 +113,8 @@ impl<N: Send + Sync> Router<N> {
         let budget = left.map_or(budget, |left| left.min(budget));
         let is_timely = left.is_some_and(|left| !left.is_zero());
         match self.endpoints.admit(&request, self.authorizer()) {
+            // The peer has admitted the caller, and a follower may have older users than the peer.
+            Err(_) if self.cluster.group.lease_read().is_err() => drop(peer.send(None)),
             Err(refusal) => drop(peer.send(Some(Err(refusal)))),
             Ok(endpoint) if is_timely || matches!(endpoint.handler, Handler::Read(..)) => {
                 request.deadline = request.arrived + budget.min(endpoint.time_limit);

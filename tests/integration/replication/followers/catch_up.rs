@@ -294,6 +294,26 @@ async fn a_new_user_gets_a_temporary_error() {
 }
 
 #[apply(simulated)]
+#[ignore = "is a long simulation"]
+async fn a_follower_without_the_user_denies_no_reply_to_a_client_of_another_node() {
+    let held = Held::start(Absence::Wiped, true).await;
+    let requester = held.cluster.connect(3 - held.leader - held.follower).await;
+    requester.heartbeat("c", &["p"], &[]).await.unwrap();
+    add_user(&requester, "replier", Some("DefaultCluster_REPLY_TOPIC")).await;
+    let replier = connect(&identity("replier"), held.cluster.address(held.leader)).await;
+    let send = send_request(&keyed("reply").with_property("REPLY_TO_CLIENT", "c"));
+    let (response, pushed) = tokio::join!(
+        replier.request(Frame {
+            code: request::SEND_REPLY_MESSAGE_V2,
+            ..send
+        }),
+        requester.server_request(Duration::from_secs(1))
+    );
+    assert!(pushed.is_some(), "{response:?}");
+    held.assert_behind().await;
+}
+
+#[apply(simulated)]
 async fn the_last_node_returns_routes_and_refusals_after_a_restart() {
     let mut cluster = prepare(Setup::default()).await;
     secure(&mut cluster);
