@@ -185,6 +185,9 @@ impl Migration<'_> {
             if !awaited.is_empty() {
                 ordered.run_until(Step::Close).await?;
                 self.check_lag().await?;
+                // Topics and producers may have appeared during the waits.
+                Box::pin(spread.run(&[], &standstill)).await?;
+                ordered.check().await?;
                 self.check_send_backs().await?;
             }
             ordered.run_until(Step::Done).await?;
@@ -196,6 +199,8 @@ impl Migration<'_> {
             context
                 .wait_for_clients(&format!("The routes no longer offer {from} for sends"))
                 .await;
+            // A topic from this wait would otherwise have no write queue in either group.
+            Box::pin(spread.run(&[], &standstill)).await?;
         }
         // Consumers may have connected in the meantime.
         self.check_send_backs().await?;
@@ -255,6 +260,7 @@ impl Migration<'_> {
         }
         if !ordered.has_begun().await? {
             ordered.check_lag().await?;
+            ordered.check().await?;
         }
         ordered.run_until(Step::Done).await?;
         // A pause can last for hours, in which groups start. A wait would only prolong it: the

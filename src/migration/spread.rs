@@ -302,8 +302,8 @@ impl<'a> Spread<'a> {
         let invisible = census.invisible_groups();
         if rows.is_empty() && !invisible.is_empty() {
             self.context.step(format!(
-                "These groups have no offset and no connection: {}. A stopped broadcasting \
-                 consumer looks the same, and will start at the ends of the new queues.",
+                "These groups have no offset and no connection: {}. They are unused, or are \
+                 stopped broadcasting consumers. They may start at the ends of the new queues.",
                 invisible.join(", ")
             ));
         }

@@ -1,5 +1,9 @@
 """A real RocketMQ beside a new group, with the programs JavaMigrates and JavaKeepsOrder."""
 
+import contextlib
+import os
+import subprocess
+
 from clients import reports
 from clients.traffic import KEYS, key_of
 from harness import admin
@@ -64,6 +68,15 @@ class Migration:
     def expect(self, options, status, part):
         output = quorumlog(f"{self.words} {options}", status=status)
         assert part in output, f"{options}: {output}"
+
+    @contextlib.contextmanager
+    def reaching(self, options, step):
+        """Runs the command during the block, which begins when the command has printed `step`."""
+        command = [os.environ["QUORUMLOG"], *self.words.split(), *options.split()]
+        streams = dict(stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+        with subprocess.Popen(command, text=True, **streams) as process:
+            assert any(step in line for line in process.stdout), f"{options}: no {step!r}"
+            yield process
 
     def start_clients(self, topics, program, *arguments):
         for topic in topics:

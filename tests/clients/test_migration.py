@@ -11,6 +11,7 @@ from harness.waiting import wait_for
 
 TOPICS = ["steps", "later"]
 DRAIN = "--from old --into broker-a"
+GET_CONFIG = 26
 RECALL = 370
 REVIVE = "rmq_sys_REVIVE_LOG_DefaultCluster"
 
@@ -123,3 +124,12 @@ def test_a_repeated_recall_hides_no_timer(move):
     move.expect("--from old --undo", 0, "accepts sends again")
     recall(second, -1)
     move.expect(f"{DRAIN} --yes --timeout 10s", 0, "safe to shut it")
+
+
+def test_a_topic_from_the_last_wait_opens_before_the_old_group_closes(move):
+    master = move.start_both(1, mode=no_mode)
+    with move.reaching(f"{DRAIN} --yes --timeout 1m", "no longer offer") as process:
+        admin.create_topic(master, "late", 1)
+        assert any("find the queues" in line for line in process.stdout)
+        assert b"brokerPermission=6" in admin.call(master, GET_CONFIG)
+        assert "safe to shut it" in process.stdout.read()

@@ -1,7 +1,5 @@
 """`migrate --ordered` under several producers with stale routes, and a consumer that lags."""
 
-import os
-import subprocess
 from collections import defaultdict
 
 import pytest
@@ -31,12 +29,9 @@ class OrderedMove(Migration):
 
     def kill_at(self, options, *steps):
         """For each step, runs the command until it prints that step, and kills it."""
-        command = [os.environ["QUORUMLOG"], *self.words.split(), *options.split()]
         for step in steps:
-            with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
-                has_reached = any(step in line for line in process.stdout)
+            with self.reaching(options, step) as process:
                 process.kill()
-            assert has_reached, f"{options}: the command ended before {step!r}"
 
     def check_pauses(self, first_row):
         """Checks the longest time without an acknowledgement, for each producer and key."""
@@ -108,15 +103,20 @@ def check_refusals(move, first, options):
     """Checks the obstacles to the move of one of several groups."""
     move.expect(options.replace("old-q", "second-q"), 1, "does not sort")
     move.expect(options.replace("--only-java-producers", ""), 1, "--only-java-producers")
-    with admin.connect(first) as connection:
-        heartbeat = dict(clientID="go", producerDataSet=[dict(groupName="gophers")])
-        admin.exchange(connection, admin.HEARTBEAT, heartbeat, header=dict(language="GO"))
-        move.expect(options, 1, "--unrelated-producers gophers")
     entry = dict(namespace="ORDER_TOPIC_CONFIG", key="second-q")
     admin.call(move.names, PUT_ENTRY, value="gone:1", **entry)
     move.expect(options, 1, "would activate")
     admin.call(move.names, DELETE_ENTRY, **entry)
     assert set(admin.route(move.names, "steps")) == {"old", "second"}
+
+
+def check_go_producer(move, first, options):
+    """Connects an unsuitable producer after the first check, and before a repetition."""
+    with move.reaching(options, "find the queues") as process, admin.connect(first) as connection:
+        heartbeat = dict(clientID="go", producerDataSet=[dict(groupName="gophers")])
+        admin.exchange(connection, admin.HEARTBEAT, heartbeat, header=dict(language="GO"))
+        assert "--unrelated-producers gophers" in process.stdout.read()
+        move.expect(options, 1, "--unrelated-producers gophers")
 
 
 @pytest.mark.parametrize("rocketmq", ["4.9.7", "5.5.0"], indirect=True)
@@ -136,8 +136,9 @@ def test_a_topic_in_two_groups_moves_one_group_at_a_time(groups, rocketmq):
     second_move = f"--from second --into second-q {common}"
     check_refusals(move, move.master(move.old), first_move)
 
-    move.kill_at(first_move, "find the queues", "has old:4;second:4", "pause begins")
-    move.kill_at(first_move, "has old-q:4;second:4")
+    move.kill_at(first_move, "find the queues", "has old:4;second:4")
+    check_go_producer(move, move.master(move.old), first_move)
+    move.kill_at(first_move, "pause begins", "has old-q:4;second:4")
     move.wait_for_producers("second")
     backlog = quorumlog(f"broker-group backlog old --settle 1s -n {move.names}", status=1)
     assert "no other group takes its sends" in backlog
