@@ -75,7 +75,11 @@ class Migration:
         command = [os.environ["QUORUMLOG"], *self.words.split(), *options.split()]
         streams = dict(stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
         with subprocess.Popen(command, text=True, **streams) as process:
-            assert any(step in line for line in process.stdout), f"{options}: no {step!r}"
+            output = ""
+            while step not in output:
+                line = process.stdout.readline()
+                assert line, f"{options}: the command ended before {step!r}:\n{output}"
+                output += line
             yield process
 
     def start_clients(self, topics, program, *arguments):
