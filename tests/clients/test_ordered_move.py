@@ -99,10 +99,18 @@ def test_a_plain_drain_reorders_keys(move):
     move.expect(MOVE, 1, "both groups accept")
 
 
+def register_go_producer(connection):
+    heartbeat = dict(clientID="go", producerDataSet=[dict(groupName="gophers")])
+    admin.exchange(connection, admin.HEARTBEAT, heartbeat, header=dict(language="GO"))
+
+
 def check_refusals(move, first, options):
     """Checks the obstacles to the move of one of several groups."""
     move.expect(options.replace("old-q", "second-q"), 1, "does not sort")
     move.expect(options.replace("--only-java-producers", ""), 1, "--only-java-producers")
+    with admin.connect(first) as connection:
+        register_go_producer(connection)
+        move.expect(options, 1, "--unrelated-producers gophers")
     entry = dict(namespace="ORDER_TOPIC_CONFIG", key="second-q")
     admin.call(move.names, PUT_ENTRY, value="gone:1", **entry)
     move.expect(options, 1, "would activate")
@@ -113,8 +121,7 @@ def check_refusals(move, first, options):
 def check_go_producer(move, first, options):
     """Connects an unsuitable producer after the first check, and before a repetition."""
     with move.reaching(options, "find the queues") as process, admin.connect(first) as connection:
-        heartbeat = dict(clientID="go", producerDataSet=[dict(groupName="gophers")])
-        admin.exchange(connection, admin.HEARTBEAT, heartbeat, header=dict(language="GO"))
+        register_go_producer(connection)
         assert "--unrelated-producers gophers" in process.stdout.read()
         move.expect(options, 1, "--unrelated-producers gophers")
 
