@@ -238,6 +238,10 @@ registry! {
     LossRecordKept = "loss-record-kept";
     /// A witness deletes committed entries that a data node lacks.
     WitnessDeletesEarly = "witness-deletes-early";
+    /// A running node keeps its link to a peer that its new list omits.
+    UnlistedPeerKept = "unlisted-peer-kept";
+    /// A running node accepts a list of peers without a majority of the voters.
+    MajorityUnlisted = "majority-unlisted";
     /// A witness sends its empty snapshot to a data node.
     WitnessSendsSnapshot = "witness-sends-snapshot";
     /// A leading witness accepts writes.

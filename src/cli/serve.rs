@@ -3,6 +3,7 @@
 //! [`quorumlog::node`] starts and stops the node. This module handles the process around it: flags,
 //! signals, resource limits, and re-executing the program when the node must restart.
 
+use std::convert::Infallible;
 use std::fs::Permissions;
 use std::io::{Read, Write};
 use std::os::unix::ffi::OsStrExt;
@@ -24,7 +25,7 @@ use tokio::sync::oneshot;
 use super::error::{CliError, CliResult, runtime};
 use super::logging;
 use quorumlog::config::{Config, Variables};
-use quorumlog::node::{self, StartOptions};
+use quorumlog::node::{self, RunningNode, StartOptions};
 use quorumlog::server::listener::fit_to_machine;
 
 #[derive(clap::Args, Debug)]
@@ -67,15 +68,40 @@ enum Exit {
     Restart,
 }
 
-pub(super) fn run(args: &ServeArgs) -> CliResult {
-    abort_on_panic();
-    restore_process_name();
+/// Reads the configuration. Blocks on file I/O and DNS.
+fn load(args: &ServeArgs) -> Result<Config, CliError> {
     let owner_of = |dir: &Path| identity_of(dir).map(|identity| identity.node);
     let name_servers = args.name_servers.iter();
     let overrides: String = name_servers
         .map(|list| format!("namesrvAddr={list}"))
         .collect();
-    let mut config = Config::load(&args.config, &overrides, &owner_of).map_err(CliError::of)?;
+    Config::load(&args.config, &overrides, &owner_of).map_err(CliError::of)
+}
+
+/// Applies the file again at each signal. It runs on the main thread, so it blocks no worker.
+async fn reload_on(
+    mut signal: tokio::signal::unix::Signal,
+    node: &RunningNode,
+    args: &ServeArgs,
+) -> Infallible {
+    loop {
+        signal.recv().await;
+        match load(args).and_then(|file| node.reload(&file).map_err(CliError::of)) {
+            Ok(()) => tracing::info!(
+                "reloaded {}. Other keys take effect at the next start",
+                node.config().reloaded_keys().join(", ")
+            ),
+            Err(error) => tracing::error!(
+                "rejected the configuration file, and continuing with the earlier one: {error}"
+            ),
+        }
+    }
+}
+
+pub(super) fn run(args: &ServeArgs) -> CliResult {
+    abort_on_panic();
+    restore_process_name();
+    let mut config = load(args)?;
     logging::start(&config.log, config.is_master_slave())?;
     if let Some(names) = Variables::of_process().names() {
         tracing::info!("environment variables override the configuration file: {names}");
@@ -157,6 +183,7 @@ fn workers() -> usize {
 async fn serve(config: Config, args: &ServeArgs) -> Result<Exit, CliError> {
     let mut stop = StopSignals::new(args.with_parent)?;
     let mut restart = handle(SignalKind::from_raw(RESTART_SIGNAL.as_raw()))?;
+    let reload = handle(SignalKind::hangup())?;
     let options = StartOptions {
         bootstrap: args.bootstrap,
         alone: args.alone,
@@ -183,6 +210,7 @@ async fn serve(config: Config, args: &ServeArgs) -> Result<Exit, CliError> {
         reason = stop.recv() => (reason, Exit::Stop),
         _ = restart.recv() => ("SIGUSR1, restarting to reload the configuration", Exit::Restart),
         reason = node.must_restart() => (reason, Exit::Restart),
+        never = reload_on(reload, &node, args) => match never {},
     };
     tracing::info!("stopping: {reason}");
     node.shutdown().await;

@@ -237,7 +237,7 @@ impl Config {
     fn values_of_log(&self) -> Values {
         let group = &self.group;
         let peers = group.names.values().zip(group.peers.values());
-        let is_dledger = group.peers.len() > 1 && self.controllers.is_none();
+        let is_dledger = self.is_dledger_voter();
         let mut all = values(&[
             ("storePathRootDir", &self.dir.display()),
             ("enableDLegerCommitLog", &is_dledger),

@@ -19,6 +19,7 @@ mod operations;
 mod pair;
 mod properties;
 mod read;
+mod reload;
 mod retention;
 #[cfg(test)]
 mod tests;
@@ -45,6 +46,7 @@ pub use pair::{BrokerRole, standby_broker_id};
 pub use properties::variables::Variables;
 pub use properties::{promoted, raw_properties, without_key};
 pub use read::{ConfigError, ConfigErrors};
+pub use reload::NeedsRestart;
 pub use retention::RetentionConfig;
 
 /// The Cargo profile of this build: `dev`, `release` or `dist`.

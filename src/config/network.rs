@@ -40,6 +40,11 @@ impl Access {
         self.peers.iter().any(|net| net.contains(&ip)) || self.is_admin(ip)
     }
 
+    /// Returns the networks that may connect to the peer port.
+    pub fn peer_networks(&self) -> Vec<IpNet> {
+        [&self.admins[..], &self.peers].concat()
+    }
+
     /// Returns whether a PROXY protocol header from `ip` is trusted.
     pub fn is_proxy(&self, ip: IpAddr) -> bool {
         self.proxies.iter().any(|net| net.contains(&ip))

@@ -108,3 +108,14 @@ pub enum StartError {
     #[error(transparent)]
     Raft(#[from] quorumlog_raft::StartError),
 }
+
+/// The reason why a running node continues with its earlier file.
+#[derive(Debug, thiserror::Error)]
+pub enum ReloadError {
+    /// The file describes another node or another mode.
+    #[error(transparent)]
+    Identity(#[from] crate::config::NeedsRestart),
+    /// Raft rejects the new peers.
+    #[error("dLegerPeers: {0}")]
+    Peers(#[from] quorumlog_raft::group::PeerListError),
+}

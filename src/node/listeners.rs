@@ -117,9 +117,9 @@ impl BoundPorts {
             site.attach_witness(witness);
         }
         let (port, _) = self.clients.pop().expect("a witness has one client port");
-        let (config, socket) = (&witness.config, port.listen()?);
-        let gateway = Gateway::new(config.access.clone(), witness.limits.clone(), self.tls)
-            .with_login(config.security.auth.authenticates);
+        let socket = port.listen()?;
+        let gateway =
+            Gateway::of_node(witness.loaded.subscribe(), witness.limits.clone(), self.tls);
         let port = crate::server::witness::serve(socket, witness.clone(), gateway, tasks.handle());
         tasks.spawn("remoting port", port);
         Ok(())
@@ -141,8 +141,7 @@ impl BoundPorts {
             site.attach(&router.node);
         }
         let (node, limits) = (&router.node, router.node.cluster.limits.clone());
-        let gateway = Gateway::new(node.config.access.clone(), limits, self.tls);
-        let gateway = Arc::new(gateway.with_login(node.config.security.auth.authenticates));
+        let gateway = Arc::new(Gateway::of_node(node.loaded.subscribe(), limits, self.tls));
         let supervise = |name, port: BoxFuture<'static, ()>| {
             let (open, node) = (open.subscribe(), node.clone());
             tasks.spawn(name, async move {

@@ -42,13 +42,12 @@ use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 use self::controller_port::ControllerPort;
-pub use self::error::StartError;
+pub use self::error::{ReloadError, StartError};
 use self::listeners::BoundPorts;
 use self::raft_config::raft_config;
 use self::role::RoleFiles;
 use crate::broker::Node;
 use crate::broker::context::long_poll::LongPolls;
-use crate::broker::naming::BrokerName;
 use crate::broker::status::witness::{Witness, WitnessSlot};
 use crate::cluster::router::Router;
 use crate::cluster::router::peer_slot::PeerSlot;
@@ -297,12 +296,9 @@ impl RunningNode {
             return;
         }
         // A remote replica is in no route of the main site.
-        let servers = node.config.name_servers.iter();
-        for server in servers.filter(|_| !node.config.is_remote()) {
-            for name in [BrokerName::Group, BrokerName::Front] {
-                let registration = registration::run(node.clone(), server.clone(), name);
-                tasks.spawn_finite("registration", registration);
-            }
+        if !node.config.is_remote() && !node.config.name_servers.is_empty() {
+            let registrations = registration::follow_list(node.clone(), tasks.handle());
+            tasks.spawn("list of name servers", registrations);
         }
     }
 
@@ -332,6 +328,28 @@ impl RunningNode {
             Service::Broker(router) => &router.node.config,
             Service::Witness(witness) => &witness.config,
         }
+    }
+
+    /// Applies the [reloaded keys](Config::reloaded_keys) of `file`. Blocks on disk I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails without any effect if the file needs a restart, or would cost the majority.
+    pub fn reload(&self, file: &Config) -> Result<(), ReloadError> {
+        let config = Arc::new(self.config().reloaded(file)?);
+        let group = self.group();
+        if config.is_dledger_voter() {
+            group.set_peers(&config.group.peers)?;
+        }
+        group.set_peer_whitelist(config.access.peer_networks());
+        match &self.service {
+            Service::Broker(router) => {
+                voter_list::record(&config, group, &self.tasks);
+                router.node.reload(config);
+            }
+            Service::Witness(witness) => drop(witness.loaded.send_replace(config)),
+        }
+        Ok(())
     }
 
     /// Waits until the node must be shut down and started again, and returns the reason. This

@@ -13,7 +13,7 @@ const WITNESS_CACHE_BYTES: usize = 2 << 20;
 pub(super) fn raft_config(config: &Config) -> RaftConfig {
     let (group, listen) = (&config.group, config.peer_listen());
     RaftConfig {
-        peer_whitelist: [&config.access.admins[..], &config.access.peers].concat(),
+        peer_whitelist: config.access.peer_networks(),
         is_witness: config.is_witness,
         epoch_payload: begin_epoch_payload,
         segment_bytes: config.segment_bytes,

@@ -3,11 +3,14 @@
 //! A node registers its broker name and the name of its write front. Each name uses a separate
 //! connection, because RocketMQ's name server unregisters only one broker per closed connection.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorumlog_raft::Role;
+use quorumlog_raft::tasks::Spawner;
 use serde_json::json;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::lookup::version_request;
@@ -36,8 +39,42 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// list of a name server that has been up for three seconds.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
+/// Keeps the node registered with each name server of its loaded file. Never returns.
+pub(super) async fn follow_list(node: Arc<Node>, tasks: Spawner) {
+    let mut loaded = node.loaded.subscribe();
+    // The registrations with a server end when its sender is dropped.
+    let mut running = BTreeMap::<String, watch::Sender<()>>::new();
+    loop {
+        let servers = loaded.borrow_and_update().name_servers.clone();
+        running.retain(|server, _| servers.contains(server));
+        for server in servers {
+            running
+                .entry(server)
+                .or_insert_with_key(|server| start(&node, server, &tasks));
+        }
+        loaded.changed().await.expect("the node owns the sender");
+    }
+}
+
+fn start(node: &Arc<Node>, server: &str, tasks: &Spawner) -> watch::Sender<()> {
+    let listed = watch::Sender::default();
+    for name in [BrokerName::Group, BrokerName::Front] {
+        let node = node.clone();
+        let server = server.to_string();
+        let mut unlisted = listed.subscribe();
+        tasks.spawn_finite("registration", async move {
+            tokio::select! {
+                biased;
+                _ = unlisted.changed() => node.status.set_name_conflict(&server, None),
+                () = run(node.clone(), server.clone(), name) => {}
+            }
+        });
+    }
+    listed
+}
+
 /// Keeps `name` registered with the name server at `server` until the node stops.
-pub(super) async fn run(node: Arc<Node>, server: String, name: BrokerName) {
+async fn run(node: Arc<Node>, server: String, name: BrokerName) {
     let group = &node.cluster.group;
     let connector = Connector::new(group.env().net.clone(), REQUEST_TIMEOUT);
     let mut logged = None;

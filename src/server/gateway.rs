@@ -4,13 +4,17 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::config::Access;
+use tokio::sync::watch;
+
+use crate::config::{Access, Config};
 use crate::limits::{Admission, Limits};
 use crate::tls::Acceptor;
 
 /// The rules under which the client ports accept and keep connections.
 pub struct Gateway {
-    pub(super) access: Access,
+    access: Access,
+    /// The reloaded configuration of a node, which replaces `access`.
+    loaded: Option<watch::Receiver<Arc<Config>>>,
     pub(super) limits: Arc<Limits>,
     pub(super) tls: Arc<Acceptor>,
     /// The idle timeout of a connection. It also limits the time to receive one frame, so a trickle
@@ -24,10 +28,24 @@ impl Gateway {
     pub fn new(access: Access, limits: Arc<Limits>, tls: Arc<Acceptor>) -> Gateway {
         Gateway {
             access,
+            loaded: None,
             limits,
             tls,
             idle_max: Duration::from_secs(120),
             needs_login: false,
+        }
+    }
+
+    /// Creates the gateway of a node. New connections get the whitelists of its last reload.
+    pub fn of_node(
+        loaded: watch::Receiver<Arc<Config>>,
+        limits: Arc<Limits>,
+        tls: Arc<Acceptor>,
+    ) -> Gateway {
+        let needs_login = loaded.borrow().security.auth.authenticates;
+        Gateway {
+            loaded: Some(loaded),
+            ..Gateway::new(Access::default(), limits, tls).with_login(needs_login)
         }
     }
 
@@ -36,6 +54,13 @@ impl Gateway {
         Gateway {
             needs_login,
             ..self
+        }
+    }
+
+    pub(super) fn access(&self) -> Access {
+        match &self.loaded {
+            Some(config) => config.borrow().access.clone(),
+            None => self.access.clone(),
         }
     }
 

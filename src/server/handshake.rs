@@ -121,7 +121,7 @@ async fn identify(
     gateway: &Gateway,
 ) -> Option<Identity> {
     static LINES: LogRateLimit = LogRateLimit::new();
-    let (id, access) = (next_id(), &gateway.access);
+    let (id, access) = (next_id(), gateway.access());
     // An IPv6 socket reports IPv4 peers with IPv4-mapped addresses.
     let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
     let claimed = match read_header(stream).await {
@@ -167,7 +167,7 @@ pub(crate) fn identified(
     claimed: Option<SocketAddr>,
     gateway: &Gateway,
 ) -> Identity {
-    let access = &gateway.access;
+    let access = gateway.access();
     let trusted =
         claimed.filter(|client| access.is_proxy(socket.ip()) && !client.ip().is_unspecified());
     let address = trusted.unwrap_or(socket);

@@ -106,6 +106,7 @@ fn run_seed(args: Seed) -> std::io::Result<ExitCode> {
         World::CatchUp => args.run(catch_up::Plan::new, catch_up::run, &trace),
         World::Links => args.run(links::Plan::new, links::run, &trace),
         World::Witness => args.run(witness::Plan::new, witness::run, &trace),
+        World::Members => args.run(witness::Plan::with_member_changes, witness::run, &trace),
         World::Upgrades => args.run(witness::Plan::with_upgrade, witness::run, &trace),
         World::MasterSlave => args.run(master_slave::plan::Plan::new, master_slave::run, &trace),
     };

@@ -36,6 +36,8 @@ pub enum World {
     Witness,
     /// The nodes of `witness` during a rolling upgrade
     Upgrades,
+    /// Running nodes take new peers, and replaced machines return
+    Members,
     /// A rehearsal, a site failover, and the return of the old site
     Sites,
     /// Voters whose files have different retention limits
@@ -50,7 +52,7 @@ pub struct Settings {
     pub world: World,
     /// Minimum length of a run in simulated seconds [default: 20 for raft, 40 for master-slave, 30
     /// for delivery, 8 for writes, 6 for forks, 30 for links, 20 for groups, 20 for witness, 10
-    /// for upgrades, 20 for catch-up, 6 for sites, 30 for retention]
+    /// for upgrades and members, 20 for catch-up, 6 for sites, 30 for retention]
     #[arg(long)]
     seconds: Option<u64>,
 }
@@ -66,7 +68,7 @@ impl Settings {
             World::Forks | World::Sites => 6,
             World::Links | World::Retention => 30,
             World::CatchUp | World::Groups | World::Witness => 20,
-            World::Upgrades => 10,
+            World::Upgrades | World::Members => 10,
         })
     }
 
@@ -100,6 +102,7 @@ impl Settings {
             World::CatchUp => totals.missing(catch_up::FLOORS, &[]),
             World::Links => totals.missing(links::FLOORS, &[]),
             World::Witness => totals.missing(witness::FLOORS, &[]),
+            World::Members => totals.missing(witness::MEMBER_FLOORS, &[]),
             World::Upgrades => totals.missing(witness::UPGRADE_FLOORS, &[]),
         }
     }

@@ -97,7 +97,7 @@ pub struct RaftConfig {
     /// This node's id.
     pub node: NodeId,
     /// The peer address (`host:port`) of every voter, including this node. In master/slave mode it
-    /// lists only this node.
+    /// lists only this node. [`Group::set_peers`](super::Group::set_peers) replaces it.
     pub peers: BTreeMap<NodeId, String>,
     /// Role with which the node starts.
     pub role: StartRole,

@@ -57,8 +57,6 @@ pub(crate) struct RaftInbound {
     pub is_expanding: bool,
     /// Random id of this process.
     pub incarnation: u64,
-    /// Checksums of this node's configuration.
-    pub config: ConfigChecksum,
 }
 
 impl From<Objection> for InboundError {
@@ -68,6 +66,12 @@ impl From<Objection> for InboundError {
 }
 
 impl RaftInbound {
+    /// Returns the checksums of this node's present configuration.
+    fn checksum(&self) -> ConfigChecksum {
+        let Connectivity { links, config, .. } = &*self.connectivity;
+        ConfigChecksum::of(&links.configured(), &config.must_match)
+    }
+
     /// Runs this node's checks of an append request, and records the contact with its leader.
     fn admit_append(&self, request: &AppendEntriesRequest) -> Result<(), InboundError> {
         self.check_master(request)?;
@@ -199,7 +203,7 @@ impl Inbound for RaftInbound {
             contacts: self.connectivity.contacts(),
             accepts: self.disk_space.accepts(),
             disk_percent: self.disk_space.percent(),
-            ..before_start::status(&self.log, self.incarnation, self.config)
+            ..before_start::status(&self.log, self.incarnation, self.checksum())
         })
     }
 

@@ -14,6 +14,7 @@ mod leadership;
 mod learners;
 mod maintenance;
 mod membership;
+mod peer_list;
 mod promotion;
 mod roster;
 mod start;
@@ -50,6 +51,7 @@ pub use self::membership::fencing::Fencing;
 use self::membership::level::Upgrade;
 pub use self::membership::level::{LevelError, MemberLevels};
 use self::membership::roles;
+pub use self::peer_list::PeerListError;
 pub use self::promotion::replica::Standing;
 pub use self::promotion::rules::Blocker;
 pub use self::roster::{Process, Registered, Roster};
@@ -459,7 +461,7 @@ impl Group {
     /// Returns the voters, or the configured peers while the log of this node is empty.
     pub fn expected_voters(&self) -> Vec<NodeId> {
         match self.inner.view.borrow().voters.as_slice() {
-            [] => self.inner.config.peers.keys().copied().collect(),
+            [] => self.configured_peers(),
             voters => voters.to_vec(),
         }
     }

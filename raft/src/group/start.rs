@@ -40,7 +40,7 @@ use super::{before_start, view};
 use crate::env::{Env, PeerListener, WriterMode, random};
 use crate::log::{Log, LogReader, OpenError, Options, Vote};
 use crate::log::{check_readable, lost_vote};
-use crate::peer::{self, CatchUp, ConfigChecksum, Identity, Links, Network};
+use crate::peer::{self, CatchUp, Identity, Links, Network};
 use crate::sabotage::{self, Sabotage};
 use crate::storage::{LogStore, Machine, RaftNode};
 use crate::tasks::Tasks;
@@ -245,6 +245,7 @@ async fn start_core(
     let leader_contact = Arc::new(LeaderContact::new(watch::Sender::default()));
     let election = Arc::new(Observer::new(
         config.clone(),
+        links.clone(),
         log.clone(),
         lost_data.clone(),
         leader_contact.clone(),
@@ -339,7 +340,7 @@ async fn spawn_master_slave(node: &Inner, claim: Option<MasterClaim>) -> Arc<Rep
 fn spawn_replication(node: &Inner, listener: Box<dyn PeerListener>, views: Views) {
     let Inner { tasks, config, .. } = node;
     let Inner { log, links, .. } = node;
-    let retire = generation::retire_founder(config.clone(), log.clone(), links.clone());
+    let retire = generation::retire_founder(log.clone(), links.clone());
     tasks.spawn_finite("founder marker", retire);
     let history = node.us.history.clone();
     let is_outvoted = node.is_outvoted.clone();
@@ -363,7 +364,6 @@ fn spawn_replication(node: &Inner, listener: Box<dyn PeerListener>, views: Views
         replica: node.replica.clone(),
         is_expanding: config.expands_to_voters(),
         incarnation: node.us.incarnation,
-        config: ConfigChecksum::of(&config.peers, &config.must_match),
     });
     let serve = peer::serve(listener, node.us.clone(), links.clone(), inbound);
     tasks.spawn("peer listener", serve);

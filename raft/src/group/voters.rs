@@ -17,7 +17,7 @@ use crate::peer::ConfigChecksum;
 use crate::storage::entry;
 use crate::types::{DATA_VOTERS_MIN, Level, NodeId, NodeName, Peer};
 
-const VOTERS_MIN: usize = 3;
+pub(super) const VOTERS_MIN: usize = 3;
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Reason why a voter change has not completed.
@@ -104,10 +104,10 @@ impl Group {
     /// group would have fewer than three voters or two data voters.
     pub async fn set_voter(&self, node: NodeId, votes: bool) -> Result<Vec<NodeId>, VoterError> {
         let name = NodeName(node);
-        if votes && !self.inner.config.peers.contains_key(&node) {
+        if votes && !self.inner.links.configured().contains_key(&node) {
             return Err(VoterError::Refused(format!(
                 "{name} is not in the leader's dLegerPeers: add it there on all nodes, and \
-                 restart them one by one"
+                 reload them"
             )));
         }
         let _alone = self.inner.changing_voters.lock().await;
@@ -157,7 +157,7 @@ impl Group {
 
     async fn situation(&self) -> Result<Situation, VoterError> {
         let inner = &self.inner;
-        let ours = ConfigChecksum::of(&inner.config.peers, &inner.config.must_match);
+        let ours = ConfigChecksum::of(&inner.links.configured(), &inner.config.must_match);
         let links = inner.links.all();
         // A witness may have deleted the entries that a slightly lagging data node lacks.
         let view = inner.view.borrow().clone();

@@ -218,7 +218,7 @@ async fn remove_slaves(node: &Admin, request: &Request) -> Result<Reply, Refusal
 fn metadata(node: &Admin, _: &Request) -> Result<Reply, Refusal> {
     let leader = node.cluster.leadership().leader();
     Ok(controller_metadata(
-        &node.config,
+        &node.live(),
         node.id(),
         leader,
         &addresses(node),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use parking_lot::RwLock;
 use quorumlog_raft::{NodeId, Role};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 use super::disk_reads::{DiskReads, ReadClass};
@@ -61,8 +61,10 @@ pub(crate) use impl_feature;
 
 /// The part of a node that all features share.
 pub struct Context {
-    /// The configuration from the file, without run-time changes. `Context::live` includes them.
+    /// The configuration at the start. `Context::live` includes reloads and run-time changes.
     pub config: Config,
+    /// The configuration after the last reload, without run-time changes.
+    pub(crate) loaded: watch::Sender<Arc<Config>>,
     /// A cache of the run-time changes and the configuration that results from them.
     live: RwLock<(Values, Arc<Config>)>,
     /// Access to the Raft group and to the other nodes.
@@ -86,6 +88,7 @@ impl Context {
         let boot_ms = cluster.group.env().clock.wall_ms();
         Context {
             live: RwLock::new((Values::new(), Arc::new(config.clone()))),
+            loaded: watch::Sender::new(Arc::new(config.clone())),
             lag_reads: Arc::new(Semaphore::new(LAG_READS_MAX)),
             disk_reads: DiskReads::new(
                 cluster.group.env().writer,
@@ -112,14 +115,27 @@ impl Context {
             return known.1.clone();
         };
         drop(known);
-        let config = Arc::new(self.config.changed(&changes).unwrap_or_else(|why| {
+        self.update_live(changes)
+    }
+
+    /// Takes the result of [`Config::reloaded`].
+    pub(crate) fn reload(&self, config: Arc<Config>) {
+        self.loaded.send_replace(config);
+        self.update_live(self.store.settings(|now| now.config.clone()));
+    }
+
+    fn update_live(&self, changes: Values) -> Arc<Config> {
+        // The lock comes first, or an earlier file could replace the result of a reload.
+        let mut live = self.live.write();
+        let loaded = self.loaded.borrow().clone();
+        let config = Arc::new(loaded.changed(&changes).unwrap_or_else(|why| {
             tracing::error!(
                 "ignoring an invalid setting from updateBrokerConfig. If it concerns retention, \
                  no messages are deleted until you change it: {why}"
             );
-            self.config.changed_where_valid(&changes)
+            loaded.changed_where_valid(&changes)
         }));
-        *self.live.write() = (changes, config.clone());
+        *live = (changes, config.clone());
         config
     }
 

@@ -49,7 +49,8 @@ pub(super) async fn other_groups(node: &Naming, topic: &str) -> Option<Vec<Route
     let mut brokers = if node.config.name_servers.is_empty() {
         node.brokers.lock().route(topic)
     } else {
-        let servers = node.config.name_servers.iter();
+        let config = node.live();
+        let servers = config.name_servers.iter();
         let first = select_ok(servers.map(|server| Box::pin(route(node, server, topic))));
         timeout(ANSWER_WITHIN, first).await.ok()?.ok()?.0
     };

@@ -198,6 +198,8 @@ pub struct NodeReport {
     pub settings: BTreeMap<String, String>,
     /// On a data node: the retention limits in its file. Version 1.0.0 sends none.
     pub retention: Option<RetentionLimits>,
+    /// The names of the voters in the loaded file. Version 1.0.0 sends none, and cannot reload.
+    pub configured_peers: BTreeSet<String>,
 }
 
 /// The group address, as one node sees it.

@@ -232,6 +232,7 @@ pub(super) fn of_process(config: &Config, group: &Group, status: &Status) -> Nod
         now_ms: group.env().clock.wall_ms(),
         reaches: connectivity.reached_peers().into_iter().map(name).collect(),
         callers: connectivity.callers().into_iter().map(name).collect(),
+        configured_peers: group.configured_peers().into_iter().map(name).collect(),
         lacks_inodes: group.lacks_inodes(),
         damaged_segments: group.reader().damaged_segments() as u64,
         damage: group.reader().damage(),

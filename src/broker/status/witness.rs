@@ -10,6 +10,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use quorumlog_raft::tasks::Tasks;
 use quorumlog_raft::{Group, NodeId, NodeName, PeerService, Role, Status};
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::health::{GroupReport, NodeReport, Tail};
@@ -30,6 +31,8 @@ const GROWTH_SECONDS: usize = 30;
 /// A running witness.
 pub(crate) struct Witness {
     pub config: Config,
+    /// The configuration after the last reload.
+    pub loaded: watch::Sender<Arc<Config>>,
     pub group: Group,
     pub limits: Arc<Limits>,
     /// The address of the HTTP port, if it is open.
@@ -66,6 +69,7 @@ impl Witness {
         let witness = Arc::new(Witness {
             limits: Arc::new(Limits::new(&config.limits.values())),
             web: OnceLock::new(),
+            loaded: watch::Sender::new(Arc::new(config.clone())),
             boot_ms: group.env().clock.wall_ms(),
             sizes: Mutex::default(),
             address_lookup: tokio::sync::Mutex::new(()),
@@ -103,7 +107,7 @@ impl Witness {
             label: NodeName(status.node).to_string(),
             web: self.web.get().map(ToString::to_string),
             started_ms: self.boot_ms,
-            settings: self.config.compared_values(),
+            settings: self.loaded.borrow().compared_values(),
             ready: has_caught_up(status.ready, self.group.progress(), false),
             witness: Some(Tail {
                 bytes: tail_bytes(&status),

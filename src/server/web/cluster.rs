@@ -105,7 +105,9 @@ impl OtherGroups {
 impl Cache {
     async fn refresh(&mut self, node: &Node) -> Listing {
         let connector = Connector::new(node.cluster.group.env().net.clone(), ANSWER_WITHIN);
-        let (servers, cluster) = (&node.config.name_servers, &node.config.cluster);
+        let config = node.live();
+        let servers = &config.name_servers;
+        let cluster = &config.cluster;
         let tables = servers
             .iter()
             .map(|server| groups_at(&connector, server, cluster));

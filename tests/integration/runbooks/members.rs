@@ -92,6 +92,15 @@ async fn restart_all_with(site: &mut Site, nodes: [usize; 3], keys: &str) {
     }
 }
 
+async fn reload_all_with(site: &mut Site, nodes: [usize; 3], keys: &str, logged: &str) {
+    for at in nodes {
+        done(site[at].configure(keys));
+        done(site[at].signal(rustix::process::Signal::HUP));
+        site.logged(at, logged).await;
+    }
+    site.healthy().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore]
 async fn replace_a_voter() {
@@ -101,7 +110,14 @@ async fn replace_a_voter() {
     let group_keys = file.lines().filter(|line| line.contains("Leger"));
     let new = done(site.add(&Vec::from_iter(group_keys).join("\n")));
     let four = format!("{}={}", runbook.code("dLegerPeers"), site.peers(0..4));
-    restart_all_with(&mut site, [0, 1, 2], &four).await;
+    reload_all_with(
+        &mut site,
+        [0, 1, 2],
+        "dLegerPeers=typo",
+        "rejected the configuration",
+    )
+    .await;
+    reload_all_with(&mut site, [0, 1, 2], &four, runbook.code("reloaded")).await;
     site.restart(new, &format!("{four}\ndLegerSelfId=n3")).await;
     let added = site.run(0, runbook.code("quorumlog voter add")).await;
     assert!(!added.contains("responded with code"), "{added}");
@@ -116,7 +132,7 @@ async fn replace_a_voter() {
     site.load().await;
     done(site.stop(2).await);
     let three = format!("dLegerPeers={}", site.peers([0, 1, new]));
-    restart_all_with(&mut site, [0, 1, new], &three).await;
+    reload_all_with(&mut site, [0, 1, new], &three, "reloaded").await;
     // The new node is needed for a majority.
     site.kill(0);
     site.load().await;

@@ -14,7 +14,7 @@ use crate::group::config::RaftConfig;
 use crate::group::leadership::contact::LeaderContact;
 use crate::group::membership::lost_data::LostDataGuard;
 use crate::log::Log;
-use crate::peer::PeerStatus;
+use crate::peer::{Links, PeerStatus};
 use crate::storage::entry::{VoteRequest, entry_id};
 use crate::storage::forced_vote::is_forced;
 use crate::types::{NodeId, NodeName, View};
@@ -34,6 +34,7 @@ struct Events {
 /// The source of a node's [`Facts`]. No method does I/O.
 pub(crate) struct Observer {
     config: RaftConfig,
+    links: Links,
     log: Log,
     lost_data: Arc<LostDataGuard>,
     leader_contact: Arc<LeaderContact>,
@@ -47,6 +48,7 @@ pub(crate) struct Observer {
 impl Observer {
     pub fn new(
         config: RaftConfig,
+        links: Links,
         log: Log,
         lost_data: Arc<LostDataGuard>,
         leader_contact: Arc<LeaderContact>,
@@ -58,6 +60,7 @@ impl Observer {
                 ..Events::default()
             }),
             config,
+            links,
             log,
             lost_data,
             leader_contact,
@@ -81,7 +84,8 @@ impl Observer {
             let (at, status) = events.statuses.get(node)?;
             (at.elapsed() <= lease).then_some(*status)
         };
-        let others = self.config.peers.keys().filter(|node| **node != view.node);
+        let configured = self.links.configured();
+        let others = configured.keys().filter(|node| **node != view.node);
         let since = |event: Option<Instant>| event.map_or(Duration::MAX, |at| at.elapsed());
         Facts {
             peers: others.map(|node| (*node, recent(node))).collect(),
@@ -141,7 +145,7 @@ impl Observer {
     }
 
     pub fn record_status(&self, node: NodeId, status: PeerStatus) {
-        if !self.config.peers.contains_key(&node) {
+        if !self.links.configured().contains_key(&node) {
             return;
         }
         let mut events = self.events.lock();

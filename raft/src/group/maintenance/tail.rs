@@ -86,7 +86,8 @@ fn released(nodes: &[DataNode], is_voter: bool) -> Option<u64> {
 
 /// Polls the peers, and returns the index up to which this witness may delete its log.
 async fn ask(config: &RaftConfig, raft: &RaftNode, links: &Links) -> Option<u64> {
-    let peers = config.peers.keys().filter_map(|node| links.get(*node));
+    let configured = links.configured();
+    let peers = configured.keys().filter_map(|node| links.get(*node));
     let asked =
         peers.map(|link| async move { (link.target, link.peer_status(RESPONSE_TIMEOUT).await) });
     let statuses = join_all(asked).await;

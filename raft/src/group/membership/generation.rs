@@ -122,13 +122,14 @@ async fn mark_fenced(config: &RaftConfig, env: &Env, own: &str, later: &str) {
 }
 
 /// Removes the founder marker, if there is one, once a majority of the voters has resynced.
-pub(crate) async fn retire_founder(config: RaftConfig, log: Log, links: Links) {
+pub(crate) async fn retire_founder(log: Log, links: Links) {
     while log.is_founder() {
-        let voters = config.peers.keys().filter_map(|node| links.get(*node));
+        let configured = links.configured();
+        let voters = configured.keys().filter_map(|node| links.get(*node));
         let asked = voters.map(|link| async move { link.peer_status(RESPONSE_TIMEOUT).await });
         let statuses = join_all(asked).await.into_iter().flatten();
         let intact = 1 + statuses.filter(|status| !status.needs_resync).count();
-        if intact > config.peers.len() / 2 {
+        if intact > configured.len() / 2 {
             match log.remove_founder_marker().await {
                 Ok(()) => tracing::info!("a majority of the recovered group has the whole log"),
                 Err(error) => tracing::warn!(%error, "cannot remove the file `founder`"),

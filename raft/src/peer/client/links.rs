@@ -3,12 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ipnet::IpNet;
 use parking_lot::RwLock;
+use tokio::sync::watch;
 
 use super::link::Link;
 use crate::env::Net;
 use crate::history::History;
 use crate::peer::wire::handshake::Identity;
+use crate::sabotage::{self, Sabotage};
 use crate::types::NodeId;
 
 /// Shared table of links by node id. Cheap to clone.
@@ -21,6 +24,9 @@ struct Table {
     us: Identity,
     net: Arc<dyn Net>,
     by_node: RwLock<Arc<ByNode>>,
+    /// The peer address of each configured voter, including this node.
+    configured: watch::Sender<Arc<BTreeMap<NodeId, String>>>,
+    whitelist: Arc<RwLock<Vec<IpNet>>>,
 }
 
 impl Links {
@@ -34,10 +40,40 @@ impl Links {
             us: us.clone(),
             net,
             by_node: RwLock::default(),
+            configured: watch::Sender::default(),
+            whitelist: Arc::new(us.whitelist.clone().into()),
         }));
-        let peers = peers.iter();
-        peers.for_each(|(node, address)| links.set_peer_address(*node, address));
+        links.configure(peers);
         links
+    }
+
+    /// Replaces the configured voters, and closes the links to the voters that are omitted.
+    pub(crate) fn configure(&self, peers: &BTreeMap<NodeId, String>) {
+        let earlier = self.configured();
+        if !sabotage::on(Sabotage::UnlistedPeerKept) {
+            self.retain(|node| peers.contains_key(&node) || !earlier.contains_key(&node));
+        }
+        for (node, address) in peers {
+            self.set_peer_address(*node, address);
+        }
+        self.0.configured.send_replace(Arc::new(peers.clone()));
+    }
+
+    /// Returns the peer address of each configured voter, including this node.
+    pub(crate) fn configured(&self) -> Arc<BTreeMap<NodeId, String>> {
+        self.0.configured.borrow().clone()
+    }
+
+    /// Resolves when [`Links::configure`] has left no link to `node`.
+    pub(crate) async fn unlisted(&self, node: NodeId) {
+        let mut changes = self.0.configured.subscribe();
+        // The wait cannot fail, because `self` owns the sender.
+        let _ = changes.wait_for(|_| self.get(node).is_none()).await;
+    }
+
+    /// Returns the networks that may connect to the peer port. A change affects new connections.
+    pub(crate) fn whitelist(&self) -> Arc<RwLock<Vec<IpNet>>> {
+        self.0.whitelist.clone()
     }
 
     /// Returns a snapshot of all links.

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use ipnet::IpNet;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use tokio::time::{Instant, timeout};
 
 use crate::env::Net;
@@ -26,7 +26,7 @@ const LOGGED_MAX: usize = 16;
 
 /// Decides which IP addresses may connect to the peer port.
 pub(super) struct AddressFilter {
-    whitelist: Vec<IpNet>,
+    whitelist: Arc<RwLock<Vec<IpNet>>>,
     net: Arc<dyn Net>,
     /// The last successful lookup of each member that is addressed by host name.
     resolved: Mutex<BTreeMap<String, Vec<IpAddr>>>,
@@ -37,7 +37,7 @@ pub(super) struct AddressFilter {
 }
 
 impl AddressFilter {
-    pub(super) fn new(whitelist: Vec<IpNet>, net: Arc<dyn Net>) -> AddressFilter {
+    pub(super) fn new(whitelist: Arc<RwLock<Vec<IpNet>>>, net: Arc<dyn Net>) -> AddressFilter {
         AddressFilter {
             whitelist,
             net,
@@ -53,7 +53,7 @@ impl AddressFilter {
         // A dual-stack socket reports IPv4 callers as IPv4-mapped IPv6 addresses.
         let ip = ip.to_canonical();
         if self.is_member(ip, members)
-            || self.whitelist.iter().any(|net| net.contains(&ip))
+            || self.whitelist.read().iter().any(|net| net.contains(&ip))
             || self.net.is_local(ip)
         {
             return true;
@@ -154,7 +154,7 @@ mod tests {
     #[tokio::test]
     async fn accepts_only_this_machine_the_members_and_the_whitelist() {
         let whitelist = vec!["10.1.0.0/16".parse().unwrap()];
-        let filter = AddressFilter::new(whitelist, Arc::new(Dns::default()));
+        let filter = AddressFilter::new(Arc::new(whitelist.into()), Arc::new(Dns::default()));
         let members = ["10.0.0.2:1", "[fd00::2]:1", ""].map(String::from);
         for (caller, expected) in [
             ("127.0.0.2", true),
@@ -177,7 +177,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_miss_resolves_names_again_at_a_limited_rate() {
         let dns = Arc::new(Dns::default());
-        let filter = AddressFilter::new(Vec::new(), dns.clone());
+        let filter = AddressFilter::new(Arc::default(), dns.clone());
         let members = ["n1.mq:1".to_string()];
         let accepts = async |caller| filter.accepts(caller, &members).await;
         let (old, new) = (ip("10.0.0.2"), ip("10.0.0.3"));

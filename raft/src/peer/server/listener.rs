@@ -90,7 +90,7 @@ pub(crate) async fn serve(
     inbound: Arc<dyn Inbound>,
 ) {
     let acceptor = Arc::new(PeerAcceptor {
-        filter: AddressFilter::new(us.whitelist.clone(), links.net()),
+        filter: AddressFilter::new(links.whitelist(), links.net()),
         us,
         links,
         inbound,
@@ -178,6 +178,9 @@ async fn connection(
             _ => "replaced by a newer connection".into(),
         },
         () = acceptor.us.group.changed_from(&group) => "this node joined a recovered group".into(),
+        () = acceptor.links.unlisted(from), if !acceptor.us.accepts_unknown_nodes => {
+            "the peer was removed from dLegerPeers".into()
+        }
     };
     let last = acceptor.leave(from, number);
     tracing::debug!(node = %NodeName(from), %reason, last, "peer connection ended");

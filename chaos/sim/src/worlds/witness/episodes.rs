@@ -1,5 +1,6 @@
 //! The faults of each episode, and the progress that the group must make during and after them.
 
+mod members;
 mod upgrade;
 
 use std::path::{Path, PathBuf};
@@ -61,7 +62,9 @@ fn has_caught_up(node: &Node, end: Position) -> bool {
 impl World {
     fn run(&mut self) -> Verdict {
         let mut kinds = [Kind::Data; 3];
-        kinds[self.rng.below(3)] = Kind::Witness;
+        if self.plan.has_witness {
+            kinds[self.rng.below(3)] = Kind::Witness;
+        }
         for kind in kinds {
             let machine = self.add_node(kind);
             self.nodes[machine].needs_from = (kind == Kind::Data).then_some(0);
@@ -79,7 +82,7 @@ impl World {
             self.heal()?;
             self.await_level()?;
         }
-        if self.rng.percent(25) {
+        if self.plan.has_witness && self.rng.percent(25) {
             self.elect_beside_full_witness()?;
             self.heal()?;
         }
@@ -104,6 +107,9 @@ impl World {
                 let victim = *pick(&[Victim::Leader, Victim::Follower], &mut self.rng);
                 self.replace(self.find(victim), Kind::Witness)
             }
+            Episode::ReplaceDead => self.replace_dead(),
+            Episode::GrowAndShrink => self.grow_and_shrink(),
+            Episode::MistypedPeers => self.mistype_peers(),
             Episode::RemoteOutage => self.lose_remote(),
             Episode::MixedVersions => self.mix_versions(),
             Episode::Finalize(victim, volume) => self.finalize(victim, volume),

@@ -38,3 +38,12 @@ pub(crate) const UPGRADE_FLOORS: &[(&str, u64)] = &[
     ("old_binary_exits", 90),
     ("snapshots", 10),
 ];
+
+/// Like [`FLOORS`], for [`Plan::with_member_changes`].
+pub(crate) const MEMBER_FLOORS: &[(&str, u64)] = &[
+    ("acknowledged", 5000),
+    ("returns_while_listed", 10),
+    ("returns_as_member", 30),
+    ("returns_after_removal", 2),
+    ("groups_of_five", 5),
+];

@@ -59,6 +59,12 @@ pub enum Episode {
     Replace(Victim),
     /// A data node replaces the witness, and then a witness replaces a data node.
     ReplaceAndBack,
+    /// A new machine replaces a dead voter, which returns at a random step. No survivor restarts.
+    ReplaceDead,
+    /// The running group grows to five voters, and shrinks to three.
+    GrowAndShrink,
+    /// The running voters get a wrong list of peers.
+    MistypedPeers,
     /// The remote replica is unreachable, and then it is the only node that the leader reaches.
     RemoteOutage,
     /// One member has the old binary, and the operator attempts to raise the format level.
@@ -78,6 +84,8 @@ pub struct Plan {
     pub purges: bool,
     /// Whether the group has a remote replica, which [`Episode::RemoteOutage`] requires.
     pub has_remote: bool,
+    /// Whether one of the voters is a witness, which most episodes require.
+    pub has_witness: bool,
     /// The episodes in order.
     pub episodes: Vec<Episode>,
 }
@@ -92,10 +100,27 @@ impl Plan {
             is_async: rng.percent(25),
             purges: rng.percent(70),
             has_remote,
+            has_witness: true,
             episodes: (0..seconds.div_ceil(EPISODE_SECONDS))
                 .map(|_| episode(rng, has_remote))
                 .collect(),
         }
+    }
+
+    /// Like [`Plan::new`], with the episodes that change the peers of running nodes.
+    pub fn with_member_changes(seed: u64, seconds: u64) -> Plan {
+        use Episode::{GrowAndShrink, MistypedPeers, ReplaceDead};
+        let mut plan = Plan::new(seed, seconds);
+        let rng = &mut Rng::new(seed.rotate_left(32));
+        plan.has_witness = rng.percent(40);
+        plan.episodes.fill_with(|| {
+            *pick(
+                &[ReplaceDead, ReplaceDead, GrowAndShrink, MistypedPeers],
+                rng,
+            )
+        });
+        plan.episodes[0] = ReplaceDead;
+        plan
     }
 
     /// Like [`Plan::new`], but half of the episodes run with mixed versions, and the others after

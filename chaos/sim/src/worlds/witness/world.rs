@@ -60,6 +60,8 @@ pub(super) struct Node {
     pub status: Option<Status>,
     /// Whether the node was removed from the group and from all configurations.
     pub is_retired: bool,
+    /// The voters in the node's file, if that file lacks a later change.
+    pub earlier_peers: Option<BTreeMap<NodeId, String>>,
     /// Whether the node is being added or removed.
     pub is_in_transit: bool,
     /// Whether a damaged file entitles the node to one exit.
@@ -158,6 +160,7 @@ impl World {
             group: Rc::default(),
             status: None,
             is_retired: false,
+            earlier_peers: None,
             is_in_transit: false,
             may_exit: false,
             needs_from: None,
@@ -179,9 +182,26 @@ impl World {
         leader.expect("a write was acknowledged")
     }
 
-    fn config(&self, node: &Node) -> RaftConfig {
+    /// Returns the present list of voters.
+    pub fn peers(&self) -> BTreeMap<NodeId, String> {
         let voters = self.members().filter(|node| node.kind != Kind::Remote);
-        let peers: BTreeMap<_, _> = voters.map(|node| (node.id, node.address())).collect();
+        voters.map(|node| (node.id, node.address())).collect()
+    }
+
+    /// Calls `call` within the runtime of a node, if the node runs.
+    pub fn on_node<T>(&self, machine: Machine, call: impl FnOnce(&Group) -> T) -> Option<T> {
+        let node = &self.nodes[machine];
+        let process = node.host.process.as_ref()?;
+        let group = node.group.get()?;
+        Some(
+            self.simulation
+                .scheduler
+                .inspect(process.id, || call(group)),
+        )
+    }
+
+    fn config(&self, node: &Node) -> RaftConfig {
+        let peers = node.earlier_peers.clone().unwrap_or_else(|| self.peers());
         let mut config = RaftConfig::voter("sim", node.id, &peers, &node.address(), Path::new(DIR));
         config.is_witness = node.kind == Kind::Witness;
         config.level_max = node.level_max;

@@ -1,0 +1,93 @@
+//! The keys that a running node takes from its file again.
+
+use super::network::Access;
+use super::node::Config;
+
+/// A changed file cannot apply to the running node. The value names the keys.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a running node cannot change {0}. Restore the file, or restart the node")]
+pub struct NeedsRestart(&'static str);
+
+impl Config {
+    /// Returns whether the node is a voter whose file lists other voters in `dLegerPeers`.
+    pub fn is_dledger_voter(&self) -> bool {
+        self.group.peers.len() > 1 && self.controllers.is_none()
+    }
+
+    /// Returns the keys that a reload applies. The other keys take effect at the next start.
+    pub fn reloaded_keys(&self) -> Vec<&'static str> {
+        let mut keys = vec!["adminWhitelist", "peerWhitelist"];
+        keys.extend(self.is_dledger_voter().then_some("dLegerPeers"));
+        keys.extend(self.reloads_name_servers().then_some("namesrvAddr"));
+        keys
+    }
+
+    /// The built-in name servers move with their machines. The list must not decide whether the
+    /// node registers at all, or on which connections it proves the cluster secret.
+    fn reloads_name_servers(&self) -> bool {
+        let secret = self.security.secret.as_ref();
+        self.is_dledger_voter()
+            && !self.name_servers.is_empty()
+            && secret.is_some_and(|secret| secret.covers_name_servers)
+    }
+
+    /// Returns this configuration with the [reloaded keys](Config::reloaded_keys) of `file`.
+    pub(crate) fn reloaded(&self, file: &Config) -> Result<Config, NeedsRestart> {
+        let mut group = self.group.clone();
+        if self.is_dledger_voter() != file.is_dledger_voter() {
+            return Err(NeedsRestart("its replication mode"));
+        }
+        if self.is_dledger_voter() {
+            if (&file.group.name, file.group.node) != (&group.name, group.node) {
+                return Err(NeedsRestart("dLegerGroup or dLegerSelfId"));
+            }
+            group = file.group.clone();
+        }
+        if self.controllers != file.controllers || self.main_site != file.main_site {
+            return Err(NeedsRestart(
+                "controllerAddr, or the peers of a remote replica",
+            ));
+        }
+        let name_servers = match self.reloads_name_servers() && file.reloads_name_servers() {
+            true => file.name_servers.clone(),
+            false => self.name_servers.clone(),
+        };
+        Ok(Config {
+            name_servers,
+            group,
+            access: Access {
+                proxies: self.access.proxies.clone(),
+                ..file.access.clone()
+            },
+            ..self.clone()
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const VOTER: &str = include_str!("../../conf/broker-n0.conf");
+
+    fn with(lines: &str) -> Config {
+        Config::parse(&format!("{VOTER}\n{lines}"), "f").unwrap()
+    }
+
+    #[test]
+    fn a_reload_takes_only_the_peers_and_the_whitelists() {
+        let taken = "dLegerPeers=n0-a:1;n1-b:1;n3-d:1\nadminWhitelist=::2\npeerWhitelist=::3";
+        let file = with(&format!(
+            "{taken}\nproxyProtocolFrom=::4\nmaxMessageSize=9999"
+        ));
+        let reloaded = with("").reloaded(&file).unwrap();
+        assert_eq!(reloaded.values(), with(taken).values());
+    }
+
+    #[test]
+    fn the_file_of_another_node_is_rejected() {
+        for lines in ["dLegerSelfId=n1", "dLegerGroup=other", "dLegerPeers=n0-a:1"] {
+            assert!(with("").reloaded(&with(lines)).is_err(), "{lines}");
+        }
+    }
+}
