@@ -243,6 +243,19 @@ impl Site {
         Ok((METRICS, scraper.witness_text(&witness.config, &report)))
     }
 
+    /// Returns whether `dLegerPeers` lacks the node `name`. A replaced machine must then not
+    /// take the group address.
+    fn omits_peer(&self, name: &str) -> bool {
+        let of_witness = self.witness.get().map(|witness| &witness.loaded);
+        let loaded = self.node.get().map(|node| &node.loaded).or(of_witness);
+        loaded
+            .zip(crate::config::node_id(name))
+            .is_some_and(|(loaded, id)| {
+                let config = loaded.borrow();
+                config.is_dledger_voter() && !config.group.peers.contains_key(&id)
+            })
+    }
+
     async fn route(&self, request: &Request<()>, caller: Caller) -> Answer {
         let path = request.uri().path();
         if let Some(witness) = self.witness.get().filter(|_| path != "/livez") {
@@ -252,7 +265,11 @@ impl Site {
             return Ok((kind, text.to_string()));
         }
         if path == "/livez" {
-            return Ok((TEXT, "alive\n".into()));
+            let is_unlisted = self.omits_peer(Query::of(request).text("peer"));
+            return Ok((
+                TEXT,
+                if is_unlisted { "unlisted\n" } else { "alive\n" }.into(),
+            ));
         }
         let node = self.node.get().cloned();
         let node = node.ok_or_else(|| {
