@@ -10,12 +10,12 @@ mod args;
 mod bench;
 mod client;
 mod cluster;
+mod deployment;
 mod diagnostics;
 mod drill;
 mod error;
 mod fence;
 mod import;
-mod init;
 mod logging;
 mod namesrv;
 mod promote;
@@ -77,7 +77,9 @@ struct Cli {
 #[derive(Subcommand, Debug)]
 enum Command {
     /// Write all files of a production group: nodes, secrets, group address, monitoring, drills
-    Init(init::InitArgs),
+    Init(deployment::init::InitArgs),
+    /// Make the machines match the description of a cluster, one safe step at a time
+    Apply(deployment::apply::ApplyArgs),
     /// Run a broker with a RocketMQ configuration file
     Serve(serve::ServeArgs),
     /// Run a standalone name server (optional: each broker has a built-in name server)
@@ -232,12 +234,14 @@ impl Cli {
                 | Command::Cluster(_)
                 | Command::Secure(_)
                 | Command::Init(_)
+                | Command::Apply(_)
         );
         if !needs_no_identity {
             client::Identity::load(self.client_config)?;
         }
         match self.command {
-            Command::Init(args) => init::run(&args).map(|()| ExitCode::SUCCESS),
+            Command::Apply(args) => deployment::apply::run(&args, self.client_config),
+            Command::Init(args) => deployment::init::run(&args).map(|()| ExitCode::SUCCESS),
             Command::Serve(args) => serve::run(&args),
             Command::Namesrv(args) => namesrv::run(&args),
             Command::Promote(args) => promote::run(&args),

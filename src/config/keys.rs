@@ -665,6 +665,32 @@ pub(super) fn is_secret(name: &str) -> bool {
     find(name).is_some_and(|key| matches!(key.kind, Secret(_)))
 }
 
+/// The reason why a key does not belong in a file that is shared.
+#[derive(Debug, thiserror::Error)]
+pub enum KeyError {
+    /// The value of this key is a secret.
+    #[error("{0} holds a secret")]
+    Secret(String),
+    /// Neither quorumlog nor RocketMQ has this key. The second value is a similar key.
+    #[error("the key {} is unknown. See {} in docs/reference/configuration.md", .0, .1.unwrap_or("the list"))]
+    Unknown(String, Option<&'static str>),
+}
+
+/// Checks the name of a key.
+///
+/// # Errors
+///
+/// Fails if the key is unknown, or holds a secret.
+pub fn check_public_key(name: &str) -> Result<(), KeyError> {
+    if is_secret(name) {
+        Err(KeyError::Secret(name.to_string()))
+    } else if is_read(name) || no_effect(name).is_some() {
+        Ok(())
+    } else {
+        Err(KeyError::Unknown(name.to_string(), nearest(name)))
+    }
+}
+
 /// Returns whether the parser reads the key.
 pub(super) fn is_read(name: &str) -> bool {
     find(name).is_some() || UNSUPPORTED.iter().any(|(names, ..)| names.contains(&name))

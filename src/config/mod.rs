@@ -31,6 +31,7 @@ pub use controller::{
 };
 pub(crate) use group::PREFERRED_LEADER;
 pub use group::{AddressError, MainSite, MembershipConfig, check_address, node_id};
+pub use keys::{KeyError, check_public_key};
 pub use kinds::{TimerConfig, TransactionConfig};
 pub use limits::LimitsConfig;
 pub use network::grpc::GrpcConfig;

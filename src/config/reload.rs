@@ -32,7 +32,11 @@ impl Config {
     }
 
     /// Returns this configuration with the [reloaded keys](Config::reloaded_keys) of `file`.
-    pub(crate) fn reloaded(&self, file: &Config) -> Result<Config, NeedsRestart> {
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file describes another node, or peers that this mode cannot reload.
+    pub fn reloaded(&self, file: &Config) -> Result<Config, NeedsRestart> {
         let mut group = self.group.clone();
         if self.is_dledger_voter() != file.is_dledger_voter() {
             return Err(NeedsRestart("its replication mode"));

@@ -410,6 +410,11 @@ pub struct Member {
 }
 
 impl Member {
+    /// Returns whether the member responds, has an intact log, and keeps up with `leader`.
+    pub fn is_in_sync_with(&self, leader: &NodeReport) -> bool {
+        self.reliable(Some(leader)).is_ok()
+    }
+
     /// Returns whether the member is a remote replica.
     pub fn is_remote(&self) -> bool {
         let number = self.name.trim_start_matches('n').parse::<u32>();

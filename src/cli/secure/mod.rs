@@ -8,7 +8,7 @@ pub(super) mod secret;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -21,7 +21,7 @@ use quorumlog::tls::{TlsError, certificate_expiry, generate_secret};
 
 pub(super) const NODE: &str = "node";
 pub(super) const CA_CERTIFICATE: &str = "ca.pem";
-const CA_KEY: &str = "ca.key";
+pub(super) const CA_KEY: &str = "ca.key";
 pub(super) const CLIENT: &str = "client.conf";
 const ADMIN_NAME: &str = "admin";
 
@@ -70,17 +70,34 @@ pub(super) enum Content {
     Private(String),
     /// A text that only the owner may read and execute.
     Script(String),
-    /// A symbolic link to this path.
-    Link(PathBuf),
 }
 
 impl Content {
+    pub fn text(&self) -> &str {
+        let (Content::Public(text) | Content::Private(text) | Content::Script(text)) = self;
+        text
+    }
+
+    /// Replaces the file at `path` atomically, unless it already has this text.
+    pub fn store(&self, path: &Path) -> io::Result<()> {
+        if fs::read_to_string(path).is_ok_and(|text| text == self.text()) {
+            return Ok(());
+        }
+        let parent = path.parent().unwrap_or(path);
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(parent)?;
+        let draft = tempfile::tempdir_in(parent)?;
+        self.create(&draft.path().join("draft"))?;
+        fs::rename(draft.path().join("draft"), path)
+    }
+
     fn create(&self, path: &Path) -> io::Result<()> {
         let (text, mode) = match self {
             Content::Public(text) => (text, 0o644),
             Content::Private(text) => (text, 0o600),
             Content::Script(text) => (text, 0o700),
-            Content::Link(target) => return symlink(target, path),
         };
         let mut file = File::create_new(path)?;
         file.set_permissions(Permissions::from_mode(mode))?;
@@ -199,8 +216,8 @@ pub(super) fn create_directory(dir: &Path, entries: &Entries) -> Result<(), Secu
     Ok(File::open(parent)?.sync_all()?)
 }
 
-/// Replaces only the certificate, so that a node never reads a key that does not match it.
-fn renew(dir: &Path, added: &[String]) -> Result<(), SecureError> {
+/// Returns a new certificate for the nodes' key, which also names the `added` hosts.
+pub(super) fn reissue(dir: &Path, added: &[String]) -> Result<String, TlsError> {
     let files = |dir: &Path, certificate, key| IdentityFiles {
         certificate: dir.join(certificate),
         key: dir.join(key),
@@ -212,11 +229,17 @@ fn renew(dir: &Path, added: &[String]) -> Result<(), SecureError> {
         security_dir::CERTIFICATE,
         security_dir::PRIVATE_KEY,
     );
-    secret::replace(&server.certificate, &authority.renew(&server, added)?)?;
+    authority.renew(&server, added)
+}
+
+/// Replaces only the certificate, so that a node never reads a key that does not match it.
+fn renew(dir: &Path, added: &[String]) -> Result<(), SecureError> {
+    let certificate = dir.join(NODE).join(security_dir::CERTIFICATE);
+    secret::replace(&certificate, &reissue(dir, added)?)?;
     println!(
         "{}\nCopy {} to the securityDir of every node. No restart is needed.",
-        describe(&server.certificate)?,
-        server.certificate.display()
+        describe(&certificate)?,
+        certificate.display()
     );
     Ok(())
 }

@@ -105,6 +105,7 @@ impl Scraper {
         write_path(&mut out, node);
         storage(&mut out, node, report);
         limits(&mut out, node, report);
+        last_backup(&mut out, &node.config);
         security(&mut out, &self.tls);
         self.messages_in(&mut out, node);
         self.messages_out(&mut out, node);
@@ -420,6 +421,15 @@ fn limits(out: &mut Series, node: &Node, report: &NodeReport) {
         }
         let rejections = gauge.rejections() as f64;
         out.put("quorumlog_limit_rejections_total", labels, rejections);
+    }
+}
+
+/// Exports the time of the file that the scheduled backup touches. Blocks.
+fn last_backup(out: &mut Series, config: &Config) {
+    let file = config.dir.join("last-backup").metadata();
+    let time = file.and_then(|file| file.modified()).ok();
+    if let Some(time) = time.and_then(|time| time.duration_since(UNIX_EPOCH).ok()) {
+        out.put("quorumlog_last_backup_seconds", &[], time.as_secs_f64());
     }
 }
 

@@ -3,23 +3,22 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
-use std::process::Command;
 
 use clap::Parser;
 use tempfile::TempDir;
 
 use super::args::InitArgs;
-use super::error::InitError;
 use super::{ADMIN_MACHINES, CLIENTS_WITHOUT_TLS, Created, create};
+use crate::deployment::error::FolderError;
 use quorumlog::config::{ClientConfig, Config, TlsMode, raw_properties};
 use quorumlog::tls::certificate_covers;
 
-const NEW: &str = "10.9.0.1 10.9.0.2 10.9.0.3 --group-address 10.9.0.77";
-const OLD: &str = "--from 1 --from 2 --from 3";
+pub const NEW: &str = "10.9.0.1 10.9.0.2 10.9.0.3 --group-address 10.9.0.77";
+pub const OLD: &str = "--from 1 --from 2 --from 3";
 /// The keys of old files. `@` stands for the number of the file.
-const DLEDGER: &str = "enableDLegerCommitLog=true\ndLegerGroup=old\ndLegerSelfId=n@\n\
+pub const DLEDGER: &str = "enableDLegerCommitLog=true\ndLegerGroup=old\ndLegerSelfId=n@\n\
     dLegerPeers=n1-10.9.0.1:40911;n2-10.9.0.2:40911;n3-10.9.0.3:40911";
-const CONTROLLER: &str =
+pub const CONTROLLER: &str =
     "enableControllerMode=true\ncontrollerAddr=10.9.0.1:9878;10.9.0.2:9878;10.9.0.3:9878";
 
 #[derive(Parser)]
@@ -28,11 +27,11 @@ struct CommandLine {
     args: InitArgs,
 }
 
-struct Workspace(TempDir);
+pub struct Workspace(TempDir);
 
 impl Workspace {
     /// Creates a directory with the old files `1`, `2` and `3`.
-    fn new(keys: &str) -> Workspace {
+    pub fn new(keys: &str) -> Workspace {
         let workspace = Workspace(tempfile::tempdir().unwrap());
         for number in ["1", "2", "3"] {
             workspace.write_old(number, keys);
@@ -48,7 +47,7 @@ impl Workspace {
         fs::write(self.0.path().join(number), text.replace('@', number)).unwrap();
     }
 
-    fn init(&self, words: &str) -> Result<Created, InitError> {
+    pub(in crate::deployment) fn init(&self, words: &str) -> Result<Created, FolderError> {
         let line = format!("init prod {words}");
         let mut args = CommandLine::try_parse_from(line.split(' ')).unwrap().args;
         for path in args.from.iter_mut().chain([&mut args.dir]) {
@@ -57,11 +56,11 @@ impl Workspace {
         create(&args)
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub fn path(&self, name: &str) -> PathBuf {
         self.0.path().join("prod").join(name)
     }
 
-    fn read(&self, name: &str) -> String {
+    pub fn read(&self, name: &str) -> String {
         fs::read_to_string(self.path(name)).unwrap()
     }
 
@@ -146,9 +145,8 @@ fn no_value_of_an_example_remains() {
         (keepalived, "virtual_router_id 77\n"),
         ("hosts/10.9.0.2/install", "\nhost=10.9.0.2\n"),
         ("drill-group.conf", "n2.address = 10.9.0.3:20911\n"),
-        ("drill-group.conf", "n2.kill = ssh root@10.9.0.3 "),
+        ("drill-group.conf", "n2.kill = ssh 10.9.0.3 "),
         ("admin.env", "\nunset QUORUMLOG_ACCESS_KEY "),
-        ("deploy", "10.9.0.77:20911"),
         ("application.conf", "namesrvAddr=10.9.0.77:9876\n"),
         (
             "prometheus/prometheus.yml",
@@ -246,62 +244,41 @@ fn existing_files_make_a_group_with_a_new_name_on_new_machines() {
     }
 }
 
-/// Runs the script `$0` with hosts on which every step succeeds. Only the second host has a data
-/// directory, which is the folder `store`.
-const WITH_FAKE_HOSTS: &str = r#"
-    quorumlog() { echo '"health": "healthy"'; }
-    ssh() {
-        cat >/dev/null
-        case "$*" in
-            *install*) ;;
-            root@10.9.0.2*) echo "$2" | sed s,/var/lib/quorumlog/,, | sh ;;
-            *) false ;;
-        esac
-    }
-    . "$0"
-"#;
-
 #[test]
-fn a_group_from_existing_files_does_not_start_without_its_data() {
-    let same_name = format!("10.8.0.1 10.8.0.2 10.8.0.3 {OLD} --set brokerName=old");
-    let new_name = format!("{OLD} --set brokerName=new");
-    for (words, option, files, may_start) in [
-        (same_name.as_str(), None, "", false),
-        (new_name.as_str(), None, "", true),
-        (OLD, None, "", false),
-        (OLD, None, "node.id unrecovered", false),
-        (OLD, None, "node.id unfilled", false),
-        (OLD, None, "node.id", true),
-        (OLD, Some("--empty"), "", true),
-        (NEW, None, "", true),
-    ] {
+fn only_a_new_name_needs_no_import() {
+    for (name, needs_import) in [("old", true), ("new", false)] {
         let workspace = Workspace::new(DLEDGER);
-        workspace.init(words).unwrap();
-        fs::create_dir(workspace.path("store")).unwrap();
-        for name in files.split_whitespace() {
-            fs::write(workspace.path("store").join(name), "").unwrap();
-        }
-        let output = Command::new("sh")
-            .args(["-c", WITH_FAKE_HOSTS])
-            .arg(workspace.path("deploy"))
-            .args(option)
-            .output()
+        workspace
+            .init(&format!(
+                "10.8.0.1 10.8.0.2 10.8.0.3 {OLD} --set brokerName={name}"
+            ))
             .unwrap();
-        let has_started = String::from_utf8_lossy(&output.stdout).contains(": start");
-        let has_refused = String::from_utf8_lossy(&output.stderr).contains("start empty");
         assert_eq!(
-            (output.status.success(), has_started, has_refused),
-            (may_start, may_start, !may_start),
-            "{words}, {files}: {output:?}"
+            workspace.read("cluster.yaml").contains("needs_import"),
+            needs_import
         );
     }
+}
+
+#[test]
+fn the_description_has_no_secret_and_no_path() {
+    let workspace = Workspace::new("");
+    let words = format!("10.9.0.4 10.9.0.5 {NEW} --set tls.server.keyPassword=planted");
+    workspace.init(&words).unwrap();
+    let text = workspace.read("cluster.yaml");
+    assert!(!text.contains("planted") && !text.contains(": /"), "{text}");
+    assert!(
+        workspace
+            .read("hosts/10.9.0.5/broker.conf")
+            .contains("planted")
+    );
 }
 
 #[test]
 fn invalid_input_writes_nothing() {
     let new = |setting: &str| format!("{NEW} --set {setting}");
     for (keys, words, expected) in [
-        ("", NEW.replace("10.9.0.1 ", ""), "three hosts"),
+        ("", NEW.replace("10.9.0.1 ", ""), "or five hosts"),
         ("", NEW.replace(".77", ".1"), "named twice"),
         ("", NEW.replace("10.9.0.77", "mq.example.com"), "IPv4"),
         ("", new("fileReservedTime=soon"), "not an integer"),
@@ -321,7 +298,7 @@ fn invalid_input_writes_nothing() {
         (
             DLEDGER,
             format!("{OLD} --set dLegerSelfId=n1"),
-            "complete group",
+            "the fields of the group",
         ),
         (
             CONTROLLER,

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use crate::args::Setting;
-use quorumlog::tls::issuer::parse_host;
+use crate::deployment::description::host;
 
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Example:\n  \
@@ -11,7 +11,7 @@ use quorumlog::tls::issuer::parse_host;
 pub(crate) struct InitArgs {
     /// The directory to create
     pub dir: PathBuf,
-    /// The addresses of the three machines. With --from: a new machine for each file, in order
+    /// The addresses of the three or five machines. With --from: a new machine for each file, in order
     #[arg(value_name = "HOST", value_parser = host, required_unless_present = "from")]
     pub hosts: Vec<String>,
     /// The address that clients connect to: an unused IP address in the subnet of the hosts
@@ -37,21 +37,4 @@ impl InitArgs {
         let setting = self.set.iter().rfind(|setting| setting.key == "brokerName");
         setting.map(|setting| setting.value.as_str())
     }
-
-    /// Returns the group address if keepalived moves it between the hosts.
-    pub(super) fn floating_address(&self) -> Option<&str> {
-        let address = self.group_address.as_deref();
-        address.filter(|_| !self.external_balancer)
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
-#[error("use one IP address or DNS name, without a port")]
-pub(super) struct InvalidHost;
-
-/// Parses a host. The result is safe as a file name, and as a word in a shell command.
-pub(super) fn host(text: &str) -> Result<String, InvalidHost> {
-    parse_host(text)
-        .filter(|host| !host.starts_with('*'))
-        .ok_or(InvalidHost)
 }

@@ -3,35 +3,38 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use super::args::InitArgs;
-use super::error::InitError;
-use super::nodes::Node;
+use super::error::FolderError;
+use super::folder::Folder;
+use super::nodes::{self, Group, Node};
 use quorumlog::config::BrokerRole;
 
-/// Checks that `nodes` form one group, which can have the requested group address.
-pub(super) fn check(args: &InitArgs, nodes: &[Node]) -> Result<(), InitError> {
-    let mut seen = BTreeSet::new();
-    for host in nodes
-        .iter()
-        .map(|node| &node.host)
-        .chain(&args.group_address)
-    {
-        if !seen.insert(host) {
-            return Err(InitError::SharedHost(host.clone()));
+/// Renders and checks the nodes of all groups. Blocks on DNS.
+pub(super) fn checked_groups(folder: &Folder) -> Result<Vec<Group>, FolderError> {
+    folder.description.check()?;
+    let groups = nodes::build(folder)?;
+    for group in &groups {
+        check(group)?;
+        // One client file and one Prometheus job serve all groups.
+        if group.nodes[0].is_secured != groups[0].nodes[0].is_secured {
+            return Err(FolderError::Mismatch("securityDir"));
         }
     }
+    Ok(groups)
+}
+
+/// Checks that the nodes form one group, which can have the requested group address.
+fn check(Group { description, nodes }: &Group) -> Result<(), FolderError> {
     check_same(nodes, "brokerClusterName", |node| &node.config.cluster)?;
-    check_same(nodes, "brokerName", |node| &node.config.broker_name)?;
     check_same(nodes, "securityDir", |node| &node.is_secured)?;
     check_same(nodes, "listenPort or brokerGroupAddress", |node| {
         &node.config.group_address
     })?;
     check_members(nodes)?;
-    if nodes.iter().any(|node| node.config.name_servers.is_empty()) && args.group_address.is_some()
+    if nodes.iter().all(|node| node.config.name_servers.is_empty()) && description.address.is_some()
     {
         check_same(nodes, "namesrvListenPort", |node| &node.config.namesrv_port)?;
     }
-    match args.floating_address() {
+    match description.floating_address() {
         Some(address) => check_keepalived(address, nodes),
         None => Ok(()),
     }
@@ -41,14 +44,14 @@ fn check_same<T: PartialEq>(
     nodes: &[Node],
     key: &'static str,
     value: impl Fn(&Node) -> &T,
-) -> Result<(), InitError> {
+) -> Result<(), FolderError> {
     if nodes.iter().any(|node| value(node) != value(&nodes[0])) {
-        return Err(InitError::Mismatch(key));
+        return Err(FolderError::Mismatch(key));
     }
     Ok(())
 }
 
-fn check_members(nodes: &[Node]) -> Result<(), InitError> {
+fn check_members(nodes: &[Node]) -> Result<(), FolderError> {
     let configs = || nodes.iter().map(|node| &node.config);
     let is_complete = if configs().all(|config| config.is_master_slave()) {
         let masters = configs().filter(|config| config.role == Some(BrokerRole::Master));
@@ -63,24 +66,24 @@ fn check_members(nodes: &[Node]) -> Result<(), InitError> {
     if is_complete && has_data_node && ids.len() == nodes.len() {
         Ok(())
     } else {
-        Err(InitError::Incomplete)
+        Err(FolderError::Incomplete)
     }
 }
 
 /// Checks the assumptions of `conf/keepalived.conf`.
-fn check_keepalived(address: &str, nodes: &[Node]) -> Result<(), InitError> {
-    if nodes.len() != 3 {
-        return Err(InitError::Keepalived("three nodes"));
+fn check_keepalived(address: &str, nodes: &[Node]) -> Result<(), FolderError> {
+    if nodes.len() < 3 {
+        return Err(FolderError::Keepalived("at least three nodes"));
     }
     for Node { host, config, .. } in nodes {
         if host.parse::<Ipv4Addr>().is_err() || address.parse::<Ipv4Addr>().is_err() {
-            return Err(InitError::Keepalived("IPv4 addresses"));
+            return Err(FolderError::Keepalived("IPv4 addresses"));
         }
         if !config.bind_address.is_unspecified() {
-            return Err(InitError::Keepalived("bindAddress=0.0.0.0"));
+            return Err(FolderError::Keepalived("bindAddress=0.0.0.0"));
         }
         if config.web.as_ref().is_none_or(|web| web.host != "0.0.0.0") {
-            return Err(InitError::Keepalived("metricsPromExporterHost=0.0.0.0"));
+            return Err(FolderError::Keepalived("metricsPromExporterHost=0.0.0.0"));
         }
     }
     check_same(nodes, "metricsPromExporterPort", |node| &node.http_port)

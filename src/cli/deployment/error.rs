@@ -1,21 +1,24 @@
-//! The reasons why `quorumlog init` writes nothing.
+//! The reasons why a description cannot be rendered.
 
 use std::io;
 
 use crate::secure::SecureError;
-use quorumlog::config::ConfigErrors;
+use quorumlog::config::{ConfigErrors, KeyError};
+use quorumlog::tls::TlsError;
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum InitError {
-    #[error("a new group has three hosts, not {0}. For two copies of the data, add --witness")]
+pub(super) enum FolderError {
+    #[error(
+        "a new group has three or five hosts, not {0}. For two copies of the data, add --witness"
+    )]
     HostCount(usize),
     #[error("the numbers of hosts and files differ. Name one new host for each --from, or no host")]
     HostPerFile,
     #[error("{0} is named twice. Each node and the group address need an address of their own")]
     SharedHost(String),
-    #[error("--set {0:?} cannot be written as one line. Remove the special characters")]
+    #[error("the value of {0:?} cannot be written as one line. Remove the special characters")]
     Setting(String),
-    #[error("{0} cannot be read: {1}. Check the path after --from")]
+    #[error("{0} cannot be read: {1}. Check the path and its owner")]
     Read(String, io::Error),
     #[error("{0} does not name its machine. Set brokerIP1 to the address that clients use")]
     NoHost(String),
@@ -37,6 +40,31 @@ pub(super) enum InitError {
     NoHttpPort,
     #[error("keepalived needs {0}. Change that, or use a load balancer and --external-balancer")]
     Keepalived(&'static str),
+    #[error("cluster.yaml: {0}")]
+    Syntax(#[from] serde_norway::Error),
+    #[error("{0:?} is invalid here. Use {1}")]
+    Field(String, &'static str),
+    #[error("{0} holds a secret. Move it from cluster.yaml to the file secrets.conf beside it")]
+    Secret(String),
+    #[error(transparent)]
+    Key(KeyError),
+    #[error(
+        "{0} has no cluster.yaml. If version 1.0.0 wrote it, run `quorumlog apply {0} --convert`"
+    )]
+    NoDescription(String),
+    #[error("the folder already has a cluster.yaml. Omit --convert")]
+    Converted,
+    #[error(
+        "cluster.yaml lacks the group {0}. Restore it, or follow \
+         docs/guides/broker-groups.md#drain-and-remove-a-group and then delete its folders in hosts/"
+    )]
+    MissingGroup(String),
+    #[error(
+        "the certificate must be issued again, which needs ca.key. Ask the admin who has that file"
+    )]
+    NoAuthority,
+    #[error(transparent)]
+    Tls(#[from] TlsError),
     #[error(transparent)]
     Config(#[from] ConfigErrors),
     #[error(transparent)]

@@ -1,0 +1,106 @@
+//! The reasons why a run is refused, or ends early.
+
+use super::machines::HostError;
+use crate::client::RequestError;
+use crate::deployment::error::FolderError;
+
+/// The message states the cause, and then the action for the operator.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ApplyError {
+    #[error(transparent)]
+    Folder(#[from] FolderError),
+    #[error(transparent)]
+    Host(#[from] HostError),
+    #[error("{0}. Correct the cause, and repeat the command")]
+    Request(#[from] RequestError),
+    #[error(
+        "{0} is no package of quorumlog: {1}. Correct `package`, and check that dpkg is installed"
+    )]
+    Package(String, String),
+    #[error(
+        "{file} on {host} has other content than this tool installed.{differences}\nPut the edit \
+         into cluster.yaml, or discard it with --overwrite"
+    )]
+    Edited {
+        host: String,
+        file: String,
+        differences: String,
+    },
+    #[error(
+        "{what} differs on {host}, and cannot change one node at a time. See docs/guides/{page}"
+    )]
+    CannotRoll {
+        host: String,
+        what: &'static str,
+        page: &'static str,
+    },
+    #[error(
+        "{0} has a newer certificate than this folder. Get the current folder from the other admin"
+    )]
+    OldCertificate(String),
+    #[error(
+        "{0} has no automatic failover, so a restart stops writes. Follow \
+         docs/guides/runbooks.md#restart-a-group with the files from --render-only"
+    )]
+    NeedsPromotion(String),
+    #[error(
+        "only DLedger mode can change its members while it runs. For {0}, see \
+         docs/guides/runbooks.md#move-nodes-to-new-addresses or docs/guides/runbooks.md#add-a-slave"
+    )]
+    FixedMembers(String),
+    #[error(
+        "{0} runs version 1.0.0, which takes no new peers. Upgrade first, or follow \
+         docs/guides/runbooks.md#add-or-remove-a-voter"
+    )]
+    CannotReload(String),
+    #[error(
+        "the id of {0} belongs or belonged to another machine. Give the new machine an unused id"
+    )]
+    ReusedId(String),
+    #[error(
+        "{0} has a data directory, but is no member. Move /var/lib/quorumlog/store to a safe place"
+    )]
+    ForeignData(String),
+    #[error("cluster.yaml lacks the member {0}. Restore its entry, or confirm with --remove {1}")]
+    UnconfirmedRemoval(String, String),
+    #[error(
+        "{0} is a voter without a data directory. Mount its disk, or confirm with --replace {1}"
+    )]
+    UnconfirmedReplacement(String, String),
+    #[error("{0} would keep no majority of its voters. Replace or remove one machine at a time")]
+    TooManyChanges(String),
+    #[error(
+        "{0} is down, and the change needs it. Run `systemctl start quorumlog` there, or see \
+         docs/guides/changes.md#replace-a-machine"
+    )]
+    Down(String),
+    #[error(
+        "{0} is in a maintenance that this tool did not begin. When that work is done, run \
+         `quorumlog maintenance end {1}`"
+    )]
+    InMaintenance(String, String),
+    #[error(
+        "{group} cannot be changed without a leader: {cause}\nRestore the description that it runs \
+         with, and see docs/guides/runbooks.md"
+    )]
+    NoLeader { group: String, cause: String },
+    #[error(
+        "no host of {0} has its data, so the group would start empty under its old name. Mount the \
+         disks, restore a backup, or import RocketMQ's store. To start without data, pass --empty"
+    )]
+    WouldStartEmpty(String),
+    #[error("this run has no lock on a majority of {0}. Check the hosts, and repeat the command")]
+    LockLost(String),
+    #[error("{node} keeps running, and is back in service: {cause}")]
+    NotSafeToStop { node: String, cause: String },
+    #[error(
+        "{node} is not ready: {cause}\nThe run has stopped here. Read `journalctl -u quorumlog` on \
+         that machine. Then correct or restore cluster.yaml, and repeat the command"
+    )]
+    NotReady { node: String, cause: String },
+    #[error(
+        "{group} is not healthy: {cause}\nCheck the firewall, and `journalctl -u quorumlog -u \
+         keepalived` on the hosts. Then repeat the command"
+    )]
+    Unhealthy { group: String, cause: String },
+}

@@ -1,0 +1,254 @@
+//! Takes the steps of a plan, and ends at the first step that fails.
+
+use std::time::Duration;
+
+use super::error::ApplyError;
+use super::machines::{Change, Machines, Script};
+use super::step::{Action, Step};
+use super::survey::{Survey, Target, addresses, leader};
+use crate::args;
+use crate::deployment::files::HostFiles;
+use quorumlog::broker::placement::rules::{copies_without, may_stop};
+use quorumlog::broker::status::health::{GroupReport, State};
+use quorumlog::protocol::codes::response;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval at which a wait shows its reason.
+const SHOW_INTERVAL: Duration = Duration::from_secs(15);
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Waits {
+    /// Time limit of each wait. It starts again whenever a node reduces its lag
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = args::positive_duration)]
+    pub timeout: Duration,
+    /// Do not wait for clients to leave the node. They lose their connections when it stops
+    #[arg(long)]
+    pub ignore_clients: bool,
+}
+
+/// The reason why a wait continues, or `None` when it has ended.
+type Obstacle = Option<String>;
+
+pub(super) fn execute(
+    steps: &[Step],
+    surveys: &[Survey],
+    waits: &Waits,
+    machines: &mut dyn Machines,
+) -> Result<(), ApplyError> {
+    let total = steps.iter().filter_map(Step::title).count();
+    let mut number = 0;
+    for step in steps {
+        let mut executor = Executor {
+            survey: &surveys[step.group],
+            node: &step.node,
+            waits,
+            machines,
+        };
+        if let Some(title) = step.title() {
+            number += 1;
+            executor
+                .machines
+                .show(&format!("[{number}/{total}] {title}"));
+            executor.require_lock()?;
+        }
+        executor.take(&step.action)?;
+    }
+    Ok(())
+}
+
+struct Executor<'a> {
+    survey: &'a Survey,
+    node: &'a Target,
+    waits: &'a Waits,
+    machines: &'a mut dyn Machines,
+}
+
+impl Executor<'_> {
+    fn take(&mut self, action: &Action) -> Result<(), ApplyError> {
+        let node = self.node;
+        let obstacle = match action {
+            Action::Run(step, files) => return Ok(self.machines.run(&node.host, *step, files)?),
+            Action::Drain | Action::ConfirmDrained => return self.drain(),
+            Action::AwaitHealth => return self.await_health(),
+            Action::EndMaintenance => self.request(|node| Change::Maintenance {
+                node,
+                begins: false,
+            })?,
+            Action::AddVoter => self.request(|node| Change::Voter { node, votes: true })?,
+            Action::RemoveVoter => self.request(|node| Change::Voter { node, votes: false })?,
+            Action::CreatePrometheusUser => self.request(|_| Change::PrometheusUser)?,
+            Action::AwaitSync => self.wait(|executor, report| Ok(executor.lacks_sync(report)))?,
+            Action::AwaitLoaded(goal) => self.wait(|_, report| {
+                let own = node
+                    .member(report)
+                    .and_then(|member| member.report.as_ref());
+                Ok((!own.is_some_and(|own| goal.is_in(own)))
+                    .then(|| "it has not loaded its file".into()))
+            })?,
+        };
+        obstacle.map_or(Ok(()), |cause| {
+            Err(ApplyError::NotReady {
+                node: node.to_string(),
+                cause,
+            })
+        })
+    }
+
+    fn name(&self) -> String {
+        self.survey.wanted.group.description.name.clone()
+    }
+
+    fn require_lock(&mut self) -> Result<(), ApplyError> {
+        let hosts = &self.survey.observed.hosts;
+        let locked = hosts
+            .keys()
+            .filter(|host| self.machines.is_locked(host))
+            .count();
+        if locked <= hosts.len() / 2 {
+            return Err(ApplyError::LockLost(self.name()));
+        }
+        Ok(())
+    }
+
+    /// Repeats `attempt` with new reports. Returns the last obstacle after the time limit.
+    fn wait(
+        &mut self,
+        attempt: impl Fn(&mut Self, &GroupReport) -> Result<Obstacle, ApplyError>,
+    ) -> Result<Obstacle, ApplyError> {
+        let mut addresses = addresses(&self.survey.wanted.group);
+        // The node of the step is the most likely to hang.
+        addresses.sort_by_key(|address| *address == self.node.address);
+        let mut progressed = self.machines.elapsed();
+        let mut shown = progressed;
+        let mut least_lag = u64::MAX;
+        loop {
+            let (obstacle, lag) = match self.machines.best_report(&addresses) {
+                Ok(report) => (attempt(self, &report)?, lag_of(&report)),
+                Err(error) => (Some(error.to_string()), None),
+            };
+            let now = self.machines.elapsed();
+            if let Some(lag) = lag.filter(|lag| *lag < least_lag) {
+                least_lag = lag;
+                progressed = now;
+            }
+            match obstacle {
+                Some(reason) if now < progressed + self.waits.timeout => {
+                    if now >= shown + SHOW_INTERVAL {
+                        shown = now;
+                        self.machines.show(&format!("  waiting: {reason}"));
+                    }
+                }
+                ended => return Ok(ended),
+            }
+            self.machines.sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Repeats a request at the leader until it succeeds. `change` gets the name of the member.
+    fn request(&mut self, change: impl Fn(String) -> Change) -> Result<Obstacle, ApplyError> {
+        let node = self.node;
+        self.wait(|executor, report| {
+            let member = node.member(report).map(|member| member.name.clone());
+            let name = member.or(node.is_dledger.then(|| node.id.clone()));
+            let Some((leader, name)) = leader(report).zip(name) else {
+                return Ok(Some(report.health.summary.clone()));
+            };
+            match executor.machines.change(&leader.address, &change(name)) {
+                Err(error)
+                    if matches!(
+                        error.code(),
+                        Some(response::INVALID_PARAMETER | response::NO_PERMISSION)
+                    ) =>
+                {
+                    Err(error.into())
+                }
+                result => Ok(result.err().map(|error| error.to_string())),
+            }
+        })
+    }
+
+    fn drain(&mut self) -> Result<(), ApplyError> {
+        let node = self.node;
+        let rule = if self.waits.ignore_clients {
+            copies_without
+        } else {
+            may_stop
+        };
+        let mut obstacle = self.request(|node| Change::Maintenance { node, begins: true })?;
+        if obstacle.is_none() {
+            obstacle = self.wait(|_, report| {
+                Ok(match node.member(report) {
+                    Some(member) => rule(member, &report.members)
+                        .err()
+                        .map(|why| why.to_string()),
+                    None => Some("it is no member".into()),
+                })
+            })?;
+        }
+        let Some(cause) = obstacle else {
+            return Ok(());
+        };
+        self.take(&Action::EndMaintenance)?;
+        self.take(&Action::Run(Script::Unmark, HostFiles::new()))?;
+        Err(ApplyError::NotSafeToStop {
+            node: node.to_string(),
+            cause,
+        })
+    }
+
+    fn lacks_sync(&mut self, report: &GroupReport) -> Obstacle {
+        if !self.node.is_in_sync(report) {
+            return Some(report.health.summary.clone());
+        }
+        // A key can lock out all clients, which the peers would not notice. A witness has none.
+        self.node
+            .member(report)
+            .filter(|member| !member.is_witness)?;
+        self.machines
+            .report(&self.node.address)
+            .err()
+            .map(|error| error.to_string())
+    }
+
+    fn await_health(&mut self) -> Result<(), ApplyError> {
+        let wanted = &self.survey.wanted;
+        let group_address = &wanted.group.first_data_node().config.group_address;
+        let obstacle = self.wait(|executor, report| {
+            // Waiting does not cure a firewall that blocks VRRP.
+            if report
+                .health
+                .reasons
+                .iter()
+                .any(|reason| reason.code == "several_holders")
+            {
+                for (host, files) in &wanted.files {
+                    executor.machines.run(host, Script::Verify, files)?;
+                }
+            }
+            if report.health.state != State::Healthy {
+                return Ok(Some(report.health.summary.clone()));
+            }
+            let failure = group_address
+                .iter()
+                .find_map(|address| executor.machines.report(address).err());
+            Ok(failure.map(|error| error.to_string()))
+        })?;
+        obstacle.map_or(Ok(()), |cause| {
+            Err(ApplyError::Unhealthy {
+                group: self.name(),
+                cause,
+            })
+        })
+    }
+}
+
+/// Returns the number of bytes that the slowest member has yet to apply, if one catches up.
+fn lag_of(report: &GroupReport) -> Option<u64> {
+    let local = report.members.iter().filter(|member| !member.is_remote());
+    let slowest = local
+        .flat_map(|member| &member.report)
+        .filter(|own| !own.ready || own.needs_resync)
+        .map(|own| own.applied_position)
+        .min()?;
+    Some(leader(report)?.applied_position.saturating_sub(slowest))
+}

@@ -1,0 +1,143 @@
+//! Everything that `apply` can see and do outside its folder. Tests replace it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::client::RequestError;
+use crate::deployment::draft::properties;
+use crate::deployment::files::{BROKER_CONF, HostFiles};
+use quorumlog::broker::status::health::GroupReport;
+use quorumlog::config::live::Values;
+
+/// A step of the script `install`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Script {
+    Check,
+    Package,
+    Copy,
+    Start,
+    Restart,
+    Reload,
+    Serve,
+    Retire,
+    Mark,
+    Unmark,
+    Seal,
+    Verify,
+}
+
+/// An idempotent request to a group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Change {
+    Maintenance { node: String, begins: bool },
+    Voter { node: String, votes: bool },
+    PrometheusUser,
+}
+
+/// A fact that the script's step `observe` prints as one word.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Fact {
+    Runs,
+    RunsReplacedBinary,
+    RunsKeepalived,
+    RunsTimer,
+    Enabled,
+    /// A run has begun the node's maintenance, and has not ended it.
+    BeganMaintenance,
+    HasAdminFile,
+    /// The node has a data directory, which may still be empty.
+    HasStore,
+    HasData,
+    HoldsAddress,
+}
+
+/// The relation of an installed file to the checksum that the host has kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Origin {
+    Recorded,
+    Edited,
+    Unrecorded,
+}
+
+/// The state of one machine.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Host {
+    pub files: HostFiles,
+    pub origins: BTreeMap<String, Origin>,
+    /// The `broker.conf` with which the running node has started. It is empty if that is unknown.
+    pub started_with: String,
+    /// The version of the installed Debian package.
+    pub package: Option<String>,
+    pub facts: BTreeSet<Fact>,
+}
+
+impl Host {
+    pub fn has(&self, fact: Fact) -> bool {
+        self.facts.contains(&fact)
+    }
+
+    /// Returns the text of an installed file. A missing file is empty.
+    pub fn file(&self, name: &str) -> &str {
+        self.files.get(name).map_or("", String::as_str)
+    }
+
+    /// Returns the keys of the installed `broker.conf`.
+    pub fn keys(&self) -> Values {
+        properties(self.file(BROKER_CONF))
+    }
+}
+
+#[derive(Clone, Debug, thiserror::Error)]
+pub(super) enum HostError {
+    #[error(
+        "cannot run commands on {host}: {cause}\nCheck `ssh {host} sudo -n true`. If the machine is \
+         lost, see docs/guides/changes.md#replace-a-machine"
+    )]
+    Unreachable { host: String, cause: String },
+    #[error("another run holds the lock of {host}: {holder}. Wait for it, or end that process")]
+    Locked { host: String, holder: String },
+    #[error("{host}: {output}\nCorrect the cause, and repeat the command")]
+    Failed { host: String, output: String },
+}
+
+/// All methods block.
+pub(super) trait Machines {
+    /// Locks a host until the end of the run, and returns its state.
+    fn observe(&mut self, host: &str) -> Result<Host, HostError>;
+
+    /// Returns whether the lock of an observed host is still held.
+    fn is_locked(&mut self, host: &str) -> bool;
+
+    /// Runs a step in a folder with `files`, under the host's lock.
+    fn run(&mut self, host: &str, step: Script, files: &HostFiles) -> Result<(), HostError>;
+
+    /// Returns the report of a group, as its node at `address` sees it.
+    fn report(&mut self, address: &str) -> Result<GroupReport, RequestError>;
+
+    /// Returns the values that `quorumlog config set` has stored in a group.
+    fn overrides(&mut self, address: &str) -> Result<Values, RequestError>;
+
+    fn change(&mut self, address: &str, change: &Change) -> Result<(), RequestError>;
+
+    /// Returns the time since the start of the run.
+    fn elapsed(&self) -> Duration;
+
+    fn sleep(&mut self, duration: Duration);
+
+    /// Shows a line of progress to the operator.
+    fn show(&mut self, line: &str);
+
+    /// Returns the first report that has a leader, or else any report or error.
+    fn best_report(&mut self, addresses: &[String]) -> Result<GroupReport, RequestError> {
+        let mut best = self.report(&addresses[0]);
+        for address in &addresses[1..] {
+            if best.as_ref().is_ok_and(|report| report.leader.is_some()) {
+                break;
+            }
+            best = self.report(address).or(best);
+        }
+        best
+    }
+}

@@ -1,0 +1,242 @@
+//! `quorumlog apply`: makes the machines match the description.
+//!
+//! `survey` observes, `rules` and `plan` decide, and `execute` acts. A run keeps no state of its
+//! own, so the next run continues after any interruption.
+
+mod error;
+mod execute;
+mod machines;
+mod plan;
+mod rules;
+mod ssh;
+mod step;
+mod survey;
+#[cfg(test)]
+mod tests;
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+use std::time::Duration;
+
+use self::error::ApplyError;
+use self::execute::{Waits, execute};
+use self::machines::{Fact, Machines, Script};
+use self::rules::Decisions;
+use self::ssh::Ssh;
+use self::step::{Action, Step};
+use self::survey::{Survey, survey};
+use super::checks::checked_groups;
+use super::convert::convert;
+use super::files;
+use super::folder::{Folder, PROMETHEUS_PASSWORD};
+use crate::args::Confirm;
+use crate::client::{Identity, connector};
+use crate::error::{CliError, CliResult};
+use crate::secure::{CA_CERTIFICATE, CLIENT};
+use quorumlog::client::Connector;
+use quorumlog::config::ClientConfig;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
+
+#[derive(clap::Args, Debug)]
+#[command(after_help = "Example:\n  quorumlog apply prod --dry-run")]
+pub(crate) struct ApplyArgs {
+    /// The directory from `quorumlog init`, with the description cluster.yaml
+    dir: PathBuf,
+    /// Issue and install a new certificate; no node restarts
+    #[arg(long)]
+    renew_certificate: bool,
+    /// Only update the files in the directory, for other deployment tools
+    #[arg(long, conflicts_with = "dry_run")]
+    render_only: bool,
+    /// Only add a description to a directory of version 1.0.0
+    #[arg(long, conflicts_with_all = ["dry_run", "render_only", "renew_certificate"])]
+    convert: bool,
+    #[command(flatten)]
+    decisions: Decisions,
+    #[command(flatten)]
+    waits: Waits,
+    #[command(flatten)]
+    confirm: Confirm,
+}
+
+pub(crate) fn run(args: &ApplyArgs, client_config: Option<PathBuf>) -> CliResult {
+    let dir = args.dir.display();
+    if args.convert {
+        convert(&args.dir).map_err(CliError::of)?;
+        println!("wrote {dir}/cluster.yaml. Read it, and then run: {dir}/deploy --dry-run");
+        return Ok(ExitCode::SUCCESS);
+    }
+    let mut folder = Folder::open(&args.dir).map_err(CliError::of)?;
+    let groups = checked_groups(&folder).map_err(CliError::of)?;
+    folder
+        .update_certificate(args.renew_certificate)
+        .map_err(CliError::of)?;
+    if args.render_only {
+        folder
+            .store(&files::render(&folder, &groups))
+            .map_err(CliError::of)?;
+        println!("updated the files in {dir}");
+        return Ok(ExitCode::SUCCESS);
+    }
+    let connector = if groups[0].first_data_node().is_secured && client_config.is_none() {
+        connector_of_admin(&folder)?
+    } else {
+        Identity::load(client_config)?;
+        connector(REQUEST_TIMEOUT)
+    };
+    let package = folder
+        .description
+        .package
+        .as_ref()
+        .map(|name| folder.path(name));
+    let version = package
+        .as_deref()
+        .map(version_of)
+        .transpose()
+        .map_err(CliError::of)?;
+    let mut machines = Ssh::new(
+        connector,
+        package.unwrap_or_default(),
+        folder.text(PROMETHEUS_PASSWORD),
+    );
+    apply(args, &folder, version.as_deref(), &mut machines).map(|()| ExitCode::SUCCESS)
+}
+
+fn apply(
+    args: &ApplyArgs,
+    folder: &Folder,
+    package: Option<&str>,
+    machines: &mut dyn Machines,
+) -> Result<(), CliError> {
+    let refused = |error| CliError::new(format!("{error}\nNothing was changed."));
+    let surveys = survey(folder, machines).map_err(refused)?;
+    let steps = plan::plan(&surveys, package, &args.decisions).map_err(refused)?;
+    let (checks, steps) = steps.split_at(
+        steps.partition_point(|step| matches!(step.action, Action::Run(Script::Check, _))),
+    );
+    execute(checks, &surveys, &args.waits, machines).map_err(refused)?;
+    machines.show(&describe(steps, &surveys));
+    if args.confirm.dry_run {
+        return Ok(());
+    }
+    let confirm = args.confirm.only_if(
+        steps
+            .iter()
+            .any(|step| affects_running_node(step, &surveys)),
+    );
+    confirm.ask(false, &serde_json::Value::Null, "take the steps above")?;
+    let rendered = files::render(folder, &checked_groups(folder).map_err(CliError::of)?);
+    let is_outdated = |name: &&PathBuf| {
+        std::fs::read_to_string(folder.path(name)).ok().as_deref() != Some(rendered[*name].text())
+    };
+    let changes_monitoring = rendered
+        .keys()
+        .filter(is_outdated)
+        .any(|name| name.starts_with("prometheus"));
+    folder.store(&rendered).map_err(CliError::of)?;
+    if changes_monitoring {
+        machines.show(
+            "note: the files in prometheus/ have changed. Copy them to Prometheus, and reload it",
+        );
+    }
+    execute(steps, &surveys, &args.waits, machines).map_err(CliError::of)?;
+    for step in steps
+        .iter()
+        .filter(|step| step.action == Action::AwaitHealth)
+    {
+        let survey = &surveys[step.group];
+        let name = &survey.wanted.group.description.name;
+        machines.show(&format!("{name} is healthy"));
+        if step.group > 0 && !rules::has_formed(survey) {
+            let file = files::quoted(&format!("{}/groups.conf", folder.dir));
+            machines.show(&format!("To give it the topics and the users, run: quorumlog broker-group add {name} --config {file}"));
+        }
+    }
+    Ok(())
+}
+
+fn affects_running_node(step: &Step, surveys: &[Survey]) -> bool {
+    let host = surveys[step.group].observed.hosts.get(&step.node.host);
+    match step.action {
+        Action::Run(Script::Copy | Script::Reload | Script::Restart, _) => {
+            host.is_some_and(|host| host.has(Fact::Runs))
+        }
+        Action::AddVoter | Action::RemoveVoter => true,
+        _ => false,
+    }
+}
+
+fn describe(steps: &[Step], surveys: &[Survey]) -> String {
+    let mut lines = Vec::new();
+    let changes = steps
+        .iter()
+        .filter_map(|step| Some((step.title()?, &step.details)));
+    for (number, (title, details)) in (1..).zip(changes) {
+        lines.push(format!("{number:3}. {title}"));
+        lines.extend(details.iter().map(|line| format!("       {line}")));
+    }
+    lines.insert(
+        0,
+        if lines.is_empty() {
+            "nothing to change"
+        } else {
+            "plan:"
+        }
+        .into(),
+    );
+    for Survey {
+        wanted, observed, ..
+    } in surveys
+    {
+        let name = &wanted.group.description.name;
+        for (key, value) in &observed.overrides {
+            lines.push(format!(
+                "note: in {name}, `quorumlog config set {key}={value}` overrides the files"
+            ));
+        }
+        let members = observed.report.iter().flat_map(|report| &report.members);
+        for remote in members.filter(|member| member.is_remote()) {
+            lines.push(format!(
+                "note: change the keys and the peers of the remote replica {} by hand",
+                remote.label
+            ));
+        }
+    }
+    lines.join("\n")
+}
+
+/// Ignores the environment, which may be that of another cluster, and the folder's earlier path.
+fn connector_of_admin(folder: &Folder) -> Result<Connector, CliError> {
+    let mut config = ClientConfig::load(&folder.path(CLIENT)).map_err(CliError::of)?;
+    if let Some(tls) = &mut config.tls {
+        tls.authorities = Some(folder.path(CA_CERTIFICATE));
+    }
+    let identity = Identity {
+        tls: config
+            .tls
+            .as_ref()
+            .map(quorumlog::tls::connector)
+            .transpose()
+            .map_err(CliError::of)?,
+        ..Identity::default()
+    };
+    Ok(Connector::new(identity.net(), REQUEST_TIMEOUT).with_credentials(config.credentials))
+}
+
+/// Returns the version of a Debian package of quorumlog. Blocks.
+fn version_of(package: &Path) -> Result<String, ApplyError> {
+    let invalid =
+        |cause: &str| ApplyError::Package(package.display().to_string(), cause.trim().into());
+    let done = Command::new("dpkg-deb").arg("--show").arg(package).output();
+    let done = done.map_err(|error| invalid(&format!("dpkg-deb: {error}")))?;
+    let text = String::from_utf8_lossy(if done.status.success() {
+        &done.stdout
+    } else {
+        &done.stderr
+    });
+    let version = text
+        .strip_prefix("quorumlog\t")
+        .ok_or_else(|| invalid(&text))?;
+    Ok(version.trim().to_string())
+}

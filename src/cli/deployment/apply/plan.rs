@@ -1,0 +1,489 @@
+//! Derives the steps of a run from the description and the survey. This module does no I/O.
+//!
+//! Every phase covers all groups before the next phase begins:
+//!
+//! 1. Check all hosts.
+//! 2. Bring back the nodes that an earlier run has left in maintenance, or that are stopped.
+//! 3. Install everything that needs no restart, and let the nodes list the joining peers. A new
+//!    name server thus has the registrations of all groups before it can get the group address.
+//! 4. Add the new voters, and then remove the old voters.
+//! 5. Let the nodes drop the removed peers.
+//! 6. Restart one node at a time, and start the stopped groups.
+//! 7. Wait until each group is healthy.
+//!
+//! A key that needs a restart reaches a host only in its maintenance. A wrong key therefore stops
+//! at most one node, even if all machines reboot.
+
+use std::collections::BTreeMap;
+
+use super::error::ApplyError;
+use super::machines::{Fact, Host, Origin, Script};
+use super::rules::{self, Decisions, differences, joins};
+use super::step::{Action, Loaded, Step};
+use super::survey::{RETIRED_IDS, Rendered, Survey, Target};
+use crate::deployment::draft::{Draft, properties};
+use crate::deployment::files::{ADMIN_FILE, BACKUP_TIMER, BROKER_CONF, HostFiles, KEEPALIVED_CONF};
+use crate::deployment::nodes::Node;
+
+/// Returns the steps in order. `package` is the version that all hosts must have.
+pub(super) fn plan(
+    surveys: &[Survey],
+    package: Option<&str>,
+    decisions: &Decisions,
+) -> Result<Vec<Step>, ApplyError> {
+    let mut phases: [Vec<Step>; PHASES] = Default::default();
+    for (group, survey) in surveys.iter().enumerate() {
+        rules::check(survey, decisions)?;
+        let mut planner = Planner {
+            group,
+            survey,
+            package,
+            hosts: survey.observed.hosts.clone(),
+            loaded: BTreeMap::new(),
+            phase: Phase::Check,
+            phases: &mut phases,
+        };
+        planner.on_all(Script::Check);
+        match survey.observed.report {
+            Some(_) => planner.change_group()?,
+            None => planner.start_group(decisions.no_start)?,
+        }
+    }
+    Ok(phases.into_iter().flatten().collect())
+}
+
+#[derive(Clone, Copy)]
+enum Phase {
+    Check,
+    Resume,
+    ListPeers,
+    ChangeVoters,
+    DropPeers,
+    Restart,
+    Verify,
+}
+
+const PHASES: usize = Phase::Verify as usize + 1;
+
+struct Planner<'a> {
+    group: usize,
+    survey: &'a Survey,
+    package: Option<&'a str>,
+    /// The hosts as they will be after the steps so far.
+    hosts: BTreeMap<String, Host>,
+    /// The configuration that the steps so far make a host load.
+    loaded: BTreeMap<String, &'a Node>,
+    phase: Phase,
+    phases: &'a mut [Vec<Step>; PHASES],
+}
+
+impl<'a> Planner<'a> {
+    fn start_group(&mut self, only_installs: bool) -> Result<(), ApplyError> {
+        let wanted = &self.survey.wanted;
+        let has_formed = rules::has_formed(self.survey);
+        self.phase = Phase::Restart;
+        for node in &wanted.group.nodes {
+            // The group may work, and be unreachable only from here.
+            if has_formed && self.needs_restart(node, &node.config.reloaded_keys()) {
+                return Err(rules::no_leader(self.survey));
+            }
+            self.install(wanted, node);
+        }
+        if !only_installs {
+            for node in &wanted.group.nodes {
+                if !(has_formed && self.has(node, Fact::Runs)) {
+                    self.launch(node);
+                }
+                self.serve(wanted, node);
+            }
+            self.verify();
+        }
+        Ok(())
+    }
+
+    fn change_group(&mut self) -> Result<(), ApplyError> {
+        let Survey {
+            wanted, interim, ..
+        } = self.survey;
+        let (joining, members): (Vec<_>, Vec<_>) = interim
+            .group
+            .nodes
+            .iter()
+            .partition(|node| joins(self.survey, &Target::of(node)));
+        self.check_restarts()?;
+        self.phase = Phase::Resume;
+        self.resume(&members);
+        self.phase = Phase::ListPeers;
+        for node in members {
+            self.reload(interim, node);
+        }
+        self.phase = Phase::ChangeVoters;
+        self.change_voters(&joining);
+        self.phase = Phase::DropPeers;
+        for node in &wanted.group.nodes {
+            self.reload(wanted, node);
+        }
+        self.phase = Phase::Restart;
+        let mut nodes: Vec<_> = wanted.group.nodes.iter().collect();
+        // The address moves only once. The node of an interrupted run may already have its file.
+        nodes.sort_by_key(|node| {
+            let host = &self.survey.observed.hosts[&node.host];
+            (
+                !host.has(Fact::BeganMaintenance),
+                host.has(Fact::HoldsAddress),
+            )
+        });
+        for node in nodes {
+            if self.must_roll(node) {
+                self.roll(wanted, node);
+            }
+        }
+        self.verify();
+        Ok(())
+    }
+
+    /// Fails if a node must stop, while another node is out of service for a foreign reason.
+    fn check_restarts(&self) -> Result<(), ApplyError> {
+        let Survey {
+            wanted, observed, ..
+        } = self.survey;
+        let group = &wanted.group;
+        let rolls = group.nodes.iter().any(|node| self.must_roll(node));
+        if rolls && !group.elects() {
+            return Err(ApplyError::NeedsPromotion(group.description.name.clone()));
+        }
+        for node in group.nodes.iter().map(Target::of) {
+            let host = &self.hosts[&node.host];
+            let Some(member) = observed
+                .member(&node)
+                .filter(|_| !host.has(Fact::BeganMaintenance))
+            else {
+                continue;
+            };
+            let is_stopped = !host.has(Fact::Runs);
+            if member.in_maintenance && (rolls || is_stopped) {
+                return Err(ApplyError::InMaintenance(
+                    node.to_string(),
+                    member.name.clone(),
+                ));
+            }
+            if rolls && is_stopped && member.votes && host.has(Fact::HasStore) {
+                return Err(ApplyError::Down(node.to_string()));
+            }
+        }
+        Ok(())
+    }
+
+    fn resume(&mut self, members: &[&'a Node]) {
+        let Survey {
+            interim, observed, ..
+        } = self.survey;
+        let is_in_sync = |node| {
+            observed
+                .report
+                .iter()
+                .any(|report| Target::of(node).is_in_sync(report))
+        };
+        // An empty node waits for all its peers, so all nodes start before the first wait.
+        for node in members {
+            if !self.has(node, Fact::Runs) {
+                self.install(interim, node);
+                self.launch(node);
+            }
+        }
+        for node in members {
+            let is_ours = self.has(node, Fact::BeganMaintenance);
+            if is_ours && !is_in_sync(node) && self.needs_restart(node, &[]) {
+                self.roll(interim, node);
+            } else if !is_in_sync(node) || (is_ours && !self.must_roll(node)) {
+                self.push(node, Action::AwaitSync);
+            }
+            self.end_maintenance(node);
+        }
+    }
+
+    fn change_voters(&mut self, joining: &[&'a Node]) {
+        let Survey {
+            interim, observed, ..
+        } = self.survey;
+        // These nodes do not vote, so they can restart at any time.
+        for node in joining {
+            self.install(interim, node);
+            self.launch(node);
+        }
+        for node in joining {
+            self.push(node, Action::AddVoter);
+            self.push(node, Action::AwaitSync);
+            self.serve(interim, node);
+        }
+        for old in &observed.leaving {
+            let mut actions = Vec::new();
+            if interim.group.description.nodes.contains_key(&old.id) {
+                actions.extend([Action::Run(Script::Mark, HostFiles::new()), Action::Drain]);
+            }
+            actions.extend(observed.member(old).map(|_| Action::RemoveVoter));
+            if self.hosts.contains_key(&old.host)
+                && !self.survey.wanted.files.contains_key(&old.host)
+            {
+                actions.push(Action::Run(Script::Retire, HostFiles::new()));
+            }
+            for action in actions {
+                self.add(old.clone(), action, Vec::new());
+            }
+        }
+    }
+
+    fn roll(&mut self, rendered: &Rendered, node: &'a Node) {
+        self.run(node, Script::Mark);
+        self.host(node).facts.insert(Fact::BeganMaintenance);
+        self.push(node, Action::Drain);
+        self.install(rendered, node);
+        self.push(node, Action::ConfirmDrained);
+        self.launch(node);
+        self.push(node, Action::AwaitSync);
+        self.end_maintenance(node);
+    }
+
+    fn end_maintenance(&mut self, node: &Node) {
+        if self.host(node).facts.remove(&Fact::BeganMaintenance) {
+            self.push(node, Action::EndMaintenance);
+            self.run(node, Script::Unmark);
+        }
+    }
+
+    /// Installs everything that the running node takes without a restart.
+    fn reload(&mut self, rendered: &Rendered, node: &'a Node) {
+        let keys = self.reloaded_keys(node);
+        let mut files = self.files(rendered, node);
+        let host = &self.hosts[&node.host];
+        if !host.started_with.is_empty() && self.needs_restart(node, &keys) {
+            files.insert(
+                BROKER_CONF.into(),
+                with_keys(&host.started_with, &node.text, &keys),
+            );
+        }
+        self.copy(node, files);
+        let goal = Loaded::of(&node.config, &keys);
+        let has_loaded = match self.loaded.insert(node.host.clone(), node) {
+            Some(earlier) => Loaded::of(&earlier.config, &keys) == goal,
+            None => self
+                .survey
+                .observed
+                .report_of(&Target::of(node))
+                .is_none_or(|report| goal.is_in(report)),
+        };
+        if !has_loaded {
+            self.run(node, Script::Reload);
+            self.push(node, Action::AwaitLoaded(goal));
+        }
+        self.serve(rendered, node);
+    }
+
+    /// Returns the keys that the node takes on a reload. The signal would end version 1.0.0.
+    fn reloaded_keys(&self, node: &Node) -> Vec<&'static str> {
+        let target = Target::of(node);
+        let report = self.survey.observed.report_of(&target);
+        if report.map_or(!joins(self.survey, &target), |report| {
+            report.configured_peers.is_empty()
+        }) {
+            return Vec::new();
+        }
+        let started_with = properties(&self.hosts[&node.host].started_with);
+        let mut keys = node.config.reloaded_keys();
+        keys.retain(|key| *key != "namesrvAddr" || started_with.contains_key(*key));
+        keys
+    }
+
+    fn must_roll(&self, node: &Node) -> bool {
+        self.needs_restart(node, &self.reloaded_keys(node))
+    }
+
+    /// Returns whether the node runs with another program, or with other keys than the `ignored`.
+    fn needs_restart(&self, node: &Node, ignored: &[&str]) -> bool {
+        let host = &self.hosts[&node.host];
+        let [running, wanted] = [&host.started_with, &node.text].map(|text| {
+            let mut keys = properties(text);
+            keys.retain(|key, _| !ignored.contains(&key.as_str()));
+            keys
+        });
+        host.has(Fact::Runs)
+            && (running != wanted || host.has(Fact::RunsReplacedBinary) || self.lacks_package(host))
+    }
+
+    fn lacks_package(&self, host: &Host) -> bool {
+        self.package.is_some() && self.package != host.package.as_deref()
+    }
+
+    fn install(&mut self, rendered: &Rendered, node: &Node) {
+        if let Some(version) = self
+            .package
+            .filter(|_| self.lacks_package(&self.hosts[&node.host]))
+        {
+            let host = self.host(node);
+            host.facts.insert(Fact::RunsReplacedBinary);
+            let earlier = host.package.replace(version.to_string());
+            let details = vec![format!(
+                "{} -> {version}",
+                earlier.as_deref().unwrap_or("(none)")
+            )];
+            self.add(
+                Target::of(node),
+                Action::Run(Script::Package, HostFiles::new()),
+                details,
+            );
+        }
+        self.copy(node, self.files(rendered, node));
+    }
+
+    fn files(&self, rendered: &Rendered, node: &Node) -> HostFiles {
+        let observed = &self.survey.observed;
+        let mut files = rendered.files[&node.host].clone();
+        if observed.report.is_some() || self.has(node, Fact::HasStore) {
+            files.remove(ADMIN_FILE);
+        }
+        let mut retired = observed.retired_ids();
+        retired.extend(observed.leaving.iter().map(|old| old.id.as_str()));
+        if !retired.is_empty() {
+            files.insert(
+                RETIRED_IDS.into(),
+                retired.iter().map(|id| format!("{id}\n")).collect(),
+            );
+        }
+        files
+    }
+
+    fn copy(&mut self, node: &Node, files: HostFiles) {
+        let host = self.host(node);
+        let mut names = Vec::new();
+        let mut details = Vec::new();
+        for (name, text) in files.iter().filter(|(name, _)| *name != ADMIN_FILE) {
+            let earlier = host.files.insert(name.clone(), text.clone());
+            let origin = host.origins.insert(name.clone(), Origin::Recorded);
+            if earlier.as_ref() != Some(text) || origin != Some(Origin::Recorded) {
+                names.push(name.as_str());
+            }
+            if let Some(earlier) = earlier.filter(|_| name == BROKER_CONF) {
+                details = differences(&earlier, text);
+            }
+        }
+        if files.contains_key(ADMIN_FILE) && host.facts.insert(Fact::HasAdminFile) {
+            names.push(ADMIN_FILE);
+        }
+        if !files.contains_key(BACKUP_TIMER)
+            && host
+                .origins
+                .remove(BACKUP_TIMER)
+                .is_some_and(|origin| origin != Origin::Unrecorded)
+        {
+            names.push("no backup timer");
+        }
+        if !names.is_empty() {
+            details.insert(0, names.join(", "));
+            self.add(Target::of(node), Action::Run(Script::Copy, files), details);
+        }
+    }
+
+    /// Makes the node run with its installed file. The caller has ensured that it may stop.
+    fn launch(&mut self, node: &'a Node) {
+        if !self.has(node, Fact::Runs) {
+            self.run(node, Script::Start);
+        } else if self.needs_restart(node, &[]) {
+            self.run(node, Script::Restart);
+        }
+        self.loaded.insert(node.host.clone(), node);
+        let host = self.host(node);
+        host.started_with.clone_from(&node.text);
+        host.facts.insert(Fact::Runs);
+        host.facts.remove(&Fact::RunsReplacedBinary);
+    }
+
+    fn serve(&mut self, rendered: &Rendered, node: &Node) {
+        let files = self.files(rendered, node);
+        let mut details = Vec::new();
+        for (file, fact, unit) in [
+            (KEEPALIVED_CONF, Fact::RunsKeepalived, "keepalived"),
+            (BACKUP_TIMER, Fact::RunsTimer, "quorumlog-backup.timer"),
+        ] {
+            if files.contains_key(file) && self.host(node).facts.insert(fact) {
+                details.push(unit.to_string());
+            }
+        }
+        if !details.is_empty() {
+            self.add(Target::of(node), Action::Run(Script::Serve, files), details);
+        }
+    }
+
+    fn verify(&mut self) {
+        let group = &self.survey.wanted.group;
+        let first = group.first_data_node();
+        self.phase = Phase::Verify;
+        self.push(first, Action::AwaitHealth);
+        // The file marks a first start that is incomplete. An open group may still need it.
+        let unsealed: Vec<_> = group
+            .nodes
+            .iter()
+            .filter(|node| node.is_secured && self.has(node, Fact::HasAdminFile))
+            .collect();
+        if !unsealed.is_empty() {
+            self.push(first, Action::CreatePrometheusUser);
+        }
+        for node in unsealed {
+            self.run(node, Script::Seal);
+        }
+        self.on_all(Script::Verify);
+    }
+
+    fn on_all(&mut self, step: Script) {
+        let wanted = &self.survey.wanted;
+        for node in &wanted.group.nodes {
+            self.push(node, Action::Run(step, self.files(wanted, node)));
+        }
+    }
+
+    fn has(&self, node: &Node, fact: Fact) -> bool {
+        self.hosts[&node.host].has(fact)
+    }
+
+    fn host(&mut self, node: &Node) -> &mut Host {
+        self.hosts
+            .get_mut(&node.host)
+            .expect("every described host is observed")
+    }
+
+    fn run(&mut self, node: &Node, step: Script) {
+        self.push(node, Action::Run(step, HostFiles::new()));
+    }
+
+    fn push(&mut self, node: &Node, action: Action) {
+        self.add(Target::of(node), action, Vec::new());
+    }
+
+    fn add(&mut self, node: Target, action: Action, details: Vec<String>) {
+        self.phases[self.phase as usize].push(Step {
+            group: self.group,
+            node,
+            action,
+            details,
+        });
+    }
+}
+
+/// Returns the file `base` with the values that `keys` have in the file `source`.
+fn with_keys(base: &str, source: &str, keys: &[&str]) -> String {
+    let mut values = properties(source);
+    let mut draft = Draft {
+        origin: String::new(),
+        text: base.to_string(),
+    };
+    for key in keys {
+        let value = values.remove(*key);
+        if draft.get(key) != value {
+            draft.set(
+                key,
+                &value.unwrap_or_default(),
+                "Reloaded before the other changes.",
+            );
+        }
+    }
+    draft.text
+}

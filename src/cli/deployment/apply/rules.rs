@@ -1,0 +1,304 @@
+//! The checks that precede every change. All functions are pure.
+
+use std::collections::BTreeSet;
+
+use super::error::ApplyError;
+use super::machines::{Fact, Host};
+use super::survey::{Survey, Target};
+use crate::deployment::draft::properties;
+use crate::deployment::files::{BROKER_CONF, HostFiles, KEEPALIVED_CONF};
+use crate::deployment::nodes::Node;
+use quorumlog::config::live::Values;
+use quorumlog::config::{node_id, without_secrets};
+
+const NAMES: &str = "broker-groups.md#add-a-group";
+const ADDRESSES: &str = "runbooks.md#move-nodes-to-new-addresses";
+const MODES: &str = "runbooks.md#grow-a-pair-into-a-group";
+const ROLES: &str = "runbooks.md#promote-a-slave";
+const STAGES: &str = "security.md#secure-a-group-in-stages";
+const SECRET: &str = "security.md#the-cluster-secret";
+const GROUP_ADDRESS: &str = "failover.md";
+/// The keys that cannot change one node at a time, each with the page that describes the change.
+const FIXED_KEYS: [(&str, &str); 21] = [
+    ("brokerClusterName", NAMES),
+    ("brokerName", NAMES),
+    ("dLegerGroup", NAMES),
+    ("dLegerSelfId", ADDRESSES),
+    ("brokerIP1", ADDRESSES),
+    ("listenPort", ADDRESSES),
+    ("controllerAddr", ADDRESSES),
+    ("storePathRootDir", "runbooks.md#replace-a-disk"),
+    ("witness", "runbooks.md#replace-a-voter-by-a-witness"),
+    ("enableDLegerCommitLog", MODES),
+    ("enableControllerMode", MODES),
+    ("brokerRole", ROLES),
+    ("brokerId", ROLES),
+    ("brokerGroupAddress", GROUP_ADDRESS),
+    ("metricsPromExporterPort", GROUP_ADDRESS),
+    ("securityDir", STAGES),
+    ("authenticationEnabled", STAGES),
+    ("authorizationEnabled", STAGES),
+    ("initAuthenticationUser", STAGES),
+    ("clusterSecretFile", SECRET),
+    ("clusterSecretMode", SECRET),
+];
+const ELECTION_MAX: &str = "raftElectionTimeoutMax";
+
+/// The operator's decisions.
+#[derive(clap::Args, Debug, Default)]
+pub(super) struct Decisions {
+    /// Confirm that the member on this host leaves its group; the option may be repeated
+    #[arg(long, value_name = "HOST")]
+    pub remove: Vec<String>,
+    /// Confirm that the voter on this host has lost its data; the option may be repeated
+    #[arg(long, value_name = "HOST")]
+    pub replace: Vec<String>,
+    /// Discard the edits that were made on the hosts
+    #[arg(long)]
+    pub overwrite: bool,
+    /// Only install the files of a stopped group, for example before an import or a restore
+    #[arg(long)]
+    pub no_start: bool,
+    /// Start a group although no host has its earlier data
+    #[arg(long, conflicts_with = "no_start")]
+    pub empty: bool,
+}
+
+/// Returns a line for each key that differs between two files. No line has a secret.
+pub(super) fn differences(old: &str, new: &str) -> Vec<String> {
+    let [before, after] = [old, new].map(properties);
+    let shown = [old, new].map(|text| properties(&without_secrets(text).0));
+    let keys: BTreeSet<_> = before.keys().chain(after.keys()).collect();
+    let changed = keys
+        .into_iter()
+        .filter(|key| before.get(*key) != after.get(*key));
+    let lines = changed.map(|key| match shown.each_ref().map(|values| values.get(key)) {
+        // A secret on a line of its own is parsed as a key.
+        [None, None] => "an unknown key differs".to_string(),
+        values => {
+            let [from, to] = values.map(|value| value.map_or("(not set)", String::as_str));
+            format!("{key}: {from} -> {to}")
+        }
+    });
+    lines.collect()
+}
+
+/// Fails unless the group may get its description.
+pub(super) fn check(survey: &Survey, decisions: &Decisions) -> Result<(), ApplyError> {
+    let Survey {
+        wanted, observed, ..
+    } = survey;
+    for node in &wanted.group.nodes {
+        let host = &observed.hosts[&node.host];
+        let files = &wanted.files[&node.host];
+        // Before the first start, every mistake can still be corrected.
+        if host.has(Fact::HasStore) && has_formed(survey) {
+            check_fixed(node, host, files)?;
+        }
+        for (file, text) in files.iter().filter(|_| !decisions.overwrite) {
+            if observed.edits.contains(&(node.host.clone(), file.clone())) {
+                check_edit(&node.host, file, host.file(file), text)?;
+            }
+        }
+    }
+    match observed.report {
+        Some(_) => check_members(survey, decisions),
+        None => check_start(survey, decisions),
+    }
+}
+
+pub(super) fn has_formed(survey: &Survey) -> bool {
+    survey
+        .observed
+        .hosts
+        .values()
+        .any(|host| host.has(Fact::HasData))
+}
+
+/// An edit is harmless once the description has it too.
+fn check_edit(host: &str, file: &str, found: &str, wanted: &str) -> Result<(), ApplyError> {
+    let lines = match file {
+        BROKER_CONF => differences(found, wanted),
+        _ => Vec::new(),
+    };
+    if found == wanted || (file == BROKER_CONF && lines.is_empty()) {
+        return Ok(());
+    }
+    Err(ApplyError::Edited {
+        host: host.to_string(),
+        file: file.to_string(),
+        differences: lines.iter().map(|line| format!("\n  {line}")).collect(),
+    })
+}
+
+fn check_fixed(node: &Node, host: &Host, files: &HostFiles) -> Result<(), ApplyError> {
+    let refuse = |what, page| {
+        Err(ApplyError::CannotRoll {
+            host: node.host.clone(),
+            what,
+            page,
+        })
+    };
+    let wanted = properties(&node.text);
+    // An edit that the node has not loaded may be discarded.
+    let known = [properties(&host.started_with), host.keys()];
+    if let Some(present) = known.iter().find(|keys| !keys.is_empty()) {
+        for (key, page) in FIXED_KEYS {
+            if present.get(key) != wanted.get(key) {
+                return refuse(key, page);
+            }
+        }
+        // A restarted node must outwait the lease that it has granted before.
+        if host.has(Fact::Runs)
+            && 2 * node.config.election_max.as_millis() < election_max_ms(present)
+        {
+            return refuse(ELECTION_MAX, "deployment.md#high-latency-networks");
+        }
+    }
+    for (name, page) in [
+        ("security/cluster.secret", SECRET),
+        ("security/server.key", STAGES),
+    ] {
+        if host
+            .files
+            .get(name)
+            .is_some_and(|text| *text != files[name])
+        {
+            return refuse(name, page);
+        }
+    }
+    if host.has(Fact::RunsKeepalived)
+        && host.file(KEEPALIVED_CONF).contains("quorumlog")
+        && !files.contains_key(KEEPALIVED_CONF)
+    {
+        return refuse("external_balancer", GROUP_ADDRESS);
+    }
+    Ok(())
+}
+
+fn election_max_ms(keys: &Values) -> u128 {
+    let set = keys
+        .get(ELECTION_MAX)
+        .and_then(|value| value.trim().parse().ok());
+    set.unwrap_or(
+        quorumlog_raft::group::Timers::default()
+            .election_max
+            .as_millis(),
+    )
+}
+
+/// Returns the listed peers that the description lacks, or has at another address.
+fn unmatched_peers(survey: &Survey) -> impl Iterator<Item = String> {
+    let peers = &survey.wanted.group.nodes[0].config.group.peers;
+    let listed = survey.observed.listed_peers().into_iter();
+    let unmatched =
+        listed.filter(|(id, address)| node_id(id).and_then(|id| peers.get(&id)) != Some(address));
+    unmatched.map(|(id, _)| id)
+}
+
+fn check_start(survey: &Survey, decisions: &Decisions) -> Result<(), ApplyError> {
+    let Survey {
+        wanted, observed, ..
+    } = survey;
+    let described = &wanted.group.description;
+    if has_formed(survey) {
+        let listed = observed.listed_peers().len();
+        if unmatched_peers(survey).next().is_some() || ![0, described.nodes.len()].contains(&listed)
+        {
+            return Err(no_leader(survey));
+        }
+        return Ok(());
+    }
+    // The admin's password leaves the hosts when the group has worked for the first time.
+    let has_worked = |host: &Host| {
+        host.has(Fact::Enabled) && !(host.has(Fact::HasStore) && host.has(Fact::HasAdminFile))
+    };
+    let had_data = described.needs_import || observed.hosts.values().any(has_worked);
+    if had_data && !decisions.empty && !decisions.no_start {
+        return Err(ApplyError::WouldStartEmpty(described.name.clone()));
+    }
+    Ok(())
+}
+
+pub(super) fn no_leader(survey: &Survey) -> ApplyError {
+    ApplyError::NoLeader {
+        group: survey.wanted.group.description.name.clone(),
+        cause: survey.observed.summary.clone(),
+    }
+}
+
+/// Returns whether a node of a running group has yet to become a voter.
+pub(super) fn joins(survey: &Survey, node: &Target) -> bool {
+    node.is_dledger
+        && survey
+            .observed
+            .member(node)
+            .is_none_or(|member| !member.votes)
+}
+
+fn check_members(survey: &Survey, decisions: &Decisions) -> Result<(), ApplyError> {
+    let Survey {
+        wanted, observed, ..
+    } = survey;
+    let name = &wanted.group.description.name;
+    let nodes: Vec<_> = wanted.group.nodes.iter().map(Target::of).collect();
+    let moved: Vec<_> = unmatched_peers(survey).collect();
+    for node in &nodes {
+        let host = &observed.hosts[&node.host];
+        let is_new = !host.has(Fact::HasStore);
+        if moved.contains(&node.id) || observed.retired_ids().contains(node.id.as_str()) {
+            return Err(ApplyError::ReusedId(node.to_string()));
+        } else if joins(survey, node) {
+            if !is_new && host.keys().is_empty() {
+                return Err(ApplyError::ForeignData(node.to_string()));
+            }
+        } else if is_new && observed.member(node).is_none() && !wanted.group.elects() {
+            return Err(ApplyError::FixedMembers(name.clone()));
+        } else if is_new && !decisions.replace.contains(&node.host) {
+            return Err(ApplyError::UnconfirmedReplacement(
+                node.to_string(),
+                node.host.clone(),
+            ));
+        }
+    }
+    for old in observed
+        .leaving
+        .iter()
+        .filter(|old| observed.member(old).is_some())
+    {
+        // An interrupted run has recorded the confirmation.
+        if !decisions.remove.contains(&old.host)
+            && !observed.retired_ids().contains(old.id.as_str())
+        {
+            return Err(ApplyError::UnconfirmedRemoval(
+                old.to_string(),
+                old.host.clone(),
+            ));
+        }
+    }
+    if nodes.iter().any(|node| joins(survey, node)) || !observed.leaving.is_empty() {
+        check_survivors(survey, &nodes)?;
+    }
+    Ok(())
+}
+
+fn check_survivors(survey: &Survey, nodes: &[Target]) -> Result<(), ApplyError> {
+    let observed = &survey.observed;
+    let mut survivors = 0;
+    for node in nodes.iter().filter(|node| !joins(survey, node)) {
+        let report = observed
+            .report_of(node)
+            .ok_or_else(|| ApplyError::Down(node.to_string()))?;
+        if report.configured_peers.is_empty() {
+            return Err(ApplyError::CannotReload(node.to_string()));
+        }
+        survivors += usize::from(!report.needs_resync);
+    }
+    let members = observed.report.iter().flat_map(|report| &report.members);
+    if survivors <= members.filter(|member| member.votes).count() / 2 || nodes.len() < 3 {
+        return Err(ApplyError::TooManyChanges(
+            survey.wanted.group.description.name.clone(),
+        ));
+    }
+    Ok(())
+}

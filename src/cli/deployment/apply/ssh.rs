@@ -1,0 +1,288 @@
+//! The real machines: OpenSSH and `sudo -n` for the hosts, and requests for the nodes.
+//!
+//! Each host has one root shell for the whole run. That shell holds the lock and runs all steps, so
+//! a step never runs without the lock, and the lock ends with the connection.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, PipeReader, Write};
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use serde_json::json;
+
+use super::machines::{Change, Fact, Host, HostError, Machines, Script};
+use crate::client::{RequestError, call_with, group_report};
+use crate::deployment::draft::properties;
+use crate::deployment::files::{HostFiles, install_script};
+use quorumlog::broker::status::health::GroupReport;
+use quorumlog::client::{ClientError, Connection, Connector, Request};
+use quorumlog::config::live::{OVERRIDDEN, Values};
+use quorumlog::config::raw_properties;
+use quorumlog::protocol::codes::request as code;
+
+/// A silent machine ends its connection after 30 s.
+const OPTIONS: [&str; 4] = [
+    "-T",
+    "-oConnectTimeout=10",
+    "-oServerAliveInterval=5",
+    "-oServerAliveCountMax=6",
+];
+/// The start of the line that ends the output of a script. Its exit status follows.
+const END: &str = "quorumlog-exit-status ";
+const LOCK: &str = r#"umask 077; lock=/run/quorumlog-apply.lock; exec 9>>$lock
+    if flock --wait 3 9; then echo "process $$ of ${SUDO_USER:-root}, since $(date)" >$lock
+    else cat $lock; false; fi"#;
+const PROMETHEUS_USER: &str = "prometheus";
+
+/// Returns the command that runs `words` on `host` as root.
+fn as_root(host: &str, words: &str) -> Command {
+    let mut command = Command::new("ssh");
+    let remote = format!("sh -c '[ $(id -u) = 0 ] && exec {words}; exec sudo -n {words}'");
+    command.args(OPTIONS).args(["--", host, &remote]);
+    command
+}
+
+fn unreachable(host: &str, cause: impl ToString) -> HostError {
+    HostError::Unreachable {
+        host: host.to_string(),
+        cause: cause.to_string().trim().to_string(),
+    }
+}
+
+struct Shell {
+    host: String,
+    process: Child,
+    /// Both output streams.
+    output: BufReader<PipeReader>,
+}
+
+impl Shell {
+    fn open(host: &str) -> io::Result<Shell> {
+        let (output, writer) = io::pipe()?;
+        let process = as_root(host, "sh")
+            .stdin(Stdio::piped())
+            .stdout(writer.try_clone()?)
+            .stderr(writer)
+            .spawn()?;
+        Ok(Shell {
+            host: host.to_string(),
+            process,
+            output: BufReader::new(output),
+        })
+    }
+
+    /// Runs a script, and returns its output. The shell reads the whole script before it starts, so
+    /// a broken connection runs no part of it.
+    fn run(&mut self, script: &str) -> Result<String, HostError> {
+        let input = self.process.stdin.as_mut().expect("the input is a pipe");
+        // If the connection has ended, its output states the cause.
+        let _ = writeln!(
+            input,
+            "{{ {script}\n}} </dev/null 2>&1; printf '\\n{END}%s\\n' $?"
+        );
+        let mut output = String::new();
+        for line in (&mut self.output).split(b'\n').map_while(Result::ok) {
+            let line = String::from_utf8_lossy(&line);
+            match line.strip_prefix(END) {
+                Some("0") => return Ok(output),
+                Some(_) => {
+                    return Err(HostError::Failed {
+                        host: self.host.clone(),
+                        output: output.trim().to_string(),
+                    });
+                }
+                None => output += &format!("{line}\n"),
+            }
+        }
+        Err(unreachable(&self.host, output))
+    }
+
+    /// Runs a step of the script `install` in a private copy of `files`.
+    fn install(&mut self, step: &str, files: &HostFiles) -> Result<String, HostError> {
+        let install = ("install".to_string(), install_script(&self.host, false));
+        let mut script =
+            String::from("set -e; dir=$(mktemp -d -p /run); trap 'rm -rf $dir' EXIT; cd $dir\n");
+        for (name, text) in files.clone().into_iter().chain([install]) {
+            // `echo` is part of the shell, so no list of processes shows a secret.
+            let encoded = BASE64_STANDARD.encode(text);
+            script += &format!("mkdir -p $(dirname {name}); echo {encoded} | base64 -d >{name}\n");
+        }
+        // The step writes to a file, so that the end of the connection does not interrupt it.
+        self.run(&format!(
+            "({script}set +e; OVERWRITE=1 sh install {step} >log 2>&1 9>&-; status=$?; cat log; exit $status)"
+        ))
+    }
+}
+
+impl Drop for Shell {
+    fn drop(&mut self) {
+        // The wait closes the input, which ends the shell and its lock.
+        let _ = self.process.wait();
+    }
+}
+
+/// Parses the output of the step `observe`. Returns `None` if it is incomplete.
+fn parse(output: &str) -> Option<Host> {
+    let decode =
+        |text| Some(String::from_utf8_lossy(&BASE64_STANDARD.decode(text).ok()?).into_owned());
+    let mut host = Host::default();
+    for line in output.lines() {
+        match line.split(' ').collect::<Vec<_>>()[..] {
+            ["observed"] => return Some(host),
+            ["installed", version] => host.package = Some(version.to_string()),
+            ["started-with", text] => host.started_with = decode(text)?,
+            [origin @ ("recorded" | "edited" | "unrecorded"), name, text] => {
+                host.origins.insert(
+                    name.to_string(),
+                    serde_json::from_value(json!(origin)).ok()?,
+                );
+                host.files.insert(name.to_string(), decode(text)?);
+            }
+            _ => host
+                .facts
+                .extend(serde_json::from_value::<Fact>(json!(line))),
+        }
+    }
+    None
+}
+
+pub(super) struct Ssh {
+    connector: Connector,
+    package: PathBuf,
+    prometheus_password: String,
+    shells: BTreeMap<String, Shell>,
+    started: Instant,
+}
+
+impl Ssh {
+    pub fn new(connector: Connector, package: PathBuf, prometheus_password: &str) -> Ssh {
+        Ssh {
+            connector,
+            package,
+            prometheus_password: prometheus_password.trim().to_string(),
+            shells: BTreeMap::new(),
+            started: Instant::now(),
+        }
+    }
+
+    fn upload_package(&self, host: &str) -> Result<(), HostError> {
+        let mut copy = as_root(host, "dd status=none bs=1M of=/var/cache/quorumlog.deb");
+        let done = File::open(&self.package).and_then(|file| copy.stdin(file).output());
+        let output = match done {
+            Ok(done) if done.status.success() => return Ok(()),
+            Ok(done) => String::from_utf8_lossy(&done.stderr).into_owned(),
+            Err(error) => error.to_string(),
+        };
+        Err(HostError::Failed {
+            host: host.to_string(),
+            output,
+        })
+    }
+
+    async fn create_prometheus_user(&self, node: &Connection) -> Result<(), ClientError> {
+        let request = |code| Request::new(code).with("username", PROMETHEUS_USER);
+        if node
+            .call(&request(code::AUTH_GET_USER))
+            .await?
+            .body
+            .is_empty()
+        {
+            let user = json!({"username": PROMETHEUS_USER, "password": self.prometheus_password});
+            node.call(&request(code::AUTH_CREATE_USER).with_body(user.to_string()))
+                .await?;
+        }
+        let subject = format!("User:{PROMETHEUS_USER}");
+        let entry = json!({"resource": "Cluster:*", "actions": ["Get"], "decision": "Allow"});
+        let acl = json!({"subject": subject, "policies": [{"entries": [entry]}]});
+        let allow = Request::new(code::AUTH_UPDATE_ACL).with("subject", subject);
+        node.call(&allow.with_body(acl.to_string())).await.map(drop)
+    }
+}
+
+impl Machines for Ssh {
+    fn observe(&mut self, host: &str) -> Result<Host, HostError> {
+        let mut shell =
+            Shell::open(host).map_err(|error| unreachable(host, format!("ssh: {error}")))?;
+        // This skips the banner of the login.
+        shell.run("command -v flock || { echo flock is missing; false; }")?;
+        shell.run(LOCK).map_err(|error| match error {
+            HostError::Failed { host, output } => HostError::Locked {
+                host,
+                holder: output,
+            },
+            error => error,
+        })?;
+        // The output has secrets, so no error may quote it.
+        let output = shell
+            .install("observe", &HostFiles::new())
+            .unwrap_or_default();
+        self.shells.insert(host.to_string(), shell);
+        parse(&output).ok_or_else(|| unreachable(host, "the step `install observe` has failed"))
+    }
+
+    fn is_locked(&mut self, host: &str) -> bool {
+        self.shells
+            .get_mut(host)
+            .is_some_and(|shell| shell.run("true").is_ok())
+    }
+
+    fn run(&mut self, host: &str, step: Script, files: &HostFiles) -> Result<(), HostError> {
+        if step == Script::Package {
+            self.upload_package(host)?;
+        }
+        let shell = self
+            .shells
+            .get_mut(host)
+            .expect("a plan has only observed hosts");
+        shell
+            .install(&format!("{step:?}").to_lowercase(), files)
+            .map(drop)
+    }
+
+    fn report(&mut self, address: &str) -> Result<GroupReport, RequestError> {
+        group_report(&self.connector, address)
+    }
+
+    fn overrides(&mut self, address: &str) -> Result<Values, RequestError> {
+        let request = Request::new(code::GET_BROKER_CONFIG).with(OVERRIDDEN, true);
+        let reply = call_with(&self.connector, address, async |node| {
+            node.call(&request).await
+        })?;
+        let overridden =
+            raw_properties(reply.ext.text(OVERRIDDEN).unwrap_or_default()).unwrap_or_default();
+        let mut values = properties(&String::from_utf8_lossy(&reply.body));
+        values.retain(|key, _| overridden.contains_key(key));
+        Ok(values)
+    }
+
+    fn change(&mut self, address: &str, change: &Change) -> Result<(), RequestError> {
+        call_with(&self.connector, address, async |connection| {
+            let request = match change {
+                Change::Maintenance { node, begins } => Request::new(code::SET_MAINTENANCE)
+                    .with("node", node)
+                    .with("begins", begins),
+                Change::Voter { node, votes } => Request::new(code::SET_VOTER)
+                    .with("node", node)
+                    .with("votes", votes),
+                Change::PrometheusUser => return self.create_prometheus_user(connection).await,
+            };
+            connection.call(&request).await.map(drop)
+        })
+    }
+
+    fn elapsed(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    fn sleep(&mut self, duration: Duration) {
+        std::thread::sleep(duration);
+    }
+
+    fn show(&mut self, line: &str) {
+        // A closed output must not end the run between two steps.
+        let _ = writeln!(io::stdout(), "{line}");
+    }
+}

@@ -1,0 +1,97 @@
+//! The steps of a plan.
+
+use std::collections::BTreeSet;
+
+use quorumlog_raft::NodeName;
+
+use super::machines::Script;
+use super::survey::Target;
+use crate::deployment::files::HostFiles;
+use quorumlog::broker::status::health::NodeReport;
+use quorumlog::config::Config;
+use quorumlog::config::live::Values;
+
+/// The part of a node's report that a reload changes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Loaded {
+    /// The names of the peers, in DLedger mode.
+    peers: Option<BTreeSet<String>>,
+    settings: Values,
+}
+
+impl Loaded {
+    /// Returns the state of a node that has loaded the `keys` of `config`.
+    pub fn of(config: &Config, keys: &[&str]) -> Loaded {
+        let mut settings = config.compared_values();
+        settings.retain(|key, _| keys.contains(&key.as_str()));
+        let names = config
+            .group
+            .peers
+            .keys()
+            .map(|id| NodeName(*id).to_string());
+        Loaded {
+            peers: keys.contains(&"dLegerPeers").then(|| names.collect()),
+            settings,
+        }
+    }
+
+    pub fn is_in(&self, report: &NodeReport) -> bool {
+        self.peers
+            .as_ref()
+            .is_none_or(|peers| *peers == report.configured_peers)
+            && self
+                .settings
+                .iter()
+                .all(|(key, value)| report.settings.get(key) == Some(value))
+    }
+}
+
+/// It has no `Debug`, because the files have secrets.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) enum Action {
+    Run(Script, HostFiles),
+    /// Begins the node's maintenance, and waits until the node is safe to stop.
+    Drain,
+    /// Waits again, directly before the stop. A package can take minutes.
+    ConfirmDrained,
+    EndMaintenance,
+    AwaitLoaded(Loaded),
+    /// Waits until the node responds to this machine, and is in sync.
+    AwaitSync,
+    AddVoter,
+    RemoveVoter,
+    CreatePrometheusUser,
+    AwaitHealth,
+}
+
+pub(super) struct Step {
+    /// The index of the group in the description.
+    pub group: usize,
+    pub node: Target,
+    pub action: Action,
+    /// The differences that the step removes, without secrets.
+    pub details: Vec<String>,
+}
+
+impl Step {
+    /// Describes the step for the operator. Returns `None` if it only checks or waits.
+    pub fn title(&self) -> Option<String> {
+        let verb = match self.action {
+            Action::Run(Script::Package, _) => "install the package",
+            Action::Run(Script::Copy, _) => "install files",
+            Action::Run(Script::Start, _) => "start the node",
+            Action::Run(Script::Restart, _) => "restart the node",
+            Action::Run(Script::Reload, _) => "reload the peers and the whitelists",
+            Action::Run(Script::Serve, _) => "start the services beside the node",
+            Action::Run(Script::Retire, _) => "disable the services, and keep the data",
+            Action::Run(Script::Seal, _) => "delete the admin's password",
+            Action::Drain => "begin maintenance",
+            Action::EndMaintenance => "end maintenance",
+            Action::AddVoter => "add the voter",
+            Action::RemoveVoter => "remove the voter",
+            Action::CreatePrometheusUser => "create the group's user prometheus",
+            _ => return None,
+        };
+        Some(format!("{}: {verb}", self.node))
+    }
+}

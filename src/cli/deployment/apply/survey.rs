@@ -1,0 +1,327 @@
+//! Collects everything on which the plan depends.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::SystemTime;
+
+use super::error::ApplyError;
+use super::machines::{Host, HostError, Machines, Origin};
+use crate::deployment::checks::checked_groups;
+use crate::deployment::description::{NodeDescription, host_of, peer_entries};
+use crate::deployment::files::{HostFiles, SERVER_CERTIFICATE, host_files};
+use crate::deployment::folder::{self, CERTIFICATE, FORMER_HOSTS, Folder};
+use crate::deployment::nodes::{Group, Node};
+use quorumlog::broker::status::health::{GroupReport, Member, NodeReport};
+use quorumlog::config::live::Values;
+use quorumlog::config::node_id;
+use quorumlog::tls::certificate_expiry;
+
+/// The host's file with the ids of all members that have left the group.
+pub(super) const RETIRED_IDS: &str = "retired-ids";
+
+/// The names by which the steps of a plan find a node.
+#[derive(Clone, Debug)]
+pub(super) struct Target {
+    pub id: String,
+    pub host: String,
+    /// The address for clients.
+    pub address: String,
+    /// Whether `id` is the name of the member. Otherwise the group has assigned another id.
+    pub is_dledger: bool,
+}
+
+impl Target {
+    pub fn of(node: &Node) -> Target {
+        Target {
+            id: node.id.clone(),
+            host: node.host.clone(),
+            address: node.config.address(),
+            is_dledger: node.config.is_dledger_voter(),
+        }
+    }
+
+    pub fn member<'a>(&self, report: &'a GroupReport) -> Option<&'a Member> {
+        report.members.iter().rfind(|member| match self.is_dledger {
+            true => node_id(&member.name) == node_id(&self.id),
+            false => member.address.as_ref() == Some(&self.address),
+        })
+    }
+
+    pub fn is_in_sync(&self, report: &GroupReport) -> bool {
+        self.member(report)
+            .zip(leader(report))
+            .is_some_and(|(member, leader)| member.is_in_sync_with(leader))
+    }
+}
+
+impl std::fmt::Display for Target {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(out, "{} at {}", self.id, self.host)
+    }
+}
+
+/// Returns the report of a leader that has its majority.
+pub(super) fn leader(report: &GroupReport) -> Option<&NodeReport> {
+    let mut reports = report.members.iter().flat_map(|member| &member.report);
+    reports.find(|node| node.leads() && node.has_majority())
+}
+
+/// A group and the files of its hosts.
+pub(super) struct Rendered {
+    pub group: Group,
+    pub files: BTreeMap<String, HostFiles>,
+}
+
+/// The observed state of one group.
+pub(super) struct Observed {
+    /// The report of a group that has a leader.
+    pub report: Option<GroupReport>,
+    /// The group's health, or the reason why no node has responded.
+    pub summary: String,
+    pub overrides: Values,
+    /// All described hosts, and the reachable hosts of the members that leave.
+    pub hosts: BTreeMap<String, Host>,
+    /// The hosts and names of the files that someone has edited.
+    pub edits: BTreeSet<(String, String)>,
+    /// The members and the listed peers that the description lacks.
+    pub leaving: Vec<Target>,
+}
+
+pub(super) struct Survey {
+    pub wanted: Rendered,
+    /// Like `wanted`, with the running members that leave. They vote until their successors do.
+    pub interim: Rendered,
+    pub observed: Observed,
+}
+
+impl Observed {
+    pub fn member(&self, node: &Target) -> Option<&Member> {
+        node.member(self.report.as_ref()?)
+    }
+
+    /// Returns the node's own report, if it is a member that responds.
+    pub fn report_of(&self, node: &Target) -> Option<&NodeReport> {
+        self.member(node)?.report.as_ref()
+    }
+
+    pub fn retired_ids(&self) -> BTreeSet<&str> {
+        self.hosts
+            .values()
+            .flat_map(|host| host.file(RETIRED_IDS).lines())
+            .collect()
+    }
+
+    /// Returns the ids and the addresses in the installed values of `dLegerPeers`.
+    pub fn listed_peers(&self) -> BTreeSet<(String, String)> {
+        let lists: Vec<_> = self
+            .hosts
+            .values()
+            .filter_map(|host| host.keys().remove("dLegerPeers"))
+            .collect();
+        let entries = lists.iter().flat_map(|list| peer_entries(list));
+        entries
+            .map(|(id, address)| (id.to_string(), address.to_string()))
+            .collect()
+    }
+
+    fn find_leaving(&self, group: &Group) -> Vec<Target> {
+        let mut known = BTreeMap::new();
+        for (id, address) in self.listed_peers() {
+            known.insert(node_id(&id), (id, address));
+        }
+        let members = self.report.iter().flat_map(|report| &report.members);
+        for member in members.filter(|member| !member.is_remote()) {
+            let entry = known
+                .entry(node_id(&member.name))
+                .or_insert((member.name.clone(), String::new()));
+            if let Some(address) = &member.address {
+                entry.1.clone_from(address);
+            }
+        }
+        for node in &group.nodes {
+            known.remove(&node_id(&node.id));
+        }
+        let targets = known.into_values().map(|(id, address)| Target {
+            // A witness announces no address, so only its id remains once no file lists it.
+            host: host_of(&address).unwrap_or_else(|| id.clone()),
+            id,
+            address,
+            is_dledger: true,
+        });
+        targets.collect()
+    }
+
+    /// Describes a leaving voter if it works, and if all hosts still list it.
+    fn describe_running(&self, old: &Target) -> Option<NodeDescription> {
+        let member = self.member(old).filter(|member| member.votes)?;
+        let report = self
+            .report
+            .as_ref()
+            .filter(|report| old.is_in_sync(report))?;
+        let mut reports = report
+            .members
+            .iter()
+            .filter(|other| other.votes)
+            .flat_map(|other| &other.report);
+        let is_listed = reports.all(|other| other.configured_peers.contains(&member.name));
+        let (_, peer) = self
+            .listed_peers()
+            .into_iter()
+            .find(|(id, _)| *id == old.id)?;
+        (is_listed && self.hosts.contains_key(&old.host)).then(|| NodeDescription {
+            host: old.host.clone(),
+            witness: member.is_witness,
+            peer: Some(peer),
+            ..NodeDescription::default()
+        })
+    }
+}
+
+/// Returns the client addresses of the data nodes.
+pub(super) fn addresses(group: &Group) -> Vec<String> {
+    group
+        .data_nodes()
+        .map(|node| node.config.address())
+        .collect()
+}
+
+/// Locks and observes the hosts of all groups.
+pub(super) fn survey(
+    folder: &Folder,
+    machines: &mut dyn Machines,
+) -> Result<Vec<Survey>, ApplyError> {
+    let wanted = render(folder)?;
+    let mut interim = folder.clone();
+    let mut observations = Vec::new();
+    for (rendered, described) in wanted.iter().zip(&mut interim.description.groups) {
+        let observed = observe(folder, &rendered.group, machines)?;
+        let base = described.nodes.values().find_map(|node| node.base.clone());
+        for old in &observed.leaving {
+            if let Some(node) = observed.describe_running(old) {
+                described.nodes.insert(
+                    old.id.clone(),
+                    NodeDescription {
+                        base: base.clone(),
+                        ..node
+                    },
+                );
+            }
+        }
+        observations.push(observed);
+    }
+    let parts = wanted.into_iter().zip(render(&interim)?).zip(observations);
+    Ok(parts
+        .map(|((wanted, interim), observed)| Survey {
+            wanted,
+            interim,
+            observed,
+        })
+        .collect())
+}
+
+fn render(folder: &Folder) -> Result<Vec<Rendered>, ApplyError> {
+    let with_files = |group: Group| Rendered {
+        files: group
+            .nodes
+            .iter()
+            .map(|node| (node.host.clone(), host_files(folder, &group, node)))
+            .collect(),
+        group,
+    };
+    Ok(checked_groups(folder)?
+        .into_iter()
+        .map(with_files)
+        .collect())
+}
+
+fn observe(
+    folder: &Folder,
+    group: &Group,
+    machines: &mut dyn Machines,
+) -> Result<Observed, ApplyError> {
+    let mut hosts = BTreeMap::new();
+    let mut edits = BTreeSet::new();
+    for Node { host: name, .. } in &group.nodes {
+        let host = machines.observe(name)?;
+        let is_of_cluster = host.file("security/server.key") == folder.text("node/server.key");
+        if is_of_cluster && expiry(host.file(SERVER_CERTIFICATE)) > expiry(folder.text(CERTIFICATE))
+        {
+            return Err(ApplyError::OldCertificate(name.clone()));
+        }
+        edits.extend(edited_files(folder, name, &host).map(|file| (name.clone(), file.clone())));
+        hosts.insert(name.clone(), host);
+    }
+    let addresses = addresses(group);
+    let report = machines.best_report(&addresses);
+    let mut observed = Observed {
+        summary: report
+            .as_ref()
+            .map_or_else(ToString::to_string, |report| report.health.summary.clone()),
+        report: report.ok().filter(|report| leader(report).is_some()),
+        overrides: Values::new(),
+        hosts,
+        edits,
+        leaving: Vec::new(),
+    };
+    if let Some(leader) = observed.report.as_ref().and_then(leader) {
+        observed.overrides = machines.overrides(&leader.address)?;
+        if group.nodes[0].config.is_dledger_voter() {
+            observed.leaving = observed.find_leaving(group);
+            observe_leaving(folder, &group.description.name, &mut observed, machines)?;
+        }
+    }
+    Ok(observed)
+}
+
+/// Adds the hosts that still have a leaving node. Another machine may have taken such an address.
+fn observe_leaving(
+    folder: &Folder,
+    group: &str,
+    observed: &mut Observed,
+    machines: &mut dyn Machines,
+) -> Result<(), HostError> {
+    let described = folder.description.hosts();
+    for old in observed
+        .leaving
+        .iter()
+        .filter(|old| old.host != old.id && !described.contains(&old.host))
+    {
+        let host = match machines.observe(&old.host) {
+            Err(HostError::Unreachable { .. }) => continue,
+            host => host?,
+        };
+        let keys = host.keys();
+        if keys.get("brokerName").is_some_and(|name| name == group)
+            && keys.get("dLegerSelfId") == Some(&old.id)
+        {
+            observed.hosts.insert(old.host.clone(), host);
+        }
+    }
+    Ok(())
+}
+
+fn edited_files<'a>(
+    folder: &'a Folder,
+    name: &'a str,
+    host: &'a Host,
+) -> impl Iterator<Item = &'a String> {
+    let is_former = move |file: &str| {
+        let former = folder::read(&folder.path(format!("{FORMER_HOSTS}/{name}/{file}")));
+        // The former certificate is a link to the present one, which may have been renewed.
+        former.is_ok_and(|text| text == host.file(file) || file == SERVER_CERTIFICATE)
+    };
+    let edited = host
+        .origins
+        .iter()
+        .filter(move |(file, origin)| match origin {
+            Origin::Recorded => false,
+            Origin::Edited => true,
+            Origin::Unrecorded => !is_former(file),
+        });
+    edited.map(|(file, _)| file)
+}
+
+fn expiry(certificate: &str) -> Option<SystemTime> {
+    let file = tempfile::NamedTempFile::new().ok()?;
+    std::fs::write(&file, certificate).ok()?;
+    certificate_expiry(file.path()).ok()
+}

@@ -1,0 +1,347 @@
+//! Machines and groups in memory, on virtual time. The model asserts that a run is safe.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quorumlog_raft::{NodeName, Role};
+use serde_json::json;
+
+use crate::client::RequestError;
+use crate::deployment::apply::machines::{Change, Fact, Host, HostError, Machines, Origin, Script};
+use crate::deployment::description::host_of;
+use crate::deployment::files::{ADMIN_FILE, BACKUP_TIMER, BROKER_CONF, HostFiles};
+use quorumlog::broker::placement::rules::may_stop;
+use quorumlog::broker::status::health::{GroupReport, Member, NodeReport};
+use quorumlog::client::ClientError;
+use quorumlog::config::Config;
+use quorumlog::config::live::Values;
+
+/// A node with this text in its file exits at its start.
+pub const FATAL: &str = "fatal-value";
+pub const OLD_VERSION: &str = "1.0.0";
+
+#[derive(Clone)]
+pub struct Process {
+    pub config: Config,
+    pub version: Option<String>,
+    settings: Values,
+}
+
+#[derive(Clone, Default)]
+pub struct Group {
+    /// The host of each voter, by its name.
+    pub voters: BTreeMap<String, String>,
+    /// The start of each maintenance.
+    pub maintenance: BTreeMap<String, Duration>,
+    pub has_prometheus: bool,
+}
+
+#[derive(Clone, Default)]
+pub struct Model {
+    pub hosts: BTreeMap<String, Host>,
+    pub processes: BTreeMap<String, Process>,
+    pub groups: BTreeMap<String, Group>,
+    pub dead: BTreeSet<String>,
+    pub locked_by_other: Option<String>,
+    pub overrides: Values,
+    /// The version of the description's package.
+    pub package: Option<String>,
+    /// The changes so far, such as `Restart 10.9.0.1`.
+    pub changes: Vec<String>,
+    /// The run is killed after this many changes. The last one takes effect.
+    pub changes_max: Option<usize>,
+    /// A host that dies when the next maintenance begins.
+    pub dies_later: Option<String>,
+    pub output: String,
+    now: Duration,
+}
+
+fn no_response(address: &str) -> RequestError {
+    RequestError {
+        servers: address.into(),
+        source: ClientError::Timeout(Duration::ZERO),
+    }
+}
+
+impl Model {
+    pub fn host(&mut self, name: &str) -> &mut Host {
+        self.hosts.entry(name.into()).or_default()
+    }
+
+    pub fn stop(&mut self, name: &str) {
+        self.processes.remove(name);
+        let host = self.host(name);
+        host.started_with.clear();
+        host.facts
+            .retain(|fact| ![Fact::Runs, Fact::RunsReplacedBinary].contains(fact));
+    }
+
+    pub fn lose(&mut self, name: &str) {
+        self.stop(name);
+        self.dead.insert(name.into());
+    }
+
+    fn is_killed(&self) -> bool {
+        self.changes_max
+            .is_some_and(|limit| self.changes.len() >= limit)
+    }
+
+    fn start(&mut self, name: &str) {
+        self.stop(name);
+        let host = self.host(name);
+        if host.file(BROKER_CONF).contains(FATAL) {
+            return;
+        }
+        host.started_with = host.file(BROKER_CONF).into();
+        host.facts
+            .extend([Fact::Runs, Fact::Enabled, Fact::HasStore, Fact::HasData]);
+        let config = Config::parse(&host.started_with, name).unwrap();
+        let version = host.package.clone();
+        let peers = config.group.peers.iter();
+        let voters = peers.map(|(id, peer)| (NodeName(*id).to_string(), host_of(peer).unwrap()));
+        self.groups
+            .entry(config.broker_name.clone())
+            .or_insert_with(|| Group {
+                voters: voters.collect(),
+                ..Group::default()
+            });
+        self.processes.insert(
+            name.into(),
+            Process {
+                settings: config.compared_values(),
+                config,
+                version,
+            },
+        );
+    }
+
+    fn reload(&mut self, name: &str) {
+        let file = Config::parse(self.hosts[name].file(BROKER_CONF), name).unwrap();
+        let process = self.processes.get_mut(name).expect("the node runs");
+        assert_ne!(
+            process.version.as_deref(),
+            Some(OLD_VERSION),
+            "the signal ends the node"
+        );
+        process.config = process.config.reloaded(&file).unwrap();
+        process.settings = process.config.compared_values();
+    }
+
+    fn assert_may_stop(&mut self, host: &str) {
+        let address = format!("{host}:10911");
+        if let Ok(report) = self.report(&address)
+            && let Some(voter) = report
+                .members
+                .iter()
+                .find(|member| member.address.as_ref() == Some(&address))
+        {
+            may_stop(voter, &report.members).expect(host);
+        }
+    }
+
+    fn copy(&mut self, name: &str, files: &HostFiles) {
+        let host = self.host(name);
+        host.origins.remove(BACKUP_TIMER);
+        for (file, text) in files {
+            if file == ADMIN_FILE {
+                host.facts.insert(Fact::HasAdminFile);
+            } else {
+                host.files.insert(file.clone(), text.clone());
+                host.origins.insert(file.clone(), Origin::Recorded);
+            }
+        }
+    }
+
+    fn config_at(&self, address: &str) -> Result<&Config, RequestError> {
+        let mut configs = self.processes.values().map(|process| &process.config);
+        let found = configs.find(|config| {
+            config.address() == address || config.group_address.as_deref() == Some(address)
+        });
+        found
+            .filter(|_| !self.is_killed())
+            .ok_or_else(|| no_response(address))
+    }
+
+    fn member(&self, group: &Group, name: &str, leader: Option<&String>) -> Member {
+        let address = format!("{}:10911", group.voters[name]);
+        let replica =
+            |name| serde_json::from_value(json!({"name": name, "in_sync": true})).unwrap();
+        let since = |(name, begun): (&String, &Duration)| {
+            (name.clone(), (self.now - *begun).as_millis() as u64)
+        };
+        let report = self
+            .processes
+            .get(&group.voters[name])
+            .map(|process| NodeReport {
+                name: name.into(),
+                address: address.clone(),
+                role: if leader.is_some_and(|leader| leader == name) {
+                    Role::Leader
+                } else {
+                    Role::Follower
+                },
+                ready: true,
+                has_write_stream: true,
+                replicas: group.voters.keys().map(replica).collect(),
+                maintenance: group.maintenance.iter().map(since).collect(),
+                settings: process.settings.clone(),
+                configured_peers: match process.version.as_deref() {
+                    Some(OLD_VERSION) => BTreeSet::new(),
+                    _ => process.config.group.names.values().cloned().collect(),
+                },
+                ..NodeReport::default()
+            });
+        Member {
+            name: name.into(),
+            label: name.into(),
+            broker_id: None,
+            address: Some(address),
+            votes: true,
+            is_witness: false,
+            in_maintenance: group.maintenance.contains_key(name),
+            report,
+        }
+    }
+
+    /// Returns the host of the new voter. Like Raft, it needs running peers with the leader's list.
+    fn joining_host(&self, leader: &Config, name: &str) -> Option<String> {
+        let mut found = None;
+        for peer in leader.group.peers.values() {
+            let config = &self.processes.get(&host_of(peer)?)?.config;
+            assert_eq!(config.group.peers, leader.group.peers);
+            found = found.or(host_of(peer).filter(|_| config.node_name() == name));
+        }
+        found
+    }
+}
+
+impl Machines for Model {
+    fn observe(&mut self, name: &str) -> Result<Host, HostError> {
+        let host = name.to_string();
+        if self.locked_by_other.as_ref() == Some(&host) {
+            return Err(HostError::Locked {
+                host,
+                holder: "ann".into(),
+            });
+        }
+        if !self.is_locked(name) {
+            return Err(HostError::Unreachable {
+                host,
+                cause: "no route".into(),
+            });
+        }
+        Ok(self.host(name).clone())
+    }
+
+    fn is_locked(&mut self, host: &str) -> bool {
+        !self.dead.contains(host) && !self.is_killed()
+    }
+
+    fn run(&mut self, name: &str, step: Script, files: &HostFiles) -> Result<(), HostError> {
+        self.observe(name)?;
+        if [Script::Restart, Script::Retire].contains(&step) {
+            self.assert_may_stop(name);
+        }
+        let package = self.package.clone();
+        let host = self.host(name);
+        match step {
+            Script::Check | Script::Verify => return Ok(()),
+            Script::Package => {
+                host.package = package;
+                host.facts.insert(Fact::RunsReplacedBinary);
+            }
+            Script::Copy => self.copy(name, files),
+            Script::Start | Script::Restart => self.start(name),
+            Script::Reload => self.reload(name),
+            Script::Serve => {
+                host.facts.insert(Fact::RunsKeepalived);
+                host.facts
+                    .extend(files.get(BACKUP_TIMER).map(|_| Fact::RunsTimer));
+            }
+            Script::Retire => self.stop(name),
+            Script::Mark => drop(host.facts.insert(Fact::BeganMaintenance)),
+            Script::Unmark => drop(host.facts.remove(&Fact::BeganMaintenance)),
+            Script::Seal => drop(host.facts.remove(&Fact::HasAdminFile)),
+        }
+        self.changes.push(format!("{step:?} {name}"));
+        Ok(())
+    }
+
+    fn report(&mut self, address: &str) -> Result<GroupReport, RequestError> {
+        let group = &self.groups[&self.config_at(address)?.broker_name];
+        let voters = &group.voters;
+        let running: Vec<_> = voters
+            .keys()
+            .filter(|name| self.processes.contains_key(&voters[*name]))
+            .collect();
+        // A new group forms only when all its nodes have run.
+        let has_formed = group.has_prometheus || running.len() == voters.len();
+        let candidate = running
+            .iter()
+            .copied()
+            .min_by_key(|name| group.maintenance.contains_key(*name));
+        let leader = candidate.filter(|_| has_formed && running.len() > voters.len() / 2);
+        let is_healthy = running.len() == voters.len() && group.maintenance.is_empty();
+        let state = if is_healthy { "healthy" } else { "degraded" };
+        let health = json!({"state": state, "summary": format!("{running:?} run"), "advice": ""});
+        Ok(GroupReport {
+            health: serde_json::from_value(health).unwrap(),
+            cluster: String::new(),
+            group: String::new(),
+            mode: String::new(),
+            seen_from: String::new(),
+            leader: leader.cloned(),
+            members: voters
+                .keys()
+                .map(|name| self.member(group, name, leader))
+                .collect(),
+            notes: Vec::new(),
+        })
+    }
+
+    fn overrides(&mut self, _: &str) -> Result<Values, RequestError> {
+        Ok(self.overrides.clone())
+    }
+
+    fn change(&mut self, address: &str, change: &Change) -> Result<(), RequestError> {
+        let leader = self.config_at(address)?.clone();
+        let mut group = self.groups[&leader.broker_name].clone();
+        match change.clone() {
+            Change::Maintenance { node, begins: true } => {
+                group.maintenance.entry(node).or_insert(self.now);
+                if let Some(host) = self.dies_later.take() {
+                    self.lose(&host);
+                }
+            }
+            Change::Maintenance { node, .. } => drop(group.maintenance.remove(&node)),
+            Change::Voter { node, votes: true } => {
+                let host = self
+                    .joining_host(&leader, &node)
+                    .ok_or_else(|| no_response(address))?;
+                group.voters.insert(node, host);
+            }
+            Change::Voter { node, .. } => {
+                group.voters.remove(&node);
+                group.maintenance.remove(&node);
+                assert!(group.voters.len() >= 3);
+            }
+            Change::PrometheusUser => group.has_prometheus = true,
+        }
+        self.groups.insert(leader.broker_name, group);
+        self.changes.push(format!("{change:?}"));
+        Ok(())
+    }
+
+    fn elapsed(&self) -> Duration {
+        self.now
+    }
+
+    fn sleep(&mut self, duration: Duration) {
+        // Longer steps keep the tests short.
+        self.now += 10 * duration;
+    }
+
+    fn show(&mut self, line: &str) {
+        self.output += &format!("{line}\n");
+    }
+}

@@ -1,0 +1,303 @@
+//! Renders the files of a deployment. The examples in `conf` are the templates, so that a
+//! deployment gets the settings that the tests of those files cover.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use serde_json::json;
+
+use super::description::Backup;
+use super::folder::{Folder, HOSTS};
+use super::nodes::{Group, Node};
+use crate::secure::{CA_CERTIFICATE, CLIENT, Content, Entries, NODE, tls_settings};
+
+const KEEPALIVED: &str = include_str!("../../../conf/keepalived.conf");
+const KEEPALIVED_RESTART: &str = include_str!("../../../conf/keepalived-restart.conf");
+const DRILLS: &str = include_str!("../../../conf/drill-group.conf");
+const ALERTS: &str = include_str!("../../../conf/alerts.yml");
+const DASHBOARD: &str = include_str!("../../../conf/grafana.json");
+const DEPLOY: &str = "#!/bin/sh\nexec quorumlog apply \"$(dirname \"$0\")\" \"$@\"\n";
+const INSTALL: &str = include_str!("templates/install");
+const PROMETHEUS: &str = include_str!("templates/prometheus.yml");
+const PROMETHEUS_ADDRESS: &str = include_str!("templates/prometheus-address.yml");
+const PROMETHEUS_LOGIN: &str = include_str!("templates/prometheus-login.yml");
+const BACKUP_ALERT: &str = include_str!("templates/backup-alert.yml");
+const BACKUP_FILES: [(&str, &str); 3] = [
+    ("backup/run", include_str!("templates/backup")),
+    (
+        "backup/quorumlog-backup.service",
+        include_str!("templates/backup.service"),
+    ),
+    (BACKUP_TIMER, include_str!("templates/backup.timer")),
+];
+
+pub(super) const BROKER_CONF: &str = "broker.conf";
+pub(super) const KEEPALIVED_CONF: &str = "keepalived.conf";
+pub(super) const BACKUP_TIMER: &str = "backup/quorumlog-backup.timer";
+pub(super) const ADMIN_FILE: &str = "security/admin.json";
+pub(super) const SERVER_CERTIFICATE: &str = "security/server.pem";
+
+/// The texts of a host's files, by their names in its folder. The script `install` maps the names
+/// to the paths on the machine.
+pub(super) type HostFiles = BTreeMap<String, String>;
+
+/// Returns all files of the folder that follow from its description.
+pub(super) fn render(folder: &Folder, groups: &[Group]) -> Entries {
+    let mut entries = Entries::new();
+    let mut add = |name: &str, content: Content| {
+        entries.insert(PathBuf::from(name), content);
+    };
+    let first = &groups[0];
+    for (at, group) in groups.iter().enumerate() {
+        for node in &group.nodes {
+            let host = &node.host;
+            for (name, text) in host_files(folder, group, node) {
+                add(&format!("{HOSTS}/{host}/{name}"), Content::Private(text));
+            }
+            let script = install_script(host, group.description.needs_import);
+            add(&format!("{HOSTS}/{host}/install"), Content::Script(script));
+        }
+        if group.elects() {
+            let name = if at == 0 {
+                "group"
+            } else {
+                &group.description.name
+            };
+            add(
+                &format!("drill-{name}.conf"),
+                Content::Public(drills(group, first)),
+            );
+        }
+    }
+    add("deploy", Content::Script(DEPLOY.into()));
+    add(CLIENT, Content::Private(client(folder)));
+    let secret = format!(
+        "brokerIP1=127.0.0.1\nclusterSecretFile={}/{NODE}/cluster.secret\nnamesrvAddr={}\n",
+        folder.dir,
+        first.name_servers()
+    );
+    for (name, text) in [
+        (".gitignore", "*\n!.gitignore\n!cluster.yaml\n".into()),
+        ("admin.env", admin_env(folder, first)),
+        ("application.conf", application(folder, first)),
+        (
+            "groups.conf",
+            format!("# For `quorumlog broker-group --config`.\n{secret}"),
+        ),
+        ("prometheus/prometheus.yml", prometheus(groups)),
+        (
+            "prometheus/alerts.yml",
+            ALERTS.to_string() + &backup_alerts(groups),
+        ),
+        ("prometheus/grafana.json", DASHBOARD.into()),
+    ] {
+        add(name, Content::Public(text));
+    }
+    if first.first_data_node().is_secured {
+        add(
+            "prometheus/quorumlog-ca.pem",
+            Content::Public(folder.text(CA_CERTIFICATE).into()),
+        );
+    }
+    entries
+}
+
+pub(super) fn install_script(host: &str, needs_import: bool) -> String {
+    INSTALL
+        .replace("@HOST@", host)
+        .replace("@NEEDS_IMPORT@", &needs_import.to_string())
+}
+
+pub(super) fn host_files(folder: &Folder, group: &Group, node: &Node) -> HostFiles {
+    let mut files = HostFiles::from([(BROKER_CONF.into(), node.text.clone())]);
+    for (path, content) in &folder.sources {
+        if let Ok(name) = path.strip_prefix(NODE) {
+            files.insert(
+                format!("security/{}", name.display()),
+                content.text().into(),
+            );
+        }
+    }
+    let described = &group.description;
+    if let Some(address) = described
+        .floating_address()
+        .filter(|_| !node.config.is_witness)
+    {
+        files.insert(KEEPALIVED_CONF.into(), keepalived(group, node, address));
+        files.insert("keepalived-restart.conf".into(), KEEPALIVED_RESTART.into());
+    }
+    if let Some(backup) = described
+        .backup
+        .as_ref()
+        .filter(|backup| backup.node == node.id)
+    {
+        files.extend(
+            BACKUP_FILES.map(|(name, text)| (name.into(), with_backup(text, backup, node))),
+        );
+    }
+    files
+}
+
+/// Leaves `$INTERFACE` to the install script, because only the host knows the name.
+fn keepalived(group: &Group, node: &Node, address: &str) -> String {
+    let mut text = with_value(KEEPALIVED, "$GROUP_ADDRESS=", address);
+    text = with_value(&text, "$OWN_ADDRESS=", &node.host);
+    text = with_value(&text, "$OWN_ID=", &node.id);
+    text = with_value(&text, "$HTTP_PORT=", &node.http_port.to_string());
+    let mut urls = Vec::new();
+    let mut variables = String::new();
+    let mut unicast = String::new();
+    for (number, peer) in (1..).zip(group.nodes.iter().filter(|peer| peer.id != node.id)) {
+        urls.push(format!("${{PEER_{number}}}:${{PEER_PATH}}"));
+        variables += &format!("$PEER_{number}={}\n", peer.host);
+        unicast += &format!("        $PEER_{number} min_ttl 255\n");
+    }
+    text = with_value(&text, "$PEER_URLS=", &urls.join(" "))
+        .replace("$PEER_1=10.0.0.2\n$PEER_2=10.0.0.3\n", &variables)
+        .replace(
+            "        $PEER_1 min_ttl 255\n        $PEER_2 min_ttl 255\n",
+            &unicast,
+        );
+    // The last byte of the address distinguishes the groups of a subnet. VRRP reserves 0.
+    let router = address.rsplit('.').next().filter(|byte| *byte != "0");
+    with_value(&text, "    virtual_router_id ", router.unwrap_or("255"))
+}
+
+fn http_address(node: &Node) -> String {
+    format!("{}:{}", node.config.broker_host, node.http_port)
+}
+
+fn with_backup(template: &str, backup: &Backup, node: &Node) -> String {
+    template
+        .replace("@NAME@", &node.config.broker_name)
+        .replace("@HTTP@", &http_address(node))
+        .replace("@DIRECTORY@", &backup.directory)
+        .replace("@SCHEDULE@", &backup.schedule)
+        .replace("@KEEP@", &backup.keep.to_string())
+        .replace("@HOURS@", &backup.alert_after_hours.to_string())
+}
+
+fn backup_alerts(groups: &[Group]) -> String {
+    let alert = |group: &Group| {
+        let backup = group.description.backup.as_ref()?;
+        let node = group.nodes.iter().find(|node| node.id == backup.node)?;
+        Some(with_backup(BACKUP_ALERT, backup, node))
+    };
+    groups.iter().filter_map(alert).collect()
+}
+
+/// Returns the admin's client file, with the present path of the folder.
+pub(super) fn client(folder: &Folder) -> String {
+    let ca = format!("{}/{CA_CERTIFICATE}", folder.dir);
+    with_value(folder.text(CLIENT), "tls.client.trustCertPath=", &ca)
+}
+
+fn admin_env(folder: &Folder, first: &Group) -> String {
+    let mut text = format!("export NAMESRV_ADDR={}\n", quoted(&first.name_servers()));
+    if first.first_data_node().is_secured {
+        let file = quoted(&format!("{}/{CLIENT}", folder.dir));
+        text += &format!("export QUORUMLOG_CLIENT_CONFIG={file}\n");
+        // These variables would override the user in the file.
+        text += "unset QUORUMLOG_ACCESS_KEY QUORUMLOG_SECRET_KEY\n";
+    }
+    text
+}
+
+fn group_host(group: &Group) -> Option<&str> {
+    let address = group.first_data_node().config.group_address.as_ref()?;
+    address.rsplit_once(':').map(|(host, _)| host)
+}
+
+/// Prefers the group address, so that applications never wait for a silent name server.
+fn application_name_servers(first: &Group) -> String {
+    let config = &first.first_data_node().config;
+    let own = format!("{}:{}", config.broker_host, config.namesrv_port);
+    match group_host(first) {
+        Some(host) if config.name_servers.is_empty() || config.name_servers.contains(&own) => {
+            format!("{host}:{}", config.namesrv_port)
+        }
+        _ => first.name_servers(),
+    }
+}
+
+fn application(folder: &Folder, first: &Group) -> String {
+    let config = &first.first_data_node().config;
+    let mut text = format!("namesrvAddr={}\n", application_name_servers(first));
+    if config.grpc.port != 0 {
+        let host = group_host(first).unwrap_or(&config.broker_host);
+        text += &format!(
+            "# gRPC clients use the endpoint {host}:{}\n",
+            config.grpc.port
+        );
+    }
+    if first.first_data_node().is_secured {
+        text += &tls_settings(&folder.dir);
+        text += "# Without these two system properties, Java accepts every certificate.\n\
+                 tls.client.authServer=true\ntls.test.mode.enable=false\n";
+    }
+    text
+}
+
+/// Repeats the commands of the example's first node for each data node.
+fn drills(group: &Group, first: &Group) -> String {
+    let mut text =
+        "# For `quorumlog drill KIND --on FILE`. See docs/guides/drills.md.\n".to_string();
+    text += &format!("\nnamesrvAddr = {}\n", application_name_servers(first));
+    let example = DRILLS.lines().filter_map(|line| line.strip_prefix("n0."));
+    let commands: Vec<_> = example
+        .filter(|line| !line.starts_with("address"))
+        .collect();
+    for Node { host, config, .. } in group.data_nodes() {
+        let name = config.node_name();
+        text += &format!("\n{name}.address = {}\n", config.address());
+        for command in &commands {
+            let command = command.replace("broker0", host);
+            text += &format!("{name}.{command}\n");
+        }
+    }
+    text
+}
+
+fn prometheus(groups: &[Group]) -> String {
+    let nodes = groups.iter().flat_map(|group| &group.nodes);
+    // A witness has no users, so it would reject every login.
+    let scraped =
+        nodes.filter(|node| !(node.config.is_witness && node.config.security.auth.authenticates));
+    let targets: Vec<_> = scraped.map(http_address).collect();
+    let mut text = PROMETHEUS.replace("@TARGETS@", &json!(targets).to_string());
+    if groups[0].first_data_node().is_secured {
+        text += PROMETHEUS_LOGIN;
+    }
+    let addresses: Vec<_> = groups
+        .iter()
+        .flat_map(|group| &group.first_data_node().config.group_address)
+        .collect();
+    if !addresses.is_empty() {
+        text += &PROMETHEUS_ADDRESS.replace("@TARGETS@", &json!(addresses).to_string());
+    }
+    text
+}
+
+/// Replaces the rest of each line that starts with `prefix`.
+fn with_value(template: &str, prefix: &str, value: &str) -> String {
+    let replacement = format!("{prefix}{value}");
+    let mut text = String::new();
+    for line in template.lines() {
+        text += if line.starts_with(prefix) {
+            replacement.as_str()
+        } else {
+            line
+        };
+        text.push('\n');
+    }
+    text
+}
+
+/// Returns `text` as one word of a shell command.
+pub(super) fn quoted(text: &str) -> String {
+    let quoter = shlex::Quoter::new().allow_nul(true);
+    quoter
+        .quote(text)
+        .expect("only NUL can be rejected")
+        .into_owned()
+}

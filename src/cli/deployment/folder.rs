@@ -1,0 +1,166 @@
+//! The admin's directory: the description, and the files that cannot be rendered from it.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use super::description::{self, Description};
+use super::draft::{Draft, properties};
+use super::error::FolderError;
+use crate::secure::{self, CA_CERTIFICATE, CA_KEY, CLIENT, Content, Entries, SecureError};
+use quorumlog::tls::issuer::certificate_hosts;
+
+/// The keys of all nodes whose values are secret.
+pub(super) const SECRET_KEYS: &str = "secrets.conf";
+pub(super) const PROMETHEUS_PASSWORD: &str = "prometheus/quorumlog.password";
+pub(super) const CERTIFICATE: &str = "node/server.pem";
+pub(super) const HOSTS: &str = "hosts";
+/// The files that version 1.0.0 installed. It kept no checksums on the hosts.
+pub(super) const FORMER_HOSTS: &str = "hosts-1.0.0";
+const REQUIRED: [&str; 5] = [
+    CA_CERTIFICATE,
+    CLIENT,
+    CERTIFICATE,
+    "node/server.key",
+    "node/cluster.secret",
+];
+const OPTIONAL: [&str; 3] = ["node/admin.json", PROMETHEUS_PASSWORD, SECRET_KEYS];
+
+#[derive(Clone)]
+pub(super) struct Folder {
+    /// The absolute path of the directory.
+    pub dir: String,
+    pub description: Description,
+    /// The secrets, the certificates and the base files.
+    pub sources: Entries,
+}
+
+/// Reads a text. Comments may have another encoding; the parser rejects such a value.
+pub(super) fn read(path: &Path) -> Result<String, FolderError> {
+    let bytes =
+        fs::read(path).map_err(|error| FolderError::Read(path.display().to_string(), error))?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+impl Folder {
+    pub fn open(dir: &Path) -> Result<Folder, FolderError> {
+        let description = match read(&dir.join(description::FILE)) {
+            Err(FolderError::Read(_, error)) if error.kind() == ErrorKind::NotFound => {
+                return Err(FolderError::NoDescription(dir.display().to_string()));
+            }
+            text => Description::parse(&text?)?,
+        };
+        let folder = Folder::with(dir, description)?;
+        // No machine of the description would reveal that a whole group has been omitted.
+        for host in folder.host_folders(HOSTS) {
+            let file = read(&host.join("broker.conf")).unwrap_or_default();
+            if let Some(name) = properties(&file).remove("brokerName")
+                && !folder
+                    .description
+                    .groups
+                    .iter()
+                    .any(|group| group.name == name)
+            {
+                return Err(FolderError::MissingGroup(name));
+            }
+        }
+        Ok(folder)
+    }
+
+    /// Reads the sources that `description` needs.
+    pub fn with(dir: &Path, description: Description) -> Result<Folder, FolderError> {
+        let present = OPTIONAL.into_iter().filter(|name| dir.join(name).exists());
+        let nodes = description
+            .groups
+            .iter()
+            .flat_map(|group| group.nodes.values());
+        let names = present.chain(REQUIRED).map(PathBuf::from);
+        let mut sources = Entries::new();
+        for name in names.chain(nodes.filter_map(|node| node.base.clone())) {
+            sources.insert(name.clone(), Content::Private(read(&dir.join(name))?));
+        }
+        let folder = Folder {
+            dir: secure::absolute_path(dir)?,
+            description,
+            sources,
+        };
+        Draft::new(Path::new(SECRET_KEYS), folder.text(SECRET_KEYS))?;
+        Ok(folder)
+    }
+
+    pub fn path(&self, name: impl AsRef<Path>) -> PathBuf {
+        Path::new(&self.dir).join(name)
+    }
+
+    /// Returns the text of a source. A missing source is empty.
+    pub fn text(&self, name: impl AsRef<Path>) -> &str {
+        self.sources.get(name.as_ref()).map_or("", Content::text)
+    }
+
+    /// Returns the sorted paths of the folders in `parent`.
+    pub fn host_folders(&self, parent: &str) -> Vec<PathBuf> {
+        let entries = fs::read_dir(self.path(parent))
+            .into_iter()
+            .flatten()
+            .flatten();
+        let mut paths: Vec<_> = entries
+            .map(|entry| entry.path())
+            .filter(|path| path.is_dir())
+            .collect();
+        paths.sort();
+        paths
+    }
+
+    /// Adds the files that [`super::draft::describe`] has named as bases.
+    pub fn add_bases(&mut self, drafts: &[Draft]) {
+        for draft in drafts {
+            if let Ok(host) = description::host(&draft.get("brokerIP1").unwrap_or_default()) {
+                let content = Content::Private(draft.text.clone());
+                self.sources
+                    .insert(format!("base/{host}.conf").into(), content);
+            }
+        }
+    }
+
+    /// Issues the certificate again, in memory, if that is requested or if it lacks a host.
+    pub fn update_certificate(&mut self, is_requested: bool) -> Result<(), FolderError> {
+        let named = certificate_hosts(&self.path(CERTIFICATE))?;
+        let hosts = self.description.hosts();
+        if is_requested || hosts.iter().any(|host| !named.contains(host)) {
+            if !self.path(CA_KEY).exists() {
+                return Err(FolderError::NoAuthority);
+            }
+            let certificate = secure::reissue(Path::new(&self.dir), &hosts)?;
+            self.sources
+                .insert(CERTIFICATE.into(), Content::Public(certificate));
+        }
+        Ok(())
+    }
+
+    /// Writes the changed sources and the `rendered` files, and drops the outdated files of hosts.
+    pub fn store(&self, rendered: &Entries) -> Result<(), SecureError> {
+        let is_new =
+            |name: &&PathBuf| **name == Path::new(CERTIFICATE) || !self.path(name).exists();
+        for (name, content) in self
+            .sources
+            .iter()
+            .filter(|(name, _)| is_new(name))
+            .chain(rendered)
+        {
+            content.store(&self.path(name))?;
+        }
+        let is_rendered = |path: &Path| {
+            rendered
+                .keys()
+                .any(|name| self.path(name).starts_with(path))
+        };
+        for host in self.host_folders(HOSTS) {
+            for folder in [host.join("backup"), host] {
+                if folder.exists() && !is_rendered(&folder) {
+                    fs::remove_dir_all(folder)?;
+                }
+            }
+        }
+        Ok(())
+    }
+}

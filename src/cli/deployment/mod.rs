@@ -1,0 +1,17 @@
+//! One description of a cluster, the files that follow from it, and their installation.
+//!
+//! - `description` is the file that an operator edits, and `folder` is the directory around it.
+//! - `nodes`, `checks` and `files` render everything else from those two.
+//! - [`init`] writes a new folder, and `convert` adds a description to a folder of version 1.0.0.
+//! - [`apply`] makes the machines match the description.
+
+pub(crate) mod apply;
+mod checks;
+mod convert;
+mod description;
+mod draft;
+mod error;
+mod files;
+mod folder;
+pub(crate) mod init;
+mod nodes;
