@@ -12,7 +12,7 @@ import psutil
 import pytest
 
 from browser import scripts
-from harness import TARGET, TESTS, builds, linux
+from harness import TARGET, TESTS, builds, images, linux
 from harness.groups import Groups
 from harness.ledger import Ledger
 from harness.network import Network, reservations
@@ -124,6 +124,12 @@ def kill_descendants():
                 process.kill()
         _, alive = psutil.wait_procs(psutil.Process().children(), timeout=30)
         assert not set(alive) & set(processes), f"these processes do not end: {alive}"
+
+
+@pytest.fixture(scope="session")
+def image():
+    """Builds the system of the machines in hosts.py, before the test leaves the real network."""
+    images.prepare()
 
 
 @pytest.fixture

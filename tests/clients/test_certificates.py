@@ -42,7 +42,7 @@ def deploy(site, groups):
 
 
 @pytest.mark.clients(also=["java-5", "grpc-python"])
-def test_the_documented_applications_verify_the_certificate(network, groups, out):
+def test_the_documented_applications_verify_the_certificate(network, image, groups, out):
     deploy(Site(network), groups)
     quorumlog("secure init", out / "wrong", NODES[0])
     os.environ.update(

@@ -185,7 +185,7 @@ class Run(Site):
 
 
 @pytest.fixture
-def survive(network, clients, options):
+def survive(network, image, clients, options):
     def run_steps(*steps, has_group_address=True):
         run = Run(network, clients, has_group_address)
         for step in options.steps or steps:

@@ -71,6 +71,13 @@ class Year(Site):
         volume = self.volumes[host]
         volume.close()
         volume.attach(self.out / "volumes")
+        run(
+            "cp",
+            "--archive",
+            "--remove-destination",
+            volume.device,
+            f"/proc/{host.init().pid}/root/dev/",
+        )
         host.run(f"mkdir -p {MOUNT_POINT} && mount -o noatime {volume.device} {MOUNT_POINT}")
         volume.callback(host.run, f"systemctl stop quorumlog; umount --lazy {MOUNT_POINT}")
         host.run(f"chown quorumlog {MOUNT_POINT}")
@@ -162,7 +169,7 @@ class Year(Site):
     def deploy(self):
         self.execute(pages.commands("deployment", "Deploy beside RocketMQ"))
         for host in self.hosts:
-            environment = host.run("cat /proc/$(cat /run/quorumlog.main)/environ").split("\0")
+            environment = host.run("cat /proc/$(pidof quorumlog)/environ").split("\0")
             assert f"TOKIO_WORKER_THREADS={WORKERS}" in environment
 
     def move(self):
@@ -317,7 +324,7 @@ def publish(year, is_complete):
 
 
 @pytest.mark.clients(also=["spring"])
-def test_first_year(network, rocketmq, options, out):
+def test_first_year(network, image, rocketmq, options, out):
     """Without the step `move`, the application starts at the new group."""
     steps = set(options.steps or STEPS)
     assert steps <= set(STEPS)

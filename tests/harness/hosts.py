@@ -1,55 +1,115 @@
 """Machines with installed packages, on which the commands of a document run unchanged.
 
-A host is a network and a mount namespace with its own /etc, /run, /var/lib and /var/log. The
-folder host-commands replaces ssh and systemctl.
+A host is a Debian system in a container, with systemd, sshd and sudo. `ssh HOST` logs in as the
+user `operator`. A test needs the fixture `image`.
 """
 
 import contextlib
 import os
 import subprocess
+import tempfile
 
-from . import ROOT, TESTS, admin, pages
+import psutil
+
+from . import admin, images, pages
 from .network import GROUP_IP, NODES, Machine
 from .processes import Server, run, shell
-from .waiting import patiently, wait_for_text
+from .waiting import patiently
 
 # Every probe of conf/keepalived.conf notices a fault or its repair within this time.
 SETTLE_SECONDS = 6
-BOOT = """
-    mount -t tmpfs -o mode=755 tmpfs /run
-    mkdir /run/etc /run/work
-    mount -t overlay -o lowerdir=/etc,upperdir=/run/etc,workdir=/run/work overlay /etc
-    for folder in /var/lib /var/log /var/backups; do
-        mkdir -p "$DISK$folder"
-        mount --bind "$DISK$folder" $folder
+CGROUPS = "/sys/fs/cgroup/quorumlog-tests"
+INSTALL = """
+    mkdir upper work root
+    mount -t overlay -o "lowerdir=$IMAGE,upperdir=upper,workdir=work" overlay root
+    cd root
+    : >etc/machine-id
+    chroot . useradd --create-home --gid users operator
+    echo 'operator ALL=(ALL) NOPASSWD: ALL' >etc/sudoers.d/operator
+    for home in root home/operator; do install -D -m 644 "$KEY.pub" $home/.ssh/authorized_keys; done
+    # As in processes.py, the clients must not take the CPU from the servers.
+    for unit in quorumlog keepalived; do
+        printf '[Service]\\nNice=-5\\nEnvironment=%s\\n' "$WORKERS" |
+            install -D -m 644 /dev/stdin etc/systemd/system/$unit.service.d/test.conf
     done
-    systemd-sysusers - <conf/packaging/debian/quorumlog.sysusers
-    rm -rf /etc/quorumlog /etc/keepalived
-    mkdir /etc/quorumlog /etc/keepalived
-    cp conf/quorumlog.service /lib/systemd/system/keepalived.service /etc/systemd/system
-    echo $$ >"$MACHINE/pid"
-    exec sleep infinity
 """
+BOOT = """
+    echo $$ >"$CGROUP/cgroup.procs"
+    exec systemd-nspawn --quiet --boot --register=no --keep-unit --console=pipe --capability=all \\
+        --resolv-conf=off --link-journal=no "$@"
+"""
+SSH_CONFIG = """
+User operator
+IdentityFile {key}
+StrictHostKeyChecking no
+UserKnownHostsFile /dev/null
+LogLevel ERROR
+"""
+PATH = "/usr/local/bin:/usr/sbin:/usr/bin"
 
 
 class Host(Machine):
-    """A machine for the node `name`. Its services log to `out`/`ip`."""
+    """A machine for the node `name`. Read its log with `journalctl -D OUT/IP`."""
 
-    def __init__(self, name, ip, out):
+    def __init__(self, name, ip, site):
         super().__init__(ip)
         self.name = name
-        self.folder = out / ip
-        (self.folder / "home").mkdir(parents=True)
-        command = [*self.inside, "unshare", "--mount", "sh", "-ec", BOOT]
-        variables = dict(MACHINE=self.folder, DISK=out / "store" / ip)
-        Server(command, self.folder / "boot.log", variables, cwd=ROOT).start()
-        wait_for_text((self.folder / "pid").read_text, r"\d")
+        self.site = site
+        self.folder = site.out / ip
+        self.folder.mkdir()
+        self.reinstall()
+
+    def reinstall(self):
+        """Boots a new disk with the site's package. The machine must be off."""
+        disk = tempfile.mkdtemp(prefix=f"{self.ip}-", dir=self.site.out / "store")
+        workers = os.environ.get("TOKIO_WORKER_THREADS")
+        variables = dict(
+            IMAGE=str(images.IMAGE),
+            KEY=str(self.site.key),
+            WORKERS=f"TOKIO_WORKER_THREADS={workers}" if workers else "",
+        )
+        shell(INSTALL, cwd=disk, env=os.environ | variables)
+        self.root = f"{disk}/root"
+        self.power_on()
+        self.install(self.site.package)
+
+    def install(self, package):
+        run("cp", package, f"{self.root}/root/package.deb")
+        self.run("dpkg --install package.deb && rm package.deb")
+
+    def power_on(self):
+        shell(f"ip link set {self.link} master switch")
+        options = [f"--directory={self.root}", f"--machine={self.link}"]
+        options.append(f"--bind={self.folder}:/var/log/journal")
+        command = [*self.inside, "sh", "-ec", BOOT, "boot", *options]
+        variables = dict(CGROUP=tempfile.mkdtemp(dir=CGROUPS), SYSTEMD_NSPAWN_LOCK=0)
+        self.container = Server(command, self.folder / "boot.log", variables).start()
+        patiently(lambda: self.run("systemctl is-active multi-user.target"))
+
+    def power_off(self):
+        """Ends all processes, without a last packet."""
+        shell(f"ip link set {self.link} nomaster")
+        self.init().kill()
+        self.container.process.wait()
+        self.shell("ss --kill --tcp --all; ip address flush dev eth0")
+        self.shell(f"ip address add {self.ip}/24 dev eth0")
+
+    def init(self):
+        self.container.require_running()
+        children = psutil.Process(self.container.pid).children()
+        assert [child.name() for child in children] == ["systemd"]
+        return children[0]
 
     def run(self, command, **options):
-        return run("ssh", self.ip, command, **options)
+        """Runs a command as root. It needs no network."""
+        enter = ["nsenter", "--all", "--target", self.init().pid]
+        return run(
+            *enter, "env", "-i", "-C", "/root", f"PATH={PATH}", "sh", "-c", command, **options
+        )
 
     def starts(self, unit):
-        return (self.folder / "starts").read_text().split().count(unit)
+        log = self.run(f"journalctl --sync; journalctl --output cat _PID=1 UNIT={unit}.service")
+        return log.count("Started ")
 
     @contextlib.contextmanager
     def killed(self):
@@ -67,20 +127,27 @@ class Host(Machine):
 class Site:
     """Three hosts and the admin's machine, all with the program under test."""
 
-    def __init__(self, network):
+    def __init__(self, network, package=None):
         self.out = network.out
+        self.key = self.out / "store/key"
+        self.package = package or images.package(os.environ["QUORUMLOG"], self.out)
         folder = self.out / "store/bin"
-        shell(f"""install -D "$QUORUMLOG" '{folder}/quorumlog'
-                  mount -t overlay -o 'lowerdir={folder}:/usr/local/bin' overlay /usr/local/bin""")
-        path = f"{TESTS}/harness/host-commands:/usr/local/bin:{os.environ['PATH']}"
-        os.environ.update(PATH=path, HOSTS=str(self.out))
-        self.hosts = [Host(f"n{number}", ip, self.out) for number, ip in enumerate(NODES)]
+        # The search removes the empty control groups of earlier runs.
+        shell(f"""mkdir '{folder}'; ln -s "$QUORUMLOG" '{folder}/quorumlog'
+                  ssh-keygen -q -t ed25519 -N '' -f '{self.key}'
+                  mkdir -p /run/systemd; mount -t tmpfs tmpfs /run/systemd
+                  mount -t tmpfs tmpfs /sys/fs/cgroup; mount -t cgroup2 none /sys/fs/cgroup
+                  mkdir -p {CGROUPS}; cd {CGROUPS}
+                  for old in $(find . -mindepth 1 -maxdepth 1 -type d -mmin +10); do
+                      grep -q 'populated 1' $old/cgroup.events || find $old -type d -delete
+                  done""")
+        network.replace_file("/etc/ssh/ssh_config", SSH_CONFIG.format(key=self.key))
+        os.environ["PATH"] = f"{folder}:{os.environ['PATH']}"
+        self.hosts = [Host(f"n{number}", ip, self) for number, ip in enumerate(NODES)]
 
     def execute(self, commands):
         """Runs commands on the admin's machine, and prints them with their output."""
-        # The hosts share the root directory with the real machine.
-        script = commands.replace(" /backup/", " /var/backups/")
-        subprocess.check_call(["bash", "-exc", script], cwd=self.out, stdin=subprocess.DEVNULL)
+        subprocess.check_call(["bash", "-exc", commands], cwd=self.out, stdin=subprocess.DEVNULL)
 
     def on_all(self, command):
         for host in self.hosts:
@@ -112,9 +179,9 @@ class Site:
         """Waits until the group is healthy, and returns the leader's host."""
 
         def attempt():
-            report = admin.report(f"{NODES[0]}:10911")
+            report = admin.report(f"{self.hosts[0].ip}:10911")
             assert report["health"]["state"] == "healthy", report["health"]["summary"]
-            return self.hosts[int(report["leader"][1:])]
+            return next(host for host in self.hosts if host.name == report["leader"])
 
         return patiently(attempt)
 

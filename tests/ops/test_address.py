@@ -8,10 +8,10 @@ import time
 
 import pytest
 
-from harness import pages
+from harness import images, pages
 from harness.hosts import Site
 from harness.network import GROUP_ADDRESS, GROUP_IP, NODES
-from harness.processes import run, shell
+from harness.processes import shell
 from harness.waiting import wait_until
 from ops import prometheus
 
@@ -25,7 +25,7 @@ STATUS, RESTART_KEEPALIVED = re.findall(r"Run `(.*?)`", RUNBOOK)
 
 
 @pytest.fixture
-def site(network):
+def site(network, image):
     site = Site(network)
     site.execute(f"quorumlog init prod {' '.join(NODES)} --group-address {GROUP_IP}; prod/deploy")
     site.log_in()
@@ -115,9 +115,8 @@ def test_a_rolling_change_beside_the_previous_release(site, options, out):
     """Returns n2 to version 1.0.0, which reports no settings, and changes a key on all nodes."""
     old = site.hosts[2]
     assert options.older, "name the previous release with --older"
-    run("install", options.older, out / "store/older")
     old.run(f"sed -i /^brokerGroupAddressCheck/d {FILE}")
-    old.run(f"mount --bind {out}/store/older /usr/local/bin/quorumlog")
+    old.install(images.package(options.older, out, images.PREVIOUS_RELEASE))
     site.restart_by_runbook(old)
     for host in site.hosts:
         host.run(f"sed -i -e '$a fileReservedTime=100' -e /^fileReservedTime/d {FILE}")

@@ -18,7 +18,7 @@ def init(site, name, nodes):
 
 
 def expect_failure(site, name, reason):
-    output = run(site.out / name / "deploy", status=None)
+    output = run(site.out / name / "deploy", "--yes", status=None)
     assert output.status != 0 and reason in output.stderr, output
     print(output.stderr, end="")
 
@@ -42,7 +42,7 @@ def only_data_nodes_restart_keepalived(site):
     drop_in = "/etc/systemd/system/keepalived.service.d/quorumlog.conf"
     *data_nodes, witness = site.hosts
     for host in data_nodes:
-        host.run(f"cmp {drop_in} '{ROOT}/conf/keepalived-restart.conf'")
+        assert host.run(f"cat {drop_in}") == (ROOT / "conf/keepalived-restart.conf").read_text()
     witness.run(f"test ! -e {drop_in}")
 
 
@@ -54,7 +54,8 @@ def services_with_earlier_files_are_reported(site, host):
 
 
 def the_address_of_another_group_is_rejected(site):
-    Host("n0", OTHER_NODES[0], site.out)
+    for ip in OTHER_NODES:
+        Host("other", ip, site)
     init(site, "other", OTHER_NODES)
     expect_failure(site, "other", "another machine uses")
 
@@ -64,7 +65,7 @@ def a_lost_machine_is_replaced(site, host, survivor):
     for folder in ["/etc/quorumlog", "/etc/keepalived", STORE]:
         host.run(f"mv {folder} {folder}.lost")
     wait_for(survivor.has_group_address)
-    site.execute("prod/deploy")
+    site.execute(f"prod/deploy --replace {host.ip}")
 
 
 def keepalived_may_start_before_the_network(host, holder):
@@ -99,7 +100,7 @@ def a_backup_is_restored(site):
     )
 
 
-def test_deploy(network):
+def test_deploy(network, image):
     site = Site(network)
     # This node's address is the second of its interface.
     site.hosts[1].run(f"""ip address flush dev eth0 && ip address add 10.0.1.2/24 dev eth0 &&
