@@ -38,6 +38,8 @@ pub(super) struct Identity {
     pub tls: Option<TlsConnector>,
     /// The client configuration file, if there is one.
     pub file: Option<PathBuf>,
+    /// The `namesrvAddr` in that file.
+    pub name_servers: Option<String>,
 }
 
 impl Identity {
@@ -69,6 +71,7 @@ impl Identity {
             credentials,
             tls,
             file,
+            name_servers: config.name_servers,
         });
         Ok(())
     }
@@ -109,12 +112,14 @@ pub(super) fn connector(timeout: Duration) -> Connector {
     Connector::new(identity.net(), timeout).with_credentials(identity.credentials.clone())
 }
 
-/// Returns `NAMESRV_ADDR`, as RocketMQ's tools do, or [`NAMESRV`] if that is unset or empty.
-pub(super) fn default_name_servers() -> String {
+/// Returns `NAMESRV_ADDR` as RocketMQ's tools do, or the client file's list, or [`NAMESRV`].
+/// It is leaked, because `default_value_t` would keep the result from before the file was loaded.
+pub(super) fn default_name_servers() -> &'static str {
     let set = std::env::var("NAMESRV_ADDR")
         .ok()
         .filter(|list| !list.is_empty());
-    set.unwrap_or_else(|| NAMESRV.to_string())
+    let of_file = || IDENTITY.get()?.name_servers.clone();
+    set.or_else(of_file).map_or(NAMESRV, |list| list.leak())
 }
 
 /// A failed request, with the list of servers that were tried.

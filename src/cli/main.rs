@@ -226,7 +226,7 @@ impl Cli {
     /// # Errors
     ///
     /// Returns a message for the operator if the command cannot complete.
-    pub fn run(self) -> CliResult {
+    pub fn run(mut self) -> CliResult {
         let needs_no_identity = matches!(
             self.command,
             Command::Serve(_)
@@ -238,6 +238,8 @@ impl Cli {
         );
         if !needs_no_identity {
             client::Identity::load(self.client_config)?;
+            // The client file can change the default of `--namesrv`.
+            self = Cli::of_process();
         }
         match self.command {
             Command::Apply(args) => deployment::apply::run(&args, self.client_config),

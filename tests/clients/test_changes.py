@@ -163,6 +163,7 @@ class Changes(Site):
 
     def backup(self):
         host = self.hosts[0]
+        host.run("mkdir -p /backup/quorumlog")
         with self.changing("backups", restarts=0):
             self.edit("  nodes:", f"  backup: {{node: {host.name}, keep: 2}}\n  nodes:")
             self.deploy()

@@ -227,7 +227,9 @@ class Year(Site):
         self.wait_until_healthy()
 
     def backup(self):
-        self.execute(pages.commands("deployment", "Back up the group"))
+        self.hosts[1].run("mkdir -p /backup/quorumlog")
+        self.execute("""sed -i 's/^  nodes:/  backup: {node: n1}\\n&/' prod/cluster.yaml
+                        prod/deploy --yes; ssh 10.0.0.2 sudo systemctl start quorumlog-backup""")
 
     def restart(self):
         holder = self.holder()

@@ -149,6 +149,7 @@ fn name_servers_with_different_routes_are_a_violation() {
 /// Returns a plan with retention that has only one episode.
 fn witness_plan(episode: Episode) -> witness::Plan {
     witness::Plan {
+        has_witness: true,
         seed: 1,
         is_async: false,
         purges: true,

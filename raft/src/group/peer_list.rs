@@ -1,7 +1,7 @@
 //! Changes the configured voters of a running node.
 //!
-//! The list gives a node its links. It never decides about a majority: only the membership in the
-//! log does that. A change therefore has the effect of a restart with the new list. An omitted
+//! The list gives a node its links. Only the membership in the log decides about the majority
+//! of a vote. A change therefore has the effect of a restart with the new list. An omitted
 //! member looks like a member behind a partition, which Raft tolerates at any time.
 //!
 //! A replacement has these steps, and the old machine may return at each of them:

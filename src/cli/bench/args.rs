@@ -12,7 +12,7 @@ use crate::client::default_name_servers;
 pub(super) struct Common {
     /// Name server addresses; NAMESRV_ADDR sets the default
     #[arg(short, long, value_name = "HOST:PORT[;HOST:PORT]")]
-    #[arg(default_value_t = default_name_servers())]
+    #[arg(default_value = default_name_servers())]
     pub(super) namesrv: String,
     /// Connect to this broker instead of using a name server
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "namesrv")]

@@ -19,7 +19,7 @@ const GRACE: Duration = Duration::from_millis(300);
 pub(crate) struct ServerArgs {
     /// Name server addresses; NAMESRV_ADDR sets the default
     #[arg(short, long, value_name = "HOST:PORT[;HOST:PORT]")]
-    #[arg(default_value_t = default_name_servers())]
+    #[arg(default_value = default_name_servers())]
     pub namesrv: String,
     /// Addresses (listenPort) of one broker group, to use instead of a name server
     #[arg(long, value_name = "HOST:PORT,HOST:PORT", value_delimiter = ',')]

@@ -14,6 +14,18 @@ pub(super) fn checked_groups(folder: &Folder) -> Result<Vec<Group>, FolderError>
     let groups = nodes::build(folder)?;
     for group in &groups {
         check(group)?;
+        let name = &group.nodes[0].config.group.name;
+        if groups
+            .iter()
+            .filter(|other| other.nodes[0].config.group.name == *name)
+            .count()
+            > 1
+        {
+            return Err(FolderError::Field(
+                name.clone(),
+                "another dLegerGroup for each group",
+            ));
+        }
         // One client file and one Prometheus job serve all groups.
         if group.nodes[0].is_secured != groups[0].nodes[0].is_secured {
             return Err(FolderError::Mismatch("securityDir"));

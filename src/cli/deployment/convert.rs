@@ -8,10 +8,11 @@ use super::description::{self, DERIVED_KEYS, Description, host_of};
 use super::draft::{self, Draft, properties};
 use super::error::FolderError;
 use super::files::{self, BROKER_CONF, KEEPALIVED_CONF};
-use super::folder::{FORMER_HOSTS, Folder, HOSTS, read};
+use super::folder::{FORMER_HOSTS, Folder, HOSTS, PROMETHEUS_PASSWORD, read};
 use crate::secure::{Content, SecureError};
 use quorumlog::config::live::Values;
 use quorumlog::config::without_key;
+use quorumlog::tls::generate_secret;
 
 /// The start of a file that was not derived from a file of RocketMQ.
 const OWN_FILE: &str = "# Written by `quorumlog init`";
@@ -49,9 +50,15 @@ pub(super) fn convert(dir: &Path) -> Result<(), FolderError> {
             folder.add_bases(&drafts);
         }
     }
+    let password = Content::Private(generate_secret().map_err(SecureError::Io)? + "\n");
+    folder
+        .sources
+        .entry(PROMETHEUS_PASSWORD.into())
+        .or_insert(password);
     let rendered = files::render(&folder, &checked_groups(&folder)?);
     std::fs::rename(dir.join(parent), dir.join(FORMER_HOSTS)).map_err(SecureError::Io)?;
     folder.store(&rendered)?;
+    folder.mark_formed(&folder.description.groups[0].name)?;
     let text = Content::Public(folder.description.text());
     Ok(text
         .store(&folder.path(description::FILE))

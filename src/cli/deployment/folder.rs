@@ -92,6 +92,16 @@ impl Folder {
         Path::new(&self.dir).join(name)
     }
 
+    /// Returns the path of the file that shows that a group has worked.
+    pub fn marker_of(&self, group: &str) -> PathBuf {
+        self.path(format!("formed/{group}"))
+    }
+
+    /// Records that a group has worked, so that no later run starts it on empty machines.
+    pub fn mark_formed(&self, group: &str) -> Result<(), SecureError> {
+        Ok(Content::Public(String::new()).store(&self.marker_of(group))?)
+    }
+
     /// Returns the text of a source. A missing source is empty.
     pub fn text(&self, name: impl AsRef<Path>) -> &str {
         self.sources.get(name.as_ref()).map_or("", Content::text)

@@ -19,7 +19,7 @@ use crate::{CliError, CliResult, runtime};
 pub(crate) struct WatchArgs {
     /// Name server addresses of the cluster; NAMESRV_ADDR sets the default
     #[arg(short, long, value_name = "HOST:PORT[;HOST:PORT]")]
-    #[arg(default_value_t = default_name_servers())]
+    #[arg(default_value = default_name_servers())]
     namesrv: String,
     /// Measure only the broker group with this brokerName [default: all groups]
     #[arg(long, value_name = "NAME")]

@@ -59,6 +59,8 @@ pub struct ClientConfig {
     pub credentials: Option<Credentials>,
     /// The TLS settings, if `tls.enable` is set.
     pub tls: Option<ClientTlsConfig>,
+    /// The name servers (`namesrvAddr`), such as `a:9876;b:9876`.
+    pub name_servers: Option<String>,
     /// Warnings for the operator.
     pub warnings: Vec<String>,
 }
@@ -92,6 +94,7 @@ impl ClientConfig {
         Ok(ClientConfig {
             credentials,
             tls: tls::read(&source, &mut warnings)?.1,
+            name_servers: source.value("namesrvAddr").map(String::from),
             warnings,
         })
     }

@@ -14,7 +14,7 @@ use quorumlog::migration::{AccountOptions, Backlog, Context, Event, MoveError, P
 pub(crate) struct Servers {
     /// All name servers of the groups; NAMESRV_ADDR sets the default
     #[arg(short, long, value_name = "HOST:PORT[;HOST:PORT]")]
-    #[arg(default_value_t = client::default_name_servers())]
+    #[arg(default_value = client::default_name_servers())]
     pub namesrv: String,
     #[command(flatten)]
     pub format: Format,

@@ -59,7 +59,7 @@ fn the_default_name_servers_are_used_without_options() {
     let default = servers(&[]).unwrap();
     assert_eq!(
         (default.namesrv.as_str(), default.broker.len()),
-        (client::default_name_servers().as_str(), 0)
+        (client::default_name_servers(), 0)
     );
     assert_eq!(servers(&["--broker", "h:1,h:2"]).unwrap().broker.len(), 2);
     assert!(servers(&["--broker", "h:1", "--namesrv", "h:2"]).is_err());

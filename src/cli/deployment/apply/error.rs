@@ -67,7 +67,7 @@ pub(super) enum ApplyError {
         "{0} is a voter without a data directory. Mount its disk, or confirm with --replace {1}"
     )]
     UnconfirmedReplacement(String, String),
-    #[error("{0} would keep no majority of its voters. Replace or remove one machine at a time")]
+    #[error("{0} would have too few voters with data. Change fewer machines at a time")]
     TooManyChanges(String),
     #[error(
         "{0} is down, and the change needs it. Run `systemctl start quorumlog` there, or see \
@@ -89,6 +89,12 @@ pub(super) enum ApplyError {
          disks, restore a backup, or import RocketMQ's store. To start without data, pass --empty"
     )]
     WouldStartEmpty(String),
+    #[error("{0} is a master without its data. Follow docs/guides/runbooks.md#on-a-master")]
+    EmptyMaster(String),
+    #[error(
+        "{0} runs version {1}, and not that of the package. Check `systemctl cat quorumlog` there"
+    )]
+    OtherProgram(String, String),
     #[error("this run has no lock on a majority of {0}. Check the hosts, and repeat the command")]
     LockLost(String),
     #[error("{node} keeps running, and is back in service: {cause}")]

@@ -70,6 +70,7 @@ impl Executor<'_> {
             Action::Run(step, files) => return Ok(self.machines.run(&node.host, *step, files)?),
             Action::Drain | Action::ConfirmDrained => return self.drain(),
             Action::AwaitHealth => return self.await_health(),
+            Action::CheckVersion(version) => return self.check_version(version),
             Action::EndMaintenance => self.request(|node| Change::Maintenance {
                 node,
                 begins: false,
@@ -208,6 +209,23 @@ impl Executor<'_> {
             .report(&self.node.address)
             .err()
             .map(|error| error.to_string())
+    }
+
+    fn check_version(&mut self, version: &str) -> Result<(), ApplyError> {
+        let group = &self.survey.wanted.group;
+        let report = self.machines.best_report(&addresses(group))?;
+        for node in group.nodes.iter().map(Target::of) {
+            let own = node
+                .member(&report)
+                .and_then(|member| member.report.as_ref());
+            if let Some(own) = own.filter(|own| own.version != version) {
+                return Err(ApplyError::OtherProgram(
+                    node.to_string(),
+                    own.version.clone(),
+                ));
+            }
+        }
+        Ok(())
     }
 
     fn await_health(&mut self) -> Result<(), ApplyError> {

@@ -120,11 +120,9 @@ fn apply(
     if args.confirm.dry_run {
         return Ok(());
     }
-    let confirm = args.confirm.only_if(
-        steps
-            .iter()
-            .any(|step| affects_running_node(step, &surveys)),
-    );
+    let confirm = args
+        .confirm
+        .only_if(steps.iter().any(|step| needs_confirmation(step, &surveys)));
     confirm.ask(false, &serde_json::Value::Null, "take the steps above")?;
     let rendered = files::render(folder, &checked_groups(folder).map_err(CliError::of)?);
     let is_outdated = |name: &&PathBuf| {
@@ -147,6 +145,7 @@ fn apply(
     {
         let survey = &surveys[step.group];
         let name = &survey.wanted.group.description.name;
+        folder.mark_formed(name).map_err(CliError::of)?;
         machines.show(&format!("{name} is healthy"));
         if step.group > 0 && !rules::has_formed(survey) {
             let file = files::quoted(&format!("{}/groups.conf", folder.dir));
@@ -156,11 +155,16 @@ fn apply(
     Ok(())
 }
 
-fn affects_running_node(step: &Step, surveys: &[Survey]) -> bool {
+fn needs_confirmation(step: &Step, surveys: &[Survey]) -> bool {
     let host = surveys[step.group].observed.hosts.get(&step.node.host);
     match step.action {
         Action::Run(Script::Copy | Script::Reload | Script::Restart, _) => {
             host.is_some_and(|host| host.has(Fact::Runs))
+        }
+        // Someone may have stopped the node on purpose, as after the loss of its site.
+        Action::Run(Script::Start, _) => {
+            host.is_some_and(|host| host.has(Fact::HasData) && !host.has(Fact::Enabled))
+                && surveys[step.group].observed.has_worked
         }
         Action::AddVoter | Action::RemoveVoter => true,
         _ => false,

@@ -96,6 +96,9 @@ impl<'a> Planner<'a> {
                 }
                 self.serve(wanted, node);
             }
+            for node in &wanted.group.nodes {
+                self.end_maintenance(node);
+            }
             self.verify();
         }
         Ok(())
@@ -111,9 +114,19 @@ impl<'a> Planner<'a> {
             .iter()
             .partition(|node| joins(self.survey, &Target::of(node)));
         self.check_restarts()?;
+        let is_disruptive = !joining.is_empty()
+            || !self.survey.observed.leaving.is_empty()
+            || members.iter().any(|node| self.must_roll(node));
         self.phase = Phase::Resume;
         self.resume(&members);
         self.phase = Phase::ListPeers;
+        // The group may have changed while the operator was reading the plan.
+        for node in members
+            .iter()
+            .filter(|node| is_disruptive && wanted.files.contains_key(&node.host))
+        {
+            self.push(node, Action::AwaitSync);
+        }
         for node in members {
             self.reload(interim, node);
         }
@@ -195,7 +208,17 @@ impl<'a> Planner<'a> {
             let is_ours = self.has(node, Fact::BeganMaintenance);
             if is_ours && !is_in_sync(node) && self.needs_restart(node, &[]) {
                 self.roll(interim, node);
-            } else if !is_in_sync(node) || (is_ours && !self.must_roll(node)) {
+            } else if is_ours
+                && observed
+                    .member(&Target::of(node))
+                    .is_none_or(|member| !member.in_maintenance)
+            {
+                // The group has rejected the request, and would also reject its reverse.
+                self.host(node).facts.remove(&Fact::BeganMaintenance);
+                self.run(node, Script::Unmark);
+            } else if (is_ours && !self.must_roll(node))
+                || !observed.hosts[&node.host].has(Fact::Runs)
+            {
                 self.push(node, Action::AwaitSync);
             }
             self.end_maintenance(node);
@@ -262,6 +285,11 @@ impl<'a> Planner<'a> {
                 with_keys(&host.started_with, &node.text, &keys),
             );
         }
+        // A witness and a slave do not report all their whitelists.
+        let [installed, wanted] = [host.keys(), properties(&node.text)];
+        let has_changed = keys
+            .iter()
+            .any(|key| installed.get(*key) != wanted.get(*key));
         self.copy(node, files);
         let goal = Loaded::of(&node.config, &keys);
         let has_loaded = match self.loaded.insert(node.host.clone(), node) {
@@ -272,7 +300,7 @@ impl<'a> Planner<'a> {
                 .report_of(&Target::of(node))
                 .is_none_or(|report| goal.is_in(report)),
         };
-        if !has_loaded {
+        if has_changed || !has_loaded {
             self.run(node, Script::Reload);
             self.push(node, Action::AwaitLoaded(goal));
         }
@@ -341,9 +369,9 @@ impl<'a> Planner<'a> {
         if observed.report.is_some() || self.has(node, Fact::HasStore) {
             files.remove(ADMIN_FILE);
         }
-        let mut retired = observed.retired_ids();
-        retired.extend(observed.leaving.iter().map(|old| old.id.as_str()));
-        if !retired.is_empty() {
+        let mut retired = observed.retired_ids.clone();
+        retired.extend(observed.leaving.iter().map(|old| old.id.clone()));
+        if !retired.is_empty() || self.hosts[&node.host].files.contains_key(RETIRED_IDS) {
             files.insert(
                 RETIRED_IDS.into(),
                 retired.iter().map(|id| format!("{id}\n")).collect(),
@@ -418,6 +446,9 @@ impl<'a> Planner<'a> {
         let first = group.first_data_node();
         self.phase = Phase::Verify;
         self.push(first, Action::AwaitHealth);
+        if let Some(version) = self.package {
+            self.push(first, Action::CheckVersion(version.replace('~', "-")));
+        }
         // The file marks a first start that is incomplete. An open group may still need it.
         let unsealed: Vec<_> = group
             .nodes

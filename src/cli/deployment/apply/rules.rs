@@ -9,7 +9,7 @@ use crate::deployment::draft::properties;
 use crate::deployment::files::{BROKER_CONF, HostFiles, KEEPALIVED_CONF};
 use crate::deployment::nodes::Node;
 use quorumlog::config::live::Values;
-use quorumlog::config::{node_id, without_secrets};
+use quorumlog::config::{BrokerRole, node_id, without_secrets};
 
 const NAMES: &str = "broker-groups.md#add-a-group";
 const ADDRESSES: &str = "runbooks.md#move-nodes-to-new-addresses";
@@ -92,7 +92,7 @@ pub(super) fn check(survey: &Survey, decisions: &Decisions) -> Result<(), ApplyE
         let host = &observed.hosts[&node.host];
         let files = &wanted.files[&node.host];
         // Before the first start, every mistake can still be corrected.
-        if host.has(Fact::HasStore) && has_formed(survey) {
+        if host.has(Fact::HasStore) && has_formed(survey) && !is_offline(survey, decisions) {
             check_fixed(node, host, files)?;
         }
         for (file, text) in files.iter().filter(|_| !decisions.overwrite) {
@@ -105,6 +105,16 @@ pub(super) fn check(survey: &Survey, decisions: &Decisions) -> Result<(), ApplyE
         Some(_) => check_members(survey, decisions),
         None => check_start(survey, decisions),
     }
+}
+
+/// Returns whether the run only installs the files of a stopped group, as a recovery needs.
+fn is_offline(survey: &Survey, decisions: &Decisions) -> bool {
+    decisions.no_start
+        && !survey
+            .observed
+            .hosts
+            .values()
+            .any(|host| host.has(Fact::Runs))
 }
 
 pub(super) fn has_formed(survey: &Survey) -> bool {
@@ -147,6 +157,17 @@ fn check_fixed(node: &Node, host: &Host, files: &HostFiles) -> Result<(), ApplyE
             if present.get(key) != wanted.get(key) {
                 return refuse(key, page);
             }
+        }
+        // Applications would lose their name server if another group became the first.
+        let serves_names = !present.contains_key("namesrvAddr")
+            || present
+                .get("namesrvListenPort")
+                .is_some_and(|port| port != "0");
+        if serves_names
+            && node.config.namesrv_port == 0
+            && !wanted.contains_key("namesrvListenPort")
+        {
+            return refuse("the built-in name server", "changes.md#add-a-broker-group");
         }
         // A restarted node must outwait the lease that it has granted before.
         if host.has(Fact::Runs)
@@ -201,7 +222,17 @@ fn check_start(survey: &Survey, decisions: &Decisions) -> Result<(), ApplyError>
         wanted, observed, ..
     } = survey;
     let described = &wanted.group.description;
+    if is_offline(survey, decisions) {
+        return Ok(());
+    }
     if has_formed(survey) {
+        for node in &wanted.group.nodes {
+            let host = &observed.hosts[&node.host];
+            // It could create a second log.
+            if node.config.role == Some(BrokerRole::Master) && !host.has(Fact::HasData) {
+                return Err(ApplyError::EmptyMaster(Target::of(node).to_string()));
+            }
+        }
         let listed = observed.listed_peers().len();
         if unmatched_peers(survey).next().is_some() || ![0, described.nodes.len()].contains(&listed)
         {
@@ -213,7 +244,8 @@ fn check_start(survey: &Survey, decisions: &Decisions) -> Result<(), ApplyError>
     let has_worked = |host: &Host| {
         host.has(Fact::Enabled) && !(host.has(Fact::HasStore) && host.has(Fact::HasAdminFile))
     };
-    let had_data = described.needs_import || observed.hosts.values().any(has_worked);
+    let had_data =
+        described.needs_import || observed.has_worked || observed.hosts.values().any(has_worked);
     if had_data && !decisions.empty && !decisions.no_start {
         return Err(ApplyError::WouldStartEmpty(described.name.clone()));
     }
@@ -246,7 +278,7 @@ fn check_members(survey: &Survey, decisions: &Decisions) -> Result<(), ApplyErro
     for node in &nodes {
         let host = &observed.hosts[&node.host];
         let is_new = !host.has(Fact::HasStore);
-        if moved.contains(&node.id) || observed.retired_ids().contains(node.id.as_str()) {
+        if moved.contains(&node.id) || observed.retired_ids.contains(node.id.as_str()) {
             return Err(ApplyError::ReusedId(node.to_string()));
         } else if joins(survey, node) {
             if !is_new && host.keys().is_empty() {
@@ -261,14 +293,19 @@ fn check_members(survey: &Survey, decisions: &Decisions) -> Result<(), ApplyErro
             ));
         }
     }
+    let members = observed.report.iter().flat_map(|report| &report.members);
+    if !wanted.group.elects()
+        && members.filter(|member| member.report.is_some()).count() > nodes.len()
+    {
+        return Err(ApplyError::FixedMembers(name.clone()));
+    }
     for old in observed
         .leaving
         .iter()
         .filter(|old| observed.member(old).is_some())
     {
         // An interrupted run has recorded the confirmation.
-        if !decisions.remove.contains(&old.host)
-            && !observed.retired_ids().contains(old.id.as_str())
+        if !decisions.remove.contains(&old.host) && !observed.retired_ids.contains(old.id.as_str())
         {
             return Err(ApplyError::UnconfirmedRemoval(
                 old.to_string(),
@@ -295,7 +332,13 @@ fn check_survivors(survey: &Survey, nodes: &[Target]) -> Result<(), ApplyError> 
         survivors += usize::from(!report.needs_resync);
     }
     let members = observed.report.iter().flat_map(|report| &report.members);
-    if survivors <= members.filter(|member| member.votes).count() / 2 || nodes.len() < 3 {
+    // An empty node follows a leader only if the intact nodes intersect every majority of its list.
+    let listed = survey.interim.group.nodes.len();
+    let can_resync = survivors + (listed - nodes.len()) >= listed.div_ceil(2);
+    if survivors <= members.filter(|member| member.votes).count() / 2
+        || nodes.len() < 3
+        || !can_resync
+    {
         return Err(ApplyError::TooManyChanges(
             survey.wanted.group.description.name.clone(),
         ));

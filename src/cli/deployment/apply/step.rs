@@ -62,6 +62,8 @@ pub(super) enum Action {
     RemoveVoter,
     CreatePrometheusUser,
     AwaitHealth,
+    /// Checks that the described nodes run this version. A unit can name another program.
+    CheckVersion(String),
 }
 
 pub(super) struct Step {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use super::error::ApplyError;
-use super::machines::{Host, HostError, Machines, Origin};
+use super::machines::{Fact, Host, HostError, Machines, Origin};
 use crate::deployment::checks::checked_groups;
 use crate::deployment::description::{NodeDescription, host_of, peer_entries};
 use crate::deployment::files::{HostFiles, SERVER_CERTIFICATE, host_files};
@@ -84,6 +84,10 @@ pub(super) struct Observed {
     pub edits: BTreeSet<(String, String)>,
     /// The members and the listed peers that the description lacks.
     pub leaving: Vec<Target>,
+    /// The ids that no new machine may take.
+    pub retired_ids: BTreeSet<String>,
+    /// Whether a run from this folder has seen the group work.
+    pub has_worked: bool,
 }
 
 pub(super) struct Survey {
@@ -103,11 +107,19 @@ impl Observed {
         self.member(node)?.report.as_ref()
     }
 
-    pub fn retired_ids(&self) -> BTreeSet<&str> {
-        self.hosts
+    /// Omits a described member, whose replacement the operator has called off.
+    fn find_retired(&self, group: &Group) -> BTreeSet<String> {
+        let recorded = self
+            .hosts
             .values()
-            .flat_map(|host| host.file(RETIRED_IDS).lines())
-            .collect()
+            .flat_map(|host| host.file(RETIRED_IDS).lines());
+        let mut ids: BTreeSet<_> = recorded.map(String::from).collect();
+        for node in group.nodes.iter().map(Target::of) {
+            if self.member(&node).is_some() && self.hosts[&node.host].has(Fact::HasStore) {
+                ids.remove(&node.id);
+            }
+        }
+        ids
     }
 
     /// Returns the ids and the addresses in the installed values of `dLegerPeers`.
@@ -150,13 +162,10 @@ impl Observed {
         targets.collect()
     }
 
-    /// Describes a leaving voter if it works, and if all hosts still list it.
+    /// Describes a leaving voter if it responds, and if all hosts still list it.
     fn describe_running(&self, old: &Target) -> Option<NodeDescription> {
         let member = self.member(old).filter(|member| member.votes)?;
-        let report = self
-            .report
-            .as_ref()
-            .filter(|report| old.is_in_sync(report))?;
+        let report = self.report.as_ref().filter(|_| member.report.is_some())?;
         let mut reports = report
             .members
             .iter()
@@ -261,7 +270,10 @@ fn observe(
         hosts,
         edits,
         leaving: Vec::new(),
+        retired_ids: BTreeSet::new(),
+        has_worked: folder.marker_of(&group.description.name).exists(),
     };
+    observed.retired_ids = observed.find_retired(group);
     if let Some(leader) = observed.report.as_ref().and_then(leader) {
         observed.overrides = machines.overrides(&leader.address)?;
         if group.nodes[0].config.is_dledger_voter() {
@@ -286,7 +298,8 @@ fn observe_leaving(
         .filter(|old| old.host != old.id && !described.contains(&old.host))
     {
         let host = match machines.observe(&old.host) {
-            Err(HostError::Unreachable { .. }) => continue,
+            // A working voter must not be cut off only because its SSH server fails.
+            Err(HostError::Unreachable { .. }) if observed.report_of(old).is_none() => continue,
             host => host?,
         };
         let keys = host.keys();

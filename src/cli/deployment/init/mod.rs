@@ -78,13 +78,12 @@ fn create(args: &InitArgs) -> Result<Created, FolderError> {
         description::FILE.into(),
         Content::Public(folder.description.text()),
     );
-    if groups[0].first_data_node().is_secured {
-        let password = generate_secret().map_err(SecureError::Io)?;
-        entries.insert(
-            PROMETHEUS_PASSWORD.into(),
-            Content::Private(password + "\n"),
-        );
-    }
+    // An open group needs it when it is secured later.
+    let password = generate_secret().map_err(SecureError::Io)?;
+    entries.insert(
+        PROMETHEUS_PASSWORD.into(),
+        Content::Private(password + "\n"),
+    );
     secure::create_directory(Path::new(&folder.dir), &entries)?;
     Ok(Created {
         warnings: warnings(args, &groups[0].nodes),

@@ -143,6 +143,7 @@ impl Site {
         let before = self.model.clone();
         for limit in 1.. {
             self.model = before.clone();
+            let _ = std::fs::remove_dir_all(self.workspace.path("formed"));
             self.model.changes_max = Some(limit);
             let result = self.apply(options);
             let has_ended = self.model.changes.len() < limit;
@@ -220,6 +221,30 @@ fn an_empty_machine_at_the_same_address_needs_a_confirmation() {
 }
 
 #[test]
+fn a_replacement_whose_new_node_fails_can_be_called_off() {
+    let mut site = Site::running();
+    let failing = format!("n3: {{host: 10.9.0.4, keys: {{changeReason: {FATAL}}}}}");
+    site.edit(LAST_NODE, &failing);
+    site.assert_fails("--remove 10.9.0.3", "restore cluster.yaml");
+    site.edit(&failing, LAST_NODE);
+    site.complete_after_each_kill("", &[]);
+}
+
+#[test]
+fn a_replacement_needs_the_login_of_a_working_voter_and_enough_intact_nodes() {
+    let mut site = Site::running();
+    site.edit(LAST_NODE, SUCCESSOR);
+    site.model.dead.insert(N2.into());
+    site.assert_refused("--remove 10.9.0.3", "sudo -n true");
+    site.model.lose(N2);
+    site.edit(
+        "    n3:",
+        "    n4: {host: 10.9.0.5}\n    n5: {host: 10.9.0.6}\n    n3:",
+    );
+    site.assert_refused("--remove 10.9.0.3", "fewer machines");
+}
+
+#[test]
 fn a_group_grows_to_five_and_shrinks() {
     let more = "\n    n3: {host: 10.9.0.4}\n    n4: {host: 10.9.0.5}";
     let mut site = Site::running();
@@ -264,6 +289,7 @@ fn an_invalid_description_changes_nothing() {
         (N2, "10.9.0.4", "an unused id"),
         (N2, "10.9.0.3\n      witness: true", "by-a-witness"),
         ("10.9.0.77", "10.9.0.78", "failover.md"),
+        ("groups:", &format!("groups:{SECOND_GROUP}"), "name server"),
         ("address", "adress", "unknown field"),
     ] {
         let mut site = Site::running();
@@ -357,5 +383,7 @@ fn a_group_does_not_start_without_its_data() {
         site.model.stop(host);
         site.model.host(host).facts = [Fact::Enabled].into();
     }
+    site.assert_refused("", "Mount the disks");
+    site.model = Model::default();
     site.assert_refused("", "Mount the disks");
 }

@@ -181,6 +181,7 @@ impl Model {
                     Role::Follower
                 },
                 ready: true,
+                version: process.version.clone().unwrap_or_default(),
                 has_write_stream: true,
                 replicas: group.voters.keys().map(replica).collect(),
                 maintenance: group.maintenance.iter().map(since).collect(),
