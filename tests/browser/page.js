@@ -30,7 +30,7 @@ test("the page", async t => {
 
   await t.test("empty", async () => {
     await says("#health", `Healthy.*${leader.name} leads, 3 of 3 in sync`);
-    await says("main", "None since.*No consumer group is behind.*median no sends.*None yet");
+    await says("main", "None since.*No consumer group is behind.*median no sends.*This node has no report");
     await pictures("empty", LOOKS.slice(2));
     await click("Topics");
     await says("#view", "No topic yet");

@@ -9,7 +9,7 @@ import pytest
 
 from clients.test_production import REMOTING_FLOWS, roles, start_client
 from clients.traffic import after, log, wait_for_progress
-from harness import admin, images
+from harness import TESTS, admin, images
 from harness.hosts import SETTLE_SECONDS, Host, Site
 from harness.network import GROUP_ADDRESS, GROUP_IP, NODES
 from harness.processes import Server, quorumlog, run, shell
@@ -180,6 +180,11 @@ class Changes(Site):
         assert host.run(backups).split() == kept
         assert "quorumlog_last_backup_seconds{" in self.metrics(host)
         run("promtool", "check", "config", self.out / "prod/prometheus/prometheus.yml")
+        shutil.copy(TESTS / "ops/backup-alert.test.yml", self.out / "prod/prometheus")
+        shell(
+            f"sed -i s/HOST/{host.ip}/ *.test.yml; promtool test rules *.test.yml",
+            cwd=self.out / "prod/prometheus",
+        )
 
     def metrics(self, host):
         login = "--cacert quorumlog-ca.pem --user prometheus:$(cat quorumlog.password)"

@@ -6,10 +6,9 @@ user `operator`. A test needs the fixture `image`.
 
 import contextlib
 import os
+import signal
 import subprocess
 import tempfile
-
-import psutil
 
 from . import admin, images, pages
 from .network import GROUP_IP, NODES, Machine
@@ -89,20 +88,18 @@ class Host(Machine):
     def power_off(self):
         """Ends all processes, without a last packet."""
         shell(f"ip link set {self.link} nomaster")
-        self.init().kill()
+        os.kill(self.init(), signal.SIGKILL)
         self.container.process.wait()
         self.shell("ss --kill --tcp --all; ip address flush dev eth0")
         self.shell(f"ip address add {self.ip}/24 dev eth0")
 
     def init(self):
         self.container.require_running()
-        children = psutil.Process(self.container.pid).children()
-        assert [child.name() for child in children] == ["systemd"]
-        return children[0]
+        return int(run("pgrep", "--exact", "--parent", self.container.pid, "systemd"))
 
     def run(self, command, **options):
         """Runs a command as root. It needs no network."""
-        enter = ["nsenter", "--all", "--target", self.init().pid]
+        enter = ["nsenter", "--all", "--target", self.init()]
         return run(
             *enter, "env", "-i", "-C", "/root", f"PATH={PATH}", "sh", "-c", command, **options
         )

@@ -94,10 +94,11 @@ def a_backup_is_restored(site):
     )
     site.execute("""prod/deploy; . prod/admin.env
                      quorumlog read orders --group billing | grep hello""")
-    site.execute(
-        ". prod/admin.env; quorumlog drill leader-kill --repeat 1 "
-        "--on prod/drill-group.conf --yes-damage-this-group"
-    )
+    for drill in ["leader-kill", "leader-isolate"]:
+        site.execute(
+            f". prod/admin.env; quorumlog drill {drill} --repeat 1 "
+            "--on prod/drill-group.conf --yes-damage-this-group"
+        )
 
 
 def test_deploy(network, image):

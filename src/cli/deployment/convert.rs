@@ -9,7 +9,7 @@ use super::draft::{self, Draft, properties};
 use super::error::FolderError;
 use super::files::{self, BROKER_CONF, KEEPALIVED_CONF};
 use super::folder::{FORMER_HOSTS, Folder, HOSTS, PROMETHEUS_PASSWORD, read};
-use crate::secure::{Content, SecureError};
+use crate::secure::{Content, Entries, SecureError};
 use quorumlog::config::live::Values;
 use quorumlog::config::without_key;
 use quorumlog::tls::generate_secret;
@@ -57,12 +57,26 @@ pub(super) fn convert(dir: &Path) -> Result<(), FolderError> {
         .or_insert(password);
     let rendered = files::render(&folder, &checked_groups(&folder)?);
     std::fs::rename(dir.join(parent), dir.join(FORMER_HOSTS)).map_err(SecureError::Io)?;
+    keep_former_files(&folder, &rendered).map_err(SecureError::Io)?;
     folder.store(&rendered)?;
     folder.mark_formed(&folder.description.groups[0].name)?;
     let text = Content::Public(folder.description.text());
     Ok(text
         .store(&folder.path(description::FILE))
         .map_err(SecureError::Io)?)
+}
+
+/// Copies the files that will be replaced, because the operator may have edited them.
+fn keep_former_files(folder: &Folder, rendered: &Entries) -> std::io::Result<()> {
+    for name in rendered.keys().filter(|name| !name.starts_with(HOSTS)) {
+        let copy = folder
+            .path(FORMER_HOSTS)
+            .join(name.file_name().unwrap_or_default());
+        if folder.path(name).exists() && !copy.exists() {
+            std::fs::copy(folder.path(name), copy)?;
+        }
+    }
+    Ok(())
 }
 
 /// Removes each whitelist that names exactly the hosts, so that it follows later changes of them.
@@ -117,4 +131,35 @@ fn differences(defaults: &Values, mut keys: Values) -> Values {
         defaults.get(key) != Some(value) && !DERIVED_KEYS.contains(&key.as_str())
     });
     keys
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::deployment::init::tests::{CONTROLLER, DLEDGER, NEW, OLD, Workspace};
+
+    #[test]
+    fn a_conversion_keeps_the_keys_and_the_edited_files() {
+        const FILE: &str = "hosts/10.9.0.2/broker.conf";
+        for (keys, words) in [("", NEW), (DLEDGER, OLD), (CONTROLLER, OLD)] {
+            let workspace = Workspace::new(keys);
+            workspace.init(words).unwrap();
+            for host in 1..=3 {
+                let name = format!("hosts/10.9.0.{host}/broker.conf");
+                let head = if keys.is_empty() { OWN_FILE } else { "" };
+                let text = format!("{head}\n{}\nmaxMessageSize=9999\n", workspace.read(&name));
+                std::fs::write(workspace.path(&name), text).unwrap();
+                let _ = std::fs::remove_file(workspace.path(&format!("base/10.9.0.{host}.conf")));
+            }
+            std::fs::write(workspace.path("drill-group.conf"), "edited").unwrap();
+            let before = properties(&workspace.read(FILE));
+            // The second round is the repetition of an interrupted call.
+            for _ in 0..2 {
+                std::fs::remove_file(workspace.path(description::FILE)).unwrap();
+                convert(&workspace.path("")).unwrap();
+                assert_eq!(properties(&workspace.read(FILE)), before);
+                assert_eq!(workspace.read("hosts-1.0.0/drill-group.conf"), "edited");
+            }
+        }
+    }
 }

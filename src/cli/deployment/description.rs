@@ -56,6 +56,9 @@ pub(super) struct GroupDescription {
     pub keys: Values,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<Backup>,
+    /// More commands for the drills, by their names. `{id}` and `{host}` stand for the node.
+    #[serde(default, skip_serializing_if = "Values::is_empty")]
+    pub drills: Values,
     /// The nodes by `dLegerSelfId`. In the other modes, the id is only a label.
     pub nodes: BTreeMap<String, NodeDescription>,
 }
@@ -183,6 +186,13 @@ impl GroupDescription {
         for (id, node) in &self.nodes {
             require(node_id(id).is_some(), id, "an id such as n3")?;
             check_keys(&node.keys)?;
+        }
+        for (name, command) in &self.drills {
+            require(
+                !command.trim().contains('\n'),
+                name,
+                "a command of one line",
+            )?;
         }
         if let Some(Backup {
             node,

@@ -1,7 +1,7 @@
 //! Renders the files of a deployment. The examples in `conf` are the templates, so that a
 //! deployment gets the settings that the tests of those files cover.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use serde_json::json;
@@ -241,18 +241,32 @@ fn application(folder: &Folder, first: &Group) -> String {
 /// Repeats the commands of the example's first node for each data node.
 fn drills(group: &Group, first: &Group) -> String {
     let mut text =
-        "# For `quorumlog drill KIND --on FILE`. See docs/guides/drills.md.\n".to_string();
+        "# Rendered from cluster.yaml, for `quorumlog drill KIND --on FILE`.\n".to_string();
     text += &format!("\nnamesrvAddr = {}\n", application_name_servers(first));
     let example = DRILLS.lines().filter_map(|line| line.strip_prefix("n0."));
     let commands: Vec<_> = example
         .filter(|line| !line.starts_with("address"))
         .collect();
-    for Node { host, config, .. } in group.data_nodes() {
+    let peers = group
+        .nodes
+        .iter()
+        .flat_map(|node| node.config.group.peers.values());
+    let ports: BTreeSet<_> = peers.filter_map(|peer| peer.rsplit(':').next()).collect();
+    let ports = Vec::from_iter(ports).join(", ");
+    for Node {
+        id, host, config, ..
+    } in group.data_nodes()
+    {
         let name = config.node_name();
         text += &format!("\n{name}.address = {}\n", config.address());
         for command in &commands {
-            let command = command.replace("broker0", host);
+            let command = command.replace("40911", &ports).replace("broker0", host);
             text += &format!("{name}.{command}\n");
+        }
+        // Of two lines with the same name, the drill takes the later.
+        for (verb, command) in &group.description.drills {
+            let command = command.trim().replace("{id}", id).replace("{host}", host);
+            text += &format!("{name}.{verb} = {command}\n");
         }
     }
     text

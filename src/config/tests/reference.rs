@@ -22,6 +22,8 @@ A configuration file is a Java properties file in UTF-8, like RocketMQ's `broker
 - Numbers are plain integers without a unit suffix.
 - Keys with \"yes\" in the *Run time* column can be
   [changed in a running group](../guides/administration.md#change-settings-at-run-time).
+  On SIGHUP, a node reads `dLegerPeers`, `adminWhitelist` and `peerWhitelist` from its file again.
+  With `clusterSecretForNamesrv`, a DLedger voter also takes changes of `namesrvAddr`.
   All other keys need a [restart](../guides/runbooks.md#restart-a-group).
 - The column *Same on* names the members that must have the same value. They
   [compare their settings](../guides/monitoring.md#differing-settings). A *data node* is any member

@@ -40,6 +40,8 @@ pub(super) enum Change {
 pub(super) enum Fact {
     Runs,
     RunsReplacedBinary,
+    /// The file has been replaced since the node last read it.
+    AwaitsReload,
     RunsKeepalived,
     RunsTimer,
     Enabled,

@@ -87,7 +87,12 @@ impl<'a> Planner<'a> {
             if has_formed && self.needs_restart(node, &node.config.reloaded_keys()) {
                 return Err(rules::no_leader(self.survey));
             }
+            // A wrong whitelist can be the reason why no leader responds.
+            let must_reload = has_formed && self.must_reload(node, &node.config.reloaded_keys());
             self.install(wanted, node);
+            if must_reload {
+                self.run(node, Script::Reload);
+            }
         }
         if !only_installs {
             for node in &wanted.group.nodes {
@@ -286,10 +291,9 @@ impl<'a> Planner<'a> {
             );
         }
         // A witness and a slave do not report all their whitelists.
-        let [installed, wanted] = [host.keys(), properties(&node.text)];
-        let has_changed = keys
-            .iter()
-            .any(|key| installed.get(*key) != wanted.get(*key));
+        let has_changed = self.must_reload(node, &keys);
+        // Every new file sets the host's marker, even if only its comments differ.
+        let is_replaced = !keys.is_empty() && files[BROKER_CONF] != host.file(BROKER_CONF);
         self.copy(node, files);
         let goal = Loaded::of(&node.config, &keys);
         let has_loaded = match self.loaded.insert(node.host.clone(), node) {
@@ -300,11 +304,21 @@ impl<'a> Planner<'a> {
                 .report_of(&Target::of(node))
                 .is_none_or(|report| goal.is_in(report)),
         };
-        if has_changed || !has_loaded {
+        if has_changed || is_replaced || !has_loaded {
+            self.host(node).facts.remove(&Fact::AwaitsReload);
             self.run(node, Script::Reload);
             self.push(node, Action::AwaitLoaded(goal));
         }
         self.serve(rendered, node);
+    }
+
+    /// Returns whether the host's files show that the running node may lack one of the `keys`.
+    fn must_reload(&self, node: &Node, keys: &[&str]) -> bool {
+        let host = &self.hosts[&node.host];
+        let [installed, wanted] = [host.keys(), properties(&node.text)];
+        let may_lack =
+            |key: &&str| host.has(Fact::AwaitsReload) || installed.get(*key) != wanted.get(*key);
+        host.has(Fact::Runs) && keys.iter().any(may_lack)
     }
 
     /// Returns the keys that the node takes on a reload. The signal would end version 1.0.0.
@@ -423,6 +437,7 @@ impl<'a> Planner<'a> {
         host.started_with.clone_from(&node.text);
         host.facts.insert(Fact::Runs);
         host.facts.remove(&Fact::RunsReplacedBinary);
+        host.facts.remove(&Fact::AwaitsReload);
     }
 
     fn serve(&mut self, rendered: &Rendered, node: &Node) {

@@ -161,6 +161,6 @@ export function drawDrill(answer, chosen) {
   byId("drills").selectedIndex = drills[chosen] ? chosen : report?.focus ?? 0;
   byId("drills").hidden = drills.length < 2;
   const none = problem ? note(t("The report in {0} cannot be read: {1}", dir, problem))
-    : copyable(`quorumlog drill leader-kill --out ${quoted(dir)}`, t("None yet. This command kills the leader of a temporary group, and its timeline appears here."));
+    : copyable(`quorumlog drill leader-kill --out ${quoted(dir)}`, t("This node has no report. To see a drill from another machine, copy its report.json to {0}. This command drills a temporary group:", dir));
   show("drill", drills.length ? pictures.drill(report, drills[byId("drills").selectedIndex]) : none);
 }

@@ -172,8 +172,8 @@ export default {
     "这些消息可能会被投递，也可能已丢失。重发之前请用 `quorumlog query` 确认。",
   "unconsumed messages, largest first": "未消费的消息，从多到少",
   "Consumer lag": "消费积压",
-  "None yet. This command kills the leader of a temporary group, and its timeline appears here.":
-    "还没有演练。此命令会强制终止一个临时副本组的 Leader，时间线将显示在这里。",
+  "This node has no report. To see a drill from another machine, copy its report.json to {0}. This command drills a temporary group:":
+    "本节点没有演练报告。要查看在其他机器上运行的演练，请把它的 report.json 复制到 {0}。此命令会演练一个临时副本组：",
   "former {0}": "原 {0}",
   "mode {0}": "模式 {0}",
   " · shown below": " · 详情见下方",

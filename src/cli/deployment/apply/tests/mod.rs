@@ -4,7 +4,7 @@ mod model;
 
 use clap::Parser;
 
-use self::model::{FATAL, Model, OLD_VERSION};
+use self::model::{FATAL, LOCKS_OUT, Model, OLD_VERSION};
 use super::machines::{Fact, Machines, Origin};
 use super::{ApplyArgs, apply};
 use crate::deployment::checks::checked_groups;
@@ -182,6 +182,27 @@ fn a_whitelist_a_backup_and_a_certificate_need_no_restart() {
     site.append("\n  backup: {node: n1}");
     site.complete_after_each_kill("--renew-certificate", &[]);
     assert!(site.model.hosts[N1].has(Fact::RunsTimer));
+}
+
+#[test]
+fn a_whitelist_that_locks_out_the_admin_can_be_restored() {
+    let mut site = Site::running();
+    let key = format!("adminWhitelist: {LOCKS_OUT}");
+    site.set(&key);
+    site.assert_fails("", "restore cluster.yaml");
+    site.edit(&key, "");
+    site.apply("").unwrap();
+    assert_eq!(site.restarted(), NONE);
+    site.assert_done();
+}
+
+#[test]
+fn the_drills_take_their_commands_from_the_description() {
+    let mut site = Site::running();
+    site.append("\n  drills: {cutPower: 'off {id} {host}'}");
+    site.apply("").unwrap();
+    let text = site.workspace.read("drill-group.conf");
+    assert!(text.contains("\nn1.cutPower = off n1 10.9.0.2\n"), "{text}");
 }
 
 #[test]

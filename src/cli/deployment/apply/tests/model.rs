@@ -18,6 +18,8 @@ use quorumlog::config::live::Values;
 
 /// A node with this text in its file exits at its start.
 pub const FATAL: &str = "fatal-value";
+/// A node with this entry in its whitelist rejects the admin.
+pub const LOCKS_OUT: &str = "192.0.2.1";
 pub const OLD_VERSION: &str = "1.0.0";
 
 #[derive(Clone)]
@@ -72,8 +74,9 @@ impl Model {
         self.processes.remove(name);
         let host = self.host(name);
         host.started_with.clear();
-        host.facts
-            .retain(|fact| ![Fact::Runs, Fact::RunsReplacedBinary].contains(fact));
+        host.facts.retain(|fact| {
+            ![Fact::Runs, Fact::RunsReplacedBinary, Fact::AwaitsReload].contains(fact)
+        });
     }
 
     pub fn lose(&mut self, name: &str) {
@@ -116,6 +119,7 @@ impl Model {
     }
 
     fn reload(&mut self, name: &str) {
+        self.host(name).facts.remove(&Fact::AwaitsReload);
         let file = Config::parse(self.hosts[name].file(BROKER_CONF), name).unwrap();
         let process = self.processes.get_mut(name).expect("the node runs");
         assert_ne!(
@@ -142,6 +146,9 @@ impl Model {
     fn copy(&mut self, name: &str, files: &HostFiles) {
         let host = self.host(name);
         host.origins.remove(BACKUP_TIMER);
+        if host.has(Fact::Runs) && host.file(BROKER_CONF) != files[BROKER_CONF] {
+            host.facts.insert(Fact::AwaitsReload);
+        }
         for (file, text) in files {
             if file == ADMIN_FILE {
                 host.facts.insert(Fact::HasAdminFile);
@@ -153,7 +160,12 @@ impl Model {
     }
 
     fn config_at(&self, address: &str) -> Result<&Config, RequestError> {
-        let mut configs = self.processes.values().map(|process| &process.config);
+        let admits = |process: &&Process| !process.settings["adminWhitelist"].contains(LOCKS_OUT);
+        let mut configs = self
+            .processes
+            .values()
+            .filter(admits)
+            .map(|process| &process.config);
         let found = configs.find(|config| {
             config.address() == address || config.group_address.as_deref() == Some(address)
         });
