@@ -70,7 +70,8 @@ class Host(Machine):
         shell(INSTALL, cwd=disk, env=os.environ | variables)
         self.root = f"{disk}/root"
         self.power_on()
-        self.install(self.site.package)
+        if self.site.package:
+            self.install(self.site.package)
 
     def install(self, package):
         run("cp", package, f"{self.root}/root/package.deb")
@@ -121,17 +122,15 @@ class Host(Machine):
         self.run("systemctl kill -s CONT quorumlog")
 
 
-class Site:
-    """Three hosts and the admin's machine, all with the program under test."""
+class Rack:
+    """The common parts of hosts. Without a package, they have only the image's programs."""
 
     def __init__(self, network, package=None):
         self.out = network.out
         self.key = self.out / "store/key"
-        self.package = package or images.package(os.environ["QUORUMLOG"], self.out)
-        folder = self.out / "store/bin"
+        self.package = package
         # The search removes the empty control groups of earlier runs.
-        shell(f"""mkdir '{folder}'; ln -s "$QUORUMLOG" '{folder}/quorumlog'
-                  ssh-keygen -q -t ed25519 -N '' -f '{self.key}'
+        shell(f"""ssh-keygen -q -t ed25519 -N '' -f '{self.key}'
                   mkdir -p /run/systemd; mount -t tmpfs tmpfs /run/systemd
                   mount -t tmpfs tmpfs /sys/fs/cgroup; mount -t cgroup2 none /sys/fs/cgroup
                   mkdir -p {CGROUPS}; cd {CGROUPS}
@@ -139,6 +138,16 @@ class Site:
                       grep -q 'populated 1' $old/cgroup.events || find $old -type d -delete
                   done""")
         network.replace_file("/etc/ssh/ssh_config", SSH_CONFIG.format(key=self.key))
+
+
+class Site(Rack):
+    """Three hosts and the admin's machine, all with the program under test."""
+
+    def __init__(self, network, package=None):
+        super().__init__(network, package or images.package(os.environ["QUORUMLOG"], network.out))
+        folder = self.out / "store/bin"
+        folder.mkdir()
+        (folder / "quorumlog").symlink_to(os.environ["QUORUMLOG"])
         os.environ["PATH"] = f"{folder}:{os.environ['PATH']}"
         self.hosts = [Host(f"n{number}", ip, self) for number, ip in enumerate(NODES)]
 

@@ -5,23 +5,21 @@ systemd runs keepalived's own unit, and all HTTP probes succeed.
 
 import contextlib
 import re
-import shutil
 import socket
 import struct
 import time
-import uuid
+from pathlib import Path
 
 import pytest
 
-from harness import ROOT, TESTS
-from harness.containers import Container
+from harness import ROOT
+from harness.hosts import Host, Rack
 from harness.network import CLIENTS as STRANGER
 from harness.network import GROUP_IP, NODES
 from harness.processes import run
-from harness.waiting import in_parallel, patiently, wait_for
+from harness.waiting import in_parallel, wait_for
 from ops.keepalived import roles, states, with_values
 
-SYSTEMD = TESTS / "ops/systemd"
 # The number of machines for each file.
 SIZES = {"keepalived.conf": 3, "haproxy-keepalived.conf": 2}
 # A standby that misses the advertisements takes the address within this time.
@@ -33,13 +31,6 @@ PROBES = """frontend probes
   timeout client 5s
   bind :5556-5557
   http-request return status 200
-"""
-DROP_IN = """[Service]
-# keepalived notifies only the system manager.
-Type=exec
-EnvironmentFile=
-Environment=DAEMON_ARGS=--log-console
-StandardOutput=append:{log}
 """
 
 pytestmark = pytest.mark.parametrize("file", SIZES)
@@ -72,39 +63,28 @@ def advertise(source, targets, count=1, **options):
             time.sleep(0.05)
 
 
-class Router(Container):
-    """A machine with systemd."""
+class Router(Host):
+    """A machine with keepalived, and without a node."""
 
-    def __init__(self, network, ip, ips):
+    def __init__(self, rack, ip, ips):
+        super().__init__(ip, ip, rack)
+        self.machine = self
         self.peers = [peer for peer in ips if peer != ip]
-        self.folder = network.out / ip
-        self.cgroup = f"quorumlog-test-{uuid.uuid4()}"
-        drop_ins = self.folder / "keepalived.service.d"
-        drop_ins.mkdir(parents=True)
-        shutil.copy("/lib/systemd/system/keepalived.service", self.folder)
-        shutil.copy(ROOT / "conf/keepalived-restart.conf", drop_ins / "quorumlog.conf")
-        (drop_ins / "test.conf").write_text(DROP_IN.format(log=f"{self.folder}.log"))
+        drop_in = f"{self.root}/etc/systemd/system/keepalived.service.d/quorumlog.conf"
+        run("cp", ROOT / "conf/keepalived-restart.conf", drop_in)
+        self.run("systemctl daemon-reload")
         (self.folder / "probes.cfg").write_text(PROBES)
-        variables = dict(XDG_RUNTIME_DIR="/run", SYSTEMD_UNIT_PATH=self.folder)
-        super().__init__(network, ip, ip, [SYSTEMD, "start", self.cgroup], variables)
-        self.wait_for_output("systemd has started")
-        self.shell(f"mount --bind '{self.folder}' /etc/keepalived")
-        self.shell("haproxy -D -f /etc/keepalived/probes.cfg")
+        self.shell(f"haproxy -D -f '{self.folder}/probes.cfg'")
 
-    def close(self):
-        self.kill()
-        patiently(lambda: run("unshare", "--mount", SYSTEMD, "clean", self.cgroup))
-
-    def shell(self, script):
-        namespaces = ["--net", "--mount", f"--pid=/proc/{self.pid}/ns/pid_for_children"]
-        run("nsenter", *namespaces, "--target", self.pid, *self.env, "sh", "-ec", script)
+    def output(self):
+        return self.run("journalctl --output cat _SYSTEMD_UNIT=keepalived.service")
 
     def systemctl(self, verb):
-        self.shell(f"systemctl --user {verb} keepalived")
+        self.run(f"systemctl {verb} keepalived")
 
     def restart_with(self, text):
         peers = dict(OTHER_MACHINE=self.peers[0], PEER_1=self.peers[0], PEER_2=self.peers[-1])
-        (self.folder / "keepalived.conf").write_text(
+        Path(self.root, "etc/keepalived/keepalived.conf").write_text(
             with_values(text, OWN_ADDRESS=self.ip, **peers)
         )
         self.systemctl("restart")
@@ -119,10 +99,10 @@ class Router(Container):
 
 
 @pytest.fixture
-def booted(network, file):
+def booted(network, image, file):
     ips = NODES[: SIZES[file]]
-    with contextlib.ExitStack() as stack:
-        yield [stack.enter_context(contextlib.closing(Router(network, ip, ips))) for ip in ips]
+    rack = Rack(network)
+    return [Router(rack, ip, ips) for ip in ips]
 
 
 @pytest.fixture
@@ -150,7 +130,7 @@ def check_move(routers, target):
     """Checks that a machine can take the address, and that the others accept its advertisements."""
     others = [router for router in roles(routers) if router is not target]
     in_parallel(lambda router: router.systemctl("stop"), others)
-    wait_for(target.machine.has_group_address, seconds=60)
+    wait_for(target.has_group_address, seconds=60)
     in_parallel(lambda router: router.systemctl("start"), others)
     with stable(roles(routers)):
         assert roles(routers)[0] is target
@@ -180,7 +160,7 @@ def test_a_forged_source_in_the_subnet_removes_the_address_until_a_restart(route
     """This documented limitation also proves that the packets of the other tests are valid."""
     in_parallel(lambda router: advertise(router.peers[0], [router], count=40), routers)
     time.sleep(TAKEOVER_SECONDS)
-    assert not any(router.machine.has_group_address() for router in routers)
+    assert not any(router.has_group_address() for router in routers)
     routers[0].systemctl("restart")
     roles(routers)
 
@@ -208,19 +188,19 @@ def test_the_own_address_is_the_second_and_appears_late(routers):
 def test_the_interface_appears_late(routers):
     late = routers[1]
     late.systemctl("stop")
-    late.machine.remove_interface()
+    late.remove_interface()
     late.systemctl("start --no-block")
     # By default, systemd gives up after five starts within this time.
     time.sleep(10)
-    late.machine.add_interface()
+    late.add_interface()
     late.add_own_address()
     check_move(routers, late)
 
 
 def test_the_interface_is_created_again(routers):
     holder = routers[0]
-    holder.machine.remove_interface()
-    holder.machine.add_interface()
+    holder.remove_interface()
+    holder.add_interface()
     time.sleep(3)
     holder.add_own_address()
     check_move(routers, holder)
