@@ -162,7 +162,7 @@ fn the_rotation_reaches_every_slot_and_never_repeats_a_seed() {
         .collect();
     let consecutive: BTreeSet<u64> = (1..=slots.len() as u64).collect();
     assert_eq!(slots, consecutive, "the rotation ends at the first gap");
-    assert_eq!(slots.len(), 5, "every row runs once in five submissions");
+    assert_eq!(slots.len(), 10, "every row runs once in ten submissions");
     let slot = setting(".ci/rotation", "slot");
     assert!(slots.contains(&slot), "there is no slot {slot}");
     assert!(setting(".ci/rotation", "seed") > 0);
