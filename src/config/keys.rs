@@ -672,7 +672,11 @@ pub enum KeyError {
     #[error("{0} holds a secret")]
     Secret(String),
     /// Neither quorumlog nor RocketMQ has this key. The second value is a similar key.
-    #[error("the key {} is unknown. See {} in docs/reference/configuration.md", .0, .1.unwrap_or("the list"))]
+    #[error(
+        "the key {} is unknown. See {} in docs/reference/configuration.md",
+        .0,
+        .1.unwrap_or("the list")
+    )]
     Unknown(String, Option<&'static str>),
 }
 

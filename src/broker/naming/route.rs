@@ -406,7 +406,7 @@ impl RouteInputs<'_> {
         let broker = &self.config.broker_name;
         match self.config.group.names.get(&node) {
             Some(name) => format!("{broker}{FRONT}{name}"),
-            None => format!("{broker}{FRONT}{}", quorumlog_raft::NodeName(node)),
+            None => format!("{broker}{FRONT}{node}"),
         }
     }
 }

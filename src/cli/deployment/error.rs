@@ -56,7 +56,8 @@ pub(super) enum FolderError {
     Converted,
     #[error(
         "cluster.yaml lacks the group {0}. Restore it, or follow \
-         docs/guides/broker-groups.md#drain-and-remove-a-group and then delete its folders in hosts/"
+         docs/guides/broker-groups.md#drain-and-remove-a-group and then delete its folders \
+         in hosts/"
     )]
     MissingGroup(String),
     #[error(

@@ -19,7 +19,8 @@ const SHOW_INTERVAL: Duration = Duration::from_secs(15);
 #[derive(clap::Args, Debug)]
 pub(super) struct Waits {
     /// Time limit of each wait. It starts again whenever a node reduces its lag
-    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = args::positive_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "2m")]
+    #[arg(value_parser = args::positive_duration)]
     pub timeout: Duration,
     /// Do not wait for clients to leave the node. They lose their connections when it stops
     #[arg(long)]

@@ -94,8 +94,8 @@ impl Host {
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum HostError {
     #[error(
-        "cannot run commands on {host}: {cause}\nCheck `ssh {host} sudo -n true`. If the machine is \
-         lost, see docs/guides/changes.md#replace-a-machine"
+        "cannot run commands on {host}: {cause}\nCheck `ssh {host} sudo -n true`. If the machine \
+         is lost, see docs/guides/changes.md#replace-a-machine"
     )]
     Unreachable { host: String, cause: String },
     #[error("another run holds the lock of {host}: {holder}. Wait for it, or end that process")]

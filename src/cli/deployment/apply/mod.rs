@@ -149,7 +149,10 @@ fn apply(
         machines.show(&format!("{name} is healthy"));
         if step.group > 0 && !rules::has_formed(survey) {
             let file = files::quoted(&format!("{}/groups.conf", folder.dir));
-            machines.show(&format!("To give it the topics and the users, run: quorumlog broker-group add {name} --config {file}"));
+            machines.show(&format!(
+                "To give it the topics and the users, run: \
+                 quorumlog broker-group add {name} --config {file}"
+            ));
         }
     }
     Ok(())

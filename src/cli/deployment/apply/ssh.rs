@@ -112,7 +112,8 @@ impl Shell {
         }
         // The step writes to a file, so that the end of the connection does not interrupt it.
         self.run(&format!(
-            "({script}set +e; OVERWRITE=1 sh install {step} >log 2>&1 9>&-; status=$?; cat log; exit $status)"
+            "({script}set +e; OVERWRITE=1 sh install {step} >log 2>&1 9>&-; \
+             status=$?; cat log; exit $status)"
         ))
     }
 }

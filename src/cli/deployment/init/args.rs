@@ -11,7 +11,7 @@ use crate::deployment::description::host;
 pub(crate) struct InitArgs {
     /// The directory to create
     pub dir: PathBuf,
-    /// The addresses of the three or five machines. With --from: a new machine for each file, in order
+    /// The three or five machines. With --from: a new machine for each file, in order
     #[arg(value_name = "HOST", value_parser = host, required_unless_present = "from")]
     pub hosts: Vec<String>,
     /// The address that clients connect to: an unused IP address in the subnet of the hosts

@@ -174,6 +174,11 @@ impl Model {
             .ok_or_else(|| no_response(address))
     }
 
+    fn running<'a>(&self, group: &'a Group) -> Vec<&'a String> {
+        let runs = |name: &&String| self.processes.contains_key(&group.voters[*name]);
+        group.voters.keys().filter(runs).collect()
+    }
+
     fn member(&self, group: &Group, name: &str, leader: Option<&String>) -> Member {
         let address = format!("{}:10911", group.voters[name]);
         let replica =
@@ -195,6 +200,7 @@ impl Model {
                 ready: true,
                 version: process.version.clone().unwrap_or_default(),
                 has_write_stream: true,
+                reaches: self.running(group).into_iter().cloned().collect(),
                 replicas: group.voters.keys().map(replica).collect(),
                 maintenance: group.maintenance.iter().map(since).collect(),
                 settings: process.settings.clone(),
@@ -283,10 +289,7 @@ impl Machines for Model {
     fn report(&mut self, address: &str) -> Result<GroupReport, RequestError> {
         let group = &self.groups[&self.config_at(address)?.broker_name];
         let voters = &group.voters;
-        let running: Vec<_> = voters
-            .keys()
-            .filter(|name| self.processes.contains_key(&voters[*name]))
-            .collect();
+        let running = self.running(group);
         // A new group forms only when all its nodes have run.
         let has_formed = group.has_prometheus || running.len() == voters.len();
         let candidate = running
