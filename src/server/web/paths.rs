@@ -70,6 +70,8 @@ const POLICY: &str = "default-src 'self'; base-uri 'none'; frame-ancestors 'none
 const MONITORING_PATHS: [&str; 3] = ["/metrics", "/livez", "/readyz"];
 /// Paths that need neither TLS nor a login, because probes of load balancers have no credentials.
 const PROBE_PATHS: [&str; 2] = ["/livez", "/readyz"];
+/// The response of `/livez` that keeps the asking machine off the group address.
+const UNLISTED: &str = "unlisted\n";
 /// The paths that show this node's copy of the replicated state.
 const STATE_PATHS: [&str; 8] = [
     "/page/topics",
@@ -212,6 +214,7 @@ impl Site {
         let needs_login = self.keys.needs_login && !visitor.is_node;
         if PROBE_PATHS.contains(&request.uri().path()) && (lacks_tls || needs_login) {
             return match self.route(request, Caller::NODE).await {
+                Ok((kind, text)) if text == UNLISTED => Ok((kind, text)),
                 Ok(_) => Ok((TEXT, "ok\n".into())),
                 Err((status, _)) => Err((status, reasons::other("not ok"))),
             };
@@ -266,10 +269,7 @@ impl Site {
         }
         if path == "/livez" {
             let is_unlisted = self.omits_peer(Query::of(request).text("peer"));
-            return Ok((
-                TEXT,
-                if is_unlisted { "unlisted\n" } else { "alive\n" }.into(),
-            ));
+            return Ok((TEXT, if is_unlisted { UNLISTED } else { "alive\n" }.into()));
         }
         let node = self.node.get().cloned();
         let node = node.ok_or_else(|| {
