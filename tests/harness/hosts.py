@@ -20,7 +20,8 @@ SETTLE_SECONDS = 6
 CGROUPS = "/sys/fs/cgroup/quorumlog-tests"
 INSTALL = """
     mkdir upper work root
-    mount -t overlay -o "lowerdir=$IMAGE,upperdir=upper,workdir=work" overlay root
+    # `volatile` omits fsync. Otherwise the writes of other machines would fail `quorumlog doctor`.
+    mount -t overlay -o "volatile,lowerdir=$IMAGE,upperdir=upper,workdir=work" overlay root
     cd root
     : >etc/machine-id
     chroot . useradd --create-home --gid users operator
