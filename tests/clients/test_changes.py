@@ -97,7 +97,7 @@ class Changes(Site):
     def downgrade(self):
         self.install(self.packages[0])
 
-    def key(self):
+    def setting(self):
         """Also lets a second admin try at the same time, and kills the first run at a restart."""
         self.edit("keys: {}", "keys: {maxMessageSize: 999999}")
         command = [self.out / "prod/deploy", "--yes"]
@@ -201,7 +201,7 @@ class Changes(Site):
         assert self.metrics(added[0])
 
 
-STEPS = "upgrade downgrade upgrade key certificate same_address new_address backup group five"
+STEPS = "upgrade downgrade upgrade setting certificate same_address new_address backup group five"
 
 
 @pytest.mark.clients("java-5")

@@ -24,6 +24,7 @@ INSTALL = """
     mount -t overlay -o "volatile,lowerdir=$IMAGE,upperdir=upper,workdir=work" overlay root
     cd root
     : >etc/machine-id
+    echo "127.0.0.1 localhost $(cat etc/hostname)" >etc/hosts
     chroot . useradd --create-home --gid users operator
     echo 'operator ALL=(ALL) NOPASSWD: ALL' >etc/sudoers.d/operator
     for home in root home/operator; do install -D -m 644 "$KEY.pub" $home/.ssh/authorized_keys; done

@@ -80,12 +80,19 @@ impl Executor<'_> {
             Action::RemoveVoter => self.request(|node| Change::Voter { node, votes: false })?,
             Action::CreatePrometheusUser => self.request(|_| Change::PrometheusUser)?,
             Action::AwaitSync => self.wait(|executor, report| Ok(executor.lacks_sync(report)))?,
-            Action::AwaitLoaded(goal) => self.wait(|_, report| {
+            Action::AwaitService => self.wait(|executor, report| {
+                Ok(executor
+                    .lacks_sync(report)
+                    .or_else(|| executor.rejects_clients(report)))
+            })?,
+            Action::AwaitLoaded(goal) => self.wait(|executor, report| {
                 let own = node
                     .member(report)
                     .and_then(|member| member.report.as_ref());
-                Ok((!own.is_some_and(|own| goal.is_in(own)))
-                    .then(|| "it has not loaded its file".into()))
+                if !own.is_some_and(|own| goal.is_in(own)) {
+                    return Ok(Some("it has not loaded its file".into()));
+                }
+                Ok(executor.rejects_clients(report))
             })?,
         };
         obstacle.map_or(Ok(()), |cause| {
@@ -198,11 +205,12 @@ impl Executor<'_> {
         })
     }
 
-    fn lacks_sync(&mut self, report: &GroupReport) -> Obstacle {
-        if !self.node.is_in_sync(report) {
-            return Some(report.health.summary.clone());
-        }
-        // A key can lock out all clients, which the peers would not notice. A witness has none.
+    fn lacks_sync(&self, report: &GroupReport) -> Obstacle {
+        (!self.node.is_in_sync(report)).then(|| report.health.summary.clone())
+    }
+
+    /// A key can lock out all clients, which the peers would not notice. A witness has none.
+    fn rejects_clients(&mut self, report: &GroupReport) -> Obstacle {
         self.node
             .member(report)
             .filter(|member| !member.is_witness)?;

@@ -70,6 +70,8 @@ pub(super) struct Host {
     pub origins: BTreeMap<String, Origin>,
     /// The `broker.conf` with which the running node has started. It is empty if that is unknown.
     pub started_with: String,
+    /// The `broker.conf` that this tool has installed last.
+    pub last_installed: Option<String>,
     /// The version of the installed Debian package.
     pub package: Option<String>,
     pub facts: BTreeSet<Fact>,
@@ -88,6 +90,13 @@ impl Host {
     /// Returns the keys of the installed `broker.conf`.
     pub fn keys(&self) -> Values {
         properties(self.file(BROKER_CONF))
+    }
+
+    /// Like [`Host::keys`], without the edits that were made on the host.
+    pub fn unedited_keys(&self) -> Values {
+        self.last_installed
+            .as_deref()
+            .map_or_else(|| self.keys(), properties)
     }
 }
 

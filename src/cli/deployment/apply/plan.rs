@@ -211,7 +211,13 @@ impl<'a> Planner<'a> {
         }
         for node in members {
             let is_ours = self.has(node, Fact::BeganMaintenance);
-            if is_ours && !is_in_sync(node) && self.needs_restart(node, &[]) {
+            // A voter in sync may have to stay until a dead machine is replaced.
+            let rolls_now = if is_in_sync(node) {
+                observed.leaving.is_empty() && self.must_roll(node)
+            } else {
+                self.needs_restart(node, &[])
+            };
+            if is_ours && rolls_now {
                 self.roll(interim, node);
             } else if is_ours
                 && observed
@@ -224,7 +230,7 @@ impl<'a> Planner<'a> {
             } else if (is_ours && !self.must_roll(node))
                 || !observed.hosts[&node.host].has(Fact::Runs)
             {
-                self.push(node, Action::AwaitSync);
+                self.push(node, Action::AwaitService);
             }
             self.end_maintenance(node);
         }
@@ -241,7 +247,7 @@ impl<'a> Planner<'a> {
         }
         for node in joining {
             self.push(node, Action::AddVoter);
-            self.push(node, Action::AwaitSync);
+            self.push(node, Action::AwaitService);
             self.serve(interim, node);
         }
         for old in &observed.leaving {
@@ -268,7 +274,7 @@ impl<'a> Planner<'a> {
         self.install(rendered, node);
         self.push(node, Action::ConfirmDrained);
         self.launch(node);
-        self.push(node, Action::AwaitSync);
+        self.push(node, Action::AwaitService);
         self.end_maintenance(node);
     }
 

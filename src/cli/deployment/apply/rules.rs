@@ -151,7 +151,7 @@ fn check_fixed(node: &Node, host: &Host, files: &HostFiles) -> Result<(), ApplyE
     };
     let wanted = properties(&node.text);
     // An edit that the node has not loaded may be discarded.
-    let known = [properties(&host.started_with), host.keys()];
+    let known = [properties(&host.started_with), host.unedited_keys()];
     if let Some(present) = known.iter().find(|keys| !keys.is_empty()) {
         for (key, page) in FIXED_KEYS {
             if present.get(key) != wanted.get(key) {

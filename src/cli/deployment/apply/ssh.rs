@@ -134,6 +134,7 @@ fn parse(output: &str) -> Option<Host> {
         match line.split(' ').collect::<Vec<_>>()[..] {
             ["observed"] => return Some(host),
             ["installed", version] => host.package = Some(version.to_string()),
+            ["last-installed", text] => host.last_installed = decode(text),
             ["started-with", text] => host.started_with = decode(text)?,
             [origin @ ("recorded" | "edited" | "unrecorded"), name, text] => {
                 host.origins.insert(

@@ -56,8 +56,9 @@ pub(super) enum Action {
     ConfirmDrained,
     EndMaintenance,
     AwaitLoaded(Loaded),
-    /// Waits until the node responds to this machine, and is in sync.
     AwaitSync,
+    /// Waits until the node is in sync, and responds to this machine.
+    AwaitService,
     AddVoter,
     RemoveVoter,
     CreatePrometheusUser,

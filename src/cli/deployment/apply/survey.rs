@@ -7,6 +7,7 @@ use super::error::ApplyError;
 use super::machines::{Fact, Host, HostError, Machines, Origin};
 use crate::deployment::checks::checked_groups;
 use crate::deployment::description::{NodeDescription, host_of, peer_entries};
+use crate::deployment::draft::properties;
 use crate::deployment::files::{HostFiles, SERVER_CERTIFICATE, host_files};
 use crate::deployment::folder::{self, CERTIFICATE, FORMER_HOSTS, Folder};
 use crate::deployment::nodes::{Group, Node};
@@ -127,7 +128,7 @@ impl Observed {
         let lists: Vec<_> = self
             .hosts
             .values()
-            .filter_map(|host| host.keys().remove("dLegerPeers"))
+            .filter_map(|host| host.unedited_keys().remove("dLegerPeers"))
             .collect();
         let entries = lists.iter().flat_map(|list| peer_entries(list));
         entries
@@ -249,8 +250,15 @@ fn observe(
 ) -> Result<Observed, ApplyError> {
     let mut hosts = BTreeMap::new();
     let mut edits = BTreeSet::new();
-    for Node { host: name, .. } in &group.nodes {
-        let host = machines.observe(name)?;
+    for Node {
+        host: name, text, ..
+    } in &group.nodes
+    {
+        let mut host = machines.observe(name)?;
+        // The manual steps of a runbook end with an edit that the description has too.
+        if host.keys() == properties(text) {
+            host.last_installed = None;
+        }
         let is_of_cluster = host.file("security/server.key") == folder.text("node/server.key");
         if is_of_cluster && expiry(host.file(SERVER_CERTIFICATE)) > expiry(folder.text(CERTIFICATE))
         {

@@ -5,7 +5,7 @@ mod model;
 use clap::Parser;
 
 use self::model::{FATAL, LOCKS_OUT, Model, OLD_VERSION};
-use super::machines::{Fact, Machines, Origin};
+use super::machines::{Fact, Machines, Origin, Script};
 use super::{ApplyArgs, apply};
 use crate::deployment::checks::checked_groups;
 use crate::deployment::description::FILE;
@@ -185,14 +185,29 @@ fn a_whitelist_a_backup_and_a_certificate_need_no_restart() {
 }
 
 #[test]
-fn a_whitelist_that_locks_out_the_admin_can_be_restored() {
+fn a_key_that_locks_out_the_admin_reaches_one_node_and_can_be_restored() {
+    for (name, restarted) in [("adminWhitelist", &[][..]), ("proxyProtocolFrom", &[N0])] {
+        let mut site = Site::running();
+        let key = format!("{name}: {LOCKS_OUT}");
+        site.set(&key);
+        site.assert_fails("", "restore cluster.yaml");
+        assert!(!site.model.hosts[N2].file(BROKER_CONF).contains(LOCKS_OUT));
+        site.edit(&key, "");
+        site.complete_after_each_kill("", restarted);
+    }
+}
+
+#[test]
+fn a_whitelist_is_restored_although_no_node_responds() {
     let mut site = Site::running();
-    let key = format!("adminWhitelist: {LOCKS_OUT}");
-    site.set(&key);
-    site.assert_fails("", "restore cluster.yaml");
-    site.edit(&key, "");
+    for host in [N0, N1, N2] {
+        let mut files = site.model.hosts[host].files.clone();
+        *files.get_mut(BROKER_CONF).unwrap() += &format!("adminWhitelist={LOCKS_OUT}\n");
+        for step in [Script::Copy, Script::Reload] {
+            site.model.run(host, step, &files).unwrap();
+        }
+    }
     site.apply("").unwrap();
-    assert_eq!(site.restarted(), NONE);
     site.assert_done();
 }
 
@@ -356,8 +371,8 @@ fn no_node_stops_while_another_is_out_of_service() {
 fn an_edit_on_a_host_is_shown_without_secrets_and_overwritten_only_on_request() {
     let mut site = Site::running();
     let host = site.model.host(N2);
-    *host.files.get_mut(BROKER_CONF).unwrap() +=
-        "maxMessageSize=9999\ntls.server.keyPassword=planted\nplanted=1\n";
+    *host.files.get_mut(BROKER_CONF).unwrap() += "maxMessageSize=9999\ntls.server.keyPassword=planted\nplanted=1\n\
+         listenPort=1\ndLegerPeers=n2-typo:1\n";
     host.origins.insert(BROKER_CONF.into(), Origin::Edited);
     host.started_with.clear();
     site.assert_refused("", "maxMessageSize: 9999 -> (not set)");

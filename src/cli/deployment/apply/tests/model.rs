@@ -18,7 +18,7 @@ use quorumlog::config::live::Values;
 
 /// A node with this text in its file exits at its start.
 pub const FATAL: &str = "fatal-value";
-/// A node with this entry in its whitelist rejects the admin.
+/// A node with this text in a setting rejects the admin.
 pub const LOCKS_OUT: &str = "192.0.2.1";
 pub const OLD_VERSION: &str = "1.0.0";
 
@@ -146,6 +146,7 @@ impl Model {
     fn copy(&mut self, name: &str, files: &HostFiles) {
         let host = self.host(name);
         host.origins.remove(BACKUP_TIMER);
+        host.last_installed = files.get(BROKER_CONF).cloned();
         if host.has(Fact::Runs) && host.file(BROKER_CONF) != files[BROKER_CONF] {
             host.facts.insert(Fact::AwaitsReload);
         }
@@ -160,7 +161,12 @@ impl Model {
     }
 
     fn config_at(&self, address: &str) -> Result<&Config, RequestError> {
-        let admits = |process: &&Process| !process.settings["adminWhitelist"].contains(LOCKS_OUT);
+        let admits = |process: &&Process| {
+            !process
+                .settings
+                .values()
+                .any(|value| value.contains(LOCKS_OUT))
+        };
         let mut configs = self
             .processes
             .values()
