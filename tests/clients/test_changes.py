@@ -163,9 +163,11 @@ class Changes(Site):
 
     def backup(self):
         host = self.hosts[0]
-        host.run("mkdir -p /backup/quorumlog")
+        host.run("mkdir -p -m 700 /backup/quorumlog")
         with self.changing("backups", restarts=0):
             self.edit("  nodes:", f"  backup: {{node: {host.name}, keep: 2}}\n  nodes:")
+            assert "let the user quorumlog reach it" in self.deploy(status=1)
+            host.run("chmod 755 /backup/quorumlog")
             self.deploy()
         take = "sleep 1; systemctl start quorumlog-backup"
         backups = "ls -d /backup/quorumlog/broker-a/backup-*"

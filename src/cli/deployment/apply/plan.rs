@@ -435,6 +435,7 @@ impl<'a> Planner<'a> {
     fn launch(&mut self, node: &'a Node) {
         if !self.has(node, Fact::Runs) {
             self.run(node, Script::Start);
+            self.host(node).facts.insert(Fact::Enabled);
         } else if self.needs_restart(node, &[]) {
             self.run(node, Script::Restart);
         }
@@ -450,6 +451,7 @@ impl<'a> Planner<'a> {
         let files = self.files(rendered, node);
         let mut details = Vec::new();
         for (file, fact, unit) in [
+            (BROKER_CONF, Fact::Enabled, "quorumlog"),
             (KEEPALIVED_CONF, Fact::RunsKeepalived, "keepalived"),
             (BACKUP_TIMER, Fact::RunsTimer, "quorumlog-backup.timer"),
         ] {

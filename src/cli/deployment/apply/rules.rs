@@ -66,12 +66,16 @@ pub(super) struct Decisions {
 
 /// Returns a line for each key that differs between two files. No line has a secret.
 pub(super) fn differences(old: &str, new: &str) -> Vec<String> {
+    differences_in(old, new, |_| true)
+}
+
+fn differences_in(old: &str, new: &str, counts: impl Fn(&str) -> bool) -> Vec<String> {
     let [before, after] = [old, new].map(properties);
     let shown = [old, new].map(|text| properties(&without_secrets(text).0));
     let keys: BTreeSet<_> = before.keys().chain(after.keys()).collect();
     let changed = keys
         .into_iter()
-        .filter(|key| before.get(*key) != after.get(*key));
+        .filter(|key| counts(key) && before.get(*key) != after.get(*key));
     let lines = changed.map(|key| match shown.each_ref().map(|values| values.get(key)) {
         // A secret on a line of its own is parsed as a key.
         [None, None] => "an unknown key differs".to_string(),
@@ -97,7 +101,7 @@ pub(super) fn check(survey: &Survey, decisions: &Decisions) -> Result<(), ApplyE
         }
         for (file, text) in files.iter().filter(|_| !decisions.overwrite) {
             if observed.edits.contains(&(node.host.clone(), file.clone())) {
-                check_edit(&node.host, file, host.file(file), text)?;
+                check_edit(&node.host, host, file, text)?;
             }
         }
     }
@@ -126,16 +130,20 @@ pub(super) fn has_formed(survey: &Survey) -> bool {
 }
 
 /// An edit is harmless once the description has it too.
-fn check_edit(host: &str, file: &str, found: &str, wanted: &str) -> Result<(), ApplyError> {
+fn check_edit(name: &str, host: &Host, file: &str, wanted: &str) -> Result<(), ApplyError> {
+    let found = host.file(file);
+    let [edited, unedited] = [host.keys(), host.unedited_keys()];
+    let is_edited =
+        |key: &str| host.last_installed.is_none() || edited.get(key) != unedited.get(key);
     let lines = match file {
-        BROKER_CONF => differences(found, wanted),
+        BROKER_CONF => differences_in(found, wanted, is_edited),
         _ => Vec::new(),
     };
     if found == wanted || (file == BROKER_CONF && lines.is_empty()) {
         return Ok(());
     }
     Err(ApplyError::Edited {
-        host: host.to_string(),
+        host: name.to_string(),
         file: file.to_string(),
         differences: lines.iter().map(|line| format!("\n  {line}")).collect(),
     })

@@ -85,7 +85,7 @@ impl Step {
             Action::Run(Script::Start, _) => "start the node",
             Action::Run(Script::Restart, _) => "restart the node",
             Action::Run(Script::Reload, _) => "reload the peers and the whitelists",
-            Action::Run(Script::Serve, _) => "start the services beside the node",
+            Action::Run(Script::Serve, _) => "enable and start services",
             Action::Run(Script::Retire, _) => "disable the services, and keep the data",
             Action::Run(Script::Seal, _) => "delete the admin's password",
             Action::Drain => "begin maintenance",

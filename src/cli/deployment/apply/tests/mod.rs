@@ -180,7 +180,9 @@ fn a_whitelist_a_backup_and_a_certificate_need_no_restart() {
     let mut site = Site::running();
     site.set("adminWhitelist: 10.9.9.9");
     site.append("\n  backup: {node: n1}");
+    site.model.host(N0).facts.remove(&Fact::Enabled);
     site.complete_after_each_kill("--renew-certificate", &[]);
+    assert!(site.model.hosts[N0].has(Fact::Enabled));
     assert!(site.model.hosts[N1].has(Fact::RunsTimer));
 }
 

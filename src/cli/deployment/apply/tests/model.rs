@@ -279,7 +279,7 @@ impl Machines for Model {
             Script::Start | Script::Restart => self.start(name),
             Script::Reload => self.reload(name),
             Script::Serve => {
-                host.facts.insert(Fact::RunsKeepalived);
+                host.facts.extend([Fact::Enabled, Fact::RunsKeepalived]);
                 host.facts
                     .extend(files.get(BACKUP_TIMER).map(|_| Fact::RunsTimer));
             }
