@@ -290,11 +290,15 @@ impl<'a> Planner<'a> {
         let keys = self.reloaded_keys(node);
         let mut files = self.files(rendered, node);
         let host = &self.hosts[&node.host];
-        if !host.started_with.is_empty() && self.needs_restart(node, &keys) {
-            files.insert(
-                BROKER_CONF.into(),
-                with_keys(&host.started_with, &node.text, &keys),
-            );
+        if self.needs_restart(node, &keys) {
+            let base = match host.started_with.as_str() {
+                "" => host
+                    .last_installed
+                    .as_deref()
+                    .unwrap_or(host.file(BROKER_CONF)),
+                text => text,
+            };
+            files.insert(BROKER_CONF.into(), with_keys(base, &node.text, &keys));
         }
         // A witness and a slave do not report all their whitelists.
         let has_changed = self.must_reload(node, &keys);

@@ -339,6 +339,8 @@ fn an_invalid_description_changes_nothing() {
 #[test]
 fn a_node_that_does_not_return_stops_the_run_and_the_earlier_description_restores_it() {
     let mut site = Site::running();
+    // After an edit, a host does not know the file with which its node has started.
+    site.model.host(N2).started_with.clear();
     let key = format!("changeReason: {FATAL}");
     site.set(&key);
     for _ in 0..2 {
@@ -347,7 +349,7 @@ fn a_node_that_does_not_return_stops_the_run_and_the_earlier_description_restore
         assert!(!site.model.hosts[N2].file(BROKER_CONF).contains(FATAL));
     }
     site.edit(&key, "");
-    site.complete_after_each_kill("", &[]);
+    site.complete_after_each_kill("", &[N2]);
 }
 
 #[test]

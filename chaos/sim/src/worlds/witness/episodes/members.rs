@@ -16,6 +16,8 @@ use crate::worlds::witness::world::{Kind, World};
 const STAYS_OUT: &str = "I-71 an unlisted machine has no contact with the voters";
 /// The time in which the closed connections have delivered their last bytes.
 const DRAIN_MS: u64 = 500;
+/// The time after which a node has noticed that the other end of a connection is gone.
+const HALF_OPEN_MS: u64 = 5500;
 
 /// The steps of a replacement. The old machine returns before any one of them.
 #[derive(Clone, Copy)]
@@ -181,18 +183,32 @@ impl World {
         self.on_node(machine, |group| group.set_peers(peers).is_ok()) == Some(true)
     }
 
-    fn require_no_contact(&self, old: Machine) -> Verdict {
-        let contacts = self.on_node(old, |group| {
+    fn require_no_contact(&mut self, old: Machine) -> Verdict {
+        for voter in self.voters() {
+            require(
+                !self.is_connected(voter, old),
+                STAYS_OUT,
+                format!("n{voter} reaches n{old}"),
+            )?;
+            // A voter that has lost its power has closed no connection.
+            if self.is_connected(old, voter) {
+                self.step_to(self.now_ms() + HALF_OPEN_MS)?;
+            }
+            require(
+                !self.is_connected(old, voter),
+                STAYS_OUT,
+                format!("n{old} reaches n{voter}"),
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether `machine` sees a connection from or to `other`.
+    fn is_connected(&self, machine: Machine, other: Machine) -> bool {
+        let contacts = self.on_node(machine, |group| {
             let connectivity = group.connectivity();
             &connectivity.reached_peers() | &connectivity.callers()
         });
-        let contacts = contacts.unwrap_or_default();
-        let mut voters = self.voters().into_iter();
-        let is_alone = voters.all(|machine| !contacts.contains(&self.nodes[machine].id));
-        require(
-            is_alone,
-            STAYS_OUT,
-            format!("n{old} reaches the ids {contacts:?}"),
-        )
+        contacts.is_some_and(|ids| ids.contains(&self.nodes[other].id))
     }
 }
