@@ -139,6 +139,7 @@ class Changes(Site):
             self.hosts = [*self.others(old), new]
             self.edit(f"{old.name}:\n      host: {old.ip}", f"n3: {{host: {new.ip}}}")
             self.deploy(f"--remove {old.ip}")
+        assert f"{old.ip}:" not in quorumlog("status")
         with self.changing("the old machine returns", restarts=0):
             leader = self.leader()
             monitor = Server([*old.inside, "ip", "monitor", "address"], self.out / "addresses.log")
@@ -176,9 +177,9 @@ class Changes(Site):
         kept = host.run(backups).split()
         assert len(kept) == 2
         # A failed backup deletes nothing.
-        host.run("chmod 600 /etc/quorumlog/broker.conf")
+        host.run("chmod 700 /etc/quorumlog/security")
         host.run(take, status=1)
-        host.run("chmod 640 /etc/quorumlog/broker.conf")
+        host.run("chmod 750 /etc/quorumlog/security")
         assert host.run(backups).split() == kept
         assert "quorumlog_last_backup_seconds{" in self.metrics(host)
         run("promtool", "check", "config", self.out / "prod/prometheus/prometheus.yml")

@@ -103,6 +103,20 @@ impl GroupStatus {
             Err(failure) => (status.state, status.summary) = failure,
         }
         status.indirect = complete(&mut nodes, &status.members);
+        // The log keeps the address of a removed machine.
+        if status.state == Some(State::Healthy) {
+            let is_member = |address: &String| {
+                status
+                    .members
+                    .iter()
+                    .any(|member| member.address.as_ref() == Some(address))
+            };
+            nodes.retain(|node| {
+                node.report.is_ok()
+                    || group.addresses.contains(&node.address)
+                    || is_member(&node.address)
+            });
+        }
         GroupStatus { nodes, ..status }
     }
 

@@ -12,6 +12,8 @@ pub(super) enum FolderError {
         "a new group has three or five hosts, not {0}. For two copies of the data, add --witness"
     )]
     HostCount(usize),
+    #[error("secrets.conf has an unknown key. Check its names, and that no value spans two lines")]
+    UnknownSecretKey,
     #[error("the numbers of hosts and files differ. Name one new host for each --from, or no host")]
     HostPerFile,
     #[error("{0} is named twice. Each node and the group address need an address of their own")]

@@ -8,6 +8,8 @@ use super::description::{self, Description};
 use super::draft::{Draft, properties};
 use super::error::FolderError;
 use crate::secure::{self, CA_CERTIFICATE, CA_KEY, CLIENT, Content, Entries, SecureError};
+use quorumlog::config::{IdentityFiles, KeyError, SecurityConfig, check_public_key};
+use quorumlog::tls::Acceptor;
 use quorumlog::tls::issuer::certificate_hosts;
 
 /// The keys of all nodes whose values are secret.
@@ -85,6 +87,11 @@ impl Folder {
             sources,
         };
         Draft::new(Path::new(SECRET_KEYS), folder.text(SECRET_KEYS))?;
+        // The error omits the key, which may be a part of a secret.
+        let is_unknown = |key: &String| matches!(check_public_key(key), Err(KeyError::Unknown(..)));
+        if properties(folder.text(SECRET_KEYS)).keys().any(is_unknown) {
+            return Err(FolderError::UnknownSecretKey);
+        }
         Ok(folder)
     }
 
@@ -143,7 +150,16 @@ impl Folder {
             let certificate = secure::reissue(Path::new(&self.dir), &hosts)?;
             self.sources
                 .insert(CERTIFICATE.into(), Content::Public(certificate));
+            return Ok(());
         }
+        // A running node ignores a certificate for another key, but could not start with it.
+        let mut security = SecurityConfig::default();
+        security.server_tls.identity = Some(IdentityFiles {
+            certificate: self.path(CERTIFICATE),
+            key: self.path("node/server.key"),
+            key_password: None,
+        });
+        Acceptor::new(&security)?;
         Ok(())
     }
 

@@ -35,7 +35,8 @@ pub(super) enum ApplyError {
         page: &'static str,
     },
     #[error(
-        "{0} has a newer certificate than this folder. Get the current folder from the other admin"
+        "{0} has a newer certificate than this folder. Get the current folder from the other \
+         admin, or pass --renew-certificate"
     )]
     OldCertificate(String),
     #[error(
@@ -81,7 +82,8 @@ pub(super) enum ApplyError {
     InMaintenance(String, String),
     #[error(
         "{group} cannot be changed without a leader: {cause}\nRestore the description that it runs \
-         with, and see docs/guides/runbooks.md"
+         with, or see docs/guides/runbooks.md. For a recovery, --no-start installs the files of a \
+         stopped group"
     )]
     NoLeader { group: String, cause: String },
     #[error(

@@ -35,6 +35,9 @@ const END: &str = "quorumlog-exit-status ";
 const LOCK: &str = r#"umask 077; lock=/run/quorumlog-apply.lock; exec 9>>$lock
     if flock --wait 3 9; then echo "process $$ of ${SUDO_USER:-root}, since $(date)" >$lock
     else cat $lock; false; fi"#;
+/// By default, sshd notices a lost client only when it writes. The lock would stay for two hours.
+const HEARTBEAT: &str = r"(while sleep 5 >/dev/null 2>&1 && printf '\0'; do :; done) 9>&- &
+    trap 'kill $!' EXIT";
 const PROMETHEUS_USER: &str = "prometheus";
 
 /// Returns the command that runs `words` on `host` as root.
@@ -85,7 +88,7 @@ impl Shell {
         );
         let mut output = String::new();
         for line in (&mut self.output).split(b'\n').map_while(Result::ok) {
-            let line = String::from_utf8_lossy(&line);
+            let line = String::from_utf8_lossy(&line).replace('\0', "");
             match line.strip_prefix(END) {
                 Some("0") => return Ok(output),
                 Some(_) => {
@@ -217,6 +220,7 @@ impl Machines for Ssh {
             },
             error => error,
         })?;
+        shell.run(HEARTBEAT)?;
         // The output has secrets, so no error may quote it.
         let output = shell
             .install("observe", &HostFiles::new())

@@ -10,7 +10,7 @@ use super::{ApplyArgs, apply};
 use crate::deployment::checks::checked_groups;
 use crate::deployment::description::FILE;
 use crate::deployment::files::BROKER_CONF;
-use crate::deployment::folder::{Folder, SECRET_KEYS};
+use crate::deployment::folder::{CERTIFICATE, Folder, SECRET_KEYS};
 use crate::deployment::init::tests::{CONTROLLER, DLEDGER, NEW, OLD, Workspace};
 use crate::error::CliError;
 
@@ -426,4 +426,17 @@ fn a_group_does_not_start_without_its_data() {
     site.assert_refused("", "Mount the disks");
     site.model = Model::default();
     site.assert_refused("", "Mount the disks");
+}
+
+#[test]
+fn a_wrong_secret_file_changes_nothing() {
+    let foreign = Site::new("", NEW).workspace.read(CERTIFICATE);
+    for (name, text, remedy) in [
+        (CERTIFICATE, foreign.as_str(), "does not belong"),
+        (SECRET_KEYS, "planted", "unknown key"),
+    ] {
+        let mut site = Site::running();
+        std::fs::write(site.workspace.path(name), text).unwrap();
+        site.assert_refused("", remedy);
+    }
 }
