@@ -30,7 +30,7 @@ PROBES = """frontend probes
   mode http
   timeout client 5s
   bind :5556-5557
-  http-request return status 200
+  http-request return status 200 content-type text/plain string ok
 """
 
 pytestmark = pytest.mark.parametrize("file", SIZES)

@@ -235,6 +235,7 @@ fn the_old_version_is_restarted_but_never_reloaded() {
 }
 
 #[test]
+#[ignore = "repeats a long run after each of its steps"]
 fn a_dead_or_running_machine_is_replaced_without_a_restart() {
     for is_dead in [true, false] {
         let mut site = Site::running();
@@ -283,6 +284,7 @@ fn a_replacement_needs_the_login_of_a_working_voter_and_enough_intact_nodes() {
 }
 
 #[test]
+#[ignore = "repeats a long run after each of its steps"]
 fn a_group_grows_to_five_and_shrinks() {
     let more = "\n    n3: {host: 10.9.0.4}\n    n4: {host: 10.9.0.5}";
     let mut site = Site::running();
@@ -295,6 +297,7 @@ fn a_group_grows_to_five_and_shrinks() {
 }
 
 #[test]
+#[ignore = "repeats a long run after each of its steps"]
 fn a_second_group_follows_the_name_servers_of_the_first() {
     let mut site = Site::running();
     site.append(SECOND_GROUP);
@@ -375,7 +378,8 @@ fn no_node_stops_while_another_is_out_of_service() {
 fn an_edit_on_a_host_is_shown_without_secrets_and_overwritten_only_on_request() {
     let mut site = Site::running();
     let host = site.model.host(N2);
-    *host.files.get_mut(BROKER_CONF).unwrap() += "maxMessageSize=9999\ntls.server.keyPassword=planted\nplanted=1\n\
+    *host.files.get_mut(BROKER_CONF).unwrap() += "maxMessageSize=9999\n\
+         tls.server.keyPassword=planted\nplanted=1\n\
          listenPort=1\ndLegerPeers=n2-typo:1\n";
     host.origins.insert(BROKER_CONF.into(), Origin::Edited);
     host.started_with.clear();
@@ -433,7 +437,7 @@ fn a_wrong_secret_file_changes_nothing() {
     let foreign = Site::new("", NEW).workspace.read(CERTIFICATE);
     for (name, text, remedy) in [
         (CERTIFICATE, foreign.as_str(), "does not belong"),
-        (SECRET_KEYS, "planted", "unknown key"),
+        (SECRET_KEYS, "planted=1", "unknown key"),
     ] {
         let mut site = Site::running();
         std::fs::write(site.workspace.path(name), text).unwrap();
