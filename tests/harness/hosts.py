@@ -131,14 +131,14 @@ class Rack:
         self.out = network.out
         self.key = self.out / "store/key"
         self.package = package
-        # The search removes the empty control groups of earlier runs.
+        # The search removes the empty control groups of earlier runs. Another test may do so too.
         shell(f"""ssh-keygen -q -t ed25519 -N '' -f '{self.key}'
                   mkdir -p /run/systemd; mount -t tmpfs tmpfs /run/systemd
                   mount -t tmpfs tmpfs /sys/fs/cgroup; mount -t cgroup2 none /sys/fs/cgroup
                   mkdir -p {CGROUPS}; cd {CGROUPS}
                   for old in $(find . -mindepth 1 -maxdepth 1 -type d -mmin +10); do
                       grep -q 'populated 1' $old/cgroup.events || find $old -type d -delete
-                  done""")
+                  done || true""")
         network.replace_file("/etc/ssh/ssh_config", SSH_CONFIG.format(key=self.key))
 
 
