@@ -2,6 +2,7 @@
 //! refused message appears after the group has recovered.
 
 use futures_util::future::join_all;
+use quorumlog::protocol::codes::response::RPC_TIME_OUT;
 use quorumlog_chaos::history::{Call, Event, QUORUM_LOSS, What};
 use quorumlog_chaos::workload::Producers;
 
@@ -170,17 +171,17 @@ async fn assert_send_refused(cluster: &Cluster, survivor: usize, timeout: Durati
     }
 }
 
-/// Checks that every send started after the loss got code 1 and an outcome prefix. A send
-/// that timed out has no code.
+/// Checks that every send started after the loss got its documented code and an outcome prefix.
+/// A send that timed out has no code.
 fn assert_outcome_prefixes(events: &[Event], lost: u64) {
     let mut begun = std::collections::BTreeMap::new();
     let mut answers = 0;
     for event in events.iter().filter(|event| event.t >= lost) {
         if let What::Invoke(Call::Send { key, .. }) = &event.what {
-            begun.insert(event.op, key);
+            begun.insert(event.op, (key, Duration::from_nanos(event.t - lost)));
             continue;
         }
-        let Some(key) = begun.remove(&event.op) else {
+        let Some((key, after)) = begun.remove(&event.op) else {
             continue;
         };
         answers += 1;
@@ -189,7 +190,12 @@ fn assert_outcome_prefixes(events: &[Event], lost: u64) {
             What::Info { code, why } => (*code, why),
             other => panic!("{key} ended as {other:?} without a majority"),
         };
-        assert_eq!(code, Some(1), "{key}: {text}");
+        // The leader proposes a send that arrives before it has noticed the loss.
+        let was_proposed = after < LEASE && text.starts_with("[UNKNOWN]");
+        assert!(
+            code == Some(1) || (was_proposed && code == Some(RPC_TIME_OUT)),
+            "{key}: {text}"
+        );
         assert!(
             text.starts_with("[REFUSED]") || text.starts_with("[UNKNOWN]"),
             "{key}: {text}"
