@@ -76,7 +76,7 @@ class Year(Site):
             "--archive",
             "--remove-destination",
             volume.device,
-            f"/proc/{host.init().pid}/root/dev/",
+            f"/proc/{host.init()}/root/dev/",
         )
         host.run(f"mkdir -p {MOUNT_POINT} && mount -o noatime {volume.device} {MOUNT_POINT}")
         volume.callback(host.run, f"systemctl stop quorumlog; umount --lazy {MOUNT_POINT}")

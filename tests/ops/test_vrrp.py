@@ -4,7 +4,6 @@ systemd runs keepalived's own unit, and all HTTP probes succeed.
 """
 
 import contextlib
-import re
 import socket
 import struct
 import time
@@ -14,6 +13,7 @@ import pytest
 
 from harness import ROOT
 from harness.hosts import Host, Rack
+from harness.images import PREVIOUS_RELEASE
 from harness.network import CLIENTS as STRANGER
 from harness.network import GROUP_IP, NODES
 from harness.processes import run
@@ -207,9 +207,10 @@ def test_the_interface_is_created_again(routers):
 
 
 def test_the_file_replaces_that_of_the_previous_release(booted, file):
-    release = re.search("(?m)^previous_release=(.*)", (ROOT / ".ci/run").read_text())[1]
     for router in booted:
-        router.restart_with(run("git", "-C", ROOT, "show", f"{release}:conf/{file}").stdout)
+        router.restart_with(
+            run("git", "-C", ROOT, "show", f"{PREVIOUS_RELEASE}:conf/{file}").stdout
+        )
     # The changelog starts with the machine whose address is the second of its interface.
     booted[0].stop_with_other_address()
     booted[0].add_own_address()
