@@ -153,7 +153,12 @@ impl ResponseMemory {
         true
     }
 
-    /// Releases the memory beyond `bytes`, and forgets any lack.
+    /// Begins another attempt with the same reservation.
+    pub fn clear_lack(&self) {
+        self.state.lock().lacking = None;
+    }
+
+    /// Releases the memory beyond `bytes`, and clears any lack.
     pub fn shrink(&self, bytes: usize) {
         let mut state = self.state.lock();
         state.lacking = None;

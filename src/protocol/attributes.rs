@@ -100,7 +100,7 @@ pub fn percentage(value: &str) -> Option<u32> {
     value.parse().ok().filter(|percent| *percent <= 100)
 }
 
-/// Returns whether the broker behaves as a stored attribute says. `BatchCQ` is accepted without an
+/// Returns whether a stored attribute has its documented effect. `BatchCQ` is accepted without an
 /// effect, because clients that set it only expect faster batches.
 pub fn has_effect(scope: Scope, key: &str, value: &str) -> bool {
     check(scope, key, value).is_ok() && (key, value) != (QUEUE_TYPE, "BatchCQ")

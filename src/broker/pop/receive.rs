@@ -202,10 +202,7 @@ async fn propose_pop(
 async fn peek(node: &Pops, request: &Request, args: &PeekRequest) -> Outcome {
     let limits = rules::limits(args.max_messages)?;
     let plan = Plan::check(node, request, &args.source).await?;
-    let unread = |queue| {
-        let (offset, count) = (plan.offset(queue), limits.messages_max);
-        (queue, Available::From { offset, count })
-    };
+    let unread = |queue| plan.unread(queue, limits);
     loop {
         let mut queues: Vec<_> = plan.pop_now(0).all_queues().map(unread).collect();
         if let Some(ranking) = plan.ranking {
@@ -346,6 +343,35 @@ impl<'a> Plan<'a> {
         match queue {
             PopQueue::Topic(id) => (&self.source.topic, id),
             PopQueue::Retry => (&self.retry_topic, 0),
+        }
+    }
+
+    /// Returns a claim of the messages that the group has not popped from a queue.
+    fn unread(&self, queue: PopQueue, limits: ReadLimits) -> (PopQueue, Available) {
+        let (offset, count) = (self.offset(queue), limits.messages_max);
+        (queue, Available::From { offset, count })
+    }
+
+    /// Describes a read of a queue. A retry has matched once, so it is not filtered again.
+    fn queue_read(
+        &self,
+        queue: PopQueue,
+        from: i64,
+        limits: ReadLimits,
+        filter: &Filter,
+    ) -> QueueRead {
+        let filter = match queue {
+            PopQueue::Topic(_) => filter.clone(),
+            PopQueue::Retry => Filter::All,
+        };
+        let (topic, queue) = self.locate(queue);
+        QueueRead {
+            topic: topic.into(),
+            queue,
+            from,
+            limits,
+            filter,
+            earlier_bytes: 0,
         }
     }
 
@@ -564,7 +590,7 @@ impl<'a> Plan<'a> {
         let is_repeated = claims
             .iter()
             .any(|(_, claim)| matches!(claim, Available::Again(_)));
-        self.memory.shrink(self.memory.bytes());
+        self.memory.clear_lack();
         for (queue, available) in claims {
             let (mut messages, scanned) = match available {
                 _ if left.messages_max == 0 || left.bytes_max == 0 => break,
@@ -574,8 +600,11 @@ impl<'a> Plan<'a> {
                         messages_max: left.messages_max.min(count),
                         ..left
                     };
-                    let (messages, next) =
-                        self.read_from(queue, offset, limits, filter, total).await?;
+                    let read = QueueRead {
+                        earlier_bytes: total,
+                        ..self.queue_read(queue, offset, limits, filter)
+                    };
+                    let (messages, next) = self.read_from(read).await?;
                     (messages, Some(offset..next))
                 }
                 Available::NotBefore(_) => continue,
@@ -630,29 +659,9 @@ impl<'a> Plan<'a> {
             .map_err(unreadable)
     }
 
-    /// Reads the matching messages at and after `from`. Returns them with the next offset to read.
-    /// A retry has matched once, so it is not filtered again.
-    async fn read_from(
-        &self,
-        queue: PopQueue,
-        from: i64,
-        limits: ReadLimits,
-        filter: &Filter,
-        earlier_bytes: usize,
-    ) -> Result<(Vec<Bytes>, i64), Refusal> {
-        let filter = match queue {
-            PopQueue::Topic(_) => filter.clone(),
-            PopQueue::Retry => Filter::All,
-        };
-        let (topic, queue) = self.locate(queue);
-        let read = QueueRead {
-            topic: topic.into(),
-            queue,
-            from,
-            limits,
-            filter,
-            earlier_bytes,
-        };
+    /// Reads the matching messages, and returns them with the next offset to read.
+    async fn read_from(&self, read: QueueRead) -> Result<(Vec<Bytes>, i64), Refusal> {
+        let from = read.from;
         Ok(
             match read.run(self.node, self.request, &self.memory).await? {
                 ReadOutcome::Found { records, next, .. } => {

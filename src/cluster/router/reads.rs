@@ -37,17 +37,8 @@
 //! The replica applies only committed entries, and never corrects an offset beyond the end of its
 //! queue, so a pull skips no message. Offset queries still go to the leader. If the leader does not
 //! respond, the replica returns its last known offsets.
-//!
-//! # The memory of forwarded reads
-//!
-//! This node learns the size of a response only when it arrives, and must keep reading its link. If
-//! the response does not fit, the node drops it, waits for that much memory, and asks again. A
-//! repeated pop gets the messages of its earlier copy, but only within their invisible time.
-//!
-//! Estimates from this node's state make that rare. A pop reserves its estimate before its call.
-//! While it waits at the leader it has no reservation, so the leader ends it instead of granting a
-//! large response. It is then parked. A pull cancels its call if its estimate does not fit.
 
+mod memory;
 mod parked;
 
 use std::sync::Arc;
@@ -71,8 +62,6 @@ use crate::limits::{Exceeded, Permit, ResponseMemory, WAITING_POP_BYTES_MAX};
 /// The interval at which a read that waits for a leader is retried if the Raft view does not
 /// change.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// The interval at which a forwarded pull estimates its response while other reads wait for memory.
-const ESTIMATE_INTERVAL: Duration = Duration::from_millis(100);
 /// The memory of a long poll with a typical request, in bytes.
 const POLL_BYTES: usize = 3 * 1024;
 /// The size of a typical poll request in bytes. Any further bytes may be a filter expression.
@@ -481,19 +470,6 @@ impl<N: Send + Sync> Pending<N> {
         }
     }
 
-    fn is_pop(&self) -> bool {
-        self.request.body.kind() == RequestKind::Pop
-    }
-
-    /// Returns `None` if a pop must wait for memory.
-    async fn reserve_for_pop(&mut self) -> Option<()> {
-        if !self.is_pop() {
-            return Some(());
-        }
-        let bytes = (self.router.observers.response_bytes)(&self.router.node, &self.request).await;
-        self.memory().try_grow(bytes.unwrap_or(0)).then_some(())
-    }
-
     /// Returns the outcome of `leader`, which may `wait` for a message. Returns `None` if another
     /// step must follow.
     async fn ask_leader(&mut self, leader: NodeId, wait: Duration) -> Option<Outcome> {
@@ -508,23 +484,6 @@ impl<N: Send + Sync> Pending<N> {
             self.request.resume(Instant::now());
         }
         kept
-    }
-
-    fn memory(&mut self) -> Arc<ResponseMemory> {
-        let create = || self.request.response_memory(&self.router.cluster.limits);
-        self.memory.get_or_insert_with(create).clone()
-    }
-
-    /// Returns the leader's outcome if there is memory for its records.
-    fn keep(&mut self, mut outcome: Outcome, memory: &ResponseMemory) -> Option<Outcome> {
-        if let Some(records) = outcome.as_mut().ok().and_then(ClientResponse::records_mut) {
-            if !memory.try_grow(records.len()) {
-                self.has_lost_copy = true;
-                return None;
-            }
-            memory.attach(records, self.request.channel.as_ref());
-        }
-        Some(outcome)
     }
 
     fn record_failure(&mut self, leader: NodeId, why: &str) {
@@ -551,7 +510,7 @@ impl<N: Send + Sync> Pending<N> {
         let gives_way = self.request.body.kind() == RequestKind::Pull && memory.bytes() == 0;
         let response = tokio::select! {
             biased;
-            () = lacks_memory(&self.router, &self.request, memory), if gives_way => return Ok(None),
+            () = self.lacks_memory(memory), if gives_way => return Ok(None),
             response = call => response,
         };
         self.has_lost_copy = had_lost_copy || matches!(response, Err(CallError::NoAnswer(_)));
@@ -688,19 +647,5 @@ async fn closed(channel: Option<&dyn ClientChannel>) {
     match channel {
         Some(channel) => channel.closed().await,
         None => std::future::pending().await,
-    }
-}
-
-/// Resolves when the response to a forwarded pull would not fit, by this node's state.
-async fn lacks_memory<N>(router: &Router<N>, request: &Request, memory: &ResponseMemory) {
-    loop {
-        memory.shortage().await;
-        let bytes = (router.observers.response_bytes)(&router.node, request).await;
-        if !memory.try_grow(bytes.unwrap_or(0)) {
-            return;
-        }
-        // The pull may wait at the leader for longer, because its filter rejects these messages.
-        memory.shrink(0);
-        tokio::time::sleep(ESTIMATE_INTERVAL).await;
     }
 }

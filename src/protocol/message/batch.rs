@@ -29,22 +29,8 @@ pub fn split_batch(body: &[u8]) -> Result<Vec<BatchItem<'_>>, RecordError> {
     let mut items = Vec::new();
     let mut rest = body;
     loop {
-        let short = |rest: &[u8]| RecordError::Short(body.len() - rest.len());
-        let (head, tail) = split(rest, ITEM_HEAD_BYTES).ok_or(short(rest))?;
-        let flag = i32::from_be_bytes([head[12], head[13], head[14], head[15]]);
-        let body_len = length([head[16], head[17], head[18], head[19]], "body length")?;
-        let (item_body, tail) = split(tail, body_len).ok_or(short(tail))?;
-        let (len, tail) = split(tail, 2).ok_or(short(tail))?;
-        let properties_len = usize::from(u16::from_be_bytes([len[0], len[1]]));
-        if properties_len > PROPERTIES_BYTES_MAX {
-            return Err(RecordError::Field("properties length"));
-        }
-        let (properties, tail) = split(tail, properties_len).ok_or(short(tail))?;
-        items.push(BatchItem {
-            flag,
-            body: item_body,
-            properties,
-        });
+        let (item, tail) = split_item(rest, body.len())?;
+        items.push(item);
         if tail.is_empty() {
             return Ok(items);
         }
@@ -52,15 +38,31 @@ pub fn split_batch(body: &[u8]) -> Result<Vec<BatchItem<'_>>, RecordError> {
     }
 }
 
-/// Returns the number of complete messages in a batch body, without validating them.
+/// Returns the number of messages in a batch body, up to the first malformed one.
 pub fn batch_len(body: &[u8]) -> usize {
-    fn after_first(items: &[u8]) -> Option<&[u8]> {
-        let (head, tail) = items.split_first_chunk::<ITEM_HEAD_BYTES>()?;
-        let body_len = u32::from_be_bytes(*head.last_chunk()?) as usize;
-        let (properties_len, tail) = tail.get(body_len..)?.split_first_chunk()?;
-        tail.get(usize::from(u16::from_be_bytes(*properties_len))..)
-    }
+    let after_first = |items| split_item(items, body.len()).ok().map(|(_, tail)| tail);
     std::iter::successors(after_first(body), |rest| after_first(rest)).count()
+}
+
+/// Splits the first message from `items`, which are the end of a body of `total` bytes.
+fn split_item(items: &[u8], total: usize) -> Result<(BatchItem<'_>, &[u8]), RecordError> {
+    let short = |rest: &[u8]| RecordError::Short(total - rest.len());
+    let (head, tail) = split(items, ITEM_HEAD_BYTES).ok_or(short(items))?;
+    let flag = i32::from_be_bytes([head[12], head[13], head[14], head[15]]);
+    let body_len = length([head[16], head[17], head[18], head[19]], "body length")?;
+    let (body, tail) = split(tail, body_len).ok_or(short(tail))?;
+    let (len, tail) = split(tail, 2).ok_or(short(tail))?;
+    let properties_len = usize::from(u16::from_be_bytes([len[0], len[1]]));
+    if properties_len > PROPERTIES_BYTES_MAX {
+        return Err(RecordError::Field("properties length"));
+    }
+    let (properties, tail) = split(tail, properties_len).ok_or(short(tail))?;
+    let item = BatchItem {
+        flag,
+        body,
+        properties,
+    };
+    Ok((item, tail))
 }
 
 /// Appends one message to a batch body.

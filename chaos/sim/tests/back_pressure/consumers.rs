@@ -220,6 +220,29 @@ fn a_link_that_carries_only_responses_stays_open() {
 }
 
 #[test]
+fn a_one_way_link_leaves_no_memory_reserved() {
+    for poll in [pull, pop] {
+        let mut group = start_with_small_buffers(SMALL_LIMIT);
+        let [leader, follower] = [LEADER, FOLLOWER].map(|node| group.machine(node));
+        let polls = fan_out(&mut group, FOLLOWER, |_| FAST / 4, poll);
+        group.network().cut_one_way(leader, follower);
+        group.run_for(8000);
+        group.network().restore_one_way(leader, follower);
+        for poll in polls {
+            if let Err(error) = group.join(&poll) {
+                assert!(error.starts_with("code "), "no response: {error}");
+            }
+        }
+        group.run_for(5000);
+        let later = (61..=90).map(|client| call(&mut group, FOLLOWER, client, FAST, pull(client)));
+        for pulled in later.collect::<Vec<_>>() {
+            let (length, time) = group.join(&pulled).unwrap();
+            assert!(length > MIB && time.as_secs() < 2, "{length} B in {time:?}");
+        }
+    }
+}
+
+#[test]
 fn large_sends_from_many_addresses_wait_for_the_write_queue() {
     for node in [LEADER, FOLLOWER] {
         let mut group = start("");

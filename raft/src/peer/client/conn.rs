@@ -24,7 +24,7 @@ use crate::peer::wire::writer::{
 use crate::storage::entry::TypeConfig;
 
 /// A ping is sent when nothing has been received for this long, or nothing has been sent for twice
-/// as long. The peer closes a silent connection even while it sends large responses on it.
+/// as long. The peer closes a connection without input even while it sends large responses on it.
 const PING_EVERY: Duration = Duration::from_millis(500);
 
 /// Reason why a request got no result.

@@ -348,7 +348,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     /// Like [`FrameReader::next`], and calls `received` after each read. On a thin link, one frame
-    /// can take longer than a peer may be silent.
+    /// can take longer than the timeout of an idle connection.
     pub(crate) async fn next_reporting(
         &mut self,
         received: impl Fn(),

@@ -7,7 +7,6 @@ use tokio::time::timeout;
 
 use super::{Plan, filter_of, source_of};
 use crate::api::ClientRequest;
-use crate::broker::context::QueueRead;
 use crate::broker::pop::{Pops, rules};
 use crate::cluster::request::Request;
 use crate::limits::WAITING_POP_BYTES_MAX;
@@ -35,17 +34,12 @@ pub(crate) async fn expected_bytes(node: &Pops, request: &Request) -> Option<usi
             .pop_offset(&source.group, &source.topic, *queue)
             .is_none()
     };
-    let unread = |queue| {
-        let (offset, count) = (plan.offset(queue), limits.messages_max);
-        (queue, Available::From { offset, count })
-    };
     let mut queues = plan.available();
     queues.extend(
         plan.queues
             .clone()
             .filter(is_new)
-            .map(PopQueue::Topic)
-            .map(unread),
+            .map(|id| plan.unread(PopQueue::Topic(id), limits)),
     );
     let bytes = timeout(ESTIMATE_WITHIN, plan.bytes(&queues, limits, &filter)).await;
     Some(bytes.unwrap_or(limits.bytes_max))
@@ -76,29 +70,18 @@ impl Plan<'_> {
         let mut sizes = Vec::new();
         let mut messages = 0;
         for (queue, available) in queues {
-            let (from, count) = match available {
+            let (from, count, filter) = match available {
                 _ if sizes.len() == QUEUES_MAX => break,
-                Available::From { offset, count } => (*offset, *count),
-                Available::Again(offsets) => (offsets[0], offsets.len()),
+                Available::From { offset, count } => (*offset, *count, filter),
+                Available::Again(offsets) => (offsets[0], offsets.len(), &Filter::All),
                 Available::NotBefore(_) => continue,
             };
-            let filter = match (queue, available) {
-                (PopQueue::Topic(_), Available::From { .. }) => filter.clone(),
-                _ => Filter::All,
-            };
-            let (topic, queue) = self.locate(*queue);
             let messages_max = limits.messages_max.min(count);
-            let read = QueueRead {
-                topic: topic.into(),
-                queue,
-                from,
-                limits: ReadLimits {
-                    messages_max,
-                    ..limits
-                },
-                filter,
-                earlier_bytes: 0,
+            let own = ReadLimits {
+                messages_max,
+                ..limits
             };
+            let read = self.queue_read(*queue, from, own, filter);
             if let bytes @ 1.. = read.bytes(self.node, self.request).await {
                 sizes.push(bytes);
                 messages += messages_max;

@@ -171,7 +171,7 @@ fn settings_of(broker: &Broker, group: &str) -> Result<Option<Settings>, CliErro
     Ok(config_of(broker, group)?.as_ref().and_then(only_settings))
 }
 
-/// Returns the attributes in a group's configuration that have an effect, or those that have none.
+/// Returns either the effective or the ineffective attributes in a group's configuration.
 fn attributes_of(config: &Value, are_effective: bool) -> Settings {
     let mut attributes = config["attributes"]
         .as_object()
