@@ -11,6 +11,7 @@ use super::source::conf::BrokerConf;
 use super::tables::Tables;
 use crate::broker::context::attributes::is_priority;
 use crate::broker::requested_group;
+use crate::protocol::attributes::{CLEANUP_POLICY, MESSAGE_TYPE, QUEUE_TYPE};
 use crate::protocol::body::TopicSettings;
 use crate::protocol::body::groups::GroupSettings;
 use crate::protocol::names::{self, QUEUES_MAX};
@@ -18,9 +19,9 @@ use crate::store::{SubscriptionGroupConfig, TopicConfig};
 
 /// The topic attributes that select a missing feature, each with the name of that feature.
 const UNSUPPORTED_ATTRIBUTES: [(&str, &str, &str); 3] = [
-    ("cleanup.policy", "COMPACTION", "compaction"),
-    ("queue.type", "BatchCQ", "batch consume queues"),
-    ("message.type", "LITE", "lite topics"),
+    (CLEANUP_POLICY, "COMPACTION", "compaction"),
+    (QUEUE_TYPE, "BatchCQ", "batch consume queues"),
+    (MESSAGE_TYPE, "LITE", "lite topics"),
 ];
 
 /// The topics and consumer groups that carry over from a RocketMQ broker.

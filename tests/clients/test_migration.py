@@ -12,6 +12,8 @@ from harness.waiting import wait_for
 TOPICS = ["steps", "later"]
 DRAIN = "--from old --into broker-a"
 GET_CONFIG = 26
+GET_TOPIC = 351
+GET_GROUP = 352
 RECALL = 370
 REVIVE = "rmq_sys_REVIVE_LOG_DefaultCluster"
 
@@ -107,6 +109,18 @@ def test_a_drain_loses_only_what_the_operator_has_named(move):
         expect(f"{abandon} t", 1, "both a topic and a consumer group")
         expect(f"{abandon} Group:t", 1, "gophers")
         expect(f"{abandon} gophers", 0, "safe to shut it")
+
+
+def test_attributes_follow_a_move_or_are_named(move):
+    master = move.start_both(1, mode=no_mode)
+    admin.create_topic(master, "jobs", 4, "+message.type=PRIORITY,+reserve.time=8760")
+    admin.create_group(master, "workers", attributes={"+priority.factor": "80"})
+    move.expect(f"{DRAIN} --dry-run", 0, "reserve.time has no effect")
+    move.expect(f"{DRAIN} --yes --timeout 1m", 0, "safe to shut it")
+    new = move.master(move.new)
+    assert admin.query(new, GET_TOPIC, topic="jobs")["attributes"] == {"message.type": "PRIORITY"}
+    assert admin.query(new, GET_GROUP, group="workers")["attributes"] == {"priority.factor": "80"}
+    assert admin.send(new, "jobs", _SYS_MSG_PRIORITY_=2)["queueId"] == "2"
 
 
 def test_a_repeated_recall_hides_no_timer(move):

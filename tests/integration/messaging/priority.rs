@@ -5,6 +5,7 @@ use quorumlog::protocol::grpc::{self, Code};
 use quorumlog_chaos::wire::Popped;
 
 use super::pop::pop;
+use super::retention::{KEYS, displace};
 use crate::common::grpc::{Client, address, message, named, poll, prepare, system};
 use crate::common::prelude::*;
 
@@ -20,7 +21,11 @@ fn creation() -> Frame {
 }
 
 async fn start() -> Cluster {
-    let mut cluster = prepare(Setup::default()).await;
+    start_with(Setup::default()).await
+}
+
+async fn start_with(setup: Setup) -> Cluster {
+    let mut cluster = prepare(setup).await;
     cluster.restart_dead().await;
     let leader = cluster.connect_leader().await;
     until_ok("all nodes have reported", async || {
@@ -215,4 +220,45 @@ async fn a_delayed_message_keeps_its_level_and_a_retry_topic_accepts_a_priority(
         },
     )
     .await;
+}
+
+#[apply(simulated)]
+async fn a_level_that_retention_has_emptied_holds_up_no_other() {
+    let cluster = start_with(Setup::single().with_all(&KEYS)).await;
+    let leader = cluster.connect_leader().await;
+    assert!(pop(&leader, pop_of(1)).await.is_empty());
+    fill(&leader, 2).await;
+    displace(&leader).await;
+    for (level, key) in [(0, "a"), (2, "b")] {
+        put(&leader, &ranked(level, key)).await;
+    }
+    assert_eq!(priorities(&pop(&leader, pop_of(32)).await), [2, 0]);
+}
+
+#[apply(simulated)]
+async fn a_recreated_topic_has_only_its_new_levels() {
+    let cluster = start().await;
+    let follower = cluster.connect_follower().await;
+    fill(&follower, 2).await;
+    assert_eq!(priorities(&pop(&follower, pop_of(3)).await), [3, 3, 2]);
+    let deletion = Frame::request(215).with("topic", TOPIC);
+    call_ok(&follower, deletion.clone()).await;
+    let two_levels = creation()
+        .with("readQueueNums", 2)
+        .with("writeQueueNums", 2);
+    call_ok(&follower, two_levels).await;
+    for (priority, key) in [(0, "a"), (1, "b"), (3, "c")] {
+        put(&follower, &ranked(priority, key)).await;
+    }
+    assert_eq!(priorities(&pop(&follower, pop_of(32)).await), [1, 3, 0]);
+
+    call_ok(&follower, deletion).await;
+    call_ok(&follower, Topic::new(TOPIC, LEVELS).request()).await;
+    let refusal = follower.request(send_request(&ranked(1, "d"))).await;
+    assert!(
+        refusal
+            .unwrap()
+            .remark_text()
+            .contains("not a priority topic")
+    );
 }

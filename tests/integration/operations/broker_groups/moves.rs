@@ -90,6 +90,19 @@ async fn an_addition_is_interrupted_after_each_request_and_a_repetition_complete
     }
 }
 
+#[apply(simulated)]
+async fn a_priority_topic_keeps_its_type_and_its_factor_in_a_new_group() {
+    let site = Site::start(1).await;
+    site.create_topic("+message.type=PRIORITY").await;
+    let factor = json!({"attributes": {"+priority.factor": "80"}});
+    site.create_group("stopped", factor).await;
+    site.add(&site.context()).await.unwrap();
+    let topic = json_of(&site.new, Frame::request(351).with("topic", TOPIC)).await;
+    assert_eq!(topic["attributes"]["message.type"], "PRIORITY");
+    let group = json_of(&site.new, Frame::request(352).with("group", "stopped")).await;
+    assert_eq!(group["attributes"]["priority.factor"], "80");
+}
+
 /// The false assumption is the deliberate bug for the other tests of broadcasting.
 #[apply(simulated)]
 async fn a_broadcasting_consumer_skips_messages_if_the_queues_open_early() {
