@@ -306,6 +306,10 @@ registry! {
     LinkUnbounded = "link-unbounded";
     /// A leader without a lease responds to a write from its own state.
     ResponseWithoutLease = "response-without-lease";
+    /// The leader moves the retries that a connected consumer pulls.
+    PulledRetryMoved = "pulled-retry-moved";
+    /// The leader moves a retry to the POP retry topic of a topic that its group does not pop.
+    UnpoppedRetryMoved = "unpopped-retry-moved";
 }
 
 /// Returns whether the given bug is enabled: always false in this build, so the compiler removes

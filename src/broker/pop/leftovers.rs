@@ -4,11 +4,15 @@
 //! now pops the message's topic, the leader moves the message to the POP retry topic. The copy and
 //! the advance of the group's offset are one operation, which takes effect only if the offset still
 //! points at the message. A wrong move loses nothing: the next pulls move the message back.
+//!
+//! At format level 1, that operation reads only queue 0. The retries of the other queues are first
+//! copied there. Their offset follows in a later entry, so a leader change can repeat a copy.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorumlog_raft::WriteKind;
+use quorumlog_raft::sabotage::{self, Sabotage};
 
 use super::Pops;
 use super::retries::read;
@@ -20,13 +24,13 @@ use crate::broker::pending::delivery;
 use crate::cluster::write::{Change, Messages, Write};
 use crate::protocol::message::{Record, property};
 use crate::protocol::names;
+use crate::store::format::command::QueueId;
 use crate::store::format::pop::{Expected, Requeue};
 use crate::store::{Command, DueRetries};
 
-/// The time in ms that a retry waits for a pull. Java's POP consumers pull the retry topic too, and
-/// would otherwise receive the message twice.
+/// The time in ms that a retry waits for a pull, because its consumer may be restarting.
 const UNREAD_MS: i64 = 30_000;
-/// The most messages of one group in a round. A round also reads the retries that must stay.
+/// The most messages of one queue in a round. A round also reads the retries that must stay.
 const MESSAGES_MAX: usize = 32;
 
 pub(super) const SCHEDULE: Schedule<Pops> = Schedule {
@@ -36,11 +40,18 @@ pub(super) const SCHEDULE: Schedule<Pops> = Schedule {
     step: |node, ()| Box::pin(round(node)),
 };
 
+/// A retry that may move, with the POP retry topic of its original topic.
+type Move<'a> = (&'a Bytes, String);
+
 /// Returns whether any message has moved. A queue that cannot be read does not stop the rest.
 async fn round(node: &Proposing<Pops>) -> Result<bool, Refusal> {
     let (mut has_moved, mut failed) = (false, None);
+    let since = node.cluster.applied_point().position;
     for left in node.store.unread_pull_retries(MESSAGES_MAX) {
-        match move_retries(node, &left).await {
+        if is_pulled(node, &left) {
+            continue;
+        }
+        match move_retries(node, &left, since).await {
             Ok(moved) => has_moved |= moved,
             Err(refusal) => failed = Some(refusal),
         }
@@ -48,51 +59,107 @@ async fn round(node: &Proposing<Pops>) -> Result<bool, Refusal> {
     failed.filter(|_| !has_moved).map_or(Ok(has_moved), Err)
 }
 
-/// Moves the leading messages that may move, and returns whether the group's offset has advanced.
-async fn move_retries(node: &Proposing<Pops>, left: &DueRetries) -> Result<bool, Refusal> {
-    let messages = read(node, left).await?.unwrap_or_default();
-    let moves = messages
-        .iter()
-        .map_while(|message| requeue(node, &left.group, message));
-    let mut writes: Vec<_> = moves.collect();
-    let Some(write) = writes.first_mut() else {
-        return Ok(false);
-    };
-    let (offset, _) = left.messages[0];
-    let committed = || node.store.consumer_offset(&left.group, &left.topic, 0);
-    if committed().is_none() {
-        write.first.push(Command::CommitOffset {
-            group: left.group.clone(),
-            topic: left.topic.clone(),
-            queue: 0,
-            offset,
-        });
-    }
-    delivery::deliver(node, writes).await?;
-    Ok(committed() > Some(offset))
+/// Java's POP consumers pull the retry topic too. Each of their commits would rewind the offset,
+/// and the same retries would move again.
+fn is_pulled(node: &Pops, left: &DueRetries) -> bool {
+    let registered = node.clients.registry().registered(&left.group, &left.topic);
+    registered.subscription.is_some() && !sabotage::on(Sabotage::PulledRetryMoved)
 }
 
-/// Builds the operation that moves a retry, or returns `None` if the retry must wait for a pull.
-fn requeue(node: &Pops, group: &str, message: &Bytes) -> Option<Write> {
+/// Moves the leading messages that may move, and returns whether the group's offset has advanced.
+/// `since` is a log position that was applied before `left` was found.
+async fn move_retries(
+    node: &Proposing<Pops>,
+    left: &DueRetries,
+    since: u64,
+) -> Result<bool, Refusal> {
+    let messages = read(node, left).await?.unwrap_or_default();
+    let moves: Vec<Move<'_>> = messages
+        .iter()
+        .map_while(|message| Some((message, destination(node, &left.group, message)?)))
+        .collect();
+    match left.queue {
+        _ if moves.is_empty() => return Ok(false),
+        0 => requeue(node, left, &moves).await?,
+        _ => copy_to_first_queue(node, left, &moves, since).await?,
+    }
+    let (first, _) = left.messages[0];
+    Ok(committed(node, left) > Some(first))
+}
+
+fn committed(node: &Pops, left: &DueRetries) -> Option<i64> {
+    node.store
+        .consumer_offset(&left.group, &left.topic, left.queue)
+}
+
+/// Returns the POP retry topic for a retry, or `None` if the retry must wait for a pull.
+fn destination(node: &Pops, group: &str, message: &Bytes) -> Option<String> {
     let record = Record::stored(message);
     let origin = reserved_value(record.properties(), property::RETRY_TOPIC)?;
     let topic = names::pop_retry_topic(group, origin);
-    let now_ms = node.wall_time_ms();
+    let is_popped =
+        node.store.is_popping(group, origin) || sabotage::on(Sabotage::UnpoppedRetryMoved);
+    let has_waited = node.wall_time_ms() - record.store_ms() >= UNREAD_MS;
     let has_queue = node
         .store
         .topic(&topic)
         .is_none_or(|topic| topic.read_queues > 0);
-    if !node.store.is_popping(group, origin) || now_ms - record.store_ms() < UNREAD_MS || !has_queue
-    {
-        return None;
-    }
-    let copy = Messages::copy_of(message, &topic, 0, record.properties().0.to_vec(), now_ms);
-    let from = Requeue {
-        group: group.to_string(),
-        topic: record.topic().to_string(),
-        queue: 0,
-        offset: record.queue_offset(),
-        expected: Expected::Waiting,
+    (is_popped && has_waited && has_queue).then_some(topic)
+}
+
+fn copy(node: &Pops, message: &Bytes, topic: &str) -> Messages {
+    let properties = Record::stored(message).properties().0.to_vec();
+    Messages::copy_of(message, topic, 0, properties, node.wall_time_ms())
+}
+
+async fn requeue(
+    node: &Proposing<Pops>,
+    left: &DueRetries,
+    moves: &[Move<'_>],
+) -> Result<(), Refusal> {
+    let write_of = |(message, topic): &Move<'_>| {
+        let from = Requeue {
+            group: left.group.clone(),
+            topic: left.topic.clone(),
+            queue: 0,
+            offset: Record::stored(message).queue_offset(),
+            expected: Expected::Waiting,
+        };
+        Write::from(Change::Requeue(Box::new(from), copy(node, message, topic)))
     };
-    Some(Change::Requeue(Box::new(from), copy).into())
+    let mut writes: Vec<_> = moves.iter().map(write_of).collect();
+    if committed(node, left).is_none() {
+        writes[0].first.push(Command::CommitOffset {
+            group: left.group.clone(),
+            topic: left.topic.clone(),
+            queue: 0,
+            offset: left.messages[0].0,
+        });
+    }
+    delivery::deliver(node, writes).await.map(drop)
+}
+
+async fn copy_to_first_queue(
+    node: &Proposing<Pops>,
+    left: &DueRetries,
+    moves: &[Move<'_>],
+    since: u64,
+) -> Result<(), Refusal> {
+    let write_of = |(message, _): &Move<'_>| Change::Messages(copy(node, message, &left.topic));
+    let copies = moves.iter().map(write_of).map(Write::from).collect();
+    if delivery::deliver(node, copies).await? < moves.len() {
+        return Ok(());
+    }
+    let (last, _) = &moves[moves.len() - 1];
+    // This command has no effect after a reset of the offset, or in a recreated topic.
+    let commit = Command::CommitPulled {
+        group: left.group.clone(),
+        queue: QueueId {
+            topic: left.topic.clone(),
+            queue: left.queue,
+        },
+        offset: Record::stored(last).queue_offset() + 1,
+        since,
+    };
+    delivery::deliver(node, vec![commit.into()]).await.map(drop)
 }

@@ -130,29 +130,28 @@ impl Store {
         all
     }
 
-    /// Returns the first `limit` unread messages in queue 0 of `%RETRY%group`, for each group that
-    /// pops a topic. The cost is proportional to the number of such groups.
+    /// Returns the first `limit` unread messages in each queue of `%RETRY%group`, for each group
+    /// that pops a topic. The cost is proportional to the number of such queues.
     pub fn unread_pull_retries(&self, limit: usize) -> Vec<DueRetries> {
-        let state = self.shared.read();
-        let of_group = |group: &str| {
+        let (state, mut all) = (self.shared.read(), Vec::new());
+        for group in state.metadata.pop_groups.popping() {
             let topic = retry_topic(group);
-            let min = state.queue(&topic, 0)?.min;
-            let first = state.pop_offset(group, &topic, 0).unwrap_or(min);
-            let offsets = state.offsets_from(&topic, 0, Some(first)).take(limit);
-            let messages: Vec<_> = offsets.map(|offset| (offset, None)).collect();
-            (!messages.is_empty()).then(|| DueRetries {
-                group: group.to_string(),
-                topic,
-                queue: 0,
-                messages,
-            })
-        };
-        state
-            .metadata
-            .pop_groups
-            .popping()
-            .filter_map(of_group)
-            .collect()
+            let stored = state.topics.by_name(&topic);
+            for (&id, queue) in stored.into_iter().flat_map(|topic| &topic.queues) {
+                let first = state.pop_offset(group, &topic, id).unwrap_or(queue.min);
+                let offsets = state.offsets_from(&topic, id, Some(first)).take(limit);
+                let messages: Vec<_> = offsets.map(|offset| (offset, None)).collect();
+                if !messages.is_empty() {
+                    all.push(DueRetries {
+                        group: group.to_string(),
+                        topic: topic.clone(),
+                        queue: id,
+                        messages,
+                    });
+                }
+            }
+        }
+        all
     }
 
     /// Returns the trim that apply has deferred until its messages in flight are requeued, if any.

@@ -1,5 +1,7 @@
 //! POP retries, dead letters, lag, receipts and the bound on messages in flight.
 
+use std::collections::BTreeSet;
+
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use quorumlog_chaos::wire::Popped;
@@ -121,24 +123,25 @@ async fn one_failing_message_is_a_lag_of_one_and_follows_its_group_to_pull() {
     assert_eq!((retry.reconsume_times, lag(&to).await), (1, 0));
 }
 
+/// Fails the first `count` messages of a topic as a pull consumer does.
+async fn send_all_back(to: &Connection, topic: &str, count: i64) {
+    let pulled = to.pull_up_to(Pull::new(GROUP, topic, 0, 0), count).await;
+    for record in pulled.unwrap() {
+        send_back(to, &SendBack::new(GROUP, &record, 1))
+            .await
+            .unwrap();
+    }
+    to.commit_offset(GROUP, topic, 0, count).await.unwrap();
+}
+
 #[apply(simulated)]
 async fn the_retries_of_a_stopped_pull_consumer_follow_its_group_to_pop_once() {
     let (mut cluster, to) = start(Setup::default(), 1).await;
     cluster.create_topic("pulled", 1).await;
     fill(&to, 0, 0..40).await;
     put(&to, &Message::new("pulled", 0, "other", "body")).await;
-    for (topic, count) in [(TOPIC, 40), ("pulled", 1)] {
-        for record in to
-            .pull_up_to(Pull::new(GROUP, topic, 0, 0), count)
-            .await
-            .unwrap()
-        {
-            send_back(&to, &SendBack::new(GROUP, &record, 1))
-                .await
-                .unwrap();
-        }
-        to.commit_offset(GROUP, topic, 0, count).await.unwrap();
-    }
+    send_all_back(&to, TOPIC, 40).await;
+    send_all_back(&to, "pulled", 1).await;
     assert!(
         pop(&to, waiting()).await.is_empty(),
         "a pull may still come"
@@ -156,7 +159,49 @@ async fn the_retries_of_a_stopped_pull_consumer_follow_its_group_to_pop_once() {
         Vec::from_iter(wanted.iter().map(|key| (&**key, 1)))
     );
     let offset = to.consumer_offset(GROUP, "%RETRY%g", 0).await;
-    assert_eq!(offset, Ok(Some(40)), "the other topic is still pulled");
+    assert_eq!(offset, Ok(Some(40)), "I-72 a retry of a pulled topic stays");
+}
+
+#[apply(simulated)]
+async fn the_retries_of_every_queue_follow_their_group_through_a_failover() {
+    let (mut cluster, to) = start(Setup::default(), 1).await;
+    let group = json!({"groupName": GROUP, "retryQueueNums": 3});
+    call_ok(
+        &to,
+        Frame::request(UPDATE_GROUP).with_body(group.to_string()),
+    )
+    .await;
+    fill(&to, 0, 0..120).await;
+    send_all_back(&to, TOPIC, 120).await;
+    assert!(pop(&to, waiting()).await.is_empty());
+    let mut retries = pop(&to, waiting().with("maxMsgNums", 1)).await;
+    cluster.kill(&[cluster.leader().await]);
+    let to = cluster.connect_leader().await.with_timeout(2 * PATIENCE);
+    sleep(3 * PATIENCE).await;
+    while let more @ [_, ..] = &pop(&to, now()).await[..] {
+        retries.extend_from_slice(more);
+    }
+    let distinct = BTreeSet::from_iter(keys(&retries));
+    assert_eq!(distinct.len(), 120, "I-72 every retry follows");
+    assert!(retries.len() <= 120 + 32, "only one round is repeated");
+}
+
+#[apply(simulated)]
+async fn retries_stay_while_a_consumer_pulls_them() {
+    let (cluster, to) = start(Setup::single(), 1).await;
+    fill(&to, 0, 0..3).await;
+    send_all_back(&to, TOPIC, 3).await;
+    let slow = cluster.connect_leader().await;
+    let subscription = [Consumer::new(GROUP, "%RETRY%g", "*", 1)];
+    for _ in 0..3 {
+        slow.heartbeat("slow", &[], &subscription).await.unwrap();
+        let moved = pop(&to, waiting()).await;
+        assert!(moved.is_empty(), "I-72 a pulled retry stays");
+        slow.commit_offset(GROUP, "%RETRY%g", 0, 1).await.unwrap();
+    }
+    drop(slow);
+    sleep(PATIENCE).await;
+    assert_eq!(keys(&pop(&to, now()).await), [("1", 1), ("2", 1)]);
 }
 
 #[apply(simulated)]
