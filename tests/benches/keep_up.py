@@ -19,6 +19,8 @@ FIRST_STEPS = 2
 RESUME_SECONDS = 1.2
 FIRST_RATE = 10_000
 IDLE_RATE = 10
+# The half seconds without progress after which a backlog counts as deleted.
+STALLS_MAX = 60
 
 
 def is_sustained(result, rate):
@@ -44,10 +46,12 @@ class Load:
         return result
 
     def drain(self):
-        for _ in range(600):
-            if self.run(IDLE_RATE, 0.5)["backlog"] < IDLE_RATE:
-                return
-        raise OSError("the consumer does not receive its backlog")
+        """Fails if messages are missing, which retention causes after a very long lag."""
+        stalls = 0
+        while (result := self.run(IDLE_RATE, 0.5))["backlog"] >= IDLE_RATE:
+            stalls = 0 if result["received"]["per_s"] > 2 * IDLE_RATE else stalls + 1
+            if stalls == STALLS_MAX:
+                raise OSError("the consumer does not receive its backlog")
 
     def highest_send_rate(self):
         """The client queues sends without a limit, so the rate rises in steps."""
