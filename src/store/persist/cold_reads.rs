@@ -43,8 +43,7 @@ pub(crate) struct LogRange {
 }
 
 impl LogRange {
-    /// Returns the load on the disk, in bytes.
-    pub(crate) fn cost(self) -> usize {
+    fn cost(self) -> usize {
         self.length.max(OPERATION_BYTES)
     }
 }
@@ -115,27 +114,6 @@ impl ColdReads {
         &self,
         log: &dyn LogBytes,
         ranges: &[LogRange],
-        visit: impl FnMut(usize, Bytes) -> Result<(), E>,
-    ) -> Result<(), E> {
-        self.read_parts(log, ranges, |range| range, visit)
-    }
-
-    /// Loads `ranges` into the page cache, without copying them. Blocks on disk I/O.
-    pub(crate) fn load(&self, log: &dyn LogBytes, ranges: &[LogRange]) -> Result<(), ReadError> {
-        // The first and the last page may be cached for a neighbouring range.
-        let middle = |range: LogRange| LogRange {
-            start: range.start + range.length as u64 / 2,
-            length: 1,
-        };
-        self.read_parts(log, ranges, middle, |_, _| Ok(()))
-    }
-
-    /// Like [`ColdReads::read`], but passes only a part of each range to `visit`.
-    fn read_parts<E: From<ReadError>>(
-        &self,
-        log: &dyn LogBytes,
-        ranges: &[LogRange],
-        part_of: fn(LogRange) -> LogRange,
         mut visit: impl FnMut(usize, Bytes) -> Result<(), E>,
     ) -> Result<(), E> {
         let mut started: VecDeque<(usize, Turn<'_>, Instant)> = VecDeque::new();
@@ -151,13 +129,8 @@ impl ColdReads {
                     None => break,
                 };
                 let begun = Instant::now();
-                let part = part_of(*range);
-                if part.length < range.length {
-                    // A miss of the probe would divide the range into several operations.
-                    log.prefetch(range.start, range.length);
-                }
                 // The probe needs a turn too, because Linux starts to read after a miss.
-                if let Some(bytes) = log.open_and_read_cached(part.start, part.length)? {
+                if let Some(bytes) = log.open_and_read_cached(range.start, range.length)? {
                     visit(next, bytes)?;
                     unused = Some(turn);
                 } else {
@@ -171,8 +144,7 @@ impl ColdReads {
             let Some((oldest, turn, begun)) = started.pop_front() else {
                 return Ok(());
             };
-            let part = part_of(ranges[oldest]);
-            let bytes = log.read(part.start, part.length)?;
+            let bytes = log.read(ranges[oldest].start, ranges[oldest].length)?;
             self.queue.lock().adapt(begun.elapsed());
             drop(turn);
             visit(oldest, bytes)?;

@@ -1,8 +1,8 @@
 //! Recognizes the consumers that read a backlog in order.
 //!
-//! A consumer has one pull in flight for each queue, so a pull that waits for the disk also loads
-//! the messages of the next pulls. Only the latest reads are remembered. If more queues lag, none
-//! is recognized, which bounds the page cache that unread messages take.
+//! A consumer has one pull in flight for each queue, so a pull that waits for a thread also loads
+//! the index entries of the next pulls. Only the latest reads are remembered. If more queues lag,
+//! none is recognized, so unread entries do not displace the others from the cache.
 
 use std::collections::VecDeque;
 use std::ops::Range;

@@ -6,7 +6,7 @@ use std::net::SocketAddrV4;
 use bytes::{Bytes, BytesMut};
 use quorumlog_raft::Position;
 
-use super::{AHEAD_BYTES_MAX, Pick, check, total_bytes};
+use super::{Pick, check, total_bytes};
 use crate::protocol::message::fill_in;
 use crate::store::format::entry::RECORD_PREFIX_BYTES;
 use crate::store::persist::cold_reads::LogRange;
@@ -146,23 +146,6 @@ impl Shared {
             }
         }
         Ok(Some(records.freeze()))
-    }
-
-    /// Loads the first of `picks` into the page cache, and returns their number. Blocks.
-    pub(super) fn load(&self, picks: &[Pick]) -> Result<usize, StoreError> {
-        let mut ranges = Vec::new();
-        let (mut cost, mut count) = (0, 0);
-        for span in spans(picks, COLD_GAP_BYTES_MAX) {
-            let range = range_of(span);
-            cost += range.cost();
-            if cost > AHEAD_BYTES_MAX {
-                break;
-            }
-            ranges.push(range);
-            count += span.len();
-        }
-        self.cold_reads.load(&*self.log, &ranges)?;
-        Ok(count)
     }
 
     fn must_queue(&self, picks: &[Pick]) -> bool {

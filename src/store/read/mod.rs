@@ -45,12 +45,11 @@ const EXAMINED_MAX: usize = 4096;
 /// Maximum number of record bytes that one read examines for an SQL92 filter. The budget shrinks
 /// for filters with many comparisons.
 const EXAMINED_BYTES_MAX: usize = 1024 * 1024;
-/// The most messages that a read loads for later reads.
+/// The most index entries that a read loads for later reads.
 const AHEAD_MESSAGES_MAX: usize = 1024;
-/// The most reads of the same size that a read loads. A reader of single messages may be sampling.
+/// The most later reads of the same size that they cover. A reader of single messages may be
+/// sampling.
 const AHEAD_READS_MAX: usize = 32;
-/// The most bytes that a read loads for later reads. A short range counts as one disk operation.
-const AHEAD_BYTES_MAX: usize = 1024 * 1024;
 /// Number of SQL92 comparisons that cost about as much as reading one message.
 const COMPARISONS_PER_READ: usize = 16;
 
@@ -150,7 +149,7 @@ impl Shared {
             request.wait,
         )?;
         if request.wait == Wait::Yes && next < max {
-            // The read that needs these messages reports any error.
+            // The read that needs these entries reports any error.
             let count = picks.len() * AHEAD_READS_MAX;
             let load = || {
                 self.read_ahead(request, &bounds, next, count)
@@ -243,8 +242,8 @@ impl Shared {
         })
     }
 
-    /// Loads the index entries and records of up to `count` messages, from the offset `from` on.
-    /// Returns the first offset that is not loaded.
+    /// Loads the index entries of up to `count` messages, from the offset `from` on. Returns the
+    /// first offset that is not loaded.
     fn read_ahead(
         &self,
         request: &Request<'_>,
@@ -254,18 +253,14 @@ impl Shared {
     ) -> Result<i64, StoreError> {
         let limits = ReadLimits {
             messages_max: count.min(AHEAD_MESSAGES_MAX),
-            bytes_max: AHEAD_BYTES_MAX,
+            bytes_max: request.limits.bytes_max.saturating_mul(AHEAD_READS_MAX),
         };
         let ahead = Request {
             from,
             limits,
             ..*request
         };
-        let Some((picks, next)) = self.select(&ahead, bounds)? else {
-            return Ok(from);
-        };
-        let loaded = self.load(&picks)?;
-        Ok(picks.get(loaded).map_or(next, |pick| pick.offset))
+        Ok(self.select(&ahead, bounds)?.map_or(from, |(_, next)| next))
     }
 
     /// Returns the messages to read and the offset to continue from, or `None` if that would block.

@@ -44,19 +44,11 @@ fn cold_reads_are_merged_and_run_in_parallel_within_the_budget() {
         let node = node(body_bytes, gap_bytes);
         let cached = node.read_all("orders", 0);
         let take_in_flight = || node.log.in_flight_max.swap(0, Relaxed);
-        node.log.in_flight.lock().clear();
-        take_in_flight();
-        // One read returns the whole queue, so nothing is read ahead.
-        let read_all = || match read(&node, 0, Wait::Yes) {
-            ReadOutcome::Found { records, .. } => records,
-            other => panic!("{other:?}"),
-        };
-        assert_eq!(read_all(), cached.concat());
         assert_eq!(take_in_flight(), 0, "a cached read prefetches nothing");
 
         node.log.cold.store(true, Relaxed);
         node.log.reads.store(0, Relaxed);
-        assert_eq!(read_all(), cached.concat());
+        assert_eq!(node.read_all("orders", 0), cached);
         assert_eq!(node.log.reads.swap(0, Relaxed), reads);
         assert_eq!(take_in_flight(), in_flight);
 
@@ -70,15 +62,13 @@ fn cold_reads_are_merged_and_run_in_parallel_within_the_budget() {
 }
 
 #[test]
-fn few_reads_of_a_cold_backlog_wait_for_the_disk() {
+fn few_reads_of_a_cached_backlog_wait_for_its_index() {
     const MESSAGES: i64 = 3200;
     let mut node = Node::with_topics(1 << 20, &["orders"], 1);
     for _ in 0..MESSAGES {
         stored(node.send(&Message::new("orders", 0, &"m".repeat(1000))));
     }
     let node = node.restart();
-    node.log.cold.store(true, Relaxed);
-    *node.log.page_cache.lock() = Some(Vec::new());
     let mut waits = 0;
     for from in (0..MESSAGES).step_by(32) {
         if matches!(read(&node, from, Wait::No), ReadOutcome::WouldBlock) {
@@ -86,7 +76,7 @@ fn few_reads_of_a_cold_backlog_wait_for_the_disk() {
             read(&node, from, Wait::Yes);
         }
     }
-    assert!(waits <= 8, "{waits} of 100 reads have waited");
+    assert!(waits <= 5, "{waits} of 100 reads have waited");
 }
 
 #[test]

@@ -39,8 +39,6 @@ pub struct FakeLog {
     pub dir: PathBuf,
     /// If set, no data is cached, so every non-blocking read fails.
     pub cold: Arc<AtomicBool>,
-    /// If set, the prefetched ranges, which are cached even in a cold log.
-    pub page_cache: Arc<Mutex<Option<Vec<std::ops::Range<Position>>>>>,
     pub reads: Arc<AtomicUsize>,
     /// The positions that were prefetched and not yet read.
     pub in_flight: Arc<Mutex<Vec<Position>>>,
@@ -56,7 +54,6 @@ impl FakeLog {
             segment_bytes,
             dir: PathBuf::from("/node/log"),
             cold: Arc::default(),
-            page_cache: Arc::default(),
             reads: Arc::default(),
             in_flight: Arc::default(),
             in_flight_max: Arc::default(),
@@ -169,24 +166,13 @@ impl LogBytes for FakeLog {
     }
 
     fn read_cached(&self, position: Position, len: usize) -> Result<Option<Bytes>, ReadError> {
-        let is_loaded = |position| {
-            let cache = self.page_cache.lock();
-            cache
-                .iter()
-                .flatten()
-                .any(|range| range.contains(&position))
-        };
-        let is_cached = is_loaded(position) && is_loaded(position + len as u64 - 1);
-        if self.cold.load(Ordering::Relaxed) && !is_cached {
+        if self.cold.load(Ordering::Relaxed) {
             return Ok(None);
         }
         self.read(position, len).map(Some)
     }
 
-    fn prefetch(&self, position: Position, len: usize) {
-        if let Some(cache) = &mut *self.page_cache.lock() {
-            cache.push(position..position + len as u64);
-        }
+    fn prefetch(&self, position: Position, _len: usize) {
         let mut in_flight = self.in_flight.lock();
         in_flight.push(position);
         self.in_flight_max
