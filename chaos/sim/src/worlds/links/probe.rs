@@ -5,7 +5,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorumlog::broker::status::health::GroupReport;
 use quorumlog::protocol::codes::request;
-use quorumlog_chaos::wire::{Connection, Frame, Message, Pull, Route, SendOptions, Topic};
+use quorumlog_chaos::wire::{
+    Connection, Frame, Message, Pull, Route, SendOptions, Topic, WireError,
+};
 use tokio::time::sleep;
 
 use crate::clients::connect;
@@ -20,7 +22,8 @@ const REPLICATION: Duration = Duration::from_millis(200);
 /// The claims and the behaviour of one node.
 pub(super) struct Observation {
     pub report: GroupReport,
-    pub route: Route,
+    /// The route, or `None` if the node has refused it.
+    pub route: Option<Route>,
     pub accepts_sends: bool,
     /// Whether a pull found the newest message, or `None` if it failed.
     pub finds_newest: Option<bool>,
@@ -79,7 +82,7 @@ impl Client {
     }
 
     /// Sends through every node, commits the newest offset, and then queries every node. Returns
-    /// `None` if a node has no report or no route.
+    /// `None` if a node has no report, or does not respond to the query of a route.
     pub async fn observe(&self, voters: usize) -> Option<Vec<Observation>> {
         let sent = &join_all((0..voters).map(|node| self.clone().send(node))).await;
         let (newest, writer) = sent.iter().copied().zip(0..).max()?;
@@ -104,7 +107,10 @@ impl Client {
             );
             Some(Observation {
                 report: report?,
-                route: route.ok()?,
+                route: match route {
+                    Err(WireError::Code { .. }) => None,
+                    route => Some(route.ok()?),
+                },
                 accepts_sends: sent[node].is_some(),
                 finds_newest: pulled.ok().map(|pulled| !pulled.records.is_empty()),
                 has_stale_offset: offset.is_ok_and(|offset| offset < newest),

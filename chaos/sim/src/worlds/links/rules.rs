@@ -37,6 +37,11 @@ impl Faults {
         dialed().any(|from| dialed().filter(|to| self.dials(from, *to)).count() > self.voters / 2)
     }
 
+    /// A node learns of the leader from the leader itself, or from a peer that the leader dials.
+    fn is_informed(&self, node: Machine, leader: Machine) -> bool {
+        (0..self.voters).any(|peer| self.dials(node, peer) && self.dials(leader, peer))
+    }
+
     /// Checks the observations of all nodes. `leader` is the leader of the highest term.
     pub fn check(&self, seen: &[Observation], leader: Machine, first_leader: Machine) -> Verdict {
         for (node, own) in seen.iter().enumerate() {
@@ -56,6 +61,10 @@ impl Faults {
                 let evidence = format!("n{from} to n{to}: {evidence}");
                 require(is_named || !is_known, STATUS, evidence)?;
             }
+            // An uninformed node may know that its routes are outdated, and cannot renew them.
+            let may_refuse = !self.is_informed(node, leader);
+            let has_route = own.route.is_some() || may_refuse;
+            require(has_route, LIVENESS, format!("n{node} refuses a route"))?;
             if seen[leader].accepts_sends {
                 let is_linked = self.dials(node, leader) && self.dials(leader, node);
                 require(accepts || !is_linked, LIVENESS, &evidence)?;
@@ -77,20 +86,21 @@ impl Faults {
         let is_restarted = self.restarted == Some(node);
         let evidence = format!("n{node} returns a stale offset");
         require(!own.has_stale_offset || is_restarted, ROUTES, evidence)?;
+        let Some(route) = &own.route else {
+            return Ok(());
+        };
         let routed = |master: &String| {
             (0..self.voters).find(|to| master.starts_with(&format!("{}:", address(*to).ip())))
         };
-        let mut masters = own
-            .route
+        let mut masters = route
             .broker_datas
             .iter()
             .map(|broker| broker.broker_addrs.get(&0).and_then(routed));
         let evidence = format!(
             "n{leader} leads, and n{node} returns {:?}",
-            own.route.broker_datas
+            route.broker_datas
         );
-        // A node learns of the leader from the leader itself, or from a peer that the leader dials.
-        if !(0..self.voters).any(|peer| self.dials(node, peer) && self.dials(leader, peer)) {
+        if !self.is_informed(node, leader) {
             let claims_to_lead = has_led && masters.next() == Some(Some(node));
             return require(!claims_to_lead || is_restarted, ROUTES, evidence);
         }
