@@ -35,6 +35,8 @@ const RESIDENT_MAX: u64 = 300 << 20;
 /// The time for which an attack continues after it has reached its limit.
 const SUSTAINED: Duration = Duration::from_millis(1500);
 const REACHED_WITHIN: Duration = Duration::from_secs(60);
+/// The time after which a read that waits for memory is refused.
+const ASKS_AGAIN: Duration = Duration::from_secs(5);
 const MIB: usize = 1 << 20;
 
 /// The attacker's own runtime. On the test's runtime, hundreds of tasks that encode requests would
@@ -52,7 +54,7 @@ static ATTACKER: LazyLock<Runtime> = LazyLock::new(|| {
 enum Manner {
     /// Sends up to this many requests ahead of the responses.
     Pipelines(usize),
-    /// Sends this many requests, and reads no response.
+    /// Sends this many requests in each `ASKS_AGAIN`, and reads no response.
     Ignores(usize),
     /// Sends all but the last byte of a frame of 16 MiB.
     Stalls,
@@ -253,8 +255,9 @@ async fn misbehave(attack: &Attack, to: SocketAddr, progress: &Progress) -> std:
     };
     let reading = async {
         let mut input = BytesMut::new();
-        if let Manner::Ignores(_) = attack.manner {
-            return std::future::pending().await;
+        while let Manner::Ignores(requests) = attack.manner {
+            sleep(ASKS_AGAIN).await;
+            window.add_permits(requests);
         }
         loop {
             if read.read_buf(&mut input).await? == 0 {
