@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorumlog::broker::status::health::GroupReport;
-use quorumlog::protocol::codes::request;
+use quorumlog::protocol::codes::{request, response};
 use quorumlog_chaos::wire::{
     Connection, Frame, Message, Pull, Route, SendOptions, Topic, WireError,
 };
@@ -108,7 +108,7 @@ impl Client {
             Some(Observation {
                 report: report?,
                 route: match route {
-                    Err(WireError::Code { .. }) => None,
+                    Err(WireError::Code { code, .. }) if code != response::TOPIC_NOT_EXIST => None,
                     route => Some(route.ok()?),
                 },
                 accepts_sends: sent[node].is_some(),
