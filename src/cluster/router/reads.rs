@@ -403,6 +403,10 @@ impl<N: Send + Sync> Pending<N> {
         Ok(())
     }
 
+    fn is_pop(&self) -> bool {
+        self.request.body.kind() == RequestKind::Pop
+    }
+
     /// Returns whether the request is a long poll that counts against `maxLongPollBytes`.
     fn is_admitted_poll(&self) -> bool {
         matches!(self.poll_permit, Some(Ok(_)))

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Pending;
-use crate::api::{ClientResponse, Outcome, RequestKind};
+use crate::api::{ClientResponse, Outcome};
 use crate::cluster::request::Request;
 use crate::cluster::router::state::Router;
 use crate::limits::ResponseMemory;
@@ -40,10 +40,6 @@ impl<N: Send + Sync> Pending<N> {
             memory.attach(records, self.request.channel.as_ref());
         }
         Some(outcome)
-    }
-
-    pub(super) fn is_pop(&self) -> bool {
-        self.request.body.kind() == RequestKind::Pop
     }
 
     /// Returns `None` if a pop must wait for memory.
