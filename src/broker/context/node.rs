@@ -22,7 +22,7 @@ use crate::cluster::request::Request;
 use crate::cluster::write::Write;
 use crate::config::Config;
 use crate::config::live::Values;
-use crate::limits::{Charge, Resource};
+use crate::limits::{Charge, Resource, ResponseMemory};
 use crate::protocol::message::{Record, property};
 use crate::protocol::names;
 use crate::protocol::permission::PERM_READ_WRITE;
@@ -308,6 +308,18 @@ impl Context {
             charges.extend(self.charge(resource, request, group, amount)?);
         }
         Ok(charges)
+    }
+
+    /// Waits for the bytes that `memory` lacks. A waiting read needs memory itself, so it counts
+    /// against `maxQueuedReads`.
+    pub(crate) async fn wait_for_memory(
+        &self,
+        request: &Request,
+        memory: &ResponseMemory,
+    ) -> Result<(), Refusal> {
+        let queued_reads = &self.cluster.limits.queued_reads;
+        let _queued = queued_reads.acquire(request.caller.owner(), 1)?;
+        request.wait_for(memory).await
     }
 
     /// Like [`Context::charge`], for the topics and groups that `commands` create. The retry and

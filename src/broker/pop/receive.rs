@@ -106,7 +106,7 @@ async fn pop(node: &Proposing<Pops>, request: &Request, args: &PopRequest) -> Ou
         let Some((selections, messages)) = read? else {
             // Another member of the group may have the memory for these messages.
             claim.release();
-            request.wait_for(&plan.memory).await?;
+            node.wait_for_memory(request, &plan.memory).await?;
             if !plan.is_current() {
                 break;
             }
@@ -214,7 +214,7 @@ async fn peek(node: &Pops, request: &Request, args: &PeekRequest) -> Outcome {
                 records: messages.concat().into(),
             })));
         }
-        request.wait_for(&plan.memory).await?;
+        node.wait_for_memory(request, &plan.memory).await?;
     }
 }
 

@@ -340,7 +340,7 @@ async fn read(
             earlier_bytes: 0,
         };
         match read.run(node, request, &memory).await? {
-            ReadOutcome::WouldBlock => request.wait_for(&memory).await?,
+            ReadOutcome::WouldBlock => node.wait_for_memory(request, &memory).await?,
             outcome => break outcome,
         }
     };

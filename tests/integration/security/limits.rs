@@ -151,6 +151,7 @@ fn attacks() -> Vec<Attack> {
         attack("maxClientBufferBytes", None, 150, Ignores(200), |_| {
             about("big", "g", 0).request(11)
         }),
+        attack("maxClientBufferBytes", None, 150, Ignores(200), |at| long_poll(at).with("topic", "big")),
         attack("maxWriteQueueBytes", Some(24 << 20), 24, Pipelines(8), large_send),
         attack("maxQueuedReads", Some(200), 8, Pipelines(500), |_| {
             Subject { key: "k".into(), ..named("many") }.request(12)
@@ -391,9 +392,10 @@ async fn withstand(attack: Attack, memory_gib: u64) {
     attackers.shutdown().await;
     let peak = (0..3).map(|at| cluster.peak_resident(at)).max().unwrap();
     println!(
-        "{key:<24} {:>7} requests, peak {} MiB",
+        "{key:<24} {:>7} requests, peak {} MiB, at the leader {} MiB",
         progress.requests.load(Relaxed),
-        peak >> 20
+        peak >> 20,
+        cluster.peak_resident(targets[0]) >> 20
     );
     assert!(
         cluster[targets[0]].log().contains(key),
